@@ -208,6 +208,7 @@ fn describe(
                     Impairment::Paused => ("cannot write", "it tries again by itself"),
                     Impairment::Slow => ("waits for its disk", "check the disk"),
                     Impairment::Unreachable => ("cannot be reached", "check the network"),
+                    Impairment::Stalled => ("could not commit", "see the log"),
                 };
                 format!(
                     "{partition}: replica {replica} {what}: {reason}; it leads only if no other \

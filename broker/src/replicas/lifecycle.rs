@@ -66,6 +66,8 @@ pub enum Impairment {
     Slow,
     /// Most other brokers cannot connect to this one, and clients probably neither.
     Unreachable,
+    /// As the leader it could not commit, although a majority was alive.
+    Stalled,
 }
 
 impl Impairment {
@@ -78,6 +80,7 @@ impl Impairment {
             Self::Paused => "paused",
             Self::Slow => "slow",
             Self::Unreachable => "unreachable",
+            Self::Stalled => "stalled",
         }
     }
 }
