@@ -33,7 +33,7 @@ pub struct RegisteredBroker {
     pub boot: u64,
     /// The process at the last registration (S23).
     pub process_id: u64,
-    /// The id of its replica of `__cluster` (S9).
+    /// The id of its first replica of `__cluster` (S9). The Raft membership has the present one.
     pub cluster_replica: ReplicaId,
     /// It has registered from a data directory that contains the cluster id.
     pub registered: bool,
@@ -102,6 +102,33 @@ impl Placement {
             }
         }
         all
+    }
+
+    /// The replica that a new target means if it names this broker.
+    #[must_use]
+    pub fn replica_on(&self, broker: BrokerId) -> Option<PlacedReplica> {
+        let mut all = self
+            .replicas
+            .iter()
+            .chain(&self.target)
+            .chain(&self.abandoned);
+        all.find(|it| it.broker == broker).copied()
+    }
+
+    /// As [`all`](Self::all), but a broker that renews its replica counts once, because only one of the two is open.
+    #[must_use]
+    pub fn one_per_broker(&self) -> Vec<PlacedReplica> {
+        let mut all = self.all();
+        all.retain(|it| self.replica_on(it.broker) == Some(*it));
+        all
+    }
+
+    /// Whether the target has a new replica on a broker that had another one.
+    #[must_use]
+    pub fn is_renewing(&self) -> bool {
+        let others = || self.replicas.iter().chain(&self.abandoned);
+        let mut new = self.target.iter().filter(|it| !self.replicas.contains(it));
+        new.any(|new| others().any(|it| it.broker == new.broker))
     }
 
     /// The replica that shall lead while all are well. During a move, one that stays. One on a broker that shall have no

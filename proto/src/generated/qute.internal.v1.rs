@@ -255,6 +255,22 @@ pub struct ReadEntriesResponse {
     #[prost(message, repeated, tag = "1")]
     pub entries: ::prost::alloc::vec::Vec<LogEntry>,
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LogEndResponse {
+    /// 0: the broker stores no replica of the group.
+    #[prost(uint64, tag = "1")]
+    pub replica_id: u64,
+    #[prost(message, optional, tag = "2")]
+    pub last_log_id: ::core::option::Option<LogId>,
+    /// The members by which the replica holds elections.
+    #[prost(message, optional, tag = "3")]
+    pub membership: ::core::option::Option<StoredMembership>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OwnReplica {
+    #[prost(uint64, tag = "1")]
+    pub replica_id: u64,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VoteRequest {
     #[prost(message, optional, tag = "1")]
@@ -500,7 +516,11 @@ pub struct ProposeResponse {
     pub cluster_index: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ReportRequest {}
+pub struct ReportRequest {
+    /// Of the replicas, only the partitions and sizes are needed.
+    #[prost(bool, tag = "1")]
+    pub sizes_only: bool,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReportResponse {
     /// What records can still use of the disk.
@@ -512,6 +532,12 @@ pub struct ReportResponse {
     /// All replicas of topics on this broker.
     #[prost(message, repeated, tag = "3")]
     pub replicas: ::prost::alloc::vec::Vec<ReplicaReport>,
+    /// The size of the disk; 0 if the release does not report it.
+    #[prost(uint64, tag = "4")]
+    pub total_bytes: u64,
+    /// What is not free of it, whoever uses it.
+    #[prost(uint64, tag = "5")]
+    pub used_bytes: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplicaReport {
@@ -536,6 +562,12 @@ pub struct ReplicaReport {
     /// It follows or leads.
     #[prost(bool, tag = "8")]
     pub open: bool,
+    /// Its files are damaged, whether it is open or not.
+    #[prost(bool, tag = "9")]
+    pub damaged: bool,
+    /// It is a voter in the newest membership that it knows.
+    #[prost(bool, tag = "10")]
+    pub votes: bool,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -560,6 +592,12 @@ pub enum FrameKind {
     ReadEntriesResponse = 14,
     /// The sender cannot connect to the receiver; no response.
     Unreachable = 15,
+    /// Where the log of the receiver's replica ends, in a forced recovery (S24). The request has no payload.
+    LogEndRequest = 16,
+    LogEndResponse = 17,
+    /// Asks the leader of `__cluster` which replica the sender shall have (S9). Payload of both: `OwnReplica`.
+    OwnReplicaRequest = 18,
+    OwnReplicaResponse = 19,
 }
 impl FrameKind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -584,6 +622,10 @@ impl FrameKind {
             Self::ReadEntriesRequest => "FRAME_KIND_READ_ENTRIES_REQUEST",
             Self::ReadEntriesResponse => "FRAME_KIND_READ_ENTRIES_RESPONSE",
             Self::Unreachable => "FRAME_KIND_UNREACHABLE",
+            Self::LogEndRequest => "FRAME_KIND_LOG_END_REQUEST",
+            Self::LogEndResponse => "FRAME_KIND_LOG_END_RESPONSE",
+            Self::OwnReplicaRequest => "FRAME_KIND_OWN_REPLICA_REQUEST",
+            Self::OwnReplicaResponse => "FRAME_KIND_OWN_REPLICA_RESPONSE",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -605,6 +647,10 @@ impl FrameKind {
             "FRAME_KIND_READ_ENTRIES_REQUEST" => Some(Self::ReadEntriesRequest),
             "FRAME_KIND_READ_ENTRIES_RESPONSE" => Some(Self::ReadEntriesResponse),
             "FRAME_KIND_UNREACHABLE" => Some(Self::Unreachable),
+            "FRAME_KIND_LOG_END_REQUEST" => Some(Self::LogEndRequest),
+            "FRAME_KIND_LOG_END_RESPONSE" => Some(Self::LogEndResponse),
+            "FRAME_KIND_OWN_REPLICA_REQUEST" => Some(Self::OwnReplicaRequest),
+            "FRAME_KIND_OWN_REPLICA_RESPONSE" => Some(Self::OwnReplicaResponse),
             _ => None,
         }
     }

@@ -206,9 +206,10 @@ impl Planner {
                 let address = inner.directory.addresses.get(broker.id);
                 let address =
                     address.map_or_else(|| broker.peer_address.clone(), |it| it.peer_address);
-                let report = inner
-                    .calls
-                    .report(&address, ReportRequest {}, REPORT_DEADLINE);
+                let report =
+                    inner
+                        .calls
+                        .report(&address, ReportRequest::default(), REPORT_DEADLINE);
                 (broker.id, report.await)
             })
             .collect();

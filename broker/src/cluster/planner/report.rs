@@ -41,12 +41,14 @@ impl Inner {
                 failed: matches!(state, ReplicaState::Failed { .. }),
                 leads: leading.is_some(),
                 behind: behind.unwrap_or_default(),
+                ..ReplicaReport::default()
             }
         });
         ReportResponse {
             available_bytes: space.available_bytes.saturating_sub(space.reserve_bytes),
             replicas_max: self.replicas_max,
             replicas: replicas.collect(),
+            ..ReportResponse::default()
         }
     }
 }
