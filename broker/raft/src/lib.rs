@@ -7,6 +7,7 @@
 //! | [`groups`] | [`Groups`]: opens, closes and finds the replicas of this broker |
 //! | [`replica`] | [`RaftReplica`]: how far applied, confirm |
 //! | `members` | the members of a group, and how its leader changes them |
+//! | `quorum` | majorities, also of joint memberships |
 //! | `election` | who may lead: standing for election, transferring leadership |
 //! | `driver` | elections and heartbeats of all groups, by one task |
 //! | [`proposal`] | writing: admission, proposal, result |
@@ -46,6 +47,7 @@ mod network;
 mod peer;
 mod proposal;
 mod purge;
+mod quorum;
 mod recovery;
 mod refused;
 mod repair;

@@ -8,6 +8,7 @@ use openraft::async_runtime::WatchReceiver;
 use qute_proto::ids::{BrokerId, ReplicaId};
 
 use super::codec::MEMBERS_MAX;
+use super::quorum::{is_alive, is_majority};
 use super::refused::Refused;
 use super::replica::RaftReplica;
 use super::types::ReplicaNode;
@@ -111,11 +112,9 @@ impl RaftReplica {
     fn is_majority_alive(&self, voters: &BTreeSet<u64>) -> bool {
         let metrics = self.metrics();
         let alive = self.peers().alive();
-        let is_alive = |voter: &&u64| {
-            let node = metrics.membership_config.get_node(voter);
-            node.is_some_and(|node| alive.contains_key(&node.broker))
-        };
-        voters.iter().filter(is_alive).count() * 2 > voters.len()
+        is_majority(voters, |voter| {
+            is_alive(&metrics.membership_config, voter, &alive)
+        })
     }
 
     async fn change(

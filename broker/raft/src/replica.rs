@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use qute_proto::ids::{BrokerId, Offset, ReplicaId};
 use tokio::sync::{Semaphore, watch};
 
-use super::contact::{Contact, SILENCE_MAX};
+use super::contact::Contact;
 use super::election::PreferredLeader;
 use super::groups::LEASE;
 use super::members::check_membership;
@@ -340,26 +340,6 @@ impl RaftReplica {
     /// A copy of openraft's metrics.
     pub(crate) fn metrics(&self) -> Metrics {
         self.inner.raft.metrics().borrow_watched().clone()
-    }
-
-    /// If this replica leads: the other voters that are missing, because their broker is not alive or they have not answered
-    /// for long.
-    #[must_use]
-    pub fn missing_voters(&self) -> Vec<ReplicaId> {
-        let metrics = self.metrics();
-        let Some(heard) = &metrics.heartbeat else {
-            return Vec::new();
-        };
-        let alive = self.inner.peers.alive();
-        let members = &metrics.membership_config;
-        let is_missing = |voter: &u64| {
-            let node = members.get_node(voter);
-            let answered = heard.get(voter).copied().flatten();
-            let is_alive = node.is_some_and(|node| alive.contains_key(&node.broker));
-            !is_alive || answered.is_none_or(|answered| answered.elapsed() > SILENCE_MAX)
-        };
-        let others = members.voter_ids().filter(|voter| *voter != metrics.id);
-        others.filter(is_missing).map(ReplicaId).collect()
     }
 
     /// Asks for the permission to propose a batch of `bytes`, without waiting.

@@ -273,8 +273,11 @@ async fn leader_without_a_quorum_confirms_nothing() {
     let confirmed = leader.confirm(WAIT_MAX).await.unwrap();
     assert_eq!(confirmed.term, leader.leadership().term);
     for other in (0..3).filter(|other| *other != at) {
+        eventually("a quorum", async || leader.has_quorum().then_some(())).await;
+        assert!(!cluster.handle(other).has_quorum(), "it follows");
         cluster.stop(other).await;
     }
+    eventually("no quorum", async || (!leader.has_quorum()).then_some(())).await;
     let error = leader
         .confirm(Duration::from_millis(500))
         .await
