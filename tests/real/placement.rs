@@ -296,3 +296,124 @@ fn broker_is_drained_and_removed_under_load() -> Result<()> {
     load.end()?;
     cluster.stop()
 }
+
+#[test]
+fn rebalance_spreads_topics_and_groups_over_new_racks() -> Result<()> {
+    let mut cluster = Cluster::prepare(&bins(), 3)?;
+    for node in &mut cluster.nodes {
+        node.set_extra(&["--rack", "a"]);
+    }
+    cluster.start_all()?;
+    cluster.create_topic(TOPIC, 6, 3)?;
+    let consume = cluster.qute(["consume", TOPIC, "-g", "g", "-e"]);
+    consume.run()?.ok()?;
+    let load = ClientLoad::start(&cluster, TOPIC)?;
+    for rack in ["b", "c"] {
+        let place = cluster.add(None)?;
+        cluster.node(place)?.set_extra(&["--rack", rack]);
+    }
+    start(&mut cluster, 3..5)?;
+    let warning = "more replicas in one rack";
+    let warns = || Ok(info(&cluster)?["waits"].to_string().contains(warning));
+    wait::until_true("a warning of `cluster info`", wait::LONG, warns)?;
+    wait::until_true("a warning of `doctor`", wait::LONG, || {
+        Ok(cluster.qute(["doctor"]).run()?.text().contains(warning))
+    })?;
+
+    let rebalance = cluster.qute(["cluster", "rebalance", "--execute"]);
+    let moved = rebalance.limit(PLACED).run()?.ok()?;
+    ensure!(moved.text().contains("__groups/"), "{}", moved.text());
+    let mut new = load.runtime.block_on(load.client.brokers())?;
+    new.retain(|it| ["b3", "b4"].contains(&it.name.as_str()));
+    wait::until_true("a replica in each rack", PLACED, || {
+        let topics = load.runtime.block_on(load.client.list_all_topics())?;
+        Ok(topics.iter().flat_map(|it| &it.partitions).all(|it| {
+            let replicas = it.replicas.iter();
+            let in_new = replicas.filter(|it| new.iter().any(|new| new.id == it.broker));
+            it.replicas.len() == 3 && in_new.count() == 2
+        }))
+    })?;
+    wait::until_true("the warning to end", wait::LONG, || Ok(!warns()?))?;
+    load.end()?;
+    cluster.stop()
+}
+
+#[test]
+fn topic_beyond_the_limit_of_open_files_is_refused_and_blocks_no_other() -> Result<()> {
+    let mut cluster = Cluster::prepare(&bins(), 1)?;
+    let limited = ["sh", "-c", "ulimit -n 256 && exec \"$@\"", "sh"];
+    cluster.node(0)?.set_wrap(&limited);
+    cluster.start_all()?;
+    let create = cluster.qute(["topic", "create", "many", "--partitions", "500"]);
+    let refused = create.run()?;
+    ensure!(refused.code != Some(0));
+    refused.says("ulimit -n")?;
+    ensure!(info(&cluster)?["topics"] == 0);
+    cluster.create_topic("many", 5, 1)?;
+    cluster.stop()
+}
+
+/// Brokers on disks of 100 MiB, of which another file takes so many. `None` where the system has no user namespaces.
+fn on_filled_disks(filled_mib: &[u32]) -> Result<Option<Cluster>> {
+    let probe = std::process::Command::new("unshare")
+        .args(["-rm", "true"])
+        .status();
+    if !probe.is_ok_and(|status| status.success()) {
+        eprintln!("skipped: this system lets nobody make a user and mount namespace");
+        return Ok(None);
+    }
+    let mut cluster = Cluster::prepare(&bins(), filled_mib.len())?;
+    for (node, filled) in cluster.nodes.iter_mut().zip(filled_mib) {
+        let disk = node.dir().with_extension("disk");
+        std::fs::create_dir_all(&disk)?;
+        let script = format!(
+            "mount -t tmpfs -o size=100m tmpfs '{0}' && head -c {filled}M /dev/zero > '{0}/other' && exec \"$@\"",
+            disk.display()
+        );
+        node.set_wrap(&["unshare", "-rm", "sh", "-c", &script, "sh"]);
+        node.set_dir(&disk.join("data"));
+    }
+    cluster.start_all()?;
+    Ok(Some(cluster))
+}
+
+#[test]
+fn no_replica_fills_a_disk_beyond_80_percent() -> Result<()> {
+    let Some(cluster) = on_filled_disks(&[0, 65, 85])? else {
+        return Ok(());
+    };
+    let create = cluster.qute(["topic", "create", TOPIC, "--replicas", "3"]);
+    create.run()?.says("the disk of b2")?;
+    cluster.create_topic(TOPIC, 1, 1)?;
+    let move_to = |to| {
+        cluster
+            .qute(["partition", "move", TOPIC, "0", "--to", to])
+            .run()
+    };
+    move_to("b2")?.says("the disk of b2")?;
+    move_to("b1")?.ok()?;
+    move_to("b0")?.ok()?;
+    let records = format!("{}\n", "x".repeat(100_000)).repeat(170);
+    cluster
+        .qute(["produce", TOPIC])
+        .run_with(records.as_bytes())?
+        .ok()?;
+    move_to("b1")?.says("the disk of b1")?;
+    cluster.stop()
+}
+
+#[test]
+fn broker_on_a_disk_that_is_85_percent_full_of_other_files_serves_topics_and_groups() -> Result<()>
+{
+    let Some(cluster) = on_filled_disks(&[85])? else {
+        return Ok(());
+    };
+    cluster.create_topic(TOPIC, 6, 1)?;
+    cluster.qute(["produce", TOPIC]).run_with(b"one\n")?.ok()?;
+    let read = cluster
+        .qute(["consume", TOPIC, "-g", "g", "-e"])
+        .run()?
+        .ok()?;
+    ensure!(read.text() == "one\n", "{}", read.text());
+    cluster.stop()
+}

@@ -316,9 +316,9 @@ impl Peer for PeerApi {
 
     async fn report(
         &self,
-        _request: Request<ReportRequest>,
+        request: Request<ReportRequest>,
     ) -> Result<Response<ReportResponse>, Status> {
-        Ok(Response::new(self.cluster.report()))
+        Ok(Response::new(self.cluster.report(request.into_inner())))
     }
 
     async fn probe(

@@ -8,8 +8,8 @@ use qute_proto::internal::{DrainBrokerCommand, RemoveBrokerCommand};
 use qute_proto::v1::{self, ErrorCode};
 use tokio::sync::watch;
 
+use super::facade::Inner;
 use super::features;
-use super::planner::Overview;
 use super::proposer::Proposer;
 use super::topics::{decide, encode};
 use super::view::ClusterView;
@@ -65,27 +65,23 @@ pub async fn remove(
     Ok(decide(proposer, command, &mut view).await?.index)
 }
 
-/// All moves that spread the replicas evenly.
+/// All moves that spread the replicas over the racks, and evenly.
 ///
 /// # Errors
 /// An error with a code.
 ///
 /// # Cancel safety
 /// Safe.
-pub async fn plan_moves(
-    proposer: &Proposer,
-    view: &watch::Receiver<Arc<ClusterView>>,
-    overview: Option<Arc<Overview>>,
-) -> Result<Vec<v1::ReplicaMove>, v1::Error> {
-    proposer.confirm().await?;
-    let now = Arc::clone(&view.borrow());
-    features::check_moves(&now)?;
+pub(super) async fn plan_moves(inner: &Inner) -> Result<Vec<v1::ReplicaMove>, v1::Error> {
+    let admission = inner.admit().await?;
+    features::check_moves(&admission.view)?;
+    let overview = inner.overview.borrow().clone();
     let overview = overview.ok_or_else(|| {
         let text = "the controller is new and does not know all brokers yet: try again";
         v1::Error::new(ErrorCode::NotReady, text)
     })?;
-    let moves = overview.plan_balance(&now).into_iter();
-    let moves = moves.map(|it| v1::ReplicaMove {
+    let moves = overview.plan_balance(&admission, |id| inner.is_alive(id));
+    let moves = moves.into_iter().map(|it| v1::ReplicaMove {
         topic_id: it.partition.topic.to_wire(),
         partition: it.partition.partition,
         broker_ids: it.brokers.into_iter().map(|it| it.0).collect(),

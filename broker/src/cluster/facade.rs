@@ -18,7 +18,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use qute_proto::ids::BrokerId;
-use qute_proto::internal::{BrokerAddress, ChangeAccessCommand, ReportResponse};
+use qute_proto::internal::{BrokerAddress, ChangeAccessCommand, ReportRequest, ReportResponse};
 use qute_proto::v1::{self, BrokerState};
 use tokio::net::UdpSocket;
 use tokio::sync::{mpsc, watch};
@@ -27,6 +27,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
 use super::access;
+use super::admission::SilentBrokers;
 use super::bootstrap::{self, ClusterBootstrap, RecordStore};
 use super::brokers;
 use super::calls::Calls;
@@ -115,6 +116,8 @@ pub(super) struct Inner {
     pub(super) proposer: Arc<Proposer>,
     // One call at a time makes `__groups`: a burst of first members must not make a burst of commands.
     pub(super) making_groups: tokio::sync::Mutex<()>,
+    // Held while new replicas are placed and proposed, so that no room is given away twice.
+    pub(super) admission: tokio::sync::Mutex<SilentBrokers>,
     pub(super) seeds: Vec<String>,
     pub(super) segment_bytes: u64,
     pub(super) replicas_max: u64,
@@ -194,6 +197,7 @@ impl Cluster {
                 bootstrap: Arc::new(bootstrap),
                 proposer: Arc::new(proposer),
                 making_groups: tokio::sync::Mutex::default(),
+                admission: tokio::sync::Mutex::default(),
                 seeds: config.seeds,
                 segment_bytes: config.segment_bytes,
                 replicas_max: config.replicas_max,
@@ -296,7 +300,7 @@ impl Cluster {
     }
 
     fn is_alive(&self, broker: BrokerId) -> bool {
-        self.inner.directory.broker_state(broker) != BrokerState::Dead
+        self.inner.is_alive(broker)
     }
 
     /// Waits until this broker has applied a `__cluster` index; `false` after a while.
@@ -320,8 +324,7 @@ impl Cluster {
         &self,
         request: v1::CreateTopicRequest,
     ) -> Result<(Arc<Topic>, u64), v1::Error> {
-        let (proposer, view) = (&self.inner.proposer, self.watch_view());
-        topics::create(request, proposer, view, self.alive()).await
+        topics::create(request, &self.inner).await
     }
 
     /// Raises the number of a topic's partitions. See [`topics::add_partitions`].
@@ -332,8 +335,7 @@ impl Cluster {
         &self,
         request: v1::AddPartitionsRequest,
     ) -> Result<(Arc<Topic>, u64), v1::Error> {
-        let (proposer, view) = (&self.inner.proposer, self.watch_view());
-        topics::add_partitions(request, proposer, view, self.alive()).await
+        topics::add_partitions(request, &self.inner).await
     }
 
     /// Changes a topic's settings. See [`topics::alter`].
@@ -376,8 +378,7 @@ impl Cluster {
     /// # Errors
     /// Typed.
     pub async fn move_replicas(&self, request: v1::MoveReplicasRequest) -> Result<u64, v1::Error> {
-        let (proposer, view) = (&self.inner.proposer, self.watch_view());
-        moves::request(request, proposer, view, self.alive()).await
+        moves::request(request, &self.inner).await
     }
 
     /// Says what a broker shall not have any more. See [`brokers::drain`].
@@ -407,7 +408,7 @@ impl Cluster {
     /// # Errors
     /// Typed.
     pub async fn plan_moves(&self) -> Result<Vec<v1::ReplicaMove>, v1::Error> {
-        brokers::plan_moves(&self.inner.proposer, &self.inner.view, self.overview()).await
+        brokers::plan_moves(&self.inner).await
     }
 
     /// What the controller knows about the cluster. `None` on all other brokers.
@@ -418,8 +419,8 @@ impl Cluster {
 
     /// What the controller needs to know about this broker.
     #[must_use]
-    pub fn report(&self) -> ReportResponse {
-        self.inner.report()
+    pub fn report(&self, request: ReportRequest) -> ReportResponse {
+        self.inner.report(request)
     }
 
     /// Raises the feature level. See [`leaders::finalize`].
@@ -461,7 +462,7 @@ impl Cluster {
         let making = async {
             let _one = inner.making_groups.lock().await;
             let left = end.saturating_duration_since(Instant::now());
-            groups_topic::ensure(&inner.proposer, self.watch_view(), self.alive(), left).await
+            groups_topic::ensure(inner, left).await
         };
         // A margin for the answer that says why it was not made.
         let given_up = end + ENSURE_MARGIN;
@@ -477,8 +478,7 @@ impl Cluster {
     /// # Errors
     /// Typed.
     pub async fn create_groups_topic(&self) -> Result<u64, v1::Error> {
-        let mut view = self.watch_view();
-        groups_topic::create_here(&self.inner.proposer, &mut view, self.alive()).await
+        groups_topic::create_here(&self.inner).await
     }
 
     fn alive(&self) -> impl Fn(BrokerId) -> bool + '_ {
@@ -534,6 +534,10 @@ impl Cluster {
 impl Inner {
     pub(super) fn me_id(&self) -> BrokerId {
         BrokerId(self.me.broker_id)
+    }
+
+    pub(super) fn is_alive(&self, broker: BrokerId) -> bool {
+        self.directory.broker_state(broker) != BrokerState::Dead
     }
 
     /// Whether `__cluster` lists this very process.

@@ -10,15 +10,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
-use qute_proto::ids::{BrokerId, TopicId};
+use qute_proto::ids::TopicId;
 use qute_proto::internal::{ClusterCommand, CreateTopicCommand, cluster_command::Command};
 use qute_proto::topic::GROUPS_NAME;
 use qute_proto::v1::{self, ErrorCode};
-use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
+use super::facade::Inner;
 use super::placement;
-use super::proposer::Proposer;
 use super::settings;
 use super::topics;
 use super::view::ClusterView;
@@ -36,18 +35,14 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 ///
 /// # Cancel safety
 /// The topic may have been created although the call was dropped.
-pub async fn ensure(
-    proposer: &Proposer,
-    mut view: watch::Receiver<Arc<ClusterView>>,
-    alive: impl Fn(BrokerId) -> bool,
-    timeout: Duration,
-) -> Result<u64, v1::Error> {
+pub(super) async fn ensure(inner: &Inner, timeout: Duration) -> Result<u64, v1::Error> {
     let end = Instant::now() + timeout;
+    let mut view = inner.view.clone();
     loop {
         if let Some(index) = index_with_groups(&view.borrow_and_update()) {
             return Ok(index);
         }
-        let created = attempt(proposer, &mut view.clone(), &alive, end).await;
+        let created = attempt(inner, end).await;
         let failure = match created {
             Ok(index) => {
                 let seen =
@@ -62,7 +57,10 @@ pub async fn ensure(
             }
             Err(failure) => failure,
         };
-        let is_final = failure.code() == ErrorCode::InvalidArgument;
+        let is_final = matches!(
+            failure.code(),
+            ErrorCode::InvalidArgument | ErrorCode::NotEnoughBrokers | ErrorCode::StorageFull
+        );
         if is_final || Instant::now() + RETRY_PAUSE >= end {
             return Err(failure);
         }
@@ -76,13 +74,8 @@ fn index_with_groups(view: &ClusterView) -> Option<u64> {
     is_known.then_some(view.index)
 }
 
-async fn attempt(
-    proposer: &Proposer,
-    view: &mut watch::Receiver<Arc<ClusterView>>,
-    alive: &impl Fn(BrokerId) -> bool,
-    end: Instant,
-) -> Result<u64, v1::Error> {
-    match create_here(proposer, view, alive).await {
+async fn attempt(inner: &Inner, end: Instant) -> Result<u64, v1::Error> {
+    match create_here(inner).await {
         Err(failure) if failure.code() == ErrorCode::NotLeader => {
             // The controller fills in the placement.
             let command = Command::CreateTopic(CreateTopicCommand {
@@ -91,7 +84,7 @@ async fn attempt(
                 ..CreateTopicCommand::default()
             });
             let left = end.saturating_duration_since(Instant::now());
-            let decided = proposer.forward(command, failure, left).await?;
+            let decided = inner.proposer.forward(command, failure, left).await?;
             match decided.refusal() {
                 Some(refusal) if refusal.code() != ErrorCode::TopicExists => Err(refusal),
                 _ => Ok(decided.index),
@@ -112,13 +105,9 @@ async fn attempt(
 ///
 /// # Cancel safety
 /// The topic may have been created although the call was dropped.
-pub async fn create_here(
-    proposer: &Proposer,
-    view: &mut watch::Receiver<Arc<ClusterView>>,
-    alive: impl Fn(BrokerId) -> bool,
-) -> Result<u64, v1::Error> {
-    proposer.confirm().await?;
-    let now = Arc::clone(&view.borrow_and_update());
+pub(super) async fn create_here(inner: &Inner) -> Result<u64, v1::Error> {
+    let admission = inner.admit().await?;
+    let now = Arc::clone(&admission.view);
     if let Some(index) = index_with_groups(&now) {
         return Ok(index);
     }
@@ -127,13 +116,10 @@ pub async fn create_here(
         return Err(v1::Error::new(ErrorCode::NotReady, text));
     }
     let replicas = placement::automatic_replicas(placement::members(&now));
-    let (live, all) = (
-        placement::candidates(&now, alive),
-        placement::candidates(&now, |_| true),
-    );
-    let placed = placement::place(live, now.groups_partitions, replicas)
-        .or_else(|_| placement::place(all, now.groups_partitions, replicas))
-        .map_err(|problem| topics::not_placed(problem, &now))?;
+    let partitions = now.groups_partitions;
+    let placed = admission
+        .place(GROUPS_NAME, partitions, replicas, |id| inner.is_alive(id))
+        .or_else(|_| admission.place(GROUPS_NAME, partitions, replicas, |_| true))?;
     let config = HashMap::from([("segment_bytes".to_owned(), SEGMENT_BYTES.to_string())]);
     let config = settings::normalize(&config)
         .map_err(|problem| v1::Error::new(ErrorCode::Internal, problem.to_string()))?;
@@ -146,7 +132,8 @@ pub async fn create_here(
         })),
     };
     let bytes: Bytes = command.encode_to_vec().into();
-    let decided = proposer
+    let decided = inner
+        .proposer
         .propose_here(bytes, topics::DECIDE_DEADLINE)
         .await?;
     match decided.refusal() {

@@ -11,6 +11,8 @@
 //! | [`view`] | the immutable picture that it publishes |
 //! | [`settings`] | topic settings: keys, values, defaults |
 //! | [`placement`] | where replicas go: pure functions |
+//! | `capacity` | how many more replicas and bytes each broker can take: pure functions |
+//! | `admission` | gives that room to one request at a time, on the controller |
 //! | [`groups_topic`] | `__groups`, made when it is first needed |
 //! | [`leaders`] | preferred leaders and the feature level at the leader |
 //! | [`features`] | feature levels |
@@ -28,9 +30,11 @@
 //! | [`calls`] | unary calls to other brokers, with deadlines |
 
 pub mod access;
+mod admission;
 pub mod bootstrap;
 mod brokers;
 pub mod calls;
+mod capacity;
 mod checkpoint;
 pub mod controller;
 pub mod facade;

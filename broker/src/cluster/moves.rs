@@ -12,7 +12,10 @@
 //! 6. The voters are not those that are wanted: change them, all at once.
 //! 7. A learner is not wanted: remove it. Otherwise, the target is reached.
 //!
-//! Before rules 5 and 6, the leader asks the controller whether the target is still the same (S16).
+//! Before rules 5 and 6, the leader asks the controller whether the target is still the same (S16). Before it reports the
+//! target as reached, a quorum confirms the members (`finish.rs`).
+
+mod finish;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,14 +25,16 @@ use futures::future::OptionFuture;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use qute_proto::ids::{BrokerId, PartitionId, ReplicaId};
 use qute_proto::internal::{
-    CheckTargetCommand, PartitionTarget, SetTargetsCommand, TargetVersion, TargetsReachedCommand,
-    cluster_command::Command,
+    CheckTargetCommand, PartitionTarget, SetTargetsCommand, TargetVersion, cluster_command::Command,
 };
 use qute_proto::v1::{self, ErrorCode};
 use qute_raft::{GroupMembers, RaftReplica, Refused};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use self::finish::ConfirmedTarget;
+use super::admission::Admission;
+use super::facade::Inner;
 use super::features;
 use super::placement::is_valid_placement;
 use super::proposer::Proposer;
@@ -55,21 +60,22 @@ const STEPS_MAX: usize = 16;
 ///
 /// # Cancel safety
 /// The decision may have been made although the call was dropped.
-pub async fn request(
+pub(super) async fn request(
     request: v1::MoveReplicasRequest,
-    proposer: &Proposer,
-    mut view: watch::Receiver<Arc<ClusterView>>,
-    alive: impl Fn(BrokerId) -> bool,
+    inner: &Inner,
 ) -> Result<u64, v1::Error> {
-    proposer.confirm().await?;
-    let now = Arc::clone(&view.borrow_and_update());
-    features::check_moves(&now)?;
-    let targets = request.moves.iter().map(|it| target(&now, it, &alive));
+    let mut admission = inner.admit().await?;
+    let (mut view, alive) = (inner.view.clone(), |id| inner.is_alive(id));
+    features::check_moves(&admission.view)?;
+    let targets = request
+        .moves
+        .iter()
+        .map(|it| target(&mut admission, it, alive));
     let targets: Vec<(PartitionId, PartitionTarget)> = targets.collect::<Result<_, _>>()?;
     let versions: Vec<_> = targets.iter().map(|(id, it)| (*id, it.version)).collect();
     let targets = targets.into_iter().map(|(_, target)| target).collect();
     let command = encode(Command::SetTargets(SetTargetsCommand { targets }));
-    let decided = decide(proposer, command, &mut view).await?;
+    let decided = decide(&inner.proposer, command, &mut view).await?;
     let decided_view = view.borrow();
     let is_set = |(partition, version): &(PartitionId, u64)| {
         let placement = decided_view.placement(*partition);
@@ -84,10 +90,11 @@ pub async fn request(
 }
 
 fn target(
-    view: &ClusterView,
+    admission: &mut Admission<'_>,
     wanted: &v1::ReplicaMove,
     alive: impl Fn(BrokerId) -> bool,
 ) -> Result<(PartitionId, PartitionTarget), v1::Error> {
+    let view = Arc::clone(&admission.view);
     let (partition, placement) = view.find_partition(&wanted.topic_id, wanted.partition)?;
     let name = view.name_of(partition);
     if !placement.initialized {
@@ -102,15 +109,16 @@ fn target(
         );
         return Err(v1::Error::new(ErrorCode::InvalidArgument, text));
     }
-    let present = placement.all();
-    for broker in brokers {
-        let has_replica = present.iter().any(|it| it.broker == broker);
-        let can_get_one = view.is_registered(broker) && alive(broker);
-        if !has_replica && !can_get_one {
+    for broker in brokers
+        .into_iter()
+        .filter(|it| placement.replica_on(*it).is_none())
+    {
+        if !view.is_registered(broker) || !alive(broker) {
             let text =
                 format!("broker {broker} is not alive, so it cannot get a replica of {name}");
             return Err(v1::Error::new(ErrorCode::InvalidArgument, text));
         }
+        admission.take(partition, broker)?;
     }
     let target = PartitionTarget {
         topic_id: wanted.topic_id.clone(),
@@ -176,6 +184,29 @@ pub(super) fn next_step(
     }
 }
 
+/// A partition that is led here and does not have the wanted replicas.
+struct Move {
+    raft: RaftReplica,
+    /// Of the placement that wants them.
+    version: u64,
+    wanted: Vec<PlacedReplica>,
+    step: MembershipStep,
+}
+
+impl Move {
+    fn partition(&self) -> PartitionId {
+        self.raft.id().partition
+    }
+
+    fn target(&self) -> TargetVersion {
+        TargetVersion {
+            topic_id: self.partition().topic.to_wire(),
+            partition: self.partition().partition,
+            version: self.version,
+        }
+    }
+}
+
 /// See the module.
 pub(super) struct Moves {
     replicas: Replicas,
@@ -201,26 +232,30 @@ impl Moves {
     ) {
         let mut working = FuturesUnordered::new();
         let mut busy: BTreeSet<PartitionId> = BTreeSet::new();
+        let mut failed_at: BTreeMap<PartitionId, Instant> = BTreeMap::new();
         loop {
             leaders.borrow_and_update();
             let now = Arc::clone(&view.borrow_and_update());
-            let steps = self.steps(&now);
-            let is_moving = !steps.is_empty();
-            for (partition, version, raft, step) in steps {
-                if busy.len() < STEPS_MAX && step != MembershipStep::Wait && busy.insert(partition)
-                {
-                    let proposer = Arc::clone(&self.proposer);
-                    working.push(async move {
-                        let target = TargetVersion {
-                            topic_id: partition.topic.to_wire(),
-                            partition: partition.partition,
-                            version,
-                        };
-                        if let Err(reason) = carry_out(&raft, &proposer, target, step).await {
-                            tracing::debug!(%partition, reason, "the replicas are not moved yet; trying again");
-                        }
-                        partition
-                    });
+            let mut moves = self.moves(&now);
+            let is_moving = !moves.is_empty();
+            if !is_moving {
+                failed_at.clear();
+            }
+            // Steps that fail again and again come last and take turns, so that they hold up no others.
+            moves.sort_by_key(|it| failed_at.get(&it.partition()).copied());
+            for it in moves
+                .into_iter()
+                .filter(|it| it.step != MembershipStep::Wait)
+            {
+                let partition = it.partition();
+                let is_due = failed_at
+                    .get(&partition)
+                    .is_none_or(|at| at.elapsed() >= LOOK_INTERVAL);
+                if is_due && busy.len() < STEPS_MAX && busy.insert(partition) {
+                    let (proposer, replicas) = (Arc::clone(&self.proposer), self.replicas.clone());
+                    working.push(
+                        async move { (partition, carry_out(it, &proposer, &replicas).await) },
+                    );
                 }
             }
             let pause = is_moving.then(|| tokio::time::sleep(LOOK_INTERVAL));
@@ -229,8 +264,13 @@ impl Moves {
                     return;
                 },
                 Ok(()) = leaders.changed() => gather(&mut view).await,
-                Some(partition) = working.next() => {
+                Some((partition, outcome)) = working.next() => {
                     busy.remove(&partition);
+                    failed_at.remove(&partition);
+                    if let Err(reason) = outcome {
+                        tracing::debug!(%partition, reason, "the replicas are not moved yet; trying again");
+                        failed_at.insert(partition, Instant::now());
+                    }
                 }
                 Some(()) = OptionFuture::from(pause) => {}
             }
@@ -238,10 +278,7 @@ impl Moves {
     }
 
     /// The next step of each partition that is led here and does not have the wanted replicas.
-    fn steps(
-        &mut self,
-        view: &ClusterView,
-    ) -> Vec<(PartitionId, u64, RaftReplica, MembershipStep)> {
+    fn moves(&mut self, view: &ClusterView) -> Vec<Move> {
         let mut steps = Vec::new();
         if view.feature_level < features::MOVES {
             return steps;
@@ -260,7 +297,12 @@ impl Moves {
                 None => MembershipStep::Wait,
             };
             if step != MembershipStep::Finish || !placement.target.is_empty() {
-                steps.push((partition, placement.version, raft, step));
+                steps.push(Move {
+                    raft,
+                    version: placement.version,
+                    wanted: placement.wanted().to_vec(),
+                    step,
+                });
             }
         }
         steps
@@ -288,12 +330,8 @@ impl Moves {
 }
 
 /// Of partitions of topics.
-async fn carry_out(
-    raft: &RaftReplica,
-    proposer: &Proposer,
-    target: TargetVersion,
-    step: MembershipStep,
-) -> Result<(), String> {
+async fn carry_out(it: Move, proposer: &Proposer, replicas: &Replicas) -> Result<(), String> {
+    let (raft, step) = (&it.raft, it.step.clone());
     let propose = async |command| {
         let applied = proposer.propose(command, STEP_DEADLINE).await;
         let refusal = applied.map(|applied| applied.refusal());
@@ -304,13 +342,16 @@ async fn carry_out(
     };
     tracing::debug!(group = %raft.id(), ?step, "changing the replicas of a partition");
     if step == MembershipStep::Finish {
-        let partitions = vec![target];
-        let reached = TargetsReachedCommand { partitions };
-        return propose(Command::TargetsReached(reached)).await;
+        let confirmed = ConfirmedTarget::confirm(&it, replicas).await?;
+        return propose(confirmed.into_report()).await;
     }
     if matches!(step, MembershipStep::SetVoters(_)) {
-        let target = Some(target);
+        let (term, target) = (raft.serving(), Some(it.target()));
         propose(Command::CheckTarget(CheckTargetCommand { target })).await?;
+        // Another leader may have reached a newer target in between.
+        if term.is_none() || raft.serving() != term {
+            return Err("the leader has changed".to_owned());
+        }
     }
     let changed = change_members(raft, step, STEP_DEADLINE).await;
     changed.map_err(|refused| refused.to_string())

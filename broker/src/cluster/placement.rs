@@ -31,6 +31,8 @@ pub struct Candidate {
     pub replicas: u64,
     /// The number of partitions whose first replica it has.
     pub leaders: u64,
+    /// How many more replicas it can take.
+    pub room: u64,
 }
 
 /// Why replicas cannot be placed.
@@ -53,6 +55,9 @@ pub enum PlacementError {
         /// The number of brokers that can get a replica.
         alive: usize,
     },
+    /// The brokers cannot take so many replicas.
+    #[error("the brokers have no room for the replicas")]
+    NoRoom,
 }
 
 impl PlacementError {
@@ -63,6 +68,7 @@ impl PlacementError {
             Self::NotEnoughBrokers { wanted, alive } => {
                 usize::try_from(wanted).is_ok_and(|wanted| wanted <= alive + awaited)
             }
+            Self::NoRoom => awaited > 0,
             Self::Replicas(_) | Self::Partitions(_) => false,
         }
     }
@@ -77,7 +83,11 @@ pub fn automatic_replicas(brokers: usize) -> u32 {
 
 /// All registered brokers that are alive, with their present load.
 #[must_use]
-pub fn candidates(view: &ClusterView, alive: impl Fn(BrokerId) -> bool) -> Vec<Candidate> {
+pub fn candidates(
+    view: &ClusterView,
+    alive: impl Fn(BrokerId) -> bool,
+    room: impl Fn(BrokerId) -> u64,
+) -> Vec<Candidate> {
     let mut loads: BTreeMap<BrokerId, (u64, u64)> = BTreeMap::new();
     for placement in view.topics.values().flat_map(|topic| &topic.partitions) {
         for (rank, assignment) in placement.wanted().iter().enumerate() {
@@ -96,6 +106,7 @@ pub fn candidates(view: &ClusterView, alive: impl Fn(BrokerId) -> bool) -> Vec<C
                 rack: broker.rack.clone(),
                 replicas,
                 leaders,
+                room: room(broker.id),
             }
         })
         .collect()
@@ -142,7 +153,7 @@ pub fn check_growth(topic: &str, present: u32, wanted: u32) -> Result<(), String
 /// Chooses brokers for each partition. The first one of each is the preferred leader.
 ///
 /// # Errors
-/// A number is not allowed, or there are fewer candidates than replicas.
+/// A number is not allowed, there are fewer candidates than replicas, or they have too little room.
 pub fn place(
     mut candidates: Vec<Candidate>,
     partitions: u32,
@@ -158,17 +169,26 @@ pub fn place(
         return Err(not_enough);
     }
     candidates.sort_by_key(|candidate| candidate.broker);
-    Ok((0..partitions)
-        .map(|_| place_one(&mut candidates, width))
-        .collect())
+    let left = (1..=u64::from(partitions)).rev();
+    left.map(|left| place_one(&mut candidates, width, left).ok_or(PlacementError::NoRoom))
+        .collect()
 }
 
-fn place_one(candidates: &mut [Candidate], width: usize) -> Vec<BrokerId> {
+/// Places the first of `left` partitions so that the others still fit. `None`: they do not all fit.
+fn place_one(candidates: &mut [Candidate], width: usize, left: u64) -> Option<Vec<BrokerId>> {
+    // A broker takes one replica of each partition at most. So passing over one that has room for all of them wastes a
+    // place, and only `spare` places may be wasted.
+    let places: u64 = candidates.iter().map(|it| it.room.min(left)).sum();
+    let spare = places.checked_sub(left * width as u64)?;
+    let is_ample = |candidate: &Candidate| candidate.room >= left;
+    let ample = candidates.iter().filter(|it| is_ample(it)).count();
+    let mut ample_needed = ample.saturating_sub(usize::try_from(spare).unwrap_or(usize::MAX));
     let mut chosen: Vec<usize> = Vec::with_capacity(width);
     let mut racks: BTreeMap<String, usize> = BTreeMap::new();
     while chosen.len() < width {
         let best = (0..candidates.len())
-            .filter(|at| !chosen.contains(at))
+            .filter(|at| !chosen.contains(at) && candidates[*at].room > 0)
+            .filter(|at| ample_needed == 0 || is_ample(&candidates[*at]))
             .min_by_key(|&at| {
                 let candidate = &candidates[at];
                 let rack_used = racks.get(&rack_of(candidate)).copied().unwrap_or(0);
@@ -178,9 +198,8 @@ fn place_one(candidates: &mut [Candidate], width: usize) -> Vec<BrokerId> {
                     candidate.leaders,
                     candidate.broker,
                 )
-            });
-        // `place` has checked that there are enough candidates.
-        let Some(best) = best else { break };
+            })?;
+        ample_needed = ample_needed.saturating_sub(1);
         *racks.entry(rack_of(&candidates[best])).or_default() += 1;
         chosen.push(best);
     }
@@ -190,9 +209,10 @@ fn place_one(candidates: &mut [Candidate], width: usize) -> Vec<BrokerId> {
     });
     for (rank, &at) in chosen.iter().enumerate() {
         candidates[at].replicas += 1;
+        candidates[at].room -= 1;
         candidates[at].leaders += u64::from(rank == 0);
     }
-    chosen.iter().map(|&at| candidates[at].broker).collect()
+    Some(chosen.iter().map(|&at| candidates[at].broker).collect())
 }
 
 /// The partitions that need another preferred leader, so that each live broker leads an equal share of each topic and of all.
@@ -310,6 +330,7 @@ mod tests {
                 rack: (*rack).to_owned(),
                 replicas: 0,
                 leaders: 0,
+                room: u64::MAX,
             })
             .collect()
     }
@@ -396,7 +417,7 @@ mod tests {
             ..ClusterView::default()
         };
         let refusal = |view: &ClusterView, alive: &[u64], replicas| {
-            let candidates = candidates(view, |broker| alive.contains(&broker.0));
+            let candidates = candidates(view, |broker| alive.contains(&broker.0), |_| 1);
             let refusal = place(candidates, 1, replicas).unwrap_err();
             refusal.passes_with(view.awaited())
         };
@@ -481,6 +502,25 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn topic_is_placed_within_the_room_whenever_it_fits(
+            brokers in proptest::collection::vec((0..14u64, 0..30u64, "[ab]?"), 3..7),
+            partitions in 1..12u32,
+            replicas in prop_oneof![Just(1u32), Just(3)],
+        ) {
+            let mut candidates = fresh(&brokers.iter().map(|it| it.2.as_str()).collect::<Vec<_>>());
+            for (candidate, broker) in candidates.iter_mut().zip(&brokers) {
+                (candidate.room, candidate.replicas) = (broker.0, broker.1);
+            }
+            let places: u64 = brokers.iter().map(|it| it.0.min(partitions.into())).sum();
+            let placed = place(candidates.clone(), partitions, replicas);
+            prop_assert_eq!(placed.is_ok(), places >= u64::from(partitions * replicas));
+            for candidate in candidates {
+                let given = placed.iter().flatten().filter(|it| it.contains(&candidate.broker));
+                prop_assert!(given.count() as u64 <= candidate.room);
+            }
+        }
+
         #[test]
         fn placement_is_distinct_balanced_and_rack_aware(
             racks in proptest::collection::vec(0..4u8, 1..9),

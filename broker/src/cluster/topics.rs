@@ -18,6 +18,7 @@ use qute_proto::topic;
 use qute_proto::v1::{self, ErrorCode};
 use tokio::sync::watch;
 
+use super::facade::Inner;
 use super::features;
 use super::placement::{self, PARTITIONS_DEFAULT, PlacementError};
 use super::proposer::{AppliedCommand, Proposer};
@@ -37,7 +38,9 @@ pub(super) fn encode(command: Command) -> Bytes {
 
 fn refused(problem: PlacementError) -> v1::Error {
     let code = match problem {
-        PlacementError::NotEnoughBrokers { .. } => ErrorCode::NotEnoughBrokers,
+        PlacementError::NotEnoughBrokers { .. } | PlacementError::NoRoom => {
+            ErrorCode::NotEnoughBrokers
+        }
         PlacementError::Replicas(_) | PlacementError::Partitions(_) => ErrorCode::InvalidArgument,
     };
     v1::Error::new(code, problem.to_string())
@@ -83,11 +86,9 @@ fn unknown(message: String) -> v1::Error {
 ///
 /// # Cancel safety
 /// The topic may have been created although the call was dropped.
-pub async fn create(
+pub(super) async fn create(
     request: v1::CreateTopicRequest,
-    proposer: &Proposer,
-    mut view: watch::Receiver<Arc<ClusterView>>,
-    alive: impl Fn(BrokerId) -> bool,
+    inner: &Inner,
 ) -> Result<(Arc<Topic>, u64), v1::Error> {
     topic::check_name(&request.name)
         .map_err(|problem| v1::Error::new(ErrorCode::InvalidTopicName, problem.to_string()))?;
@@ -103,8 +104,8 @@ pub async fn create(
         n => n,
     };
     placement::check(partitions, wanted.unwrap_or(1)).map_err(refused)?;
-    proposer.confirm().await?;
-    let now = Arc::clone(&view.borrow_and_update());
+    let admission = inner.admit().await?;
+    let (now, mut view) = (Arc::clone(&admission.view), inner.view.clone());
     if now.topics.contains_key(&request.name) {
         return Err(v1::Error::new(
             ErrorCode::TopicExists,
@@ -113,9 +114,7 @@ pub async fn create(
     }
     let automatic = placement::automatic_replicas(placement::members(&now));
     let replicas = wanted.unwrap_or(automatic);
-    let candidates = placement::candidates(&now, alive);
-    let placed = placement::place(candidates, partitions, replicas)
-        .map_err(|problem| not_placed(problem, &now))?;
+    let placed = admission.place(&request.name, partitions, replicas, |id| inner.is_alive(id))?;
     let id = TopicId::random();
     let command = encode(Command::CreateTopic(CreateTopicCommand {
         name: request.name.clone(),
@@ -123,7 +122,7 @@ pub async fn create(
         config,
         placement: lists(placed),
     }));
-    let decided = decide(proposer, command, &mut view).await?;
+    let decided = decide(&inner.proposer, command, &mut view).await?;
     let topic = view.borrow().topics_by_id.get(&id).cloned();
     match topic {
         Some(topic) => {
@@ -148,19 +147,17 @@ pub async fn create(
 ///
 /// # Cancel safety
 /// The partitions may have been added although the call was dropped.
-pub async fn add_partitions(
+pub(super) async fn add_partitions(
     request: v1::AddPartitionsRequest,
-    proposer: &Proposer,
-    mut view: watch::Receiver<Arc<ClusterView>>,
-    alive: impl Fn(BrokerId) -> bool,
+    inner: &Inner,
 ) -> Result<(Arc<Topic>, u64), v1::Error> {
     refuse_internal(&request.name, "enlarged")?;
     topic::check_name(&request.name)
         .map_err(|problem| v1::Error::new(ErrorCode::InvalidTopicName, problem.to_string()))?;
     let wanted_id = wanted_incarnation(&request.topic_id)?;
     placement::check(request.partitions, 1).map_err(refused)?;
-    proposer.confirm().await?;
-    let now = Arc::clone(&view.borrow_and_update());
+    let admission = inner.admit().await?;
+    let (now, mut view) = (Arc::clone(&admission.view), inner.view.clone());
     let topic = &incarnation(&now, &request.name, wanted_id)?;
     let present = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
     placement::check_growth(&topic.name, present, request.partitions)
@@ -171,15 +168,15 @@ pub async fn add_partitions(
     // The new partitions get as many replicas as the present ones have.
     let replicas = topic.partitions.iter().map(|one| one.replicas.len()).max();
     let replicas = u32::try_from(replicas.unwrap_or(1)).unwrap_or(1);
-    let candidates = placement::candidates(&now, alive);
-    let placed = placement::place(candidates, request.partitions - present, replicas);
+    let added = request.partitions - present;
+    let placed = admission.place(&topic.name, added, replicas, |id| inner.is_alive(id))?;
     let command = encode(Command::AddPartitions(AddPartitionsCommand {
         topic_id: topic.id.to_wire(),
         partitions: request.partitions,
-        placement: lists(placed.map_err(|problem| not_placed(problem, &now))?),
+        placement: lists(placed),
         halve_key_ranges: true,
     }));
-    let decided = decide(proposer, command, &mut view).await?;
+    let decided = decide(&inner.proposer, command, &mut view).await?;
     let grown = view.borrow().topics_by_id.get(&topic.id).cloned();
     let Some(grown) = grown else {
         let text = format!(

@@ -39,15 +39,20 @@ pub(super) async fn connect(address: &str) -> Channel {
 /// The brokers of one cluster; `None` while one is stopped.
 pub(super) struct TestCluster {
     pub(super) brokers: Vec<Option<Broker>>,
-    configs: Vec<Config>,
+    pub(super) configs: Vec<Config>,
     _dir: TempDir,
 }
 
 impl TestCluster {
     /// Three brokers, formed and ready. `adjust` changes the settings of each before it starts.
     pub(super) async fn start(adjust: impl Fn(usize, &mut Config)) -> Self {
+        Self::of_size(3, adjust).await
+    }
+
+    /// As [`start`](Self::start), with another number of brokers.
+    pub(super) async fn of_size(brokers: u32, adjust: impl Fn(usize, &mut Config)) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let ports: Vec<u16> = (0..3).map(|_| free_port()).collect();
+        let ports: Vec<u16> = (0..brokers).map(|_| free_port()).collect();
         let seeds: Vec<String> = ports
             .iter()
             .map(|port| format!("127.0.0.1:{port}"))
@@ -59,7 +64,7 @@ impl TestCluster {
                 listen: address.clone(),
                 http: String::new(),
                 seeds: seeds.clone(),
-                expect: 3,
+                expect: brokers,
                 ..Config::default()
             };
             adjust(at, &mut config);

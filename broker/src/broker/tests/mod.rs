@@ -5,5 +5,6 @@ mod following;
 mod groups;
 mod groups_topic;
 mod partitions;
+mod placement;
 mod settings;
 mod stopping;

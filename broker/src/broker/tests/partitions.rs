@@ -9,7 +9,6 @@ use qute_proto::v1::{
 use tokio_stream::StreamExt as _;
 
 use super::cluster::{TestCluster, connect};
-use crate::Config;
 use crate::records::replica::Replica;
 use crate::records::testing::batch;
 use crate::wait::{LONG, found, until};
@@ -133,20 +132,19 @@ async fn partitions_that_can_not_be_added_are_refused_finally() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn broker_opens_no_more_replicas_than_it_may() {
-    // One of the three is that of `__cluster`.
-    let limit = |at, config: &mut Config| {
-        if at == 0 {
-            config.replicas_max = 3;
-        }
-    };
-    let cluster = TestCluster::start(limit).await;
+    let mut cluster = TestCluster::start(|_, _| {}).await;
     cluster.create_topic("t", 4).await;
+    cluster.abort(0).await;
+    // One of the three is that of `__cluster`.
+    cluster.configs[0].replicas_max = 3;
+    cluster.restart(0).await;
     let names_the_limit = |wait: &String| wait.contains("`replicas_max`");
     until("a replica that waits", || {
         cluster.broker(0).waits().iter().any(names_the_limit)
     })
     .await;
     let open = |at: usize| cluster.broker(at).replicas.all::<Replica>().len();
+    until("the others to open", || open(0) >= 2).await;
     assert_eq!((open(0), open(1), open(2)), (2, 4, 4));
     cluster.shutdown().await;
 }

@@ -11,10 +11,14 @@
 //! | `report.rs` | what a broker tells about itself |
 //! | `contact.rs` | which brokers are new, out of reach, lost or replaced (pure) |
 //! | `overview.rs` | which partitions are not as they shall be, since when (pure) |
+//! | `failures.rs` | which failed and damaged replicas are replaced (pure) |
+//! | `progress.rs` | which moves are stalled, and which are cancelled (pure) |
 
 mod contact;
+mod failures;
 mod overview;
 pub mod plan;
+mod progress;
 pub mod report;
 pub mod voters;
 
@@ -22,9 +26,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::StreamExt as _;
-use futures::stream::FuturesUnordered;
-use qute_proto::ids::{BrokerId, PartitionId, ReplicaId};
+use qute_proto::ids::{BrokerId, PartitionId};
 use qute_proto::internal::cluster_command::Command;
 use qute_proto::internal::{
     DrainBrokerCommand, PartitionTarget, RemoveBrokerCommand, ReportRequest, SetTargetsCommand,
@@ -34,11 +36,16 @@ use qute_raft::RaftReplica;
 use tokio::time::Instant;
 
 use self::contact::Contacts;
+use self::failures::{Failures, ReplicaFaults};
 use self::overview::{Reports, Troubles};
-use self::plan::{Balance, BrokerCondition, PlannedMove, Situation, plan, plan_balance};
+use self::plan::{
+    Balance, BrokerCondition, PlacementPlan, PlannedMove, Situation, plan, plan_balance,
+};
+use self::progress::Progress;
+use super::admission::Admission;
+use super::capacity::{self, Capacities};
 use super::facade::Inner;
 use super::features;
-use super::reconciler::placements;
 use super::view::ClusterView;
 
 /// How often the controller looks at the cluster.
@@ -49,13 +56,6 @@ const REPORT_DEADLINE: Duration = Duration::from_secs(2);
 /// A new controller waits so long for brokers that do not report.
 const FIRST_REPORTS: Duration = Duration::from_secs(15);
 const DECIDE_DEADLINE: Duration = Duration::from_secs(5);
-/// A move that has made no progress for so long is cancelled.
-const STALLED_AFTER: Duration = Duration::from_secs(600);
-/// The same if a broker that shall get a replica is out of reach.
-const ABANDONED_AFTER: Duration = Duration::from_secs(60);
-/// The partition is then left alone for so long, doubled each time.
-const POSTPONED_FOR: Duration = Duration::from_secs(600);
-const POSTPONED_MAX: Duration = Duration::from_secs(7200);
 
 /// What the controller knows about the cluster. Only the controller has it.
 #[derive(Clone, Debug, Default)]
@@ -65,24 +65,35 @@ pub struct Overview {
     /// What keeps it from placing replicas as they shall be.
     pub waits: Vec<String>,
     brokers: BTreeMap<BrokerId, BrokerCondition>,
-    bytes: Arc<BTreeMap<PartitionId, u64>>,
-    failed: BTreeSet<ReplicaId>,
+    pub(super) capacities: Capacities,
+    pub(super) bytes: Arc<BTreeMap<PartitionId, u64>>,
+    faults: ReplicaFaults,
     leaderless: BTreeSet<PartitionId>,
 }
 
 impl Overview {
-    /// All moves that spread the replicas evenly.
-    #[must_use]
-    pub fn plan_balance(&self, view: &ClusterView) -> Vec<PlannedMove> {
-        // Somebody wants it now. New brokers count, and the reports about leaders are some seconds old.
+    /// All moves that spread the replicas over the racks, and evenly.
+    pub(super) fn plan_balance(
+        &self,
+        admission: &Admission<'_>,
+        is_alive: impl Fn(BrokerId) -> bool,
+    ) -> Vec<PlannedMove> {
+        // Somebody wants it now. New brokers count, and the reports about leaders and openings are some seconds old.
         let mut brokers = self.brokers.clone();
-        brokers.values_mut().for_each(|it| it.is_new = false);
+        for broker in admission.view.brokers.values().filter(|it| it.registered) {
+            let condition = brokers.entry(broker.id).or_default();
+            (condition.is_alive, condition.is_new) = (is_alive(broker.id), false);
+        }
+        set_capacities(&mut brokers, &admission.capacities);
+        let mut faults = self.faults.clone();
+        faults.closed.clone_from(&self.faults.failed);
         plan_balance(Situation {
-            view,
+            view: &admission.view,
             brokers: &brokers,
-            bytes: &self.bytes,
-            failed: &self.failed,
+            bytes: &admission.sizes,
+            faults: &faults,
             leaderless: &BTreeSet::new(),
+            stalled: &BTreeSet::new(),
             postponed: &BTreeSet::new(),
             balance: Balance::UntilEven,
             is_limited: false,
@@ -90,19 +101,14 @@ impl Overview {
     }
 }
 
-/// A move that is under way.
-#[derive(Clone, Copy, Debug)]
-struct MoveProgress {
-    version: u64,
-    copied_bytes: u64,
-    since: Instant,
-}
-
-/// A partition whose move was cancelled.
-#[derive(Clone, Copy, Debug)]
-struct Postponed {
-    until: Instant,
-    next: Duration,
+fn set_capacities(brokers: &mut BTreeMap<BrokerId, BrokerCondition>, capacities: &Capacities) {
+    for (id, condition) in brokers {
+        if let Some(capacity) = capacities.0.get(id) {
+            condition.available_bytes = capacity.available_bytes;
+            condition.room_bytes = capacities.room_bytes(capacity);
+            condition.replicas_max = capacity.replicas_max;
+        }
+    }
 }
 
 pub(super) struct Planner {
@@ -113,9 +119,8 @@ pub(super) struct Planner {
     reported_at: Option<Instant>,
     reports: Reports,
     bytes: Arc<BTreeMap<PartitionId, u64>>,
-    failed_since: BTreeMap<ReplicaId, Instant>,
-    progress: BTreeMap<PartitionId, MoveProgress>,
-    postponed: BTreeMap<PartitionId, Postponed>,
+    failures: Failures,
+    progress: Progress,
     troubles: Troubles,
     is_balancing: bool,
 }
@@ -150,9 +155,8 @@ impl Planner {
             reported_at: None,
             reports: Reports::default(),
             bytes: Arc::default(),
-            failed_since: BTreeMap::new(),
-            progress: BTreeMap::new(),
-            postponed: BTreeMap::new(),
+            failures: Failures::default(),
+            progress: Progress::default(),
             troubles: Troubles::default(),
             is_balancing: false,
         }
@@ -168,22 +172,20 @@ impl Planner {
         if self.reported_at.is_none_or(is_due) {
             self.reported_at = Some(now);
             self.ask_for_reports(&view).await;
-            self.note_failures(now);
+            self.failures
+                .note(&self.reports.replicas, self.inner.lost_after, now);
         }
         let directory = &self.inner.directory;
         let is_alive = |id| directory.broker_state(id) != v1::BrokerState::Dead;
         let mut brokers = self.contacts.look(&view, is_alive, now);
-        for (id, condition) in &mut brokers {
-            if let Some(report) = self.reports.brokers.get(id) {
-                condition.available_bytes = report.available_bytes;
-                condition.replicas_max = report.replicas_max;
-            }
-        }
+        self.reports.forget_dead(&view, is_alive);
+        set_capacities(&mut brokers, &self.reports.capacities);
         let mut overview = Overview {
             partitions: self.troubles.look(&view, &self.reports, directory),
             waits: Vec::new(),
             bytes: Arc::clone(&self.bytes),
-            failed: self.failed(now),
+            capacities: self.reports.capacities.clone(),
+            faults: self.failures.faults.clone(),
             leaderless: self.reports.leaderless(&view),
             brokers,
         };
@@ -192,53 +194,21 @@ impl Planner {
             voters::change(&self.raft, &view, &overview.brokers).await;
             self.drain_given_up(&view).await;
             self.remove_replaced(&view, &overview.brokers).await;
-            self.cancel_stalled(&view, &overview.brokers, now).await;
+            self.cancel_stalled(&view, &overview, now).await;
             self.place(&view, &mut overview, now).await;
         }
         self.inner.overview.send_replace(Some(Arc::new(overview)));
     }
 
     async fn ask_for_reports(&mut self, view: &ClusterView) {
-        let inner = &self.inner;
-        let others = view.brokers.values().filter(|it| it.id != inner.me_id());
-        let asked: FuturesUnordered<_> = others
-            .map(async |broker| {
-                let address = inner.directory.addresses.get(broker.id);
-                let address =
-                    address.map_or_else(|| broker.peer_address.clone(), |it| it.peer_address);
-                let report =
-                    inner
-                        .calls
-                        .report(&address, ReportRequest::default(), REPORT_DEADLINE);
-                (broker.id, report.await)
-            })
-            .collect();
-        let answers: Vec<_> = asked.collect().await;
-        let mut reports = vec![(inner.me_id(), inner.report())];
-        for (broker, answer) in answers {
-            match answer {
-                Ok(report) => reports.push((broker, report)),
-                Err(error) => tracing::debug!(%broker, %error, "a broker did not report"),
-            }
-        }
+        let all: Vec<BrokerId> = view.brokers.keys().copied().collect();
+        let request = ReportRequest::default();
+        let reports = self
+            .inner
+            .ask_for_reports(view, &all, request, REPORT_DEADLINE)
+            .await;
         self.reports.update(view, reports);
-        self.bytes = Arc::new(self.reports.sizes());
-    }
-
-    /// A failed replica is opened again and again, and has not recovered before that succeeds.
-    fn note_failures(&mut self, now: Instant) {
-        let replicas = &self.reports.replicas;
-        let is_open = |id: &ReplicaId| replicas.get(id).is_none_or(|it| it.open);
-        self.failed_since.retain(|id, _| !is_open(id));
-        for (id, _) in replicas.iter().filter(|(_, it)| it.failed) {
-            self.failed_since.entry(*id).or_insert(now);
-        }
-    }
-
-    fn failed(&self, now: Instant) -> BTreeSet<ReplicaId> {
-        let is_old = |since: &Instant| now.duration_since(*since) >= self.inner.lost_after;
-        let failed = self.failed_since.iter().filter(|(_, since)| is_old(since));
-        failed.map(|(id, _)| *id).collect()
+        self.bytes = Arc::new(capacity::sizes(self.reports.replicas.values()));
     }
 
     /// S24: brokers that a forced recovery has given up shall have no replicas. Only the brokers that were recovered know them.
@@ -279,61 +249,15 @@ impl Planner {
     }
 
     /// Makes the present replicas the target of moves that get nowhere.
-    async fn cancel_stalled(
-        &mut self,
-        view: &ClusterView,
-        brokers: &BTreeMap<BrokerId, BrokerCondition>,
-        now: Instant,
-    ) {
-        let mut targets = Vec::new();
-        let known = std::mem::take(&mut self.progress);
-        self.postponed.retain(|_, it| now < it.until + it.next);
-        for (partition, _, placement) in placements(view) {
-            let is_moving = !placement.target.is_empty() && placement.target != placement.replicas;
-            if !is_moving {
-                continue;
-            }
-            let copies = self.reports.copies(placement);
-            let copied_bytes = copies.iter().map(|copy| copy.copied_bytes).sum();
-            let progress = known
-                .get(&partition)
-                .copied()
-                .filter(|it| it.version == placement.version && it.copied_bytes == copied_bytes);
-            let progress = progress.unwrap_or(MoveProgress {
-                version: placement.version,
-                copied_bytes,
-                since: now,
-            });
-            self.progress.insert(partition, progress);
-            let is_alive = |id| brokers.get(&id).is_some_and(|it| it.is_alive);
-            let can_go_on = placement.target.iter().all(|it| is_alive(it.broker));
-            let limit = match can_go_on {
-                true => STALLED_AFTER,
-                false => ABANDONED_AFTER,
-            };
-            if now.duration_since(progress.since) < limit {
-                continue;
-            }
-            let postponed = self.postponed.entry(partition).or_insert(Postponed {
-                until: now,
-                next: POSTPONED_FOR,
-            });
-            // Another broker can take the replica at once.
-            if can_go_on {
-                postponed.until = now + postponed.next;
-                postponed.next = (postponed.next * 2).min(POSTPONED_MAX);
-            }
+    async fn cancel_stalled(&mut self, view: &ClusterView, overview: &Overview, now: Instant) {
+        let is_alive = |id| overview.brokers.get(&id).is_some_and(|it| it.is_alive);
+        let (reports, leaderless) = (&self.reports, &overview.leaderless);
+        let targets = self.progress.look(view, reports, leaderless, is_alive, now);
+        for target in &targets {
             tracing::warn!(
-                partition = view.name_of(partition),
-                copied_bytes,
+                partition = view.name_of(target.partition),
                 "a move of replicas makes no progress and is cancelled"
             );
-            targets.push(PlannedMove {
-                partition,
-                version: placement.version,
-                brokers: placement.replicas.iter().map(|it| it.broker).collect(),
-                renewed: Vec::new(),
-            });
         }
         self.set_targets(targets).await;
     }
@@ -347,34 +271,44 @@ impl Planner {
         {
             return;
         }
-        let postponed = self.postponed.iter().filter(|(_, it)| now < it.until);
-        let postponed = postponed.map(|(partition, _)| *partition).collect();
+        let mut planned = self.plan(view, overview, now);
+        // The reports are some seconds old. Moves are planned again with the room that there is at present.
+        if !planned.moves.is_empty()
+            && let Ok(admission) = self.inner.admit().await
+        {
+            set_capacities(&mut overview.brokers, &admission.capacities);
+            overview.bytes = Arc::new(admission.sizes.clone());
+            planned = self.plan(&admission.view, overview, now);
+            for one in &planned.moves {
+                tracing::info!(
+                    partition = admission.view.name_of(one.partition),
+                    brokers = ?one.brokers,
+                    "replicas will be moved"
+                );
+            }
+            self.set_targets(planned.moves).await;
+        }
+        self.is_balancing = planned.is_balancing || (self.is_balancing && planned.is_moving);
+        overview.waits.extend(planned.waits);
+    }
+
+    fn plan(&self, view: &ClusterView, overview: &Overview, now: Instant) -> PlacementPlan {
         let balance = match self.contacts.are_settled(now) {
             false => Balance::Never,
             true if self.is_balancing => Balance::UntilEven,
             true => Balance::IfUneven,
         };
-        let planned = plan(Situation {
+        plan(Situation {
             view,
             brokers: &overview.brokers,
             bytes: &overview.bytes,
-            failed: &overview.failed,
+            faults: &overview.faults,
             leaderless: &overview.leaderless,
-            postponed: &postponed,
+            stalled: &self.progress.stalled(now),
+            postponed: &self.progress.postponed(now),
             balance,
             is_limited: true,
-        });
-        let is_moving = placements(view).any(|(_, _, it)| !it.target.is_empty());
-        self.is_balancing = planned.is_balancing || (self.is_balancing && is_moving);
-        overview.waits.extend(planned.waits);
-        for one in &planned.moves {
-            tracing::info!(
-                partition = view.name_of(one.partition),
-                brokers = ?one.brokers,
-                "replicas will be moved"
-            );
-        }
-        self.set_targets(planned.moves).await;
+        })
     }
 
     async fn set_targets(&self, moves: Vec<PlannedMove>) {

@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use qute_proto::ids::{BrokerId, PartitionId, ReplicaId, TopicId};
+use qute_proto::ids::{BrokerId, PartitionId, ReplicaId};
 use qute_proto::internal::{ReplicaReport, ReportResponse};
 use qute_proto::v1::{BrokerState, PartitionStatus, ReplicaCopy};
 
+use super::super::capacity::Capacities;
 use super::super::reconciler::placements;
 use super::super::view::{ClusterView, PlacedReplica, Placement};
 use crate::directory::Directory;
@@ -19,12 +20,14 @@ pub(super) struct Reports {
     /// Without their replicas.
     pub(super) brokers: BTreeMap<BrokerId, ReportResponse>,
     pub(super) replicas: BTreeMap<ReplicaId, ReplicaReport>,
+    pub(super) capacities: Capacities,
 }
 
 impl Reports {
     /// Takes new reports. Those of brokers that did not answer stay.
     pub(super) fn update(&mut self, view: &ClusterView, reports: Vec<(BrokerId, ReportResponse)>) {
         for (broker, mut report) in reports {
+            self.capacities.0.insert(broker, (&report).into());
             let replicas = std::mem::take(&mut report.replicas).into_iter();
             self.replicas
                 .extend(replicas.map(|it| (ReplicaId(it.replica_id), it)));
@@ -36,17 +39,21 @@ impl Reports {
         self.replicas.retain(|id, _| placed.contains(id));
     }
 
-    /// The size of each partition: that of its largest replica.
-    pub(super) fn sizes(&self) -> BTreeMap<PartitionId, u64> {
-        let mut sizes: BTreeMap<PartitionId, u64> = BTreeMap::new();
-        for replica in self.replicas.values() {
-            if let Some(topic) = TopicId::from_wire(&replica.topic_id) {
-                let partition = replica.partition;
-                let size = sizes.entry(PartitionId { topic, partition }).or_default();
-                *size = replica.bytes.max(*size);
-            }
+    /// A dead broker leads nothing and has no room, whatever it reported last.
+    pub(super) fn forget_dead(&mut self, view: &ClusterView, is_alive: impl Fn(BrokerId) -> bool) {
+        let dead: Vec<&BrokerId> = view.brokers.keys().filter(|id| !is_alive(**id)).collect();
+        self.capacities
+            .0
+            .retain(|id, _| view.brokers.contains_key(id) && !dead.contains(&id));
+        if dead.is_empty() {
+            return;
         }
-        sizes
+        let placed = placements(view).flat_map(|(_, _, it)| it.all());
+        for replica in placed.filter(|it| dead.contains(&&it.broker)) {
+            self.replicas
+                .entry(replica.replica)
+                .and_modify(|it| it.leads = false);
+        }
     }
 
     /// Partitions that no broker has reported to lead.

@@ -5,19 +5,25 @@
 //! 1. Replicas that are lost or have failed are replaced, those of partitions with the fewest live replicas first.
 //! 2. Partitions get the number of replicas that they shall have.
 //! 3. Replicas leave brokers that shall have none.
-//! 4. Replicas are spread evenly, by number, then by bytes.
+//! 4. The replicas of each partition are spread over the racks.
+//! 5. Replicas are spread evenly, by number, then by bytes.
+//!
+//! A move that is stuck counts for none of the limits, so it holds up no other one.
 
-use std::cmp::Reverse;
+mod balance;
+mod racks;
+mod repair;
+
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeInclusive;
 
-use qute_proto::ids::{BrokerId, PartitionId, ReplicaId, TopicId};
+use qute_proto::ids::{BrokerId, PartitionId, TopicId};
 use qute_proto::v1::Drain;
 
 use super::super::placement;
 use super::super::reconciler::placements;
 use super::super::settings::TopicSettings;
 use super::super::view::{ClusterView, PlacedReplica, Placement};
+use super::failures::ReplicaFaults;
 
 /// Partitions whose replicas are moved at the same time.
 const MOVES_MAX: usize = 16;
@@ -37,6 +43,8 @@ pub struct BrokerCondition {
     pub is_replaced: bool,
     /// What records can still use of its disk.
     pub available_bytes: u64,
+    /// New replicas have to be smaller than this in sum.
+    pub room_bytes: u64,
     /// It accepts no more replicas than these.
     pub replicas_max: u64,
 }
@@ -61,11 +69,13 @@ pub struct Situation<'a> {
     pub brokers: &'a BTreeMap<BrokerId, BrokerCondition>,
     /// The size of each partition.
     pub bytes: &'a BTreeMap<PartitionId, u64>,
-    /// Replicas that have not worked for a while.
-    pub failed: &'a BTreeSet<ReplicaId>,
+    /// The replicas with which something is wrong.
+    pub faults: &'a ReplicaFaults,
+    /// Partitions whose move makes no progress.
+    pub stalled: &'a BTreeSet<PartitionId>,
     /// Partitions without a leader: their members cannot be changed.
     pub leaderless: &'a BTreeSet<PartitionId>,
-    /// Partitions that are left alone.
+    /// Partitions that are left alone, unless a replica has to be replaced.
     pub postponed: &'a BTreeSet<PartitionId>,
     /// Whether to spread replicas evenly.
     pub balance: Balance,
@@ -95,20 +105,15 @@ pub struct PlacementPlan {
     pub waits: Vec<String>,
     /// Replicas are being spread evenly, and more moves follow.
     pub is_balancing: bool,
-}
-
-/// Why a partition needs other replicas. The first ones come first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Reason {
-    /// A replica is lost or has failed. The number of those that are left.
-    Replace(usize),
-    Resize,
-    Drain,
+    /// Moves are under way that are not stuck.
+    pub is_moving: bool,
 }
 
 #[derive(Clone, Debug, Default)]
 struct Load {
     replicas: u64,
+    /// Those that are moving away, too.
+    open_replicas: u64,
     leaders: u64,
     bytes: u64,
     of_topic: BTreeMap<TopicId, u64>,
@@ -119,6 +124,7 @@ struct Load {
 
 static NO_LOAD: Load = Load {
     replicas: 0,
+    open_replicas: 0,
     leaders: 0,
     bytes: 0,
     of_topic: BTreeMap::new(),
@@ -126,36 +132,16 @@ static NO_LOAD: Load = Load {
     expected_bytes: 0,
 };
 
-/// What is spread evenly.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Measure {
-    Replicas,
-    Bytes,
-}
-
-impl Measure {
-    fn of(self, load: &Load) -> u64 {
-        match self {
-            Self::Replicas => load.replicas,
-            Self::Bytes => load.bytes,
-        }
-    }
-
-    /// How far a broker may be from the mean, if a tenth of the mean is not more.
-    fn tolerated(self) -> u64 {
-        match self {
-            Self::Replicas => 2,
-            Self::Bytes => 1 << 30,
-        }
-    }
-}
-
 struct Planning<'a> {
     situation: Situation<'a>,
     loads: BTreeMap<BrokerId, Load>,
     moving: usize,
     /// Partitions that have a target, or get one now.
     chosen: BTreeSet<PartitionId>,
+    /// Those whose move cannot go on at present.
+    stuck: BTreeSet<PartitionId>,
+    /// What partitions wait for: how many, and one of them.
+    waits: BTreeMap<String, (usize, PartitionId)>,
     plan: PlacementPlan,
 }
 
@@ -163,22 +149,25 @@ struct Planning<'a> {
 #[must_use]
 pub fn plan(situation: Situation<'_>) -> PlacementPlan {
     let mut planning = Planning::new(situation);
+    planning.check_racks();
     if let Some(wait) = network_fault(&situation) {
         planning.plan.waits.push(wait);
-        return planning.plan;
+        return planning.into_plan();
     }
     planning.repair();
+    planning.spread_over_racks();
     if planning.moving == 0 {
         planning.balance();
     }
-    planning.plan
+    planning.into_plan()
 }
 
-/// Plans only moves that spread the replicas evenly.
+/// Plans only moves that spread the replicas over the racks, and evenly.
 #[must_use]
 pub fn plan_balance(situation: Situation<'_>) -> Vec<PlannedMove> {
     let mut planning = Planning::new(situation);
     if network_fault(&situation).is_none() {
+        planning.spread_over_racks();
         planning.balance();
     }
     planning.plan.moves
@@ -228,6 +217,10 @@ fn network_fault(situation: &Situation<'_>) -> Option<String> {
     })
 }
 
+fn brokers_of(replicas: &[PlacedReplica]) -> Vec<BrokerId> {
+    replicas.iter().map(|it| it.broker).collect()
+}
+
 impl<'a> Planning<'a> {
     fn new(situation: Situation<'a>) -> Self {
         let mut planning = Self {
@@ -235,20 +228,64 @@ impl<'a> Planning<'a> {
             loads: BTreeMap::new(),
             moving: 0,
             chosen: BTreeSet::new(),
+            stuck: BTreeSet::new(),
+            waits: BTreeMap::new(),
             plan: PlacementPlan::default(),
         };
         for (partition, _, placement) in placements(situation.view) {
-            let brokers: Vec<BrokerId> = placement.wanted().iter().map(|it| it.broker).collect();
-            planning.add(partition, &brokers);
+            planning.add(partition, &brokers_of(placement.wanted()));
+            for replica in placement.one_per_broker() {
+                planning
+                    .loads
+                    .entry(replica.broker)
+                    .or_default()
+                    .open_replicas += 1;
+            }
             if !placement.target.is_empty() {
-                planning.moving += 1;
-                planning.chosen.insert(partition);
-                let present: Vec<BrokerId> =
-                    placement.replicas.iter().map(|it| it.broker).collect();
-                planning.receive(partition, &present, &brokers);
+                planning.count_move(partition, placement);
             }
         }
         planning
+    }
+
+    /// Counts a move that is under way.
+    fn count_move(&mut self, partition: PartitionId, placement: &Placement) {
+        let mut new = placement.target.clone();
+        new.retain(|it| !placement.replicas.contains(it));
+        let obstacle = if self.situation.leaderless.contains(&partition) {
+            Some("a move that waits for a leader: most of the replicas have to run")
+        } else if new.iter().any(|it| !self.condition(it.broker).is_alive) {
+            Some("a move to a broker that cannot be reached")
+        } else if self.situation.stalled.contains(&partition) {
+            Some("a move that makes no progress: look at the faults of the brokers")
+        } else {
+            None
+        };
+        if let Some(obstacle) = obstacle {
+            self.wait(partition, obstacle);
+            self.stuck.insert(partition);
+        }
+        self.begin(partition, &brokers_of(&new), obstacle.is_none());
+    }
+
+    /// Notes what a partition has that it should not.
+    fn wait(&mut self, partition: PartitionId, what: &str) {
+        self.waits
+            .entry(what.to_owned())
+            .or_insert((0, partition))
+            .0 += 1;
+    }
+
+    fn into_plan(mut self) -> PlacementPlan {
+        for (what, (count, example)) in self.waits {
+            let example = self.situation.view.name_of(example);
+            self.plan.waits.push(match count {
+                1 => format!("{example} has {what}"),
+                _ => format!("{count} partitions, such as {example}, have {what}"),
+            });
+        }
+        self.plan.is_moving = self.moving > 0;
+        self.plan
     }
 
     fn bytes(&self, partition: PartitionId) -> u64 {
@@ -280,13 +317,16 @@ impl<'a> Planning<'a> {
         }
     }
 
-    fn receive(&mut self, partition: PartitionId, present: &[BrokerId], wanted: &[BrokerId]) {
+    /// A move that is not active keeps only the space that it will need.
+    fn begin(&mut self, partition: PartitionId, receivers: &[BrokerId], is_active: bool) {
         let bytes = self.bytes(partition);
-        for broker in wanted.iter().filter(|it| !present.contains(it)) {
+        for broker in receivers {
             let load = self.loads.entry(*broker).or_default();
-            load.receiving += 1;
+            load.receiving += usize::from(is_active);
             load.expected_bytes += bytes;
         }
+        self.moving += usize::from(is_active);
+        self.chosen.insert(partition);
     }
 
     fn load(&self, broker: BrokerId) -> &Load {
@@ -308,12 +348,22 @@ impl<'a> Planning<'a> {
             && view.drain(broker) == Drain::Unspecified
     }
 
-    fn can_receive(&self, broker: BrokerId, partition: PartitionId) -> bool {
+    /// Whether a broker has room for a replica of the partition.
+    fn can_take(&self, broker: BrokerId, partition: PartitionId) -> bool {
         let (condition, load) = (self.condition(broker), self.load(broker));
+        let needed = load.expected_bytes + self.bytes(partition);
         self.is_used(broker)
-            && load.replicas < condition.replicas_max
-            && (!self.situation.is_limited || load.receiving < RECEIVED_MAX)
-            && load.expected_bytes + self.bytes(partition) <= condition.available_bytes
+            && load.open_replicas < condition.replicas_max
+            && needed <= condition.available_bytes
+            && needed < condition.room_bytes
+    }
+
+    fn is_busy(&self, broker: BrokerId) -> bool {
+        self.situation.is_limited && self.load(broker).receiving >= RECEIVED_MAX
+    }
+
+    fn can_receive(&self, broker: BrokerId, partition: PartitionId) -> bool {
+        self.can_take(broker, partition) && !self.is_busy(broker)
     }
 
     fn rack(&self, broker: BrokerId) -> &'a str {
@@ -334,153 +384,23 @@ impl<'a> Planning<'a> {
         !self.situation.is_limited || self.moving < MOVES_MAX
     }
 
-    fn is_good(&self, replica: &PlacedReplica) -> bool {
-        let is_lost = self.condition(replica.broker).is_lost;
-        !is_lost && !self.situation.failed.contains(&replica.replica)
+    fn runs(&self, replica: &PlacedReplica) -> bool {
+        let closed = &self.situation.faults.closed;
+        self.condition(replica.broker).is_alive && !closed.contains(&replica.replica)
     }
 
-    /// Why a partition needs other replicas. `None`: it does not.
-    fn reason(&self, settings: &TopicSettings, placement: &Placement) -> Option<Reason> {
-        let view = self.situation.view;
-        let replicas = &placement.replicas;
-        let good = replicas.iter().filter(|it| self.is_good(it)).count();
-        if good < replicas.len() {
-            return Some(Reason::Replace(good));
-        }
-        if wanted_replicas(view, settings, replicas.len()) != replicas.len() {
-            return Some(Reason::Resize);
-        }
-        let is_drained = |broker| view.drain(broker) == Drain::Replicas;
-        let drained = replicas.iter().any(|it| is_drained(it.broker));
-        drained.then_some(Reason::Drain)
+    fn is_whole(&self, replica: &PlacedReplica) -> bool {
+        self.runs(replica) && !self.situation.faults.damaged.contains(&replica.replica)
     }
 
-    /// Whether the members of the group can be changed now.
-    fn can_change(&self, partition: PartitionId, placement: &Placement) -> bool {
+    /// Whether the partition can be given a move that it does not need to stay available.
+    fn can_spread(&self, partition: PartitionId, placement: &Placement) -> bool {
         // S10: the first placement is changed only after it has had a leader.
         placement.initialized
             && !self.situation.leaderless.contains(&partition)
             && !self.situation.postponed.contains(&partition)
             && !self.chosen.contains(&partition)
-    }
-
-    /// Moves that are needed.
-    fn repair(&mut self) {
-        let view = self.situation.view;
-        let mut needed: Vec<(Reason, PartitionId, &TopicSettings, &Placement)> = Vec::new();
-        for (partition, settings, placement) in placements(view) {
-            if self.can_change(partition, placement)
-                && let Some(reason) = self.reason(settings, placement)
-            {
-                needed.push((reason, partition, settings, placement));
-            }
-        }
-        needed.sort_by_key(|(reason, partition, ..)| (*reason, *partition));
-        let mut stuck: BTreeMap<&str, (usize, PartitionId)> = BTreeMap::new();
-        for (reason, partition, settings, placement) in needed {
-            if !self.has_room() {
-                break;
-            }
-            let present = placement.replicas.len();
-            let wanted = wanted_replicas(view, settings, present);
-            let mut chosen = self.choose_or_renew(partition, placement, wanted);
-            if chosen.is_none() && reason != Reason::Resize {
-                // There are too few brokers for a larger number.
-                chosen = self.choose_or_renew(partition, placement, present);
-            }
-            if let Some((brokers, renewed)) = chosen {
-                self.decide(partition, placement, brokers, renewed);
-                continue;
-            }
-            let why = match reason {
-                Reason::Replace(_) => "a replica that is lost or has failed",
-                Reason::Resize => "too few replicas",
-                Reason::Drain => "a replica on a broker that shall have none",
-            };
-            stuck.entry(why).or_insert((0, partition)).0 += 1;
-        }
-        for (why, (count, example)) in stuck {
-            let example = view.name_of(example);
-            let partitions = match count {
-                1 => format!("{example} has"),
-                _ => format!("{count} partitions, such as {example}, have"),
-            };
-            self.plan.waits.push(format!(
-                "{partitions} {why}, and no other broker can take one now: start another broker, or free space"
-            ));
-        }
-    }
-
-    /// `width` brokers, and those of them whose failed replica is replaced where it is.
-    fn choose_or_renew(
-        &self,
-        partition: PartitionId,
-        placement: &Placement,
-        width: usize,
-    ) -> Option<(Vec<BrokerId>, Vec<BrokerId>)> {
-        let mut brokers = self.choose(partition, placement, width);
-        let mut renewed = self.renewable(partition, placement, &brokers);
-        renewed.truncate(width.saturating_sub(brokers.len()));
-        brokers.extend(&renewed);
-        (brokers.len() == width).then_some((brokers, renewed))
-    }
-
-    /// Keeps what is good, and adds brokers with few replicas, in as many racks as possible.
-    fn choose(&self, partition: PartitionId, placement: &Placement, width: usize) -> Vec<BrokerId> {
-        let view = self.situation.view;
-        let stays =
-            |it: &&PlacedReplica| self.is_good(it) && view.drain(it.broker) != Drain::Replicas;
-        let mut brokers: Vec<BrokerId> = placement
-            .replicas
-            .iter()
-            .filter(stays)
-            .map(|it| it.broker)
-            .collect();
-        while brokers.len() > width {
-            // Those that are alive stay: the others could not vote.
-            let needless = brokers.iter().copied().max_by_key(|it| {
-                let is_alive = self.condition(*it).is_alive;
-                (
-                    !is_alive,
-                    self.neighbours(*it, &brokers),
-                    self.load(*it).replicas,
-                )
-            });
-            brokers.retain(|it| Some(*it) != needless);
-        }
-        while brokers.len() < width {
-            let others = self.situation.brokers.keys().copied();
-            let has_replica = |broker| placement.all().iter().any(|it| it.broker == broker);
-            let others = others.filter(|it| !has_replica(*it) && !brokers.contains(it));
-            let able = others.filter(|it| self.can_receive(*it, partition));
-            let best = able.min_by_key(|it| {
-                let load = self.load(*it);
-                (
-                    self.neighbours(*it, &brokers),
-                    load.replicas,
-                    load.bytes,
-                    *it,
-                )
-            });
-            match best {
-                Some(best) => brokers.push(best),
-                None => break,
-            }
-        }
-        brokers
-    }
-
-    /// Brokers that can get a new replica in place of a failed one, because no other broker can.
-    fn renewable(
-        &self,
-        partition: PartitionId,
-        placement: &Placement,
-        chosen: &[BrokerId],
-    ) -> Vec<BrokerId> {
-        let failed = |it: &&PlacedReplica| self.situation.failed.contains(&it.replica);
-        let brokers = placement.replicas.iter().filter(failed).map(|it| it.broker);
-        let can = |it: &BrokerId| !chosen.contains(it) && self.can_receive(*it, partition);
-        brokers.filter(can).collect()
+            && placement.replicas.iter().all(|it| self.is_whole(it))
     }
 
     fn decide(
@@ -490,7 +410,7 @@ impl<'a> Planning<'a> {
         brokers: Vec<BrokerId>,
         renewed: Vec<BrokerId>,
     ) {
-        let present: Vec<BrokerId> = placement.replicas.iter().map(|it| it.broker).collect();
+        let present = brokers_of(placement.wanted());
         self.remove(partition, &present);
         let mut brokers = brokers;
         // The preferred leader stays, unless another broker leads fewer partitions.
@@ -504,119 +424,19 @@ impl<'a> Planning<'a> {
         let first = first.or(fewest);
         brokers.sort_by_key(|it| Some(*it) != first);
         self.add(partition, &brokers);
-        self.receive(partition, &present, &brokers);
-        self.moving += 1;
-        self.chosen.insert(partition);
+        let mut receivers = brokers.clone();
+        receivers.retain(|it| placement.replica_on(*it).is_none());
+        for broker in &receivers {
+            self.loads.entry(*broker).or_default().open_replicas += 1;
+        }
+        receivers.extend(&renewed);
+        self.begin(partition, &receivers, true);
         self.plan.moves.push(PlannedMove {
             partition,
             version: placement.version,
             brokers,
             renewed,
         });
-    }
-
-    /// Moves that only spread replicas evenly.
-    fn balance(&mut self) {
-        let brokers = self.situation.brokers.keys().copied();
-        let brokers: Vec<BrokerId> = brokers.filter(|it| self.is_used(*it)).collect();
-        let by_number = match self.situation.balance {
-            Balance::Never => return,
-            Balance::IfUneven => self.is_uneven(&brokers, Measure::Replicas),
-            Balance::UntilEven => true,
-        };
-        while by_number && self.has_room() && self.move_one(&brokers, Measure::Replicas) {
-            self.plan.is_balancing = true;
-        }
-        // Otherwise, moves by number and by bytes would undo each other.
-        if self.plan.is_balancing || self.is_uneven(&brokers, Measure::Replicas) {
-            return;
-        }
-        while self.has_room()
-            && self.is_uneven(&brokers, Measure::Bytes)
-            && self.move_one(&brokers, Measure::Bytes)
-        {}
-    }
-
-    fn is_uneven(&self, brokers: &[BrokerId], measure: Measure) -> bool {
-        let even = self.even(brokers, measure);
-        let mut counts = brokers.iter().map(|it| measure.of(self.load(*it)));
-        counts.any(|count| !even.contains(&count))
-    }
-
-    /// What a broker may have while all have about the same.
-    fn even(&self, brokers: &[BrokerId], measure: Measure) -> RangeInclusive<u64> {
-        let sum: u64 = brokers.iter().map(|it| measure.of(self.load(*it))).sum();
-        let mean = sum / u64::try_from(brokers.len()).unwrap_or(1).max(1);
-        let tolerated = measure.tolerated().max(mean / 10);
-        mean.saturating_sub(tolerated)..=mean + tolerated
-    }
-
-    /// Moves a replica from one of the brokers with the most to one of those with the fewest. `false`: none can be moved.
-    fn move_one(&mut self, brokers: &[BrokerId], measure: Measure) -> bool {
-        let numbers = self.even(brokers, Measure::Replicas);
-        let mut order = brokers.to_vec();
-        order.sort_by_key(|it| (measure.of(self.load(*it)), *it));
-        for from in order.iter().rev() {
-            for to in &order {
-                let (most, least) = (self.load(*from), self.load(*to));
-                let is_better = match measure {
-                    Measure::Replicas => most.replicas > least.replicas + 1,
-                    // The numbers stay even, so no replica is moved back.
-                    Measure::Bytes => {
-                        most.bytes > least.bytes
-                            && numbers.contains(&(most.replicas - 1))
-                            && numbers.contains(&(least.replicas + 1))
-                    }
-                };
-                if !is_better {
-                    continue;
-                }
-                if let Some((partition, placement)) = self.movable(*from, *to, measure) {
-                    let replicas = placement.replicas.iter().map(|it| it.broker);
-                    let brokers = replicas.map(|it| if it == *from { *to } else { it });
-                    self.decide(partition, placement, brokers.collect(), Vec::new());
-                    return true;
-                }
-            }
-        }
-        false
-    }
-
-    /// The partition whose move makes these two brokers most alike.
-    fn movable(
-        &self,
-        from: BrokerId,
-        to: BrokerId,
-        measure: Measure,
-    ) -> Option<(PartitionId, &'a Placement)> {
-        let (most, least) = (self.load(from), self.load(to));
-        let surplus = most.bytes.saturating_sub(least.bytes);
-        let is_movable = |partition: PartitionId, placement: &Placement| {
-            let mut others: Vec<BrokerId> = placement.replicas.iter().map(|it| it.broker).collect();
-            let has_replica = others.contains(&from) && !others.contains(&to);
-            others.retain(|it| *it != from);
-            let bytes = self.bytes(partition);
-            has_replica
-                && (measure == Measure::Replicas || (bytes > 0 && bytes < surplus))
-                && self.neighbours(to, &others) <= self.neighbours(from, &others)
-                && self.can_change(partition, placement)
-                && self.can_receive(to, partition)
-        };
-        let placements = placements(self.situation.view);
-        let candidates = placements.filter(|(partition, _, it)| is_movable(*partition, it));
-        let best = candidates.min_by_key(|(partition, ..)| {
-            let of_topic = |load: &Load| load.of_topic.get(&partition.topic).copied().unwrap_or(0);
-            // Those of a topic that is mostly on `from`.
-            let (here, there) = (of_topic(most), of_topic(least));
-            let distance = self.bytes(*partition).abs_diff(surplus / 2);
-            (
-                Reverse(here.saturating_sub(there)),
-                there,
-                distance,
-                *partition,
-            )
-        });
-        best.map(|(partition, _, placement)| (partition, placement))
     }
 }
 

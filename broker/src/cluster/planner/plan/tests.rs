@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use qute_proto::ids::ReplicaId;
 use qute_proto::partition::KeyRanges;
 
 use super::super::super::view::{RegisteredBroker, Topic};
@@ -9,12 +10,21 @@ use super::*;
 
 const TOPIC: TopicId = TopicId::GROUPS;
 
+fn partition(partition: u32) -> PartitionId {
+    PartitionId {
+        topic: TOPIC,
+        partition,
+    }
+}
+
 /// A cluster whose moves are done as soon as they are planned.
 struct Example {
     view: ClusterView,
     brokers: BTreeMap<BrokerId, BrokerCondition>,
     bytes: BTreeMap<PartitionId, u64>,
-    failed: BTreeSet<ReplicaId>,
+    faults: ReplicaFaults,
+    stalled: BTreeSet<PartitionId>,
+    postponed: BTreeSet<PartitionId>,
     leaderless: BTreeSet<PartitionId>,
     next_replica: u64,
 }
@@ -25,7 +35,9 @@ impl Example {
             view: ClusterView::default(),
             brokers: BTreeMap::new(),
             bytes: BTreeMap::new(),
-            failed: BTreeSet::new(),
+            faults: ReplicaFaults::default(),
+            stalled: BTreeSet::new(),
+            postponed: BTreeSet::new(),
             leaderless: BTreeSet::new(),
             next_replica: 1,
         };
@@ -45,7 +57,8 @@ impl Example {
         self.view.brokers.insert(BrokerId(id), Arc::new(broker));
         let condition = BrokerCondition {
             is_alive: true,
-            available_bytes: 1 << 40,
+            available_bytes: 1 << 50,
+            room_bytes: 1 << 50,
             replicas_max: 1000,
             ..BrokerCondition::default()
         };
@@ -99,9 +112,10 @@ impl Example {
             view: &self.view,
             brokers: &self.brokers,
             bytes: &self.bytes,
-            failed: &self.failed,
+            faults: &self.faults,
+            stalled: &self.stalled,
             leaderless: &self.leaderless,
-            postponed: &BTreeSet::new(),
+            postponed: &self.postponed,
             balance,
             is_limited: true,
         })
@@ -137,6 +151,38 @@ impl Example {
         placement.reach_target();
         let topic = Arc::clone(topic);
         self.view.topics.insert(topic.name.clone(), topic);
+    }
+
+    /// Begins a move that does not end.
+    fn set_target(&mut self, number: u32, brokers: &[u64]) {
+        let topic = self.view.topics_by_id.get_mut(&TOPIC).unwrap();
+        let placement = &mut Arc::make_mut(topic).partitions[number as usize];
+        let brokers: Vec<_> = brokers.iter().copied().map(BrokerId).collect();
+        placement.set_target(&brokers, &[], &mut self.next_replica);
+        let topic = Arc::clone(topic);
+        self.view.topics.insert(topic.name.clone(), topic);
+    }
+
+    /// The replica of the first partition on this broker runs, and cannot be repaired.
+    fn damage(&mut self, broker: u64) -> ReplicaId {
+        let placement = self.view.placement(partition(0)).unwrap();
+        let replica = placement.replica_on(BrokerId(broker)).unwrap().replica;
+        self.faults.damaged.insert(replica);
+        self.faults.failed.insert(replica);
+        replica
+    }
+
+    fn in_racks(racks: &[&str]) -> Self {
+        let mut example = Self::new(0);
+        for (id, rack) in (1..).zip(racks) {
+            example.add_broker(id, rack);
+        }
+        example
+    }
+
+    fn says(&self, text: &str) -> bool {
+        let waits = self.plan(Balance::Never).waits;
+        waits.iter().any(|it| it.contains(text))
     }
 
     fn placed(&self) -> Vec<Vec<u64>> {
@@ -212,14 +258,14 @@ fn replicas_of_a_lost_broker_are_replaced_the_weakest_partition_first() {
     example.topic(Some(3), &[&[1, 2, 3], &[1, 4, 5], &[2, 3, 4]]);
     example.lose(1);
     let failed = example.view.topics_by_id[&TOPIC].partitions[1].replicas[1];
-    example.failed.insert(failed.replica);
+    example.faults.failed.insert(failed.replica);
     let moves = example.plan(Balance::Never).moves;
     assert_eq!(moves[0].partition.partition, 1, "{moves:?}");
     example.leaderless.insert(moves[0].partition);
     let moves = example.plan(Balance::Never).moves;
     assert_eq!(moves.len(), 1, "the other one accepts no change: {moves:?}");
     example.leaderless.clear();
-    example.failed.clear();
+    example.faults.failed.clear();
     example.settle();
     assert_eq!(example.count(|it| it.contains(&1)), 0);
 }
@@ -229,7 +275,7 @@ fn failed_replica_is_renewed_where_it_is_if_no_other_broker_is_left() {
     let mut example = Example::new(3);
     example.topic(Some(3), &[&[1, 2, 3]]);
     let failed = example.view.topics_by_id[&TOPIC].partitions[0].replicas[1];
-    example.failed.insert(failed.replica);
+    example.faults.failed.insert(failed.replica);
     let moves = example.plan(Balance::Never).moves;
     assert_eq!(moves[0].renewed, [BrokerId(2)]);
     assert_eq!(example.settle(), 1);
@@ -354,6 +400,150 @@ fn full_or_crowded_brokers_receive_nothing() {
     assert_eq!(example.plan(Balance::Never).moves.len(), 1);
 }
 
+#[test]
+fn cancelled_moves_without_a_leader_block_no_replacement_and_are_named() {
+    let mut example = Example::new(5);
+    let mut partitions: Vec<&[u64]> = vec![&[1]; 20];
+    partitions.push(&[1, 2, 3]);
+    example.topic(None, &partitions);
+    example.lose(1);
+    for number in 0..20 {
+        example.set_target(number, &[4]);
+        example.set_target(number, &[1]);
+        example.leaderless.insert(partition(number));
+    }
+    assert_eq!(example.settle(), 1);
+    assert!(!example.placed()[20].contains(&1));
+    assert!(example.says("20 partitions, such as orders/0, have a move"));
+}
+
+#[test]
+fn move_to_a_dead_broker_blocks_no_balancing() {
+    let mut example = Example::new(4);
+    example.topic(Some(1), &[&[1_u64][..]; 13]);
+    example.set_target(0, &[4]);
+    example.brokers.get_mut(&BrokerId(4)).unwrap().is_alive = false;
+    example.settle();
+    assert_eq!(example.count(|it| it == [2]), 4);
+    assert!(example.says("orders/0 has a move"));
+}
+
+#[test]
+fn cancelled_move_back_to_a_lost_broker_gets_a_target_that_can_be_reached() {
+    let mut example = Example::new(6);
+    example.topic(Some(3), &[&[1, 2, 3]]);
+    example.set_target(0, &[2, 3, 5]);
+    example.set_target(0, &[1, 2, 3]);
+    example.lose(1);
+    example.stalled.insert(partition(0));
+    example.settle();
+    assert_eq!(example.sorted(), [[2, 3, 5]], "5 has a copy already");
+}
+
+#[test]
+fn racks_are_restored_after_growth_and_new_labels() {
+    let mut example = Example::in_racks(&["a", "a", "a"]);
+    example.topic(Some(3), &[&[1_u64, 2, 3][..]; 6]);
+    assert!(!example.says("rack"), "there is no other rack");
+    example.add_broker(4, "b");
+    example.add_broker(5, "c");
+    assert!(example.says("rack"));
+    example.settle();
+    assert_eq!(example.count(|it| it.contains(&4) && it.contains(&5)), 6);
+    assert!(!example.says("rack"));
+    example.add_broker(1, "c");
+    example.add_broker(5, "a");
+    example.settle();
+    assert_eq!(example.count(|it| it.contains(&4) && it.contains(&1)), 6);
+}
+
+#[test]
+fn healing_and_draining_wait_for_a_busy_broker_in_the_right_rack() {
+    for leave in [Example::lose, Example::drain] {
+        let mut example = Example::in_racks(&["a", "b", "c", "c", "a"]);
+        example.topic(Some(3), &[&[1_u64, 2, 3][..]; 20]);
+        leave(&mut example, 3);
+        let plan = example.plan(Balance::Never);
+        assert_eq!(plan.moves.len(), RECEIVED_MAX);
+        assert!(plan.waits.is_empty(), "{:?}", plan.waits);
+        example.settle();
+        assert_eq!(example.count(|it| it.contains(&4)), 20);
+    }
+}
+
+#[test]
+fn stalled_and_cancelled_moves_delay_no_replacement() {
+    let mut example = Example::new(5);
+    let mut partitions: Vec<&[u64]> = vec![&[2, 3, 4]; 20];
+    partitions.push(&[1, 2, 3]);
+    example.topic(Some(3), &partitions);
+    (0..20).for_each(|number| example.set_target(number, &[2, 3, 5]));
+    example.lose(1);
+    example.postponed.insert(partition(20));
+    assert_eq!(example.plan(Balance::Never).moves, [], "they copy");
+    example.stalled.extend((0..20).map(partition));
+    assert_eq!(
+        example.plan(Balance::Never).moves[0].partition,
+        partition(20)
+    );
+    assert!(example.says("no progress"));
+}
+
+#[test]
+fn renewal_keeps_a_quorum_and_needs_an_undamaged_replica() {
+    let mut example = Example::new(3);
+    example.topic(Some(3), &[&[1, 2, 3]]);
+    for broker in example.brokers.values_mut() {
+        (broker.replicas_max, broker.room_bytes) = (1, 0);
+    }
+    let renewed = |example: &Example| -> Vec<u64> {
+        let moves = example.plan(Balance::Never).moves.into_iter();
+        moves.flat_map(|it| it.renewed).map(|it| it.0).collect()
+    };
+    example.damage(1);
+    let second = example.damage(2);
+    assert_eq!(renewed(&example), [1]);
+    example.faults.closed.insert(second);
+    assert_eq!(renewed(&example), [2]);
+    example.faults.failed.remove(&second);
+    assert!(renewed(&example).is_empty(), "1 is needed for the quorum");
+    example.damage(2);
+    example.damage(3);
+    assert!(renewed(&example).is_empty());
+    assert!(example.says("no undamaged replica"));
+}
+
+#[test]
+fn undamaged_replica_stays_when_there_are_too_many() {
+    let mut example = Example::new(3);
+    example.topic(Some(1), &[&[1, 2, 3]]);
+    example.damage(1);
+    example.damage(3);
+    example.faults.failed.clear();
+    example.settle();
+    assert_eq!(example.placed(), [[2]]);
+}
+
+#[test]
+fn moves_share_the_room_of_a_disk_whatever_their_reason() {
+    let reasons: [(&str, fn(&mut Example, u64)); 4] = [
+        ("", Example::lose),
+        ("", Example::drain),
+        ("", |_, _| {}),
+        ("a", |_, _| {}),
+    ];
+    for (rack, change) in reasons {
+        let mut example = Example::in_racks(&[rack, rack, rack, "b"]);
+        example.topic(Some(3), &[&[1_u64, 2, 3][..]; 8]);
+        example.bytes.extend((0..8).map(|it| (partition(it), 100)));
+        example.brokers.get_mut(&BrokerId(4)).unwrap().room_bytes = 350;
+        example.set_target(0, &[2, 3, 4]);
+        example.stalled.insert(partition(0));
+        change(&mut example, 1);
+        assert_eq!(example.plan(Balance::UntilEven).moves.len(), 2);
+    }
+}
+
 proptest::proptest! {
     /// Brokers come, go and are drained. The moves end, and leave every partition as it shall be.
     #[test]
@@ -386,6 +576,12 @@ proptest::proptest! {
             let mut distinct = brokers.clone();
             distinct.dedup();
             proptest::prop_assert_eq!(distinct.len(), 3);
+            let racks_of = |is_meant: &dyn Fn(u64) -> bool| {
+                let meant = (1..).zip(&racks).filter(|(id, _)| is_meant(*id));
+                meant.map(|(_, rack)| rack).collect::<BTreeSet<_>>().len()
+            };
+            let possible = racks_of(&|id| id != drained).min(3);
+            proptest::prop_assert_eq!(racks_of(&|id| brokers.contains(&id)), possible);
         }
     }
 }
