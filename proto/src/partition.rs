@@ -30,6 +30,14 @@ pub fn partition_of(key: &[u8], partitions: u32) -> u32 {
     u32::try_from(scaled >> 32).unwrap_or(0)
 }
 
+/// The partition of a key by the rule of release 6d508cb: `(hash & 0x7fffffff) % partitions`. 0 if there are no
+/// partitions.
+#[must_use]
+pub fn remainder_partition_of(key: &[u8], partitions: u32) -> u32 {
+    let hash = hash_of(key) & 0x7fff_ffff;
+    hash.checked_rem(partitions).unwrap_or(0)
+}
+
 /// The ranges of key hashes that the partitions of a topic own. They cover all hashes, and they never overlap.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyRanges {
@@ -189,6 +197,16 @@ mod tests {
         ranges.grow_to(4);
         assert_eq!(ranges.first_hashes(), [0, 1 << 31, 1 << 30, 3 << 30]);
         assert_eq!(keys.map(|key| ranges.partition_of(key)), [3, 3, 1, 0, 0]);
+    }
+
+    #[test]
+    fn remainder_of_known_keys_never_changes() {
+        let keys = ["k1", "k2", "key1", "N14228", ""].map(str::as_bytes);
+        assert_eq!(
+            keys.map(|key| remainder_partition_of(key, 6)),
+            [2, 4, 3, 0, 0]
+        );
+        assert_eq!(remainder_partition_of(b"k1", 0), 0);
     }
 
     #[test]

@@ -37,7 +37,7 @@ pub use group::{GroupCommand, Reset};
 pub use man::Man;
 pub use partition::PartitionCommand;
 pub use partition_of::PartitionOf;
-pub use produce::{Compression, Delimiter, Produce, RecordInput};
+pub use produce::{Compression, Delimiter, KeyPartitioner, Produce, RecordInput};
 pub use top::Top;
 pub use topic::TopicCommand;
 

@@ -5,6 +5,8 @@ use std::ffi::OsString;
 use clap::Args;
 use qute_proto::partition::PARTITIONS_MAX;
 
+use super::KeyPartitioner;
+
 /// `qute partition-of`
 #[derive(Debug, Args)]
 pub struct PartitionOf {
@@ -23,6 +25,15 @@ pub struct PartitionOf {
     #[arg(short = 'n', long, value_name = "N", conflicts_with = "topic",
         value_parser = clap::value_parser!(u32).range(1..=i64::from(PARTITIONS_MAX)))]
     pub partitions: Option<u32>,
+    /// How a key selects its partition: ranges, or remainder for topics written by release 6d508cb
+    #[arg(
+        long,
+        value_name = "RULE",
+        value_enum,
+        hide_possible_values = true,
+        default_value_t = KeyPartitioner::Ranges
+    )]
+    pub partitioner: KeyPartitioner,
 }
 
 #[cfg(test)]

@@ -16,8 +16,8 @@ use crate::text::{escape, key_value};
 #[command(
     after_help = "With --output jsonl each acknowledgement is a line of JSON on standard output, with \
                         --output json all are one array; otherwise nothing is printed there.\n\
-                        A tombstone is a record with a key and no value: what deletes a key where topics are \
-                        compacted. With -k it is the only record, and standard input is not read; with -K a line \
+                        A tombstone is a record with a key and no value. Brokers store it like any other \
+                        record. With -k it is the only record, and standard input is not read; with -K a line \
                         that ends at its delimiter or has none is the tombstone of its key, and the others are \
                         written as ever.\n\
                         A line ends with \\n or \\r\\n; --file keeps every byte.\n\
@@ -50,6 +50,17 @@ pub struct Produce {
     /// Write to this partition, whatever the keys
     #[arg(short, long, value_name = "N")]
     pub partition: Option<u32>,
+
+    /// How a key selects its partition: ranges, or remainder for topics written by release 6d508cb
+    #[arg(
+        long,
+        value_name = "RULE",
+        value_enum,
+        hide_possible_values = true,
+        conflicts_with = "partition",
+        default_value_t = KeyPartitioner::Ranges
+    )]
+    pub partitioner: KeyPartitioner,
 
     /// Send this whole file as one value, instead of lines of standard input
     #[arg(long, value_name = "FILE")]
@@ -124,6 +135,15 @@ impl Produce {
         }
         Ok(source)
     }
+}
+
+/// How a key selects its partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum KeyPartitioner {
+    /// By the ranges of hashes that the partitions own.
+    Ranges,
+    /// By the hash modulo the number of partitions.
+    Remainder,
 }
 
 /// How batches are compressed.
@@ -219,6 +239,8 @@ mod tests {
             &["produce", "t", "--rate", "fast"],
             &["produce", "t", "-H", "novalue"],
             &["produce", "t", "--compression", "gzip"],
+            &["produce", "t", "--partitioner", "random"],
+            &["produce", "t", "--partitioner", "remainder", "-p", "1"],
         ]);
     }
 

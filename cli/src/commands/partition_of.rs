@@ -3,9 +3,10 @@
 use std::os::unix::ffi::OsStrExt as _;
 
 use qute_client::KeyRanges;
+use qute_proto::partition::remainder_partition_of;
 use serde::Serialize;
 
-use crate::args::{Global, Output, PartitionOf};
+use crate::args::{Global, KeyPartitioner, Output, PartitionOf};
 use crate::commands::topic::described_topic;
 use crate::connection::connect;
 use crate::exit::{CommandError, Exit};
@@ -46,7 +47,10 @@ pub async fn run(args: &PartitionOf, global: &Global) -> Result<Exit, CommandErr
     let place = Place {
         key: Binary(key),
         partitions: ranges.partitions(),
-        partition: ranges.partition_of(key),
+        partition: match args.partitioner {
+            KeyPartitioner::Ranges => ranges.partition_of(key),
+            KeyPartitioner::Remainder => remainder_partition_of(key, ranges.partitions()),
+        },
     };
     match global.output {
         Output::Json | Output::Jsonl => output::print(&place, global.output),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use qute_proto::batch::{BATCH_BYTES_MAX, BatchError, Codec};
-use qute_proto::partition::KeyRanges;
+use qute_proto::partition::{KeyRanges, remainder_partition_of};
 
 use crate::admin::TopicSpec;
 use crate::env::capped;
@@ -180,6 +180,19 @@ impl ProducerConfig {
     ) -> Self {
         self.partitioner = Partitioner(Some(Arc::new(choose)));
         self
+    }
+
+    /// Chooses the partition of a key by [`remainder_partition_of`] instead of the topic's key ranges, as release
+    /// 6d508cb does. Use it for topics that 6d508cb has written to, so that each key stays in its partition.
+    ///
+    /// It applies to all topics of the producer, and replaces a [`partitioner`](Self::partitioner). Adding partitions
+    /// moves most keys.
+    #[must_use]
+    pub fn remainder_partitioner(self) -> Self {
+        self.partitioner(|record, ranges| {
+            let key = record.key.as_deref()?;
+            Some(remainder_partition_of(key, ranges.partitions()))
+        })
     }
 
     /// Installs a hook for this producer's records, within those of the client; see

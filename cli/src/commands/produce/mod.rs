@@ -32,7 +32,7 @@ use qute_client::{Client, Payload, Producer, ProducerConfig, Record};
 use qute_proto::batch::{BATCH_BYTES_MAX, RECORD_BYTES_MAX};
 use tokio::sync::mpsc;
 
-use crate::args::{Global, Output, Produce, RecordInput};
+use crate::args::{Global, KeyPartitioner, Output, Produce, RecordInput};
 use crate::connection::{connect, explain, failure};
 use crate::exit::{CommandError, Exit};
 use crate::interrupt::Interrupt;
@@ -161,6 +161,10 @@ async fn open(args: &Produce, global: &Global) -> Result<(Client, Producer), Com
         .linger(LINGER)
         .compression(args.compression.into())
         .delivery_timeout(global.delivery_timeout());
+    let config = match args.partitioner {
+        KeyPartitioner::Ranges => config,
+        KeyPartitioner::Remainder => config.remainder_partitioner(),
+    };
     let producer = client.producer(config).map_err(|error| failure(&error))?;
     Ok((client, producer))
 }
