@@ -558,6 +558,7 @@ async fn serve_grpc(
         .add_service(AccessApi::server(cluster.clone()))
         .add_service(PeerApi::new(cluster.clone()).server())
         .add_service(log.server())
+        .add_service(groups.misplaced_server())
         .add_service(groups.server());
     let (stop, stopped) = oneshot::channel::<()>();
     let task = tokio::spawn(async move {

@@ -156,6 +156,16 @@ const CALLS: &[(&str, Needs, MessageLimits)] = &[
     ),
     ("/qute.internal.v1.Peer/Join", Needs::Broker, SMALL),
     ("/qute.internal.v1.Peer/Report", Needs::Broker, SMALL),
+    (
+        "/qute.internal.v1.MisplacedGroups/Fetch",
+        Needs::Broker,
+        SMALL,
+    ),
+    (
+        "/qute.internal.v1.MisplacedGroups/Remove",
+        Needs::Broker,
+        SMALL,
+    ),
     // A report about all replicas of a broker.
     (
         "/qute.internal.v1.Peer/Propose",

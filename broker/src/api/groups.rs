@@ -4,8 +4,10 @@
 //! committed state, the coordinator confirms by a ReadIndex round that it still leads (S18).
 
 mod check;
+mod misplaced;
 mod session;
 
+use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,6 +29,8 @@ use tonic::{Request, Response, Status, Streaming};
 use super::rights::Rights;
 use super::server::MESSAGE_BYTES_MAX;
 use crate::cluster::Cluster;
+use crate::consumer_groups::migration::{GroupMigration, LIST_MISPLACED_HEADER};
+use crate::consumer_groups::state::Group;
 use crate::consumer_groups::{Coordinator, Coordinators};
 
 /// How long the creation of `__groups` may take.
@@ -43,6 +47,7 @@ const RESPONSE_BYTES_MAX: usize = MESSAGE_BYTES_MAX / 2;
 struct Inner {
     cluster: Cluster,
     coordinators: Coordinators,
+    migration: Arc<GroupMigration>,
     stop: CancellationToken,
 }
 
@@ -60,9 +65,17 @@ impl Inner {
         }
     }
 
-    async fn coordinator_of(&self, group: &str) -> Result<Arc<Coordinator>, v1::Error> {
-        let partition = self.partition_of(group)?;
-        self.coordinators.get(partition).await
+    /// The coordinator of a group, after its migration. [`GroupMigration::ensure`] explains `can_do_without`.
+    async fn coordinator_of(
+        &self,
+        group: &str,
+        can_do_without: impl FnOnce(Option<&Group>) -> bool,
+    ) -> Result<Arc<Coordinator>, v1::Error> {
+        let coordinator = self.coordinators.get(self.partition_of(group)?).await?;
+        self.migration
+            .ensure(&coordinator, group, can_do_without)
+            .await?;
+        Ok(coordinator)
     }
 
     /// Returns a coordinator that has confirmed after the call that it leads.
@@ -81,6 +94,7 @@ impl Inner {
     }
 
     async fn confirmed_of(&self, group: &str) -> Result<Arc<Coordinator>, v1::Error> {
+        self.coordinator_of(group, has_members).await?;
         self.confirmed(self.partition_of(group)?).await
     }
 
@@ -108,7 +122,7 @@ impl Inner {
         request: v1::CommitOffsetsRequest,
     ) -> Result<Vec<v1::OffsetCommitted>, v1::Error> {
         check::commit(&request)?;
-        let coordinator = self.coordinator_of(&request.group).await?;
+        let coordinator = self.coordinator_of(&request.group, |_| true).await?;
         coordinator.commit(request).await
     }
 
@@ -143,6 +157,7 @@ impl Inner {
         &self,
         request: &v1::ListGroupsRequest,
         rights: &Rights,
+        wants_misplaced: bool,
     ) -> Result<v1::ListGroupsResponse, v1::Error> {
         let partitions = self.cluster.view().groups_partitions;
         if request.partition >= partitions {
@@ -152,13 +167,24 @@ impl Inner {
             );
             return Err(v1::Error::new(ErrorCode::UnknownPartition, text));
         }
+        // A leader that runs f1082da lists the misplaced groups of its partition itself.
+        let mut listed_elsewhere = BTreeSet::new();
+        if !wants_misplaced {
+            let coordinator = self.coordinators.get(request.partition).await?;
+            listed_elsewhere = self.migration.ensure_all(&coordinator).await?;
+        }
         let coordinator = self.confirmed(request.partition).await?;
         let limit = match usize::try_from(request.limit).unwrap_or(LISTED_MAX) {
             0 => LISTED_MAX,
             limit => limit.min(LISTED_MAX),
         };
         Ok(coordinator.read(|groups| {
-            let is_visible = |name: &str| rights.allow(Operation::Describe, Resource::Group(name));
+            let is_visible = |name: &str| {
+                let is_misplaced = partition_of(name.as_bytes(), partitions) != request.partition;
+                is_misplaced == wants_misplaced
+                    && !listed_elsewhere.contains(name)
+                    && rights.allow(Operation::Describe, Resource::Group(name))
+            };
             let rest = groups.iter_after(&request.after);
             let mut rest = rest.filter(|(name, _)| is_visible(name));
             let listed = rest.by_ref().take(limit);
@@ -193,12 +219,15 @@ impl Inner {
 
     async fn reset(&self, request: v1::ResetOffsetsRequest) -> Result<(), v1::Error> {
         check::reset(&request)?;
-        let coordinator = self.coordinator_of(&request.group).await?;
+        let removes_none = request.offsets.iter().all(|it| it.offset.is_some());
+        let coordinator = self
+            .coordinator_of(&request.group, |_| removes_none)
+            .await?;
         coordinator.reset(request).await
     }
 
     async fn delete(&self, request: v1::DeleteGroupRequest) -> Result<(), v1::Error> {
-        let coordinator = self.coordinator_of(&request.group).await?;
+        let coordinator = self.coordinator_of(&request.group, |_| false).await?;
         coordinator.remove(request.group).await
     }
 }
@@ -216,6 +245,7 @@ impl GroupsApi {
     pub fn new(cluster: Cluster, coordinators: Coordinators) -> Self {
         Self {
             inner: Arc::new(Inner {
+                migration: GroupMigration::start(cluster.clone(), coordinators.clone()),
                 cluster,
                 coordinators,
                 stop: CancellationToken::new(),
@@ -228,6 +258,11 @@ impl GroupsApi {
     #[must_use]
     pub fn coordinators(&self) -> &Coordinators {
         &self.inner.coordinators
+    }
+
+    #[cfg(test)]
+    pub fn migration(&self) -> &GroupMigration {
+        &self.inner.migration
     }
 
     /// The tonic server, with its limits set.
@@ -314,7 +349,11 @@ impl Groups for GroupsApi {
         request: Request<v1::ListGroupsRequest>,
     ) -> Result<Response<v1::ListGroupsResponse>, Status> {
         let rights = Rights::of(&request)?;
-        let listed = self.inner.list(request.get_ref(), &rights).await;
+        let wants_misplaced = request.metadata().contains_key(LIST_MISPLACED_HEADER);
+        let listed = self
+            .inner
+            .list(request.get_ref(), &rights, wants_misplaced)
+            .await;
         Ok(Response::new(listed.unwrap_or_else(|error| {
             v1::ListGroupsResponse {
                 error: Some(error),
@@ -366,6 +405,11 @@ impl Groups for GroupsApi {
         };
         Ok(Response::new(v1::DeleteGroupResponse { error }))
     }
+}
+
+/// Such a group has started under f1082da, and a rolling upgrade must not stop it.
+fn has_members(group: Option<&Group>) -> bool {
+    group.is_some_and(|group| !group.members().is_empty())
 }
 
 fn split<T>(outcome: Result<Vec<T>, v1::Error>) -> (Vec<T>, Option<v1::Error>) {

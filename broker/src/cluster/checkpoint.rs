@@ -50,6 +50,11 @@ pub(super) fn view_to_wire(view: &ClusterView) -> internal::ClusterState {
     }
 }
 
+/// Whether the founders ran 6d508cb, the only release that announces no feature level.
+pub(super) fn predates_feature_levels(founders: &internal::FoundingSet) -> bool {
+    founders.brokers.iter().any(|it| it.feature_level_max == 0)
+}
+
 pub(super) fn view_from_wire(
     state: &internal::ClusterState,
 ) -> Result<ClusterView, ClusterCheckpointError> {
@@ -70,6 +75,7 @@ pub(super) fn view_from_wire(
         view.cluster_id = Some(id.ok_or(ClusterCheckpointError::Malformed("cluster id"))?);
     }
     if let Some(founding) = &state.founding {
+        view.may_have_misplaced_groups = predates_feature_levels(founding);
         view.founding = founding
             .brokers
             .iter()

@@ -209,6 +209,7 @@ impl ClusterState {
         let view = self.edit();
         view.cluster_id = Some(cluster_id);
         view.groups_partitions = found.groups_partitions;
+        view.may_have_misplaced_groups = super::checkpoint::predates_feature_levels(&set);
         view.feature_level = found.feature_level.max(1);
         view.founding = set.brokers.iter().map(|b| BrokerId(b.broker_id)).collect();
         view.brokers = brokers;

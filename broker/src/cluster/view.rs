@@ -222,6 +222,8 @@ pub struct ClusterView {
     pub cluster_id: Option<ClusterId>,
     /// The number of partitions of `__groups`, which is fixed when the cluster is founded.
     pub groups_partitions: u32,
+    /// Release 6d508cb founded the cluster, so `__groups` may hold groups that were placed by the remainder.
+    pub may_have_misplaced_groups: bool,
     /// Which features are in use ([`super::features`]).
     pub feature_level: u32,
     /// Who may do what. It is another one only after a change.

@@ -10,9 +10,11 @@
 //! | [`machine`] | the state machine of one `__groups` partition, and read access to its state |
 //! | [`replica`] | [`replica::GroupReplica`]: one replica: commands, ReadIndex rounds, applied state |
 //! | [`coordinator`] | [`coordinator::Coordinators`]: sessions, expiries, requests for assignments |
+//! | [`migration`] | moves the groups of release 6d508cb to their partitions |
 
 pub mod coordinator;
 pub mod machine;
+pub mod migration;
 pub mod replica;
 pub mod state;
 

@@ -119,7 +119,9 @@ async fn join(
     check::join(&join, service.coordinators.limits())?;
     rights.check(Operation::Read, Resource::Group(&join.group))?;
     let joining = async {
-        let coordinator = service.coordinator_of(&join.group).await?;
+        let coordinator = service
+            .coordinator_of(&join.group, super::has_members)
+            .await?;
         coordinator.join(&join).await
     };
     tokio::pin!(joining);

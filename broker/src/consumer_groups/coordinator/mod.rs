@@ -22,6 +22,7 @@
 //! | [`member_session`] | joining, and the commands of a member |
 //! | [`session_updates`] | the messages to a member |
 //! | `offsets` | calls that need no session |
+//! | `misplaced` | the steps of a migration |
 //! | `cleanup` | removal of expired offsets and deleted topics |
 
 pub mod assignment_request;
@@ -30,6 +31,7 @@ mod context;
 mod driver;
 pub mod limits;
 pub mod member_session;
+mod misplaced;
 mod offsets;
 pub mod partition;
 pub mod session_updates;
@@ -136,7 +138,7 @@ impl Coordinators {
         }
     }
 
-    fn running(&self, partition: u32) -> Option<Arc<Coordinator>> {
+    pub(super) fn running(&self, partition: u32) -> Option<Arc<Coordinator>> {
         let coordinators = self.context.coordinators.borrow();
         let found = coordinators.get(&partition);
         found.filter(|it| it.is_leader()).cloned()
@@ -168,7 +170,7 @@ impl Coordinators {
         self.tasks.wait().await;
     }
 
-    fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
+    pub(super) fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         let stop = self.stop.clone();
         let task = tokio::spawn(async move {
             tokio::select! {

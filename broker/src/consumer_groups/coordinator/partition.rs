@@ -15,7 +15,7 @@ use qute_proto::ids::{MemberId, PartitionId};
 use qute_proto::internal::GroupsReply;
 use qute_proto::internal::groups_command::Command;
 use qute_proto::v1::{self, ErrorCode};
-use tokio::sync::{Notify, oneshot, watch};
+use tokio::sync::{Notify, RwLock, oneshot, watch};
 
 use super::context::CoordinatorContext;
 use super::session_updates::Mailbox;
@@ -88,6 +88,8 @@ pub struct Coordinator {
     pub(super) term: u64,
     pub(super) context: Arc<CoordinatorContext>,
     state: Mutex<CoordinatorState>,
+    /// Commands in flight share it. A migration takes it alone, to propose on the state that it has read.
+    pub(super) proposals: RwLock<()>,
     /// Wakes the driver.
     pub(super) work: Notify,
     /// Changes whenever a join that was answered `Busy` may be decided differently.
@@ -119,6 +121,7 @@ impl Coordinator {
                 uncertain_takeovers: Vec::new(),
                 stopped: None,
             }),
+            proposals: RwLock::new(()),
             work: Notify::new(),
             progress: watch::Sender::new(()),
         }
@@ -180,6 +183,12 @@ impl Coordinator {
     /// # Cancel safety
     /// The command may be applied although the call was dropped.
     pub async fn command(&self, command: Command) -> Result<GroupsReply, v1::Error> {
+        let _shared = self.proposals.read().await;
+        self.propose(command).await
+    }
+
+    /// As [`Self::command`], for a caller that holds `proposals`.
+    pub(super) async fn propose(&self, command: Command) -> Result<GroupsReply, v1::Error> {
         let result = self.replica.command_in(self.term, command).await;
         let (reply, _index) = result.map_err(|error| match error {
             replica::Error::Refused(refused) => self.context.refusal(refused, self.partition()),

@@ -3,4 +3,5 @@
 mod client;
 mod coordinators;
 mod members;
+mod migration;
 mod offsets;
