@@ -1,37 +1,40 @@
-//! Data directories that the previous release has written: this one finds exactly the same in them.
+//! Data directories that earlier releases have written: this one finds exactly the same in them.
 //!
-//! `tests/mixed-releases --record` writes them anew. They do not grow too old: a broker that restarts alone deletes nothing
-//! because of its age for an hour.
+//! `tests/record-releases` writes them again. They do not age: their topics and users never expire, and the broker that opens
+//! them keeps offsets for 1,000 years.
 
-use std::io::Write as _;
+mod recording;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
-use qute_e2e::binaries::Binaries;
 use qute_e2e::cluster::Cluster;
 use serde_json::Value;
 
-use crate::{bins, upgrades};
+use crate::bins;
 
-/// How the broker ended.
-const ENDS: [&str; 2] = ["stopped", "killed"];
-/// What the broker had by then.
-const CONTENT: &str = "content.jsonl";
+/// Commands of `qute`, and what each printed before the broker ended.
+const ANSWERS: &str = "answers.json";
+const KEYS: usize = 97;
 
-fn archive(end: &str) -> PathBuf {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("data/previous-release");
-    folder.join(format!("{end}.tar.zst"))
+/// What happened to a directory after it was filled.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum History {
+    Stopped,
+    Killed,
+    /// Stopped, and then used by f1082da.
+    Upgraded,
 }
 
-/// Runs commands one after the other, and returns what they print.
-fn run(cluster: &Cluster, commands: &[&str]) -> Result<String> {
-    let mut printed = String::new();
-    for command in commands {
-        let output = cluster.qute(command.split(' ')).run()?.ok()?;
-        printed.push_str(&output.text());
-    }
-    Ok(printed)
+fn archive(release: &str, history: History) -> PathBuf {
+    let name = format!("data/releases/{release}/{history:?}.tar.zst").to_lowercase();
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(name)
+}
+
+fn run(cluster: &Cluster, command: &str) -> Result<String> {
+    Ok(cluster.qute(command.split(' ')).run()?.ok()?.text())
 }
 
 fn produce(cluster: &Cluster, command: &str, input: &str) -> Result<()> {
@@ -40,52 +43,11 @@ fn produce(cluster: &Cluster, command: &str, input: &str) -> Result<()> {
     Ok(())
 }
 
-/// Writes records of all kinds, and changes what `__cluster` and `__groups` store.
-fn fill(cluster: &Cluster) -> Result<()> {
-    let settings = [
-        "topic create kept --partitions 2 --config segment_bytes=65536",
-        "topic create gone --partitions 1",
-        "topic add-partitions kept 3",
-        "topic alter kept --set retention_ms=-1 --set record_bytes_max=100000",
-        "user add shop",
-        "acl add shop write topic:kept",
-        "quota set shop --in 1000000",
-    ];
-    run(cluster, &settings)?;
-    let lines = (0..2000).map(|i| format!("{i}:the value of {i}\n"));
-    let lines: String = lines.collect();
-    let headers = "produce kept -p 0 -K : -H a=1 -H b= --compression lz4";
-    let tombstones = "deleted\nempty:\n:no key\n";
-    produce(cluster, "produce kept -p 0", &lines)?;
-    produce(cluster, headers, &lines)?;
-    produce(cluster, "produce kept -p 1 -K : --compression zstd", &lines)?;
-    produce(cluster, "produce kept -p 2 -K : --tombstone", tombstones)?;
-    produce(cluster, "produce kept -p 2", "\nü\n")?;
-    let read = "consume kept -g readers -n 2500";
-    run(cluster, &[read, "topic delete gone"])?;
-    Ok(())
+fn keyed_lines(count: usize) -> String {
+    (0..count).map(|i| format!("k{}:{i}\n", i % KEYS)).collect()
 }
 
-/// Everything that clients can find out and that does not change by itself: a JSON value a line.
-fn content(cluster: &Cluster) -> Result<String> {
-    let questions = [
-        "topic list --internal --output jsonl",
-        "topic config kept retention_ms record_bytes_max --output jsonl",
-        "partition-of a --topic kept",
-        "partition-of b --topic kept",
-        "partition-of c --topic kept",
-        "consume kept -p 0 -e --output jsonl",
-        "consume kept -p 1 -e --output jsonl",
-        "consume kept -p 2 -e --output jsonl",
-        "group lag readers --output jsonl",
-        "user list --output jsonl",
-        "acl list --output jsonl",
-        "quota list --output jsonl",
-    ];
-    run(cluster, &questions)
-}
-
-/// Wants the same lines. Their objects can have more fields than those of the previous release.
+/// Wants the same lines. Their objects can have more fields than those of the earlier release.
 fn compare(expected: &str, found: &str) -> Result<()> {
     ensure!(found.lines().count() == expected.lines().count(), "{found}");
     for (expected, found) in expected.lines().zip(found.lines()) {
@@ -104,56 +66,109 @@ fn compare(expected: &str, found: &str) -> Result<()> {
     Ok(())
 }
 
-fn record(previous: &Binaries, end: &str) -> Result<()> {
-    let mut cluster = Cluster::start(previous, 1)?;
-    fill(&cluster)?;
-    let content = content(&cluster)?;
-    std::fs::write(cluster.dir().join(CONTENT), content)?;
-    match end {
-        "killed" => cluster.node(0)?.kill()?,
-        _ => cluster.node(0)?.terminate()?,
+/// A broker of this release, not yet started, with a recorded data directory.
+fn unpack(release: &str, history: History) -> Result<Cluster> {
+    if let Some(programs) = std::env::var_os("TEST_QUTE_RECORD") {
+        recording::record(Path::new(&programs), release, history)?;
     }
+    let mut cluster = Cluster::prepare(&bins(), 1)?;
+    let keep_offsets = ["env", "QUTE_GROUP_OFFSETS_RETENTION_MS=31536000000000"];
+    cluster.node(0)?.set_wrap(&keep_offsets);
+    let packed = std::fs::File::open(archive(release, history))?;
     let mut tar = Command::new("tar");
-    tar.arg("-C").arg(cluster.dir()).args(["-c", CONTENT, "b0"]);
-    let packed = tar.stderr(Stdio::inherit()).output()?;
-    ensure!(packed.status.success(), "tar: {}", packed.status);
-    let archive = archive(end);
-    std::fs::write(&archive, zstd::encode_all(&*packed.stdout, 19)?)?;
-    cluster.stop()
-}
-
-/// Puts a recorded data directory where the first broker has its own.
-fn unpack(end: &str, cluster: &Cluster) -> Result<()> {
-    let packed = zstd::decode_all(&*std::fs::read(archive(end))?)?;
-    let mut tar = Command::new("tar");
-    tar.arg("-C")
-        .arg(cluster.dir())
-        .arg("-x")
-        .stdin(Stdio::piped());
-    let mut tar = tar.spawn()?;
-    tar.stdin.take().context("no input")?.write_all(&packed)?;
+    tar.arg("-C").arg(cluster.dir()).arg("-xm");
+    let mut tar = tar.stdin(Stdio::piped()).spawn()?;
+    zstd::stream::copy_decode(packed, tar.stdin.take().context("no input")?)?;
     let status = tar.wait()?;
     ensure!(status.success(), "tar: {status}");
+    Ok(cluster)
+}
+
+/// Starts the broker, and checks that it has everything and continues where it ended.
+fn open_and_check(cluster: &mut Cluster, partitioner: &str) -> Result<()> {
+    cluster.start_all()?;
+    let read = run(cluster, "consume keyed -g g -e")?.lines().count();
+    ensure!(
+        read == 3000,
+        "group `g` has read {read} records, not the other 3000"
+    );
+    let listed = run(cluster, "group list --output raw")?;
+    let listed = listed.lines().filter_map(|it| it.split_whitespace().next());
+    let listed: Vec<&str> = listed.collect();
+    ensure!(listed == ["again", "g", "readers", "running"], "{listed:?}");
+
+    let answers = std::fs::read(cluster.dir().join(ANSWERS))?;
+    for (question, expected) in serde_json::from_slice::<BTreeMap<String, String>>(&answers)? {
+        compare(&expected, &run(cluster, &question)?).context(question)?;
+    }
+    produce(cluster, "produce kept -p 0", "next\n")?;
+    let next = run(cluster, "consume kept -p 0 -o -1 -e -f %o:%v")?;
+    ensure!(next == "4000:next", "{next}");
+
+    let flag = format!("--partitioner {partitioner}");
+    produce(
+        cluster,
+        &format!("produce keyed -K : {flag}"),
+        &keyed_lines(KEYS),
+    )?;
+    let places = run(cluster, r"consume keyed -e -f %k:%p\n")?;
+    ensure!(places.lines().count() == 5000 + KEYS);
+    let places: BTreeSet<&str> = places.lines().collect();
+    ensure!(places.len() == KEYS, "keys have moved: {places:?}");
+    let partition = run(cluster, &format!("partition-of k1 --topic keyed {flag}"))?;
+    ensure!(places.contains(format!("k1:{partition}").trim()));
     Ok(())
 }
 
 #[test]
-fn s25_data_of_the_previous_release_are_found_unchanged() -> Result<()> {
-    for end in ENDS {
-        if std::env::var_os("TEST_QUTE_RECORD").is_some() {
-            let previous = upgrades::previous_programs();
-            record(&previous.context("no previous release")?, end)?;
-        }
-        let mut cluster = Cluster::prepare(&bins(), 1)?;
-        unpack(end, &cluster)?;
-        cluster.start_all()?;
-        let expected = std::fs::read_to_string(cluster.dir().join(CONTENT))?;
-        compare(&expected, &content(&cluster)?).with_context(|| format!("{end} broker"))?;
-        // The log goes on where it ended.
-        produce(&cluster, "produce kept -p 0", "next\n")?;
-        let next = run(&cluster, &["consume kept -p 0 -o -1 -e -f %o:%v"])?;
-        ensure!(next == "4000:next", "{end}: {next}");
-        cluster.stop()?;
-    }
-    Ok(())
+fn s25_data_of_6d508cb_open_whole_after_a_clean_stop() -> Result<()> {
+    let mut cluster = unpack("6d508cb", History::Stopped)?;
+    open_and_check(&mut cluster, "remainder")?;
+    run(&cluster, "group delete readers")?;
+    cluster.node(0)?.kill()?;
+    cluster.start_all()?;
+    let listed = run(&cluster, "group list")?;
+    ensure!(!listed.contains("readers"), "{listed}");
+    cluster.stop()
+}
+
+#[test]
+fn s25_data_of_6d508cb_open_whole_after_a_crash() -> Result<()> {
+    let mut cluster = unpack("6d508cb", History::Killed)?;
+    open_and_check(&mut cluster, "remainder")?;
+    let read = run(&cluster, "consume single -g running -e")?;
+    ensure!(read.is_empty(), "{read}");
+    cluster.stop()
+}
+
+#[test]
+fn s25_data_of_6d508cb_keep_the_commits_that_f1082da_has_added() -> Result<()> {
+    let mut cluster = unpack("6d508cb", History::Upgraded)?;
+    cluster.start_all()?;
+    // No client has to ask for them.
+    cluster
+        .node(0)?
+        .wait_says("no groups are left to migrate")?;
+    open_and_check(&mut cluster, "remainder")?;
+    let next = run(&cluster, "consume single -g again -n 1 -f %o")?;
+    ensure!(next == "10", "{next}");
+    // Only 6d508cb has commits for this topic.
+    let read = run(&cluster, "consume kept -g again -e")?;
+    ensure!(read == "next\n", "{read}");
+    cluster.stop()
+}
+
+#[test]
+fn s25_data_of_f1082da_open_whole_after_a_clean_stop() -> Result<()> {
+    let mut cluster = unpack("f1082da", History::Stopped)?;
+    open_and_check(&mut cluster, "ranges")?;
+    cluster.stop()
+}
+
+#[test]
+fn s25_data_of_f1082da_open_whole_after_a_crash_with_a_journal() -> Result<()> {
+    let mut cluster = unpack("f1082da", History::Killed)?;
+    ensure!(cluster.node(0)?.dir().join("journal").read_dir()?.count() > 0);
+    open_and_check(&mut cluster, "ranges")?;
+    cluster.stop()
 }

@@ -27,18 +27,18 @@ const GROUP: &str = "g";
 const PACE: Duration = Duration::from_millis(5);
 /// Rounds of records and commits that each leader has to manage.
 const ROUNDS: u64 = 20;
-/// The feature levels of the two releases. They change with `tests/previous-release`.
-const LEVELS: [u32; 2] = [1, 2];
 
 /// Programs of one release.
 struct Release {
     programs: Binaries,
     /// Put before the broker.
     wrap: &'static [&'static str],
+    /// The highest feature level that it knows.
+    level: u32,
 }
 
 /// The programs of the previous release, if the script has built them.
-pub(crate) fn previous_programs() -> Option<Binaries> {
+fn previous_programs() -> Option<Binaries> {
     let folder = PathBuf::from(std::env::var_os("TEST_QUTE_PREVIOUS_RELEASE")?);
     Some(Binaries {
         broker: folder.join("qute-broker"),
@@ -51,10 +51,12 @@ fn older() -> Release {
         Some(programs) => Release {
             programs,
             wrap: &[],
+            level: 2,
         },
         None => Release {
             programs: bins(),
             wrap: &["env", "TEST_QUTE_FEATURE_LEVEL=1"],
+            level: 1,
         },
     }
 }
@@ -63,6 +65,7 @@ fn newer() -> Release {
     Release {
         programs: bins(),
         wrap: &[],
+        level: 2,
     }
 }
 
@@ -230,23 +233,8 @@ fn stop_and_compare(cluster: &mut Cluster, records: u64) -> Result<()> {
     Ok(())
 }
 
-#[test]
-fn s25_upgrade_downgrade_upgrade_and_finalize() -> Result<()> {
-    let (older, newer) = (older(), newer());
-    let mut cluster = Cluster::prepare(&newer.programs, 3)?;
-    for node in &mut cluster.nodes {
-        node.set_wrap(older.wrap);
-        node.start(&older.programs)?;
-    }
-    cluster.start_all()?;
-    cluster.create_topic(TOPIC, PARTITIONS, 3)?;
-    let load = Load::start(&cluster)?;
-    restart_as(&mut cluster, &newer, &load)?;
-    restart_as(&mut cluster, &older, &load)?;
-    restart_as(&mut cluster, &newer, &load)?;
-
+fn finalize(cluster: &mut Cluster, older: &Release, newer: &Release) -> Result<()> {
     // What the older release does not know is off until somebody switches it on.
-    ensure!(levels(&cluster)? == LEVELS);
     let moved = ["partition", "move", TOPIC, "0", "--to", "b2,b1,b0"];
     let refused = cluster.qute(moved).run()?.expect(1)?;
     refused.says("`qute cluster finalize`")?;
@@ -263,7 +251,28 @@ fn s25_upgrade_downgrade_upgrade_and_finalize() -> Result<()> {
     let log = node.log()?;
     ensure!(log.contains("install the release"), "{log}");
     node.set_wrap(newer.wrap);
+    cluster.start_all()
+}
+
+#[test]
+fn s25_upgrade_downgrade_upgrade_and_finalize() -> Result<()> {
+    let (older, newer) = (older(), newer());
+    let mut cluster = Cluster::prepare(&newer.programs, 3)?;
+    for node in &mut cluster.nodes {
+        node.set_wrap(older.wrap);
+        node.start(&older.programs)?;
+    }
     cluster.start_all()?;
+    cluster.create_topic(TOPIC, PARTITIONS, 3)?;
+    let load = Load::start(&cluster)?;
+    restart_as(&mut cluster, &newer, &load)?;
+    restart_as(&mut cluster, &older, &load)?;
+    restart_as(&mut cluster, &newer, &load)?;
+
+    ensure!(levels(&cluster)? == [older.level, newer.level]);
+    if older.level < newer.level {
+        finalize(&mut cluster, &older, &newer)?;
+    }
 
     let records = load.end()?;
     stop_and_compare(&mut cluster, records)
@@ -277,7 +286,7 @@ fn s25_two_releases_found_a_cluster_that_both_can_run() -> Result<()> {
     node.set_wrap(older.wrap);
     node.start(&older.programs)?;
     cluster.start_all()?;
-    ensure!(levels(&cluster)? == [LEVELS[0]; 2]);
+    ensure!(levels(&cluster)? == [older.level; 2]);
     use_client(&cluster, &older)?;
     use_client(&cluster, &newer)?;
     cluster.stop()

@@ -1,0 +1,36 @@
+//! Compiles the examples of release f1082da against the present client. If this fails, fix the client, not the copies.
+//!
+//! As unused modules of one target they are type-checked, but take no time for code generation.
+
+#![allow(dead_code, deprecated, clippy::all)]
+
+extern crate self as qute_examples;
+
+use frozen::playground::{Playground, unused};
+
+#[rustfmt::skip]
+#[path = "../../tests/data/releases/f1082da/examples"]
+mod frozen {
+    pub mod batch_insert;
+    pub mod batch_loader;
+    pub mod concurrent_loop;
+    pub mod consumer;
+    pub mod control;
+    pub mod count_carriers;
+    pub mod dead_letters;
+    pub mod group_workers;
+    pub mod interceptors;
+    pub mod metrics;
+    pub mod offsets_in_database;
+    pub mod outbox;
+    pub mod playground;
+    pub mod producer;
+    pub mod select;
+    pub mod spans;
+    pub mod stats;
+    pub mod table;
+    pub mod two_workers;
+    pub mod until_end;
+    pub mod web_handler;
+    pub mod worker;
+}
