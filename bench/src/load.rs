@@ -45,7 +45,7 @@ pub struct LoadArgs {
     #[arg(long, value_parser = humantime::parse_duration, default_value = "0s")]
     pub linger: Duration,
     /// Bytes of a batch at most
-    #[arg(long, default_value_t = 256 * 1024)]
+    #[arg(long, default_value_t = qute_client::ProducerConfig::default().batch_bytes)]
     pub batch_bytes: usize,
     /// none, lz4 or zstd
     #[arg(long, default_value = "none")]
