@@ -261,6 +261,7 @@ impl RaftGroups {
                 peers: self.inner.peers.clone(),
                 contact: Contact::new(),
                 preferred: Mutex::default(),
+                log_use: spec.log_use,
                 needed_from,
                 in_flight: Arc::new(Semaphore::new(replica::IN_FLIGHT_BYTES_MAX)),
                 stands_for_election: AtomicBool::new(true),

@@ -16,6 +16,7 @@
 //! | [`machine`] | `RaftStateMachine` over [`StateMachine`]: apply, checkpoints, snapshots |
 //! | `checkpoint` | the envelope around a state machine's checkpoint |
 //! | `recovery` | groups that go on although most of their voters are lost |
+//! | `retention` | purges the logs of records up to the log start |
 //! | `purge` | purges the logs that nobody reads once a checkpoint covers them |
 //! | [`network`] | `RaftNetworkV2` over the connections to peers |
 //! | `peer` | the other brokers: hello, connections, frames |
@@ -52,6 +53,7 @@ mod recovery;
 mod refused;
 mod repair;
 mod replica;
+mod retention;
 mod state_machine;
 mod types;
 

@@ -13,7 +13,6 @@
 //! all messages.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -39,6 +38,7 @@ use super::peer::identity::is_credible;
 use super::peer::{
     PeerConnection, Peers, PendingAnswer, RequestError, SNAPSHOT_BYTES_MAX, Traffic, Urgency,
 };
+use super::retention::NeededFrom;
 use super::types::{GroupId, LogId, ReplicaNode, TypeConfig, Vote};
 use qute_log::Log;
 
@@ -66,8 +66,7 @@ pub struct Network {
     pub(super) group: GroupId,
     pub(super) replica: u64,
     pub(super) log: Weak<Log>,
-    /// The first index that followers still get from the log. Those that lack older ones get a snapshot.
-    pub(super) needed_from: Arc<AtomicU64>,
+    pub(super) needed_from: Arc<NeededFrom>,
     pub(super) is_voter: Arc<IsVoter>,
     /// Followers may learn a moment later what is committed.
     pub(super) delays_commits: bool,
@@ -111,7 +110,7 @@ pub struct ReplicaClient {
     group: GroupId,
     replica: u64,
     log: Weak<Log>,
-    needed_from: Arc<AtomicU64>,
+    needed_from: Arc<NeededFrom>,
     is_voter: Arc<IsVoter>,
     delays_commits: bool,
     target: u64,
@@ -188,7 +187,7 @@ impl ReplicaClient {
             return Ok(());
         }
         let next = request.prev_log_id.map_or(0, |prev| prev.index + 1);
-        let needed_from = self.needed_from.load(Ordering::Relaxed);
+        let needed_from = self.needed_from.index();
         let first = self.log.upgrade().map_or(0, |log| log.first_index());
         if next >= needed_from && (next >= first || !request.entries.is_empty()) {
             return Ok(());

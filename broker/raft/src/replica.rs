@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::IntoFuture;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,11 +20,12 @@ use tokio::sync::{Semaphore, watch};
 
 use super::contact::Contact;
 use super::election::PreferredLeader;
-use super::groups::LEASE;
+use super::groups::{LEASE, LogUse};
 use super::members::check_membership;
 use super::peer::Peers;
 use super::proposal::{Admission, Proposal};
 use super::refused::Refused;
+use super::retention::NeededFrom;
 use super::types::{Applied, Entry, GroupId, Metrics, Raft, ReplicaNode, Responder, TypeConfig};
 use qute_log::{Log, LogEntry, NoRoom, Reservation};
 
@@ -147,8 +148,8 @@ pub(super) struct Inner {
     pub(super) peers: Peers,
     pub(super) contact: Contact,
     pub(super) preferred: Mutex<PreferredLeader>,
-    /// The first index that followers still get from the log.
-    pub(super) needed_from: Arc<AtomicU64>,
+    pub(super) log_use: LogUse,
+    pub(super) needed_from: Arc<NeededFrom>,
     pub(super) in_flight: Arc<Semaphore>,
     pub(super) stands_for_election: AtomicBool,
 }
@@ -545,22 +546,6 @@ impl RaftReplica {
             }
             Err(RaftError::Fatal(_)) => Err(Refused::Stopped),
         }
-    }
-
-    /// Starts to purge the log below the state machine's log start. The newest checkpoint at or below
-    /// it becomes the Raft snapshot (S17).
-    ///
-    /// # Errors
-    /// [`Refused::Stopped`].
-    pub async fn purge_log(&self) -> Result<(), Refused> {
-        let trigger = self.inner.raft.trigger();
-        trigger.snapshot().await.map_err(|_| Refused::Stopped)
-    }
-
-    /// Has the followers that lack entries in front of `index` get a snapshot, so that they do not hold up the purge any
-    /// longer.
-    pub fn stop_sending_before(&self, index: u64) {
-        self.inner.needed_from.fetch_max(index, Ordering::Relaxed);
     }
 }
 

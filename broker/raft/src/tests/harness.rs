@@ -8,11 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::TryStreamExt;
 use parking_lot::Mutex;
 use qute_proto::ids::{BrokerId, ClusterId, Offset, PartitionId, ReplicaId, TopicId};
 use qute_proto::internal::peer_server::{Peer, PeerServer};
 use qute_proto::internal::{
-    FoundRequest, FoundResponse, JoinRequest, JoinResponse, PeerMessage, ProbeRequest,
+    FoundRequest, FoundResponse, JoinRequest, JoinResponse, PeerFrame, PeerMessage, ProbeRequest,
     ProbeResponse, PromiseRequest, PromiseResponse, ProposeRequest, ProposeResponse, ReportRequest,
     ReportResponse,
 };
@@ -120,8 +121,17 @@ pub fn batch(number: u64, size: usize) -> LogEntry {
     LogEntry::batch(bytes.into(), 1, 1_700_000_000_000 + number)
 }
 
+/// Which of the frames for a broker are lost on their way.
+type FrameLoss = Arc<Mutex<Box<dyn Fn(&PeerFrame) -> bool + Send>>>;
+
+/// Whether the frame is an append of this leader over the data connection.
+pub fn is_replication_by(frame: &PeerFrame, leader: usize) -> bool {
+    let vote = frame.append.as_ref().and_then(|append| append.vote);
+    frame.in_order && vote.is_some_and(|vote| vote.voted_for == Cluster::replica(leader).0)
+}
+
 /// The peer service with nothing but the stream.
-struct StreamOnly(RaftGroups);
+struct StreamOnly(RaftGroups, FrameLoss);
 
 #[tonic::async_trait]
 impl Peer for StreamOnly {
@@ -131,7 +141,12 @@ impl Peer for StreamOnly {
         &self,
         request: Request<Streaming<PeerMessage>>,
     ) -> Result<Response<PeerAnswers>, Status> {
-        Ok(Response::new(self.0.serve_stream(request.into_inner())))
+        let is_lost = Arc::clone(&self.1);
+        let messages = request.into_inner().map_ok(move |mut message| {
+            message.frames.retain(|frame| !is_lost.lock()(frame));
+            message
+        });
+        Ok(Response::new(self.0.serve_stream(messages)))
     }
 
     async fn probe(&self, _: Request<ProbeRequest>) -> Result<Response<ProbeResponse>, Status> {
@@ -172,6 +187,7 @@ pub struct Broker {
     pub store: Store,
     pub peers: Peers,
     pub groups: RaftGroups,
+    is_lost: FrameLoss,
     server: JoinHandle<()>,
 }
 
@@ -199,7 +215,8 @@ impl Broker {
         let groups = RaftGroups::new(store.clone(), peers.clone());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let service = PeerServer::new(StreamOnly(groups.clone()))
+        let is_lost: FrameLoss = Arc::new(Mutex::new(Box::new(|_| false)));
+        let service = PeerServer::new(StreamOnly(groups.clone(), Arc::clone(&is_lost)))
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
         let server = tonic::transport::Server::builder()
@@ -214,8 +231,14 @@ impl Broker {
             store,
             peers,
             groups,
+            is_lost,
             server: tokio::spawn(async move { server.await.unwrap() }),
         }
+    }
+
+    /// From now on, exactly these frames do not reach it.
+    pub fn lose_frames(&self, is_lost: impl Fn(&PeerFrame) -> bool + Send + 'static) {
+        *self.is_lost.lock() = Box::new(is_lost);
     }
 
     /// Stops it, and frees its data directory.
@@ -387,6 +410,52 @@ impl Cluster {
             None
         })
         .await
+    }
+
+    /// Transfers leadership to a replica, and waits until it serves.
+    pub async fn lead_on(&self, wanted: usize) -> RaftReplica {
+        for (_, handle) in self.open_handles() {
+            handle.prefer_leader(Self::replica(wanted));
+        }
+        eventually("the wanted leader", async || {
+            let (at, leader) = self.leader().await;
+            let broker = self.broker(wanted).id;
+            let _ = leader
+                .transfer_leadership_to(broker, Duration::from_secs(1))
+                .await;
+            (at == wanted).then_some(leader)
+        })
+        .await
+    }
+
+    /// Writes numbers one by one, whoever leads.
+    pub async fn write(&self, numbers: std::ops::Range<u64>, size: usize) {
+        let mut leader = self.leader().await;
+        for number in numbers {
+            eventually("a write", async || {
+                let admission = leader.1.admit(size.max(8)).await.unwrap();
+                let proposal = leader.1.propose(admission, batch(number, size), None);
+                let result = tokio::time::timeout(WAIT_MAX, proposal.unwrap()).await;
+                if result.unwrap().is_err() {
+                    leader = self.leader().await;
+                }
+                self.numbers[leader.0].all().contains(&number).then_some(())
+            })
+            .await;
+        }
+    }
+
+    /// Adds a broker with a replica that follows.
+    pub async fn add_learner(&mut self) -> usize {
+        let at = self.add_broker().await;
+        self.open(at).await;
+        let learner = BTreeMap::from([(Self::replica(at), self.broker(at).id)]);
+        eventually("a learner", async || {
+            let (_, leader) = self.leader().await;
+            leader.add_learners(learner.clone(), WAIT_MAX).await.ok()
+        })
+        .await;
+        at
     }
 
     /// Proposes numbers in order, all in flight at once, and waits for all.

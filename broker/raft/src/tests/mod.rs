@@ -8,4 +8,5 @@ mod failures;
 mod harness;
 mod identity;
 mod machine;
+mod purges;
 mod recovery;
