@@ -248,6 +248,7 @@ async fn campaign(replica: RaftReplica, alive: Alive, elections: Arc<Semaphore>)
     let request = TransferLeaderRequest::new(vote, NOBODY, None);
     // If Raft has stopped, there is nothing to elect.
     let _ = replica.raft().handle_transfer_leader(request).await;
+    let mut has_timed_out = false;
     if replica.stands() {
         let in_front = replica.live_voters_in_front(&alive);
         if replica.voters().len() > 1 {
@@ -259,7 +260,7 @@ async fn campaign(replica: RaftReplica, alive: Alive, elections: Arc<Semaphore>)
             let mut leadership = replica.watch_leadership();
             let wait = ELECTION_WAIT.mul_f64(rand::rng().random_range(1.0..1.5));
             let elected = async { while !has_leader() && leadership.changed().await.is_some() {} };
-            let _ = tokio::time::timeout(wait, elected).await;
+            has_timed_out = tokio::time::timeout(wait, elected).await.is_err();
             tracing::debug!(
                 group = %replica.id(), has_leader = has_leader(), took = ?began.elapsed(),
                 "held an election"
@@ -267,7 +268,8 @@ async fn campaign(replica: RaftReplica, alive: Alive, elections: Arc<Semaphore>)
         }
     }
     contact.is_campaigning.store(false, Ordering::Relaxed);
-    if !has_leader() {
+    // Without an election, no time has passed: another campaign at once would spin. The driver's next look begins it.
+    if has_timed_out && !has_leader() {
         replica.inner.peers.request_review();
     }
 }

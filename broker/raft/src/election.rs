@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use super::codec::vote;
 use super::driver::Alive;
 use super::log_store::log_id_at;
+use super::quorum::{is_alive, is_quorum};
 use super::refused::Refused;
 use super::replica::RaftReplica;
 use super::types::{Metrics, ReplicaNode, StoredMembership};
@@ -53,12 +54,10 @@ fn successors(metrics: &Metrics, alive: &Alive) -> Vec<u64> {
         return Vec::new();
     };
     let members = &metrics.membership_config;
-    let is_alive = |voter: &u64| {
-        let node = members.get_node(voter);
-        node.is_some_and(|node| alive.contains_key(&node.broker))
-    };
     let voters = members.voter_ids().filter(|voter| *voter != metrics.id);
-    let mut successors: Vec<u64> = voters.filter(is_alive).collect();
+    let mut successors: Vec<u64> = voters
+        .filter(|voter| is_alive(members, *voter, alive))
+        .collect();
     successors.sort_by_key(|voter| std::cmp::Reverse(matched.get(voter).copied().flatten()));
     successors
 }
@@ -84,9 +83,13 @@ impl RaftReplica {
     /// Whether this replica stands for election when it hears no leader, and takes over leadership
     /// that is transferred to it. It goes on voting for others either way.
     pub fn stand_for_election(&self, stands: bool) {
-        self.inner
+        let stood = self
+            .inner
             .stands_for_election
-            .store(stands, Ordering::Relaxed);
+            .swap(stands, Ordering::Relaxed);
+        if stands && !stood && self.needs_leader(&self.peers().alive()) {
+            self.peers().request_review();
+        }
     }
 
     pub(super) fn stands(&self) -> bool {
@@ -213,7 +216,13 @@ impl RaftReplica {
         let metrics = self.raft().server_metrics();
         let metrics = metrics.borrow_watched();
         let members = &metrics.membership_config;
-        let is_voter = members.voter_ids().any(|voter| voter == metrics.id);
+        // A voter whose removal is not committed can be the only one with the entry that removes it. The others then need
+        // its vote, and do not get it.
+        let committed = metrics.committed_membership_config.voter_ids();
+        let is_voter = members
+            .voter_ids()
+            .chain(committed)
+            .any(|voter| voter == metrics.id);
         if !is_voter || metrics.state.is_leader() || self.log().failure().is_some() {
             return false;
         }
@@ -256,12 +265,7 @@ impl RaftReplica {
         if leader != metrics.id {
             return self.follows(members.get_node(&leader), &alive);
         }
-        let is_heard = |voter: &u64| {
-            let node = members.get_node(voter);
-            node.is_some_and(|node| alive.contains_key(&node.broker))
-        };
-        let heard = members.voter_ids().filter(is_heard).count();
-        metrics.state.is_leader() && heard * 2 > members.voter_ids().count()
+        metrics.state.is_leader() && is_quorum(members, |voter| is_alive(members, voter, &alive))
     }
 
     /// The voters that stand for election before this one. The order is that of the placement, whose first replica is the

@@ -4,6 +4,7 @@
 mod cluster;
 mod commands;
 mod conformance;
+mod elections;
 mod failures;
 mod harness;
 mod identity;
