@@ -5,6 +5,7 @@
 //!  a leader has closed --> this group gives it up -----------+--> campaign: pre-vote, vote
 //!  every 1 to 5 s ---------> groups without a leader ----------'
 //!  a broker is back -----> one heartbeat for each group led here
+//!  every second ---------> leaders that make no progress are watched (`stall.rs`)
 //!  every 20 s -----------> one heartbeat for each group led here
 //! ```
 //!
@@ -22,7 +23,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures::StreamExt;
+use futures::{FutureExt, StreamExt};
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::TransferLeaderRequest;
 use qute_proto::ids::BrokerId;
@@ -98,7 +99,9 @@ pub(super) async fn run(groups: WeakGroups, peers: Peers) {
             driver.prefer_leaders(&replicas);
         }
         if is_pass && passes.is_multiple_of(PASSES_PER_LOOK) {
-            driver.send_heartbeats(&replicas).await;
+            let led = replicas.iter().filter(|replica| replica.is_leader());
+            led.for_each(RaftReplica::check_progress);
+            driver.send_heartbeats(&replicas);
         }
     }
 }
@@ -225,13 +228,14 @@ impl Driver {
     }
 
     /// Sends the heartbeats of this second.
-    async fn send_heartbeats(&mut self, replicas: &[RaftReplica]) {
+    fn send_heartbeats(&mut self, replicas: &[RaftReplica]) {
         for _ in 0..replicas.len().div_ceil(HEARTBEAT_PARTS) {
             self.next_heartbeat = (self.next_heartbeat + 1) % replicas.len();
             if let Some(replica) = replicas.get(self.next_heartbeat)
                 && replica.is_leader()
             {
-                replica.send_heartbeat().await;
+                // A group whose queue is full must not hold up the others.
+                tokio::task::unconstrained(replica.send_heartbeat()).now_or_never();
             }
         }
     }

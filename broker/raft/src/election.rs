@@ -4,14 +4,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
-use openraft::raft::VoteRequest;
 use qute_proto::ids::{BrokerId, ReplicaId};
 use qute_proto::internal::GroupLeader;
 use tokio::time::Instant;
 
-use super::codec::vote;
 use super::driver::Alive;
-use super::log_store::log_id_at;
 use super::quorum::{is_alive, is_quorum};
 use super::refused::Refused;
 use super::replica::RaftReplica;
@@ -49,7 +46,7 @@ fn missing_entries(metrics: &Metrics, voter: u64) -> Option<u64> {
 }
 
 /// The voters that can take over leadership, the one with most of the log first.
-fn successors(metrics: &Metrics, alive: &Alive) -> Vec<u64> {
+pub(super) fn successors(metrics: &Metrics, alive: &Alive) -> Vec<u64> {
     let Some(matched) = &metrics.replication else {
         return Vec::new();
     };
@@ -93,7 +90,7 @@ impl RaftReplica {
     }
 
     pub(super) fn stands(&self) -> bool {
-        self.inner.stands_for_election.load(Ordering::Relaxed)
+        self.inner.stands_for_election.load(Ordering::Relaxed) && !self.abstains()
     }
 
     /// Has another voter elected: asks those that answer one after the other, and gives each of them
@@ -182,10 +179,8 @@ impl RaftReplica {
         if !leadership.is_local {
             return;
         }
-        let last = self.log().last().map(log_id_at);
-        let mut request = VoteRequest::new(vote(leadership.term + 1, successor, false), last);
-        request.leadership_transfer = true;
-        if self.raft().vote(request).await.is_err() || self.elect().await.is_err() {
+        if self.step_down(leadership.term, successor).await.is_err() || self.elect().await.is_err()
+        {
             tracing::debug!(group = %self.id(), "the replica has stopped");
         }
     }

@@ -232,6 +232,7 @@ impl RaftGroups {
             .map_err(|unusable| damaged(unusable.to_string()))?;
         let readable = Arc::downgrade(&log);
         let needed_from = Arc::default();
+        let back_pressure = Arc::default();
         let is_voter: Arc<IsVoter> = Arc::default();
         let network = Network {
             peers: self.inner.peers.clone(),
@@ -239,6 +240,7 @@ impl RaftGroups {
             replica: spec.replica.0,
             log: readable,
             needed_from: Arc::clone(&needed_from),
+            back_pressure: Arc::clone(&back_pressure),
             is_voter: Arc::clone(&is_voter),
             // Every broker acts on `__cluster` as soon as it knows what is committed.
             delays_commits: spec.log_use == LogUse::Records,
@@ -263,6 +265,10 @@ impl RaftGroups {
                 preferred: Mutex::default(),
                 log_use: spec.log_use,
                 needed_from,
+                progress: Mutex::default(),
+                back_pressure,
+                uncommitted_tail: Mutex::default(),
+                closed: guard.as_ref().map(Arc::downgrade).unwrap_or_default(),
                 in_flight: Arc::new(Semaphore::new(replica::IN_FLIGHT_BYTES_MAX)),
                 stands_for_election: AtomicBool::new(true),
             }),

@@ -10,6 +10,8 @@
 //! | `quorum` | majorities, also of joint memberships |
 //! | `election` | who may lead: standing for election, transferring leadership |
 //! | `driver` | elections and heartbeats of all groups, by one task |
+//! | `stall` | finds a leader that cannot commit, and has it give way |
+//! | `step_down` | ends a leadership so that a follower with a shorter log can be elected |
 //! | [`proposal`] | writing: admission, proposal, result |
 //! | `refused` | [`Refused`]: the only error of a write, with its code for clients |
 //! | [`log_store`] | `RaftLogStorage` over [`qute_log::Log`]: one write per byte |
@@ -54,7 +56,9 @@ mod refused;
 mod repair;
 mod replica;
 mod retention;
+mod stall;
 mod state_machine;
+mod step_down;
 mod types;
 
 pub use codec::MEMBERS_MAX;

@@ -39,6 +39,7 @@ use super::peer::{
     PeerConnection, Peers, PendingAnswer, RequestError, SNAPSHOT_BYTES_MAX, Traffic, Urgency,
 };
 use super::retention::NeededFrom;
+use super::stall::BackPressure;
 use super::types::{GroupId, LogId, ReplicaNode, TypeConfig, Vote};
 use qute_log::Log;
 
@@ -50,6 +51,9 @@ const VOTE_DEADLINE: Duration = Duration::from_secs(1);
 
 /// Snapshots are small: checkpoints of small state machines.
 const SNAPSHOT_DEADLINE: Duration = Duration::from_secs(30);
+
+/// A snapshot that travels at this rate is not stuck.
+const SNAPSHOT_BYTES_PER_SECOND_MIN: usize = 2 << 20;
 
 /// For so long, an append that only tells the follower what is committed waits for entries that do it, too.
 const COMMIT_DELAY: Duration = Duration::from_millis(2);
@@ -67,6 +71,7 @@ pub struct Network {
     pub(super) replica: u64,
     pub(super) log: Weak<Log>,
     pub(super) needed_from: Arc<NeededFrom>,
+    pub(super) back_pressure: Arc<BackPressure>,
     pub(super) is_voter: Arc<IsVoter>,
     /// Followers may learn a moment later what is committed.
     pub(super) delays_commits: bool,
@@ -83,6 +88,7 @@ impl Network {
             replica: self.replica,
             log: Weak::clone(&self.log),
             needed_from: Arc::clone(&self.needed_from),
+            back_pressure: Arc::clone(&self.back_pressure),
             is_voter: Arc::clone(&self.is_voter),
             delays_commits: self.delays_commits,
             target,
@@ -111,6 +117,7 @@ pub struct ReplicaClient {
     replica: u64,
     log: Weak<Log>,
     needed_from: Arc<NeededFrom>,
+    back_pressure: Arc<BackPressure>,
     is_voter: Arc<IsVoter>,
     delays_commits: bool,
     target: u64,
@@ -307,6 +314,9 @@ impl RaftNetworkV2<TypeConfig> for ReplicaClient {
             );
             return Err(refused(reason).into());
         }
+        let seconds = (payload.len() / SNAPSHOT_BYTES_PER_SECOND_MIN) as u64;
+        self.back_pressure
+            .note(self.target, Duration::from_secs(seconds));
         let call = self.call(
             Traffic::Data,
             FrameKind::SnapshotRequest,
@@ -531,6 +541,7 @@ where
             Ok(AppendAnswer::Handled(response)) => response,
             Ok(AppendAnswer::Refused(reason)) => {
                 self.ended = true;
+                self.note_back_pressure();
                 return Err(refused(reason));
             }
             Err(error) => {
@@ -556,8 +567,19 @@ where
         Ok(response.into_stream_result(append.prev, append.last))
     }
 
+    /// It holds until the next attempt has a result.
+    fn note_back_pressure(&self) {
+        self.client
+            .back_pressure
+            .note(self.client.target, APPEND_DEADLINE);
+    }
+
     fn fail(&mut self, error: RequestError) -> RpcError {
         self.ended = true;
+        // A connection that delivers other answers is congested, not stuck.
+        if error == RequestError::Timeout && self.connection.has_answered(APPEND_DEADLINE / 2) {
+            self.note_back_pressure();
+        }
         self.client
             .error(RPCTypes::AppendEntries, error, APPEND_DEADLINE)
     }
@@ -614,6 +636,7 @@ mod tests {
             replica: 1,
             log: Arc::downgrade(&log),
             needed_from: Arc::default(),
+            back_pressure: Arc::default(),
             is_voter: Arc::default(),
             delays_commits: true,
         };

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::IntoFuture;
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,6 +17,7 @@ use openraft_rt_tokio::TokioWatchReceiver;
 use parking_lot::Mutex;
 use qute_proto::ids::{BrokerId, Offset, ReplicaId};
 use tokio::sync::{Semaphore, watch};
+use tokio_util::sync::DropGuard;
 
 use super::contact::Contact;
 use super::election::PreferredLeader;
@@ -26,6 +27,8 @@ use super::peer::Peers;
 use super::proposal::{Admission, Proposal};
 use super::refused::Refused;
 use super::retention::NeededFrom;
+use super::stall::{BackPressure, Progress};
+use super::step_down::UncommittedTail;
 use super::types::{Applied, Entry, GroupId, Metrics, Raft, ReplicaNode, Responder, TypeConfig};
 use qute_log::{Log, LogEntry, NoRoom, Reservation};
 
@@ -150,6 +153,11 @@ pub(super) struct Inner {
     pub(super) preferred: Mutex<PreferredLeader>,
     pub(super) log_use: LogUse,
     pub(super) needed_from: Arc<NeededFrom>,
+    pub(super) progress: Mutex<Progress>,
+    pub(super) back_pressure: Arc<BackPressure>,
+    pub(super) uncommitted_tail: Mutex<Option<UncommittedTail>>,
+    /// Closing the replica waits until nobody holds this.
+    pub(super) closed: Weak<DropGuard>,
     pub(super) in_flight: Arc<Semaphore>,
     pub(super) stands_for_election: AtomicBool,
 }
@@ -191,6 +199,23 @@ impl RaftReplica {
 
     pub(crate) fn raft(&self) -> &Raft {
         &self.inner.raft
+    }
+
+    /// Runs a task until Raft stops, at most. Closing the replica waits for it, so it may hold a handle.
+    pub(super) fn spawn_while_open(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let Some(closed) = self.inner.closed.upgrade() else {
+            return;
+        };
+        let mut metrics = self.raft().server_metrics();
+        let shutdown = self.peers().shutdown_token();
+        self.peers().spawn(async move {
+            tokio::select! {
+                () = task => {}
+                () = async { while metrics.changed().await.is_ok() {} } => {}
+                () = shutdown.cancelled() => {}
+            }
+            drop(closed);
+        });
     }
 
     /// The present leadership.
@@ -510,7 +535,10 @@ impl RaftReplica {
                 match tokio::time::timeout(HEARTBEAT_REPEAT, &mut round).await {
                     Ok(read) => return read,
                     // openraft sends one heartbeat for a round. A lost one would cost a second.
-                    Err(_elapsed) => self.send_heartbeat().await,
+                    Err(_elapsed) => {
+                        self.inner.progress.lock().is_unconfirmed = true;
+                        self.send_heartbeat().await;
+                    }
                 }
             }
         };

@@ -447,7 +447,9 @@ impl Running {
             self.stands_for_election = should_stand;
             actions.push(Action::StandForElection(should_stand));
         }
-        if is_impaired && leader == LeaderLocation::Here && now >= self.transfer_from {
+        // A stalled leader gives way by itself. If it leads again, no other replica could.
+        let should_transfer = self.impairments.keys().any(|it| *it != Impairment::Stalled);
+        if should_transfer && leader == LeaderLocation::Here && now >= self.transfer_from {
             self.transfer_from = now + TRANSFER_INTERVAL;
             actions.push(Action::TransferLeadership);
         }

@@ -329,6 +329,13 @@ impl Worker {
     fn observe_one(&mut self, key: ReplicaKey) {
         let open = self.open_replica(key);
         let raft = open.as_ref().map(|open| &open.raft);
+        let stalled = raft.and_then(RaftReplica::stalled);
+        let is_healthy = self.replicas.get(&key).is_some_and(|it| it.lifecycle.is_healthy());
+        match stalled {
+            Some(reason) => self.on_event(key, ReplicaEvent::Impaired(Impairment::Stalled, reason)),
+            None if !is_healthy => self.on_event(key, ReplicaEvent::Recovered(Impairment::Stalled)),
+            None => {}
+        }
         let event = match raft.and_then(RaftReplica::stopped) {
             Some(reason) => ReplicaEvent::Stopped(reason),
             None => ReplicaEvent::Observed(leader_location(raft)),

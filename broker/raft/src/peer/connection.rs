@@ -95,6 +95,7 @@ enum State {
 #[derive(Default)]
 struct Requests {
     last_id: u64,
+    last_answer: Option<Instant>,
     unanswered: HashMap<u64, UnansweredRequest>,
     /// The queue of the stream that is open.
     queue: Option<Arc<FrameQueue>>,
@@ -152,6 +153,12 @@ impl PeerConnection {
 
     pub(super) fn is_open(&self) -> bool {
         *self.state.borrow() == State::Open
+    }
+
+    /// Whether an answer has arrived lately, for whichever group, and even if it came too late.
+    pub(crate) fn has_answered(&self, within: Duration) -> bool {
+        let last = self.requests.lock().last_answer;
+        last.is_some_and(|last| last.elapsed() < within)
     }
 
     /// Why the last attempt was refused, by this broker or by the peer.
@@ -242,11 +249,11 @@ impl PeerConnection {
     }
 
     fn on_answer(&self, frame: PeerFrame) {
-        let unanswered = self
-            .requests
-            .lock()
-            .unanswered
-            .remove(&frame.correlation_id);
+        let unanswered = {
+            let mut requests = self.requests.lock();
+            requests.last_answer = Some(Instant::now());
+            requests.unanswered.remove(&frame.correlation_id)
+        };
         if let Some(unanswered) = unanswered {
             // The caller may have stopped waiting.
             let _ = unanswered.answer.send(frame);

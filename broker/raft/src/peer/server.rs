@@ -466,7 +466,10 @@ async fn answer(open: &OpenGroup, content: RequestContent) -> Result<Bytes, Stri
         RequestContent::Vote(payload) => {
             let request = codec::decode_vote_request(payload).map_err(text)?;
             check_term(open, request.vote.leader_id.term)?;
-            let response = raft.vote(request).await.map_err(text)?;
+            let response = raft
+                .vote(open.handle.waive_tail(request))
+                .await
+                .map_err(text)?;
             Ok(codec::encode_vote_response(&response))
         }
         RequestContent::PreVote(payload) => {
@@ -484,6 +487,7 @@ async fn answer(open: &OpenGroup, content: RequestContent) -> Result<Bytes, Stri
                 let refusal = VoteResponse::new(vote, None, false);
                 return Ok(codec::encode_vote_response(&refusal));
             }
+            let request = open.handle.waive_tail(request);
             let candidate_last = request.last_log_id;
             let response = raft.pre_vote(request).await.map_err(text)?;
             if !response.vote_granted && response.last_log_id > candidate_last {

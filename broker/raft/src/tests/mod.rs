@@ -11,3 +11,4 @@ mod identity;
 mod machine;
 mod purges;
 mod recovery;
+mod stalls;
