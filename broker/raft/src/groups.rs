@@ -27,6 +27,7 @@ use super::peer::Peers;
 use super::purge;
 use super::recovery::{self, Recovery};
 use super::replica::{self, RaftReplica};
+use super::reversion::{RETIRED, Reversions};
 use super::state_machine::StateMachine;
 use super::types::{GroupId, Raft};
 use qute_log::{Log, LogConfig, ReplicaKey, Store};
@@ -191,6 +192,13 @@ impl RaftGroups {
             partition: spec.id.partition,
             replica: spec.replica,
         };
+        let damaged = |reason: String| OpenError::Damaged {
+            group: spec.id,
+            replica: spec.replica,
+            reason,
+        };
+        let reversions = Reversions::load(self.store(), self.peers(), key);
+        let reversions = reversions.ok_or_else(|| damaged(RETIRED.to_owned()))?;
         let mut opened = self.open_log(key, spec.log).await;
         if let Err(qute_log::Error::Damaged { reason, .. }) = &opened {
             tracing::error!(group = %spec.id, reason, "a replica is damaged: it asks the others for what it lacks");
@@ -202,11 +210,6 @@ impl RaftGroups {
                 }
             }
         }
-        let damaged = |reason: String| OpenError::Damaged {
-            group: spec.id,
-            replica: spec.replica,
-            reason,
-        };
         let stopped = |reason: String| OpenError::Raft {
             group: spec.id,
             reason,
@@ -265,6 +268,7 @@ impl RaftGroups {
                 preferred: Mutex::default(),
                 log_use: spec.log_use,
                 needed_from,
+                reversions,
                 progress: Mutex::default(),
                 back_pressure,
                 uncommitted_tail: Mutex::default(),
@@ -299,6 +303,7 @@ impl RaftGroups {
                 .any(|it| it == replica)
         }));
         raft.run();
+        handle.resume_reversion();
         if spec.log_use == LogUse::Commands {
             tokio::spawn(purge::run(raft, purged_log, watched.saved, guard));
         }
@@ -432,7 +437,7 @@ impl RaftGroups {
             install_snapshot_timeout: 30_000,
             // Saves a task per replica; RaftReplica::set_voters steps down by itself.
             removed_leader_step_down: StepDownPolicy::Never,
-            // S7: a follower that has lost synced entries gets them again.
+            // S9: a follower that has lost synced entries gets them again; `reversion.rs` counts that.
             allow_log_reversion: Some(true),
             // While a damaged range is mended, applying waits. Votes and acknowledgements go on.
             state_machine_channel_size: Some(1 << 24),

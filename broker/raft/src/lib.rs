@@ -18,6 +18,7 @@
 //! | [`machine`] | `RaftStateMachine` over [`StateMachine`]: apply, checkpoints, snapshots |
 //! | `checkpoint` | the envelope around a state machine's checkpoint |
 //! | `recovery` | groups that go on although most of their voters are lost |
+//! | `reversion` | followers that have lost synced entries |
 //! | `retention` | purges the logs of records up to the log start |
 //! | `purge` | purges the logs that nobody reads once a checkpoint covers them |
 //! | [`network`] | `RaftNetworkV2` over the connections to peers |
@@ -56,6 +57,7 @@ mod refused;
 mod repair;
 mod replica;
 mod retention;
+mod reversion;
 mod stall;
 mod state_machine;
 mod step_down;

@@ -23,8 +23,8 @@ use openraft::entry::RaftEntry;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
+    StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use prost::Message as _;
@@ -94,6 +94,7 @@ impl Network {
             target,
             node: *node,
             appends,
+            acknowledged: None,
         }
     }
 }
@@ -124,6 +125,8 @@ pub struct ReplicaClient {
     node: ReplicaNode,
     // The connection for appends. Votes always take the control connection, snapshots the other.
     appends: Traffic,
+    /// The last entry that the target has acknowledged to this leader.
+    acknowledged: Option<(Vote, LogId)>,
 }
 
 impl ReplicaClient {
@@ -181,6 +184,31 @@ impl ReplicaClient {
             append: Some(codec::append_request_to_wire(request)),
             in_order: self.appends == Traffic::Data,
             ..self.frame(FrameKind::AppendRequest, Bytes::new())
+        }
+    }
+
+    /// S9: if the target lacks an entry that it has acknowledged, a heartbeat tells it so before it is refilled. It cannot
+    /// tell any other append from the probe of a new leader.
+    async fn report_reversion(&mut self, lacked: LogId) {
+        let lost = self.acknowledged.take_if(|(_, last)| lacked <= *last);
+        let Some((vote, last)) = lost.filter(|_| self.appends == Traffic::Data) else {
+            return;
+        };
+        let heartbeat = AppendEntriesRequest {
+            vote,
+            prev_log_id: Some(last),
+            entries: Vec::new(),
+            leader_commit: None,
+        };
+        let frame = PeerFrame {
+            in_order: false,
+            ..self.append_frame(&heartbeat)
+        };
+        let deadline = Instant::now() + VOTE_DEADLINE;
+        let connection = self.connection(Traffic::Data);
+        if let Ok(mut answer) = connection.send(frame, Urgency::Now, deadline).await {
+            // It is refilled in any case.
+            let _ = answer.wait(deadline).await;
         }
     }
 
@@ -378,7 +406,7 @@ struct InFlight {
 
 /// One run of `stream_append`.
 struct Session<'s, S> {
-    client: &'s ReplicaClient,
+    client: &'s mut ReplicaClient,
     connection: Arc<PeerConnection>,
     // None once it has ended.
     input: Option<S>,
@@ -418,7 +446,13 @@ where
                 }
             };
             let request = match step {
-                StreamStep::Answer(answer) => return Some(self.answered(answer)),
+                StreamStep::Answer(answer) => {
+                    let answer = self.answered(answer);
+                    if let Ok(Err(StreamAppendError::Conflict(lacked))) = &answer {
+                        Box::pin(self.client.report_reversion(*lacked)).await;
+                    }
+                    return Some(answer);
+                }
                 StreamStep::Input(Some(request)) if self.only_commits(&request) => {
                     let due = self.commit.take().map(|(_, due)| due);
                     let due = due.unwrap_or_else(|| Instant::now() + COMMIT_DELAY);
@@ -550,7 +584,9 @@ where
             }
         };
         match &response {
-            AppendEntriesResponse::Success => {}
+            AppendEntriesResponse::Success => {
+                self.client.acknowledged = append.last.map(|last| (append.vote, last));
+            }
             AppendEntriesResponse::PartialSuccess(upto) => self.ended = *upto != append.last,
             AppendEntriesResponse::HigherVote(vote) => {
                 self.ended = true;

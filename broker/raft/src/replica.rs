@@ -27,6 +27,7 @@ use super::peer::Peers;
 use super::proposal::{Admission, Proposal};
 use super::refused::Refused;
 use super::retention::NeededFrom;
+use super::reversion::{RETIRED, Reversions};
 use super::stall::{BackPressure, Progress};
 use super::step_down::UncommittedTail;
 use super::types::{Applied, Entry, GroupId, Metrics, Raft, ReplicaNode, Responder, TypeConfig};
@@ -153,6 +154,7 @@ pub(super) struct Inner {
     pub(super) preferred: Mutex<PreferredLeader>,
     pub(super) log_use: LogUse,
     pub(super) needed_from: Arc<NeededFrom>,
+    pub(super) reversions: Reversions,
     pub(super) progress: Mutex<Progress>,
     pub(super) back_pressure: Arc<BackPressure>,
     pub(super) uncommitted_tail: Mutex<Option<UncommittedTail>>,
@@ -248,6 +250,7 @@ impl RaftReplica {
             return Some(reason);
         }
         match &self.inner.raft.metrics().borrow_watched().running_state {
+            _ if self.inner.reversions.is_retired() => Some(RETIRED.to_owned()),
             Ok(()) | Err(Fatal::Stopped) => None,
             Err(error) => Some(error.to_string()),
         }

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use futures::stream::{FuturesUnordered, StreamExt};
 use futures::{Stream, TryStream};
 use openraft::async_runtime::WatchReceiver;
-use openraft::raft::VoteResponse;
+use openraft::raft::{AppendEntriesResponse, VoteResponse};
 use parking_lot::Mutex;
 use prost::Message;
 use qute_proto::ids::{BrokerId, ReplicaId};
@@ -459,7 +459,11 @@ async fn answer(open: &OpenGroup, content: RequestContent) -> Result<Bytes, Stri
     match content {
         RequestContent::ReadEntries(request) => repair::answer(open.handle.log(), request).await,
         RequestContent::Heartbeat(request) => {
+            let acknowledged = request.prev_log_id;
             let response = raft.append_entries(request).await.map_err(text)?;
+            if let (AppendEntriesResponse::Conflict, Some(lost)) = (&response, acknowledged) {
+                open.handle.note_reversion(lost.index);
+            }
             let answer = AppendAnswer::Handled(response);
             Ok(codec::append_answer_to_wire(&answer).encode_to_vec().into())
         }
@@ -471,6 +475,11 @@ async fn answer(open: &OpenGroup, content: RequestContent) -> Result<Bytes, Stri
                 .await
                 .map_err(text)?;
             Ok(codec::encode_vote_response(&response))
+        }
+        RequestContent::PreVote(_)
+            if open.handle.inner.reversions.is_retiring() || open.handle.stopped().is_some() =>
+        {
+            Err("this replica is stopping".into())
         }
         RequestContent::PreVote(payload) => {
             let request = codec::decode_vote_request(payload).map_err(text)?;

@@ -11,4 +11,5 @@ mod identity;
 mod machine;
 mod purges;
 mod recovery;
+mod reversions;
 mod stalls;
