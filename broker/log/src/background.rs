@@ -1,7 +1,8 @@
 //! The background thread: preallocates blocks, seals closed segments, removes purged ones.
 //!
 //! Nobody waits for it, and safety needs none of its work: recovery does what is left undone at a
-//! stop, or does without it.
+//! stop, or does without it. A failed fsync fails its log all the same (S4): it covers every
+//! dirty page of the file, and a handle that is opened later does not report the error.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
@@ -227,19 +228,20 @@ pub(super) fn run(shared: &Arc<Shared>) {
                 // Its old frames are gone, and with them those that truncation marks void (S3).
                 Ok(true) => shared.forget_marks(&core, flush_batch),
                 Ok(false) => {}
+                Err(error) if error.is_failed_sync() => core.fail(error.to_string()),
                 Err(error) => {
                     tracing::warn!(%error, "a closed segment was not sealed; it will be tried again");
                     shared.background.seal_later(&core, segment, flush_batch);
                 }
             },
-            Job::Remove { core, segments } => {
-                if let Err(error) = remove_purged(shared, &core, segments) {
-                    tracing::warn!(
-                        %error,
-                        "purged segments were not removed: the next start removes them"
-                    );
-                }
-            }
+            Job::Remove { core, segments } => match remove_purged(shared, &core, segments) {
+                Ok(()) => {}
+                Err(error) if error.is_failed_sync() => core.fail(error.to_string()),
+                Err(error) => tracing::warn!(
+                    %error,
+                    "purged segments were not removed: the next start removes them"
+                ),
+            },
             Job::SyncSegments(segments) => {
                 journal::sync_segments(shared, &segments);
             }
@@ -333,7 +335,9 @@ fn preallocate(shared: &Shared, core: &LogCore, zeros: &[u8]) -> Result<(), Erro
             let zeros = zeros.get(..usize_of(len)).unwrap_or_default();
             file.write_all_at(&mut [IoSlice::new(zeros)], piece.start)
                 .at("write", &path)?;
-            file.sync_data().at("sync", &path)?;
+            let _syncing = shared.background_sync.lock();
+            let synced = file.sync_data().at("sync", &path);
+            synced.inspect_err(|error| core.fail(error.to_string()))?;
             open = Some((segment, file));
             Ok(())
         })();

@@ -240,8 +240,24 @@ impl Error {
     pub fn is_damage(&self) -> bool {
         match self {
             Self::Damaged { .. } => true,
-            Self::Io { source, .. } => source.raw_os_error() == Some(Errno::IO.raw_os_error()),
+            Self::Io { source, .. } => crate::fs::is_unreadable(source),
             _ => false,
+        }
+    }
+
+    /// Whether an fsync has failed, so that the kernel may have dropped what it was to write (S4).
+    pub(super) fn is_failed_sync(&self) -> bool {
+        matches!(self, Self::Io { op: "sync", .. }) && !self.can_wait()
+    }
+
+    /// Turns an unreadable page into damage of this replica, which others can repair (S7).
+    pub(super) fn of_replica(self, replica: ReplicaKey) -> Self {
+        match self {
+            Self::Io { op: "read", .. } if self.is_damage() => Self::Damaged {
+                replica,
+                reason: self.to_string(),
+            },
+            _ => self,
         }
     }
 

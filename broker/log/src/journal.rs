@@ -171,6 +171,10 @@ impl Journal {
     /// Forgets what was added. The journal is not used any more.
     pub(super) fn abandon(&mut self) {
         self.has_failed = true;
+        // The failed write may have hit the page in which the record before ends.
+        if let Some(current) = &self.current {
+            self.sync_later(&current.segments);
+        }
         self.record.clear();
         self.segments.clear();
     }
@@ -284,6 +288,7 @@ pub(super) fn sync_segments(shared: &Shared, segments: &Mutex<JournaledSegments>
             return true;
         };
         if let Some(segment) = segment.upgrade() {
+            let _syncing = shared.background_sync.lock();
             // A file of its own: an error of its sync must not be taken from the flusher's (S4).
             let synced = match shared.fs.open(&segment.path) {
                 Ok(file) => file.sync_data(),

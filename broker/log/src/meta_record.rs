@@ -147,11 +147,12 @@ impl MetaState {
         for (key, meta) in &self.replicas {
             out.push(MetaRecord::ReplicaAdded(*key));
             out.extend(meta.vote.map(|vote| MetaRecord::Vote(*key, vote)));
-            out.extend(meta.purged.map(|at| MetaRecord::Purged(*key, at)));
-            out.extend(meta.committed.map(|at| MetaRecord::Committed(*key, at)));
+            // A truncation drops an earlier commit mark, and a purge may refuse a later one.
             for mark in &meta.marks {
                 out.push(MetaRecord::Truncated(*key, *mark));
             }
+            out.extend(meta.committed.map(|at| MetaRecord::Committed(*key, at)));
+            out.extend(meta.purged.map(|at| MetaRecord::Purged(*key, at)));
             out.extend(meta.reset.map(|mark| MetaRecord::ResetBegun(*key, mark)));
         }
         out

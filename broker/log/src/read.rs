@@ -16,6 +16,7 @@ use super::log::Log;
 use super::log_core::LogCore;
 use super::segment::{Readable, Seek, Segment};
 use super::state::{Cached, State};
+use crate::fs::is_unreadable;
 
 const CHUNK_BYTES_MIN: usize = 64 << 10;
 const CHUNK_BYTES_MAX: usize = 4 << 20;
@@ -330,7 +331,14 @@ impl Chunks<'_> {
             return Ok(self.bytes.slice(from..from + len));
         }
         let mut chunk = vec![0; len.max(self.chunk).min(left)];
-        let read = self.from.file.read_at(&mut chunk, u64::from(pos))?;
+        let read = match self.from.file.read_at(&mut chunk, u64::from(pos)) {
+            // The unreadable page may lie behind what is needed: the rest of this walk does not read ahead.
+            Err(error) if is_unreadable(&error) && chunk.len() > len => {
+                self.chunk = 0;
+                return self.bytes(pos, len);
+            }
+            read => read?,
+        };
         chunk.truncate(read);
         self.bytes = Bytes::from(chunk);
         self.at = pos;

@@ -13,12 +13,11 @@
 //! stays valid, and a closed segment can be exchanged while its log is open. Links between frames are computed anew.
 //! Recovery does not compare links across segments.
 
-use std::collections::BTreeMap;
 use std::io::IoSlice;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::entry::LogEntry;
 use super::error::{At as _, Error};
@@ -27,6 +26,7 @@ use super::format::frame::{FRAME_ALIGN, FRAME_HEADER, FrameHeader, position_afte
 use super::format::header::{FIRST_FRAME, SegmentHeader};
 use super::log::Log;
 use super::recovery::damage;
+use super::recovery::scan::{Frames, Salvage};
 use super::shared::Shared;
 use super::store::Store;
 use super::types::{LogPosition, ReplicaKey};
@@ -70,8 +70,10 @@ pub struct Repair {
     plan: RepairPlan,
     /// The damaged file, and where its whole frames begin.
     old: Option<Arc<dyn File>>,
-    whole: BTreeMap<u64, (u32, FrameHeader)>,
+    whole: Frames,
     new: Arc<dyn File>,
+    /// The name of the new file until it is published.
+    beside: PathBuf,
     /// Frames that are not written yet.
     buffer: Vec<u8>,
     written: u32,
@@ -85,58 +87,6 @@ impl std::fmt::Debug for Repair {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Repair({} of {})", self.plan.path.display(), self.key)
     }
-}
-
-/// Finds the whole frames of a file, in rising order of their indexes. `is_void` tells those that a truncation cut off.
-pub(super) fn whole_frames(
-    file: &dyn File,
-    nonce: u64,
-    is_void: &dyn Fn(u64, u64) -> bool,
-) -> std::io::Result<BTreeMap<u64, (u32, FrameHeader)>> {
-    let len = u32::try_from(file.len()?).unwrap_or(u32::MAX);
-    let mut found: BTreeMap<u64, (u32, FrameHeader)> = BTreeMap::new();
-    let mut window = Vec::new();
-    let mut window_at = 0;
-    let mut pos = FIRST_FRAME;
-    while pos < len {
-        // The front of the window moves with `pos`; it is read again when it gets short.
-        let inside = usize_of(u64::from(pos - window_at));
-        if window.len() < inside + FRAME_HEADER {
-            window.resize(WRITE_BYTES, 0);
-            let read = file.read_at(&mut window, u64::from(pos))?;
-            window.truncate(read);
-            window_at = pos;
-            if read < FRAME_HEADER {
-                break;
-            }
-        }
-        let from = usize_of(u64::from(pos - window_at));
-        let bytes = window.get(from..).unwrap_or_default();
-        // Preallocated blocks are zeros.
-        let is_zero = bytes.first_chunk::<8>() == Some(&[0; 8]);
-        let header = (!is_zero).then(|| FrameHeader::decode(bytes)).flatten();
-        let header = header.filter(|header| header.is_placed(nonce));
-        let Some(header) = header else {
-            pos = position_after(pos, FRAME_ALIGN);
-            continue;
-        };
-        let mut payload = vec![0; usize_of(u64::from(header.length))];
-        let payload_at = u64::from(pos) + FRAME_HEADER as u64;
-        let is_whole =
-            read_exact_at(file, &mut payload, payload_at).is_ok() && header.holds(&payload);
-        if !is_whole {
-            pos = position_after(pos, FRAME_ALIGN);
-            continue;
-        }
-        let next = position_after(pos, header.stored_len());
-        if !is_void(header.entry.index, header.flush_batch) {
-            // An earlier frame of the same index was overwritten in part.
-            found.split_off(&header.entry.index);
-            found.insert(header.entry.index, (pos, header));
-        }
-        pos = next;
-    }
-    Ok(found)
 }
 
 /// The entry whose frame begins at `pos`.
@@ -165,9 +115,10 @@ impl Repair {
         let old = fs.open(&plan.path).ok();
         let whole = match &old {
             Some(file) => {
-                whole_frames(file.as_ref(), plan.header.nonce, is_void).at("read", &plan.path)?
+                let salvage = Salvage::of(file.as_ref(), plan.header.nonce, is_void);
+                salvage.at("read", &plan.path)?.frames
             }
-            None => BTreeMap::new(),
+            None => Frames::new(),
         };
         let beside = beside(&plan.path);
         remove_if_there(fs, &beside).at("remove", &beside)?;
@@ -179,6 +130,7 @@ impl Repair {
             old,
             whole,
             new,
+            beside,
             buffer,
             written: 0,
             next_index: plan.header.base_index,
@@ -295,9 +247,8 @@ impl Repair {
 
     fn publish(&self) -> Result<(), Error> {
         let path = &self.plan.path;
-        let beside = beside(path);
         let fs = &self.shared.fs;
-        fs.rename(&beside, path).at("rename", &beside)?;
+        fs.rename(&self.beside, path).at("rename", &self.beside)?;
         let dir = path.parent().unwrap_or(path);
         fs.sync_dir(dir).at("sync", dir)?;
         self.shared
@@ -412,6 +363,15 @@ impl Log {
     }
 }
 
+impl Drop for Repair {
+    fn drop(&mut self) {
+        // If this fails, the next opening of the log removes the file.
+        let _ = remove_if_there(self.shared.fs.as_ref(), &self.beside);
+    }
+}
+
+/// A temporary name that nothing else uses. Spare files and new segments are named by log indexes, which count up from 0.
 fn beside(path: &Path) -> PathBuf {
-    path.with_extension("tmp")
+    static NEXT: AtomicU64 = AtomicU64::new(u64::MAX);
+    path.with_file_name(format!("{}.tmp", NEXT.fetch_sub(1, Ordering::Relaxed)))
 }

@@ -61,7 +61,7 @@ pub(super) fn remove(fs: &dyn Fs, dir: &Path) -> Result<(), Error> {
         let path = dir.join(&entry.name);
         let is_ours = entry.name.split_once('.').is_some_and(|(digits, kind)| {
             digits.parse::<u64>().is_ok()
-                && ["log", "idx", "ckpt", "tmp", "idx.tmp", "ckpt.tmp"].contains(&kind)
+                && ["log", "idx", "ckpt", "copy", "tmp"].contains(&kind.trim_end_matches(".tmp"))
         });
         if is_ours && !entry.is_dir {
             fs.remove_file(&path).at("remove", &path)?;
@@ -100,10 +100,17 @@ pub(super) fn survey(fs: &dyn Fs, topics: &Path, meta: &MetaState) -> Result<Vec
             unknown.push(topic_dir);
             continue;
         }
-        for replica in fs.read_dir(&topic_dir).at("list", &topic_dir)? {
+        // Its replicas fail when they are opened. Those of other topics do not.
+        let replicas = fs.read_dir(&topic_dir).unwrap_or_else(|error| {
+            tracing::warn!(path = %topic_dir.display(), %error, "the directory of a topic cannot be listed");
+            Vec::new()
+        });
+        for replica in replicas {
             let dir = topic_dir.join(&replica.name);
             if removed.contains(&dir) {
-                remove(fs, &dir)?;
+                if let Err(error) = remove(fs, &dir) {
+                    tracing::warn!(%error, "files of a removed replica stay until the next start");
+                }
             } else if !listed.contains(&dir) {
                 unknown.push(dir);
             }

@@ -48,7 +48,11 @@ pub(super) fn run(shared: &Arc<Shared>, interval: Duration, stop: &Arc<Stop>) {
             let Some(segment) = segment.upgrade() else {
                 continue;
             };
-            match check(&pacer, &segment) {
+            let checked = check(&pacer, &segment).or_else(|error| match error.is_damage() {
+                true => Ok(Some(error.to_string())),
+                false => Err(error),
+            });
+            match checked {
                 _ if stop.is_stopped() => return,
                 Ok(None) => {}
                 Ok(Some(damage)) => {

@@ -169,7 +169,12 @@ impl Segment {
             Ok(in_memory) => in_memory,
             Err(sealed_end) => {
                 let file = files.open(fs, &self.path)?;
-                let index = self.load_index(fs, file.as_ref(), &sealed_end)?;
+                let (index, index_end) = self.load_index(fs, file.as_ref(), &sealed_end)?;
+                if index_end < end.index {
+                    // The segment would be sealed with an index that lacks terms.
+                    let reason = format!("index {index_end} is damaged");
+                    return Err(Error::io("read", &self.path, std::io::Error::other(reason)));
+                }
                 (file, index)
             }
         };
@@ -260,7 +265,7 @@ impl Segment {
         let index = match open.index.get() {
             Some(index) => Arc::clone(index),
             None => {
-                let index = Arc::new(self.load_index(fs, open.file.as_ref(), &end)?);
+                let index = Arc::new(self.load_index(fs, open.file.as_ref(), &end)?.0);
                 Arc::clone(open.index.get_or_init(|| index))
             }
         };
@@ -271,15 +276,15 @@ impl Segment {
         })
     }
 
-    /// The index from its file, or rebuilt from the segment.
+    /// The index from its file, or rebuilt from the segment up to the first damage, and the log index at which it ends.
     fn load_index(
         &self,
         fs: &dyn Fs,
         file: &dyn File,
         end: &SegmentEnd,
-    ) -> Result<SparseIndex, Error> {
+    ) -> Result<(SparseIndex, u64), Error> {
         if let Some((_, index)) = read_index(fs, &self.path, &self.header, true) {
-            return Ok(index);
+            return Ok((index, end.index));
         }
         let found = scan::scan(
             file,
@@ -289,7 +294,7 @@ impl Segment {
             &|_, _| false,
         )
         .at("read", &self.path)?;
-        Ok(found.index)
+        Ok((found.index, found.end.index))
     }
 }
 

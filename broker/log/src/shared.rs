@@ -41,6 +41,9 @@ pub(super) struct Shared {
     pub repaired_segments: AtomicU64,
     /// A log has stopped since the start because a write or sync failed (S4).
     pub has_failed_log: AtomicBool,
+    /// Held from an fsync of an active segment through a second handle until its failure is on record. In between, an fsync
+    /// through a third one would succeed and free the journal.
+    pub background_sync: Mutex<()>,
     pub logs: Mutex<HashMap<ReplicaKey, OpenedLog>>,
     /// Why the broker cannot go on with this data directory.
     pub fatal: watch::Sender<Option<String>>,

@@ -15,7 +15,8 @@ use super::journal;
 use super::meta;
 use super::meta_record::{MetaState, ReplicaMeta};
 use super::recovery::list;
-use super::repair::{read_entry, whole_frames};
+use super::recovery::scan::Salvage;
+use super::repair::read_entry;
 use super::replica_dir;
 use super::types::ReplicaKey;
 use crate::entry::{EntryKind, LogEntry};
@@ -118,7 +119,7 @@ impl StoppedLog {
             return Ok(());
         };
         let is_void = |index, flush_batch| meta.is_void(index, flush_batch);
-        let mut frames = whole_frames(file, header.nonce, &is_void)?;
+        let mut frames = Salvage::of(file, header.nonce, &is_void)?.frames;
         while let Some((pos, frame)) = frames.remove(&self.next_index) {
             self.next_index += 1;
             self.end_offset = Some(frame.entry.end_offset());

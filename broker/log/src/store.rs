@@ -184,6 +184,7 @@ impl Store {
             progress: Progress::default(),
             repaired_segments: AtomicU64::new(0),
             has_failed_log: AtomicBool::new(false),
+            background_sync: Mutex::new(()),
             logs: Mutex::new(HashMap::new()),
             fatal: watch::Sender::new(None),
         });
@@ -413,6 +414,7 @@ impl Store {
             journal::restore(shared.fs.as_ref(), &shared.dir, &replicas)?;
         }
         let recovered = recovery::recover(shared.fs.as_ref(), key, &dir, &meta, is_unclear, &note)
+            .map_err(|error| error.of_replica(key))
             .inspect_err(|error| {
                 if matches!(error, Error::Damaged { .. }) {
                     metrics::counter!("qute_storage_damaged_at_opening_total").increment(1);

@@ -16,9 +16,11 @@ use std::sync::Arc;
 
 mod real;
 mod sim;
+mod unreadable;
 
 pub use real::RealFs;
 pub use sim::{Fault, FaultOp, HeldSyncs, SimFs};
+pub(crate) use unreadable::{UnreadablePages, is_unreadable};
 
 /// One name in a directory.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

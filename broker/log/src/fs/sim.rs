@@ -21,6 +21,8 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::{DirEntry, File, Fs, LockGuard, Space};
 
 const SECTOR: usize = 512;
+const PAGE: u64 = 4096;
+const EIO: i32 = 5;
 const ENOSPC: i32 = 28;
 
 /// Which operation a [`Fault`] hits.
@@ -94,6 +96,8 @@ struct Content {
     current: Vec<u8>,
     pending: Vec<UnsyncedChange>,
     failed_syncs: u64,
+    /// Numbers of the pages that cannot be read.
+    bad_pages: BTreeSet<u64>,
 }
 
 #[derive(Clone)]
@@ -324,6 +328,7 @@ impl SimFs {
                         durable,
                         pending: Vec::new(),
                         failed_syncs: 0,
+                        bad_pages: content.bad_pages.clone(),
                     })
                 }
                 Some(Node::Dir) => Node::Dir,
@@ -399,6 +404,23 @@ impl SimFs {
         Ok(())
     }
 
+    /// Makes the page with this position unreadable (EIO), as long as it belongs to the file.
+    ///
+    /// # Errors
+    /// When there is no such file.
+    pub fn break_page(&self, path: &Path, at: u64) -> io::Result<()> {
+        let mut disk = self.disk.lock();
+        let id = *disk.names.get(path).ok_or_else(|| not_found(path))?;
+        disk.content(id)?.bad_pages.insert(at / PAGE);
+        Ok(())
+    }
+
+    /// Lowers the capacity to what is used, as if another program had taken the rest.
+    pub fn fill_up(&self) {
+        let mut disk = self.disk.lock();
+        disk.capacity_bytes = disk.used_bytes;
+    }
+
     /// All file paths, sorted.
     #[must_use]
     pub fn files(&self) -> Vec<PathBuf> {
@@ -461,6 +483,9 @@ impl SimFile {
         disk.used_bytes = (disk.used_bytes + len_after as u64).saturating_sub(len as u64);
         let content = disk.content(self.node)?;
         apply(&mut content.current, &change);
+        content
+            .bad_pages
+            .retain(|page| page * PAGE < len_after as u64);
         content.pending.push(change);
         Ok(())
     }
@@ -477,6 +502,10 @@ impl File for SimFile {
         let content = disk.content(self.node)?;
         let available = content.current.get(index(at)..).unwrap_or_default();
         let read = available.len().min(buf.len());
+        let pages = at / PAGE..(at + read as u64).div_ceil(PAGE);
+        if read > 0 && content.bad_pages.range(pages).next().is_some() {
+            return Err(io::Error::from_raw_os_error(EIO));
+        }
         if let (Some(to), Some(from)) = (buf.get_mut(..read), available.get(..read)) {
             to.copy_from_slice(from);
         }
@@ -517,7 +546,7 @@ impl File for SimFile {
         }
         match self.reported.swap(content.failed_syncs, Ordering::Relaxed) {
             reported if reported == content.failed_syncs => Ok(()),
-            _ => Err(io::Error::from_raw_os_error(5)),
+            _ => Err(io::Error::from_raw_os_error(EIO)),
         }
     }
 

@@ -4,15 +4,18 @@
 //! next one, broken frames in front of synced ones, a missing file, and a log that ends below its commit mark. Truncated and
 //! purged entries, and a torn tail, are not damage.
 
+use std::io::ErrorKind;
 use std::path::Path;
+use std::sync::Arc;
 
-use super::{list, scan};
+use super::scan::{self, Frames, Salvage};
+use super::{list, unreadable};
 use crate::error::{At as _, Error};
-use crate::format::frame::{FRAME_HEADER, FrameHeader};
+use crate::format::frame::{FRAME_HEADER, FrameHeader, position_after};
 use crate::format::header::{FIRST_FRAME, SEGMENT_HEADER, SegmentHeader};
-use crate::fs::{Fs, read_exact_at};
+use crate::fs::{File, Fs, read_exact_at};
 use crate::meta_record::ReplicaMeta;
-use crate::repair::{RepairPlan, whole_frames};
+use crate::repair::RepairPlan;
 use crate::segment::{read_index_nonce, segment_name};
 use crate::types::{LogPosition, ReplicaKey};
 
@@ -37,7 +40,6 @@ pub(crate) fn first(
     let mut flush_batch = marks_max.unwrap_or(0) + 1;
     let mut before = meta.purged;
     let mut base_offset = (meta.purged.is_none()).then_some(0);
-    let is_void = |index, flush_batch| meta.is_void(index, flush_batch);
     let Some(first_base) = bases.first().copied() else {
         return Ok(None);
     };
@@ -47,7 +49,8 @@ pub(crate) fn first(
     }
     for (at, base) in bases.iter().copied().enumerate() {
         let path = dir.join(segment_name(base));
-        let found = header(fs, key, base, &path);
+        let file = open_if_there(fs, &path)?;
+        let found = header(file.as_deref(), key, base);
         let is_readable = found.is_some();
         let header = found.or_else(|| {
             let position = before.filter(|before| before.index + 1 == base);
@@ -59,15 +62,21 @@ pub(crate) fn first(
         flush_batch = flush_batch.max(header.flush_batch_min);
         let successor = match bases.get(at + 1) {
             Some(next) => {
-                let next_path = dir.join(segment_name(*next));
-                Some((*next, self::header(fs, key, *next, &next_path)))
+                let file = open_if_there(fs, &dir.join(segment_name(*next)))?;
+                Some((*next, self::header(file.as_deref(), key, *next)))
             }
             None => None,
         };
-        let file = fs.open(&path).ok();
         let frames = match &file {
-            Some(file) => whole_frames(file.as_ref(), header.nonce, &is_void).at("read", &path)?,
-            None => Default::default(),
+            Some(file) => whole_frames(
+                key,
+                &path,
+                file.as_ref(),
+                &header,
+                meta,
+                successor.is_none(),
+            )?,
+            None => Frames::new(),
         };
         let newest = frames.values().map(|(_, frame)| frame.flush_batch).max();
         flush_batch = flush_batch.max(newest.unwrap_or(0));
@@ -108,18 +117,48 @@ pub(crate) fn first(
     Ok(None)
 }
 
+fn open_if_there(fs: &dyn Fs, path: &Path) -> Result<Option<Arc<dyn File>>, Error> {
+    match fs.open(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        opened => opened.map(Some).at("open", path),
+    }
+}
+
+/// The whole frames of a segment. If an unreadable page hides where the log ends, no repair can make it complete.
+fn whole_frames(
+    key: ReplicaKey,
+    path: &Path,
+    file: &dyn File,
+    header: &SegmentHeader,
+    meta: &ReplicaMeta,
+    is_active: bool,
+) -> Result<Frames, Error> {
+    let is_void = |index, flush_batch| meta.is_void(index, flush_batch);
+    let mut salvage = Salvage::of(file, header.nonce, &is_void).at("read", path)?;
+    if is_active {
+        let (end_index, _) = end_of_log(header.base_index, &salvage.frames, meta);
+        let last = salvage.frames.range(..end_index).next_back();
+        let end = last.map_or(FIRST_FRAME, |(_, (pos, frame))| {
+            position_after(*pos, frame.stored_len())
+        });
+        if salvage.hides_frame(end).at("read", path)? {
+            return Err(unreadable(key, path, end));
+        }
+    }
+    Ok(salvage.frames)
+}
+
 /// Whether recovery follows the frames up to the end.
-fn links_hold(header: &SegmentHeader, file: Option<&dyn crate::fs::File>, end_index: u64) -> bool {
+fn links_hold(header: &SegmentHeader, file: Option<&dyn File>, end_index: u64) -> bool {
     let (_, crc) = header.encode();
     let scanned = file.map(|file| scan::scan(file, header, crc, Some(end_index), &|_, _| false));
     scanned.is_some_and(|scanned| scanned.is_ok_and(|scanned| scanned.end.index >= end_index))
 }
 
 /// The header of a segment, if it is whole.
-fn header(fs: &dyn Fs, key: ReplicaKey, base: u64, path: &Path) -> Option<SegmentHeader> {
-    let file = fs.open(path).ok()?;
+fn header(file: Option<&dyn File>, key: ReplicaKey, base: u64) -> Option<SegmentHeader> {
     let mut bytes = [0; SEGMENT_HEADER];
-    read_exact_at(file.as_ref(), &mut bytes, 0).ok()?;
+    read_exact_at(file?, &mut bytes, 0).ok()?;
     let (header, _) = SegmentHeader::decode(&bytes).ok()?;
     (header.base_index == base && header.replica == key.replica.0).then_some(header)
 }
@@ -161,8 +200,6 @@ fn rebuilt_header(
     })
 }
 
-type Frames = std::collections::BTreeMap<u64, (u32, FrameHeader)>;
-
 /// Index after the last entry that has to be there: broken frames count if later ones prove that they were synced (S2), and
 /// everything up to the commit mark.
 fn end_of_log(base: u64, frames: &Frames, meta: &ReplicaMeta) -> (u64, Option<LogPosition>) {
@@ -177,7 +214,7 @@ fn end_of_log(base: u64, frames: &Frames, meta: &ReplicaMeta) -> (u64, Option<Lo
             break;
         }
         end_index = index + 1;
-        end_pos = crate::format::frame::position_after(*pos, frame.stored_len());
+        end_pos = position_after(*pos, frame.stored_len());
         flush_batch = frame.flush_batch;
         last = Some(LogPosition {
             term: frame.entry.term,

@@ -6,7 +6,7 @@
 //! | segments that a truncation or a purge had ended | removed: that was on its way |
 //! | a sealed segment whose index matches it and its successor | its index is used; frames are checked when they are read |
 //! | a sealed segment otherwise | read whole; anything broken is damage (S2), else the index is written |
-//! | the active segment | read whole; broken frame: torn tail or damage (S2) |
+//! | the active segment | read whole; broken frame: torn tail or damage (S2); unreadable frame: damage |
 //! | the end below a checkpoint, commit mark or purge mark | the replica is damaged (S1) |
 //! | an install begun | finished when its checkpoint is there, else forgotten (S1) |
 //! | no whole checkpoint at or behind the purge mark | the replica is damaged (S1) |
@@ -57,6 +57,14 @@ fn damaged(key: ReplicaKey, reason: impl Into<String>) -> Error {
     }
 }
 
+fn unreadable(key: ReplicaKey, segment: &Path, pos: u32) -> Error {
+    let reason = format!(
+        "{} cannot be read at position {pos} (EIO)",
+        segment.display()
+    );
+    damaged(key, reason)
+}
+
 /// Opens the log in `dir`. `note` writes meta records, synced. `is_unclear`: a sync may have failed since the start.
 pub(crate) fn recover(
     fs: &dyn Fs,
@@ -72,6 +80,8 @@ pub(crate) fn recover(
         return Err(damaged(key, reason));
     }
     let mut listing = list(fs, dir)?;
+    // S5: the process may have ended, or an fsync failed, after a segment or checkpoint got its name.
+    fs.sync_dir(dir).at("sync", dir)?;
     let mut meta = meta.clone();
     if let Some(reset) = meta.reset {
         if checkpoint_is_whole(fs, dir, &listing, reset.position.index)? {
@@ -325,6 +335,9 @@ fn open_active(
             evidence.pos
         );
         return Err(damaged(key, reason));
+    }
+    if scanned.is_unreadable {
+        return Err(unreadable(key, &active.path, scanned.end.pos));
     }
     // S4: if the last run's last sync failed, its pages may be in the cache and not on disk, marked
     // clean. Earlier flush batches were synced; the last one is written again before it counts. Where the journal was synced in place of

@@ -1,12 +1,13 @@
 //! Reading frames one after another, and telling a torn tail from damage (S2).
 
+use std::collections::BTreeMap;
 use std::io;
 
 use crate::format::codec::usize_of;
-use crate::format::frame::{FRAME_ALIGN, FRAME_HEADER, FrameHeader};
+use crate::format::frame::{FRAME_ALIGN, FRAME_HEADER, FrameHeader, position_after};
 use crate::format::header::{FIRST_FRAME, SegmentHeader};
 use crate::format::index::{SegmentEnd, SparseIndex};
-use crate::fs::File;
+use crate::fs::{File, UnreadablePages};
 
 const CHUNK: usize = 1 << 20;
 
@@ -16,6 +17,7 @@ struct Window<'a> {
     len: u64,
     buf: Vec<u8>,
     at: u64,
+    unreadable: UnreadablePages,
 }
 
 impl<'a> Window<'a> {
@@ -25,6 +27,7 @@ impl<'a> Window<'a> {
             len: file.len()?,
             buf: Vec::new(),
             at: 0,
+            unreadable: UnreadablePages::default(),
         })
     }
 
@@ -35,7 +38,7 @@ impl<'a> Window<'a> {
         if !inside {
             let want = need.max(CHUNK).min(usize_of(self.len.saturating_sub(pos)));
             self.buf.resize(want, 0);
-            let read = self.file.read_at(&mut self.buf, pos)?;
+            let read = self.unreadable.read_around(self.file, &mut self.buf, pos)?;
             self.buf.truncate(read);
             self.at = pos;
         }
@@ -59,7 +62,68 @@ impl<'a> Window<'a> {
         let intact = bytes
             .get(FRAME_HEADER..whole)
             .is_some_and(|payload| header.holds(payload));
-        Ok(intact.then_some(header))
+        let is_readable = !self.unreadable.touch(pos..pos + whole as u64);
+        Ok((intact && is_readable).then_some(header))
+    }
+
+    /// Whether an unreadable page may hide a whole frame at `pos`.
+    fn hides_frame(&mut self, pos: u64, nonce: u64) -> io::Result<bool> {
+        let frame = FrameHeader::decode(self.bytes(pos, FRAME_HEADER)?);
+        let frame = frame.filter(|frame| frame.is_placed(nonce));
+        let len = frame.map_or(FRAME_HEADER as u64, |frame| frame.stored_len());
+        self.bytes(pos, usize_of(len))?;
+        Ok(self.unreadable.touch(pos..pos + len))
+    }
+}
+
+/// The whole frames of a file with their positions, by their indexes.
+pub(crate) type Frames = BTreeMap<u64, (u32, FrameHeader)>;
+
+/// What is left of a file that may be damaged.
+pub(crate) struct Salvage<'a> {
+    window: Window<'a>,
+    nonce: u64,
+    pub frames: Frames,
+}
+
+impl<'a> Salvage<'a> {
+    /// Finds the whole frames, whether they link or not. `is_void` tells those that a truncation cut off.
+    pub(crate) fn of(
+        file: &'a dyn File,
+        nonce: u64,
+        is_void: &dyn Fn(u64, u64) -> bool,
+    ) -> io::Result<Self> {
+        let mut window = Window::new(file)?;
+        let len = u32::try_from(window.len).unwrap_or(u32::MAX);
+        let mut frames = Frames::new();
+        let mut pos = FIRST_FRAME;
+        while pos < len {
+            // Preallocated blocks are zeros.
+            let (words, _) = window.bytes(u64::from(pos), FRAME_HEADER)?.as_chunks::<8>();
+            let zero_words = words.iter().take_while(|word| **word == [0; 8]).count();
+            pos = position_after(pos, zero_words as u64 * FRAME_ALIGN);
+            let Some(frame) = window.frame(u64::from(pos), nonce)? else {
+                pos = position_after(pos, FRAME_ALIGN);
+                continue;
+            };
+            let next = position_after(pos, frame.stored_len());
+            if !is_void(frame.entry.index, frame.flush_batch) {
+                // An earlier frame of the same index was overwritten in part.
+                frames.split_off(&frame.entry.index);
+                frames.insert(frame.entry.index, (pos, frame));
+            }
+            pos = next;
+        }
+        Ok(Self {
+            window,
+            nonce,
+            frames,
+        })
+    }
+
+    /// Whether an unreadable page may hide a whole frame at `pos`.
+    pub(crate) fn hides_frame(&mut self, pos: u32) -> io::Result<bool> {
+        self.window.hides_frame(u64::from(pos), self.nonce)
     }
 }
 
@@ -76,6 +140,8 @@ pub(crate) struct Scan {
     pub flush_batch_max: u64,
     /// A whole frame of a later flush batch behind the end: what lies between was synced (S2).
     pub evidence: Option<Evidence>,
+    /// It ended at an unreadable page, which is no torn tail.
+    pub is_unreadable: bool,
 }
 
 /// Proof that the bytes before it were synced.
@@ -102,9 +168,11 @@ pub(crate) fn scan(
         last_flush_batch_start: FIRST_FRAME,
         flush_batch_max: header.flush_batch_min,
         evidence: None,
+        is_unreadable: false,
     };
     while index_end.is_none_or(|index_end| found.end.index < index_end) {
         let Some(frame) = window.frame(u64::from(found.end.pos), header.nonce)? else {
+            found.is_unreadable = window.hides_frame(u64::from(found.end.pos), header.nonce)?;
             break;
         };
         let follows = frame.prev_link == found.end.link

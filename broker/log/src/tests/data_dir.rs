@@ -273,3 +273,34 @@ fn stopped_log_is_read_behind_its_newest_checkpoint() {
         assert_eq!(payloads, [b"command"]);
     }
 }
+
+#[test]
+fn delete_log_removes_copies_of_checkpoints() {
+    let fs = SimFs::new(1);
+    let store = open(&fs);
+    let log = store.create_log(key(1), small()).unwrap();
+    fill(&log, 1, 3, 10);
+    log.save_checkpoint(1, b"state").unwrap();
+    log.copy_checkpoint(1).unwrap();
+    store.delete_log(key(1)).unwrap();
+    assert!(!fs.exists(&dir_of(1)).unwrap());
+}
+
+#[test]
+fn s1_commit_mark_behind_a_truncation_survives_starts() {
+    let fs = SimFs::new(1);
+    let store = open(&fs);
+    let log = store.create_log(key(1), one_segment()).unwrap();
+    fill(&log, 1, 5, 10);
+    block_on(log.truncate_after(Some(2))).unwrap();
+    fill(&log, 2, 5, 10);
+    let last = log.last();
+    log.save_committed(last.unwrap());
+    close(store);
+    for start in 0..3 {
+        let store = open(&fs);
+        let log = store.open_log(key(1), one_segment()).unwrap();
+        assert_eq!(log.committed(), last, "start {start}");
+        close(store);
+    }
+}

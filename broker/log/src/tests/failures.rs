@@ -17,7 +17,7 @@ fn next(events: &mut EventReceiver) -> (u64, Condition) {
 }
 
 /// The next `times` operations on such paths fail.
-fn fault(op: FaultOp, path: &str, errno: i32, times: u64) -> Fault {
+pub(super) fn fault(op: FaultOp, path: &str, errno: i32, times: u64) -> Fault {
     Fault {
         op,
         path_contains: path.to_owned(),
@@ -34,7 +34,7 @@ fn full(refused: Result<Reservation, NoRoom>) -> Full {
     }
 }
 
-fn vote(term: u64) -> VoteRecord {
+pub(super) fn vote(term: u64) -> VoteRecord {
     VoteRecord {
         term,
         voted_for: None,
@@ -417,5 +417,58 @@ fn s4_reservations_of_appends_end_when_the_log_fails() {
         assert!(append(&log, frames.collect()).is_err());
         assert_eq!(log.core.shared.space.reserved(), 0, "{op:?}");
         assert!(log.core.unsynced.check_room(32 << 20).is_ok(), "{op:?}");
+    }
+}
+
+#[test]
+fn s4_failed_sync_of_preallocated_blocks_fails_the_log() {
+    let fs = SimFs::new(1);
+    let config = StoreConfig {
+        preallocate: true,
+        journal_segments_min: 1,
+        ..config(&fs)
+    };
+    let store = Store::open(config).unwrap();
+    let log = store.create_log(key(1), one_segment()).unwrap();
+    // The append syncs the journal, so only the zeros sync the segment.
+    fs.inject(fault(FaultOp::Sync, "3-1/", EIO, 1));
+    let acknowledged = u64::from(append(&log, vec![batch(1, 0, vec![1; 3000])]).is_ok());
+    wait_until("the zeros", || {
+        log.core.preallocation.bytes() > 0 || log.failure().is_some()
+    });
+    assert!(log.failure().is_some());
+    close(store);
+    assert!(reopen(&fs.crash(), one_segment()).unwrap().next_index() >= acknowledged);
+}
+
+#[test]
+fn s4_failed_sync_of_a_closed_segment_fails_the_log() {
+    let fs = SimFs::new(1);
+    let store = open(&fs);
+    let log = store.create_log(key(1), small()).unwrap();
+    fill(&log, 1, 1, 3000);
+    fs.inject(fault(FaultOp::Sync, "3-1/00000000000000000000.log", EIO, 1));
+    let acknowledged = 1 + u64::from(append(&log, vec![batch(1, 1, vec![1; 3000])]).is_ok());
+    close(store);
+    assert!(log.failure().is_some());
+    assert!(reopen(&fs.crash(), small()).unwrap().next_index() >= acknowledged);
+}
+
+#[test]
+fn s5_segment_whose_directory_sync_failed_is_durable_after_the_next_opening() {
+    for seed in 0..10 {
+        let fs = SimFs::new(seed);
+        let store = open(&fs);
+        let log = store.create_log(key(1), small()).unwrap();
+        fill(&log, 1, 1, 3000);
+        fs.inject(fault(FaultOp::SyncDir, "3-1", EIO, 1));
+        assert!(append(&log, vec![batch(1, 1, vec![1; 3000])]).is_err());
+        drop(log);
+        // Writing the index would sync the directory, but a log opens without it.
+        fs.inject(fault(FaultOp::Create, ".idx", ENOSPC, 1));
+        let log = store.open_log(key(1), small()).unwrap();
+        fill(&log, 1, 1, 3000);
+        let log = reopen(&fs.crash(), small()).unwrap();
+        assert_eq!(log.next_index(), 2, "seed {seed}");
     }
 }

@@ -12,6 +12,7 @@ mod data_dir;
 mod failures;
 mod journal;
 mod repair;
+mod unreadable;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -53,6 +54,7 @@ fn config(fs: &SimFs) -> StoreConfig {
     StoreConfig {
         fs: Arc::new(fs.clone()),
         preallocate: false,
+        disk_reserve_bytes: 128 << 10,
         ..StoreConfig::new(DIR)
     }
 }
@@ -132,4 +134,12 @@ fn reopen(fs: &SimFs, config: LogConfig) -> Result<Arc<Log>, Error> {
 
 fn close(store: Store) {
     block_on(store.shutdown());
+}
+
+fn wait_until(what: &str, is_reached: impl Fn() -> bool) {
+    let began = std::time::Instant::now();
+    while !is_reached() {
+        assert!(began.elapsed().as_secs() < 60, "waited for {what}");
+        std::thread::sleep(std::time::Duration::from_millis(1));
+    }
 }

@@ -3,10 +3,10 @@
 use super::*;
 use crate::fs::Fs as _;
 
-const ENTRIES: u64 = 60;
+pub(super) const ENTRIES: u64 = 60;
 
 /// A closed log of entries that were synced one by one, and what it holds.
-fn written(fs: &SimFs, config: LogConfig) -> (Vec<u64>, Vec<LogEntry>) {
+pub(super) fn written(fs: &SimFs, config: LogConfig) -> (Vec<u64>, Vec<LogEntry>) {
     let store = open(fs);
     let log = store.create_log(key(1), config).unwrap();
     fill(&log, 1, ENTRIES / 2, 300);
@@ -29,7 +29,7 @@ fn give(other: &[LogEntry], missing: &MissingRange) -> Vec<LogEntry> {
     other[first as usize..end.min(first + 3) as usize].to_vec()
 }
 
-fn complete(mut repair: Repair, other: &[LogEntry]) -> (Repair, u64) {
+pub(super) fn complete(mut repair: Repair, other: &[LogEntry]) -> (Repair, u64) {
     let mut given = 0;
     while let Some(missing) = repair.missing().unwrap() {
         let entries = give(other, &missing);
@@ -40,7 +40,7 @@ fn complete(mut repair: Repair, other: &[LogEntry]) -> (Repair, u64) {
 }
 
 /// Mends a closed log. Returns how many entries had to be given.
-fn mend(fs: &SimFs, config: LogConfig, other: &[LogEntry]) -> u64 {
+pub(super) fn mend(fs: &SimFs, config: LogConfig, other: &[LogEntry]) -> u64 {
     let store = open(fs);
     let mut given = 0;
     while let Some(repair) = store.begin_repair(key(1)).unwrap() {
@@ -201,4 +201,42 @@ fn scrubber_finds_damage_that_nobody_has_read() {
     assert!(log.begin_repair().unwrap().is_some());
     drop(log);
     close(store);
+}
+
+#[test]
+fn repair_of_a_purged_segment_leaves_the_spare_file_alone() {
+    let fs = SimFs::new(1);
+    let (bases, entries) = written(&fs, small());
+    let store = open(&fs);
+    let log = store.open_log(key(1), small()).unwrap();
+    let plan = crate::repair::RepairPlan {
+        path: segment_of(1, 0),
+        header: log.core.state.lock().segments[0].header,
+        end_index: bases[1],
+        before: None,
+        last: None,
+        flush_batch: 1,
+    };
+    // The purge comes between the plan and the repair's new file.
+    log.save_checkpoint(bases[1], b"state").unwrap();
+    block_on(log.purge(entries[bases[1] as usize - 1].position())).unwrap();
+    // Held by the handle and the flusher, and by no background job.
+    wait_until("the spare file", || Arc::strong_count(&log.core) == 2);
+    let repair = Repair::begin(store.shared(), key(1), plan, &|_, _| false).unwrap();
+    log.roll();
+    fill(&log, 5, 3, 300);
+    let before = content(&log);
+    log.finish_repair(complete(repair, &entries).0).unwrap();
+    assert_eq!(content(&reopen(&fs.crash(), small()).unwrap()), before);
+}
+
+#[test]
+fn repair_that_is_given_up_leaves_no_file() {
+    let fs = SimFs::new(1);
+    let (bases, _) = written(&fs, small());
+    fs.remove_file(&segment_of(1, bases[2])).unwrap();
+    let store = open(&fs);
+    let before = fs.files();
+    drop(store.begin_repair(key(1)).unwrap().unwrap());
+    assert_eq!(fs.files(), before);
 }
