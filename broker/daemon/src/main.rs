@@ -4,6 +4,7 @@
 
 mod log;
 mod recover;
+mod truncate;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -83,6 +84,8 @@ enum Command {
     },
     /// Last resort: let a stopped broker go on without brokers that are lost for good
     Recover(recover::Recover),
+    /// Last resort: cut damaged replicas of a stopped broker off at their damage
+    Truncate(truncate::Truncate),
 }
 
 impl Args {
@@ -142,6 +145,7 @@ fn main() -> ExitCode {
     match &args.command {
         Some(Command::Check { dir }) => return check(dir),
         Some(Command::Recover(recover)) => return recover.run(),
+        Some(Command::Truncate(truncate)) => return truncate.run(),
         None => {}
     }
     let filter = std::env::var_os("QUTE_LOG");

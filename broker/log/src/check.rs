@@ -1,4 +1,4 @@
-//! Reads the data directory of a stopped broker, and says what is damaged. Changes nothing.
+//! Reads the data directory of a stopped broker, and says what is damaged. Apart from replaying the journal, it changes no log.
 
 use std::ops::Range;
 use std::path::Path;
@@ -7,7 +7,7 @@ use super::data_dir::DataDir;
 use super::error::{At as _, Error};
 use super::format::header::{SEGMENT_HEADER, SegmentHeader};
 use super::recovery::scan::Salvage;
-use super::recovery::{damage, list};
+use super::recovery::{INCOMPLETE, damage, list};
 use super::replica_dir;
 use super::stopped::StoppedStore;
 use super::types::ReplicaKey;
@@ -39,7 +39,7 @@ pub fn check(dir: &Path) -> Result<Vec<CheckedReplica>, Error> {
         let dir = replica_dir::path(&DataDir::topics(dir), key);
         let damage = match damage::first(fs.as_ref(), *key, &dir, meta) {
             _ if !fs.exists(&dir).unwrap_or(false) => Some("its directory is missing".to_owned()),
-            Ok(None) => None,
+            Ok(None) => meta.is_incomplete.then(|| INCOMPLETE.to_owned()),
             Ok(Some(plan)) => Some(format!("{} is damaged", plan.path.display())),
             Err(error) => Some(error.to_string()),
         };
@@ -49,7 +49,7 @@ pub fn check(dir: &Path) -> Result<Vec<CheckedReplica>, Error> {
             replica: *key,
             offsets,
             digest,
-            damage,
+            damage: store.unrestored.get(key).map(Error::to_string).or(damage),
         }
     });
     Ok(replicas.collect())

@@ -4,60 +4,49 @@
 //! many segments, it writes all of that into the journal, too, and syncs only the journal. The segments are synced later, when each
 //! of them has more. There are two files: while one is written, the segments of the other are synced, and then it is used again.
 //!
-//! ```text
-//! file:    0 magic "QUTEJRNL", version u32, crc u32 (over the other 16 bytes)
-//!         16 sequence u64   of its first record; the file with the higher one is newer
-//!         24 nonce u64
-//! record:  0 length u32     bytes of the body
-//!          4 crc u32        CRC32C over the file's nonce, the sequence and the body
-//!          8 sequence u64   rises by one, across files
-//!         16 body: pieces; then zeros up to a multiple of 8
-//! piece:     replica (28 bytes); base index u64, nonce u64 of its segment; flush batch u64; position u32; length u32; bytes
-//! ```
+//! | file | holds |
+//! | --- | --- |
+//! | this one | writing, on the flusher's thread |
+//! | `format` | files, records and pieces as bytes |
+//! | `contents` | reading: which pieces there are, and where some are lost |
+//! | `replay` | writing them into their segments, and which logs may lack entries |
 //!
-//! The next opening of the data directory writes the pieces into their segments, and removes the journal, before it opens a log. A
-//! piece counts only where nothing has taken its place:
-//! - its segment is the newest of the replica: closed ones were synced to their ends;
-//! - no truncation in that flush batch or a later one is on record: the segment was synced before (S3);
-//! - no other frame of that flush batch or a later one stands at its position: the segment was rebuilt (S7).
+//! A file whose segments are synced gets the header of an empty file, with an fsync of its own. Only then is it written over, so
+//! a power cut cannot leave broken records under a header that vouches for them.
 //!
 //! After the failure of a log, the journal stays as it is until the next opening, because nobody knows what the disk has of that log's
 //! segment (S4). If the log is opened again before that, it gets back what it lacks.
 //!
 //! Earlier releases do not know the journal. `VERSION` keeps them away as long as there is one, which is until a clean stop.
 
-use std::collections::{BTreeMap, HashMap};
+mod contents;
+mod format;
+mod replay;
+
+use std::collections::BTreeMap;
 use std::io::IoSlice;
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 
-use super::data_dir::{self, DataDir};
+use self::format::{
+    ALIGN, FILE_BYTES, FILE_HEADER, FileHeader, NAMES, RECORD_BYTES_MAX, RECORD_HEADER, record_crc,
+};
+use super::data_dir;
 use super::error::{At as _, Error};
 use super::flusher::Writer;
-use super::format::codec::{Put, Reader, usize_of};
-use super::format::frame::{FRAME_HEADER, FrameHeader};
-use super::format::header::{SEGMENT_HEADER, SegmentHeader};
+use super::format::codec::{Put, usize_of};
 use super::log_core::LogCore;
-use super::meta_record::{self, MetaState, ReplicaMeta};
-use super::recovery;
-use super::replica_dir;
-use super::segment::{Segment, segment_name};
+use super::meta_record;
+use super::segment::Segment;
 use super::shared::Shared;
 use super::types::ReplicaKey;
-use crate::fs::{File, Fs, read_all, read_exact_at, remove_if_there};
+use crate::fs::{File, Fs, read_exact_at, remove_if_there};
 
-const MAGIC: [u8; 8] = *b"QUTEJRNL";
-const VERSION: u32 = 1;
-const FILE_HEADER: usize = 32;
-const RECORD_HEADER: usize = 16;
-const ALIGN: usize = 8;
-/// Of each of the two files. Tests go from one to the other all the time.
-const FILE_BYTES: u64 = if cfg!(test) { 100 << 10 } else { 32 << 20 };
-const RECORD_BYTES_MAX: u64 = FILE_BYTES / 4;
+pub(super) use replay::Replay;
+
 /// Larger pieces are limited by the disk's bandwidth, and writing them twice would take half of it.
 pub(super) const JOURNALED_BYTES_MAX: u32 = 64 << 10;
 
@@ -73,7 +62,7 @@ pub(super) struct Journal {
     sequence: u64,
     record: Vec<u8>,
     segments: JournaledSegments,
-    /// The journal could not be written.
+    /// The journal could not be written or removed.
     has_failed: bool,
 }
 
@@ -82,24 +71,22 @@ struct JournalFile {
     file: Arc<dyn File>,
     nonce: u64,
     pos: u64,
+    /// Its header on disk says that it is empty.
+    is_emptied: bool,
     /// They have to be synced before the file is used again.
     segments: Arc<Mutex<JournaledSegments>>,
 }
 
 /// Segments with entries that were synced only with the journal, by their ids.
-pub(super) type JournaledSegments = BTreeMap<u64, (Weak<LogCore>, Weak<Segment>)>;
+pub(super) type JournaledSegments = BTreeMap<u64, (ReplicaKey, Weak<LogCore>, Weak<Segment>)>;
 
 fn dir(data_dir: &Path) -> PathBuf {
     data_dir.join("journal")
 }
 
-fn record_crc(nonce: u64, sequence: u64, body: &[u8]) -> u32 {
-    let crc = crc32c::crc32c(&nonce.to_le_bytes());
-    crc32c::crc32c_append(crc32c::crc32c_append(crc, &sequence.to_le_bytes()), body)
-}
-
 impl Journal {
-    pub(super) fn new(shared: Arc<Shared>, segments_min: usize) -> Self {
+    /// `is_kept`: the journal of the last run is still there, so this run does without one.
+    pub(super) fn new(shared: Arc<Shared>, segments_min: usize, is_kept: bool) -> Self {
         Self {
             shared,
             segments_min,
@@ -109,7 +96,7 @@ impl Journal {
             sequence: 0,
             record: Vec::new(),
             segments: JournaledSegments::new(),
-            has_failed: false,
+            has_failed: is_kept,
         }
     }
 
@@ -154,7 +141,11 @@ impl Journal {
         // Written a moment ago: the page cache has it.
         read_exact_at(writer.file.as_ref(), bytes, u64::from(pos))
             .at("read", &writer.segment.path)?;
-        let segment = (Arc::downgrade(log), Arc::downgrade(&writer.segment));
+        let segment = (
+            log.key,
+            Arc::downgrade(log),
+            Arc::downgrade(&writer.segment),
+        );
         self.segments.insert(writer.segment.id, segment);
         Ok(())
     }
@@ -184,6 +175,11 @@ impl Journal {
         self.record
             .resize(self.record.len().next_multiple_of(ALIGN), 0);
         let record_bytes = self.record.len() as u64;
+        if self.is_previous_free
+            && let Some(previous) = &mut self.previous
+        {
+            previous.empty()?;
+        }
         if !self.has_space(record_bytes)? {
             return Ok(false);
         }
@@ -255,10 +251,8 @@ impl Journal {
             fs.create_dir(&dir).at("create", &dir)?;
             fs.sync_dir(&self.shared.dir).at("sync", &self.shared.dir)?;
         }
-        let path = dir.join(match self.current {
-            None => "1.log",
-            Some(_) => "2.log",
-        });
+        let [first, second] = NAMES;
+        let path = dir.join(self.current.as_ref().map_or(first, |_| second));
         let file = fs.create_new(&path).at("create", &path)?;
         fs.sync_dir(&dir).at("sync", &dir)?;
         Ok((path, file))
@@ -271,7 +265,7 @@ impl Journal {
         if self.current.is_none() || !are_synced || self.is_kept() {
             return;
         }
-        if let Err(error) = remove(self.shared.fs.as_ref(), &self.shared.dir) {
+        if let Err(error) = remove(self.shared.fs.as_ref(), &self.shared.dir, None) {
             tracing::warn!(%error, "the journal is not removed: the next start does that");
         }
     }
@@ -284,7 +278,7 @@ pub(super) fn sync_segments(shared: &Shared, segments: &Mutex<JournaledSegments>
             .lock()
             .first_key_value()
             .map(|(id, segment)| (*id, segment.clone()));
-        let Some((id, (log, segment))) = next else {
+        let Some((id, (key, log, segment))) = next else {
             return true;
         };
         if let Some(segment) = segment.upgrade() {
@@ -296,8 +290,7 @@ pub(super) fn sync_segments(shared: &Shared, segments: &Mutex<JournaledSegments>
                 Err(_) => return false,
             };
             if let Err(error) = synced {
-                // The entries are in the journal, which is kept from now on.
-                shared.has_failed_log.store(true, Ordering::Release);
+                shared.keep_journal_for(key);
                 if let Some(log) = log.upgrade() {
                     log.fail(format!("sync of the active segment: {error}"));
                 }
@@ -308,32 +301,42 @@ pub(super) fn sync_segments(shared: &Shared, segments: &Mutex<JournaledSegments>
 }
 
 impl JournalFile {
-    /// The header is synced with the first record.
+    /// The file is new or emptied. The header is synced with the first record.
     fn begin(path: PathBuf, file: Arc<dyn File>, sequence: u64) -> Result<Self, Error> {
-        let nonce = rand::random();
-        let mut header = Vec::with_capacity(FILE_HEADER);
-        header.extend_from_slice(&MAGIC);
-        header.put_u32_le(VERSION);
-        let mut rest = Vec::new();
-        rest.put_u64_le(sequence);
-        rest.put_u64_le(nonce);
-        header.put_u32_le(crc32c::crc32c(&rest));
-        header.append(&mut rest);
-        file.write_all_at(&mut [IoSlice::new(&header)], 0)
+        let header = FileHeader::new(sequence);
+        file.write_all_at(&mut [IoSlice::new(&header.encode())], 0)
             .at("write", &path)?;
         Ok(Self {
             path,
             file,
-            nonce,
+            nonce: header.nonce,
             pos: FILE_HEADER as u64,
+            is_emptied: false,
             segments: Arc::default(),
         })
     }
+
+    /// Voids all records durably. From then on, damage in them concerns nobody.
+    fn empty(&mut self) -> Result<(), Error> {
+        if !self.is_emptied {
+            let header = FileHeader::new(FileHeader::EMPTY).encode();
+            let written = self.file.write_all_at(&mut [IoSlice::new(&header)], 0);
+            written.at("write", &self.path)?;
+            self.file.sync_data().at("sync", &self.path)?;
+            self.is_emptied = true;
+        }
+        Ok(())
+    }
 }
 
-fn remove(fs: &dyn Fs, data_dir: &Path) -> Result<(), Error> {
+/// Removes the journal. The `older` file goes first: without the newer one, its gaps would concern more replicas.
+fn remove(fs: &dyn Fs, data_dir: &Path, older: Option<&Path>) -> Result<(), Error> {
     let dir = dir(data_dir);
     if fs.exists(&dir).at("look for", &dir)? {
+        if let Some(older) = older {
+            remove_if_there(fs, older).at("remove", older)?;
+            fs.sync_dir(&dir).at("sync", &dir)?;
+        }
         for entry in fs.read_dir(&dir).at("list", &dir)? {
             let path = dir.join(&entry.name);
             remove_if_there(fs, &path).at("remove", &path)?;
@@ -343,186 +346,4 @@ fn remove(fs: &dyn Fs, data_dir: &Path) -> Result<(), Error> {
         fs.sync_dir(data_dir).at("sync", data_dir)?;
     }
     data_dir::write_version(fs, data_dir, data_dir::VERSION)
-}
-
-type Replicas = BTreeMap<ReplicaKey, ReplicaMeta>;
-
-/// The newest segment of a replica.
-struct NewestSegment {
-    path: PathBuf,
-    file: Arc<dyn File>,
-    base_index: u64,
-    nonce: u64,
-}
-
-/// Writes what the journal has into the segments, and removes it. No log is open yet.
-pub(super) fn replay(fs: &dyn Fs, data_dir: &Path, meta: &MetaState) -> Result<(), Error> {
-    if data_dir::version(fs, data_dir)? < data_dir::VERSION_WITH_JOURNAL {
-        return Ok(());
-    }
-    restore(fs, data_dir, &meta.replicas)?;
-    remove(fs, data_dir)
-}
-
-/// Writes what the journal has of these replicas into their segments. Their logs are not open.
-pub(super) fn restore(fs: &dyn Fs, data_dir: &Path, replicas: &Replicas) -> Result<(), Error> {
-    let dir = dir(data_dir);
-    let mut files = BTreeMap::new();
-    if fs.exists(&dir).at("look for", &dir)? {
-        for entry in fs.read_dir(&dir).at("list", &dir)? {
-            let path = dir.join(&entry.name);
-            let bytes = read_all(fs, &path, usize_of(FILE_BYTES)).at("read", &path)?;
-            // Without a whole header, no record of the file was ever synced.
-            if let Some((sequence, nonce)) = file_header(&bytes) {
-                files.insert(sequence, (path, nonce, bytes));
-            }
-        }
-    }
-    let mut newest = HashMap::new();
-    for (sequence, (path, nonce, bytes)) in files {
-        let records = records(&bytes, nonce, sequence).ok_or_else(|| Error::DataDirDamaged {
-            path: path.clone(),
-            reason: "a record of the journal is broken, and later ones are whole".to_owned(),
-        })?;
-        for mut body in records.into_iter().map(Reader::new) {
-            while let Some(piece) = JournaledFrames::read(&mut body) {
-                piece.write(fs, data_dir, replicas, &mut newest)?;
-            }
-        }
-    }
-    for segment in newest.into_values().flatten() {
-        segment.file.sync_data().at("sync", &segment.path)?;
-    }
-    Ok(())
-}
-
-fn file_header(bytes: &[u8]) -> Option<(u64, u64)> {
-    let mut from = Reader::new(bytes);
-    let (magic, version, crc) = (from.array::<8>()?, from.u32()?, from.u32()?);
-    let is_whole = crc32c::crc32c(bytes.get(16..FILE_HEADER)?) == crc;
-    (magic == MAGIC && version == VERSION && is_whole).then_some((from.u64()?, from.u64()?))
-}
-
-/// The body of the record at `pos`, if it is whole and its sequence is one of these.
-fn record_at(bytes: &[u8], pos: usize, nonce: u64, sequences: Range<u64>) -> Option<&[u8]> {
-    let mut from = Reader::new(bytes.get(pos..)?);
-    let (length, crc, sequence) = (from.u32()?, from.u32()?, from.u64()?);
-    if length == 0 || !sequences.contains(&sequence) {
-        return None;
-    }
-    let body = from.bytes(usize_of(u64::from(length)))?;
-    (record_crc(nonce, sequence, body) == crc).then_some(body)
-}
-
-/// The bodies of the records, the first of which has this sequence. `None` if one is broken although a later one was synced.
-fn records(bytes: &[u8], nonce: u64, mut sequence: u64) -> Option<Vec<&[u8]>> {
-    let mut records = Vec::new();
-    let mut pos = FILE_HEADER;
-    while let Some(body) = record_at(bytes, pos, nonce, sequence..sequence + 1) {
-        records.push(body);
-        sequence += 1;
-        pos += (RECORD_HEADER + body.len()).next_multiple_of(ALIGN);
-    }
-    let later = sequence + 1..sequence + FILE_BYTES;
-    let mut behind = (pos..bytes.len()).step_by(ALIGN);
-    let has_later = behind.any(|pos| record_at(bytes, pos, nonce, later.clone()).is_some());
-    (!has_later).then_some(records)
-}
-
-/// What one segment had that was not synced.
-struct JournaledFrames<'a> {
-    replica: ReplicaKey,
-    base_index: u64,
-    nonce: u64,
-    flush_batch: u64,
-    pos: u32,
-    bytes: &'a [u8],
-}
-
-impl<'a> JournaledFrames<'a> {
-    fn read(from: &mut Reader<'a>) -> Option<Self> {
-        Some(Self {
-            replica: meta_record::key(from)?,
-            base_index: from.u64()?,
-            nonce: from.u64()?,
-            flush_batch: from.u64()?,
-            pos: from.u32()?,
-            bytes: from.sized()?,
-        })
-    }
-
-    fn write(
-        &self,
-        fs: &dyn Fs,
-        data_dir: &Path,
-        replicas: &Replicas,
-        newest: &mut HashMap<ReplicaKey, Option<NewestSegment>>,
-    ) -> Result<(), Error> {
-        let Some(replica) = replicas.get(&self.replica) else {
-            return Ok(());
-        };
-        if replica
-            .marks
-            .iter()
-            .any(|mark| mark.flush_batch >= self.flush_batch)
-        {
-            return Ok(());
-        }
-        let segment = match newest.entry(self.replica) {
-            std::collections::hash_map::Entry::Occupied(found) => found.into_mut(),
-            std::collections::hash_map::Entry::Vacant(missing) => {
-                let dir = replica_dir::path(&DataDir::topics(data_dir), &self.replica);
-                missing.insert(NewestSegment::find(fs, &dir)?)
-            }
-        };
-        let Some(segment) = segment else {
-            return Ok(());
-        };
-        if (segment.base_index, segment.nonce) != (self.base_index, self.nonce) {
-            return Ok(());
-        }
-        let pos = u64::from(self.pos);
-        let newer = whole_frame(segment.file.as_ref(), pos, self.nonce);
-        let newer = newer.filter(|(header, _)| !self.bytes.starts_with(header));
-        if newer.is_some_and(|(_, frame)| frame.flush_batch >= self.flush_batch) {
-            return Ok(());
-        }
-        let written = segment
-            .file
-            .write_all_at(&mut [IoSlice::new(self.bytes)], pos);
-        written.at("write", &segment.path)
-    }
-}
-
-/// The frame at `pos` with its header's bytes. One that a power cut has torn says nothing: its flush batch may be used again.
-fn whole_frame(file: &dyn File, pos: u64, nonce: u64) -> Option<([u8; FRAME_HEADER], FrameHeader)> {
-    let mut header = [0; FRAME_HEADER];
-    read_exact_at(file, &mut header, pos).ok()?;
-    let frame = FrameHeader::decode(&header).filter(|frame| frame.is_placed(nonce))?;
-    let mut payload = vec![0; usize_of(u64::from(frame.length))];
-    read_exact_at(file, &mut payload, pos + FRAME_HEADER as u64).ok()?;
-    frame.holds(&payload).then_some((header, frame))
-}
-
-impl NewestSegment {
-    fn find(fs: &dyn Fs, dir: &Path) -> Result<Option<Self>, Error> {
-        if !fs.exists(dir).at("look for", dir)? {
-            return Ok(None);
-        }
-        let Some(base_index) = recovery::list(fs, dir)?.bases.pop() else {
-            return Ok(None);
-        };
-        let path = dir.join(segment_name(base_index));
-        let file = fs.open(&path).at("open", &path)?;
-        let mut bytes = [0; SEGMENT_HEADER];
-        let header = read_exact_at(file.as_ref(), &mut bytes, 0).ok();
-        // A broken header is found when the log is opened.
-        let header = header.and_then(|()| SegmentHeader::decode(&bytes).ok());
-        Ok(header.map(|(header, _)| Self {
-            path,
-            file,
-            base_index,
-            nonce: header.nonce,
-        }))
-    }
 }

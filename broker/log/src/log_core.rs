@@ -97,7 +97,7 @@ impl LogCore {
         if self.failure.set(reason.clone()).is_err() {
             return;
         }
-        self.shared.has_failed_log.store(true, Ordering::Release);
+        self.shared.keep_journal_for(self.key);
         tracing::error!(
             replica = %self.key,
             dir = %self.dir.display(),

@@ -24,6 +24,17 @@ pub(super) struct ResetMark {
     pub time_ms: u64,
 }
 
+/// [`MetaRecord::Incomplete`] is stored as a commit mark that no log reaches, so that earlier releases refuse the log, too.
+const INCOMPLETE: LogPosition = LogPosition {
+    term: 1 << 63,
+    index: 1 << 63,
+};
+/// [`MetaRecord::EndAccepted`] is stored as a truncation that removes this mark and no frame.
+const END_ACCEPTED: TruncationMark = TruncationMark {
+    from_index: INCOMPLETE.index,
+    flush_batch: 0,
+};
+
 /// One record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum MetaRecord {
@@ -42,6 +53,10 @@ pub(super) enum MetaRecord {
     /// The install never happened.
     ResetAbandoned(ReplicaKey),
     Blob(String, Bytes),
+    /// The log may have lost acknowledged entries at its end: it is not opened (S6).
+    Incomplete(ReplicaKey),
+    /// An incomplete log goes on with the entries that it has.
+    EndAccepted(ReplicaKey),
 }
 
 /// What the meta log knows of one replica.
@@ -52,6 +67,7 @@ pub(super) struct ReplicaMeta {
     pub committed: Option<LogPosition>,
     pub marks: Vec<TruncationMark>,
     pub reset: Option<ResetMark>,
+    pub is_incomplete: bool,
 }
 
 impl ReplicaMeta {
@@ -121,6 +137,8 @@ impl MetaState {
                 }
             }),
             MetaRecord::ResetAbandoned(key) => self.with(key, |meta| meta.reset = None),
+            MetaRecord::Incomplete(key) => self.with(key, |meta| meta.is_incomplete = true),
+            MetaRecord::EndAccepted(key) => self.with(key, |meta| meta.is_incomplete = false),
         }
     }
 
@@ -154,6 +172,7 @@ impl MetaState {
             out.extend(meta.committed.map(|at| MetaRecord::Committed(*key, at)));
             out.extend(meta.purged.map(|at| MetaRecord::Purged(*key, at)));
             out.extend(meta.reset.map(|mark| MetaRecord::ResetBegun(*key, mark)));
+            out.extend(meta.is_incomplete.then_some(MetaRecord::Incomplete(*key)));
         }
         out
     }
@@ -220,6 +239,8 @@ impl MetaRecord {
                 out.put_u64_le(mark.from_index);
                 out.put_u64_le(mark.flush_batch);
             }
+            Self::Incomplete(key) => Self::Committed(*key, INCOMPLETE).encode_into(out),
+            Self::EndAccepted(key) => Self::Truncated(*key, END_ACCEPTED).encode_into(out),
             Self::Blob(name, bytes) => {
                 out.put_u8_le(7);
                 out.put_sized(name.as_bytes());
@@ -292,7 +313,11 @@ impl MetaRecord {
             11 => Self::ResetAbandoned(key(&mut from)?),
             _ => return None,
         };
-        from.is_empty().then_some(record)
+        from.is_empty().then_some(match record {
+            Self::Committed(key, INCOMPLETE) => Self::Incomplete(key),
+            Self::Truncated(key, END_ACCEPTED) => Self::EndAccepted(key),
+            record => record,
+        })
     }
 }
 
@@ -347,6 +372,8 @@ mod tests {
             ),
             MetaRecord::ResetDone(key),
             MetaRecord::ResetAbandoned(key),
+            MetaRecord::Incomplete(key),
+            MetaRecord::EndAccepted(key),
             MetaRecord::Blob("cluster".into(), Bytes::from_static(b"x")),
         ];
         for record in records {

@@ -271,8 +271,10 @@ impl Store {
     /// What the file system reports.
     pub fn begin_repair(&self, key: ReplicaKey) -> Result<Option<Repair>, Error> {
         let shared = self.shared();
-        let meta = shared.meta.lock().replicas.get(&key).cloned();
-        let meta = meta.ok_or(Error::UnknownReplica { replica: key })?;
+        let meta = self.replica_meta(key)?;
+        if meta.is_incomplete {
+            return Ok(None);
+        }
         let dir = self.replica_dir(&key);
         let plan = damage::first(shared.fs.as_ref(), key, &dir, &meta)?;
         let is_void = |index, flush_batch| meta.is_void(index, flush_batch);

@@ -1,8 +1,8 @@
 //! What all logs of a data directory share.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
@@ -41,6 +41,8 @@ pub(super) struct Shared {
     pub repaired_segments: AtomicU64,
     /// A log has stopped since the start because a write or sync failed (S4).
     pub has_failed_log: AtomicBool,
+    /// Logs whose segments may lack what the journal has.
+    pub unrestored: Mutex<BTreeSet<ReplicaKey>>,
     /// Held from an fsync of an active segment through a second handle until its failure is on record. In between, an fsync
     /// through a third one would succeed and free the journal.
     pub background_sync: Mutex<()>,
@@ -60,6 +62,12 @@ impl Shared {
     pub(super) fn open_logs(&self) -> Vec<Arc<LogCore>> {
         let logs = self.logs.lock();
         logs.values().filter_map(|log| log.core.upgrade()).collect()
+    }
+
+    /// A write or sync of this log has failed: the journal stays, and its next opening replays it (S4).
+    pub(super) fn keep_journal_for(&self, key: ReplicaKey) {
+        self.has_failed_log.store(true, Ordering::Release);
+        self.unrestored.lock().insert(key);
     }
 
     /// Writes and syncs records, for the flusher. If that is impossible, the broker cannot go on.

@@ -1,6 +1,7 @@
 //! Reads what a stopped broker has stored, without opening its store. After a crash, the journal is written into the
-//! segments first, as the next start would do.
+//! segments first, as the next start would do. If replicas may lack entries, the journal stays, so that the start finds the same.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -11,7 +12,7 @@ use super::checkpoint;
 use super::data_dir::DataDir;
 use super::error::{At as _, Error};
 use super::format::header::{SEGMENT_HEADER, SegmentHeader};
-use super::journal;
+use super::journal::Replay;
 use super::meta;
 use super::meta_record::{MetaState, ReplicaMeta};
 use super::recovery::list;
@@ -28,6 +29,8 @@ pub struct StoppedStore {
     pub(super) fs: Arc<dyn Fs>,
     pub(super) data_dir: DataDir,
     pub(super) meta: MetaState,
+    /// Why the journal could not be written into these replicas.
+    pub(super) unrestored: BTreeMap<ReplicaKey, Error>,
 }
 
 /// The newest checkpoint of a log, and what the log has behind it.
@@ -51,12 +54,15 @@ impl StoppedStore {
     pub fn open(dir: &Path) -> Result<Self, Error> {
         let fs = Arc::new(RealFs);
         let data_dir = DataDir::open_existing(fs.as_ref(), dir)?;
-        let meta = meta::recover(fs.as_ref(), &DataDir::meta(dir), data_dir.identity.0)?;
-        journal::replay(fs.as_ref(), dir, &meta.state)?;
+        let mut meta = meta::recover(fs.as_ref(), &DataDir::meta(dir), data_dir.identity.0)?;
+        let mut replay = Replay::run(fs.as_ref(), dir, &meta.state, None)?;
+        replay.remove_journal(fs.as_ref(), dir);
+        meta.state.apply_all(&replay.marks);
         Ok(Self {
             fs,
             data_dir,
             meta: meta.state,
+            unrestored: replay.unrestored,
         })
     }
 
@@ -87,9 +93,23 @@ impl StoppedStore {
         let Some(meta) = self.meta.replicas.get(&replica) else {
             return Err(Error::UnknownReplica { replica });
         };
-        let listing = list(fs, &dir)?;
+        match self.unrestored.get(&replica) {
+            Some(error) => Err(error.clone()),
+            None => StoppedLog::read(fs, replica, &dir, meta),
+        }
+    }
+}
+
+impl StoppedLog {
+    pub(super) fn read(
+        fs: &dyn Fs,
+        replica: ReplicaKey,
+        dir: &Path,
+        meta: &ReplicaMeta,
+    ) -> Result<Self, Error> {
+        let listing = list(fs, dir)?;
         let mut checkpoints = listing.checkpoints.into_iter().rev();
-        let newest = checkpoints.find_map(|at| Some((at, checkpoint::peek(fs, &dir, at)?)));
+        let newest = checkpoints.find_map(|at| Some((at, checkpoint::peek(fs, dir, at)?)));
         if meta.purged.is_some() && newest.is_none() {
             let reason = "it has no whole checkpoint".to_owned();
             return Err(Error::Damaged { replica, reason });
@@ -108,9 +128,7 @@ impl StoppedStore {
         }
         Ok(log)
     }
-}
 
-impl StoppedLog {
     /// Adds the next entries, which are in this segment, up to the first one that is missing.
     fn add_segment(&mut self, file: &dyn File, meta: &ReplicaMeta) -> std::io::Result<()> {
         let mut bytes = [0; SEGMENT_HEADER];

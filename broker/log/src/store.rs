@@ -19,11 +19,11 @@ use super::events::{Events, StorageEvent};
 use super::files::FileCache;
 use super::flusher::{Done, ExclusiveOp, LogOp, Queue, create_segment};
 use super::format::header::SegmentHeader;
-use super::journal::{self, Journal};
+use super::journal::{Journal, Replay};
 use super::log::Log;
 use super::log_core::LogCore;
 use super::meta::{self, MetaFile};
-use super::meta_record::MetaRecord;
+use super::meta_record::{MetaRecord, ReplicaMeta};
 use super::openings::Openings;
 use super::preallocation::Preallocation;
 use super::recovery;
@@ -153,6 +153,10 @@ impl Store {
                 reason: "the meta log is missing".into(),
             });
         }
+        let mut replay = Replay::run(fs.as_ref(), &dir, &found.state, None)?;
+        // First, if no mark waits for the meta log: on a full disk, this makes room for it.
+        replay.remove_journal(fs.as_ref(), &dir);
+        found.state.apply_all(&std::mem::take(&mut replay.marks));
         let openings = Openings::next(found.state.blobs.get(OPENINGS), rand::random());
         let boot_bytes = openings.encode();
         found
@@ -167,7 +171,7 @@ impl Store {
             // One of them may have been written over and renamed.
             remove_if_there(fs.as_ref(), stale).at("remove", stale)?;
         }
-        journal::replay(fs.as_ref(), &dir, &found.state)?;
+        replay.remove_journal(fs.as_ref(), &dir);
         let unknown = replica_dir::survey(fs.as_ref(), &topics, &found.state)?;
         let space = DiskSpace::open(Arc::clone(&fs), dir.clone(), config.disk_reserve_bytes)?;
         let shared = Arc::new(Shared {
@@ -184,11 +188,16 @@ impl Store {
             progress: Progress::default(),
             repaired_segments: AtomicU64::new(0),
             has_failed_log: AtomicBool::new(false),
+            unrestored: Mutex::new(replay.unrestored.into_keys().collect()),
             background_sync: Mutex::new(()),
             logs: Mutex::new(HashMap::new()),
             fatal: watch::Sender::new(None),
         });
-        let journal = Journal::new(Arc::clone(&shared), config.journal_segments_min);
+        let journal = Journal::new(
+            Arc::clone(&shared),
+            config.journal_segments_min,
+            replay.has_journal,
+        );
         let threads = Threads::start(
             &shared,
             meta_file,
@@ -332,7 +341,16 @@ impl Store {
         self.meta(replicas.iter().map(raised).collect())
     }
 
-    fn meta(&self, records: Vec<MetaRecord>) -> Result<(), Error> {
+    pub(super) fn replica_meta(&self, key: ReplicaKey) -> Result<ReplicaMeta, Error> {
+        let meta = self.handle.shared.meta.lock().replicas.get(&key).cloned();
+        meta.ok_or(Error::UnknownReplica { replica: key })
+    }
+
+    pub(super) fn meta(&self, records: Vec<MetaRecord>) -> Result<(), Error> {
+        if records.is_empty() {
+            // The flusher answers only after a write.
+            return Ok(());
+        }
         write_meta(&self.handle.shared, records)
     }
 
@@ -404,15 +422,11 @@ impl Store {
         check_config(&config)?;
         let shared = &self.handle.shared;
         self.wait_closed(&key)?;
-        let meta = shared.meta.lock().replicas.get(&key).cloned();
-        let meta = meta.ok_or(Error::UnknownReplica { replica: key })?;
+        self.restore_from_journal(key)?;
+        let meta = self.replica_meta(key)?;
         let dir = self.replica_dir(&key);
         let note = |record| write_meta(shared, vec![record]);
         let is_unclear = shared.has_failed_log.load(Ordering::Acquire);
-        if is_unclear {
-            let replicas = [(key, meta.clone())].into();
-            journal::restore(shared.fs.as_ref(), &shared.dir, &replicas)?;
-        }
         let recovered = recovery::recover(shared.fs.as_ref(), key, &dir, &meta, is_unclear, &note)
             .map_err(|error| error.of_replica(key))
             .inspect_err(|error| {
@@ -452,9 +466,25 @@ impl Store {
         Ok(log)
     }
 
+    /// Gives a closed log what only the journal has synced, if it may lack that (S4).
+    pub(super) fn restore_from_journal(&self, key: ReplicaKey) -> Result<(), Error> {
+        let shared = &self.handle.shared;
+        if !shared.unrestored.lock().contains(&key) {
+            return Ok(());
+        }
+        let meta = shared.meta.lock().clone();
+        let mut replay = Replay::run(shared.fs.as_ref(), &shared.dir, &meta, Some(key))?;
+        if let Some(error) = replay.unrestored.remove(&key) {
+            return Err(error);
+        }
+        self.meta(replay.marks)?;
+        shared.unrestored.lock().remove(&key);
+        Ok(())
+    }
+
     /// The flusher and the background thread may still write to the files of a log whose handle was
     /// dropped. Waits until they have let it go.
-    fn wait_closed(&self, key: &ReplicaKey) -> Result<(), Error> {
+    pub(super) fn wait_closed(&self, key: &ReplicaKey) -> Result<(), Error> {
         let since = Instant::now();
         loop {
             let (core, deadline) = match self.handle.shared.logs.lock().get(key) {

@@ -8,17 +8,21 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
-use qute_log::{Error, Log, LogEntry, LogPosition, MissingRange, Repair, ReplicaKey};
+use qute_log::{
+    EntryKind, Error, Log, LogEntry, LogPosition, MissingRange, Repair, ReplicaKey, StoppedLog,
+    Store,
+};
 use qute_proto::internal::{self, FrameKind, PeerFrame};
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
+use super::checkpoint::Checkpoint;
 use super::codec;
 use super::groups::RaftGroups;
 use super::log_store::{log_id_at, position};
 use super::peer::{Traffic, Urgency};
 use super::replica::RaftReplica;
-use super::types::GroupId;
+use super::types::{GroupId, Membership};
 
 /// Bytes of entries in one answer.
 const ANSWER_BYTES: usize = 2 << 20;
@@ -49,6 +53,35 @@ async fn blocking<T: Send + 'static>(
     }
 }
 
+/// A log that may have lost its end with the journal must not vote, and waits to be replaced. The only member of a group goes
+/// on instead, unless its own files prove a loss: nobody has more. Returns whether it does.
+fn accept_end_if_alone(store: &Store, key: ReplicaKey) -> Result<bool, Error> {
+    let members = store.read_incomplete(key)?.and_then(last_members);
+    let is_alone = members.is_some_and(|it| it.nodes().map(|(id, _)| *id).eq([key.replica.0]));
+    if is_alone {
+        store.accept_log_ends(&[key])?;
+        tracing::error!(
+            replica = %key,
+            "the only replica goes on, although its last records may be lost with the journal"
+        );
+    }
+    Ok(is_alone)
+}
+
+fn last_members(log: StoppedLog) -> Option<Membership> {
+    match log
+        .entries
+        .iter()
+        .rfind(|it| it.kind == EntryKind::Membership)
+    {
+        Some(entry) => codec::decode_membership(&entry.payload).ok(),
+        None => {
+            let checkpoint = Checkpoint::decode(log.checkpoint?).ok()?;
+            Some(checkpoint.membership.membership().clone())
+        }
+    }
+}
+
 impl RaftGroups {
     /// Mends a log that is closed. `false`: entries of other replicas would not help.
     pub(super) async fn repair_closed(
@@ -56,7 +89,8 @@ impl RaftGroups {
         id: GroupId,
         key: ReplicaKey,
     ) -> Result<bool, RepairError> {
-        let mut is_mended = false;
+        let store = self.store().clone();
+        let mut is_mended = blocking(move || accept_end_if_alone(&store, key)).await?;
         loop {
             let store = self.store().clone();
             let Some(repair) = blocking(move || store.begin_repair(key)).await? else {

@@ -215,7 +215,9 @@ impl Flusher {
             log.step_failed(&error);
         }
         let (_, bytes) = log.writer.unsynced();
-        let begins = bytes > JOURNALED_BYTES_MAX && log.needs_sync() && log.core.check().is_ok();
+        // A log that loses its end with the journal has to know whether there are other members.
+        let skips_journal = bytes > JOURNALED_BYTES_MAX || log.writer.has_membership;
+        let begins = skips_journal && log.needs_sync() && log.core.check().is_ok();
         if begins {
             let file = Arc::clone(&log.writer.file);
             self.sync_pool.start(slot, file, true);

@@ -11,7 +11,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::write_buffers::WriteBuffers;
-use crate::entry::LogEntry;
+use crate::entry::{EntryKind, LogEntry};
 use crate::error::{At as _, Error};
 use crate::format::frame::{FRAME_HEADER, FrameHeader, stored_len};
 use crate::format::header::SegmentHeader;
@@ -60,6 +60,8 @@ pub(crate) struct Writer {
     flush_batch_start: u32,
     /// Whether it has frames. They are not synced.
     pub has_unsynced: bool,
+    /// Whether one of them is a membership.
+    pub has_membership: bool,
     /// The journal has frames that the segment was not synced with.
     pub is_journaled: bool,
     /// Behind the end are bytes of a purged segment.
@@ -82,6 +84,7 @@ impl Writer {
             flush_batch,
             flush_batch_start: end.pos,
             has_unsynced: false,
+            has_membership: false,
             is_journaled: false,
             fills_pages: false,
             removed: Vec::new(),
@@ -132,6 +135,9 @@ impl Writer {
         written.at("write", &self.segment.path)?;
         core.shared.space.written(bytes, fresh);
         self.has_unsynced = true;
+        self.has_membership |= frames
+            .iter()
+            .any(|it| it.entry.kind == EntryKind::Membership);
         self.end = end;
         self.segment.note(&buffers.headers);
         Ok(bytes)
@@ -170,6 +176,7 @@ impl Writer {
     fn end_flush_batch(&mut self) {
         if self.has_unsynced {
             self.has_unsynced = false;
+            self.has_membership = false;
             self.flush_batch += 1;
         }
     }

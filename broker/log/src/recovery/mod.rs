@@ -2,7 +2,7 @@
 //!
 //! | found | then |
 //! | --- | --- |
-//! | a listed replica without directory or segments | the replica is damaged (S6) |
+//! | a listed replica without directory or segments, or marked as incomplete | the replica is damaged (S6) |
 //! | segments that a truncation or a purge had ended | removed: that was on its way |
 //! | a sealed segment whose index matches it and its successor | its index is used; frames are checked when they are read |
 //! | a sealed segment otherwise | read whole; anything broken is damage (S2), else the index is written |
@@ -12,6 +12,7 @@
 //! | no whole checkpoint at or behind the purge mark | the replica is damaged (S1) |
 
 pub(crate) mod damage;
+mod loss;
 pub(crate) mod scan;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -30,6 +31,10 @@ use crate::meta_record::{MetaRecord, ReplicaMeta};
 use crate::segment::{Segment, index_path, read_index, segment_name};
 use crate::state::State;
 use crate::types::ReplicaKey;
+
+/// Why a log that is marked as incomplete is not opened.
+pub(crate) const INCOMPLETE: &str =
+    "its last entries could not be restored from the journal, and may be lost";
 
 /// An opened log.
 pub(crate) struct RecoveredLog {
@@ -78,6 +83,9 @@ pub(crate) fn recover(
     if !fs.exists(dir).at("look for", dir)? {
         let reason = format!("its directory {} is missing", dir.display());
         return Err(damaged(key, reason));
+    }
+    if meta.is_incomplete {
+        return Err(damaged(key, INCOMPLETE));
     }
     let mut listing = list(fs, dir)?;
     // S5: the process may have ended, or an fsync failed, after a segment or checkpoint got its name.

@@ -5,7 +5,7 @@ use crate::fs::{Fault, FaultOp, Fs as _};
 
 const LOGS: u64 = 12;
 
-fn journaled(fs: &SimFs) -> Store {
+pub(super) fn journaled(fs: &SimFs) -> Store {
     let config = StoreConfig {
         journal_segments_min: 1,
         ..config(fs)
@@ -113,4 +113,54 @@ fn s4_journal_gives_back_what_a_failed_sync_has_lost_without_a_restart() {
     let store = journaled(&fs.crash());
     let found = (1..=LOGS).map(|replica| content(&open(&store, replica)));
     assert_eq!(found.collect::<Vec<_>>(), written);
+}
+
+#[test]
+fn power_cut_at_any_change_while_files_are_reused_keeps_what_was_acknowledged() {
+    // Each file takes a few records, and is used twice.
+    for seed in 0.. {
+        let fs = SimFs::new(seed);
+        let store = journaled(&fs);
+        let log = store.create_log(key(1), one_segment()).unwrap();
+        fs.power_off_after(seed / 4);
+        let is_stored = |index: &u64| {
+            let entry = batch(1, *index, vec![*index as u8; 22_000]);
+            append(&log, vec![entry]).is_ok()
+        };
+        let acknowledged = (0..15).take_while(is_stored).count();
+        close(store);
+        let was_cut = fs.is_off();
+        let store = journaled(&fs.crash());
+        let log = store.open_log(key(1), one_segment()).unwrap();
+        assert!(content(&log).len() >= acknowledged, "seed {seed}");
+        if !was_cut {
+            break;
+        }
+    }
+}
+
+#[test]
+fn segment_that_cannot_be_restored_fails_only_its_log_and_loses_nothing() {
+    let fs = SimFs::new(1);
+    let store = journaled(&fs);
+    let create = |replica| store.create_log(key(replica), one_segment()).unwrap();
+    let logs = [create(1), create(2)];
+    fill_all(&logs, 5);
+    let mut fs = fs.crash();
+    fs.damage(&segment_of(1, 0), |bytes| bytes.truncate(128))
+        .unwrap();
+    for start in 0..2 {
+        fs = fs.crash();
+        fs.inject(super::failures::fault(FaultOp::Write, "3-1/", 5, u64::MAX));
+        let store = journaled(&fs);
+        assert!(store.open_log(key(1), one_segment()).is_err());
+        let other = store.open_log(key(2), one_segment()).unwrap();
+        assert_eq!(other.next_index(), 5 + start);
+        fill(&other, 1, 1, 700);
+        if start == 1 {
+            fs.clear_faults();
+            let log = store.open_log(key(1), one_segment()).unwrap();
+            assert_eq!(content(&log).len(), 5);
+        }
+    }
 }

@@ -11,6 +11,7 @@ mod damage;
 mod data_dir;
 mod failures;
 mod journal;
+mod journal_damage;
 mod repair;
 mod unreadable;
 
