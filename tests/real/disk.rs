@@ -40,7 +40,7 @@ fn on_small_disk(brokers: usize, size: &str, fill_kib: u32) -> Result<Option<Clu
 }
 
 #[test]
-fn disk_full_at_start_is_fatal_and_named() -> Result<()> {
+fn disk_full_at_first_start_is_fatal_and_named() -> Result<()> {
     let Some(mut cluster) = on_small_disk(1, "64k", 1000)? else {
         return Ok(());
     };
@@ -125,6 +125,7 @@ fn fill_and_free(cluster: &Cluster, other: &Path) -> Result<()> {
         cluster.qute(words).limit(wait::LONG).run_with(line)?.ok()
     };
     cluster.create_topic("t", 1, 1)?;
+    cluster.create_topic("u", 1, 1)?;
     produce(b"before\n")?;
     let mut file = std::fs::File::create(other)?;
     while file.write(&[0; 4096]).is_ok() {}
@@ -136,14 +137,15 @@ fn fill_and_free(cluster: &Cluster, other: &Path) -> Result<()> {
     std::thread::scope(|scope| {
         let produced = scope.spawn(|| produce(b"after\n"));
         // The log of the cluster has to grow for this.
-        let created = scope.spawn(|| cluster.create_topic("u", 1, 1));
+        let delete = ["topic", "delete", "u", "--yes", "--timeout", "50s"];
+        let deleted = scope.spawn(move || cluster.qute(delete).limit(wait::LONG).run()?.ok());
         wait::until_true("a refusal", wait::LONG, || {
             let metrics = cluster.nodes[0].metrics()?;
             Ok(metrics.sum("qute_storage_full_refusals_total") > 0.0)
         })?;
         drop(file);
         std::fs::remove_file(other)?;
-        for result in [created.join(), produced.join().map(|done| done.map(|_| ()))] {
+        for result in [deleted.join(), produced.join()] {
             result.map_err(|_| anyhow!("a thread panicked"))??;
         }
         Ok(())
@@ -226,5 +228,78 @@ fn full_disk_is_freed_by_retention_alone() -> Result<()> {
         .run()?
         .ok()?;
     ensure!(read.text().ends_with("after\n"));
+    cluster.stop()
+}
+
+/// Kills the broker, and starts it on a tmpfs that has its files and not one free byte.
+fn restart_without_space(cluster: &mut Cluster, keeps_ballast: bool) -> Result<()> {
+    let dir = cluster.nodes[0].dir().to_path_buf();
+    let seen = other_file(cluster)?.with_file_name(dir.file_name().context("no name")?);
+    let saved = cluster.dir().join(format!("saved-{keeps_ballast}"));
+    // The tmpfs ends with the process.
+    cluster.node(0)?.pause()?;
+    let mut copy = std::process::Command::new("cp");
+    ensure!(copy.arg("-a").args([&seen, &saved]).status()?.success());
+    cluster.node(0)?.kill()?;
+    let script = format!(
+        "mount -t tmpfs -o size=96m tmpfs '{disk}' && cp -r --sparse=never '{saved}' '{dir}' && \
+         {{ {keeps_ballast} || rm -f '{dir}/BALLAST'; cat /dev/zero > '{disk}/fill' 2>/dev/null; true; }} && \
+         exec \"$@\"",
+        disk = dir.parent().context("no parent")?.display(),
+        saved = saved.display(),
+        dir = dir.display(),
+    );
+    cluster
+        .node(0)?
+        .set_wrap(&["unshare", "-rm", "sh", "-c", &script, "sh"]);
+    cluster.start_one(0)?;
+    wait::until_true("the broker to serve", wait::LONG, || {
+        ensure!(
+            cluster.node(0)?.process()?.ended()?.is_none(),
+            "it has ended"
+        );
+        Ok(cluster.leaders("t").is_ok())
+    })
+}
+
+#[test]
+fn broker_starts_on_a_full_disk_and_serves_reads_and_deletions() -> Result<()> {
+    let Some(mut cluster) = on_small_disk(1, "96m", 0)? else {
+        return Ok(());
+    };
+    cluster.start_all()?;
+    let input: String = (0..80).map(crate::impaired::line).collect();
+    let run = |cluster: &Cluster, words: &[&str], input: &str| {
+        let command = cluster.qute(words).args(["--timeout", "50s"]);
+        command.limit(wait::LONG).run_with(input.as_bytes())?.ok()
+    };
+    for topic in ["t", "trimmed", "deleted"] {
+        let words = ["topic", "create", topic, "--partitions", "1"];
+        let command = cluster.qute(words).args(["--config", "segment_bytes=1MiB"]);
+        command.run()?.ok()?;
+        run(
+            &cluster,
+            &["produce", topic, "--compression", "none"],
+            &input,
+        )?;
+    }
+    let trim = ["topic", "trim", "trimmed", "--before", "end"];
+    let delete = ["topic", "delete", "deleted", "--yes"];
+    let mut expected = input;
+    // A directory of an earlier release has no ballast.
+    for (keeps_ballast, deletion) in [(false, &trim[..]), (true, &delete[..])] {
+        restart_without_space(&mut cluster, keeps_ballast)?;
+        let read = run(&cluster, &["consume", "t", "-o", "start", "-e"], "")?;
+        ensure!(read.text() == expected, "other records were read");
+        wait::until_true("a refusal", wait::LONG, || {
+            let produce = cluster.qute(["produce", "trimmed", "--timeout", "1s"]);
+            let refused = produce.run_with(b"refused\n")?;
+            assert_ne!(refused.code, Some(0), "a record was stored");
+            Ok(refused.stderr.contains("full"))
+        })?;
+        run(&cluster, deletion, "")?;
+        run(&cluster, &["produce", "t"], "after\n")?;
+        expected += "after\n";
+    }
     cluster.stop()
 }

@@ -126,3 +126,61 @@ fn s7_bytes_flipped_on_each_broker_in_turn_come_back() -> Result<()> {
     ensure!(digests.iter().all(|it| *it == digests[0]), "{digests:?}");
     Ok(())
 }
+
+/// Leaves the directory of a stopped broker as a crash does after which nothing of the journal can be read.
+fn ruin_journal(dir: &Path) -> Result<()> {
+    std::fs::create_dir_all(dir.join("journal"))?;
+    std::fs::write(dir.join("journal/1.log"), [0xff; 8192])?;
+    Ok(std::fs::write(dir.join("VERSION"), "2\n")?)
+}
+
+#[test]
+fn s6_only_replica_goes_on_without_its_journal_and_a_proven_loss_takes_a_command() -> Result<()> {
+    let mut cluster = Cluster::start(&crate::bins(), 1)?;
+    cluster.create_topic(TOPIC, 1, 1)?;
+    produce(&cluster, 0..3)?;
+    let dir = cluster.nodes[0].dir().to_path_buf();
+    cluster.node(0)?.terminate()?;
+    ruin_journal(&dir)?;
+    for _ in 0..2 {
+        let (code, said) = check(&dir)?;
+        ensure!(
+            code == Some(1) && said.contains("from the journal"),
+            "{said}"
+        );
+    }
+    cluster.start_all()?;
+    verify(&cluster, 0..3)?;
+    cluster.node(0)?.terminate()?;
+    ensure!(check(&dir)?.0 == Some(0));
+
+    // The log ends within its second record, below its commit mark.
+    ruin_journal(&dir)?;
+    let segment = segments(&dir, false)?.pop().context("no segment")?;
+    std::fs::File::options()
+        .write(true)
+        .open(segment)?
+        .set_len(100_000)?;
+    cluster.start_one(0)?;
+    cluster.node(0)?.wait_says("a replica has failed")?;
+    cluster.node(0)?.terminate()?;
+    let (_, said) = check(&dir)?;
+    let line = said.lines().find(|line| line.ends_with(".log is damaged"));
+    let replica = line
+        .and_then(|line| line.split('\t').next())
+        .context(said.clone())?;
+    for (words, code) in [
+        (&[replica][..], 2),
+        (&["--unsafe", replica, "other"], 1),
+        (&["--unsafe", replica], 0),
+    ] {
+        ensure!(check(&dir)?.0 == Some(1));
+        let mut command = std::process::Command::new(crate::bins().broker);
+        let output = command.arg("truncate").arg(&dir).args(words).output()?;
+        ensure!(output.status.code() == Some(code), "{output:?}");
+    }
+    cluster.start_all()?;
+    produce(&cluster, 1..4)?;
+    verify(&cluster, 0..4)?;
+    cluster.stop()
+}

@@ -74,6 +74,7 @@ enum Job {
         segments: Vec<Arc<Segment>>,
     },
     RemoveSpare(PathBuf),
+    FillBallast,
     SyncSegments(Arc<Mutex<JournaledSegments>>),
 }
 
@@ -125,6 +126,10 @@ impl Background {
     /// Syncs segments whose last entries were synced only with the journal.
     pub(super) fn sync_segments(&self, segments: Arc<Mutex<JournaledSegments>>) {
         self.push(Job::SyncSegments(segments));
+    }
+
+    pub(super) fn fill_ballast(&self) {
+        self.push(Job::FillBallast);
     }
 
     /// The file that the next segment of this log may use.
@@ -245,6 +250,13 @@ pub(super) fn run(shared: &Arc<Shared>) {
             Job::SyncSegments(segments) => {
                 journal::sync_segments(shared, &segments);
             }
+            Job::FillBallast => {
+                // It must not take back what a step has just been given.
+                let free = shared.space.free();
+                if free.available_bytes > shared.ballast.missing_bytes() + free.reserve_bytes / 2 {
+                    shared.ballast.fill();
+                }
+            }
             Job::RemoveSpare(path) => {
                 if let Err(error) = remove_if_there(shared.fs.as_ref(), &path) {
                     tracing::warn!(%error, path = %path.display(), "a spare file was not removed");
@@ -252,6 +264,8 @@ pub(super) fn run(shared: &Arc<Shared>) {
             }
         }
     }
+    // The flusher has ended. What is free is kept for the next start.
+    shared.ballast.fill();
 }
 
 /// Removes purged segments, and keeps some of their files for the next ones.

@@ -186,7 +186,8 @@ impl Log {
             });
         }
         let fs = core.shared.fs.as_ref();
-        write(fs, &core.dir, index, state)?;
+        let ballast = &core.shared.ballast;
+        ballast.spend_on(|| write(fs, &core.dir, index, state))?;
         let surplus = {
             let mut checkpoints = self.checkpoints.lock();
             checkpoints.indexes.insert(index);

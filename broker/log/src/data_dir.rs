@@ -4,6 +4,7 @@
 //! LOCK        held by the process that uses it
 //! VERSION     "1", or "2" while there is a journal
 //! IDENTITY    "broker <16 hex digits> <8 hex digits: CRC32C of the first>"; made once
+//! BALLAST     space for starting and deleting on a full disk
 //! meta/       the meta log; it also carries the boot counter
 //! journal/    the journal, until a clean stop
 //! topics/<topic id>/<partition>-<replica id>/    segments, indexes, checkpoints
@@ -22,7 +23,7 @@ use crate::fs::{Fs, LockGuard, read_all, remove_if_there, write_atomically};
 pub(super) const VERSION: u64 = 1;
 /// While there is a journal.
 pub(super) const VERSION_WITH_JOURNAL: u64 = 2;
-/// Starting writes this much at least.
+/// A new data directory needs this much at least.
 const START_BYTES: u64 = 1 << 20;
 const SMALL_FILE_BYTES_MAX: usize = 4096;
 
@@ -121,7 +122,7 @@ fn open(fs: &dyn Fs, path: &Path) -> Result<DataDir, Error> {
         remove_if_there(fs, &unfinished).at("remove", &unfinished)?;
     }
     let space = fs.space(path).at("measure the space of", path)?;
-    if space.available_bytes < START_BYTES {
+    if !has("IDENTITY") && space.available_bytes < START_BYTES {
         return Err(Error::DiskFull {
             path: path.to_path_buf(),
             available_bytes: space.available_bytes,

@@ -3,6 +3,7 @@
 //! | file | holds |
 //! | --- | --- |
 //! | `store`, `threads` | opens the data directory, hands out logs; the threads behind them |
+//! | `startup` | the order of a start: journal, space, meta log |
 //! | `data_dir`, `openings` | lock, version, identity; by whom it was opened |
 //! | `replica_dir` | making, removing, surveying directories of replicas |
 //! | `entry` | [`LogEntry`]: one position of a log |
@@ -21,6 +22,7 @@
 //! | `stopped`, `check` | reading and checking the directory of a stopped broker |
 //! | `checkpoint` | checkpoint files |
 //! | `space`, `cache` | reserved disk space, memory for the newest frames |
+//! | `ballast` | space for starting and deleting on a disk that others have filled |
 //! | `unsynced` | limits on entries that wait for the disk |
 //! | `events`, `watchdog` | reports about single replicas; a slow or hanging disk |
 //!
@@ -33,6 +35,7 @@
 //!   thread's zeros behind the write position and the trimming of closed segments.
 
 mod background;
+mod ballast;
 mod cache;
 mod check;
 mod checkpoint;
@@ -62,6 +65,7 @@ mod scrub;
 mod segment;
 mod shared;
 mod space;
+mod startup;
 mod state;
 mod stopped;
 mod store;

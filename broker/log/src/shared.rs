@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::background::Background;
+use super::ballast::Ballast;
 use super::cache::TailBudget;
 use super::error::Error;
 use super::events::Events;
@@ -31,6 +32,7 @@ pub(super) struct Shared {
     pub files: FileCache,
     pub budget: TailBudget,
     pub space: Arc<DiskSpace>,
+    pub ballast: Ballast,
     /// The sum of the records in the meta log. Only the flusher changes it.
     pub meta: Mutex<MetaState>,
     pub events: Events,
@@ -79,7 +81,8 @@ impl Shared {
         meta: &mut MetaFile,
         records: &[MetaRecord],
     ) -> Result<(), Error> {
-        meta.commit(&self.meta, records).inspect_err(|error| {
+        let committed = self.ballast.spend_on(|| meta.commit(&self.meta, records));
+        committed.inspect_err(|error| {
             if !error.can_wait() {
                 self.stop_for(format!("the meta log cannot be written: {error}"));
             }

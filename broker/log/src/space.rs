@@ -93,6 +93,11 @@ impl DiskSpace {
         self.disk_reserve_max.min(space.total_bytes / 50)
     }
 
+    /// Asks the file system at once.
+    pub(super) fn measure(&self) {
+        self.ask(&mut self.inner.lock());
+    }
+
     fn ask(&self, inner: &mut Inner) {
         // If the file system does not answer, the last figure stays. A write will find out.
         if let Ok(space) = self.fs.space(&self.dir) {

@@ -8,10 +8,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use qute_proto::ids::BrokerId;
+use qute_proto::ids::{BrokerId, PartitionId};
 use tokio::sync::{mpsc as async_mpsc, oneshot, watch};
 
 use super::background::Background;
+use super::ballast::Ballast;
 use super::cache::TailBudget;
 use super::data_dir::{DataDir, full_disk};
 use super::error::{At as _, Error, Full};
@@ -22,7 +23,6 @@ use super::format::header::SegmentHeader;
 use super::journal::{Journal, Replay};
 use super::log::Log;
 use super::log_core::LogCore;
-use super::meta::{self, MetaFile};
 use super::meta_record::{MetaRecord, ReplicaMeta};
 use super::openings::Openings;
 use super::preallocation::Preallocation;
@@ -30,13 +30,12 @@ use super::recovery;
 use super::replica_dir;
 use super::shared::{OpenedLog, Shared};
 use super::space::{DiskSpace, Reservation};
+use super::startup::{OPENINGS, Startup};
 use super::threads::Threads;
 use super::types::{Durability, LogConfig, ReplicaKey, VoteRecord};
 use super::watchdog::Progress;
-use crate::fs::{Fs, LockGuard, RealFs, remove_if_there};
+use crate::fs::{Fs, LockGuard, RealFs};
 
-/// The blob with the [`Openings`].
-const OPENINGS: &str = "storage/boot";
 /// How long opening a log again waits for others to drop its handle.
 const DROP_DEADLINE: Duration = Duration::from_secs(1);
 /// How long opening a log again waits for the threads that still write to its files.
@@ -143,37 +142,16 @@ impl Store {
             identity,
             lock,
         } = data_dir;
-        let meta_dir = DataDir::meta(&dir);
-        let mut found = meta::recover(fs.as_ref(), &meta_dir, identity.0)?;
-        let topics = DataDir::topics(&dir);
-        if found.number.is_none() && !fs.read_dir(&topics).at("list", &topics)?.is_empty() {
-            // S6: the authority is gone.
-            return Err(Error::DataDirDamaged {
-                path: meta_dir,
-                reason: "the meta log is missing".into(),
-            });
-        }
-        let mut replay = Replay::run(fs.as_ref(), &dir, &found.state, None)?;
-        // First, if no mark waits for the meta log: on a full disk, this makes room for it.
-        replay.remove_journal(fs.as_ref(), &dir);
-        found.state.apply_all(&std::mem::take(&mut replay.marks));
-        let openings = Openings::next(found.state.blobs.get(OPENINGS), rand::random());
-        let boot_bytes = openings.encode();
-        found
-            .state
-            .apply(&MetaRecord::Blob(OPENINGS.to_owned(), boot_bytes));
-        let number = found.number.map_or(0, |number| number + 1);
-        // S23: synced before anybody hears of this opening. S4: written anew, so that nothing rests
-        // on pages of a sync that failed in the run before.
-        let meta_file =
-            MetaFile::create(Arc::clone(&fs), &meta_dir, identity.0, number, &found.state)?;
-        for stale in &found.stale {
-            // One of them may have been written over and renamed.
-            remove_if_there(fs.as_ref(), stale).at("remove", stale)?;
-        }
-        replay.remove_journal(fs.as_ref(), &dir);
-        let unknown = replica_dir::survey(fs.as_ref(), &topics, &found.state)?;
         let space = DiskSpace::open(Arc::clone(&fs), dir.clone(), config.disk_reserve_bytes)?;
+        let ballast = Ballast::open(Arc::clone(&fs), &dir, space.free());
+        let Startup {
+            meta,
+            meta_file,
+            openings,
+            replay,
+            unknown,
+        } = Startup::run(&fs, &dir, identity, &ballast)?;
+        space.measure();
         let shared = Arc::new(Shared {
             fs,
             dir: dir.clone(),
@@ -182,7 +160,8 @@ impl Store {
             files: FileCache::new(config.open_files_max),
             budget: TailBudget::new(config.tail_cache_bytes),
             space,
-            meta: Mutex::new(found.state),
+            ballast,
+            meta: Mutex::new(meta),
             events: Events::new(),
             unsynced_bytes: Arc::default(),
             progress: Progress::default(),
@@ -473,11 +452,15 @@ impl Store {
             return Ok(());
         }
         let meta = shared.meta.lock().clone();
-        let mut replay = Replay::run(shared.fs.as_ref(), &shared.dir, &meta, Some(key))?;
-        if let Some(error) = replay.unrestored.remove(&key) {
-            return Err(error);
-        }
-        self.meta(replay.marks)?;
+        let restore = || {
+            let mut replay = Replay::run(shared.fs.as_ref(), &shared.dir, &meta, Some(key))?;
+            replay.unrestored.remove(&key).map_or(Ok(replay.marks), Err)
+        };
+        // Records wait for space. Without the cluster's own log, no topic could be deleted to make it.
+        self.meta(match key.partition == PartitionId::CLUSTER {
+            true => shared.ballast.spend_on(restore)?,
+            false => restore()?,
+        })?;
         shared.unrestored.lock().remove(&key);
         Ok(())
     }

@@ -25,6 +25,8 @@ const SLOW_PASS: Duration = Duration::from_millis(750);
 /// Passes have to be slow for this long before it is reported.
 const SLOW_AFTER: Duration = Duration::from_secs(2);
 const HANGS_AFTER: Duration = Duration::from_secs(30);
+/// How often the background thread is asked to grow a ballast that has shrunk.
+const BALLAST_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The progress of the flusher, as others see it.
 #[derive(Default)]
@@ -133,6 +135,7 @@ impl Stop {
 pub(super) fn run(shared: &Shared, stop: &Stop) {
     // Logs that were reported as slow.
     let mut slow: Vec<Weak<LogCore>> = Vec::new();
+    let mut ballast_asked = Instant::now();
     while !stop.is_stopped() {
         stop.wait(LOOK_INTERVAL);
         let (age, slow_for) = {
@@ -147,6 +150,10 @@ pub(super) fn run(shared: &Shared, stop: &Stop) {
                 shared.dir.display(),
                 HANGS_AFTER.as_secs()
             ));
+        }
+        if shared.ballast.missing_bytes() > 0 && ballast_asked.elapsed() > BALLAST_INTERVAL {
+            ballast_asked = Instant::now();
+            shared.background.fill_ballast();
         }
         match slow_for {
             Some(slow_for) => {

@@ -16,6 +16,7 @@ use super::queue::{Done, ExclusiveOp, LogOp, MetaWrite};
 use super::write_buffers::WriteBuffers;
 use super::writer::{PendingFrame, Writer};
 use crate::checkpoint;
+use crate::entry::EntryKind;
 use crate::error::Error;
 use crate::log_core::LogCore;
 use crate::meta::MetaFile;
@@ -52,6 +53,14 @@ struct NextFrames {
     frames: Vec<PendingFrame>,
     /// Appends that end with these frames.
     done: Vec<Done>,
+}
+
+impl NextFrames {
+    fn has_records(&self) -> bool {
+        self.frames
+            .iter()
+            .any(|it| it.entry.kind == EntryKind::Batch)
+    }
 }
 
 /// A step failed and is repeated later.
@@ -128,14 +137,22 @@ impl OpenLog {
             self.run_exclusive(meta)?;
             self.take_next();
         }
-        self.write_next(buffers)
+        match self.write_next(buffers) {
+            // Without its blank entries and commands, a partition serves no reads and deletes nothing.
+            Err(error) if error.is_no_space() && error.can_wait() && !self.next.has_records() => {
+                let shared = Arc::clone(&self.core.shared);
+                shared.ballast.spend_on(|| self.write_next(buffers))
+            }
+            written => written,
+        }
     }
 
     fn run_exclusive(&mut self, meta: &mut MetaFile) -> Result<(), Error> {
         loop {
             match self.ops.front() {
                 Some(LogOp::Exclusive(op, _)) => {
-                    run_exclusive_op(&self.core, &mut self.writer, meta, op)?;
+                    let run = || run_exclusive_op(&self.core, &mut self.writer, meta, op);
+                    self.core.shared.ballast.spend_on(run)?;
                     if let Some(LogOp::Exclusive(_, done)) = self.ops.pop_front() {
                         done(Ok(()));
                     }

@@ -69,6 +69,14 @@ pub trait File: Send + Sync + 'static {
     /// Whatever the file system reports.
     fn set_len(&self, len: u64) -> io::Result<()>;
 
+    /// Extends the file to `len` bytes with blocks that nobody else can take.
+    ///
+    /// # Errors
+    /// Whatever the file system reports; the file may have grown in part.
+    fn allocate(&self, len: u64) -> io::Result<()> {
+        append_noise(self, len)
+    }
+
     /// Lets the system forget what it has cached of the file, so that the next read comes from the disk.
     ///
     /// # Errors
@@ -161,6 +169,14 @@ pub trait Fs: Send + Sync + 'static {
     fn space(&self, path: &Path) -> io::Result<Space>;
 }
 
+/// Extends a file to `len` with random bytes: a compressing file system stores no blocks for zeros.
+fn append_noise(file: &(impl File + ?Sized), len: u64) -> io::Result<()> {
+    let from = file.len()?;
+    let mut noise = vec![0; crate::format::codec::usize_of(len.saturating_sub(from))];
+    rand::fill(noise.as_mut_slice());
+    file.write_all_at(&mut [IoSlice::new(&noise)], from)
+}
+
 /// Reads exactly `buf.len()` bytes.
 ///
 /// # Errors
@@ -212,7 +228,11 @@ pub fn write_atomically(fs: &dyn Fs, path: &Path, bytes: &[u8]) -> io::Result<()
     let beside = Path::new(&beside);
     remove_if_there(fs, beside)?;
     let file = fs.create_new(beside)?;
-    file.write_all_at(&mut [IoSlice::new(bytes)], 0)?;
+    if let Err(error) = file.write_all_at(&mut [IoSlice::new(bytes)], 0) {
+        // On a full disk, the part that was written has taken the last blocks.
+        let _ = fs.remove_file(beside);
+        return Err(error);
+    }
     file.sync_data()?;
     fs.rename(beside, path)?;
     match path.parent() {

@@ -149,6 +149,8 @@ fn apply(content: &mut Vec<u8>, pending: &UnsyncedChange) {
                 target.copy_from_slice(bytes);
             }
         }
+        // Without optimization, `resize` takes long for megabytes.
+        UnsyncedChange::SetLen(len) if content.is_empty() => *content = vec![0; *len],
         UnsyncedChange::SetLen(len) => content.resize(*len, 0),
     }
 }
@@ -474,10 +476,10 @@ impl SimFile {
             UnsyncedChange::Write { at, bytes } => len.max(at + bytes.len()),
             UnsyncedChange::SetLen(len) => *len,
         };
+        if (len_after.saturating_sub(len)) as u64 > free {
+            return Err(io::Error::from_raw_os_error(ENOSPC));
+        }
         if let UnsyncedChange::Write { bytes, .. } = &change {
-            if (len_after.saturating_sub(len)) as u64 > free {
-                return Err(io::Error::from_raw_os_error(ENOSPC));
-            }
             disk.written_bytes += bytes.len() as u64;
         }
         disk.used_bytes = (disk.used_bytes + len_after as u64).saturating_sub(len as u64);
@@ -563,6 +565,10 @@ impl File for SimFile {
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.change(UnsyncedChange::SetLen(index(len)))
+    }
+
+    fn allocate(&self, len: u64) -> io::Result<()> {
+        self.set_len(len)
     }
 
     fn len(&self) -> io::Result<u64> {

@@ -13,6 +13,7 @@
 
 pub(crate) mod damage;
 mod loss;
+pub(crate) mod reclaim;
 pub(crate) mod scan;
 
 use std::collections::{BTreeSet, VecDeque};

@@ -184,7 +184,10 @@ fn file_that_an_earlier_release_tore_while_reusing_it_fails_nobody() {
     }
     // With a nonce of this release, the same bytes are damage.
     let fs = crashed.crash();
-    tear(&fs, u64::from_le_bytes(newer[24..32].try_into().unwrap()));
+    tear(
+        &fs,
+        u64::from_le_bytes(newer[24..32].try_into().unwrap()) ^ 1,
+    );
     assert_eq!(failed(&fs, &entries), [3, 4]);
 }
 

@@ -10,6 +10,7 @@ mod crash;
 mod damage;
 mod data_dir;
 mod failures;
+mod full_disk;
 mod journal;
 mod journal_damage;
 mod repair;
