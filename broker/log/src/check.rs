@@ -38,7 +38,7 @@ pub fn check(dir: &Path) -> Result<Vec<CheckedReplica>, Error> {
     let replicas = store.meta.replicas.iter().map(|(key, meta)| {
         let dir = replica_dir::path(&DataDir::topics(dir), key);
         let damage = match damage::first(fs.as_ref(), *key, &dir, meta) {
-            _ if !fs.exists(&dir).unwrap_or(false) => Some("its directory is missing".to_owned()),
+            _ if store.is_dir_missing(key) => Some("its directory is missing".to_owned()),
             Ok(None) => meta.is_incomplete.then(|| INCOMPLETE.to_owned()),
             Ok(Some(plan)) => Some(format!("{} is damaged", plan.path.display())),
             Err(error) => Some(error.to_string()),

@@ -77,6 +77,13 @@ impl StoppedStore {
         self.meta.replicas.keys().copied()
     }
 
+    /// Whether the directory of this replica is known not to exist. Blocks on files.
+    #[must_use]
+    pub fn is_dir_missing(&self, key: &ReplicaKey) -> bool {
+        let dir = replica_dir::path(&DataDir::topics(&self.data_dir.path), key);
+        matches!(self.fs.exists(&dir), Ok(false))
+    }
+
     /// A value that [`Store::put_blob`](super::Store::put_blob) has saved.
     #[must_use]
     pub fn get_blob(&self, name: &str) -> Option<Bytes> {

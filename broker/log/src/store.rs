@@ -238,6 +238,12 @@ impl Store {
             .collect()
     }
 
+    /// Whether the directory of this replica is known not to exist. Blocks on files.
+    #[must_use]
+    pub fn is_dir_missing(&self, key: &ReplicaKey) -> bool {
+        matches!(self.shared().fs.exists(&self.replica_dir(key)), Ok(false))
+    }
+
     /// Directories found at the start that belong to no listed replica: kept (S22).
     #[must_use]
     pub fn unknown_dirs(&self) -> &[PathBuf] {
