@@ -1,12 +1,15 @@
 //! [`Client`]: the connected handle that everything starts from; and [`shutdown_signal`].
 
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
+use futures::future::{BoxFuture, join_all};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::sleep_until;
-use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::sync::CancellationToken;
 
 use crate::config::ClientConfig;
 use crate::env::{self, Runtime};
@@ -33,8 +36,40 @@ pub(crate) struct Shared {
     pub(crate) connections: Arc<Connections>,
     pub(crate) routing: Arc<Routing>,
     pub(crate) stats: Arc<Stats>,
-    /// Stops the metadata watch when the last handle goes.
-    _stop: DropGuard,
+    /// Cancelled once [`Client::close`] has begun.
+    pub(crate) closing: CancellationToken,
+    /// The producers and consumers.
+    handles: Mutex<Vec<Weak<dyn Close>>>,
+    /// Stops the metadata watch.
+    stop: CancellationToken,
+}
+
+/// A producer or a consumer, as [`Client::close`] sees it.
+pub(crate) trait Close: Send + Sync {
+    /// Does what the handle's own `close` does.
+    fn shut_down(self: Arc<Self>, limit: Duration) -> BoxFuture<'static, Result<()>>;
+}
+
+impl Shared {
+    /// Has [`Client::close`] close the handle, if it still exists then.
+    ///
+    /// # Errors
+    /// The client is closed.
+    pub(crate) fn register(&self, handle: &Arc<impl Close + 'static>) -> Result<()> {
+        let mut handles = self.handles.lock();
+        if self.closing.is_cancelled() {
+            return Err(Error::closed("client"));
+        }
+        handles.retain(|handle| handle.strong_count() > 0);
+        handles.push(Arc::downgrade(handle) as Weak<dyn Close>);
+        Ok(())
+    }
+}
+
+impl Drop for Shared {
+    fn drop(&mut self) {
+        self.stop.cancel();
+    }
 }
 
 impl Client {
@@ -114,9 +149,33 @@ impl Client {
                 connections,
                 routing,
                 stats,
-                _stop: stop.drop_guard(),
+                closing: CancellationToken::new(),
+                handles: Mutex::default(),
+                stop,
             }),
         })
+    }
+
+    /// Closes all producers and consumers of this client and its clones, and then the connections. Producers deliver what
+    /// they have accepted, and members commit and leave their groups, all within the limit. Later requests fail with
+    /// [`crate::ErrorKind::Closed`].
+    ///
+    /// # Errors
+    /// The first error of [`crate::Producer::close`] or [`crate::Consumer::close`]. Everything is closed nevertheless.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the connections stay open, and another call finishes the work.
+    #[doc(alias = "shutdown", alias = "disconnect", alias = "drain")]
+    pub async fn close(&self, limit: Duration) -> Result<()> {
+        let shared = &self.shared;
+        shared.closing.cancel();
+        let handles = shared.handles.lock().clone();
+        let handles = handles.iter().filter_map(Weak::upgrade);
+        let closing: Vec<_> = handles.map(|handle| handle.shut_down(limit)).collect();
+        let results = join_all(closing).await;
+        shared.stop.cancel();
+        shared.connections.close();
+        results.into_iter().collect()
     }
 
     /// The settings.

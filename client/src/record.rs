@@ -102,12 +102,20 @@ pub struct TopicPartition {
     pub partition: u32,
 }
 
-impl<T: Name> From<(T, u32)> for TopicPartition {
-    fn from((topic, partition): (T, u32)) -> Self {
+impl TopicPartition {
+    /// Names a partition by its topic and its number.
+    #[must_use]
+    pub fn new(topic: impl Name, partition: u32) -> Self {
         Self {
             topic: topic.into_name(),
             partition,
         }
+    }
+}
+
+impl<T: Name> From<(T, u32)> for TopicPartition {
+    fn from((topic, partition): (T, u32)) -> Self {
+        Self::new(topic, partition)
     }
 }
 
@@ -133,8 +141,7 @@ pub enum Position {
     Time(SystemTime),
 }
 
-/// A record to be written. A record without a value deletes its key from a compacted topic. An absent key or
-/// value is not the same as an empty one.
+/// A record to be written. An absent key or value is not the same as an empty one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Record {
@@ -260,6 +267,12 @@ pub struct ConsumedRecord {
 }
 
 impl ConsumedRecord {
+    /// Returns the partition that the record is stored in.
+    #[must_use]
+    pub fn topic_partition(&self) -> TopicPartition {
+        TopicPartition::new(&self.topic, self.partition)
+    }
+
     /// Decodes the value from JSON (feature `json`, on by default).
     ///
     /// # Errors

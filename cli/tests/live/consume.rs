@@ -310,3 +310,35 @@ async fn group_member_that_is_told_nothing_to_read_ends_at_once() {
     assert_eq!(numbers(&finish(busy).await.expect(0)), Vec::from_iter(0..5));
     cluster.stop().await;
 }
+
+/// A member of `g` that has begun to print the only record. The record is larger than a pipe, so it stays open.
+async fn blocked_member() -> (Cluster, tokio::process::Child) {
+    let cluster = one().await;
+    cluster.create_topic("t", 1).await.unwrap();
+    run_with(&cluster, &["produce", "t"], &vec![b'x'; 500_000])
+        .await
+        .expect(0);
+    let args = ["consume", "t", "-g", "g", "-n", "1", "-f", "%v%v%v%v"];
+    let mut member = qute(&cluster, &args).spawn().unwrap();
+    let mut stdout = BufReader::new(member.stdout.as_mut().unwrap());
+    assert!(!stdout.fill_buf().await.unwrap().is_empty());
+    (cluster, member)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn group_member_with_an_end_reads_the_partition_of_a_crashed_member() {
+    let (cluster, mut crashed) = blocked_member().await;
+    crashed.kill().await.unwrap();
+    let rest = run(&cluster, &["consume", "t", "-g", "g", "-e", "-f", "%o"]).await;
+    assert_eq!(rest.expect(0).text(), "0");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn group_member_fails_if_its_last_commit_is_not_stored() {
+    let (cluster, member) = blocked_member().await;
+    cluster.stop().await;
+    let mut output = finish(member).await;
+    output.out.clear();
+    output.expect(1).says("the last commit");
+}

@@ -10,6 +10,7 @@ use qute_proto::topic::check_name as check_topic;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
+use super::shutdown::Shutdown;
 use super::stream::RecordStream;
 use super::topics::{TopicReader, Topics, member_topics};
 use super::{Batch, Consumer};
@@ -90,7 +91,7 @@ impl ConsumerBuilder {
     }
 
     /// Says where reading starts: at [`Position::Start`] unless set. An offset that the group has stored takes precedence.
-    /// Partitions that are added later begin at `Start`.
+    /// Partitions that are added later begin at `Start`; in a group, also those that were added while no member ran.
     #[doc(
         alias = "earliest",
         alias = "latest",
@@ -110,7 +111,8 @@ impl ConsumerBuilder {
 
     /// Ends each partition there. [`Position::End`] is the end that a partition has when its reading begins; partitions
     /// that are added later are not read then. In a group, the stream ends once this member has all partitions that it is
-    /// to read, and has read them.
+    /// to read, and has read them. If another member has unread records, this one also waits until that member turns out
+    /// to be alive, or else takes over its partitions when its session expires.
     #[doc(alias = "eof")]
     pub fn until(mut self, end: Position) -> Self {
         self.until = Some(end);
@@ -199,11 +201,17 @@ impl ConsumerBuilder {
     ///
     /// # Errors
     /// [`crate::ErrorKind::NotFound`] for a topic or a partition that does not exist; a group waits for its topics.
-    /// [`crate::ErrorKind::Invalid`] for a wrong name or setting.
+    /// [`crate::ErrorKind::Invalid`] for a wrong name or setting. [`crate::ErrorKind::Closed`] after [`Client::close`].
     ///
     /// # Cancel safety
     /// Nothing is left behind.
     pub async fn open(self) -> Result<Consumer> {
+        let closing = self.shared.closing.clone();
+        let opened = closing.run_until_cancelled(self.start_tasks()).await;
+        opened.unwrap_or_else(|| Err(Error::closed("client")))
+    }
+
+    async fn start_tasks(self) -> Result<Consumer> {
         let shared = Arc::clone(&self.shared);
         let mode = ReadMode {
             acknowledges: self.group.is_some(),
@@ -231,21 +239,28 @@ impl ConsumerBuilder {
             buffer_bytes: u64::try_from(self.buffer_bytes).unwrap_or(u64::MAX),
             on_view,
         };
-        let stop = CancellationToken::new();
+        let shutdown = Arc::new(Shutdown {
+            partitions: Arc::clone(&partitions),
+            fetcher: CancellationToken::new(),
+            session,
+        });
         let fetcher = Fetcher::new(Arc::clone(&shared), Arc::clone(&partitions), config);
-        shared.runtime.spawn(fetcher.run(stop.clone()));
+        shared
+            .runtime
+            .spawn(Arc::clone(&shutdown).supervise(fetcher));
         let hooks = shared.config.hooks.around(&self.hooks);
         let stats = Arc::clone(&shared.stats);
-        let mut consumer = Consumer {
+        let consumer = Consumer {
             stream: RecordStream::new(Arc::clone(&partitions), hooks, stats, mode.acknowledges),
             shared,
             partitions,
             collected: Batch::default(),
             error: None,
-            stop: Some(stop.drop_guard()),
-            session,
+            collected_at: env::now(),
+            shutdown,
         };
-        match &mut consumer.session {
+        consumer.shared.register(&consumer.shutdown)?;
+        match &consumer.shutdown.session {
             Some(session) => session.joined().await?,
             None => consumer.partitions.located().await,
         }

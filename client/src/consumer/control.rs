@@ -3,13 +3,15 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::try_join_all;
 use qute_proto::ids::TopicId;
 
+use super::shutdown::Shutdown;
 use super::topics::Topics;
 use crate::admin::{ListedOffset, OffsetSpec, list_offsets};
-use crate::client::Shared;
+use crate::client::{Close, Shared};
 use crate::env;
 use crate::error::{Code, Error, OffsetBounds, Result};
 use crate::partitions::{AssignmentId, Claim, Partitions, Progress};
@@ -21,11 +23,30 @@ use crate::routing::Topic;
 pub struct ConsumerControl {
     shared: Arc<Shared>,
     partitions: Arc<Partitions>,
+    shutdown: Arc<Shutdown>,
 }
 
 impl ConsumerControl {
-    pub(super) fn new(shared: Arc<Shared>, partitions: Arc<Partitions>) -> Self {
-        Self { shared, partitions }
+    pub(super) fn new(shared: Arc<Shared>, shutdown: Arc<Shutdown>) -> Self {
+        Self {
+            shared,
+            partitions: Arc::clone(&shutdown.partitions),
+            shutdown,
+        }
+    }
+
+    /// Closes the consumer as [`crate::Consumer::close`] does. Its stream ends, and later acknowledgements return false.
+    ///
+    /// A run ends, too, but the records that are being handled come again. Its `stop` future finishes them first.
+    ///
+    /// # Errors
+    /// As [`crate::Consumer::close`].
+    ///
+    /// # Cancel safety
+    /// Once the future has been polled, the consumer leaves the group in the background.
+    #[doc(alias = "wakeup", alias = "stop")]
+    pub async fn close(&self, limit: Duration) -> Result<()> {
+        Arc::clone(&self.shutdown).shut_down(limit).await
     }
 
     /// Stops delivering records of these topics or partitions, at once. They keep their position and a part of the
@@ -117,7 +138,8 @@ impl ConsumerControl {
     /// Has the group store what is acknowledged, and waits for that. Without a group, there is nothing to store.
     ///
     /// # Errors
-    /// [`crate::ErrorKind::Timeout`] if the coordinator has not confirmed it within the call timeout, and
+    /// [`crate::ErrorKind::Timeout`] if the coordinator has not confirmed it within the call timeout,
+    /// [`crate::ErrorKind::Fenced`] if the member has lost its session or a partition before that, and
     /// [`crate::ErrorKind::Closed`] if the consumer has ended.
     ///
     /// # Cancel safety
@@ -128,8 +150,7 @@ impl ConsumerControl {
         }
         let limit = self.shared.config.call_timeout;
         match tokio::time::timeout(limit, self.partitions.commit()).await {
-            Ok(true) => Ok(()),
-            Ok(false) => Err(Error::closed("consumer")),
+            Ok(result) => result,
             Err(_) => {
                 let cause = "the coordinator has not confirmed the commit in time";
                 Err(Error::new(Code::Timeout, cause))
@@ -140,23 +161,28 @@ impl ConsumerControl {
     /// Waits until the program has received everything that was stored at the time of the call.
     ///
     /// # Errors
-    /// What kept a leader from answering within the call timeout.
+    /// [`crate::ErrorKind::Closed`] if the consumer has stopped before, and what kept a leader from answering within the
+    /// call timeout.
     ///
     /// # Cancel safety
     /// It changes nothing.
     pub async fn caught_up(&self) -> Result<()> {
-        let selected = self.partitions.selected(|_| true).await;
-        let selected = selected.ok_or_else(|| Error::closed("consumer"))?;
-        let listed = self.list(&selected, OffsetSpec::End).await?;
-        let ends = listed
-            .iter()
-            .map(|(id, _, listed)| (*id, listed.high_watermark));
-        let ends: Vec<_> = ends.collect();
-        for &(id, end) in &ends {
-            self.partitions.saw(id, end);
+        // A partition that is lost can come back under another claim.
+        loop {
+            let selected = self.partitions.selected(|_| true).await;
+            let selected = selected.ok_or_else(|| Error::closed("consumer"))?;
+            let listed = self.list(&selected, OffsetSpec::End).await?;
+            let ends = listed
+                .iter()
+                .map(|(id, _, listed)| (*id, listed.high_watermark));
+            let ends: Vec<_> = ends.collect();
+            for &(id, end) in &ends {
+                self.partitions.saw(id, end);
+            }
+            if self.partitions.reached(&ends).await {
+                return Ok(());
+            }
         }
-        self.partitions.reached(&ends).await;
-        Ok(())
     }
 
     /// Shows where each partition stands. One whose first offset is not known yet is left out.

@@ -30,15 +30,31 @@ impl Origin {
         self.held.is_none() || self.partitions.finish(id, generation, offsets, records)
     }
 
-    fn give_back(&self, record: ConsumedRecord, pause: Option<Duration>) {
-        if let Some(held) = &self.held {
+    fn give_back(&self, mut record: ConsumedRecord, pause: Option<Duration>) {
+        if let Some(held) = self.copy(&mut record) {
             let returned = ReturnedRecord {
                 record,
                 generation: self.generation,
-                held: Arc::clone(held),
+                held,
             };
             self.partitions.give_back(self.id, returned, pause);
         }
+    }
+
+    /// Copies a record of a group for a long wait, and returns the credit of the copy. Otherwise the record would keep the
+    /// whole message in memory that it came in, and one record of each message would soon fill the buffer.
+    fn copy(&self, record: &mut ConsumedRecord) -> Option<Arc<HeldCredit>> {
+        if self.held.as_ref()?.is_copy() {
+            return self.held.clone();
+        }
+        let headers = record.headers.iter_mut();
+        let mut bytes = size_of::<Delivery>();
+        let payloads = headers.flat_map(|header| &mut header.value);
+        for payload in payloads.chain(&mut record.key).chain(&mut record.value) {
+            *payload = Bytes::copy_from_slice(payload);
+            bytes += payload.len();
+        }
+        Some(Arc::new(self.partitions.credit.hold_copy(bytes)))
     }
 }
 
@@ -57,8 +73,8 @@ impl Delivery {
         Self { record, origin }
     }
 
-    /// Marks the record as done. Returns false if that no longer counts, because another member has the partition or
-    /// because a seek makes the record come again. Without a group, it does nothing, and returns true.
+    /// Marks the record as done. Returns false if that no longer counts: the member has lost the partition, a seek makes the
+    /// record come again, or the consumer is closed. Without a group, it does nothing, and returns true.
     pub fn ack(mut self) -> bool {
         let offset = self.record.offset;
         let origin = self.origin.take();
@@ -97,24 +113,11 @@ impl Delivery {
         })
     }
 
-    /// Copies the record for a long wait. Otherwise it would keep the whole message in memory that it came in, and one
-    /// record of each message would soon fill the buffer.
+    /// Copies the record for a long wait.
     pub(super) fn store(&mut self) {
-        let Some(origin) = &mut self.origin else {
-            return;
-        };
-        if origin.held.as_ref().is_none_or(|held| held.is_copy()) {
-            return;
+        if let Some(origin) = &mut self.origin {
+            origin.held = origin.copy(&mut self.record);
         }
-        let record = &mut self.record;
-        let headers = record.headers.iter_mut();
-        let mut bytes = size_of::<Self>();
-        let payloads = headers.flat_map(|header| &mut header.value);
-        for payload in payloads.chain(&mut record.key).chain(&mut record.value) {
-            *payload = Bytes::copy_from_slice(payload);
-            bytes += payload.len();
-        }
-        origin.held = Some(Arc::new(origin.partitions.credit.hold_copy(bytes)));
     }
 
     /// A value that is dropped cannot be taken apart, so its fields are taken out of it.
@@ -157,8 +160,8 @@ impl fmt::Debug for Delivery {
 pub struct Ack(Option<Delivery>);
 
 impl Ack {
-    /// Marks the record as done. Returns false if that no longer counts, because another member has the partition or
-    /// because a seek makes the record come again.
+    /// Marks the record as done. Returns false if that no longer counts: the member has lost the partition, a seek makes the
+    /// record come again, or the consumer is closed.
     pub fn ack(self) -> bool {
         self.0.is_none_or(Delivery::ack)
     }
@@ -185,20 +188,22 @@ impl Batch {
         Self { records, origins }
     }
 
-    /// Drops the records of partitions that have continued elsewhere since.
+    /// Drops the records from before a seek or a lost claim.
     pub(super) fn drop_obsolete(&mut self) {
-        if self.records.is_empty() {
-            return;
-        }
-        let mut left = std::mem::take(self);
-        while let Some((count, origin)) = left.origins.first() {
-            let is_current = origin.partitions.is_current(origin.id, origin.generation);
-            let rest = left.split_off(*count);
-            let first = std::mem::replace(&mut left, rest);
-            if is_current {
-                self.append(first);
+        let mut start = 0;
+        self.origins.retain(|(count, origin)| {
+            let range = start..start + count;
+            let records = &self.records[range.clone()];
+            let is_kept = origin
+                .partitions
+                .keep_collected(origin.id, origin.generation, records);
+            if is_kept {
+                start = range.end;
+            } else {
+                self.records.drain(range);
             }
-        }
+            is_kept
+        });
     }
 
     pub(super) fn append(&mut self, mut other: Self) {
@@ -226,7 +231,7 @@ impl Batch {
         Self { records, origins }
     }
 
-    /// Marks all records as done. Returns false if that no longer counts for one of them.
+    /// Marks all records as done. Returns false if that no longer counts for one of them, as in [`Delivery::ack`].
     pub fn ack(mut self) -> bool {
         let (mut records, mut all) = (self.records.as_slice(), true);
         for (count, origin) in std::mem::take(&mut self.origins) {
@@ -264,7 +269,7 @@ impl Batch {
         };
         for records in self.records.chunk_by(same) {
             if let Some(last) = records.last() {
-                let partition = TopicPartition::from((&last.topic, last.partition));
+                let partition = last.topic_partition();
                 let offset = next.entry(partition).or_insert(0);
                 *offset = last.offset.saturating_add(1).max(*offset);
             }

@@ -14,6 +14,7 @@
 //! | `delivery.rs` | records with their acknowledgement, batches, events, errors |
 //! | `run/` | handlers: order by key, retries, dead letters |
 //! | `control.rs` | pause, resume, seek and progress, from any task |
+//! | `shutdown.rs` | closing, from any task |
 //!
 //! Where each partition stands is in [`Partitions`] alone.
 
@@ -21,6 +22,7 @@ mod builder;
 mod control;
 mod delivery;
 mod run;
+mod shutdown;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -34,18 +36,18 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::Stream;
-use tokio_util::sync::DropGuard;
+use tokio::time::Instant;
 
 use crate::client::Shared;
-use crate::env;
+use crate::env::{self, capped};
 use crate::error::Result;
-use crate::member::SessionHandle;
 use crate::net::until;
 use crate::partitions::Partitions;
 pub use builder::{ConsumerBuilder, OutOfRange};
 pub use control::ConsumerControl;
 pub use delivery::{Ack, Batch, Delivery, Event, ReadError};
 pub use run::{OrderBy, RunPolicy, RunReport};
+use shutdown::Shutdown;
 use stream::RecordStream;
 pub use topics::Topics;
 
@@ -76,12 +78,11 @@ pub struct Consumer {
     stream: RecordStream,
     /// What a call of [`Self::next_batch`] has collected before it was dropped.
     collected: Batch,
+    /// When the first of these records came.
+    collected_at: Instant,
     /// Comes after what is collected.
     error: Option<ReadError>,
-    /// Ends the fetcher. `None` once the stream has ended.
-    stop: Option<DropGuard>,
-    /// Keeps the consumer in its group, if it has one.
-    session: Option<SessionHandle>,
+    shutdown: Arc<Shutdown>,
 }
 
 impl Consumer {
@@ -108,7 +109,7 @@ impl Consumer {
         }
         let next = self.stream.poll_record(cx);
         if matches!(next, Poll::Ready(None)) {
-            self.stop = None;
+            self.shutdown.fetcher.cancel();
         }
         next
     }
@@ -119,7 +120,7 @@ impl Consumer {
     /// As [`Self::next`].
     ///
     /// # Cancel safety
-    /// Dropping the future loses no record.
+    /// Dropping the future loses no record, and the next call continues its wait.
     #[doc(alias = "poll_records", alias = "chunks", alias = "fetch")]
     pub async fn next_batch(
         &mut self,
@@ -127,30 +128,60 @@ impl Consumer {
         wait: Duration,
     ) -> Option<Result<Batch, ReadError>> {
         let records = records.max(1);
-        let mut deadline = None;
         self.collected.drop_obsolete();
-        while self.collected.len() < records && self.error.is_none() {
-            if !self.collected.is_empty() {
-                deadline.get_or_insert_with(|| env::deadline(wait));
+        loop {
+            let has_ended = self.collect_batch(records, capped(wait)).await;
+            self.collected.drop_obsolete();
+            let collected = self.take_collected(records).map(Ok);
+            let next = collected.or_else(|| self.error.take().map(Err));
+            if next.is_some() || has_ended {
+                return next;
             }
+        }
+    }
+
+    /// Collects records until a batch is due. True if the stream has ended.
+    async fn collect_batch(&mut self, records: usize, wait: Duration) -> bool {
+        while self.collected.len() < records && self.error.is_none() {
+            let is_empty = self.collected.is_empty();
+            let deadline = (!is_empty).then(|| self.collected_at + wait);
             let missing = records - self.collected.len();
-            let event = poll_fn(|cx| self.stream.poll_event(cx, missing));
+            // The last batch comes before the stream ends, so that the program can still return it.
+            let event = poll_fn(|cx| match self.stream.poll_event(cx, missing, is_empty) {
+                Poll::Pending if !is_empty && self.partitions.is_at_end() => Poll::Ready(None),
+                polled => polled,
+            });
             tokio::select! {
                 biased;
                 event = event => match event {
                     Some(Ok(Event::Batch(batch))) => self.collected.append(batch),
                     Some(Ok(_)) => {}
                     Some(Err(error)) => self.error = Some(error),
-                    None => {
-                        self.stop = None;
-                        break;
+                    None if is_empty => {
+                        self.shutdown.fetcher.cancel();
+                        return true;
                     }
+                    None => break,
                 },
                 () = until(deadline), if deadline.is_some() => break,
             }
+            if is_empty {
+                self.collected_at = env::now();
+            }
         }
-        let collected = self.take_collected(records).map(Ok);
-        collected.or_else(|| self.error.take().map(Err))
+        false
+    }
+
+    /// Returns the results of [`Self::next_batch`] as a stream. Dropping the stream loses no record.
+    pub fn batches(
+        &mut self,
+        records: usize,
+        wait: Duration,
+    ) -> impl Stream<Item = Result<Batch, ReadError>> + Send + Unpin {
+        let batches = futures::stream::unfold(self, move |consumer| async move {
+            Some((consumer.next_batch(records, wait).await?, consumer))
+        });
+        Box::pin(futures::StreamExt::fuse(batches))
     }
 
     /// Returns batches and everything else that happens to partitions, in order.
@@ -193,9 +224,9 @@ impl Consumer {
         if let Some(error) = self.error.take() {
             return Some(Err(error));
         }
-        let event = poll_fn(|cx| self.stream.poll_event(cx, usize::MAX)).await;
+        let event = poll_fn(|cx| self.stream.poll_event(cx, usize::MAX, true)).await;
         if event.is_none() {
-            self.stop = None;
+            self.shutdown.fetcher.cancel();
         }
         event
     }
@@ -205,7 +236,8 @@ impl Consumer {
     ///
     /// # Errors
     /// [`crate::ErrorKind::Timeout`] if the coordinator has not confirmed that within the limit. Then the last records can
-    /// come again.
+    /// come again. [`crate::ErrorKind::Fenced`] if the member had lost its session or a partition before its last
+    /// acknowledgements were stored. Then they do come again.
     ///
     /// # Cancel safety
     /// If the future is dropped, the consumer leaves the group in the background.
@@ -213,10 +245,7 @@ impl Consumer {
     pub async fn close(mut self, limit: Duration) -> Result<()> {
         // These are open, and not done.
         self.collected = Batch::default();
-        match self.session.take() {
-            Some(session) => session.leave(limit).await,
-            None => Ok(()),
-        }
+        self.control().close(limit).await
     }
 
     fn take_collected(&mut self, records: usize) -> Option<Batch> {
@@ -243,7 +272,7 @@ impl Consumer {
     /// ```
     #[must_use]
     pub fn control(&self) -> ConsumerControl {
-        ConsumerControl::new(Arc::clone(&self.shared), Arc::clone(&self.partitions))
+        ConsumerControl::new(Arc::clone(&self.shared), Arc::clone(&self.shutdown))
     }
 }
 
@@ -257,10 +286,7 @@ impl Stream for Consumer {
 
 impl Drop for Consumer {
     fn drop(&mut self) {
-        // A session commits first.
-        if self.session.is_none() {
-            self.partitions.close();
-        }
+        self.shutdown.begin();
     }
 }
 

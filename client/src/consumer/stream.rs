@@ -16,7 +16,7 @@ use crate::env;
 use crate::error::{Code, Error};
 use crate::interceptor::{Hooks, Received};
 use crate::partitions::credit::HeldCredit;
-use crate::partitions::{AssignmentId, Claim, Next, Partitions, Permission, WantedBatch};
+use crate::partitions::{AssignmentId, Claim, Demand, Next, Partitions, Permission, WantedBatch};
 use crate::record::{ConsumedRecord, TopicPartition};
 use crate::stats::Stats;
 
@@ -135,7 +135,7 @@ impl RecordStream {
             if let Some(delivered) = self.next_in_hand() {
                 return Poll::Ready(Some(delivered));
             }
-            match ready!(self.poll_next(cx, true)) {
+            match ready!(self.poll_next(cx, Demand::RecordsOrEnd)) {
                 None => return Poll::Ready(None),
                 Some(Next::Stopped(error)) => {
                     return Poll::Ready(Some(Err(ReadError::Fatal(error))));
@@ -152,12 +152,18 @@ impl RecordStream {
     }
 
     /// The next event. Records come as one batch for each partition, with at most `records_max` of them. With 0, only
-    /// other events come.
+    /// other events come. `may_end` is false while the caller has unfinished records.
     pub(super) fn poll_event(
         &mut self,
         cx: &mut Context<'_>,
         records_max: usize,
+        may_end: bool,
     ) -> Poll<Option<Result<Event, ReadError>>> {
+        let demand = match (records_max, may_end) {
+            (0, _) => Demand::EventsOnly,
+            (_, false) => Demand::Records,
+            (_, true) => Demand::RecordsOrEnd,
+        };
         let event = loop {
             if records_max > 0 && self.hand.is_some() {
                 match self.rest_of_hand(records_max.clamp(1, BATCH_RECORDS_MAX)) {
@@ -165,7 +171,7 @@ impl RecordStream {
                     None => continue,
                 }
             }
-            break match ready!(self.poll_next(cx, records_max > 0)) {
+            break match ready!(self.poll_next(cx, demand)) {
                 None => return Poll::Ready(None),
                 Some(Next::Stopped(error)) => {
                     return Poll::Ready(Some(Err(ReadError::Fatal(error))));
@@ -196,15 +202,15 @@ impl RecordStream {
         Poll::Ready(Some(Ok(event)))
     }
 
-    fn poll_next(&mut self, cx: &mut Context<'_>, wants_records: bool) -> Poll<Option<Next>> {
+    fn poll_next(&mut self, cx: &mut Context<'_>, demand: Demand) -> Poll<Option<Next>> {
         let progress = ready!(tokio::task::coop::poll_proceed(cx));
         loop {
-            if let Poll::Ready(next) = self.partitions.poll_next(cx, wants_records) {
+            if let Poll::Ready(next) = self.partitions.poll_next(cx, demand) {
                 progress.made_progress();
                 return Poll::Ready(next);
             }
             // Only a group has returned records.
-            let due = (self.acknowledges && wants_records)
+            let due = (self.acknowledges && demand != Demand::EventsOnly)
                 .then(|| self.partitions.next_retry())
                 .flatten();
             let Some(due) = due else {

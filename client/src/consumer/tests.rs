@@ -62,3 +62,23 @@ async fn dropped_consumer_leaves_no_stream_and_no_memory_behind() {
     until(|| fake.state.lock().fetch.sessions == 0).await;
     until(|| partitions.credit.held() == HeldBytes::default()).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn returned_records_do_not_hold_the_credit_of_their_messages() {
+    let fake = Fake::start(1, 1).await;
+    let client = fake.client().await;
+    let producer = client.producer(ProducerConfig::default()).unwrap();
+    let consumer = client.consumer(TOPIC).group("g");
+    let mut consumer = consumer.buffer_bytes(8 * BATCH_BYTES).open().await.unwrap();
+    for _ in 0..64 {
+        for bytes in [1, BATCH_BYTES] {
+            let record = Record::to(TOPIC).value(vec![7; bytes]);
+            drop(producer.enqueue(record).await.unwrap());
+        }
+        producer.flush().await.unwrap();
+        let small = tokio::time::timeout(Duration::from_secs(20), consumer.next()).await;
+        let small = small.expect("fetching continues").unwrap().unwrap();
+        small.retry_after(Duration::from_secs(3600));
+        assert!(consumer.next().await.unwrap().unwrap().ack());
+    }
+}

@@ -220,6 +220,7 @@ impl TopicReader {
                     start: if is_first { start } else { Position::Start },
                     until: self.until,
                     committed: None,
+                    initial_partitions: None,
                 }
             };
             let count = assignments.len();

@@ -186,13 +186,16 @@ impl Fetcher {
         source.refusals += 1;
         let (refusals, generation) = (source.refusals, source.generation);
         let (start, end) = (bounds.log_start_offset, bounds.high_watermark);
+        if self.config.fails_out_of_range
+            && let Some(missing) = self.partitions.missing_offset(id, generation, start, end)
+        {
+            // The position must not move, or a group would commit it.
+            self.leave(id);
+            return self.partitions.stop_reading(error.with_offset(missing));
+        }
         if let Some(missing) = self.partitions.out_of_range(id, generation, start, end) {
             let error = error.with_offset(missing);
-            if self.config.fails_out_of_range {
-                self.partitions.stop_reading(error);
-            } else {
-                warn!(target: trace::FETCH, %error, "the offset does not exist: reading continues at the nearest one");
-            }
+            warn!(target: trace::FETCH, %error, "the offset does not exist: reading continues at the nearest one");
         }
         let leader = self.leave(id);
         if refusals > REFUSALS_MAX {

@@ -9,15 +9,14 @@ use qute_proto::v1::{self, ErrorCode};
 use tokio::time::Instant;
 use tracing::warn;
 
-use super::{Member, OFFSETS_MAX, OmittedMetadata, PendingRequest, SessionStep};
+use super::{Member, OFFSETS_MAX, PendingRequest, SessionStep};
 use crate::partitions::{Assignment, AssignmentId, Claim, Commit};
-use crate::record::{Position, TopicPartition};
 use crate::trace;
 
 /// A claim that the member has.
 #[derive(Debug)]
 pub(super) struct MemberClaim {
-    epoch: u64,
+    pub(super) epoch: u64,
     /// What the partitions call it. `None` if it is not read at all.
     pub(super) id: Option<AssignmentId>,
     is_revoked: bool,
@@ -31,9 +30,7 @@ impl Member {
     /// Compares the claims with the latest update, once the session is confirmed.
     pub(super) fn apply_update(&mut self, now: Instant) {
         let is_applied = self.lease.is_some() && self.stream.is_some();
-        let update = self
-            .update
-            .take_if(|update| is_applied && !update.metadata_omitted);
+        let update = self.update.take_if(|_| is_applied && !self.awaits_offsets);
         let Some((stream, update)) = self.stream.as_mut().zip(update) else {
             return;
         };
@@ -52,8 +49,15 @@ impl Member {
         self.remove_lost(&update.claims);
         self.add_granted(&update.claims, &targets);
         self.revoke_others(&targets, now);
-        let is_complete = update.assigned_generation == update.generation
-            && targets.iter().all(|place| self.claims.contains_key(place));
+        // A revoked claim that is a target again is released first, and then granted under a new epoch.
+        let is_read = |place| {
+            self.claims
+                .get(place)
+                .is_some_and(|claim| !claim.is_revoked)
+        };
+        let is_complete =
+            update.assigned_generation == update.generation && targets.iter().all(is_read);
+        self.complete_generation = is_complete.then_some(update.generation);
         self.waits_since = (!is_complete).then(|| self.waits_since.unwrap_or(now));
         self.partitions.set_complete(is_complete);
         self.release_removed();
@@ -62,44 +66,6 @@ impl Member {
         if self.wants_commit {
             self.commit();
         }
-    }
-
-    /// What [`Self::add_metadata`] has to complete before the update counts. Without it, records that the group has finished
-    /// above its committed offsets would come again.
-    pub(super) fn omitted_metadata(&self, update: &v1::GroupUpdate) -> Option<OmittedMetadata> {
-        let is_new = |place: &PartitionId, claim: &v1::Claim| {
-            let known = self.claims.get(place);
-            known.is_none_or(|known| known.epoch != claim.claim_epoch)
-        };
-        let claims = update.claims.iter();
-        let claims = claims.filter(|claim| claim.committed.is_some());
-        let claims = claims.filter_map(|claim| Some((read_place(claim)?, claim)));
-        let new = claims.filter(|(place, claim)| is_new(place, claim));
-        update.metadata_omitted.then(|| OmittedMetadata {
-            revision: update.revision,
-            claims: new.map(|(place, _)| place).collect(),
-        })
-    }
-
-    /// Completes the update of this revision, unless there is a newer one, and applies it.
-    pub(crate) fn add_metadata(
-        &mut self,
-        revision: u64,
-        offsets: Vec<v1::CommittedOffset>,
-        now: Instant,
-    ) {
-        let Some(update) = self.update.as_mut().filter(|it| it.revision == revision) else {
-            return;
-        };
-        update.metadata_omitted = false;
-        let offsets = offsets.into_iter();
-        let offsets = offsets.map(|it| ((it.topic_id.clone(), it.partition), it));
-        let mut offsets: BTreeMap<_, _> = offsets.collect();
-        for claim in &mut update.claims {
-            let found = offsets.remove(&(claim.topic_id.clone(), claim.partition));
-            claim.committed = found.or(claim.committed.take());
-        }
-        self.apply_update(now);
     }
 
     /// Another member has these claims, or this one has them under a new epoch.
@@ -111,7 +77,18 @@ impl Member {
             .claims
             .extract_if(.., |place, claim| listed.get(place) != Some(&claim.epoch));
         let ids: Vec<_> = lost.filter_map(|(_, claim)| claim.id).collect();
-        self.partitions.remove(&ids);
+        if !self.is_leaving {
+            // An update can overtake the answer to a release.
+            self.partitions.confirm_releases(&ids);
+        }
+        self.lose(&ids);
+    }
+
+    /// A member that leaves has released everything. Its session checks at the end which final commits are stored.
+    pub(super) fn lose(&self, ids: &[AssignmentId]) {
+        if !self.is_leaving {
+            self.partitions.lose(ids);
+        }
     }
 
     /// Reads what the member has got. A claim that it cannot read is released at once.
@@ -135,6 +112,7 @@ impl Member {
                     start: self.start_of(place, &topic.name),
                     until: self.settings.until,
                     committed: committed.map(|it| (it.offset, it.metadata.clone())),
+                    initial_partitions: self.initial_partitions(place, committed),
                 });
             }
             let held = MemberClaim {
@@ -156,17 +134,6 @@ impl Member {
             if let Some(claim) = self.claims.get_mut(place) {
                 claim.id = Some(id);
             }
-        }
-    }
-
-    fn start_of(&self, place: PartitionId, topic: &Arc<str>) -> Position {
-        let first = self.first_partitions.get(&place.topic);
-        if first.is_some_and(|partitions| place.partition < *partitions) {
-            let named = TopicPartition::from((topic, place.partition));
-            let start = self.settings.start_at.get(&named);
-            start.copied().unwrap_or(self.settings.start)
-        } else {
-            Position::Start
         }
     }
 
@@ -217,12 +184,11 @@ impl Member {
             PendingRequest::Release(places) => places.as_slice(),
             _ => &[],
         });
-        let sent: BTreeSet<PartitionId> = sent.copied().collect();
-        let claims = self
-            .claims
-            .iter()
-            .filter(|(place, _)| !sent.contains(place));
-        let claims = claims.filter_map(|(place, claim)| Some((*place, claim.release.clone()?)));
+        let sent: BTreeSet<_> = sent.copied().collect();
+        let claims = self.claims.iter().filter_map(|(place, claim)| {
+            Some(((*place, claim.epoch, claim.id), claim.release.clone()?))
+        });
+        let claims = claims.filter(|(claim, _)| !sent.contains(claim));
         let claims: Vec<_> = claims.collect();
         for some in claims.chunks(OFFSETS_MAX) {
             let (places, claims): (Vec<_>, Vec<_>) = some.iter().cloned().unzip();
@@ -307,6 +273,7 @@ impl Member {
     pub(super) fn done(&mut self, done: v1::Done) -> SessionStep {
         let stream = self.stream.as_mut();
         let pending = stream.and_then(|stream| stream.pending.remove(&done.correlation_id));
+        let is_stored = done.error.is_none();
         // With offsets, the error is that of one of them.
         let refusal = done.error.filter(|_| done.offsets.is_empty());
         match (pending, refusal) {
@@ -314,11 +281,7 @@ impl Member {
             (Some(PendingRequest::Commit(commits)), None) => {
                 self.committed(&commits, &done.offsets)
             }
-            (Some(PendingRequest::Release(places)), None) => {
-                if !self.keeps_place() {
-                    self.claims.retain(|place, _| !places.contains(place));
-                }
-            }
+            (Some(PendingRequest::Release(claims)), None) => self.released(&claims, is_stored),
             (Some(PendingRequest::Change | PendingRequest::Commit(_)), Some(refusal))
                 if matches!(
                     refusal.code(),
@@ -337,6 +300,20 @@ impl Member {
         SessionStep::Continue
     }
 
+    fn released(&mut self, claims: &[(PartitionId, u64, Option<AssignmentId>)], is_stored: bool) {
+        if !self.keeps_place() {
+            // The member can have a partition again already, under a newer epoch.
+            self.claims
+                .retain(|place, held| !claims.contains(&(*place, held.epoch, held.id)));
+        }
+        let ids: Vec<_> = claims.iter().filter_map(|(.., id)| *id).collect();
+        if is_stored {
+            self.partitions.confirm_releases(&ids);
+        } else {
+            self.lose(&ids);
+        }
+    }
+
     fn committed(&mut self, commits: &[Commit], results: &[v1::OffsetCommitted]) {
         let (mut stored, mut lost) = (Vec::new(), Vec::new());
         for (commit, result) in commits.iter().zip(results) {
@@ -348,21 +325,21 @@ impl Member {
             }
         }
         self.partitions.committed(&stored);
-        self.partitions.remove(&lost);
+        self.lose(&lost);
         if self.wants_commit || commits.len() == OFFSETS_MAX {
             self.commit();
         }
     }
 }
 
-fn read_place(claim: &v1::Claim) -> Option<PartitionId> {
+pub(super) fn read_place(claim: &v1::Claim) -> Option<PartitionId> {
     Some(PartitionId {
         topic: TopicId::from_wire(&claim.topic_id)?,
         partition: claim.partition,
     })
 }
 
-fn read_partitions(listed: &[v1::TopicPartitions]) -> impl Iterator<Item = PartitionId> {
+pub(super) fn read_partitions(listed: &[v1::TopicPartitions]) -> impl Iterator<Item = PartitionId> {
     let topics = listed.iter();
     let topics = topics.filter_map(|it| Some((TopicId::from_wire(&it.topic_id)?, &it.partitions)));
     topics.flat_map(|(topic, partitions)| {

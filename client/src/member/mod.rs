@@ -23,13 +23,17 @@
 //! | --- | --- |
 //! | `mod.rs` | the membership: heartbeats, the lease, the requests of a stream (pure) |
 //! | `claims.rs` | the claims: what is read, committed and released (pure) |
+//! | `start.rs` | where a new claim begins (pure) |
+//! | `others.rs` | whether a crashed member has unread records, before a stream ends |
 //! | `assignor.rs` | which member gets which partition (pure) |
 //! | `session.rs` | the task that keeps the member in its group |
 //! | `stream.rs` | the stream to the coordinator |
 
 pub(crate) mod assignor;
 mod claims;
+mod others;
 mod session;
+mod start;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -46,10 +50,11 @@ use tokio::time::Instant;
 
 use crate::env;
 use crate::error::Error;
-use crate::partitions::{Commit, Partitions};
+use crate::partitions::{AssignmentId, Commit, Partitions};
 use crate::record::{Position, TopicPartition};
 use claims::MemberClaim;
 pub(crate) use session::{SelectTopics, Session, SessionConfig, SessionHandle};
+use start::OffsetLookup;
 
 /// Heartbeats are sent at this fraction of the session timeout, and at this interval at least.
 const HEARTBEATS_PER_TIMEOUT: u32 = 3;
@@ -103,20 +108,12 @@ pub(crate) enum SessionStep {
     Fatal(Error),
 }
 
-/// The stored progress of new claims, which the coordinator has left out of an update because it was too large.
-#[derive(Debug)]
-pub(crate) struct OmittedMetadata {
-    /// Of the update.
-    pub(crate) revision: u64,
-    pub(crate) claims: Vec<PartitionId>,
-}
-
 /// A request whose result matters.
 #[derive(Debug)]
 enum PendingRequest {
     Commit(Vec<Commit>),
-    /// The claims that end with it.
-    Release(Vec<PartitionId>),
+    /// The claims that end with it, each with its epoch and what the partitions call it.
+    Release(Vec<(PartitionId, u64, Option<AssignmentId>)>),
     /// An assignment, or other topics. The next update says what holds.
     Change,
     Leave,
@@ -130,6 +127,8 @@ struct MemberStream {
     is_first: bool,
     /// Known once the coordinator has answered the join.
     coordinator_epoch: Option<u64>,
+    /// The topics have changed since the join was sent.
+    has_new_topics: bool,
     last_sequence: u64,
     /// The heartbeats without an acknowledgement, and when they were sent.
     heartbeats: VecDeque<(u64, Instant)>,
@@ -157,12 +156,17 @@ pub(crate) struct Member {
     last_correlation: u64,
     /// S28: the coordinator's epoch and the revision of the last update.
     floor: (u64, u64),
-    /// The latest update, if it still waits for the lease, or for [`Self::add_metadata`].
+    /// The latest update, if it still waits for the lease, or for [`Self::add_offsets`].
     update: Option<v1::GroupUpdate>,
-    omitted: Option<OmittedMetadata>,
+    awaits_offsets: bool,
+    lookup: Option<OffsetLookup>,
+    /// The generation of the group, while the member reads all partitions that it has in it.
+    complete_generation: Option<u64>,
     topics: BTreeMap<TopicId, MemberTopic>,
     /// The partitions that each topic had when the member was created.
     first_partitions: BTreeMap<TopicId, u32>,
+    /// The partitions that each topic had when the group began to read it, as far as that was looked up.
+    group_partitions: BTreeMap<TopicId, u32>,
     claims: BTreeMap<PartitionId, MemberClaim>,
     is_leaving: bool,
     /// Since when the member has waited for partitions that the group gives it.
@@ -192,9 +196,12 @@ impl Member {
             last_correlation: 0,
             floor: (0, 0),
             update: None,
-            omitted: None,
+            awaits_offsets: false,
+            lookup: None,
+            complete_generation: None,
             first_partitions: first_partitions.collect(),
             topics,
+            group_partitions: BTreeMap::new(),
             claims: BTreeMap::new(),
             is_leaving: false,
             waits_since: Some(env::now()),
@@ -214,9 +221,9 @@ impl Member {
         self.task.take()
     }
 
-    /// What the session has to ask the coordinator for. [`Self::add_metadata`] gets the answer.
-    pub(crate) fn take_omitted(&mut self) -> Option<OmittedMetadata> {
-        self.omitted.take()
+    /// What the session has to ask the coordinator for. [`Self::add_offsets`] gets the answer.
+    fn take_lookup(&mut self) -> Option<OffsetLookup> {
+        self.lookup.take()
     }
 
     /// Whether the coordinator may know the member under its present epoch.
@@ -295,6 +302,7 @@ impl Member {
             opened_at: now,
             is_first: !std::mem::replace(&mut self.has_asked_for_epoch, true),
             coordinator_epoch: None,
+            has_new_topics: false,
             last_sequence: 0,
             heartbeats: VecDeque::new(),
             next_heartbeat: now,
@@ -336,7 +344,8 @@ impl Member {
             }
             Response::Heartbeat(ack) => self.heartbeat_confirmed(ack.sequence),
             Response::Update(update) => {
-                self.omitted = self.omitted_metadata(&update);
+                self.lookup = self.lookup_for(&update);
+                self.awaits_offsets = self.lookup.is_some();
                 self.update = Some(update);
             }
             Response::Done(done) => match self.done(done) {
@@ -363,6 +372,9 @@ impl Member {
         }
         stream.coordinator_epoch = Some(joined.coordinator_epoch);
         let first_sent = stream.is_first.then_some(stream.opened_at);
+        if stream.has_new_topics {
+            self.send_topics();
+        }
         if joined.session_timeout_ms > 0 {
             self.session_timeout = Duration::from_millis(joined.session_timeout_ms.into());
         }
@@ -391,17 +403,21 @@ impl Member {
     /// S26: the session lasts for one timeout from the moment of *sending*.
     fn extend_lease(&mut self, sent: Instant) {
         let lease = sent + self.session_timeout;
-        if self.lease.is_none_or(|present| present < lease) {
-            self.lease = Some(lease);
-            self.partitions.set_lease(lease);
+        match self.lease {
+            None => self.partitions.set_lease(lease),
+            Some(present) if present < lease && self.partitions.extend_lease(lease) => {}
+            Some(_) => return,
         }
+        self.lease = Some(lease);
     }
 
     /// S26: others can have the partitions now.
     fn lose_session(&mut self) -> SessionStep {
         let claims = std::mem::take(&mut self.claims);
         let ids: Vec<_> = claims.into_values().filter_map(|claim| claim.id).collect();
-        self.partitions.remove(&ids);
+        self.complete_generation = None;
+        self.partitions.set_complete(false);
+        self.lose(&ids);
         self.close();
         self.epoch += 1;
         self.has_asked_for_epoch = false;
@@ -435,6 +451,13 @@ impl Member {
             return;
         }
         self.topics = topics;
+        if let Some(stream) = &mut self.stream {
+            stream.has_new_topics = true;
+        }
+        self.send_topics();
+    }
+
+    fn send_topics(&mut self) {
         let topics = self.topics_to_wire();
         self.request(PendingRequest::Change, |correlation_id| {
             Request::Topics(Subscribed {

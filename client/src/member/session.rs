@@ -10,27 +10,32 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use qute_proto::ids::TopicId;
+use futures::future::{BoxFuture, OptionFuture};
+use qute_proto::ids::{PartitionId, TopicId};
 use qute_proto::v1;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
-use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
 use super::assignor::{assign, racks};
+use super::others::EndCheck;
+use super::start::{CommittedOffsets, OffsetLookup};
 use super::stream::{SessionEvent, SessionStream};
-use super::{Member, MemberSettings, MemberTopic, OFFSETS_MAX, OmittedMetadata, SessionStep};
+use super::{Member, MemberSettings, MemberTopic, OFFSETS_MAX, SessionStep};
 use crate::client::Shared;
 use crate::env;
 use crate::error::{Code, Error, Result};
 use crate::net::until;
-use crate::partitions::Partitions;
-use crate::routing::{Destination, View};
+use crate::partitions::{Commit, Partitions};
+use crate::routing::{Destination, Routing, View};
 use crate::trace::{self, WarningLimit};
 
 /// Limit of looking up the racks of replicas. An assignment does without them.
 const RACKS_TIMEOUT: Duration = Duration::from_secs(1);
+/// Limit of finding out whether a final commit without an answer is stored.
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The topics that a member reads, by id.
 pub(crate) type MemberTopics = BTreeMap<TopicId, MemberTopic>;
@@ -55,9 +60,9 @@ enum SessionState {
     Ended(Option<Error>),
 }
 
-/// The program's part of a session. The member leaves the group once this is dropped.
+/// The program's part of a session.
 pub(crate) struct SessionHandle {
-    leave: DropGuard,
+    leave: CancellationToken,
     state: watch::Receiver<SessionState>,
 }
 
@@ -66,9 +71,10 @@ impl SessionHandle {
     ///
     /// # Errors
     /// Why it cannot.
-    pub(crate) async fn joined(&mut self) -> Result<()> {
+    pub(crate) async fn joined(&self) -> Result<()> {
         let is_over = |state: &SessionState| !matches!(state, SessionState::Joining);
-        let state = self.state.wait_for(is_over).await;
+        let mut state = self.state.clone();
+        let state = state.wait_for(is_over).await;
         match state.as_deref() {
             Ok(SessionState::Ended(Some(error))) => Err(error.clone()),
             Ok(SessionState::Ended(None)) => Err(Error::closed("consumer")),
@@ -77,26 +83,35 @@ impl SessionHandle {
         }
     }
 
-    /// Commits what is acknowledged, and leaves the group.
+    /// Has the member commit what is acknowledged, and leave the group.
+    pub(crate) fn leave(&self) {
+        self.leave.cancel();
+    }
+
+    /// Waits until the member has left.
     ///
     /// # Errors
-    /// The coordinator has not confirmed that within the limit.
-    pub(crate) async fn leave(self, limit: Duration) -> Result<()> {
-        let mut state = self.state;
-        drop(self.leave);
+    /// The last commit is not known to be stored, or the session has failed.
+    pub(crate) async fn left(&self) -> Result<()> {
+        let mut state = self.state.clone();
         let has_ended = |state: &SessionState| matches!(state, SessionState::Ended(_));
-        let ended = timeout_at(env::deadline(limit), state.wait_for(has_ended)).await;
-        match ended.as_ref().map(|ended| ended.as_deref()) {
-            Ok(Ok(SessionState::Ended(Some(error)))) => Err(error.clone()),
-            Ok(Ok(_)) => Ok(()),
-            Ok(Err(_)) => Err(Error::task_ended("consumer")),
-            Err(_) => {
-                let cause =
-                    "the coordinator has not confirmed the last commit, so records may come again";
-                Err(Error::new(Code::Timeout, cause))
-            }
+        match state.wait_for(has_ended).await.as_deref() {
+            Ok(SessionState::Ended(Some(error))) => Err(error.clone()),
+            Ok(_) => Ok(()),
+            Err(_) => Err(Error::task_ended("consumer")),
         }
     }
+
+    /// As [`Self::left`], with a limit.
+    pub(crate) async fn left_within(&self, limit: Duration) -> Result<()> {
+        let left = timeout_at(env::deadline(limit), self.left()).await;
+        left.unwrap_or_else(|_| Err(commit_unconfirmed()))
+    }
+}
+
+fn commit_unconfirmed() -> Error {
+    let cause = "the coordinator has not confirmed the last commit, so records may come again";
+    Error::new(Code::Timeout, cause)
 }
 
 /// Stops the consumer when the session's task ends, also by a panic.
@@ -113,7 +128,7 @@ enum Finding {
     /// An assignment for a generation.
     Assignment(u64, Result<Vec<v1::MemberAssignment>>),
     /// Committed offsets that an update of this revision lacks.
-    Metadata(u64, Result<Vec<v1::CommittedOffset>>),
+    Offsets(u64, Result<CommittedOffsets>),
 }
 
 /// See the module header.
@@ -130,6 +145,10 @@ pub(crate) struct Session {
     wait_warnings: WarningLimit,
     /// The member is leaving, and is given up then.
     leave_by: Option<Instant>,
+    /// Acknowledgements were lost before the member began to leave.
+    has_lost_acknowledgements: bool,
+    /// A running [`EndCheck`], and the generation that it holds for.
+    end_check: Option<(u64, BoxFuture<'static, Result<()>>)>,
     tasks: JoinSet<Finding>,
     state: watch::Sender<SessionState>,
     _stop_on_drop: StopOnDrop,
@@ -156,6 +175,8 @@ impl Session {
             commit_at: env::deadline(config.commit_interval),
             wait_warnings: WarningLimit::default(),
             leave_by: None,
+            has_lost_acknowledgements: false,
+            end_check: None,
             tasks: JoinSet::new(),
             state,
             _stop_on_drop: StopOnDrop(Arc::clone(partitions)),
@@ -163,7 +184,7 @@ impl Session {
         let leave = CancellationToken::new();
         shared.runtime.spawn(session.run(leave.clone()));
         SessionHandle {
-            leave: leave.drop_guard(),
+            leave,
             state: receiver,
         }
     }
@@ -177,9 +198,11 @@ impl Session {
             if let Some(task) = self.member.take_task() {
                 self.compute(task);
             }
-            if let Some(omitted) = self.member.take_omitted() {
-                self.look_up(omitted);
+            if let Some(lookup) = self.member.take_lookup() {
+                self.look_up(lookup);
             }
+            let generation = self.member.complete_generation;
+            self.end_check.take_if(|check| Some(check.0) != generation);
             if self.leave_by.is_some() && !self.member.is_known() {
                 break None;
             }
@@ -188,11 +211,7 @@ impl Session {
             let due = due.into_iter().flatten().min();
             let step = tokio::select! {
                 biased;
-                () = leave.cancelled(), if self.leave_by.is_none() => {
-                    self.leave_by = Some(env::deadline(self.member.session_timeout()));
-                    self.member.leave(env::now());
-                    SessionStep::Continue
-                }
+                () = leave.cancelled(), if self.leave_by.is_none() => self.on_leave(),
                 event = self.stream.next() => self.on_stream(event),
                 () = partitions.released() => {
                     self.member.release();
@@ -201,6 +220,10 @@ impl Session {
                 () = partitions.commit_wanted() => {
                     self.member.commit();
                     SessionStep::Continue
+                }
+                () = partitions.end_reached() => self.on_end_reached(),
+                Some(checked) = OptionFuture::from(self.end_check.as_mut().map(|check| &mut check.1)) => {
+                    self.on_end_checked(checked)
                 }
                 Some(Ok(finding)) = self.tasks.join_next() => self.on_finding(finding),
                 Ok(()) = self.views.changed() => self.on_view(),
@@ -213,11 +236,66 @@ impl Session {
                 SessionStep::Fatal(error) => break Some(error),
             }
         };
+        self.end(failure).await;
+    }
+
+    async fn end(mut self, mut failure: Option<Error>) {
+        if failure.is_none() {
+            failure = self.verify_last_commit().await.err();
+        }
         match &failure {
-            Some(error) => partitions.stop(error.clone()),
-            None => partitions.close(),
+            Some(error) => self.partitions.stop(error.clone()),
+            None => self.partitions.close(),
         }
         self.state.send_replace(SessionState::Ended(failure));
+    }
+
+    /// A release whose answer is lost may be stored or not. The committed offsets say which.
+    async fn verify_last_commit(&mut self) -> Result<()> {
+        if self.has_lost_acknowledgements {
+            return Err(Error::commit_fenced());
+        }
+        let commits = self.partitions.unconfirmed_releases();
+        let (places, ids): (Vec<_>, Vec<_>) = commits.iter().map(|it| (it.claim.id, it.id)).unzip();
+        let offsets =
+            fetch_offsets(&self.shared.routing, &self.group, &places, VERIFY_TIMEOUT).await;
+        let offsets = offsets.map_err(|error| commit_unconfirmed().with_cause(&error))?;
+        let is_stored = |commit: &Commit| {
+            let stored = offsets.get(&commit.claim.id);
+            stored.is_some_and(|it| commit.is_covered_by(it.offset, &it.metadata))
+        };
+        if !commits.iter().all(is_stored) {
+            return Err(Error::commit_fenced());
+        }
+        self.partitions.confirm_releases(&ids);
+        Ok(())
+    }
+
+    fn on_leave(&mut self) -> SessionStep {
+        self.leave_by = Some(env::deadline(self.member.session_timeout()));
+        self.has_lost_acknowledgements = self.partitions.has_lost_acknowledgements();
+        self.member.leave(env::now());
+        SessionStep::Continue
+    }
+
+    fn on_end_reached(&mut self) -> SessionStep {
+        // Other members at their ends wait for this commit.
+        self.member.commit();
+        if self.end_check.is_none()
+            && let Some(check) = EndCheck::of(&self.member, &self.shared)
+        {
+            self.end_check = Some((check.generation, Box::pin(check.run())));
+        }
+        SessionStep::Continue
+    }
+
+    fn on_end_checked(&mut self, checked: Result<()>) -> SessionStep {
+        self.end_check = None;
+        match checked {
+            Ok(()) => self.partitions.confirm_end(),
+            Err(error) => self.partitions.stop_reading(error),
+        }
+        SessionStep::Continue
     }
 
     fn send_requests(&mut self) {
@@ -311,29 +389,12 @@ impl Session {
         });
     }
 
-    /// Asks for the progress that an update leaves out.
-    fn look_up(&mut self, omitted: OmittedMetadata) {
+    fn look_up(&mut self, lookup: OffsetLookup) {
         let routing = Arc::clone(&self.shared.routing);
-        let deadline = env::deadline(self.shared.config.call_timeout);
-        let group = self.group.clone();
+        let (group, limit) = (self.group.clone(), self.shared.config.call_timeout);
         self.tasks.spawn(async move {
-            let coordinator = Destination::Coordinator(group.as_str().into());
-            let mut offsets = Vec::new();
-            for some in omitted.claims.chunks(OFFSETS_MAX) {
-                let partitions = some.iter().map(|place| v1::TopicPartitions {
-                    topic_id: place.topic.to_wire(),
-                    partitions: vec![place.partition],
-                });
-                let request = v1::FetchOffsetsRequest {
-                    group: group.clone(),
-                    partitions: partitions.collect(),
-                };
-                match routing.ask(&coordinator, deadline, request).await {
-                    Ok(answer) => offsets.extend(answer.offsets),
-                    Err(failed) => return Finding::Metadata(omitted.revision, Err(failed.into())),
-                }
-            }
-            Finding::Metadata(omitted.revision, Ok(offsets))
+            let offsets = fetch_offsets(&routing, &group, &lookup.partitions, limit).await;
+            Finding::Offsets(lookup.revision, offsets)
         });
     }
 
@@ -345,14 +406,49 @@ impl Session {
             Finding::Assignment(_, Err(error)) => {
                 warn!(target: trace::GROUP, group = self.group, %error, "no assignment: the coordinator asks another member");
             }
-            Finding::Metadata(revision, offsets) => {
-                let offsets = offsets.unwrap_or_else(|error| {
-                    warn!(target: trace::GROUP, group = self.group, %error, "the progress above the committed offsets is unknown, so finished records may come again");
-                    Vec::new()
-                });
-                self.member.add_metadata(revision, offsets, env::now());
+            Finding::Offsets(revision, Ok(offsets)) => {
+                self.member.add_offsets(revision, &offsets, env::now());
             }
+            // A guess would skip or repeat records. The update of the next stream repeats the lookup.
+            Finding::Offsets(_, Err(error))
+                if error.is_retriable() || error.exact() == Code::Internal =>
+            {
+                warn!(target: trace::GROUP, group = self.group, %error, "the committed offsets cannot be fetched, so new partitions wait");
+                self.stream.fail(error);
+                return SessionStep::Reconnect;
+            }
+            Finding::Offsets(_, Err(error)) => return SessionStep::Fatal(error),
         }
         SessionStep::Continue
     }
+}
+
+async fn fetch_offsets(
+    routing: &Arc<Routing>,
+    group: &str,
+    places: &[PartitionId],
+    limit: Duration,
+) -> Result<CommittedOffsets> {
+    let (coordinator, deadline) = (Destination::Coordinator(group.into()), env::deadline(limit));
+    let mut offsets = Vec::new();
+    for some in places.chunks(OFFSETS_MAX) {
+        let partitions = some.iter().map(|place| v1::TopicPartitions {
+            topic_id: place.topic.to_wire(),
+            partitions: vec![place.partition],
+        });
+        let request = v1::FetchOffsetsRequest {
+            group: group.to_owned(),
+            partitions: partitions.collect(),
+        };
+        offsets.extend(routing.ask(&coordinator, deadline, request).await?.offsets);
+    }
+    Ok(by_partition(offsets))
+}
+
+pub(super) fn by_partition(offsets: Vec<v1::CommittedOffset>) -> CommittedOffsets {
+    let keyed = offsets.into_iter().filter_map(|offset| {
+        let (topic, partition) = (TopicId::from_wire(&offset.topic_id)?, offset.partition);
+        Some((PartitionId { topic, partition }, offset))
+    });
+    keyed.collect()
 }

@@ -3,9 +3,11 @@
 use std::ops::Range;
 use std::task::{Context, Poll, Waker};
 
+use futures::FutureExt;
+
 use super::*;
 use crate::env;
-use crate::partitions::{AssignmentId, Next, Permission, ReadMode};
+use crate::partitions::{AssignmentId, Demand, Next, Permission, ReadMode};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -127,7 +129,10 @@ impl PlayedCoordinator {
     fn see(&mut self) -> Vec<String> {
         let mut seen = Vec::new();
         let mut context = Context::from_waker(Waker::noop());
-        while let Poll::Ready(Some(next)) = self.partitions.poll_next(&mut context, true) {
+        while let Poll::Ready(Some(next)) = self
+            .partitions
+            .poll_next(&mut context, Demand::RecordsOrEnd)
+        {
             let (word, claims) = match next {
                 Next::Assigned(claims) => ("assigned", claims),
                 Next::Revoking(claims, _) => ("revoking", claims),
@@ -161,6 +166,11 @@ impl PlayedCoordinator {
         let records = offsets.end - offsets.start;
         self.partitions
             .finish(self.ids[&partition], 0, offsets, records)
+    }
+
+    /// Whether the member has all partitions that it is to read. Only then can its stream end.
+    fn is_complete(&self) -> bool {
+        self.partitions.selected(|_| true).now_or_never().is_some()
     }
 
     /// The requests of the member, without heartbeats.
@@ -388,4 +398,75 @@ async fn silent_coordinator_is_left_before_the_session_ends() {
     assert!(matches!(step, SessionStep::Reconnect), "{step:?}");
     assert_eq!(group.see(), Vec::<String>::new(), "nothing is lost yet");
     assert_eq!(group.accept().member_epoch, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn topics_that_change_during_a_join_are_sent_after_it() {
+    let mut group = PlayedCoordinator::new("");
+    let _ = group.member.open(env::now());
+    let mut topics = group.member.topics.clone();
+    topics.get_mut(&topic_id()).unwrap().partitions = 5;
+    group.member.subscribe(topics);
+    group.says(Response::Joined(v1::Joined::default()));
+    match &group.requests()[..] {
+        [Request::Topics(sent)] => assert_eq!(sent.topics[0].partitions, 5),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn answer_to_a_release_leaves_a_newer_claim_alone() {
+    let mut group = PlayedCoordinator::with_claims("", &[(0, 1, Some(10))]);
+    group.update(&[], &[(0, 1, Some(10))]);
+    group.member.release();
+    let requests = group.requests();
+    let [Request::Release(release)] = &requests[..] else {
+        panic!("{requests:?}");
+    };
+    group.update(&[0], &[(0, 2, Some(10))]);
+    group.accepts(release.correlation_id, 1);
+    group.deliver(0, 10..12);
+    assert!(group.finish(0, 10..12));
+    assert_eq!(group.committed().1, [(0, 12, 0)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn s26_late_answer_to_a_heartbeat_does_not_revive_an_ended_lease() {
+    let mut group = PlayedCoordinator::with_claims("", &[(0, 1, None)]);
+    group.confirms(1);
+    group.deliver(0, 0..1);
+    tokio::time::advance(HEARTBEAT_MAX).await;
+    group.member.advance(env::now());
+    tokio::time::advance(Duration::from_secs(8)).await;
+    assert!(!group.finish(0, 0..1));
+    let late = Response::Heartbeat(v1::HeartbeatAck { sequence: 2 });
+    group.member.receive(late, env::now());
+    assert_eq!(group.see(), ["lost 0"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn assignment_is_incomplete_between_a_fenced_commit_and_the_next_update() {
+    let mut group = PlayedCoordinator::with_claims("", &[(0, 1, None)]);
+    group.deliver(0, 0..1);
+    let (correlation_id, _) = group.committed();
+    let error = Some(v1::Error::new(ErrorCode::ClaimFenced, "reset by force"));
+    group.says(Response::Done(v1::Done {
+        correlation_id,
+        error: error.clone(),
+        offsets: vec![v1::OffsetCommitted { offset: 0, error }],
+    }));
+    assert!(!group.is_complete());
+    group.update(&[0], &[(0, 2, Some(0))]);
+    assert!(group.is_complete());
+}
+
+#[tokio::test(start_paused = true)]
+async fn assignment_is_incomplete_while_a_revoked_claim_is_a_target_again() {
+    let mut group = PlayedCoordinator::with_claims("", &[(0, 1, None)]);
+    group.update(&[], &[(0, 1, None)]);
+    group.update(&[0], &[(0, 1, None)]);
+    group.member.release();
+    assert!(!group.is_complete());
+    group.update(&[0], &[(0, 2, None)]);
+    assert!(group.is_complete());
 }

@@ -5,6 +5,7 @@
 
 use std::collections::HashMap;
 use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use futures::FutureExt;
@@ -47,6 +48,7 @@ struct Inner {
     cluster: OnceLock<ClusterId>,
     limits: KnownLimits,
     budget: Budget,
+    is_closed: AtomicBool,
 }
 
 type Dialling = Shared<BoxFuture<'static, Result<Connection>>>;
@@ -96,7 +98,23 @@ impl Connections {
                 cluster: OnceLock::new(),
                 limits: KnownLimits::default(),
                 budget: Budget::new(env::now()),
+                is_closed: AtomicBool::new(false),
             }),
+        }
+    }
+
+    /// Drops all connections, and dials no more. A socket closes once its last stream has ended.
+    pub(crate) fn close(&self) {
+        self.inner.is_closed.store(true, Ordering::Release);
+        self.inner.slots.lock().clear();
+    }
+
+    /// # Errors
+    /// The client is closed.
+    pub(crate) fn check_open(&self) -> Result<()> {
+        match self.inner.is_closed.load(Ordering::Acquire) {
+            true => Err(Error::closed("client")),
+            false => Ok(()),
         }
     }
 
@@ -231,6 +249,7 @@ impl Connections {
 
     /// The open connection, or a dial that is under way, begun if need be.
     fn find(&self, address: &Address, lane: Lane) -> Result<Found> {
+        self.check_open()?;
         let expected = self.inner.cluster.get().copied();
         let key = (Arc::clone(address), lane);
         let mut slots = self.inner.slots.lock();
@@ -311,7 +330,7 @@ impl Inner {
                 self.succeeded(address);
                 self.limits.learn(address, connection.limits.as_ref());
                 let mut slots = self.slots.lock();
-                if connection.cluster.is_some() {
+                if connection.cluster.is_some() && !self.is_closed.load(Ordering::Acquire) {
                     slots.insert(key, ConnectionSlot::Open(connection.clone()));
                 } else {
                     // It may join another cluster than ours: asked again at the next use.

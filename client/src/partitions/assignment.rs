@@ -1,12 +1,25 @@
-//! What is read, and what a group stores: called by whoever decides that, which is a list of topics or the session of a
-//! group.
+//! What is read: called by whoever decides that, which is a list of topics or the session of a group.
 
 use tokio::time::Instant;
 
 use super::partition::Partition;
-use super::{Assignment, AssignmentId, Claim, Commit, Next, Partitions};
+use super::{Assignment, AssignmentId, Claim, Commit, Next, Partitions, State};
 use crate::env;
 use crate::error::Error;
+
+impl State {
+    /// True if one of the partitions was still read.
+    fn remove(&mut self, ids: &[AssignmentId]) -> bool {
+        let removed = ids.iter().filter_map(|id| self.partitions.remove(id));
+        let claims: Vec<_> = removed.map(|partition| partition.claim().clone()).collect();
+        self.to_fetch.extend(ids);
+        let was_read = !claims.is_empty();
+        if was_read {
+            self.tell(Next::Lost(claims));
+        }
+        was_read
+    }
+}
 
 impl Partitions {
     /// Begins to read partitions. `is_complete` as in [`Self::set_complete`].
@@ -41,7 +54,24 @@ impl Partitions {
     pub(crate) fn set_complete(&self, is_complete: bool) {
         self.update(|state| {
             state.has_assignment = is_complete;
+            state.is_end_confirmed = false;
             state.wake_stream |= is_complete;
+        });
+    }
+
+    /// Waits until a member has read its own partitions to their ends. Its stream ends after [`Self::confirm_end`].
+    ///
+    /// # Cancel safety
+    /// Safe: the notification remains for the next call.
+    pub(crate) async fn end_reached(&self) {
+        self.end_reached.notified().await;
+    }
+
+    /// No crashed member has unread records. That holds until the assignment changes.
+    pub(crate) fn confirm_end(&self) {
+        self.update(|state| {
+            state.is_end_confirmed = state.is_at_end();
+            state.wake_stream = true;
         });
     }
 
@@ -110,7 +140,11 @@ impl Partitions {
                 .filter(|partition| partition.held_records() > 0);
             let late: Vec<_> = late.map(|partition| partition.claim().clone()).collect();
             if !late.is_empty() {
+                state.unstored.lost_up_to = state.last_id;
                 state.tell(Next::Lost(late));
+            }
+            for commit in ready.iter().filter_map(Partition::commit) {
+                state.unstored.releases.insert(commit.id, commit);
             }
             let released = ready.iter();
             released
@@ -119,25 +153,42 @@ impl Partitions {
         })
     }
 
-    /// The partitions are lost: another member has them, or the topic is deleted. Later acknowledgements give false.
+    /// The topic of these partitions is deleted. Later acknowledgements give false.
     pub(crate) fn remove(&self, ids: &[AssignmentId]) {
+        self.update(|state| state.remove(ids));
+    }
+
+    /// The claims are lost, and with them what is acknowledged and not stored. The member may get the partitions again, so
+    /// its assignment is incomplete until the next update.
+    pub(crate) fn lose(&self, ids: &[AssignmentId]) {
         self.update(|state| {
-            let removed = ids.iter().filter_map(|id| state.partitions.remove(id));
-            let claims: Vec<_> = removed.map(|partition| partition.claim().clone()).collect();
-            state.to_fetch.extend(ids);
-            if !claims.is_empty() {
-                state.tell(Next::Lost(claims));
+            for id in ids {
+                let pending = state.partitions.get(id).and_then(Partition::commit);
+                if pending.is_some() || state.unstored.releases.remove(id).is_some() {
+                    state.unstored.note_loss();
+                    state.wake_stream = true;
+                }
             }
+            if state.remove(ids) {
+                state.has_assignment = false;
+                state.unstored.lost_up_to = state.last_id;
+            }
+        });
+    }
+
+    /// Ends the stream at once. The offsets stay for the last commit.
+    pub(crate) fn begin_close(&self) {
+        self.update(|state| {
+            (state.has_stopped, state.is_closing) = (true, true);
+            state.events.clear();
+            state.wake_stream = true;
         });
     }
 
     /// The program reads no more. What was fetched is dropped.
     pub(crate) fn close(&self) {
-        self.update(|state| {
-            state.has_stopped = true;
-            state.partitions.clear();
-            state.events.clear();
-        });
+        self.begin_close();
+        self.update(|state| state.partitions.clear());
     }
 
     /// Nothing more is fetched. The program gets this error, unless the stream has ended already.
@@ -153,7 +204,7 @@ impl Partitions {
         });
     }
 
-    /// S26: nothing is delivered, acknowledged or committed from this moment on, until the lease is moved.
+    /// Begins the lease of a new session. S26: nothing is delivered, acknowledged or committed after it.
     pub(crate) fn set_lease(&self, until: Instant) {
         self.update(|state| {
             state.lease = Some(until);
@@ -161,35 +212,17 @@ impl Partitions {
         });
     }
 
-    /// What a group has to store now. A partition without changes is left out.
-    pub(crate) fn commits(&self) -> Vec<Commit> {
-        let state = self.state.lock();
-        if !state.has_lease() {
-            return Vec::new();
-        }
-        state
-            .partitions
-            .values()
-            .filter_map(Partition::commit)
-            .collect()
-    }
-
-    /// The group has stored these commits.
-    pub(crate) fn committed(&self, commits: &[Commit]) {
+    /// Extends the lease. False if it has ended: acknowledgements may have been refused since, and their records would stay
+    /// open for ever.
+    pub(crate) fn extend_lease(&self, until: Instant) -> bool {
         self.update(|state| {
-            for commit in commits {
-                if let Some(partition) = state.partitions.get_mut(&commit.id) {
-                    partition.committed(commit);
-                }
+            let has_lease = state.has_lease();
+            if has_lease {
+                state.lease = Some(until);
+                // The waiting stream checks whether open records fill the buffer.
+                state.wake_stream = true;
             }
-        });
-    }
-
-    /// Waits until the program wants everything stored that it has acknowledged, without waiting for the interval.
-    ///
-    /// # Cancel safety
-    /// Safe: the wish remains for the next call.
-    pub(crate) async fn commit_wanted(&self) {
-        self.commit_wanted.notified().await;
+            has_lease
+        })
     }
 }

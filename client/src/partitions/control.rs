@@ -1,7 +1,7 @@
 //! What the program asks for: called by its control, from any task.
 
 use super::partition::Partition;
-use super::{AssignmentId, Claim, Partitions, Progress, State};
+use super::{AssignmentId, Claim, Partitions, Progress};
 use crate::env;
 
 impl Partitions {
@@ -42,8 +42,7 @@ impl Partitions {
         self.update(|state| {
             let mut changed = Vec::new();
             for (id, partition) in &mut state.partitions {
-                if selects(partition.claim()) && partition.is_paused() != is_paused {
-                    partition.set_paused(is_paused);
+                if selects(partition.claim()) && partition.set_paused(is_paused) {
                     changed.push(*id);
                 }
             }
@@ -77,36 +76,21 @@ impl Partitions {
         })
     }
 
-    /// Waits until the program has received everything below these offsets. Partitions that are gone do not count.
+    /// Waits until the program has received everything below these offsets, or up to the end that was set. False if
+    /// one of the partitions is gone or the consumer has stopped before.
     ///
     /// # Cancel safety
     /// Safe: it changes nothing.
-    pub(crate) async fn reached(&self, targets: &[(AssignmentId, u64)]) {
-        let is_reached = |state: &State, id, offset| {
-            let partition = state.partitions.get(id);
-            partition.is_none_or(|partition| partition.position() >= Some(offset))
-        };
+    pub(crate) async fn reached(&self, targets: &[(AssignmentId, u64)]) -> bool {
         self.wait_for(|state| {
-            let mut targets = targets.iter();
-            let all = targets.all(|(id, offset)| is_reached(state, id, *offset));
-            (all || state.has_stopped).then_some(())
-        })
-        .await;
-    }
-
-    /// Waits until everything is stored that is acknowledged now. False if the consumer has ended before. Partitions that
-    /// are lost meanwhile do not count.
-    ///
-    /// # Cancel safety
-    /// Safe: the session stores it nevertheless.
-    pub(crate) async fn commit(&self) -> bool {
-        let wanted = self.commits();
-        self.commit_wanted.notify_one();
-        self.wait_for(|state| {
-            let is_open = |partition: &Partition| wanted.iter().any(|one| partition.lacks(one));
-            let is_over = state.has_stopped && !state.has_read_all;
-            let is_stored = !state.partitions.values().any(is_open);
-            (is_over || is_stored).then_some(!is_over)
+            let is_reached = |(id, offset): &&(AssignmentId, u64)| {
+                state.partitions.get(id).and_then(Partition::position) >= Some(*offset)
+            };
+            match targets.iter().find(|target| !is_reached(target)) {
+                None => Some(true),
+                Some(_) if state.has_stopped => Some(state.has_read_all),
+                Some((id, _)) => (!state.partitions.contains_key(id)).then_some(false),
+            }
         })
         .await
     }

@@ -9,9 +9,12 @@ use tokio::time::Instant;
 use tracing::warn;
 
 use super::partition::Partition;
-use super::{AssignmentId, Next, Partitions, Permission, ReturnedRecord, State, WantedBatch};
+use super::{
+    AssignmentId, Demand, Next, Partitions, Permission, ReturnedRecord, State, WantedBatch,
+};
 use crate::env;
 use crate::error::Error;
+use crate::record::ConsumedRecord;
 use crate::trace;
 
 /// The first and the longest pause before a record that was not acknowledged comes again.
@@ -48,11 +51,7 @@ impl State {
 
 impl Partitions {
     /// Gives what comes next, or `None` at the end. Records come only if the program wants some.
-    pub(crate) fn poll_next(
-        &self,
-        cx: &mut Context<'_>,
-        wants_records: bool,
-    ) -> Poll<Option<Next>> {
+    pub(crate) fn poll_next(&self, cx: &mut Context<'_>, demand: Demand) -> Poll<Option<Next>> {
         let mut state = self.state.lock();
         if let Some(event) = state.events.pop_front() {
             return Poll::Ready(Some(event));
@@ -60,15 +59,23 @@ impl Partitions {
         if state.has_stopped {
             return Poll::Ready(None);
         }
+        let wants_records = demand != Demand::EventsOnly;
+        if state.unstored.has_lost && wants_records && state.has_assignment && state.has_lease() {
+            // The program reads on, and the records come again here or at another member.
+            state.unstored.has_lost = false;
+        }
         if wants_records
             && state.has_lease()
             && let Some(next) = state.take_retry().or_else(|| state.take_turn())
         {
             return Poll::Ready(Some(next));
         }
-        if wants_records && self.mode.ends && state.is_at_end() {
-            (state.has_stopped, state.has_read_all) = (true, true);
-            return Poll::Ready(None);
+        if demand == Demand::RecordsOrEnd && self.mode.ends && state.is_at_end() {
+            if !self.mode.acknowledges || state.is_end_confirmed {
+                (state.has_stopped, state.has_read_all) = (true, true);
+                return Poll::Ready(None);
+            }
+            self.end_reached.notify_one();
         }
         match &mut state.stream {
             Some(waker) => waker.clone_from(cx.waker()),
@@ -80,12 +87,20 @@ impl Partitions {
         Poll::Pending
     }
 
+    /// Whether everything that is assigned is read up to the end that was set.
+    pub(crate) fn is_at_end(&self) -> bool {
+        self.mode.ends && self.state.lock().is_at_end()
+    }
+
     /// When the next returned record is delivered again. The stream has to poll then.
     pub(crate) fn next_retry(&self) -> Option<Instant> {
         let state = self.state.lock();
         let is_paused = |id| state.partitions.get(id).is_some_and(Partition::is_paused);
         let mut retries = state.retries.iter().filter(|(_, id, _)| !is_paused(id));
-        retries.next().map(|(due, ..)| *due)
+        retries
+            .next()
+            .map(|(due, ..)| *due)
+            .filter(|_| state.has_lease())
     }
 
     /// Asks whether the program gets the records of these ranges, which were taken in this generation. If it does,
@@ -99,6 +114,9 @@ impl Partitions {
     ) -> Permission {
         let since = self.mode.acknowledges.then(env::now);
         self.update(|state| {
+            if state.is_closing {
+                return Permission::Never;
+            }
             if !state.has_lease() {
                 return Permission::Later;
             }
@@ -123,11 +141,33 @@ impl Partitions {
         })
     }
 
-    /// Whether records of this generation are still wanted, after a seek or a revocation.
-    pub(crate) fn is_current(&self, id: AssignmentId, generation: u64) -> bool {
-        let state = self.state.lock();
-        let partition = state.partitions.get(&id);
-        partition.is_some_and(|partition| partition.generation() == generation)
+    /// Whether the program still gets these records, which were collected for a batch. If a seek has skipped them, they stop
+    /// being open, because the program has never seen them.
+    pub(crate) fn keep_collected(
+        &self,
+        id: AssignmentId,
+        generation: u64,
+        records: &[ConsumedRecord],
+    ) -> bool {
+        let Some((first, last)) = records.first().zip(records.last()) else {
+            return false;
+        };
+        self.update(|state| {
+            let delivers = state.has_lease() && !state.is_closing;
+            let Some(partition) = state.partitions.get_mut(&id).filter(|_| delivers) else {
+                return false;
+            };
+            if partition.generation() == generation {
+                return true;
+            }
+            // A returned record is collected alone, and a seek beyond it leaves it open.
+            if first.attempt > 1 {
+                return partition.is_open(generation, first.offset);
+            }
+            partition.finish(generation, first.offset..last.offset + 1);
+            state.wake_session |= partition.revoked().is_some();
+            false
+        })
     }
 
     /// Returns the rest of a batch, because of [`Permission::Later`].
@@ -160,12 +200,18 @@ impl Partitions {
         records: u64,
     ) -> bool {
         self.update(|state| {
-            if !state.has_lease() {
-                return false;
-            }
-            let Some(partition) = state.partitions.get_mut(&id) else {
+            let (has_lease, is_new) = (state.has_lease(), id.0 > state.unstored.lost_up_to);
+            let Some(partition) = state.partitions.get_mut(&id).filter(|_| has_lease) else {
+                // Otherwise its topic is deleted, and there is nothing to store.
+                if !has_lease || !is_new {
+                    state.unstored.has_lost = true;
+                    state.wake_stream = true;
+                }
                 return false;
             };
+            if is_new {
+                state.unstored.has_lost = false;
+            }
             let finished = partition.finish(generation, range);
             state.wake_session |= partition.revoked().is_some() && partition.held_records() == 0;
             state.enter(id);

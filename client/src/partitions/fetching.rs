@@ -58,13 +58,24 @@ impl Partitions {
         offset: u64,
         high_watermark: u64,
     ) {
-        self.update(|state| {
-            if let Some(partition) = state.partitions.get_mut(&id) {
-                partition.found_time(time, offset, high_watermark);
-                state.to_fetch.insert(id);
-            }
-            state.enter(id);
+        self.locate(id, |partition| {
+            partition.found_time(time, offset, high_watermark)
         });
+        self.update(|state| state.to_fetch.insert(id));
+    }
+
+    /// Changes one partition. If that resolves its start, a group commits it at once: after a crash, a second lookup would
+    /// skip the records in between.
+    fn locate<T>(&self, id: AssignmentId, change: impl FnOnce(&mut Partition) -> T) -> Option<T> {
+        let (result, is_resolved) = self.change(id, |partition| {
+            let was_unknown = partition.position().is_none();
+            let result = change(partition);
+            (result, was_unknown && partition.position().is_some())
+        })?;
+        if is_resolved {
+            self.commit_wanted.notify_one();
+        }
+        Some(result)
     }
 
     /// A broker serves the partition from the planned offset on.
@@ -102,7 +113,22 @@ impl Partitions {
         let change = |partition: &mut Partition| {
             partition.out_of_range(generation, log_start, high_watermark)
         };
-        self.change(id, change).flatten()
+        self.locate(id, change).flatten()
+    }
+
+    /// The offset that the program wants, if a log with these bounds does not have it. Nothing moves.
+    pub(crate) fn missing_offset(
+        &self,
+        id: AssignmentId,
+        generation: u64,
+        log_start: u64,
+        high_watermark: u64,
+    ) -> Option<u64> {
+        let state = self.state.lock();
+        state
+            .partitions
+            .get(&id)?
+            .missing_offset(generation, log_start, high_watermark)
     }
 
     /// The partition cannot be read at present. The program is told once, until it can be read again.

@@ -14,16 +14,17 @@
 //! | --- | --- |
 //! | `partition.rs` | the rules for one partition, pure |
 //! | `assignment.rs`, `fetching.rs`, `delivery.rs`, `control.rs` | the calls on [`Partitions`], by who makes them |
+//! | `commits.rs` | what a group has to store, and which acknowledgements it has not stored |
 //! | `credit.rs` | the bytes that brokers may send |
-//! | `progress.rs` | the finished records that a commit names besides its offset |
+//! | `progress.rs` | the metadata of a commit |
 //!
 //! **How a group session uses it.** A claim that the coordinator grants becomes an [`Assignment`] with the stored
 //! offset and metadata, and [`Partitions::assign`] gives its id. After each acknowledged heartbeat, the session moves the
-//! lease with [`Partitions::set_lease`]; nothing is delivered, acknowledged or committed after it (S26). Every commit
+//! lease with [`Partitions::extend_lease`]; nothing is delivered, acknowledged or committed after it (S26). Every commit
 //! interval, and whenever [`Partitions::commit_wanted`] completes, it sends [`Partitions::commits`] and passes each one
 //! that is stored to [`Partitions::committed`]. For a claim that moves to another member, it calls
 //! [`Partitions::revoke`], and sends what [`Partitions::take_released`] gives whenever [`Partitions::released`]
-//! completes. A claim that is lost is removed with [`Partitions::remove`]. If the session ends, it calls
+//! completes. A claim that is lost is removed with [`Partitions::lose`]. If the session ends, it calls
 //! [`Partitions::stop`], so that no topic stops silently.
 //!
 //! **How a handler loop uses it.** It reads [`crate::Consumer`] and acknowledges each delivery once its handler has
@@ -31,6 +32,7 @@
 //! [`Partitions::give_back`]. Either way it stays open, so no commit passes it, and other records continue.
 
 mod assignment;
+mod commits;
 mod control;
 pub(crate) mod credit;
 mod delivery;
@@ -54,12 +56,14 @@ use tokio::time::Instant;
 use crate::env;
 use crate::error::Error;
 use crate::trace::WarningLimit;
+use commits::Unstored;
 use credit::FetchCredit;
 pub(crate) use partition::{
     Assignment, AssignmentId, Claim, Commit, FetchPlan, FetchedBatch, Inserted, Permission,
     ReturnedRecord, WantedBatch,
 };
 use partition::{Partition, Taken};
+pub(crate) use progress::initial_partitions;
 
 /// What the consumer's stream gets next.
 #[derive(Debug)]
@@ -114,6 +118,15 @@ pub(crate) struct ReadMode {
     pub(crate) ends: bool,
 }
 
+/// What the caller of [`Partitions::poll_next`] takes besides events.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Demand {
+    EventsOnly,
+    /// The caller has unfinished records, which can come again. So the stream must not end yet.
+    Records,
+    RecordsOrEnd,
+}
+
 #[derive(Default)]
 struct State {
     partitions: BTreeMap<AssignmentId, Partition>,
@@ -128,7 +141,12 @@ struct State {
     /// Nothing is delivered, acknowledged or committed after this (S26).
     lease: Option<Instant>,
     has_assignment: bool,
+    /// No crashed member of the group has unread records.
+    is_end_confirmed: bool,
+    unstored: Unstored,
     has_stopped: bool,
+    /// The program has closed the consumer, and gets no more records.
+    is_closing: bool,
     /// It has stopped because everything is read. What the program finishes later can still be stored.
     has_read_all: bool,
     /// The program has dropped a record without an acknowledgement, which is logged once.
@@ -151,6 +169,7 @@ pub(crate) struct Partitions {
     fetcher: Notify,
     session: Notify,
     commit_wanted: Notify,
+    end_reached: Notify,
     watchers: Notify,
 }
 
@@ -220,7 +239,7 @@ impl State {
 
     fn is_at_end(&self) -> bool {
         let is_done = |partition: &Partition| partition.has_ended() && !partition.has_returned();
-        self.has_assignment && self.partitions.values().all(is_done)
+        self.has_assignment && self.has_lease() && self.partitions.values().all(is_done)
     }
 }
 
@@ -234,6 +253,7 @@ impl Partitions {
             fetcher: Notify::new(),
             session: Notify::new(),
             commit_wanted: Notify::new(),
+            end_reached: Notify::new(),
             watchers: Notify::new(),
         }
     }

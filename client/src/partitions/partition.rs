@@ -16,6 +16,7 @@
 //! - **An offset is committed only if it exists.** Otherwise a group would skip everything up to it.
 //! - The committed offset never falls, unless a leader has said that it does not exist.
 
+mod commit;
 #[cfg(test)]
 mod tests;
 
@@ -31,9 +32,7 @@ use tokio::time::Instant;
 use super::credit::HeldCredit;
 use super::progress;
 use crate::record::{ConsumedRecord, Position, unix_ms_of};
-
-/// A partition with more separate open ranges delivers nothing new: its commits could not name them all.
-const OPEN_RANGES_MAX: usize = 400;
+pub(crate) use commit::Commit;
 
 /// Names one assignment of a partition. A partition that is assigned again gets another id, so that deliveries of
 /// the earlier assignment count for nothing.
@@ -59,6 +58,8 @@ pub(crate) struct Assignment {
     pub(crate) until: Option<Position>,
     /// The offset and the metadata that the group has stored.
     pub(crate) committed: Option<(u64, String)>,
+    /// The partitions that the topic had when the group began to read it, if commits have to store that.
+    pub(crate) initial_partitions: Option<u32>,
 }
 
 /// A batch as a broker has sent it.
@@ -142,20 +143,6 @@ pub(crate) struct ReturnedRecord {
     pub(crate) held: Arc<HeldCredit>,
 }
 
-/// What a group stores about a partition.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Commit {
-    pub(crate) id: AssignmentId,
-    pub(crate) claim: Claim,
-    pub(crate) offset: u64,
-    /// Names the finished records above the offset.
-    pub(crate) metadata: String,
-    /// The stored offset does not exist, so this one replaces it even if it is lower.
-    pub(crate) replaces: bool,
-    /// Counts changes, so that one during the commit is not overlooked.
-    revision: u64,
-}
-
 /// Records that were delivered one after the other.
 #[derive(Debug, Clone, Copy)]
 struct OpenRange {
@@ -204,6 +191,7 @@ pub(crate) struct Partition {
     reported_end: bool,
     reported_failure: bool,
     committed: Option<u64>,
+    initial_partitions: Option<u32>,
     revision: u64,
     committed_revision: u64,
     /// The revision in which the committed offset turned out not to exist.
@@ -217,6 +205,7 @@ impl Partition {
             start,
             until,
             committed,
+            initial_partitions,
         } = assignment;
         let (committed, metadata) = committed.unzip();
         let (start, position) = match (committed, start) {
@@ -249,6 +238,7 @@ impl Partition {
             reported_end: false,
             reported_failure: false,
             committed,
+            initial_partitions,
             revision: 1,
             committed_revision: u64::from(committed.is_some()),
             reset_revision: None,
@@ -388,21 +378,31 @@ impl Partition {
         if self.start.is_some() {
             return None;
         }
-        let (missing, position) = (self.fetched, self.position);
-        if missing > high_watermark {
+        let missing = self.missing_offset(generation, log_start, high_watermark);
+        if self.fetched > high_watermark {
             // What was fetched from beyond the end is not in the log any more.
-            self.seek(position.min(high_watermark));
+            self.seek(self.position.min(high_watermark));
         }
         self.exists = true;
-        if missing >= log_start && position <= high_watermark {
-            return None;
-        }
+        let from = missing?;
         self.fetched = self.fetched.max(log_start);
         self.queue.push_back(Queued::Reset {
-            from: missing,
+            from,
             to: self.fetched,
         });
-        Some(missing)
+        missing
+    }
+
+    /// The offset that the program wants, if a log with these bounds does not have it.
+    pub(crate) fn missing_offset(
+        &self,
+        generation: u64,
+        log_start: u64,
+        high_watermark: u64,
+    ) -> Option<u64> {
+        let is_outside = self.fetched < log_start || self.position > high_watermark;
+        (generation == self.generation && self.start.is_none() && is_outside)
+            .then_some(self.fetched)
     }
 
     /// The partition has at least so many records.
@@ -462,7 +462,6 @@ impl Partition {
         !self.is_paused()
             && self.revoked.is_none()
             && self.start.is_none()
-            && self.open.len() < OPEN_RANGES_MAX
             && (!self.queue.is_empty() || self.is_at_end())
     }
 
@@ -638,12 +637,13 @@ impl Partition {
         self.is_paused || self.is_crowded
     }
 
-    /// Stops or continues delivering. A paused partition keeps a bounded part of its queue.
-    pub(crate) fn set_paused(&mut self, is_paused: bool) {
-        self.is_paused = is_paused;
-        if is_paused {
+    /// Stops or continues delivering. A paused partition keeps a bounded part of its queue. True if that is a change.
+    pub(crate) fn set_paused(&mut self, is_paused: bool) -> bool {
+        let is_change = std::mem::replace(&mut self.is_paused, is_paused) != is_paused;
+        if is_change && is_paused {
             self.shrink_queue();
         }
+        is_change
     }
 
     pub(crate) fn set_crowded(&mut self, is_crowded: bool) {
@@ -709,71 +709,5 @@ impl Partition {
         let open = self.open.iter().map(|(start, range)| range.end - start);
         let returned = u64::try_from(self.returned.len()).unwrap_or(u64::MAX);
         open.sum::<u64>().saturating_sub(returned)
-    }
-
-    /// What the group has to store now, if anything.
-    pub(crate) fn commit(&self) -> Option<Commit> {
-        let commit = self.current_commit()?;
-        let falls = !commit.replaces && self.committed > Some(commit.offset);
-        (!falls && self.revision != self.committed_revision).then_some(commit)
-    }
-
-    /// What the group stores when it releases the partition. After a seek back, that is what it has stored before.
-    pub(crate) fn last_commit(&self) -> Option<Commit> {
-        let mut commit = self.current_commit()?;
-        if let Some(committed) = self.committed
-            && committed > commit.offset
-            && !commit.replaces
-        {
-            commit.offset = committed;
-            commit.metadata.clear();
-        }
-        Some(commit)
-    }
-
-    /// `None` if no broker has confirmed that the offset exists.
-    fn current_commit(&self) -> Option<Commit> {
-        let offset = self.acknowledged();
-        let is_known = self.start.is_none() && (self.exists || !self.open.is_empty());
-        is_known.then(|| Commit {
-            id: self.id,
-            claim: self.claim.clone(),
-            offset,
-            metadata: progress::encode(offset, self.finished_above()),
-            replaces: self.reset_revision.is_some(),
-            revision: self.revision,
-        })
-    }
-
-    /// Whether the group has yet to store this commit, or a later one.
-    pub(crate) fn lacks(&self, commit: &Commit) -> bool {
-        self.id == commit.id && self.committed_revision < commit.revision
-    }
-
-    /// The group has stored a commit of this partition.
-    pub(crate) fn committed(&mut self, commit: &Commit) {
-        if self
-            .reset_revision
-            .is_some_and(|reset| commit.revision >= reset)
-        {
-            self.reset_revision = None;
-            self.committed = None;
-        }
-        self.committed = self.committed.max(Some(commit.offset));
-        self.committed_revision = self.committed_revision.max(commit.revision);
-    }
-
-    pub(crate) fn last_committed(&self) -> Option<u64> {
-        self.committed
-    }
-
-    /// The finished records above the acknowledged offset, in order.
-    fn finished_above(&self) -> impl Iterator<Item = Range<u64>> {
-        let starts = self.open.keys().copied().skip(1).chain([self.position]);
-        let between = self.open.values().zip(starts);
-        let delivered = between.map(|(open, next)| open.end..next);
-        let before = self.finished.iter();
-        let before = before.map(|range| range.start.max(self.position)..range.end);
-        delivered.chain(before).filter(|range| !range.is_empty())
     }
 }

@@ -4,6 +4,8 @@
 //! The text is stored as the metadata of the commit, for example `done=2+3,1+10`: after the committed offset, 2
 //! records are open, 3 are done, 1 is open, and 10 are done. Everything behind them comes again. Fields that are
 //! unknown are ignored, as are texts of other clients.
+//!
+//! Fields are separated by `;`. `partitions=4` says that the topic had 4 partitions when the group began to read it.
 
 use std::fmt::Write as _;
 use std::ops::Range;
@@ -11,6 +13,7 @@ use std::ops::Range;
 /// The longest text. Groups store up to 4 KiB of metadata, and other fields may follow.
 const TEXT_BYTES_MAX: usize = 3 * 1024;
 const FIELD: &str = "done=";
+const PARTITIONS_FIELD: &str = "partitions=";
 
 /// Names ranges above `offset`, which are in order. Those that do not fit are left out: their records come again.
 pub(super) fn encode(offset: u64, finished: impl Iterator<Item = Range<u64>>) -> String {
@@ -48,6 +51,21 @@ pub(crate) fn decode(offset: u64, text: &str) -> Vec<Range<u64>> {
         .collect()
 }
 
+/// Appends the number of partitions that the group began with.
+pub(super) fn with_initial_partitions(text: String, partitions: Option<u32>) -> String {
+    match partitions {
+        None => text,
+        Some(count) if text.is_empty() => format!("{PARTITIONS_FIELD}{count}"),
+        Some(count) => format!("{text};{PARTITIONS_FIELD}{count}"),
+    }
+}
+
+/// The number that [`with_initial_partitions`] has appended.
+pub(crate) fn initial_partitions(text: &str) -> Option<u32> {
+    let mut fields = text.split(';');
+    fields.find_map(|field| field.strip_prefix(PARTITIONS_FIELD)?.parse().ok())
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -78,6 +96,21 @@ mod tests {
             decode(100, "producer=7;done=1+1,1+2,x"),
             [101..102, 103..105]
         );
+    }
+
+    #[test]
+    fn partition_count_is_an_optional_field_beside_the_ranges() {
+        let text = with_initial_partitions("done=2+3,1+10".to_owned(), Some(4));
+        assert_eq!(text, "done=2+3,1+10;partitions=4");
+        assert_eq!(decode(100, &text), [102..105, 106..116]);
+        assert_eq!(initial_partitions(&text), Some(4));
+        assert_eq!(
+            with_initial_partitions(String::new(), Some(0)),
+            "partitions=0"
+        );
+        for text in ["", "done=2+3", "partitions=", "partitions=-1"] {
+            assert_eq!(initial_partitions(text), None, "{text}");
+        }
     }
 
     proptest! {

@@ -29,6 +29,7 @@ pub(super) fn assignment(partition: u32, start: Position) -> Assignment {
         start,
         until: None,
         committed: None,
+        initial_partitions: None,
     }
 }
 
@@ -91,14 +92,20 @@ fn filled(mode: ReadMode, partitions: u32) -> (Partitions, Vec<AssignmentId>) {
 
 /// What comes next, if anything comes at present.
 fn next(all: &Partitions) -> Option<Next> {
-    match all.poll_next(&mut Context::from_waker(Waker::noop()), true) {
+    match all.poll_next(
+        &mut Context::from_waker(Waker::noop()),
+        Demand::RecordsOrEnd,
+    ) {
         Poll::Ready(next) => Some(next.expect("the stream has not ended")),
         Poll::Pending => None,
     }
 }
 
 fn has_ended(all: &Partitions) -> bool {
-    let polled = all.poll_next(&mut Context::from_waker(Waker::noop()), true);
+    let polled = all.poll_next(
+        &mut Context::from_waker(Waker::noop()),
+        Demand::RecordsOrEnd,
+    );
     matches!(polled, Poll::Ready(None))
 }
 
@@ -221,9 +228,9 @@ async fn waiting_for_a_commit_ends_when_it_is_stored() {
         assert_eq!(commits[0].offset, 2);
         all.committed(&commits);
     };
-    tokio::join!(all.commit(), stored);
+    tokio::join!(all.commit(), stored).0.unwrap();
     assert_eq!(all.commits(), []);
-    all.commit().await;
+    all.commit().await.unwrap();
 }
 
 #[tokio::test]
@@ -234,7 +241,7 @@ async fn waiting_for_the_end_counts_records_that_are_passed() {
     tokio::pin!(reached);
     assert_eq!(reached.as_mut().now_or_never(), None);
     assert_eq!(all.deliver(ids[0], 0, &[], 2), Permission::Granted);
-    reached.await;
+    assert!(reached.await);
     assert_eq!(all.progress()[0].1.acknowledged, 2);
 }
 
@@ -272,4 +279,25 @@ fn failure_is_reported_once_until_the_partition_is_read_again() {
     all.insert(ids[0], 0, batch(&all.credit, 2..3));
     fail();
     assert!(matches!(next(&all), Some(Next::Failed(..))));
+}
+
+#[test]
+fn pause_of_a_crowded_partition_outlasts_the_crowd() {
+    let (all, ids) = filled(GROUP, 1);
+    all.set_crowded(ids[0], true);
+    all.set_paused(|_| true, true);
+    all.set_crowded(ids[0], false);
+    assert!(next(&all).is_none());
+    all.set_paused(|_| true, false);
+    deliver(&all);
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_retry_is_due_without_a_lease() {
+    let (all, _) = filled(GROUP, 1);
+    all.set_lease(env::now() + Duration::from_secs(10));
+    give_back(&all, deliver(&all), 0, None);
+    tokio::time::advance(Duration::from_secs(10)).await;
+    assert!(next(&all).is_none());
+    assert_eq!(all.next_retry(), None);
 }

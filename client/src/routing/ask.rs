@@ -136,6 +136,9 @@ impl Routing {
         }
         let mut search = LeaderSearch::new(self, destination.clone());
         loop {
+            if let Err(error) = self.connections.check_open() {
+                return fail(error, may_be_done);
+            }
             let (_, address) = match search.next(deadline).await {
                 Ok(found) => found,
                 Err(error) => return fail(error, may_be_done),
@@ -188,6 +191,7 @@ impl Routing {
     ) -> Result<R::Answer> {
         let mut backoff = Backoff::new(&self.config);
         loop {
+            self.connections.check_open()?;
             let answer = self.ask_one_of(self.endpoints(), deadline, request).await;
             let Err(error) = answer else { return answer };
             let now = env::now();

@@ -249,6 +249,7 @@ impl Routing {
     /// Makes sure that there is a view. A cluster that is forming is waited for; if nobody listens at any
     /// address, that is reported at once.
     pub(crate) async fn first_view(&self, deadline: Instant) -> Result<()> {
+        self.connections.check_open()?;
         let mut last = Error::new(Code::Timeout, "connecting took too long");
         while self.view.load().cluster_id.is_none() {
             let first = async {

@@ -76,17 +76,13 @@ impl Source {
     /// Commits what was written, and leaves the group.
     ///
     /// # Errors
-    /// The coordinator has not confirmed it: what was printed last may come again.
+    /// The last commit is not known to be stored: what was printed last may come again.
     pub async fn close(self) -> Result<(), CommandError> {
         let Some(group) = self.group else {
             return Ok(());
         };
         let closed = self.consumer.close(LEAVE_LIMIT).await;
-        closed.map_err(|error| {
-            let message =
-                format!("leaving group {group}: {error}; what was printed last may come again");
-            CommandError::error(message)
-        })
+        closed.map_err(|error| CommandError::error(format!("leaving group {group}: {error}")))
     }
 
     /// What is there already, without any waiting.
@@ -181,7 +177,7 @@ impl Source {
         let unread: Vec<_> = unread.map(|(partition, _)| partition).collect();
         let cause = match unread.is_empty() {
             true => {
-                "other members have not given up the partitions that this one is to read".to_owned()
+                "the coordinator does not answer, or other members have not given up their partitions".to_owned()
             }
             false => format!("not read to their ends: {}", listed(unread)),
         };

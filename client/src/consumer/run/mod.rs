@@ -63,7 +63,8 @@ type Handle =
 impl Consumer {
     /// Calls the handler for each record: in order for each key, and for many keys at the same time. A record whose
     /// handler fails (by an error, a panic or [`RunPolicy::attempt_timeout`]) is tried again, and meanwhile only its own
-    /// key waits. See [`RunPolicy`] for what follows, and [`crate::Failure`] for errors that decide about it.
+    /// key waits. Once 4,096 records of a partition wait, that partition pauses, with a warning, until half of them are
+    /// handled. See [`RunPolicy`] for what follows, and [`crate::Failure`] for errors that decide about it.
     ///
     /// It needs a group. When `stop` ends, it finishes the records that are being handled, commits, and leaves the group. It
     /// also ends once everything up to the end that was set is handled.
@@ -196,6 +197,7 @@ struct Run {
     report: RunReport,
     failure_warnings: WarningLimit,
     letter_warnings: WarningLimit,
+    pause_warnings: WarningLimit,
     failure: Option<Error>,
     /// Only what has begun is finished.
     is_stopping: bool,
@@ -214,6 +216,7 @@ impl Run {
             report: RunReport::default(),
             failure_warnings: WarningLimit::default(),
             letter_warnings: WarningLimit::default(),
+            pause_warnings: WarningLimit::default(),
             failure: None,
             is_stopping: false,
         }
@@ -226,13 +229,14 @@ impl Run {
         }
         let mut stop = pin!(stop);
         tokio::select! {
-            () = &mut stop => return Ok(self.report),
+            () = &mut stop => return self.consumer.close(LEAVE_LIMIT).await.map(|()| self.report),
             opened = self.open_dead_letters() => opened?,
         }
         self.take_collected();
-        let mut reads = true;
-        while self.failure.is_none() && (reads || !self.schedule.is_empty()) {
+        while self.failure.is_none() {
             self.start();
+            // A record whose claim is lost has to be read again, so the stream ends only after the last job.
+            let may_end = self.schedule.is_empty();
             let (next_at, wanted) = (self.next_at(), self.schedule.wanted());
             let partitions = &self.consumer.partitions;
             let stream = &mut self.consumer.stream;
@@ -241,9 +245,9 @@ impl Run {
                 Some(done) = self.tasks.join_next() => self.finish(done),
                 () = until(next_at), if next_at.is_some() => {}
                 () = partitions.leased(), if !partitions.has_lease() => {}
-                event = poll_fn(|cx| stream.poll_event(cx, wanted)), if reads => match event {
+                event = poll_fn(|cx| stream.poll_event(cx, wanted, may_end)) => match event {
                     Some(event) => self.take(event),
-                    None => reads = false,
+                    None => break,
                 },
             }
         }
@@ -273,6 +277,7 @@ impl Run {
 
     /// Takes what an earlier call of [`Consumer::next_batch`] has left.
     fn take_collected(&mut self) {
+        self.consumer.collected.drop_obsolete();
         let collected = std::mem::take(&mut self.consumer.collected);
         self.take(Ok(Event::Batch(collected)));
         if let Some(error) = self.consumer.error.take() {
@@ -387,6 +392,15 @@ impl Run {
     fn pause_crowded(&mut self, partitions: &Partitions) {
         for (partition, is_crowded) in self.schedule.take_crowded() {
             partitions.set_crowded(partition, is_crowded);
+            if is_crowded
+                && let Some(claim) = partitions.claim(partition)
+                && self.pause_warnings.is_due()
+            {
+                warn!(
+                    target: trace::GROUP, topic = &*claim.topic, partition = claim.id.partition,
+                    "too many records wait behind slow or failing keys: the partition pauses until half of them are handled"
+                );
+            }
         }
     }
 

@@ -200,7 +200,7 @@ async fn key_that_fails_for_an_hour_neither_delays_others_nor_fills_the_memory()
         tokio::time::sleep(10 * SECOND).await;
     }
     assert!(env::now() < begin + HOUR && stuck.all().is_empty());
-    partitions.commit().await;
+    partitions.commit().await.unwrap();
     assert_eq!(
         committed(&client).await,
         Some(0),
@@ -410,4 +410,29 @@ async fn dead_letter_without_a_known_offset_counts_as_written() {
     let run = bounded(&client).await.run(policy, handler, pending()).await;
     assert_eq!(run.unwrap().dead_lettered, 1);
     assert_eq!(cluster.records(DEAD).len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn failing_key_with_more_open_ranges_than_a_commit_can_name_delays_no_other_key() {
+    const ROUNDS: usize = 1500;
+    let (_cluster, client) = cluster(&[("stuck", ""), ("other", "")].repeat(ROUNDS)).await;
+    let seen = Seen::default();
+    let noted = seen.clone();
+    let handler = move |record: ConsumedRecord| {
+        let handled = (record.key_str().unwrap() == "other").then(|| noted.add(&record));
+        async { handled.map(drop).ok_or_else(|| "not yet".into()) }
+    };
+    let (run, stop) = spawn(bounded(&client).await, RunPolicy::default(), handler);
+    let others = tokio::time::timeout(60 * SECOND, seen.wait_for(ROUNDS)).await;
+    assert!(others.is_ok(), "only {} are handled", seen.all().len());
+    stop.send(()).unwrap();
+    run.await.unwrap().unwrap();
+    // The commit that was cut skips no open record.
+    let (mut again, mut stuck) = (bounded(&client).await, 0);
+    while let Some(record) = again.next().await {
+        let record = record.unwrap();
+        stuck += usize::from(record.key_str().unwrap() == "stuck");
+        record.ack();
+    }
+    assert_eq!(stuck, ROUNDS);
 }

@@ -133,7 +133,7 @@ impl Model {
                         .push((returned.record.offset, returned.generation));
                 }
             }
-            Step::Pause(is_paused) => self.partition.set_paused(is_paused),
+            Step::Pause(is_paused) => _ = self.partition.set_paused(is_paused),
             Step::Seek(to) => {
                 // What a seek jumps over is not owed.
                 let next = self.partition.position().unwrap();

@@ -3,10 +3,14 @@
 
 use crate::fake;
 
+mod batches;
+mod close;
 mod coordinator;
 mod lost;
 mod rebalance;
+mod start;
 mod topics;
+mod until;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,7 +21,10 @@ use qute_client::{
     Batch, Client, ConsumedRecord, Consumer, ConsumerBuilder, ErrorKind, Event, HandlerError,
     Interceptor, Position, ProducerConfig, ReadError, Received, Record, TopicPartition,
 };
+use tokio::time::{sleep, timeout};
 
+const SECOND: Duration = Duration::from_secs(1);
+const HOUR: Duration = Duration::from_secs(3600);
 const LIMIT: Duration = Duration::from_secs(20);
 const GROUP: &str = "g";
 
@@ -94,6 +101,50 @@ async fn fill(client: &Client, partitions: u32, values: std::ops::Range<u32>) {
             .await
             .unwrap();
     }
+}
+
+/// One broker with one partition, which holds the values from 0 on.
+async fn filled(records: u32) -> (Fake, Client) {
+    let fake = Fake::start(1, 1).await;
+    let client = fake.client().await;
+    fill(&client, 1, 0..records).await;
+    (fake, client)
+}
+
+async fn acknowledge(member: &mut Consumer, records: usize) {
+    for _ in 0..records {
+        assert!(member.next().await.unwrap().unwrap().ack());
+    }
+}
+
+/// Acknowledges everything, closes the member, and returns the sorted values.
+async fn read_to_end(mut member: Consumer) -> Vec<u32> {
+    let mut read = Vec::new();
+    while let Some(record) = timeout(3 * LIMIT, member.next()).await.unwrap() {
+        let record = record.unwrap();
+        read.push(value(&record));
+        assert!(record.ack());
+    }
+    member.close(LIMIT).await.unwrap();
+    read.sort_unstable();
+    read
+}
+
+/// The coordinator serves nothing until [`end_outage`].
+fn begin_outage(fake: &Fake) {
+    fake.change(|state| {
+        let refusal = fake::error(qute_proto::v1::ErrorCode::NotReady);
+        state.groups.refuse_join = vec![refusal; 10_000].into();
+        state.groups.silent = Some(1);
+    });
+    fake.cut_sessions();
+}
+
+fn end_outage(fake: &Fake) {
+    fake.change(|state| {
+        state.groups.refuse_join.clear();
+        state.groups.silent = None;
+    });
 }
 
 fn value(record: &ConsumedRecord) -> u32 {

@@ -337,13 +337,17 @@ impl Groups for Endpoint {
             ..Default::default()
         };
         let broker = self.broker;
-        let done = |state: &mut State| match state.groups.groups.get(&name) {
-            None => refused(error(ErrorCode::UnknownGroup)),
-            Some(group) => v1::DescribeGroupResponse {
-                coordinator: broker,
-                coordinator_epoch: 1,
-                ..group.describe(&name)
-            },
+        let done = |state: &mut State| {
+            let partition = state.groups_partition(&name);
+            let coordinator_epoch = state.groups_topic()[partition].leader.1;
+            match state.groups.groups.get(&name) {
+                None => refused(error(ErrorCode::UnknownGroup)),
+                Some(group) => v1::DescribeGroupResponse {
+                    coordinator: broker,
+                    coordinator_epoch,
+                    ..group.describe(&name)
+                },
+            }
         };
         self.group_call(&name, refused, done).await
     }

@@ -1,0 +1,100 @@
+//! What a group stores about one partition, and what it has stored.
+
+use std::ops::Range;
+
+use super::{AssignmentId, Claim, Partition};
+use crate::partitions::progress;
+
+/// What a group stores about a partition.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Commit {
+    pub(crate) id: AssignmentId,
+    pub(crate) claim: Claim,
+    pub(crate) offset: u64,
+    /// Names the finished records above the offset.
+    pub(crate) metadata: String,
+    /// The stored offset does not exist, so this one replaces it even if it is lower.
+    pub(crate) replaces: bool,
+    /// Counts changes, so that one during the commit is not overlooked.
+    revision: u64,
+}
+
+impl Commit {
+    /// Whether a group with this offset and metadata has stored the commit, or has read beyond it.
+    pub(crate) fn is_covered_by(&self, offset: u64, metadata: &str) -> bool {
+        (offset > self.offset && !self.replaces)
+            || (offset == self.offset && metadata == self.metadata)
+    }
+}
+
+impl Partition {
+    /// What the group has to store now, if anything.
+    pub(crate) fn commit(&self) -> Option<Commit> {
+        let commit = self.current_commit()?;
+        let falls = !commit.replaces && self.committed > Some(commit.offset);
+        (!falls && self.revision != self.committed_revision).then_some(commit)
+    }
+
+    /// What the group stores when it releases the partition. After a seek back, that is what it has stored before.
+    pub(crate) fn last_commit(&self) -> Option<Commit> {
+        let mut commit = self.current_commit()?;
+        if let Some(committed) = self.committed
+            && committed > commit.offset
+            && !commit.replaces
+        {
+            commit.offset = committed;
+            commit.metadata = self.metadata(String::new());
+        }
+        Some(commit)
+    }
+
+    /// `None` if no broker has confirmed that the offset exists.
+    fn current_commit(&self) -> Option<Commit> {
+        let offset = self.acknowledged();
+        let is_known = self.start.is_none() && (self.exists || !self.open.is_empty());
+        is_known.then(|| Commit {
+            id: self.id,
+            claim: self.claim.clone(),
+            offset,
+            metadata: self.metadata(progress::encode(offset, self.finished_above())),
+            replaces: self.reset_revision.is_some(),
+            revision: self.revision,
+        })
+    }
+
+    fn metadata(&self, finished: String) -> String {
+        progress::with_initial_partitions(finished, self.initial_partitions)
+    }
+
+    /// Whether the group has yet to store this commit, or a later one.
+    pub(crate) fn lacks(&self, commit: &Commit) -> bool {
+        self.id == commit.id && self.committed_revision < commit.revision
+    }
+
+    /// The group has stored a commit of this partition.
+    pub(crate) fn committed(&mut self, commit: &Commit) {
+        if self
+            .reset_revision
+            .is_some_and(|reset| commit.revision >= reset)
+        {
+            self.reset_revision = None;
+            self.committed = None;
+        }
+        self.committed = self.committed.max(Some(commit.offset));
+        self.committed_revision = self.committed_revision.max(commit.revision);
+    }
+
+    pub(crate) fn last_committed(&self) -> Option<u64> {
+        self.committed
+    }
+
+    /// The finished records above the acknowledged offset, in order.
+    fn finished_above(&self) -> impl Iterator<Item = Range<u64>> {
+        let starts = self.open.keys().copied().skip(1).chain([self.position]);
+        let between = self.open.values().zip(starts);
+        let delivered = between.map(|(open, next)| open.end..next);
+        let before = self.finished.iter();
+        let before = before.map(|range| range.start.max(self.position)..range.end);
+        delivered.chain(before).filter(|range| !range.is_empty())
+    }
+}
