@@ -339,7 +339,7 @@ pub use partitions::Progress;
 pub use producer::{Producer, ProducerConfig, Ticket, TopicTemplate};
 pub use qute_proto::batch::{Codec as Compression, RecordHeader};
 pub use qute_proto::ids::{BrokerId, ClusterId, TopicId};
-pub use qute_proto::partition::{KeyRanges, partition_of};
+pub use qute_proto::partition::{KeyRanges, partition_of, remainder_partition_of};
 pub use record::{ConsumedRecord, Name, Payload, Position, Record, TopicPartition, Written};
 pub use retry::{CodecError, Failure, HandlerError};
 pub use stats::{ClientStats, LatencyStats};
