@@ -37,8 +37,8 @@ use crate::consumer_groups::{Coordinators, GroupLimits, GroupReplica};
 use crate::http;
 use crate::net::{self, Protocol, Tls, TlsFiles};
 use crate::records::replica::Replica;
-use crate::records::retention;
 use crate::replicas::Replicas;
+use crate::retention;
 use qute_log::{Store, StoreConfig};
 use qute_raft::{Identity, Peers, RaftGroups};
 
@@ -232,7 +232,7 @@ impl Broker {
         let coordinators = Coordinators::start(
             replicas.clone(),
             Arc::clone(cluster.directory()),
-            clock,
+            Arc::clone(&clock),
             group_limits(&config),
         );
         let groups_api = GroupsApi::new(cluster.clone(), coordinators.clone());
@@ -280,7 +280,7 @@ impl Broker {
             address = sockets.advertise, peer_address = sockets.advertise_peers, data_dir = %config.data_dir.display(), "listening"
         );
         let readiness = announce_readiness(cluster.clone());
-        let retention = retention::run(replicas.clone(), store.clone());
+        let retention = retention::run(cluster.clone(), replicas.clone(), clock);
         let certificates = tls.clone().map(Tls::watch);
         let upkeep = async move {
             tokio::join!(readiness, retention, OptionFuture::from(certificates));

@@ -1,14 +1,18 @@
 //! Cluster time: the clock by which records are stamped, and by which old data are deleted.
 //!
-//! It is this machine's clock, as long as that is credible:
+//! A stamp that is too early and a present that is too late both delete data early. So doubt makes stamps later, and the
+//! present earlier (S29):
 //!
-//! | clocks of brokers heard lately, this one included | cluster time |
-//! | --- | --- |
-//! | three or more | at most [`SKEW_MAX`] from their median |
-//! | one or two | a jump ahead by more than [`SKEW_MAX`] counts only after [`TRUST_AFTER`]; until then time goes on as before |
+//! | clocks heard lately, this one included | stamps | [`ConfirmedTime`] |
+//! | --- | --- | --- |
+//! | three or more | this clock, at most [`SKEW_MAX`] from the median | the same |
+//! | two that disagree | go on as before, between the two; the later one at the start | the earlier one |
+//! | one, or two that agree | this clock | the same |
 //!
-//! So a clock that is days ahead deletes nothing. Waits are measured with tokio's clock, which does not jump.
+//! With fewer than three clocks, no time is confirmed until [`TRUST_AFTER`] after a restart. A step ahead makes no data older.
+//! Waits are measured with tokio's clock, which does not jump.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -23,16 +27,53 @@ const TRUST_AFTER: Duration = Duration::from_secs(3600);
 const COMPARE_INTERVAL: Duration = Duration::from_millis(100);
 /// A broker that has just started does not know all other clocks yet.
 const START: Duration = Duration::from_secs(10);
+/// Steps ahead that are remembered one by one.
+const STEPS_MAX: usize = 64;
+
+/// S29: a time by which data may be deleted because of their age. Only a [`Clock`] makes one.
+#[derive(Clone, Debug)]
+pub struct ConfirmedTime {
+    now_ms: u64,
+    at: Instant,
+    steps: VecDeque<Reading>,
+}
+
+impl ConfirmedTime {
+    /// The latest stamp that is at least `age_ms` old; `None` if nothing can be so old.
+    #[must_use]
+    pub fn cutoff_ms(&self, age_ms: u64) -> Option<u64> {
+        // What was stamped before an earlier step is old enough by either clock.
+        let is_recent = |step: &&Reading| millis(self.at.duration_since(step.at)) < age_ms;
+        let recent = self.steps.iter().filter(is_recent);
+        let without_steps = recent.map(|step| step.continued(self.at));
+        without_steps
+            .fold(self.now_ms, u64::min)
+            .checked_sub(age_ms)
+    }
+}
+
+/// What a clock showed at an instant.
+#[derive(Clone, Copy, Debug)]
+struct Reading {
+    time_ms: u64,
+    at: Instant,
+}
+
+impl Reading {
+    /// What it shows at `now` if it has not jumped.
+    fn continued(self, now: Instant) -> u64 {
+        let passed = millis(now.duration_since(self.at));
+        self.time_ms.saturating_add(passed)
+    }
+}
 
 /// Where the broker reads the time of day.
 pub trait Clock: Send + Sync + 'static {
     /// Cluster time, Unix milliseconds.
     fn now_ms(&self) -> u64;
 
-    /// Whether data may be deleted because of their age.
-    fn can_expire(&self) -> bool {
-        true
-    }
+    /// `None` while nothing may be deleted because of its age.
+    fn confirmed(&self) -> Option<ConfirmedTime>;
 
     /// What is wrong with the clock of this machine, for the operator.
     fn fault(&self) -> Option<String> {
@@ -70,8 +111,8 @@ impl Clock for ClusterClock {
         self.read(ClusterTime::now_ms)
     }
 
-    fn can_expire(&self) -> bool {
-        self.read(ClusterTime::can_expire)
+    fn confirmed(&self) -> Option<ConfirmedTime> {
+        self.read(ClusterTime::confirmed)
     }
 
     fn fault(&self) -> Option<String> {
@@ -88,11 +129,13 @@ struct ClusterTime {
     started: Instant,
     is_new: bool,
     /// Cluster time, and when it was determined.
-    last: Option<(u64, Instant)>,
+    last: Option<Reading>,
     /// Three clocks or more were compared.
-    is_confirmed: bool,
-    /// Since when this machine's clock is ahead without being believed.
-    ahead_since: Option<Instant>,
+    has_median: bool,
+    /// How far cluster time is ahead of the earlier one of two clocks that disagree, in milliseconds.
+    doubt_ms: u64,
+    /// What cluster time was just before each step ahead, the oldest first.
+    steps: VecDeque<Reading>,
     /// How far this machine's clock is ahead of cluster time, in milliseconds.
     ahead_ms: i128,
 }
@@ -103,59 +146,82 @@ impl ClusterTime {
             started: now,
             is_new,
             last: None,
-            is_confirmed: false,
-            ahead_since: None,
+            has_median: false,
+            doubt_ms: 0,
+            steps: VecDeque::new(),
             ahead_ms: 0,
         }
     }
 
     fn is_due(&self, now: Instant) -> bool {
-        let is_recent = |(_, at): (u64, Instant)| now.duration_since(at) < COMPARE_INTERVAL;
+        let is_recent = |last: Reading| now.duration_since(last.at) < COMPARE_INTERVAL;
         !self.last.is_some_and(is_recent)
     }
 
     fn now_ms(&self, now: Instant) -> u64 {
-        let (time_ms, at) = self.last.unwrap_or((0, now));
-        time_ms.saturating_add(millis(now.duration_since(at)))
+        self.last.map_or(0, |last| last.continued(now))
     }
 
     /// Determines cluster time from this machine's clock and those of the other brokers.
     fn compare(&mut self, own: u64, mut clocks: Vec<u64>, now: Instant) {
         clocks.push(own);
         clocks.sort_unstable();
-        let middle = clocks.get((clocks.len() - 1) / 2).copied().unwrap_or(own);
         let skew = millis(SKEW_MAX);
-        let latest = middle.saturating_add(skew);
-        self.is_confirmed = clocks.len() >= 3;
-        let time_ms = if self.is_confirmed {
-            self.ahead_since = None;
-            own.clamp(middle.saturating_sub(skew), latest)
-        } else if now.duration_since(self.started) < START {
-            // The other clock may be the right one. Too low a time deletes nothing.
-            own.min(latest)
-        } else {
-            self.without_majority(own, now)
+        let is_settled = self.has_median || now.duration_since(self.started) >= START;
+        let expected = self.last.filter(|_| is_settled);
+        let expected = expected.map(|last| last.continued(now));
+        self.has_median = clocks.len() >= 3;
+        self.doubt_ms = 0;
+        let time_ms = match clocks[..] {
+            [earlier, later] if later - earlier > skew => {
+                let time_ms = expected.unwrap_or(later).clamp(earlier, later);
+                // Rounding must not make a clock that is right look wrong.
+                let time_ms = if own.abs_diff(time_ms) <= skew {
+                    own
+                } else {
+                    time_ms
+                };
+                self.doubt_ms = time_ms - earlier;
+                time_ms
+            }
+            _ => {
+                let middle = clocks.get((clocks.len() - 1) / 2).copied().unwrap_or(own);
+                own.clamp(middle.saturating_sub(skew), middle.saturating_add(skew))
+            }
         };
+        if let Some(before) = expected.filter(|before| time_ms > before.saturating_add(skew)) {
+            let seconds = (time_ms - before) / 1000;
+            tracing::warn!(
+                seconds,
+                "cluster time has jumped ahead; this makes no records or offsets older"
+            );
+            self.note_step(Reading {
+                time_ms: before,
+                at: now,
+            });
+        }
         self.ahead_ms = i128::from(own) - i128::from(time_ms);
-        self.last = Some((time_ms, now));
+        self.last = Some(Reading { time_ms, at: now });
     }
 
-    fn without_majority(&mut self, own: u64, now: Instant) -> u64 {
-        let expected = self.last.map_or(own, |_| self.now_ms(now));
-        if own <= expected.saturating_add(millis(SKEW_MAX)) {
-            self.ahead_since = None;
-            return own;
+    fn note_step(&mut self, before: Reading) {
+        self.steps.push_back(before);
+        // The two oldest count as one, at the later instant: that only keeps data longer.
+        if self.steps.len() > STEPS_MAX
+            && let Some(oldest) = self.steps.pop_front()
+            && let Some(next) = self.steps.front_mut()
+        {
+            next.time_ms = next.time_ms.min(oldest.continued(next.at));
         }
-        let since = *self.ahead_since.get_or_insert(now);
-        if now.duration_since(since) < TRUST_AFTER {
-            return expected;
-        }
-        self.ahead_since = None;
-        own
     }
 
-    fn can_expire(&self, now: Instant) -> bool {
-        self.is_confirmed || self.is_new || now.duration_since(self.started) >= TRUST_AFTER
+    fn confirmed(&self, now: Instant) -> Option<ConfirmedTime> {
+        let is_trusted = self.is_new || now.duration_since(self.started) >= TRUST_AFTER;
+        (self.has_median || is_trusted).then(|| ConfirmedTime {
+            now_ms: self.now_ms(now).saturating_sub(self.doubt_ms),
+            at: now,
+            steps: self.steps.clone(),
+        })
     }
 
     fn fault(&self) -> Option<String> {
@@ -198,6 +264,14 @@ impl Clock for ManualClock {
     fn now_ms(&self) -> u64 {
         self.0.load(std::sync::atomic::Ordering::SeqCst)
     }
+
+    fn confirmed(&self) -> Option<ConfirmedTime> {
+        Some(ConfirmedTime {
+            now_ms: self.now_ms(),
+            at: Instant::now(),
+            steps: VecDeque::new(),
+        })
+    }
 }
 
 #[cfg(test)]
@@ -205,6 +279,7 @@ mod tests {
     use super::*;
 
     const HOUR: u64 = 3_600_000;
+    const DAY: u64 = 24 * HOUR;
     /// Some time of day.
     const NOW: u64 = 1_700_000_000_000;
 
@@ -228,8 +303,15 @@ mod tests {
         }
 
         fn can_expire(&self, after_ms: u64) -> bool {
-            self.time
-                .can_expire(self.started + Duration::from_millis(after_ms))
+            self.is_older(after_ms, 0, 0)
+        }
+
+        /// Whether data with this stamp count as so old.
+        fn is_older(&self, after_ms: u64, stamp_ms: u64, age_ms: u64) -> bool {
+            let time = self
+                .time
+                .confirmed(self.started + Duration::from_millis(after_ms));
+            time.and_then(|time| time.cutoff_ms(age_ms)) >= Some(stamp_ms)
         }
     }
 
@@ -247,28 +329,56 @@ mod tests {
     }
 
     #[test]
-    fn jump_ahead_without_a_majority_counts_after_an_hour() {
+    fn s29_records_written_after_a_step_ahead_get_their_whole_retention() {
         let mut trial = Trial::new(true);
-        assert_eq!(trial.at(0, NOW, &[]), NOW);
-        assert_eq!(trial.at(20_000, NOW + 20_000, &[]), NOW + 20_000);
-        let ahead = NOW + 100 * HOUR;
-        assert_eq!(trial.at(30_000, ahead, &[]), NOW + 30_000);
-        assert!(trial.time.fault().is_some());
-        assert_eq!(trial.at(40_000, ahead + 10_000, &[]), NOW + 40_000);
-        let later = 30_000 + HOUR;
-        assert_eq!(trial.at(later, ahead + HOUR, &[]), ahead + HOUR);
-        assert_eq!(trial.time.fault(), None);
-        // Back is never dangerous.
-        assert_eq!(trial.at(later + 1, NOW, &[]), NOW);
+        trial.at(0, NOW, &[]);
+        let stamp = trial.at(12_000, NOW + 8 * DAY, &[]);
+        let mut restarted = Trial::new(false);
+        for trial in [&mut trial, &mut restarted] {
+            trial.at(12_000 + 2 * HOUR, NOW + 8 * DAY + 2 * HOUR, &[]);
+            assert!(!trial.is_older(12_000 + 2 * HOUR, stamp, 7 * DAY));
+            assert!(trial.is_older(12_000 + 7 * DAY, stamp, 7 * DAY));
+        }
     }
 
     #[test]
-    fn broker_that_starts_with_a_clock_ahead_begins_with_the_other_one() {
-        let mut trial = Trial::new(false);
-        let ahead = NOW + 100 * HOUR;
-        assert_eq!(trial.at(0, ahead, &[]), ahead, "nobody was heard yet");
-        assert_eq!(trial.at(100, ahead, &[NOW]), NOW + 5000);
-        assert_eq!(trial.at(11_000, ahead, &[NOW + 10_900]), NOW + 15_900);
+    fn s29_steps_of_all_clocks_make_nothing_older() {
+        for (others, steps) in [(0, 1), (1, 1), (2, 1), (0, 200)] {
+            let mut trial = Trial::new(true);
+            let stamp = trial.at(0, NOW, &vec![NOW; others]);
+            for step in 1..=steps {
+                let time = NOW + step * 8 * DAY;
+                trial.at(step * 20_000, time, &vec![time; others]);
+            }
+            let time = NOW + steps * (8 * DAY - 20_000) + DAY;
+            trial.at(DAY, time, &vec![time; others]);
+            assert!(!trial.is_older(7 * DAY - 1, stamp, 7 * DAY));
+            assert!(trial.is_older(7 * DAY, stamp, 7 * DAY));
+        }
+    }
+
+    #[test]
+    fn s29_clock_that_stays_ahead_of_the_only_other_one_is_never_believed() {
+        let mut trial = Trial::new(true);
+        trial.at(0, NOW, &[NOW, NOW]);
+        for after in [HOUR, 3 * HOUR] {
+            let right = NOW + after;
+            assert_eq!(trial.at(after, right + 8 * DAY, &[right]), right);
+            assert!(trial.time.fault().is_some());
+            assert!(!trial.is_older(after, NOW, 7 * DAY));
+        }
+    }
+
+    #[test]
+    fn s29_of_two_clocks_at_the_start_the_later_stamps_and_the_earlier_expires() {
+        let later = NOW + 8 * DAY;
+        for (own, other) in [(NOW, later), (later, NOW)] {
+            let mut trial = Trial::new(true);
+            assert_eq!(trial.at(0, own, &[]), own, "nobody was heard yet");
+            assert_eq!(trial.at(100, own, &[other]), later);
+            assert!(!trial.is_older(100, NOW, 7 * DAY));
+            assert!(trial.is_older(100, NOW - 7 * DAY, 7 * DAY));
+        }
     }
 
     #[test]

@@ -13,6 +13,7 @@
 //! | `gossip` | foca over UDP: which brokers are alive |
 //! | `cluster` | the `__cluster` state machine: topics, brokers, placement, reconciler |
 //! | `consumer_groups` | the `__groups` state machine, sessions, coordinators |
+//! | `retention` | which records are deleted |
 //! | `api` | one file per gRPC service |
 //! | `http` | `/metrics`, `/healthz`, `/readyz` |
 
@@ -31,6 +32,7 @@ mod http;
 mod net;
 mod records;
 mod replicas;
+mod retention;
 #[cfg(test)]
 mod wait;
 

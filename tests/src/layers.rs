@@ -11,7 +11,7 @@ const BROKER: &[&[&str]] = &[
     &["directory", "replicas"],
     &["gossip", "records"],
     &["cluster"],
-    &["consumer_groups"],
+    &["consumer_groups", "retention"],
     &["api", "http"],
     &["config"],
     &["broker"],

@@ -9,6 +9,7 @@
 //! | [`state`] | the pure state machine over `ClusterCommand` |
 //! | `checkpoint` | its state as protobuf, and back |
 //! | [`view`] | the immutable picture that it publishes |
+//! | [`confirmed`] | a view that is known to be current (S29) |
 //! | [`settings`] | topic settings: keys, values, defaults |
 //! | [`placement`] | where replicas go: pure functions |
 //! | `capacity` | how many more replicas and bytes each broker can take: pure functions |
@@ -36,6 +37,7 @@ mod brokers;
 pub mod calls;
 mod capacity;
 mod checkpoint;
+pub mod confirmed;
 pub mod controller;
 pub mod facade;
 mod features;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use qute_proto::ids::BrokerId;
 use qute_proto::internal::{
-    ClusterCommand, CommandReply, ProposeRequest, cluster_command::Command,
+    ClusterCommand, CommandReply, ProposeRequest, ReplicasDeleted, cluster_command::Command,
 };
 use qute_proto::v1::{self, ErrorCode};
 use tokio::sync::watch;
@@ -140,6 +140,14 @@ impl Proposer {
             .map_err(|refused| self.refusal(refused))
     }
 
+    /// An index of `__cluster` that includes everything committed before the call, from whichever broker leads it.
+    ///
+    /// # Errors
+    /// As [`Self::propose`].
+    pub async fn read_index(&self, deadline: Duration) -> Result<u64, v1::Error> {
+        Ok(self.propose(barrier(), deadline).await?.index)
+    }
+
     /// Proposes a command on this broker, which has to lead `__cluster`.
     ///
     /// # Errors
@@ -156,6 +164,15 @@ impl Proposer {
         let handle = self.handle()?;
         if !handle.leadership().is_local {
             return Err(self.not_leader(None));
+        }
+        if ClusterCommand::decode(command.clone()).is_ok_and(|it| it.command == Some(barrier())) {
+            let confirmed = handle.confirm(deadline).await;
+            return Ok(AppliedCommand {
+                reply: CommandReply::default(),
+                index: confirmed
+                    .map_err(|refused| self.refusal(refused))?
+                    .read_index,
+            });
         }
         let now_ms = self.clock.now_ms();
         match handle.command(command, now_ms, None, deadline).await {
@@ -306,6 +323,12 @@ impl Proposer {
             }),
         }
     }
+}
+
+/// A command without an effect, which the controllers of all releases accept. It needs no log entry: a ReadIndex round proves
+/// as much.
+fn barrier() -> Command {
+    Command::ReplicasDeleted(ReplicasDeleted::default())
 }
 
 /// The time that a single call may take before `end`.

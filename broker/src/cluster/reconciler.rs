@@ -72,9 +72,6 @@ fn replica_settings(settings: &TopicSettings, segment_bytes: u64) -> ReplicaSett
     ReplicaSettings {
         segment_bytes: settings.segment_bytes.unwrap_or(segment_bytes),
         record_bytes_max: settings.record_bytes_max,
-        segment_ms: Some(settings.segment_ms),
-        retention_ms: settings.retention_ms,
-        retention_bytes: settings.retention_bytes,
     }
 }
 

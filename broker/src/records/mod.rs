@@ -12,7 +12,7 @@
 //! | [`machine`] | the state machine: producer table, log start, checkpoint (S13) |
 //! | [`replica`] | [`replica::Replica`]: append, read, wait for records, look up offsets (S18) |
 //! | [`follower`] | the same for a replica that does not lead (S17, S18) |
-//! | [`retention`] | deletes old records (S17) |
+//! | `purge` | deletes the files below the log start (S17) |
 //! | [`error`] | the errors of all these |
 
 pub mod append_queue;
@@ -20,8 +20,8 @@ pub mod error;
 mod follower;
 pub mod machine;
 pub mod producers;
+mod purge;
 pub mod replica;
-pub mod retention;
 mod rounds;
 
 #[cfg(test)]

@@ -29,6 +29,8 @@ pub const BATCHES_KEPT: usize = 5;
 pub const PRODUCERS_MAX: usize = 32_768;
 /// A producer is removed when it has stored nothing for this long, by the time of the log entries.
 pub const EXPIRY_MS: u64 = 24 * 60 * 60 * 1000;
+/// S29: a longer gap between two batches may be a step of the clock, and counts only for this long.
+const GAP_MS_MAX: u64 = EXPIRY_MS / 2;
 /// A full table accepts a new producer only if the oldest one has stored nothing for this long.
 /// Before that, it could still send a batch again.
 pub const YOUNG_MS: u64 = 5 * 60 * 1000;
@@ -213,6 +215,7 @@ impl ProducerTable {
 
     /// Adds a batch that the log contains at `index`. The calls are in log order.
     pub fn record(&mut self, batch: &SequenceRange, base_offset: Offset, index: u64, time_ms: u64) {
+        self.limit_gap(time_ms);
         let stored = StoredBatch {
             base_sequence: batch.base_sequence,
             records: batch.records,
@@ -243,6 +246,18 @@ impl ProducerTable {
             self.order.insert(index, batch.producer);
         }
         self.evict(time_ms);
+    }
+
+    /// Keeps one step of the clock from removing producers that have batches in flight.
+    fn limit_gap(&mut self, time_ms: u64) {
+        let newest = self.order.values().next_back();
+        let newest = newest.and_then(|id| self.producers.get(id));
+        let gap_ms = newest.map_or(0, |it| time_ms.saturating_sub(it.last_time_ms));
+        if gap_ms > GAP_MS_MAX {
+            for producer in self.producers.values_mut() {
+                producer.last_time_ms = producer.last_time_ms.saturating_add(gap_ms - GAP_MS_MAX);
+            }
+        }
     }
 
     /// S12: depends only on the time and the order of the log entries.

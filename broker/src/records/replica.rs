@@ -111,7 +111,7 @@ pub struct Replica {
     pub(super) log: Arc<qute_log::Log>,
     state: RecordsState,
     append_queue: AppendQueue,
-    pub(super) clock: Arc<dyn Clock>,
+    clock: Arc<dyn Clock>,
     settings: RwLock<ReplicaSettings>,
     /// Since when there are old records to purge.
     pub(super) unpurged_since: Mutex<Option<Instant>>,
@@ -406,17 +406,21 @@ impl Replica {
         Ok(self.state.log_start())
     }
 
-    pub(super) async fn command(&self, command: RecordsCommand) -> Result<(), Error> {
+    /// Closes the active segment on every replica, so that its records can be deleted.
+    ///
+    /// # Errors
+    /// As [`Replica::set_log_start`].
+    pub async fn begin_segment(&self) -> Result<(), Error> {
+        self.command(RecordsCommand::BeginSegment).await
+    }
+
+    async fn command(&self, command: RecordsCommand) -> Result<(), Error> {
         let term = self.serving().ok_or(Refused::NotLeader(None))?;
         let now_ms = self.clock.now_ms();
         self.group
             .command(command.encode(), now_ms, Some(term), COMMAND_WITHIN)
             .await?;
         Ok(())
-    }
-
-    pub(super) fn settings(&self) -> ReplicaSettings {
-        *self.settings.read()
     }
 
     async fn blocking<T: Send + 'static>(

@@ -62,7 +62,6 @@ pub(crate) fn spec(number: u32) -> TestReplica {
         settings: ReplicaSettings {
             segment_bytes: 64 << 10,
             record_bytes_max: 1 << 20,
-            ..ReplicaSettings::default()
         },
     }
 }
@@ -79,6 +78,20 @@ pub(crate) fn records(stamp: ProducerStamp, values: &[&[u8]], codec: Codec) -> B
         builder.push(&record).unwrap();
     }
     builder.finish(codec).unwrap().seal(stamp)
+}
+
+/// Segments of 100 bytes with ten records each, one per millisecond.
+pub(crate) fn segments(count: u64) -> Vec<qute_log::SegmentInfo> {
+    (0..count)
+        .map(|number| qute_log::SegmentInfo {
+            base_index: number * 10,
+            base_offset: number * 10,
+            end_offset: number * 10 + 10,
+            first_time_ms: number * 10,
+            last_time_ms: number * 10 + 9,
+            bytes: 100,
+        })
+        .collect()
 }
 
 /// One batch of `count` small records.

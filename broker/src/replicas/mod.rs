@@ -43,19 +43,13 @@ pub use lifecycle::{Impairment, ReplicaState};
 /// Opened replicas that may wait to be followed.
 const OPENED_MAX: usize = 64;
 
-/// The topic settings that a replica needs.
+/// The topic settings that a replica needs. They can be out of date or defaults, so none of them deletes anything (S29).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReplicaSettings {
     /// Size at which a segment is closed.
     pub segment_bytes: u64,
     /// Largest record: key, value and headers together.
     pub record_bytes_max: u64,
-    /// Age at which a segment is closed. `None`: at none.
-    pub segment_ms: Option<u64>,
-    /// Age at which records are deleted. `None`: they are kept.
-    pub retention_ms: Option<u64>,
-    /// Bytes of records that are kept. `None`: all.
-    pub retention_bytes: Option<u64>,
 }
 
 /// S10: what a replica of a partition's first placement needs to initialize the Raft group.

@@ -390,6 +390,8 @@ impl Worker {
                 self.on_event(key, ReplicaEvent::Opened);
                 let now = Instant::now();
                 if let Some(managed) = self.replicas.get_mut(&key) {
+                    // They may have changed while it was being opened.
+                    open.service.configure(managed.spec.settings);
                     prefer_leader(&open, &managed.spec);
                     let delay = managed.spec.first.as_ref().map(|first| first.delay);
                     managed.initialize_at = delay.map(|delay| now + delay);

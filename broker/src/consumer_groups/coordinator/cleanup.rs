@@ -88,11 +88,10 @@ fn has_expired(group: &Group, is_expired: impl Fn(u64) -> bool) -> bool {
 async fn remove_expired_offsets(coordinator: &Coordinator, retention: Duration) {
     let retention_ms = u64::try_from(retention.as_millis()).unwrap_or(u64::MAX);
     let clock = &coordinator.context.clock;
-    if !clock.can_expire() {
+    let Some(cutoff_ms) = clock.confirmed().and_then(|it| it.cutoff_ms(retention_ms)) else {
         return;
-    }
-    let now_ms = clock.now_ms();
-    let is_expired = |since_ms: u64| now_ms.saturating_sub(since_ms) >= retention_ms;
+    };
+    let is_expired = |since_ms: u64| since_ms <= cutoff_ms;
     // Look first, so that the log gets no entry without an effect.
     let is_needed = coordinator.read(|groups| {
         let mut groups = groups.iter_after("");
@@ -101,6 +100,10 @@ async fn remove_expired_offsets(coordinator: &Coordinator, retention: Duration) 
     if !is_needed {
         return;
     }
+    // S29: the command counts back from the time of its entry, which a wrong clock may have raised.
+    let log = coordinator.replica.group().log();
+    let entry_ms = clock.now_ms().max(log.last_time_ms());
+    let retention_ms = retention_ms.max(entry_ms.saturating_sub(cutoff_ms));
     let command = Command::Sweep(SweepOffsets { retention_ms });
     if let Err(refused) = coordinator.command(command).await {
         tracing::debug!(error = refused.message, "expired offsets were not removed");

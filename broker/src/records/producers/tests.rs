@@ -111,14 +111,28 @@ fn sequence_at_the_end_of_its_range_does_not_wrap() {
 fn silent_producer_is_forgotten_by_the_logs_time_only() {
     let mut table = ProducerTable::default();
     table.record(&batch(1, 0, 0, 1), Offset(0), 1, 1_000);
-    table.record(&batch(2, 0, 0, 1), Offset(1), 2, 1_000 + EXPIRY_MS);
+    table.record(&batch(2, 0, 0, 1), Offset(1), 2, 1_000 + EXPIRY_MS / 2);
+    table.record(&batch(2, 0, 1, 1), Offset(2), 3, 1_000 + EXPIRY_MS);
     assert_eq!(table.len(), 2);
-    table.record(&batch(2, 0, 1, 1), Offset(2), 3, 1_001 + EXPIRY_MS);
+    table.record(&batch(2, 0, 2, 1), Offset(3), 4, 1_001 + EXPIRY_MS);
     assert_eq!(table.len(), 1);
     assert_eq!(
         table.check(&batch(1, 0, 1, 1)),
         SequenceCheck::UnknownProducer
     );
+}
+
+#[test]
+fn s29_step_of_the_clock_does_not_let_a_batch_be_stored_twice() {
+    let mut table = ProducerTable::default();
+    let repeated = batch(1, 0, 0, 1);
+    table.record(&repeated, Offset(0), 1, 1_000);
+    table.record(&batch(2, 0, 0, 1), Offset(1), 2, 8 * EXPIRY_MS);
+    assert_eq!(table.check(&repeated), SequenceCheck::Duplicate(Offset(0)));
+    // A partition that is seldom written still forgets.
+    table.record(&batch(3, 0, 0, 1), Offset(2), 3, 16 * EXPIRY_MS);
+    table.record(&batch(4, 0, 0, 1), Offset(3), 4, 24 * EXPIRY_MS);
+    assert_eq!(table.len(), 3);
 }
 
 #[test]

@@ -14,7 +14,6 @@ use super::error::Error;
 use super::replica::{ListPosition, Replica};
 use super::testing::{START_MS, TestBroker, WAIT_MAX, batch, partition, records, spec};
 use crate::replicas::ReplicaState;
-use crate::wait::found;
 use qute_raft::Refused;
 
 async fn append(replica: &Replica, bytes: bytes::Bytes) -> Result<Appended, Error> {
@@ -66,58 +65,6 @@ async fn read_from_the_middle_of_a_batch_gives_the_batch() {
     assert_eq!(chunk.next_offset, Offset(10));
     let other = replica.read(Offset(4), 1, epoch + 1).await;
     assert_eq!(other, Err(Refused::NotLeader(None).into()));
-    broker.stop().await;
-}
-
-// S17
-#[tokio::test]
-async fn old_records_are_deleted_with_their_files() {
-    let broker = TestBroker::start().await;
-    let mut spec = spec(0);
-    spec.settings.retention_ms = Some(60_000);
-    let replica = broker.open_spec(spec).await;
-    let value = vec![b'x'; 20_000];
-    let mut sequence = 0;
-    let mut write = async |count| {
-        for _ in 0..count {
-            let stamp = ProducerStamp {
-                producer_id: ProducerId(7),
-                epoch: 0,
-                base_sequence: sequence,
-            };
-            sequence += 1;
-            let bytes = records(stamp, &[&value[..]], Codec::None);
-            append(&replica, bytes).await.unwrap();
-        }
-    };
-    write(20).await;
-    broker.clock.advance(Duration::from_secs(40));
-    write(20).await;
-    let segments = replica.log.segments().len();
-    replica.delete_old(false).await.unwrap();
-    assert_eq!(replica.bounds().log_start, Offset(0));
-    assert_eq!(replica.log.segments().len(), segments, "no new one is due");
-    broker.clock.advance(Duration::from_secs(40));
-    replica.delete_old(false).await.unwrap();
-    let log_start = replica.bounds().log_start;
-    assert!((15..=20).contains(&log_start.0), "{log_start}");
-    assert_eq!(read_all(&replica).await[0].0, log_start.0);
-    let epoch = replica.serving().unwrap();
-    let gone = replica.read(Offset(0), 1, epoch).await;
-    assert!(matches!(gone, Err(Error::OutOfRange { .. })), "{gone:?}");
-
-    broker.clock.advance(Duration::from_secs(80));
-    found("the old segments to go", async || {
-        replica.delete_old(false).await.unwrap();
-        (replica.log.segments().len() == 1).then_some(())
-    })
-    .await;
-    assert_eq!(replica.bounds().log_start, Offset(40), "also the last ones");
-    assert!(replica.log.stats().size_bytes < 20_000);
-    drop(replica);
-    let broker = broker.restart().await;
-    let replica = broker.open_spec(spec).await;
-    assert_eq!(replica.bounds().log_start, Offset(40));
     broker.stop().await;
 }
 

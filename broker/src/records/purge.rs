@@ -1,0 +1,65 @@
+//! Deletes the files of records below the log start (S17), on every replica.
+//!
+//! The log start is committed and never falls, so this needs no settings and no clock (S29).
+
+use std::time::Duration;
+
+use qute_log::SegmentInfo;
+use qute_proto::ids::Offset;
+use tokio::time::Instant;
+
+use super::error::Error;
+use super::replica::Replica;
+
+/// A follower that still needs old records holds up their purge for so long.
+const FOLLOWER_WAIT: Duration = Duration::from_secs(60);
+
+/// The segment from which on the log is needed, if there are older ones.
+fn first_needed(segments: &[SegmentInfo], log_start: Offset) -> Option<&SegmentInfo> {
+    let is_needed = |segment: &&SegmentInfo| segment.end_offset > log_start.0;
+    let needed = segments.iter().find(is_needed).or(segments.last())?;
+    let first = segments.first()?;
+    (needed.base_index > first.base_index).then_some(needed)
+}
+
+impl Replica {
+    /// Starts to purge the segments that lie below the log start.
+    ///
+    /// # Errors
+    /// The replica has stopped.
+    pub async fn purge(&self, is_disk_full: bool) -> Result<(), Error> {
+        let segments = self.log.segments();
+        let needed = first_needed(&segments, self.bounds().log_start);
+        let is_overdue = {
+            let mut since = self.unpurged_since.lock();
+            *since = needed.and(since.or_else(|| Some(Instant::now())));
+            since.is_some_and(|since| is_disk_full || since.elapsed() >= FOLLOWER_WAIT)
+        };
+        if let Some(needed) = needed {
+            if is_overdue {
+                self.group().stop_sending_before(needed.base_index);
+            }
+            self.group().purge_log().await?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::records::testing::segments;
+
+    #[test]
+    fn log_is_needed_from_the_segment_with_the_log_start_on() {
+        let needed = |log_start| {
+            let segments = segments(5);
+            first_needed(&segments, Offset(log_start)).map(|it| it.base_index)
+        };
+        assert_eq!(needed(0), None);
+        assert_eq!(needed(9), None);
+        assert_eq!(needed(10), Some(10));
+        assert_eq!(needed(35), Some(30));
+        assert_eq!(needed(50), Some(40), "the one in use stays");
+    }
+}

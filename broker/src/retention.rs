@@ -1,0 +1,188 @@
+//! Retention: decides which records are deleted (S17, S29).
+//!
+//! ```text
+//!  leader:         own view --> closes an old segment; is anything expired?
+//!                  confirmed view, confirmed time --> raises the log start (replicated)
+//!  every replica:  log start --> Raft snapshot at or below it --> purge of whole segments
+//! ```
+//!
+//! One task looks at all replicas of a broker. Replicas do not know their retention, so none can delete by an old or a default
+//! value. Segments and time are read *before* the settings are confirmed: whatever is deleted had expired under the settings
+//! in force at that moment, however long the command takes.
+//!
+//! Times that producers have set do not matter, only cluster time ([`crate::clock`]). On a full disk, commands may use the
+//! reserve, so retention frees space even then.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use qute_log::SegmentInfo;
+use qute_proto::ids::Offset;
+use tokio::time::{Instant, MissedTickBehavior};
+
+use crate::clock::{Clock, ConfirmedTime};
+use crate::cluster::Cluster;
+use crate::cluster::confirmed::ConfirmedView;
+use crate::cluster::settings::TopicSettings;
+use crate::records::error::Error;
+use crate::records::replica::Replica;
+use crate::replicas::Replicas;
+
+/// How often the disk is looked at, and the replicas with a limit of bytes.
+const SPACE_INTERVAL: Duration = Duration::from_secs(5);
+/// How often the others are looked at, if the disk has room.
+const INTERVAL: Duration = Duration::from_secs(30);
+/// Less space than this above the reserve is little.
+const SPACE_MIN: u64 = 64 << 20;
+/// Replicas that are looked at at the same time. They share one confirmation.
+const AT_ONCE: usize = 48;
+
+/// Deletes old records until it is dropped.
+pub async fn run(cluster: Cluster, replicas: Replicas, clock: Arc<dyn Clock>) {
+    let mut ticks = tokio::time::interval(SPACE_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut last_run = Instant::now();
+    loop {
+        ticks.tick().await;
+        // Read at each tick, so that the clock notices its steps.
+        let time = clock.confirmed();
+        let space = cluster.groups().store().free_space();
+        let is_full = space.available_bytes < space.reserve_bytes.saturating_add(SPACE_MIN);
+        let is_due = is_full || last_run.elapsed() >= INTERVAL;
+        if is_due {
+            last_run = Instant::now();
+        }
+        // It may be out of date, and only says where to look.
+        let view = cluster.view();
+        let all = replicas.all::<Replica>().into_iter();
+        let due = all.filter_map(|(partition, replica)| {
+            let settings = view
+                .topics_by_id
+                .get(&partition.topic)
+                .map(|it| &it.settings);
+            // Much can be written in a short time.
+            let has_limit = settings.is_some_and(|it| it.retention_bytes.is_some());
+            (is_due || has_limit).then_some((replica, settings))
+        });
+        let due: Vec<_> = due.collect();
+        let mut can_confirm = true;
+        for chunk in due.chunks(AT_ONCE) {
+            let mut looks = Vec::new();
+            for (replica, settings) in chunk {
+                looks.extend(settings.map(|it| Candidate::find(replica, it, time.as_ref())));
+            }
+            let candidates: Vec<_> = join_all(looks).await.into_iter().flatten().collect();
+            if can_confirm && !candidates.is_empty() {
+                match cluster.confirmed_view().await {
+                    Ok(view) => _ = join_all(candidates.iter().map(|it| it.delete(&view))).await,
+                    Err(error) => {
+                        can_confirm = false;
+                        if is_due {
+                            tracing::warn!(
+                                error = error.message,
+                                "retention is paused: the controller has not confirmed the settings of the topics"
+                            );
+                        }
+                    }
+                }
+            }
+            for (replica, _) in chunk {
+                log_failure(replica, replica.purge(is_full).await);
+            }
+        }
+    }
+}
+
+/// A partition that is led here and seems to have expired records.
+struct Candidate<'a> {
+    replica: &'a Replica,
+    segments: Vec<SegmentInfo>,
+    time: Option<&'a ConfirmedTime>,
+}
+
+impl<'a> Candidate<'a> {
+    /// Deletes nothing, so the `settings` need no confirmation.
+    async fn find(
+        replica: &'a Replica,
+        settings: &TopicSettings,
+        time: Option<&'a ConfirmedTime>,
+    ) -> Option<Self> {
+        replica.serving()?;
+        let log = replica.group().log();
+        let log_start = replica.bounds().log_start;
+        let mut segments = log.segments();
+        // The segment is closed first, because every command is an entry of the present time.
+        if shall_close(segments.last()?, log_start, settings, time) {
+            log_failure(replica, replica.begin_segment().await);
+            segments = log.segments();
+        }
+        // Records that are not committed can be replaced by others, and must not push older ones out.
+        let committed = replica.bounds().high_watermark.0;
+        segments.retain(|segment| segment.base_offset <= committed);
+        (expired_before(&segments, settings, time) > log_start).then_some(Self {
+            replica,
+            segments,
+            time,
+        })
+    }
+
+    /// S29: the only place where retention deletes records.
+    async fn delete(&self, view: &ConfirmedView) {
+        let replica = self.replica;
+        let Some(settings) = view.settings(replica.group().id().partition.topic) else {
+            return;
+        };
+        let start = expired_before(&self.segments, settings, self.time);
+        if start > replica.bounds().log_start {
+            log_failure(replica, replica.set_log_start(start).await);
+        }
+    }
+}
+
+/// The next run tries again.
+fn log_failure<T>(replica: &Replica, result: Result<T, Error>) {
+    if let Err(error) = result {
+        tracing::debug!(group = %replica.group().id(), %error, "old records are not deleted now");
+    }
+}
+
+fn is_older(stamp_ms: u64, age_ms: Option<u64>, time: Option<&ConfirmedTime>) -> bool {
+    let cutoff_ms = time
+        .zip(age_ms)
+        .and_then(|(time, age_ms)| time.cutoff_ms(age_ms));
+    cutoff_ms.is_some_and(|cutoff_ms| stamp_ms <= cutoff_ms)
+}
+
+/// Whether the active segment is old or trimmed. Only closed segments are deleted.
+fn shall_close(
+    active: &SegmentInfo,
+    log_start: Offset,
+    settings: &TopicSettings,
+    time: Option<&ConfirmedTime>,
+) -> bool {
+    let has_records = active.end_offset > active.base_offset;
+    let is_deleted = log_start.0 >= active.end_offset;
+    let is_old = is_older(active.first_time_ms, Some(settings.segment_ms), time)
+        || is_older(active.first_time_ms, settings.retention_ms, time);
+    has_records && (is_deleted || is_old)
+}
+
+/// The end of the closed segments that the settings do not keep.
+fn expired_before(
+    segments: &[SegmentInfo],
+    settings: &TopicSettings,
+    time: Option<&ConfirmedTime>,
+) -> Offset {
+    let mut bytes: u64 = segments.iter().map(|segment| segment.bytes).sum();
+    let closed = segments.split_last().map_or(&[][..], |(_, closed)| closed);
+    let expired = closed.iter().take_while(|segment| {
+        bytes -= segment.bytes;
+        let is_too_much = settings.retention_bytes.is_some_and(|max| bytes >= max);
+        is_too_much || is_older(segment.last_time_ms, settings.retention_ms, time)
+    });
+    Offset(expired.last().map_or(0, |segment| segment.end_offset))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,149 @@
+//! What retention deletes, of made-up segments and of a real replica.
+
+use qute_proto::batch::{Codec, ProducerStamp};
+use qute_proto::ids::ProducerId;
+
+use super::*;
+use crate::clock::ManualClock;
+use crate::records::testing::{TestBroker, batch, records, segments, spec};
+use crate::wait::found;
+
+fn at(now_ms: u64) -> Option<ConfirmedTime> {
+    ManualClock::new(now_ms).confirmed()
+}
+
+fn keep_ms(retention_ms: Option<u64>) -> TopicSettings {
+    TopicSettings {
+        retention_ms,
+        ..TopicSettings::default()
+    }
+}
+
+/// One run on a broker whose own view has the `known` settings, while the controller confirms the `current` ones.
+async fn retain(
+    broker: &TestBroker,
+    replica: &Replica,
+    known: &TopicSettings,
+    current: &TopicSettings,
+) {
+    let time = broker.clock.confirmed();
+    if let Some(candidate) = Candidate::find(replica, known, time.as_ref()).await {
+        let topic = replica.group().id().partition.topic;
+        candidate
+            .delete(&ConfirmedView::with_topic(topic, current.clone()))
+            .await;
+    }
+    replica.purge(false).await.unwrap();
+}
+
+#[test]
+fn closed_segments_go_once_their_last_record_is_old() {
+    let start = |time: Option<_>| expired_before(&segments(5), &keep_ms(Some(100)), time.as_ref());
+    assert_eq!(start(at(108)), Offset(0));
+    assert_eq!(start(at(109)), Offset(10));
+    assert_eq!(start(None), Offset(0), "the clock may be wrong");
+    assert_eq!(start(at(1000)), Offset(40), "the active one stays");
+}
+
+#[test]
+fn so_many_bytes_stay_as_are_to_be_kept() {
+    for (bytes, start) in [(500, 0), (401, 0), (400, 10), (1, 40)] {
+        let settings = TopicSettings {
+            retention_bytes: Some(bytes),
+            ..TopicSettings::default()
+        };
+        assert_eq!(expired_before(&segments(5), &settings, None), Offset(start));
+    }
+}
+
+#[test]
+fn active_segment_is_closed_by_its_age_and_after_a_trim() {
+    let mut active = segments(5).pop().unwrap();
+    let short = TopicSettings {
+        segment_ms: 100,
+        ..TopicSettings::default()
+    };
+    for settings in [&short, &keep_ms(Some(100))] {
+        assert!(!shall_close(
+            &active,
+            Offset(49),
+            settings,
+            at(139).as_ref()
+        ));
+        assert!(shall_close(&active, Offset(0), settings, at(140).as_ref()));
+        assert!(shall_close(&active, Offset(50), settings, None));
+    }
+    active.end_offset = active.base_offset;
+    assert!(!shall_close(&active, Offset(50), &short, at(1000).as_ref()));
+}
+
+#[tokio::test]
+async fn s29_view_that_is_out_of_date_deletes_nothing() {
+    let broker = TestBroker::start().await;
+    let replica = broker.open(0).await;
+    replica.append(batch(7, 0, 3)).unwrap().await.unwrap();
+    broker.clock.advance(Duration::from_secs(60));
+    let second = keep_ms(Some(1000));
+    retain(&broker, &replica, &second, &keep_ms(None)).await;
+    assert_eq!(replica.bounds().log_start, Offset(0));
+    retain(&broker, &replica, &second, &second).await;
+    assert_eq!(replica.bounds().log_start, Offset(3));
+    broker.stop().await;
+}
+
+// S17
+#[tokio::test]
+async fn old_records_are_deleted_with_their_files() {
+    let broker = TestBroker::start().await;
+    let spec = spec(0);
+    let minute = keep_ms(Some(60_000));
+    let replica = broker.open_spec(spec).await;
+    let value = vec![b'x'; 20_000];
+    let mut sequence = 0;
+    let mut write = async |count| {
+        for _ in 0..count {
+            let stamp = ProducerStamp {
+                producer_id: ProducerId(7),
+                epoch: 0,
+                base_sequence: sequence,
+            };
+            sequence += 1;
+            let bytes = records(stamp, &[&value[..]], Codec::None);
+            replica.append(bytes).unwrap().await.unwrap();
+        }
+    };
+    write(20).await;
+    broker.clock.advance(Duration::from_secs(40));
+    write(20).await;
+    let segments = replica.group().log().segments().len();
+    retain(&broker, &replica, &minute, &minute).await;
+    assert_eq!(replica.bounds().log_start, Offset(0));
+    assert_eq!(
+        replica.group().log().segments().len(),
+        segments,
+        "no new one is due"
+    );
+    broker.clock.advance(Duration::from_secs(40));
+    retain(&broker, &replica, &minute, &minute).await;
+    let log_start = replica.bounds().log_start;
+    assert!((15..=20).contains(&log_start.0), "{log_start}");
+    let epoch = replica.serving().unwrap();
+    let first = replica.read(log_start, 1, epoch).await.unwrap();
+    assert_eq!(first.batches[0].base_offset, log_start);
+    let gone = replica.read(Offset(0), 1, epoch).await;
+    assert!(matches!(gone, Err(Error::OutOfRange { .. })), "{gone:?}");
+
+    broker.clock.advance(Duration::from_secs(80));
+    found("the old segments to go", async || {
+        retain(&broker, &replica, &minute, &minute).await;
+        (replica.group().log().segments().len() == 1).then_some(())
+    })
+    .await;
+    assert_eq!(replica.bounds().log_start, Offset(40), "also the last ones");
+    assert!(replica.group().log().stats().size_bytes < 20_000);
+    drop(replica);
+    let broker = broker.restart().await;
+    let replica = broker.open_spec(spec).await;
+    assert_eq!(replica.bounds().log_start, Offset(40));
+    broker.stop().await;
+}
