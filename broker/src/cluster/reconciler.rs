@@ -95,10 +95,12 @@ fn desired(own: BrokerId, view: &ClusterView, segment_bytes: u64) -> DesiredRepl
                     .collect(),
                 delay: INITIALIZE_DELAY * rank,
             });
+            let wanted = placement.wanted().iter().find(|it| it.broker == own);
             let spec = ReplicaSpec {
                 settings: replica_settings(settings, segment_bytes),
                 first,
                 preferred_leader: placement.preferred_leader(has_leaders),
+                is_superseded: wanted.is_some_and(|it| it.replica != replica),
             };
             replicas.insert(ReplicaKey { partition, replica }, spec);
         }

@@ -119,7 +119,7 @@ fn start_reconciler(inner: &Arc<Inner>, membership: &ClusterMembership) -> Repli
             voters,
             delay: INITIALIZE_DELAY.saturating_mul(rank),
         }),
-        preferred_leader: None,
+        ..ReplicaSpec::default()
     };
     let reconciler = Reconciler {
         own: inner.me_id(),

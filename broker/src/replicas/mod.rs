@@ -71,6 +71,9 @@ pub struct ReplicaSpec {
     pub first: Option<FirstPlacement>,
     /// The replica that shall lead while all are well. `None`: the oldest one.
     pub preferred_leader: Option<ReplicaId>,
+    /// Another replica on this broker shall take its place. Only one replica of a partition can be open, so this one is
+    /// closed. Its files are kept (S22).
+    pub is_superseded: bool,
 }
 
 /// What the cluster wants of this broker.

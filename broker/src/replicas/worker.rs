@@ -40,6 +40,8 @@ const SPACE_MIN: u64 = 8 << 20;
 const WARN_INTERVAL: Duration = Duration::from_secs(60);
 /// How long one voter has to take over leadership.
 const TRANSFER_WAIT_MAX: Duration = Duration::from_millis(500);
+/// Why a replica with [`ReplicaSpec::is_superseded`] is closed.
+const SUPERSEDED: &str = "another replica on this broker is taking its place";
 
 /// Work on a replica.
 enum Work {
@@ -338,6 +340,9 @@ impl Worker {
         }
         let event = match raft.and_then(RaftReplica::stopped) {
             Some(reason) => ReplicaEvent::Stopped(reason),
+            None if raft.is_some() && self.is_superseded(key) => {
+                ReplicaEvent::Stopped(SUPERSEDED.to_owned())
+            }
             None => ReplicaEvent::Observed(leader_location(raft)),
         };
         self.on_event(key, event);
@@ -353,6 +358,9 @@ impl Worker {
         self.publish(key);
         for action in actions {
             let work = match action {
+                Action::Open if self.is_superseded(key) => {
+                    return self.on_event(key, ReplicaEvent::Obstructed(SUPERSEDED.to_owned()));
+                }
                 // The broker can do nothing without `__cluster`.
                 Action::Open if key.partition != PartitionId::CLUSTER && self.is_over_limit() => {
                     let reason = format!(
@@ -428,6 +436,11 @@ impl Worker {
             let work = Work::Initialize(open.raft, first);
             self.waiting.push_back((key, work));
         }
+    }
+
+    fn is_superseded(&self, key: ReplicaKey) -> bool {
+        let managed = self.replicas.get(&key);
+        managed.is_some_and(|it| it.spec.is_superseded)
     }
 
     /// Whether more replicas are open or being opened than this broker may have.
