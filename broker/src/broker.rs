@@ -26,6 +26,7 @@ use crate::api::access::AccessApi;
 use crate::api::audit::AuditLog;
 use crate::api::cluster::ClusterApi;
 use crate::api::groups::GroupsApi;
+use crate::api::health::HealthApi;
 use crate::api::log::LogService;
 use crate::api::peer::PeerApi;
 use crate::api::rights::AccessControl;
@@ -343,7 +344,7 @@ impl Broker {
     }
 
     /// Waits until the broker is ready: the cluster is formed, `__cluster` has a leader, the
-    /// founding brokers are registered, and all replicas of this broker are open.
+    /// founding brokers are registered, and all replicas of this broker are open and in sync.
     ///
     /// # Errors
     /// After `deadline`: what it still waits for.
@@ -386,6 +387,7 @@ impl Broker {
 
     async fn stop_in_order(self) {
         tracing::info!("stopping");
+        self.cluster.begin_stop();
         self.upkeep.abort();
         let partitions = self.replicas.transfer_leadership(TRANSFER_WAIT_MAX).await;
         tracing::info!(partitions, "leadership has been transferred");
@@ -543,16 +545,12 @@ async fn serve_grpc(
     watches: CancellationToken,
     audit: AuditLog,
 ) -> Result<ListenerTask, StartError> {
-    let (health, health_service) = tonic_health::server::health_reporter();
-    health
-        .set_service_status("", tonic_health::ServingStatus::Serving)
-        .await;
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(qute_proto::DESCRIPTORS)
         .build_v1()?;
     let control = AccessControl::new(cluster.watch_view(), audit.clone());
     let router = server::builder(control)
-        .add_service(health_service)
+        .add_service(HealthApi::server(cluster.clone(), watches.clone()))
         .add_service(reflection)
         .add_service(ClusterApi::new(cluster.clone(), audit, watches).server())
         .add_service(AccessApi::server(cluster.clone()))

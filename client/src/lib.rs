@@ -322,7 +322,8 @@ pub use admin::{
     AccessDescription, AccessRule, BrokerDescription, BrokerState, BrokerStatus, ClockReading,
     ClusterInfo, CopyProgress, Drained, ListedOffset, OffsetQuery, OffsetSpec,
     PartitionDescription, ProposedMove, Quota, ReplicaCounts, ReplicaDescription, ReplicaRole,
-    StorageSpace, TopicChanges, TopicDescription, TopicSpec, UnsettledPartition, UserDescription,
+    StorageSpace, TopicChanges, TopicDescription, TopicSpec, UnreadyBroker, UnsettledPartition,
+    UserDescription,
 };
 pub use client::{Client, shutdown_signal};
 pub use config::{Bootstrap, ClientConfig, Tls};

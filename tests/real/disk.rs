@@ -93,7 +93,12 @@ fn disk_full_refuses_records_and_keeps_serving() -> Result<()> {
         .ok()?;
     let count = output.text().lines().count();
     ensure!(count > 100, "only {count} records are readable");
-    cluster.qute(["cluster", "info"]).run()?.ok()?;
+    let info = cluster.qute(["cluster", "info"]).run()?;
+    ensure!(
+        info.code == Some(1) && info.text().contains("full"),
+        "{}",
+        info.text()
+    );
     cluster.stop()
 }
 

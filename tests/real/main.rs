@@ -10,6 +10,8 @@
 //! | `repair` | damaged files get back what they lack (S7) |
 //! | `recovery` | partitions that have lost most of their replicas go on (S24) |
 //! | `retention` | old records are deleted, and nothing else (S17, S19) |
+//! | `stale_settings` | nothing is deleted by settings that are out of date or unknown (S29) |
+//! | `readiness` | when it is safe to go on to the next broker (S30) |
 //! | `moves` | replicas go to other brokers |
 //! | `backup` | topics and committed offsets are saved and restored |
 //! | `placement` | the cluster places its replicas by itself |
@@ -53,6 +55,7 @@ mod moves;
 mod peers;
 mod placement;
 mod programs;
+mod readiness;
 mod recorded;
 mod recovery;
 mod repair;
@@ -60,6 +63,7 @@ mod restart;
 mod retention;
 mod scale;
 mod serve;
+mod stale_settings;
 mod upgrades;
 mod wire;
 mod writing;

@@ -6,7 +6,10 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
+
+use super::sync_state::CatchUp;
 
 /// A leader that is silent for longer does not lead any more, even if its broker is alive. It sends each group a heartbeat
 /// every 20 seconds (`driver.rs`).
@@ -17,6 +20,7 @@ const FIRST_CONTACT_MAX: Duration = Duration::from_secs(3);
 /// What this replica knows of the leader that it follows.
 pub(super) struct Contact {
     opened: Instant,
+    pub(super) catch_up: Mutex<CatchUp>,
     /// Milliseconds from `opened`, plus one; 0 before the first message.
     heard: AtomicU64,
     /// The same, for the moment at which this replica has given its leader up.
@@ -29,6 +33,7 @@ impl Contact {
     pub(super) fn new() -> Self {
         Self {
             opened: Instant::now(),
+            catch_up: Mutex::default(),
             heard: AtomicU64::new(0),
             given_up: AtomicU64::new(0),
             is_campaigning: AtomicBool::new(false),

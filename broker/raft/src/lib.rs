@@ -61,6 +61,7 @@ mod reversion;
 mod stall;
 mod state_machine;
 mod step_down;
+mod sync_state;
 mod types;
 
 pub use codec::MEMBERS_MAX;
@@ -77,6 +78,7 @@ pub use refused::Refused;
 pub use repair::RepairError;
 pub use replica::{AppliedMark, Confirmed, Leader, Leadership, LeadershipWatch, RaftReplica};
 pub use state_machine::{RestoreError, StateMachine, UnknownCommand};
+pub use sync_state::SyncState;
 #[doc(hidden)]
 pub mod testing;
 #[cfg(test)]

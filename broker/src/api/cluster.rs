@@ -286,6 +286,13 @@ impl cluster_server::Cluster for ClusterApi {
             feature_level_max: view.feature_level_max(),
             partition_status: overview.partitions,
             waits: overview.waits,
+            not_ready: self.cluster.waits(),
+            voting_broker_ids: self
+                .cluster
+                .voting_brokers()
+                .iter()
+                .map(|id| id.0)
+                .collect(),
         }))
     }
 

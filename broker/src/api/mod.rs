@@ -5,6 +5,7 @@ pub mod audit;
 pub(crate) mod calls;
 pub mod cluster;
 pub mod groups;
+pub mod health;
 pub mod log;
 mod metadata;
 pub mod peer;

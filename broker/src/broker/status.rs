@@ -13,7 +13,7 @@ use crate::http;
 use crate::records::replica::Replica;
 use crate::replicas::{ReplicaState, Replicas};
 use qute_log::Store;
-use qute_raft::RaftReplica;
+use qute_raft::{RaftReplica, SyncState};
 
 /// What the HTTP endpoints report of this broker.
 pub(super) struct BrokerStatus {
@@ -167,7 +167,7 @@ fn raft_gauges(group: &RaftReplica, labels: &[metrics::Label]) {
         labels,
         stats.preallocated_bytes,
     );
-    let leads = u64::from(group.serving().is_some());
+    let leads = u64::from(group.sync_state() == SyncState::Leading);
     gauge("qute_partition_leader", labels, leads);
     gauge("qute_partition_term", labels, group.leadership().term);
 }

@@ -40,6 +40,7 @@ use super::planner::Overview;
 use super::planner::report::ReportedEnds;
 use super::planner::voters;
 use super::proposer::Proposer;
+use super::readiness::Readiness;
 use super::running;
 use super::topics;
 use super::view::{ClusterView, Topic};
@@ -131,6 +132,7 @@ pub(super) struct Inner {
     pub(super) overview: watch::Sender<Option<Arc<Overview>>>,
     pub(super) reported_ends: Mutex<ReportedEnds>,
     pub(super) fatal: watch::Sender<Option<String>>,
+    pub(super) readiness: Readiness,
     pub(super) gossip: Mutex<Option<Gossip>>,
     pub(super) stop: CancellationToken,
     pub(super) tasks: TaskTracker,
@@ -209,6 +211,7 @@ impl Cluster {
                 overview: watch::Sender::new(None),
                 reported_ends: Mutex::default(),
                 fatal: watch::Sender::new(None),
+                readiness: Readiness::default(),
                 gossip: Mutex::new(None),
                 stop,
                 tasks: TaskTracker::new(),

@@ -1,4 +1,4 @@
-//! What this broker tells people who operate it: why it is not ready, what is wrong with its
+//! What this broker tells people who operate it: what is wrong with its
 //! replicas, its clock and its disk. `/readyz`, `/healthz`, `/metrics` and `DescribeCluster`
 //! (`qute doctor`) all read it here. It is computed when somebody asks; nothing runs here.
 
@@ -8,10 +8,10 @@ use qute_proto::v1::{ReplicaStatus, StorageStatus};
 
 use super::Cluster;
 use crate::replicas::{Impairment, ReplicaState};
-use qute_raft::RaftReplica;
+use qute_raft::{RaftReplica, SyncState};
 
 /// Replicas that are described one by one; of the others only the number is given.
-const FAULTS_MAX: usize = 5;
+pub(super) const FAULTS_MAX: usize = 5;
 
 /// How many replicas this broker has in which state. `__cluster` is not counted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -27,45 +27,6 @@ pub struct ReplicaCounts {
 }
 
 impl Cluster {
-    /// Why the broker is not ready. Empty if it is.
-    #[must_use]
-    pub fn waits(&self) -> Vec<String> {
-        let inner = &self.inner;
-        if let Some(fatal) = &*inner.fatal.borrow() {
-            return vec![fatal.clone()];
-        }
-        if inner.bootstrap.membership().borrow().is_none() {
-            return vec![format!(
-                "not part of a cluster yet: {}",
-                inner.bootstrap.waiting_for()
-            )];
-        }
-        let view = self.view();
-        let mut waits = Vec::new();
-        if self.controller().is_none() {
-            waits.push("`__cluster` has no leader that this broker knows of".to_owned());
-        }
-        if !view.founders_registered() {
-            waits.push("not every founding broker has registered itself yet".to_owned());
-        }
-        if !inner.is_registered(&view) {
-            waits.push("`__cluster` does not list this process yet".to_owned());
-        }
-        // Other members may say why. Otherwise, a refusal is the trouble of one connection, and does not make it unready.
-        if !waits.is_empty() {
-            waits.extend(inner.peers.refusals().into_values().take(FAULTS_MAX));
-        }
-        let progress = self.progress();
-        if progress.open < progress.desired {
-            waits.push(format!(
-                "{} of {} replicas are open",
-                progress.open, progress.desired
-            ));
-        }
-        waits.extend(self.replica_faults());
-        waits
-    }
-
     /// What is wrong with this broker, and what an operator can do about it.
     #[must_use]
     pub fn faults(&self) -> Vec<String> {
@@ -81,7 +42,7 @@ impl Cluster {
         faults
     }
 
-    fn replica_faults(&self) -> Vec<String> {
+    pub(super) fn replica_faults(&self) -> Vec<String> {
         let view = self.view();
         let states = self.inner.replicas.states();
         let mut faults: Vec<String> = states
@@ -146,7 +107,7 @@ impl Cluster {
         let led: Vec<&RaftReplica> = all
             .iter()
             .filter(|handle| handle.id().partition != PartitionId::CLUSTER)
-            .filter(|handle| handle.leadership().is_local)
+            .filter(|handle| handle.sync_state() == SyncState::Leading)
             .collect();
         let lacking = led
             .iter()

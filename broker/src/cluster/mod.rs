@@ -26,6 +26,7 @@
 //! | [`recovery`] | going on without brokers that are lost for good |
 //! | [`reconnect`] | finds members again that this broker is not connected to |
 //! | [`health`] | what operators are told: faults, progress, free space |
+//! | `readiness` | whether it is safe to go on to the next broker (S30) |
 //! | [`access`] | users and rules |
 //! | `gossip_keys` | what gossip is encrypted with |
 //! | [`calls`] | unary calls to other brokers, with deadlines |
@@ -49,6 +50,7 @@ pub mod moves;
 pub mod placement;
 mod planner;
 pub mod proposer;
+mod readiness;
 mod reconciler;
 pub mod reconnect;
 pub mod recovery;

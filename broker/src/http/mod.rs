@@ -2,8 +2,8 @@
 //!
 //! - `/healthz` answers 200 while the process works, and names replicas that have failed or are
 //!   impaired: a restart would not help them. 503 with the reason when the process cannot go on.
-//! - `/readyz` answers 200 when the broker belongs to a formed cluster, `__cluster` has a leader
-//!   and every replica that should be open is; otherwise 503 with the reasons, one a line.
+//! - `/readyz` answers 200 when it is safe to go on to the next broker (S30); otherwise 503 with the
+//!   reasons, one a line.
 //! - `/metrics` is the Prometheus text format, see `docs/METRICS.md`.
 //!
 //! One task accepts connections, and each connection has a task for its one request. Their number and

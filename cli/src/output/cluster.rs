@@ -54,6 +54,19 @@ pub struct Cluster {
     pub waits: Vec<String>,
     /// What needs a human, of each broker that answered.
     pub faults: Vec<String>,
+    /// All brokers are ready, so any one of them can be stopped.
+    pub ready: bool,
+    /// The brokers that are not.
+    pub not_ready: Vec<NotReady>,
+}
+
+/// A broker that is not ready.
+#[derive(Clone, Debug, Serialize)]
+pub struct NotReady {
+    /// Its name.
+    pub broker: String,
+    /// What its `/readyz` says, or why it gave no answer.
+    pub reasons: Vec<String>,
 }
 
 /// A partition that lacks something.
@@ -166,6 +179,8 @@ impl Cluster {
             .map(|(count, what)| format!("{} {what}", counted(*count, "partition")))
             .collect();
         match counts.is_empty() {
+            // Only the controller knows, and its knowledge is some seconds old.
+            true if !self.ready => "unknown".to_owned(),
             true => "all in step".to_owned(),
             false => counts.join(", "),
         }
@@ -192,6 +207,10 @@ impl Report for Cluster {
         };
         let shown_partitions = self.unsettled.iter().take(UNSETTLED_MAX);
         let unsettled = shown_partitions.map(|it| (it.partition.as_str(), it.describe()));
+        let not_ready = self.not_ready.iter().flat_map(|it| {
+            let reasons = it.reasons.iter();
+            reasons.map(|reason| ("not ready", format!("{}: {reason}", it.broker)))
+        });
         [
             ("cluster", shown(self.cluster_id.as_ref())),
             ("formed", if self.formed { "yes" } else { "no" }.to_owned()),
@@ -210,6 +229,7 @@ impl Report for Cluster {
         ]
         .into_iter()
         .chain(unsettled)
+        .chain(not_ready)
         .chain(self.waits.iter().map(|wait| ("waiting", wait.clone())))
         .chain(self.faults.iter().map(|fault| ("fault", fault.clone())))
         .map(|(name, value)| vec![name.to_owned(), value])

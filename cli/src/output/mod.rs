@@ -13,7 +13,7 @@ use crate::args::Output;
 use crate::exit::{CommandError, Exit};
 use crate::terminal::Painter;
 
-pub use cluster::{Broker, Cluster, Copying, Unsettled};
+pub use cluster::{Broker, Cluster, Copying, NotReady, Unsettled};
 pub use topic::{Partition, Replica, Topic, TopicSummary};
 
 /// A result that can be printed in any form.

@@ -124,19 +124,24 @@ async fn ask(
     address: Address,
     deadline: Instant,
 ) -> (Address, Result<(BrokerId, ClusterInfo)>) {
-    let answer = async {
-        let describe = async |channel| {
-            let request = v1::DescribeClusterRequest {};
-            cluster_client(channel).describe_cluster(request).await
-        };
-        let response = shared
-            .connections
-            .call(&address, Lane::Control, deadline, describe)
-            .await?;
-        Ok((BrokerId(response.broker_id), read(&address, response)))
-    };
-    let answer = answer.await;
+    let answer = describe(shared, &address, deadline).await;
+    let answer = answer.map(|response| (BrokerId(response.broker_id), read(&address, response)));
     (address, answer)
+}
+
+pub(super) async fn describe(
+    shared: &Shared,
+    address: &Address,
+    deadline: Instant,
+) -> Result<v1::DescribeClusterResponse> {
+    let describe = async |channel| {
+        let request = v1::DescribeClusterRequest {};
+        cluster_client(channel).describe_cluster(request).await
+    };
+    let answer = shared
+        .connections
+        .call(address, Lane::Control, deadline, describe);
+    Ok(answer.await?)
 }
 
 impl ClusterInfo {

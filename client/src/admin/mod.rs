@@ -7,6 +7,7 @@
 //! | `access.rs` | users, and who may do what |
 //! | `cluster.rs` | the state of the cluster, in one round |
 //! | `health.rs` | how one broker fares |
+//! | `readiness.rs` | whether all brokers are ready |
 //! | `leaders.rs` | who leads partitions, and the feature level |
 //! | `offsets.rs` | offsets by position or time, from the leaders |
 
@@ -16,6 +17,7 @@ mod cluster;
 mod health;
 mod leaders;
 mod offsets;
+mod readiness;
 mod topics;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,6 +33,7 @@ use crate::error::Result;
 use crate::routing::{Destination, RoutedRequest};
 pub use access::{AccessDescription, AccessRule, Quota, UserDescription};
 pub(crate) use offsets::{list_each_offset, list_offsets, unknown_partition};
+pub use readiness::UnreadyBroker;
 
 impl Client {
     /// Asks the leader of `__cluster`, wherever it is.

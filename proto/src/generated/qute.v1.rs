@@ -1222,6 +1222,12 @@ pub struct DescribeClusterResponse {
     /// Only if the controller answers: what keeps it from placing replicas as they shall be. Texts for people.
     #[prost(string, repeated, tag = "18")]
     pub waits: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Why the answering broker is not ready, as its `/readyz` says it. Texts for people; empty if it is ready.
+    #[prost(string, repeated, tag = "19")]
+    pub not_ready: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The brokers that vote in `__cluster` or in any partition; empty from a broker that does not report readiness.
+    #[prost(uint64, repeated, tag = "20")]
+    pub voting_broker_ids: ::prost::alloc::vec::Vec<u64>,
 }
 /// What a partition lacks, and what is being done about it.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -366,6 +366,7 @@ fn accept(
             let checked = append.map_err(text).and_then(|request| {
                 check_term(&open, request.vote.leader_id.term)?;
                 open.handle.heard_leader(request.vote.leader_id.term);
+                open.handle.heard_commit(&request);
                 Ok(request)
             });
             match checked {

@@ -1,5 +1,5 @@
-//! `qute cluster ...`. `info` and `brokers` take one round over the brokers known, 3 s at most; `brokers` waits for a cluster that is
-//! forming.
+//! `qute cluster ...`. `brokers` takes one round over the brokers known, 3 s at most, and waits for a cluster that is forming. `info`
+//! takes a second round for their readiness.
 
 mod backup;
 mod brokers;
@@ -7,12 +7,12 @@ mod restore;
 
 use std::time::{Duration, Instant};
 
-use qute_client::{BrokerId, Client, ClusterInfo, Error};
+use qute_client::{BrokerId, Client, ClusterInfo, Error, UnreadyBroker};
 
 use crate::args::{self, Global};
 use crate::connection::{check_cluster, config_for, connect, explain, failure, nobody_answers};
 use crate::exit::{CommandError, Exit};
-use crate::output::{self, Broker, Cluster, Copying, Unsettled, say};
+use crate::output::{self, Broker, Cluster, Copying, NotReady, Unsettled, say};
 use crate::progress::waiting;
 use crate::target::Target;
 use crate::text::counted;
@@ -25,7 +25,7 @@ const ASK_AGAIN: Duration = Duration::from_millis(100);
 /// Runs the command.
 ///
 /// # Errors
-/// Nobody answers, the cluster refuses, or (for `info`) it is not complete.
+/// Nobody answers, the cluster refuses, or (for `info`) it is not complete or not ready.
 pub async fn run(command: args::ClusterCommand, global: &Global) -> Result<Exit, CommandError> {
     match command {
         args::ClusterCommand::Info => info(global).await,
@@ -54,8 +54,17 @@ async fn info(global: &Global) -> Result<Exit, CommandError> {
         Err(error) => return Err(nobody_answers(&error, &target).await),
     };
     check_cluster(&client, &target).await?;
-    output::print(&described(&info), global.output)?;
-    complete(&info)
+    let unready = waiting("asking the brokers", client.unready_brokers(&info.brokers)).await;
+    output::print(&described(&info, &unready), global.output)?;
+    complete(&info)?;
+    if unready.is_empty() {
+        return Ok(Exit::Done);
+    }
+    let names: Vec<&str> = unready.iter().map(|it| it.name.as_str()).collect();
+    Err(
+        CommandError::error(format!("not ready: {}", names.join(", ")))
+            .hint("stop no other broker until all are ready"),
+    )
 }
 
 async fn list_brokers(global: &Global) -> Result<Exit, CommandError> {
@@ -152,7 +161,11 @@ fn complete(info: &ClusterInfo) -> Result<Exit, CommandError> {
     )
 }
 
-fn described(info: &ClusterInfo) -> Cluster {
+fn described(info: &ClusterInfo, unready: &[UnreadyBroker]) -> Cluster {
+    let not_ready = unready.iter().map(|it| NotReady {
+        broker: it.name.clone(),
+        reasons: it.reasons.clone(),
+    });
     let controller = info
         .brokers
         .iter()
@@ -176,6 +189,8 @@ fn described(info: &ClusterInfo) -> Cluster {
         unsettled: unsettled(info),
         waits: info.waits.clone(),
         faults: info.faults.clone(),
+        ready: info.is_complete() && unready.is_empty(),
+        not_ready: not_ready.collect(),
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use indicatif::BinaryBytes;
 use qute_client::{
     BrokerId, BrokerState, BrokerStatus, ClusterInfo, Error, ReplicaRole, StorageSpace,
-    TopicDescription,
+    TopicDescription, UnreadyBroker,
 };
 
 use super::gather::Findings;
@@ -55,7 +55,27 @@ pub(super) fn all(findings: &Findings, target: &Target) -> Vec<Check> {
         status.faults.iter().map(fault)
     });
     checks.extend(faults);
+    checks.extend(findings.unready.iter().map(|it| readiness(it, &answered)));
     checks
+}
+
+fn readiness(broker: &UnreadyBroker, answered: &[&BrokerStatus]) -> Check {
+    let status = answered.iter().find(|status| status.id == broker.id);
+    // Faults are checks of their own.
+    let is_fault = |reason: &String| status.is_some_and(|it| it.faults.contains(reason));
+    let reasons = broker.reasons.iter().filter(|reason| !is_fault(reason));
+    let reasons: Vec<&str> = reasons.map(String::as_str).collect();
+    let message = match reasons.is_empty() {
+        true => "not ready, because of its faults".to_owned(),
+        false => format!("not ready: {}", reasons.join("; ")),
+    };
+    let advice = "stop no other broker until it is ready";
+    fail(
+        "readiness",
+        &label(&broker.name, broker.id),
+        message,
+        advice,
+    )
 }
 
 pub(super) fn ok(check: &'static str, subject: &str, message: impl Into<String>) -> Check {

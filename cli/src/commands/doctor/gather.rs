@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use futures::future::join_all;
-use qute_client::{BrokerId, BrokerStatus, Client, ClusterInfo, Error, TopicDescription};
+use qute_client::{
+    BrokerId, BrokerStatus, Client, ClusterInfo, Error, TopicDescription, UnreadyBroker,
+};
 
 use crate::port::PortOwner;
 
@@ -23,16 +25,19 @@ pub(super) struct Findings {
     pub bootstrap: Vec<Answer>,
     /// Of the addresses of registered brokers that are not in the bootstrap list.
     pub advertised: Vec<Answer>,
+    /// Of the brokers that answered, those that are not ready.
+    pub unready: Vec<UnreadyBroker>,
     /// The topics, those of the cluster itself too; `None` while there is no cluster to ask.
     pub topics: Option<Result<Vec<TopicDescription>, Error>>,
 }
 
-/// Looks. Takes about three seconds for each of its two rounds at most, and the call timeout for the
+/// Looks. Takes about three seconds for each of its three rounds at most, and the call timeout for the
 /// topics.
 pub(super) async fn gather(client: &Client, bootstrap: &[String]) -> Findings {
     let mut findings = Findings {
         bootstrap: ask_all(client, bootstrap.iter().cloned()).await,
         advertised: Vec::new(),
+        unready: Vec::new(),
         topics: None,
     };
     // Of two clusters nobody knows which is meant.
@@ -46,7 +51,14 @@ pub(super) async fn gather(client: &Client, bootstrap: &[String]) -> Findings {
         .cloned()
         .collect();
     let formed = view.formed;
+    let mut answering = view.brokers.clone();
     findings.advertised = ask_all(client, others).await;
+    answering.retain(|broker| {
+        findings
+            .statuses()
+            .any(|it| it.id == broker.id && it.address == broker.address)
+    });
+    findings.unready = client.unready_brokers(&answering).await;
     if formed {
         findings.topics = Some(client.list_all_topics().await);
     }

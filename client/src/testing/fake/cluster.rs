@@ -108,14 +108,10 @@ impl Cluster for Endpoint {
             broker_id: self.broker,
             faults: state.faults.get(&self.broker).cloned().unwrap_or_default(),
             time_ms: state.told_ms,
-            // A version that doesn't tell.
-            storage: None,
-            replicas: None,
-            partition_status: Vec::new(),
-            waits: Vec::new(),
-            topic_defaults: HashMap::new(),
             feature_level: 1,
             feature_level_max: 1,
+            // A version that reports nothing else.
+            ..v1::DescribeClusterResponse::default()
         }))
     }
 
