@@ -35,9 +35,10 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use tokio::time::{timeout, timeout_at};
 
-use crate::client::{Client, Shared};
+use crate::client::{Client, Close, Shared};
 use crate::env;
 use crate::error::{Result, SendError, Undelivered};
 use crate::record::{Record, Written};
@@ -76,9 +77,9 @@ impl Producer {
         config.check()?;
         let mut config = config.capped();
         config.hooks = shared.config.hooks.around(&config.hooks);
-        Ok(Self {
-            inner: Arc::new(Inner::new(shared, config)),
-        })
+        let inner = Arc::new(Inner::new(shared, config));
+        inner.shared.register(&inner)?;
+        Ok(Self { inner })
     }
 
     /// Makes one whose records no interceptor sees, not even those of the client.
@@ -178,6 +179,13 @@ impl Producer {
         });
         let _ = timeout_at(stopped_by, inner.tasks.wait()).await;
         inner.results.take_unread()
+    }
+}
+
+impl Close for Inner {
+    fn shut_down(self: Arc<Self>, limit: Duration) -> BoxFuture<'static, Result<()>> {
+        let producer = Producer { inner: self };
+        Box::pin(async move { Ok(producer.close(limit).await?) })
     }
 }
 
