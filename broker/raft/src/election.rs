@@ -65,6 +65,10 @@ impl RaftReplica {
     /// # Errors
     /// [`Refused::Stopped`].
     pub async fn elect(&self) -> Result<(), Refused> {
+        // S24
+        if !self.inner.survey.permits_election(self).await {
+            return Ok(());
+        }
         let elected = self.raft().trigger().elect(true).await;
         elected.map_err(|_| Refused::Stopped)
     }

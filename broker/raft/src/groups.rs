@@ -25,7 +25,7 @@ use super::machine::Machine;
 use super::network::{IsVoter, Network};
 use super::peer::Peers;
 use super::purge;
-use super::recovery::{self, Recovery};
+use super::recovery::{self, survey::Surveys};
 use super::replica::{self, RaftReplica};
 use super::reversion::{RETIRED, Reversions};
 use super::state_machine::StateMachine;
@@ -129,6 +129,7 @@ pub(super) struct OpenGroup {
 struct Inner {
     store: Store,
     peers: Peers,
+    surveys: Arc<Surveys>,
     // Short: look-ups and inserts. Never held across an await.
     open: RwLock<HashMap<GroupId, OpenGroup>>,
 }
@@ -155,6 +156,7 @@ impl RaftGroups {
     pub fn new(store: Store, peers: Peers) -> Self {
         peers.set_lost_brokers(Arc::new(recovery::lost_brokers(&store)));
         let inner = Arc::new(Inner {
+            surveys: Surveys::new(&store),
             store,
             peers: peers.clone(),
             open: RwLock::default(),
@@ -168,6 +170,10 @@ impl RaftGroups {
     #[must_use]
     pub fn peers(&self) -> &Peers {
         &self.inner.peers
+    }
+
+    pub(super) fn surveys(&self) -> &Arc<Surveys> {
+        &self.inner.surveys
     }
 
     /// Where the logs are.
@@ -223,7 +229,7 @@ impl RaftGroups {
         let begins_segment = state.segment_rule();
         let closed = CancellationToken::new();
         let guard = Some(Arc::new(closed.clone().drop_guard()));
-        let recovery = Recovery::new(self.inner.peers.lost_brokers(), spec.log_use);
+        let (recovery, survey) = self.surveys().open(spec, self.peers());
         let recovered = {
             let (log, recovery, guard) = (Arc::clone(&log), recovery.clone(), guard.clone());
             let recover = move || Machine::recover(state, log, recovery, guard);
@@ -265,6 +271,7 @@ impl RaftGroups {
                 applied: watched.applied,
                 peers: self.inner.peers.clone(),
                 contact: Contact::new(),
+                survey,
                 preferred: Mutex::default(),
                 log_use: spec.log_use,
                 needed_from,

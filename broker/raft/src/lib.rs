@@ -20,6 +20,7 @@
 //! | `recovery` | groups that go on although most of their voters are lost |
 //! | `reversion` | followers that have lost synced entries |
 //! | `retention` | purges the logs of records up to the log start |
+//! | `replacement` | how a broker gets another replica of `__cluster` |
 //! | `purge` | purges the logs that nobody reads once a checkpoint covers them |
 //! | [`network`] | `RaftNetworkV2` over the connections to peers |
 //! | `peer` | the other brokers: hello, connections, frames |
@@ -55,6 +56,7 @@ mod quorum;
 mod recovery;
 mod refused;
 mod repair;
+mod replacement;
 mod replica;
 mod retention;
 mod reversion;
@@ -73,7 +75,8 @@ pub use peer::{
     dial_unencrypted,
 };
 pub use proposal::{Admission, Proposal};
-pub use recovery::{StoppedReplica, give_up_brokers};
+pub use recovery::survey::KnownReplicas;
+pub use recovery::{StoppedReplica, expect_survivors, give_up_brokers};
 pub use refused::Refused;
 pub use repair::RepairError;
 pub use replica::{AppliedMark, Confirmed, Leader, Leadership, LeadershipWatch, RaftReplica};

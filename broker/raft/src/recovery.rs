@@ -8,11 +8,15 @@
 //! shown:   voters {1} and {2} and {1 2}: both are needed for everything
 //! ```
 //!
-//! So the first leader has the most complete log of all survivors. A majority of them
-//! would not do: it could elect a leader without the survivor that alone has the last entries, and that one could later replace
-//! what the others have written since. The leader's first change of the members is an ordinary log entry, and ends this state.
+//! A majority of them would not do: it could elect a leader without the survivor that alone has the last entries, and that one
+//! could later replace what the others have written since. The leader's first change of the members is an ordinary log entry,
+//! and ends this state.
+//!
+//! Survivors can have stored different members. [`survey`] lets only those with the longest log stand for election.
 //!
 //! Nothing that is stored changes. Replicas on lost brokers become learners, and [`Peers`](super::Peers) refuses these brokers.
+
+pub(super) mod survey;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,17 +29,19 @@ use super::checkpoint::Checkpoint;
 use super::codec;
 use super::groups::{LogUse, OpenError};
 use super::state_machine::StateMachine;
-use super::types::{Entry, GroupId, Membership};
+use super::types::{Entry, GroupId, Membership, ReplicaNode};
 
 /// The name under which the lost brokers are stored.
 const LOST_BROKERS: &str = "raft/lost_brokers";
+/// The name under which the number of surviving brokers is stored.
+const SURVIVORS: &str = "raft/survivors";
 
 /// The lost brokers may have held so many elections that the survivors do not know of. Clients ignore leaders with lower terms
 /// than they have seen.
 const UNKNOWN_TERMS: u64 = 1_000_000;
 
-/// Adds brokers to those that this broker does without from its next start on. `replicas` are those whose groups cannot elect a
-/// leader without them. Blocks on files.
+/// Adds brokers to those that this broker does without from its next start on. `replicas` are those whose groups may have no
+/// majority without them. Blocks on files.
 ///
 /// # Errors
 /// What the file system reports.
@@ -51,6 +57,21 @@ pub fn give_up_brokers(
     store.put_blob(LOST_BROKERS, bytes.into())
 }
 
+/// Has a forced election of `__cluster` wait for the answers of `count` brokers, this one included, whether it knows them or not.
+/// Blocks on files.
+///
+/// # Errors
+/// What the file system reports.
+pub fn expect_survivors(store: &Store, count: u16) -> Result<(), qute_log::Error> {
+    store.put_blob(SURVIVORS, Bytes::copy_from_slice(&count.to_le_bytes()))
+}
+
+fn survivors_min(store: &Store) -> usize {
+    let blob = store.get_blob(SURVIVORS).unwrap_or_default();
+    blob.first_chunk()
+        .map_or(0, |count| u16::from_le_bytes(*count).into())
+}
+
 pub(super) fn lost_brokers(store: &Store) -> BTreeSet<BrokerId> {
     decode(store.get_blob(LOST_BROKERS))
 }
@@ -62,12 +83,21 @@ fn decode(blob: Option<Bytes>) -> BTreeSet<BrokerId> {
     ids.collect()
 }
 
-fn can_elect(members: &Membership, lost: &BTreeSet<BrokerId>) -> bool {
-    let has_majority = |voters: &BTreeSet<u64>| {
-        let left = voters.iter().filter(|id| is_left(members, **id, lost));
-        left.count() * 2 > voters.len()
-    };
+fn has_quorum(members: &Membership, votes: impl Fn(u64) -> bool) -> bool {
+    let has_majority =
+        |voters: &BTreeSet<u64>| voters.iter().filter(|id| votes(**id)).count() * 2 > voters.len();
     members.get_joint_config().iter().all(has_majority)
+}
+
+/// Sets of voters in which each of them is needed for everything.
+fn unanimous(voters: &BTreeSet<u64>) -> Vec<BTreeSet<u64>> {
+    let each = voters.iter().map(|id| BTreeSet::from([*id]));
+    each.chain([voters.clone()]).collect()
+}
+
+/// Whether these members are shown in place of stored ones. No ordinary change of the voters has this form.
+fn is_forced(members: &Membership) -> bool {
+    *members.get_joint_config() == unanimous(&members.voter_ids().collect())
 }
 
 fn is_left(members: &Membership, replica: u64, lost: &BTreeSet<BrokerId>) -> bool {
@@ -79,29 +109,41 @@ fn is_left(members: &Membership, replica: u64, lost: &BTreeSet<BrokerId>) -> boo
 #[derive(Clone)]
 pub(super) struct Recovery {
     lost: Arc<BTreeSet<BrokerId>>,
+    /// This replica and its broker.
+    own: Option<(u64, BrokerId)>,
+    /// Members that surviving brokers have deleted.
+    deleted: BTreeSet<u64>,
     pub(super) log_use: LogUse,
 }
 
 impl Recovery {
     pub(super) fn new(lost: Arc<BTreeSet<BrokerId>>, log_use: LogUse) -> Self {
-        Self { lost, log_use }
+        Self {
+            lost,
+            own: None,
+            deleted: BTreeSet::new(),
+            log_use,
+        }
     }
 
     /// The members in place of the stored ones. `None`: those can elect a leader.
     pub(super) fn members(&self, stored: &Membership) -> Option<Membership> {
-        if can_elect(stored, &self.lost) {
+        let is_left = |id: &u64| is_left(stored, *id, &self.lost) && !self.deleted.contains(id);
+        if has_quorum(stored, |id| is_left(&id)) {
             return None;
         }
-        let is_left = |id: &u64| is_left(stored, *id, &self.lost);
         let mut voters: BTreeSet<u64> = stored.voter_ids().filter(is_left).collect();
         // Learners can lack most of the records. But they have applied nearly all commands, and perhaps more than a voter has.
         if voters.is_empty() || self.log_use == LogUse::Commands {
             voters.extend(stored.nodes().map(|(id, _)| *id).filter(is_left));
         }
-        let each = voters.iter().map(|id| BTreeSet::from([*id]));
-        let configs = each.chain([voters.clone()]).collect();
-        let nodes = stored.nodes().map(|(id, node)| (*id, *node));
-        Membership::new(configs, nodes.collect::<BTreeMap<_, _>>()).ok()
+        let mut nodes: BTreeMap<_, _> = stored.nodes().map(|(id, node)| (*id, *node)).collect();
+        // Any replica can have the longest log, also a copy that has not got the entry which adds it.
+        if let Some((replica, broker)) = self.own {
+            voters.insert(replica);
+            nodes.insert(replica, ReplicaNode { broker });
+        }
+        Membership::new(unanimous(&voters), nodes).ok()
     }
 
     /// The entry with the members that openraft is shown.
@@ -181,13 +223,12 @@ impl StoppedReplica {
     /// Whether its group can elect a leader without these brokers.
     #[must_use]
     pub fn can_elect_without(&self, lost: &BTreeSet<BrokerId>) -> bool {
-        can_elect(&self.members, lost)
+        has_quorum(&self.members, |id| is_left(&self.members, id, lost))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::types::ReplicaNode;
     use super::*;
 
     fn ids(ids: &[u64]) -> BTreeSet<u64> {
@@ -195,7 +236,7 @@ mod tests {
     }
 
     /// Replicas and their brokers have the same ids.
-    fn members(configs: &[&[u64]], learners: &[u64]) -> Membership {
+    pub(super) fn members(configs: &[&[u64]], learners: &[u64]) -> Membership {
         let all = configs.iter().copied().flatten().chain(learners);
         let node = |id| ReplicaNode {
             broker: BrokerId(id),

@@ -25,6 +25,7 @@ use super::groups::{LEASE, LogUse};
 use super::members::check_membership;
 use super::peer::Peers;
 use super::proposal::{Admission, Proposal};
+use super::recovery::survey::Survey;
 use super::refused::Refused;
 use super::retention::NeededFrom;
 use super::reversion::{RETIRED, Reversions};
@@ -151,6 +152,7 @@ pub(super) struct Inner {
     pub(super) applied: watch::Receiver<AppliedMark>,
     pub(super) peers: Peers,
     pub(super) contact: Contact,
+    pub(super) survey: Survey,
     pub(super) preferred: Mutex<PreferredLeader>,
     pub(super) log_use: LogUse,
     pub(super) needed_from: Arc<NeededFrom>,
@@ -251,7 +253,7 @@ impl RaftReplica {
         }
         match &self.inner.raft.metrics().borrow_watched().running_state {
             _ if self.inner.reversions.is_retired() => Some(RETIRED.to_owned()),
-            Ok(()) | Err(Fatal::Stopped) => None,
+            Ok(()) | Err(Fatal::Stopped) => self.inner.survey.stopped(),
             Err(error) => Some(error.to_string()),
         }
     }

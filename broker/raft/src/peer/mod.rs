@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | [`identity`] | the checks of a hello: protocol version, cluster, process (S23) |
 //! | `connection` | an outgoing connection: requests and their answers, back-off |
+//! | `ask` | one request to all other brokers |
 //! | `dial` | how connections are made |
 //! | `frames` | frames that wait for a stream, packed into messages |
 //! | `server` | an incoming stream: requests of other brokers for the replicas here |
@@ -11,6 +12,7 @@
 //! The layers above tell [`Peers`] the cluster id and the addresses, which may change at any time. A
 //! connection is made when it is first needed, and is kept up until the shutdown.
 
+mod ask;
 mod connection;
 mod dial;
 mod frames;

@@ -27,6 +27,7 @@ use crate::codec::{self, AppendAnswer, DecodeError};
 use crate::groups::{HEARTBEAT_WAIT_MS, OpenGroup, RaftGroups};
 use crate::machine::SnapshotMeta;
 use crate::repair;
+use crate::replacement;
 use crate::types::{GroupId, TypeConfig};
 
 /// The first message must come within this time.
@@ -94,6 +95,8 @@ fn answer_kind(kind: FrameKind) -> FrameKind {
         FrameKind::SnapshotRequest => FrameKind::SnapshotResponse,
         FrameKind::TransferRequest => FrameKind::TransferResponse,
         FrameKind::ReadEntriesRequest => FrameKind::ReadEntriesResponse,
+        FrameKind::LogEndRequest => FrameKind::LogEndResponse,
+        FrameKind::OwnReplicaRequest => FrameKind::OwnReplicaResponse,
         _ => FrameKind::Unspecified,
     }
 }
@@ -309,6 +312,7 @@ enum RequestContent {
     Snapshot(Bytes),
     Transfer(Bytes),
     ReadEntries(Bytes),
+    OwnReplica(BrokerId, Bytes),
 }
 
 /// Takes one frame: entries go into the queue of their replica, hints to their receiver. Other
@@ -340,9 +344,16 @@ fn accept(
         reply.fail(&"no group id");
         return None;
     };
+    if kind == FrameKind::LogEndRequest {
+        match groups.answer_log_end(id) {
+            Ok(payload) => reply.send(payload, String::new()),
+            Err(reason) => reply.fail(&reason),
+        }
+        return None;
+    }
     // S9: a request reaches only the replica that it was meant for. Any of them can give entries.
     let found = match kind {
-        FrameKind::ReadEntriesRequest => groups.find_any(id),
+        FrameKind::ReadEntriesRequest | FrameKind::OwnReplicaRequest => groups.find_any(id),
         _ => groups.find(id, ReplicaId(frame.target)),
     };
     let open = match found {
@@ -386,6 +397,7 @@ fn accept(
         FrameKind::SnapshotRequest => RequestContent::Snapshot(frame.payload),
         FrameKind::TransferRequest => RequestContent::Transfer(frame.payload),
         FrameKind::ReadEntriesRequest => RequestContent::ReadEntries(frame.payload),
+        FrameKind::OwnReplicaRequest => RequestContent::OwnReplica(from, frame.payload),
         _ => {
             reply.fail(&"not a request");
             return None;
@@ -459,6 +471,9 @@ async fn answer(open: &OpenGroup, content: RequestContent) -> Result<Bytes, Stri
     let raft = open.handle.raft();
     match content {
         RequestContent::ReadEntries(request) => repair::answer(open.handle.log(), request).await,
+        RequestContent::OwnReplica(from, request) => {
+            replacement::answer(&open.handle, from, request).await
+        }
         RequestContent::Heartbeat(request) => {
             let acknowledged = request.prev_log_id;
             let response = raft.append_entries(request).await.map_err(text)?;

@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use qute_log::{Store, StoreConfig};
+use futures::future::join_all;
+use qute_log::{StoppedStore, Store, StoreConfig};
 use qute_proto::ids::BrokerId;
 
 use super::super::*;
-use super::harness::{Cluster, eventually};
+use super::harness::{Broker, Cluster, WAIT_MAX, eventually};
 
 fn range(numbers: std::ops::Range<u64>) -> Vec<u64> {
     numbers.collect()
@@ -129,4 +130,111 @@ async fn s24_learner_that_has_applied_more_commands_than_the_last_voter_leads() 
     assert_eq!(leader.members().voters, voters.into());
     drop(leader);
     cluster.stop_all().await;
+}
+
+/// The survivors of a group whose replicas know different members. Brokers 0, 1 and 2 are its first voters. Broker 0 stops
+/// after 10 records. Then all other brokers get replicas, `voters` become the voters, and 10 more records follow. Brokers
+/// 1 and 2 are lost.
+async fn with_stale_voter(brokers: usize, voters: &[usize], log_use: LogUse) -> Cluster {
+    let mut cluster = Cluster::start(brokers).await;
+    cluster.log_use = log_use;
+    for at in 0..3 {
+        cluster.open(at).await;
+    }
+    cluster.initialize(3).await;
+    cluster.propose(&cluster.leader().await.1, 0..10, 8).await;
+    cluster.converged(&range(0..10)).await;
+    cluster.stop(0).await;
+    for at in 3..brokers {
+        cluster.open(at).await;
+        let learner = [(Cluster::replica(at), cluster.broker(at).id)];
+        let (_, leader) = cluster.leader().await;
+        leader.add_learners(learner.into(), WAIT_MAX).await.unwrap();
+    }
+    eventually("other voters", async || {
+        let voters = voters.iter().copied().map(Cluster::replica).collect();
+        let (_, leader) = cluster.leader().await;
+        if !BTreeSet::contains(&voters, &leader.replica()) {
+            leader.transfer_leadership(Duration::from_secs(1)).await;
+            return None;
+        }
+        leader.set_voters(voters, WAIT_MAX).await.ok()
+    })
+    .await;
+    cluster.propose(&cluster.leader().await.1, 10..20, 8).await;
+    cluster.converged(&range(0..20)).await;
+    let lost: BTreeSet<BrokerId> = [1, 2].map(|at| cluster.broker(at).id).into();
+    cluster.stop_all().await;
+    for at in (3..brokers).chain([0]) {
+        recover(&cluster, at, &lost).await;
+    }
+    cluster
+}
+
+/// Starts the survivors one after the other. Each one asks for an election before the next one runs.
+async fn start_in_order(cluster: &mut Cluster, order: &[usize]) {
+    let id = |at: &usize| StoppedStore::open(&cluster.dir(*at)).unwrap().identity();
+    let brokers: BTreeSet<BrokerId> = order.iter().map(id).collect();
+    for at in order.iter().copied() {
+        let broker = Broker::start(cluster.dir(at), cluster.cluster).await;
+        let known = KnownReplicas {
+            brokers: brokers.clone(),
+            replicas: None,
+        };
+        broker.groups.locate_replicas(move |_| Some(known.clone()));
+        cluster.brokers[at] = Some(broker);
+        cluster.introduce();
+        let replica = cluster.open(at).await;
+        replica.elect().await.unwrap();
+        eventually("its members", async || replica.voters().pop_first()).await;
+        replica.elect().await.unwrap();
+        replica.processed().await.unwrap();
+    }
+}
+
+async fn keeps_all_records(voters: &[usize], log_use: LogUse, order: &[usize]) {
+    let mut cluster = with_stale_voter(order.len() + 2, voters, log_use).await;
+    start_in_order(&mut cluster, order).await;
+    let (first, _) = cluster.leader().await;
+    assert_eq!(cluster.numbers[first].all(), range(0..20), "{order:?}");
+    cluster.converged(&range(0..20)).await;
+
+    // Once more in the other order, before the new members are permanent.
+    cluster.stop_all().await;
+    let reversed: Vec<usize> = order.iter().rev().copied().collect();
+    start_in_order(&mut cluster, &reversed).await;
+    eventually("one term", async || {
+        let term = cluster.leader().await.1.leadership().term;
+        let follows = |at: &usize| cluster.handle(*at).applied().term == term;
+        order.iter().all(follows).then_some(())
+    })
+    .await;
+    cluster.propose(&cluster.leader().await.1, 20..30, 8).await;
+    cluster.converged(&range(0..30)).await;
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn s24_voter_that_missed_a_move_does_not_lead_in_any_order_of_starting() {
+    let orders = [[0, 3], [3, 0]];
+    let runs = orders.iter();
+    join_all(runs.map(|order| keeps_all_records(&[0, 1, 3], LogUse::Records, order))).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn s24_learner_that_the_last_voter_does_not_know_leads_in_any_order_of_starting() {
+    for log_use in [LogUse::Records, LogUse::Commands] {
+        let orders = [[0, 3], [3, 0]];
+        let runs = orders.iter();
+        join_all(runs.map(|order| keeps_all_records(&[0, 1, 2], log_use, order))).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn s24_former_voter_present_voter_and_learner_agree_in_any_order_of_starting() {
+    for [first, second, third] in [[0, 3, 4], [3, 4, 0], [4, 0, 3]] {
+        let orders = [[first, second, third], [first, third, second]];
+        let runs = orders.iter();
+        join_all(runs.map(|order| keeps_all_records(&[1, 2, 3], LogUse::Records, order))).await;
+    }
 }
