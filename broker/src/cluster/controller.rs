@@ -3,7 +3,7 @@
 //! - [`lead`]: the controller records the founding, and adds brokers without a replica as learners.
 //! - [`register`]: each broker registers its addresses after its start.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -133,13 +133,12 @@ async fn complete_cluster(
 }
 
 async fn add_learners(handle: &RaftReplica, view: &ClusterView) -> bool {
-    let members = handle.members();
+    // A replica that has replaced a broker's first one has another id.
+    let members: BTreeSet<BrokerId> = handle.member_brokers().into_values().collect();
     let brokers = view.brokers.values();
     let missing: BTreeMap<ReplicaId, BrokerId> = brokers
+        .filter(|broker| !members.contains(&broker.id))
         .map(|broker| (broker.cluster_replica, broker.id))
-        .filter(|(replica, _)| {
-            !members.voters.contains(replica) && !members.learners.contains(replica)
-        })
         .collect();
     if missing.is_empty() {
         return true;
