@@ -21,6 +21,9 @@ pub(crate) struct Recover {
     /// Brokers that never return, by name or id
     #[arg(long, value_name = "BROKER,..", value_delimiter = ',', required = true)]
     lost: Vec<String>,
+    /// How many brokers are left, this one included. Without it, this broker does not wait for those that joined while it was stopped
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..))]
+    survivors: Option<u16>,
     /// Do it; without this, it only says what it would do
     #[arg(long)]
     execute: bool,
@@ -45,18 +48,27 @@ impl Recover {
 
     fn recover(&self) -> Result<(), RecoveryError> {
         let plan = RecoveryPlan::new(&self.dir, &self.lost)?;
+        let plan = plan.with_survivor_count(self.survivors.unwrap_or(0));
         for (group, outcome) in &plan.groups {
             println!("{group}\t{}", describe(outcome));
+        }
+        let (known, names) = (plan.survivors.len(), plan.survivors.join(", "));
+        eprintln!("This broker knows these survivors: {names}.");
+        match self.survivors.map(usize::from) {
+            None => eprintln!(
+                "If there are more, repeat the command with --survivors COUNT, or their records can be lost."
+            ),
+            Some(count) if count < known => {
+                eprintln!("It waits for all of them: add those that do not return to --lost.")
+            }
+            Some(_) => {}
         }
         if !self.execute {
             eprintln!("Nothing was changed. Add --execute to go on without the lost brokers.");
             return Ok(());
         }
         plan.execute()?;
-        eprintln!(
-            "Done. Do the same for each of these brokers, and only then start them all: {}",
-            plan.survivors.join(", ")
-        );
+        eprintln!("Done. Do the same on each surviving broker, then start them all, in any order.");
         Ok(())
     }
 }

@@ -6,7 +6,9 @@
 //!   partition is reported as initialized.
 //! - S22: a replica may be removed if the view has a tombstone of its id. The view is committed state
 //!   and a tombstone is not taken back before the files are gone, so an old view serves as well. A
-//!   replica that the view does not know is kept and reported.
+//!   replica that the view does not know is kept and reported. The tombstone of a replica of
+//!   `__cluster` is a newer id in the broker's own record.
+//! - S24: a tombstone waits while its partition has lost its majority for good.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,7 +26,9 @@ use qute_proto::v1::Drain;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::bootstrap::record::ClusterMembership;
 use super::proposer::Proposer;
+use super::recovery::survivors::lacks_majority;
 use super::settings::{SEGMENT_BYTES_MIN, TopicSettings};
 use super::view::{ClusterView, Placement};
 use crate::replicas::{
@@ -117,6 +121,50 @@ fn desired(own: BrokerId, view: &ClusterView, segment_bytes: u64) -> DesiredRepl
     }
 }
 
+/// S24: keeps former replicas open that can have the longest log of all survivors, until their partitions have a majority again.
+fn keep_survivors(
+    all: &mut DesiredReplicas,
+    view: &ClusterView,
+    lost: &BTreeSet<BrokerId>,
+    stored: &BTreeSet<ReplicaKey>,
+    segment_bytes: u64,
+) {
+    for key in &all.tombstones & stored {
+        let placement = view.placement(key.partition);
+        if let Some(placement) = placement.filter(|it| lacks_majority(it, lost))
+            && let Some(topic) = view.topics_by_id.get(&key.partition.topic)
+        {
+            let spec = ReplicaSpec {
+                settings: replica_settings(&topic.settings, segment_bytes),
+                first: None,
+                preferred_leader: placement.preferred_leader(|it| !lost.contains(&it)),
+            };
+            all.tombstones.remove(&key);
+            all.replicas.insert(key, spec);
+        }
+    }
+}
+
+/// Adds this broker's replica of `__cluster` once those that it replaces are gone: they share a directory and a Raft group.
+fn add_cluster_replica(
+    all: &mut DesiredReplicas,
+    (own, spec): (ReplicaKey, ReplicaSpec),
+    stored: &BTreeSet<ReplicaKey>,
+    states: &BTreeMap<ReplicaKey, ReplicaState>,
+) {
+    let managed = states
+        .iter()
+        .filter(|(_, it)| **it != ReplicaState::Removed);
+    let present = managed.map(|(key, _)| key).chain(stored);
+    let replaced = present.filter(|it| it.partition == own.partition && it.replica < own.replica);
+    let replaced: Vec<ReplicaKey> = replaced.copied().collect();
+    all.replicas.retain(|key, _| key.partition != own.partition);
+    if replaced.is_empty() {
+        all.replicas.insert(own, spec);
+    }
+    all.tombstones.extend(replaced);
+}
+
 /// What this broker has not told the cluster yet.
 #[derive(Debug, Default, PartialEq)]
 struct News {
@@ -149,6 +197,8 @@ fn news(
         removed: desired
             .tombstones
             .iter()
+            // The same id can be that of a replica of a topic.
+            .filter(|key| key.partition != PartitionId::CLUSTER)
             .filter(|key| states.get(key) == Some(&ReplicaState::Removed))
             .copied()
             .collect(),
@@ -204,6 +254,10 @@ pub(super) struct Reconciler {
     pub(super) own: BrokerId,
     /// The replica of `__cluster` on this broker.
     pub(super) cluster: (ReplicaKey, ReplicaSpec),
+    /// Names another one when that is replaced.
+    pub(super) membership: watch::Receiver<Option<ClusterMembership>>,
+    /// S24: the brokers that a forced recovery has given up.
+    pub(super) lost: Arc<BTreeSet<BrokerId>>,
     pub(super) replicas: Replicas,
     /// The size of a segment where the topic does not set it.
     pub(super) segment_bytes: u64,
@@ -218,14 +272,25 @@ pub(super) async fn gather(view: &mut watch::Receiver<Arc<ClusterView>>) {
     let _ = tokio::time::timeout(GATHER_FOR, view.changed()).await;
 }
 
+/// The outcome shows in the view; what does not is reported again.
+async fn report(proposer: &Proposer, command: Command) {
+    if let Err(error) = proposer.propose(command, REPORT_DEADLINE).await {
+        tracing::debug!(
+            error = error.message,
+            "a report did not reach the controller"
+        );
+    }
+}
+
 impl Reconciler {
     /// Runs until `view` closes. `leaders` wakes it up when a leader has changed.
     pub(super) async fn run(
-        self,
+        mut self,
         mut view: watch::Receiver<Arc<ClusterView>>,
         mut leaders: watch::Receiver<u64>,
     ) {
         let mut changes = self.replicas.watch();
+        let mut membership = self.membership.clone();
         let mut reporting = FuturesUnordered::new();
         let mut reported: BTreeMap<ReplicaKey, Instant> = BTreeMap::new();
         let mut unknown_since: BTreeMap<ReplicaKey, Instant> = BTreeMap::new();
@@ -233,6 +298,12 @@ impl Reconciler {
             changes.borrow_and_update();
             leaders.borrow_and_update();
             let current = Arc::clone(&view.borrow_and_update());
+            if let Some(record) = &*membership.borrow_and_update()
+                && record.replica != self.cluster.0.replica
+            {
+                // S10: a replacement never initializes the group.
+                (self.cluster.0.replica, self.cluster.1.first) = (record.replica, None);
+            }
             let desired = self.desired(&current);
             self.replicas.set_desired(desired.clone());
 
@@ -245,7 +316,11 @@ impl Reconciler {
             let is_incomplete = news.is_incomplete;
             reported.retain(|_, at| now < *at + REPORT_AGAIN);
             let news = news.filter(|key| is_due(&mut reported, *key, now));
-            reporting.extend(news.commands().into_iter().map(|it| self.report(it)));
+            reporting.extend(
+                news.commands()
+                    .into_iter()
+                    .map(|it| report(&self.proposer, it)),
+            );
             let is_early = self.look_for_unknown(&desired, &mut unknown_since, now);
 
             let pace = (is_incomplete || is_early).then(|| tokio::time::sleep(PACE));
@@ -255,6 +330,7 @@ impl Reconciler {
                 },
                 Ok(()) = changes.changed() => gather(&mut view).await,
                 Ok(()) = leaders.changed() => gather(&mut view).await,
+                Ok(()) = membership.changed() => {}
                 Some(()) = reporting.next() => {}
                 Some(()) = OptionFuture::from(pace) => {}
             }
@@ -286,18 +362,15 @@ impl Reconciler {
             DesiredReplicas::default()
         };
         let first = spec.first.filter(|_| view.cluster_id.is_none());
-        all.replicas.insert(cluster, ReplicaSpec { first, ..spec });
+        let stored = self.replicas.stored();
+        keep_survivors(&mut all, view, &self.lost, &stored, self.segment_bytes);
+        add_cluster_replica(
+            &mut all,
+            (cluster, ReplicaSpec { first, ..spec }),
+            &stored,
+            &states,
+        );
         all
-    }
-
-    /// The outcome shows in the view; what does not is reported again.
-    async fn report(&self, command: Command) {
-        if let Err(error) = self.proposer.propose(command, REPORT_DEADLINE).await {
-            tracing::debug!(
-                error = error.message,
-                "a report did not reach the controller"
-            );
-        }
     }
 
     /// S22: what the cluster does not know is kept and reported; `true` while it is too early.

@@ -143,3 +143,53 @@ fn lost_report_is_repeated_although_it_is_asked_for_all_the_time() {
     let reports = rounds.filter(|now| is_due(&mut reported, key(0, 1), *now));
     assert_eq!(reports.count(), 3, "at once, after 3 s and after 6 s");
 }
+
+#[test]
+fn s24_former_replica_stays_while_its_partition_has_lost_its_majority() {
+    let former = BTreeSet::from([key(0, 9)]);
+    let is_kept = |view: &ClusterView, lost: &[u64]| {
+        let mut all = DesiredReplicas {
+            tombstones: former.clone(),
+            ..DesiredReplicas::default()
+        };
+        let lost = lost.iter().copied().map(BrokerId).collect();
+        keep_survivors(&mut all, view, &lost, &former, SEGMENT_BYTES);
+        assert_eq!(all.replicas.len() + all.tombstones.len(), 1);
+        all.tombstones.is_empty()
+    };
+    assert!(is_kept(&view(1, true), &[2, 3]));
+    assert!(!is_kept(&view(1, true), &[3, 4]));
+    assert!(!is_kept(&deleted(1), &[2, 3]));
+}
+
+#[test]
+fn s22_replica_of_the_cluster_goes_only_when_the_record_names_a_newer_one() {
+    let [old, new] = [1, 2].map(|id| ReplicaKey {
+        partition: PartitionId::CLUSTER,
+        replica: ReplicaId(id),
+    });
+    let wanted = |own, stored: &[ReplicaKey], state: Option<ReplicaState>| {
+        let mut all = DesiredReplicas::default();
+        let states = state.map(|it| (old, it)).into_iter().collect();
+        let stored = stored.iter().copied().collect();
+        add_cluster_replica(&mut all, (own, ReplicaSpec::default()), &stored, &states);
+        let removed = [(old, ReplicaState::Removed)].into();
+        assert_eq!(news(&all, &removed, |_| false).removed, []);
+        (
+            Vec::from_iter(all.replicas.into_keys()),
+            Vec::from_iter(all.tombstones),
+        )
+    };
+    assert_eq!(wanted(old, &[old, new], None), (vec![old], vec![]));
+    // Each of these can be the state at a start or at a crash.
+    assert_eq!(wanted(new, &[old], None), (vec![], vec![old]));
+    assert_eq!(
+        wanted(new, &[], Some(ReplicaState::Removing)),
+        (vec![], vec![old])
+    );
+    assert_eq!(
+        wanted(new, &[], Some(ReplicaState::Removed)),
+        (vec![new], vec![])
+    );
+    assert_eq!(wanted(new, &[key(0, 1)], None), (vec![new], vec![]));
+}

@@ -80,7 +80,8 @@ impl Reconnect {
         }
     }
 
-    /// The members that this broker is not connected to.
+    /// The members that this broker is not connected to, and those whose start is not registered: without its replica of
+    /// `__cluster`, a broker may know no address but those of the brokers that probe it.
     fn missing(&self) -> BTreeSet<BrokerId> {
         let view = self.view.borrow();
         if view.brokers.is_empty() {
@@ -93,11 +94,13 @@ impl Reconnect {
                 .collect();
         }
         let own = BrokerId(self.me.broker_id);
-        view.brokers
-            .keys()
-            .filter(|id| **id != own && !self.peers.is_connected(**id))
-            .copied()
-            .collect()
+        let alive = self.peers.alive();
+        let others = view.brokers.values().filter(|it| it.id != own);
+        let missing = others.filter(|it| {
+            let is_unregistered = alive.get(&it.id).is_some_and(|boot| *boot > it.boot);
+            is_unregistered || !self.peers.is_connected(it.id)
+        });
+        missing.map(|it| it.id).collect()
     }
 
     /// Probes the seeds and the missing members, and returns why some did not help.

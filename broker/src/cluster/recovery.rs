@@ -3,13 +3,15 @@
 //! Finds out what a forced recovery means for the groups of a stopped broker, and orders it. The next start carries it out, see
 //! `broker/raft/src/recovery.rs`.
 
+pub(super) mod survivors;
+
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use qute_log::{ReplicaKey, StoppedStore, Store, StoreConfig};
 use qute_proto::ids::{BrokerId, Offset, PartitionId};
-use qute_raft::{OpenError, StoppedReplica, give_up_brokers};
+use qute_raft::{OpenError, StoppedReplica, expect_survivors, give_up_brokers};
 use tokio::sync::watch;
 
 use super::reconciler::placements;
@@ -76,12 +78,16 @@ pub enum RecoveryOutcome {
 pub struct RecoveryPlan {
     /// All groups by name, that of `__cluster` first.
     pub groups: Vec<(String, RecoveryOutcome)>,
-    /// The names of all brokers that are not lost.
+    /// The names of all brokers that are not lost, as far as this one knows.
     pub survivors: Vec<String>,
     dir: PathBuf,
     lost: BTreeSet<BrokerId>,
+    /// How many brokers are left; 0 if the operator has not said so.
+    survivor_count: u16,
     /// The replicas on this broker that are recovered.
     recovered: Vec<ReplicaKey>,
+    /// All that have a log. Their groups can lack a majority although this broker does not know it.
+    readable: Vec<ReplicaKey>,
 }
 
 impl RecoveryPlan {
@@ -103,7 +109,9 @@ impl RecoveryPlan {
             survivors: survivors.map(|it| it.name.clone()).collect(),
             dir: dir.to_path_buf(),
             lost,
+            survivor_count: 0,
             recovered: Vec::new(),
+            readable: Vec::new(),
         };
         let brokers = view.brokers.keys().copied().collect();
         plan.add("__cluster".to_owned(), &brokers, Ok(Some(cluster)));
@@ -117,14 +125,28 @@ impl RecoveryPlan {
             let here = here.map(|key| StoppedReplica::read(&store, key, None));
             plan.add(view.name_of(partition), &brokers, here.transpose());
         }
-        if plan
-            .groups
-            .iter()
-            .all(|(_, it)| *it == RecoveryOutcome::LeftAlone)
-        {
+        let placed = placements(&view).flat_map(|(_, _, it)| it.all());
+        let placed: BTreeSet<_> = placed.map(|it| it.replica).collect();
+        let of_topics = store
+            .replicas()
+            .filter(|it| it.partition != PartitionId::CLUSTER);
+        let former = of_topics.filter(|it| !placed.contains(&it.replica));
+        plan.readable.extend(former);
+        // This broker may have missed moves. Only with one lost broker is it sure that they changed nothing.
+        let mut outcomes = plan.groups.iter().map(|(_, outcome)| outcome);
+        if plan.lost.len() < 2 && outcomes.all(|it| *it == RecoveryOutcome::LeftAlone) {
             return Err(RecoveryError::NotNeeded);
         }
         Ok(plan)
+    }
+
+    /// Says how many brokers are left, this one included. It then also waits for those that joined while it was stopped.
+    #[must_use]
+    pub fn with_survivor_count(self, survivor_count: u16) -> Self {
+        Self {
+            survivor_count,
+            ..self
+        }
     }
 
     /// Adds a group. `brokers` have its replicas, and `here` is the one on this broker.
@@ -135,6 +157,12 @@ impl RecoveryPlan {
         here: Result<Option<StoppedReplica>, OpenError>,
     ) {
         let outcome = outcome(brokers, &here, &self.lost);
+        // An empty replica with a vote could not initialize its group.
+        if let Ok(Some(replica)) = &here
+            && replica.next_index > 0
+        {
+            self.readable.push(replica.key);
+        }
         if let (RecoveryOutcome::Recovered { .. }, Ok(Some(replica))) = (&outcome, here) {
             self.recovered.push(replica.key);
         }
@@ -147,7 +175,8 @@ impl RecoveryPlan {
     /// [`RecoveryError::Storage`]
     pub fn execute(&self) -> Result<(), RecoveryError> {
         let store = Store::open(StoreConfig::new(&self.dir))?;
-        Ok(give_up_brokers(&store, &self.lost, &self.recovered)?)
+        expect_survivors(&store, self.survivor_count)?;
+        Ok(give_up_brokers(&store, &self.lost, &self.readable)?)
     }
 }
 
@@ -167,8 +196,10 @@ fn find_brokers(view: &ClusterView, named: &[String]) -> Result<BTreeSet<BrokerI
         let brokers = view.brokers.values();
         let is_meant = |it: &&Arc<RegisteredBroker>| it.name == *name || it.id.to_string() == *name;
         let found: Vec<_> = brokers.clone().filter(is_meant).collect();
-        match found.as_slice() {
-            [broker] => Ok(broker.id),
+        match (found.as_slice(), name.parse()) {
+            ([broker], _) => Ok(broker.id),
+            // It can have joined while this broker was stopped.
+            ([], Ok(id)) => Ok(BrokerId(id)),
             _ => Err(RecoveryError::Unknown {
                 name: name.clone(),
                 count: found.len(),
@@ -241,6 +272,7 @@ mod tests {
             find_brokers(&view, &names).map_err(|error| error.to_string())
         };
         assert_eq!(find(&["a", "3"]), Ok(ids(&[1, 3])));
+        assert_eq!(find(&["4"]), Ok(ids(&[4])));
         let ambiguous = find(&["b"]).unwrap_err();
         assert!(ambiguous.starts_with("2 brokers") && ambiguous.contains("b (2), b (3)"));
         assert!(find(&["c"]).unwrap_err().starts_with("0 brokers"));

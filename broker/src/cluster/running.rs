@@ -14,6 +14,7 @@ use tokio::net::UdpSocket;
 use tokio::sync::{mpsc, watch};
 
 use super::bootstrap::record::ClusterMembership;
+use super::bootstrap::replacement;
 use super::controller;
 use super::facade::{Inner, spawn};
 use super::features;
@@ -21,6 +22,7 @@ use super::moves::Moves;
 use super::planner;
 use super::reconciler::Reconciler;
 use super::reconnect::Reconnect;
+use super::recovery::survivors;
 use super::state::ClusterState;
 use super::view::ClusterView;
 use crate::directory::topics::TopicEntry;
@@ -83,6 +85,7 @@ pub(super) async fn run(
             .iter()
             .for_each(|broker| inner.directory.addresses.learn(broker));
     }
+    locate_replicas(&inner);
     let cluster = start_reconciler(&inner, &membership);
     cluster_settled(&inner, cluster).await;
     spawn(&inner, keep_directory(Arc::clone(&inner)));
@@ -95,6 +98,18 @@ pub(super) async fn run(
         gossip_once_registered(Arc::clone(&inner), membership.cluster, gossip_socket),
     );
     start_member_tasks(&inner);
+    let error = replacement::run(&inner, membership.replica).await;
+    inner.fatal.send_replace(Some(error.to_string()));
+}
+
+/// S24: tells the replicas whom they have to ask before a forced election.
+fn locate_replicas(inner: &Arc<Inner>) {
+    let weak = Arc::downgrade(inner);
+    inner.groups.locate_replicas(move |partition| {
+        let inner = weak.upgrade()?;
+        let view = Arc::clone(&inner.view.borrow());
+        survivors::known_replicas(&view, inner.is_registered(&view), partition)
+    });
 }
 
 /// Has the replicas opened that this broker shall have, the one of `__cluster` first.
@@ -124,6 +139,8 @@ fn start_reconciler(inner: &Arc<Inner>, membership: &ClusterMembership) -> Repli
     let reconciler = Reconciler {
         own: inner.me_id(),
         cluster: (key, spec),
+        membership: inner.bootstrap.membership(),
+        lost: inner.peers.lost_brokers(),
         replicas: inner.replicas.clone(),
         segment_bytes: inner.segment_bytes,
         proposer: Arc::clone(&inner.proposer),
@@ -340,8 +357,11 @@ async fn keep_directory(inner: Arc<Inner>) {
                 .learn_registered(broker.id, broker.boot, broker.process_id);
         }
         inner.peers.set_removed(now.removed_brokers.clone());
+        // S24: a survivor may have missed that others have joined.
+        let is_recovering = !inner.peers.lost_brokers().is_empty() && !inner.is_registered(&now);
+        let is_incomplete = now.cluster_id.is_none() || is_recovering;
         // Other brokers that were heard of during the bootstrap are not connected to.
-        let is_member = |id: &BrokerId| now.cluster_id.is_none() || now.brokers.contains_key(id);
+        let is_member = |id: &BrokerId| is_incomplete || now.brokers.contains_key(id);
         let addresses: HashMap<BrokerId, String> = inner
             .directory
             .addresses

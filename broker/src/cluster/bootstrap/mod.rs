@@ -5,6 +5,7 @@
 //! | this one | [`Bootstrap`]: probes the seeds, stores decisions, calls other brokers |
 //! | [`machine`] | the decisions, without I/O |
 //! | [`record`] | what is stored about the broker's cluster |
+//! | `replacement` | gives a member another replica of `__cluster` |
 //!
 //! One task ([`Bootstrap::run`]) makes rounds until the broker belongs to a cluster. Meanwhile the
 //! peer service answers other brokers ([`Bootstrap::promise`], [`Bootstrap::found`]). Both hold the
@@ -15,6 +16,7 @@
 
 pub mod machine;
 pub mod record;
+pub(super) mod replacement;
 
 use std::collections::BTreeSet;
 use std::collections::btree_map::Entry;

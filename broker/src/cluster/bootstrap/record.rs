@@ -10,7 +10,7 @@ use super::machine::cluster_of;
 pub struct ClusterMembership {
     /// The cluster.
     pub cluster: ClusterId,
-    /// The id of this broker's replica of `__cluster` (S9).
+    /// The id of this broker's replica of `__cluster` (S9). Those with lower ids are replaced, and may be deleted (S22).
     pub replica: ReplicaId,
     /// The founding set, if this broker is in it: it may then initialize `__cluster` (S10).
     pub founding: Option<FoundingSet>,
