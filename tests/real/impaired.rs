@@ -7,7 +7,8 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use qute_e2e::cluster::Cluster;
-use qute_e2e::{procfs, wait};
+use qute_e2e::peernet::PeerNet;
+use qute_e2e::{http, procfs, wait};
 
 use crate::bins;
 use crate::wire::{self, Raw};
@@ -338,5 +339,50 @@ fn producer_faster_than_the_disk_takes_little_memory() -> Result<()> {
     let grown = procfs::peak_resident_bytes(pid)?.saturating_sub(before);
     // 64 MiB of newest entries are kept for readers in any case.
     ensure!(grown < 160 * MIB, "memory grew by {} MiB", grown / MIB);
+    cluster.stop()
+}
+
+/// Its heartbeats arrive, but its followers refuse its entries.
+#[test]
+fn s15_leader_that_cannot_commit_gives_way_and_is_reported() -> Result<()> {
+    let runtime = tokio::runtime::Runtime::new()?;
+    let mut cluster = Cluster::prepare(&bins(), 3)?;
+    let addresses: Vec<String> = cluster.nodes.iter().map(|node| node.address()).collect();
+    let net = runtime.block_on(PeerNet::before(&mut cluster, &addresses))?;
+    cluster.start_all()?;
+    net.brokers_run(&mut cluster)?;
+    create_topic(&cluster)?;
+    produce(&cluster, 0..1)?;
+    let place = leader(&cluster)?;
+
+    net.corrupt_from(place, b"lorem ipsum");
+    let record = "lorem ipsum ".repeat(100) + "\n";
+    let words = [
+        "produce",
+        TOPIC,
+        "--compression",
+        "none",
+        "--timeout",
+        "50s",
+    ];
+    let produced = cluster.qute(words).limit(wait::LONG);
+    produced.run_with(record.as_bytes())?.ok()?;
+    wait_condition(&cluster, place, "stalled", true)?;
+    wait::until_true("the stall in /readyz and /healthz", wait::LONG, || {
+        let ready = http::get(&cluster.nodes[place].http(), "/readyz")?;
+        let health = http::get(&cluster.nodes[place].http(), "/healthz")?;
+        Ok(ready.status == 503 && health.body.contains("could not commit"))
+    })?;
+    let doctor = cluster.qute(["doctor"]).run()?;
+    ensure!(
+        doctor.text().contains("could not commit"),
+        "{}",
+        doctor.text()
+    );
+    let read = cluster.qute(["consume", TOPIC, "-o", "start", "-e"]);
+    ensure!(
+        read.run()?.ok()?.text() == line(0) + &record,
+        "other records came back"
+    );
     cluster.stop()
 }

@@ -48,12 +48,15 @@ struct Corruption {
     pattern: Vec<u8>,
     /// Brokers on whose way it has not been seen yet.
     places: BTreeSet<usize>,
+    /// The broker in whose requests it changes every time.
+    sender: Option<usize>,
 }
 
 impl Corruption {
     /// Changes the last byte of the pattern, the first time that it comes by on the way to a broker.
-    fn apply(&mut self, place: usize, bytes: &mut [u8]) {
-        if !self.places.contains(&place) {
+    fn apply(&mut self, caller: Option<usize>, place: usize, bytes: &mut [u8]) {
+        let is_from_sender = caller.is_some() && caller == self.sender;
+        if !is_from_sender && !self.places.contains(&place) {
             return;
         }
         let length = self.pattern.len();
@@ -187,12 +190,26 @@ impl PeerNet {
             .send_modify(|cut| cut.extend(others.map(|other| (other, place))));
     }
 
+    /// Lets this broker connect to nobody. The connections of the others to it work.
+    pub fn cut_from(&self, place: usize) {
+        let others = (0..lock(&self.pids).len()).filter(|other| *other != place);
+        self.cut
+            .send_modify(|cut| cut.extend(others.map(|other| (place, other))));
+    }
+
     /// Changes one byte of `pattern`, once on the way to each broker. The pattern should come by often,
     /// because one that is split between two reads is not found.
     pub fn corrupt(&self, pattern: &[u8]) {
         let mut corruption = lock(&self.corruption);
         corruption.pattern = pattern.to_vec();
         corruption.places = (0..lock(&self.pids).len()).collect();
+    }
+
+    /// Changes one byte of `pattern` whenever this broker sends it.
+    pub fn corrupt_from(&self, place: usize, pattern: &[u8]) {
+        let mut corruption = lock(&self.corruption);
+        corruption.pattern = pattern.to_vec();
+        corruption.sender = Some(place);
     }
 
     /// Everybody reaches everybody again.
@@ -251,7 +268,8 @@ impl Pair {
         loop {
             let count = from.read(&mut chunk).await?;
             let is_any_cut = !self.cut.borrow().is_empty();
-            let caller = match is_any_cut {
+            let is_any_corrupting = lock(&self.corruption).sender.is_some();
+            let caller = match is_any_cut || is_any_corrupting {
                 true => self.caller().await,
                 false => None,
             };
@@ -263,7 +281,7 @@ impl Pair {
             }
             let bytes = chunk.get_mut(..count).context("a long read")?;
             if is_request {
-                lock(&self.corruption).apply(place, bytes);
+                lock(&self.corruption).apply(caller, place, bytes);
             }
             to.write_all(bytes).await?;
         }

@@ -86,6 +86,16 @@ fn damaged_leader_transfers_leadership_and_stands_for_election_only_if_nobody_le
 }
 
 #[test]
+fn stalled_replica_leaves_elections_to_others_but_keeps_a_leadership_that_came_back() {
+    let mut story = Story::running();
+    story.impaired(Impairment::Stalled);
+    assert_eq!(
+        story.sees(LeaderLocation::Here),
+        [Action::StandForElection(false)]
+    );
+}
+
+#[test]
 fn short_pause_costs_no_change_of_leader_and_a_long_one_does() {
     let mut story = Story::running();
     story.impaired(Impairment::Paused);

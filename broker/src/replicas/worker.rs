@@ -332,7 +332,10 @@ impl Worker {
         let open = self.open_replica(key);
         let raft = open.as_ref().map(|open| &open.raft);
         let stalled = raft.and_then(RaftReplica::stalled);
-        let is_healthy = self.replicas.get(&key).is_some_and(|it| it.lifecycle.is_healthy());
+        let is_healthy = self
+            .replicas
+            .get(&key)
+            .is_some_and(|it| it.lifecycle.is_healthy());
         match stalled {
             Some(reason) => self.on_event(key, ReplicaEvent::Impaired(Impairment::Stalled, reason)),
             None if !is_healthy => self.on_event(key, ReplicaEvent::Recovered(Impairment::Stalled)),
