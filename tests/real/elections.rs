@@ -168,6 +168,39 @@ fn broker_that_cannot_be_reached_leads_nothing_within_seconds() -> Result<()> {
     cluster.stop()
 }
 
+/// The others go on hearing it, because it answers the appends of the partitions that they lead.
+#[test]
+fn broker_that_can_connect_to_nobody_stops_no_partition() -> Result<()> {
+    /// Less than the silence after which followers give up any leader.
+    const WITHIN: Duration = Duration::from_secs(40);
+    let runtime = Runtime::new()?;
+    let (cluster, net) = start(&runtime)?;
+    let place = cluster.place_of(&cluster.busiest_leader(TOPIC)?)?;
+    runtime.block_on(async {
+        let client = Client::connect(&cluster.nodes[place].address()).await?;
+        let producer = client.producer(ProducerConfig::default())?;
+        let write = async |partition| {
+            let record = Record::to(TOPIC).partition(partition).value("x");
+            producer.send(record).await
+        };
+        let keep_writing = async |partition| {
+            while write(partition).await.is_ok() {
+                tokio::time::sleep(Duration::from_millis(200)).await;
+            }
+        };
+        futures::future::try_join_all((0..12).map(write)).await?;
+        net.cut_from(place);
+        let everywhere = futures::future::try_join_all((0..12).map(write));
+        tokio::select! {
+            written = tokio::time::timeout(WITHIN, everywhere) => written.context("a partition takes no record")??,
+            _ = futures::future::join_all((0..12).map(keep_writing)) => anyhow::bail!("all writes fail"),
+        };
+        anyhow::Ok(())
+    })?;
+    net.heal();
+    cluster.stop()
+}
+
 type Leaders = BTreeMap<u64, Option<String>>;
 
 /// Three brokers of which one has been killed and started again, and who led before.

@@ -31,7 +31,7 @@ use rand::RngExt;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, MissedTickBehavior};
 
-use super::groups::WeakGroups;
+use super::groups::{LEASE, WeakGroups};
 use super::peer::Peers;
 use super::replica::RaftReplica;
 
@@ -101,6 +101,7 @@ pub(super) async fn run(groups: WeakGroups, peers: Peers) {
         if is_pass && passes.is_multiple_of(PASSES_PER_LOOK) {
             let led = replicas.iter().filter(|replica| replica.is_leader());
             led.for_each(RaftReplica::check_progress);
+            driver.give_up_unconnected(&replicas);
             driver.send_heartbeats(&replicas);
         }
     }
@@ -161,6 +162,25 @@ impl Driver {
             });
         }
         !lost.is_empty()
+    }
+
+    /// A leader whose broker cannot connect to this one can neither replicate nor say that it gives way. Its broker is alive
+    /// all the same, because it answers.
+    fn give_up_unconnected(&self, replicas: &[RaftReplica]) {
+        let unable = self.peers.unable_to_connect();
+        if unable.is_empty() {
+            return;
+        }
+        for replica in replicas {
+            let (leader, contact) = (replica.leadership().leader, &replica.inner.contact);
+            if leader.is_some_and(|leader| unable.contains(&leader.broker))
+                && contact.has_leader()
+                && contact.silence_since_opened() > LEASE
+            {
+                contact.give_up();
+                self.peers.request_review();
+            }
+        }
     }
 
     /// Leaders that have failed on this broker: the others would not notice it, because the broker is alive.

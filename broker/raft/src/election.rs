@@ -264,7 +264,12 @@ impl RaftReplica {
         if leader != metrics.id {
             return self.follows(members.get_node(&leader), &alive);
         }
-        metrics.state.is_leader() && is_quorum(members, |voter| is_alive(members, voter, &alive))
+        let is_reached = |node: &ReplicaNode| {
+            alive.contains_key(&node.broker) && self.peers().is_connected(node.broker)
+        };
+        let counts =
+            |voter| voter == metrics.id || members.get_node(&voter).is_some_and(is_reached);
+        metrics.state.is_leader() && is_quorum(members, counts)
     }
 
     /// The voters that stand for election before this one. The order is that of the placement, whose first replica is the

@@ -351,6 +351,18 @@ impl KnownPeers {
         }
     }
 
+    /// The brokers that keep saying that they cannot connect to this one.
+    pub(crate) fn unable_to_connect(&self) -> Vec<BrokerId> {
+        let starts = self.starts.lock();
+        let says_so = |known: &KnownStart| {
+            known
+                .cannot_connect
+                .is_some_and(|said| said.elapsed() < SILENCE_MAX)
+        };
+        let unable = starts.iter().filter(|(_, known)| says_so(known));
+        unable.map(|(broker, _)| *broker).collect()
+    }
+
     /// Whether most of the other brokers say that they cannot connect to this one.
     pub(crate) fn is_unreachable(&self) -> bool {
         let starts = self.starts.lock();

@@ -241,6 +241,11 @@ impl Peers {
         self.context.known.is_unreachable()
     }
 
+    /// The brokers that are alive and cannot connect to this one.
+    pub(crate) fn unable_to_connect(&self) -> Vec<BrokerId> {
+        self.context.known.unable_to_connect()
+    }
+
     /// What the clocks of the other brokers show now, Unix milliseconds. Those that are silent do not count.
     #[must_use]
     pub fn clocks(&self) -> Vec<u64> {
