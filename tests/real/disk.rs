@@ -142,7 +142,7 @@ fn fill_and_free(cluster: &Cluster, other: &Path) -> Result<()> {
     std::thread::scope(|scope| {
         let produced = scope.spawn(|| produce(b"after\n"));
         // The log of the cluster has to grow for this.
-        let delete = ["topic", "delete", "u", "--yes", "--timeout", "50s"];
+        let delete = ["topic", "delete", "u", "--timeout", "50s"];
         let deleted = scope.spawn(move || cluster.qute(delete).limit(wait::LONG).run()?.ok());
         wait::until_true("a refusal", wait::LONG, || {
             let metrics = cluster.nodes[0].metrics()?;
@@ -289,7 +289,7 @@ fn broker_starts_on_a_full_disk_and_serves_reads_and_deletions() -> Result<()> {
         )?;
     }
     let trim = ["topic", "trim", "trimmed", "--before", "end"];
-    let delete = ["topic", "delete", "deleted", "--yes"];
+    let delete = ["topic", "delete", "deleted"];
     let mut expected = input;
     // A directory of an earlier release has no ballast.
     for (keeps_ballast, deletion) in [(false, &trim[..]), (true, &delete[..])] {
