@@ -138,6 +138,7 @@ fn keep_survivors(
                 settings: replica_settings(&topic.settings, segment_bytes),
                 first: None,
                 preferred_leader: placement.preferred_leader(|it| !lost.contains(&it)),
+                is_superseded: false,
             };
             all.tombstones.remove(&key);
             all.replicas.insert(key, spec);
