@@ -273,7 +273,8 @@ async fn campaign(replica: RaftReplica, alive: Alive, elections: Arc<Semaphore>)
     // If Raft has stopped, there is nothing to elect.
     let _ = replica.raft().handle_transfer_leader(request).await;
     let mut has_timed_out = false;
-    if replica.stands() {
+    // S24: a group that waits for survivors must not take the turn of one that can elect.
+    if replica.stands() && replica.inner.survey.permits_election(&replica).await {
         let in_front = replica.live_voters_in_front(&alive);
         if replica.voters().len() > 1 {
             tokio::time::sleep(CAMPAIGN_DELAY + CAMPAIGN_STEP * in_front).await;
