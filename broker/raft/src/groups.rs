@@ -203,7 +203,7 @@ impl RaftGroups {
             replica: spec.replica,
             reason,
         };
-        let reversions = Reversions::load(self.store(), self.peers(), key);
+        let reversions = Reversions::load(self.store(), self.peers(), key).await;
         let reversions = reversions.ok_or_else(|| damaged(RETIRED.to_owned()))?;
         let mut opened = self.open_log(key, spec.log).await;
         if let Err(qute_log::Error::Damaged { reason, .. }) = &opened {

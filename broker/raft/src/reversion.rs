@@ -7,32 +7,33 @@
 //!   loss --> Lacks --refilled--> Refilled --loss--> LacksAgain --refilled, and the others are a quorum--> Retired
 //! ```
 //!
-//! A retired replica stops and opens as damaged, so it is replaced. Until its group can do without it, it goes on: no
-//! replacement is possible without a quorum.
+//! A retired replica stops and opens as damaged, so it is replaced. But no replacement is possible without a quorum. So it
+//! retires only while the other voters keep up without it, and an opening that finds otherwise takes it back to `LacksAgain`.
 
-use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::join_all;
-use openraft::raft::VoteRequest;
+use prost::Message as _;
 use qute_log::{ReplicaKey, Store};
-use qute_proto::ids::BrokerId;
-use qute_proto::internal::{FrameKind, PeerFrame};
+use qute_proto::internal::{FrameKind, LogEndResponse};
 use rand::RngExt;
-use tokio::time::Instant;
 
-use super::codec::{encode_vote_request, vote};
-use super::peer::{Peers, Traffic, Urgency};
-use super::quorum::{is_alive, is_quorum};
+use super::codec::{log_id_from_wire, stored_membership_from_wire};
+use super::log_store::log_id_at;
+use super::peer::Peers;
+use super::quorum::is_quorum;
 use super::replica::RaftReplica;
+use super::types::{GroupId, LogId};
 
 /// Why a retired replica has stopped.
 pub(super) const RETIRED: &str =
     "it has lost synced entries twice: its disk does not keep what fsync promises";
 
-const ANSWER_DEADLINE: Duration = Duration::from_secs(1);
+/// A voter keeps up if it has an entry so long after another replica had it.
+const KEEP_UP_WITHIN: Duration = Duration::from_millis(500);
+/// How often the opening of a retired replica asks the others. After a start, connections take a moment.
+const OPENING_ROUNDS: usize = 8;
 /// Between two attempts to retire, at least.
 const RETIRE_RETRY: Duration = Duration::from_secs(2);
 
@@ -77,14 +78,14 @@ pub(super) struct Reversions {
     blob: String,
     /// A loss is on record for this opening. Entries are lost only while a log is closed, so there is no other.
     is_noted: AtomicBool,
-    /// While it asks whether the others run, it does not answer that question: two replicas must not rely on each other.
+    /// While it asks where the other logs end, it does not answer that question: two replicas must not rely on each other.
     is_retiring: AtomicBool,
     is_retired: AtomicBool,
 }
 
 impl Reversions {
-    /// `None`: the replica is retired.
-    pub(super) fn load(store: &Store, peers: &Peers, key: ReplicaKey) -> Option<Self> {
+    /// `None`: the replica is retired, and its group does without it.
+    pub(super) async fn load(store: &Store, peers: &Peers, key: ReplicaKey) -> Option<Self> {
         let ReplicaKey { partition, replica } = key;
         let loaded = Self {
             store: store.clone(),
@@ -99,7 +100,8 @@ impl Reversions {
         // S24: a later forced recovery needs every survivor.
         let is_retired =
             loaded.stage() == Some(retired_now(peers)) && store.replicas().contains(&key);
-        (!is_retired).then_some(loaded)
+        let stays_retired = is_retired && others_keep_up(peers, GroupId::new(partition)).await;
+        (!stays_retired).then_some(loaded)
     }
 
     pub(super) fn is_retiring(&self) -> bool {
@@ -196,40 +198,68 @@ impl RaftReplica {
         let _ = self.raft().shutdown().await;
     }
 
-    /// `false`: the other voters that run are no quorum.
+    /// `false`: the group cannot do without this replica.
     async fn begin_retiring(&self) -> bool {
-        let (members, alive) = (self.metrics().membership_config, self.peers().alive());
-        let may_run = |voter| voter != self.replica().0 && is_alive(&members, voter, &alive);
-        if !self.members().is_committed || !is_quorum(&members, may_run) {
+        let own = self.log().last().map(log_id_at);
+        let before = OtherLogs::ask(self.peers(), self.id()).await;
+        if !self.members().is_committed || !before.quorum_has(None) {
             return false;
         }
+        tokio::time::sleep(KEEP_UP_WITHIN).await;
         let is_retiring = &self.inner.reversions.is_retiring;
         is_retiring.store(true, Ordering::SeqCst);
-        let others = members.nodes().filter(|(id, _)| may_run(**id));
-        let asked: Vec<_> = others
-            .map(|(id, node)| self.ask_running(*id, node.broker))
-            .collect();
-        let running: BTreeSet<u64> = join_all(asked).await.into_iter().flatten().collect();
-        let suffice = is_quorum(&members, |voter| running.contains(&voter));
+        let now = OtherLogs::ask(self.peers(), self.id()).await;
+        let suffice = now.quorum_has(before.newest().max(own));
         is_retiring.store(suffice, Ordering::SeqCst);
         suffice
     }
+}
 
-    /// The other replica, if it runs. It is asked for a pre-vote in term 0, which changes nothing.
-    async fn ask_running(&self, other: u64, broker: BrokerId) -> Option<u64> {
-        let request = VoteRequest::new(vote(0, self.replica().0, false), None);
-        let frame = PeerFrame {
-            group: Some(self.id().to_wire()),
-            target: other,
-            kind: FrameKind::PreVoteRequest.into(),
-            payload: encode_vote_request(&request),
-            ..Default::default()
-        };
-        let deadline = Instant::now() + ANSWER_DEADLINE;
-        let connection = self.peers().connection(broker, Traffic::Control);
-        let mut answer = connection.send(frame, Urgency::Now, deadline).await.ok()?;
-        answer.wait(deadline).await.ok().map(|_| other)
+/// Where the logs of the other open replicas of a group end.
+struct OtherLogs(Vec<LogEndResponse>);
+
+fn last_of(log: &LogEndResponse) -> Option<LogId> {
+    log.last_log_id.map(log_id_from_wire)
+}
+
+impl OtherLogs {
+    async fn ask(peers: &Peers, group: GroupId) -> Self {
+        let answers = peers.ask_all(group, FrameKind::LogEndRequest, Bytes::new());
+        let answers = answers.await.into_iter();
+        let logs = answers.filter_map(|(_, answer)| LogEndResponse::decode(answer.ok()?).ok());
+        Self(logs.filter(|log| log.last_log_id.is_some()).collect())
     }
+
+    fn newest(&self) -> Option<LogId> {
+        self.0.iter().filter_map(last_of).max()
+    }
+
+    /// Whether those that have `entry` are a quorum, by the members of the longest log.
+    fn quorum_has(&self, entry: Option<LogId>) -> bool {
+        let longest = self.0.iter().max_by_key(|log| last_of(log));
+        let members =
+            longest.and_then(|log| stored_membership_from_wire(log.membership.as_ref()?).ok());
+        let has_entry = |voter| {
+            self.0
+                .iter()
+                .any(|log| log.replica_id == voter && last_of(log) >= entry)
+        };
+        members.is_some_and(|members| is_quorum(&members, has_entry))
+    }
+}
+
+/// Whether a quorum keeps up with the leader while the replica here is closed.
+async fn others_keep_up(peers: &Peers, group: GroupId) -> bool {
+    let mut newest = None;
+    for _ in 0..OPENING_ROUNDS {
+        let logs = OtherLogs::ask(peers, group).await;
+        if newest.is_some() && logs.quorum_has(newest) {
+            return true;
+        }
+        newest = logs.newest();
+        tokio::time::sleep(KEEP_UP_WITHIN).await;
+    }
+    false
 }
 
 #[cfg(test)]

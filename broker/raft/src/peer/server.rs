@@ -345,7 +345,11 @@ fn accept(
         return None;
     };
     if kind == FrameKind::LogEndRequest {
+        let is_retiring = groups
+            .get(id)
+            .is_some_and(|it| it.inner.reversions.is_retiring());
         match groups.answer_log_end(id) {
+            _ if is_retiring => reply.fail(&"its replica is about to stop"),
             Ok(payload) => reply.send(payload, String::new()),
             Err(reason) => reply.fail(&reason),
         }
@@ -491,11 +495,6 @@ async fn answer(open: &OpenGroup, content: RequestContent) -> Result<Bytes, Stri
                 .await
                 .map_err(text)?;
             Ok(codec::encode_vote_response(&response))
-        }
-        RequestContent::PreVote(_)
-            if open.handle.inner.reversions.is_retiring() || open.handle.stopped().is_some() =>
-        {
-            Err("this replica is stopping".into())
         }
         RequestContent::PreVote(payload) => {
             let request = codec::decode_vote_request(payload).map_err(text)?;

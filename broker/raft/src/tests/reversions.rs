@@ -56,7 +56,7 @@ async fn lose_and_refill(cluster: &mut Cluster, at: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn s9_follower_that_loses_synced_entries_twice_is_damaged_for_good() {
+async fn s9_follower_that_loses_synced_entries_twice_is_damaged_unless_its_group_needs_it() {
     let mut cluster = Cluster::form(3).await;
     cluster.lead_on(0).await;
     lose_and_refill(&mut cluster, 2).await;
@@ -76,6 +76,31 @@ async fn s9_follower_that_loses_synced_entries_twice_is_damaged_for_good() {
         "{opened:?}"
     );
     cluster.write(100..101, 100).await;
+
+    // Another broker fails before it is replaced.
+    cluster.stop(0).await;
+    cluster.open(2).await;
+    cluster.write(101..102, 100).await;
+    cluster.restart(0).await;
+    eventually("its end again", async || cluster.handle(2).stopped()).await;
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn s9_follower_stays_while_the_other_one_runs_but_takes_no_entries() {
+    let mut cluster = Cluster::form(3).await;
+    cluster.lead_on(0).await;
+    lose_and_refill(&mut cluster, 2).await;
+    cluster.broker(1).lose_frames(|frame| frame.in_order);
+    cluster.write(100..102, 100).await;
+    lose_entry(&mut cluster, 2).await;
+    cluster.open(2).await;
+    cluster.write(102..103, 100).await;
+    // Longer than an attempt to retire.
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    assert_eq!(cluster.handle(2).stopped(), None);
+    cluster.broker(1).lose_frames(|_| false);
+    eventually("its end", async || cluster.handle(2).stopped()).await;
     cluster.stop_all().await;
 }
 
