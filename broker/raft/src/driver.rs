@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures::{FutureExt, StreamExt};
+use futures::StreamExt;
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::TransferLeaderRequest;
 use qute_proto::ids::BrokerId;
@@ -254,8 +254,11 @@ impl Driver {
             if let Some(replica) = replicas.get(self.next_heartbeat)
                 && replica.is_leader()
             {
-                // A group whose queue is full must not hold up the others.
-                tokio::task::unconstrained(replica.send_heartbeat()).now_or_never();
+                // In a task: a group that is blocked or panics must not take the driver with it.
+                let led = replica.clone();
+                self.peers.spawn(async move {
+                    let _ = tokio::time::timeout(LEASE, led.send_heartbeat()).await;
+                });
             }
         }
     }

@@ -464,8 +464,7 @@ async fn stop(id: GroupId, open: OpenGroup) {
         closed,
     } = open;
     let stopped = async {
-        // The core task's own panic, if any, was logged by openraft.
-        let _ = handle.raft().shutdown().await;
+        handle.stop_raft().await;
         drop(inbound);
         drop(handle);
         closed.cancelled().await;

@@ -205,6 +205,16 @@ impl RaftReplica {
         &self.inner.raft
     }
 
+    /// Stops Raft and waits for that.
+    ///
+    /// # Cancel safety
+    /// Safe, because a task of its own waits. If openraft's wait for its core is dropped, all later calls panic.
+    pub(super) async fn stop_raft(&self) {
+        let raft = self.raft().clone();
+        // A panic was reported where it occurred.
+        let _ = tokio::spawn(async move { raft.shutdown().await }).await;
+    }
+
     /// Runs a task until Raft stops, at most. Closing the replica waits for it, so it may hold a handle.
     pub(super) fn spawn_while_open(&self, task: impl Future<Output = ()> + Send + 'static) {
         let Some(closed) = self.inner.closed.upgrade() else {

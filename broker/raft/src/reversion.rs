@@ -194,8 +194,7 @@ impl RaftReplica {
         reversions.is_retired.store(true, Ordering::Relaxed);
         self.peers()
             .broadcast_closed(Vec::from_iter(self.led_group()));
-        // The core task's own panic, if any, was logged by openraft.
-        let _ = self.raft().shutdown().await;
+        self.stop_raft().await;
     }
 
     /// `false`: the group cannot do without this replica.

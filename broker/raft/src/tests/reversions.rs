@@ -69,6 +69,11 @@ async fn s9_follower_that_loses_synced_entries_twice_is_damaged_unless_its_group
     assert!(reason.contains("twice"), "{reason}");
 
     restart(&mut cluster, 2).await;
+    eventually("connections", async || {
+        let is_connected = |at| cluster.broker(2).peers.is_connected(cluster.broker(at).id);
+        (0..2).all(is_connected).then_some(())
+    })
+    .await;
     let state = Box::new(cluster.numbers[2].clone());
     let opened = cluster.broker(2).groups.open(cluster.spec(2), state).await;
     assert!(
