@@ -69,6 +69,8 @@ fn directory_bytes(dir: &Path) -> u64 {
         };
         bytes += match metadata.is_dir() {
             true => directory_bytes(&entry.path()),
+            // Its size is fixed.
+            false if entry.file_name() == "BALLAST" => 0,
             false => metadata.len(),
         };
     }
