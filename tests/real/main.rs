@@ -3,6 +3,7 @@
 //! | module | shows |
 //! | --- | --- |
 //! | `flights` | a real event stream through kills: nothing lost, doubled or reordered |
+//! | `housekeeping` | the same through an upgrade, retention, trims, restarts and new disks |
 //! | `bootstrap` | which brokers become a cluster, and which never do (S21) |
 //! | `identity` | wiped, copied, foreign and newer data directories (S9, S23) |
 //! | `elections` | who leads after failures, cuts and restarts (S14) |
@@ -48,6 +49,7 @@ mod disk;
 mod elections;
 mod flights;
 mod groups;
+mod housekeeping;
 mod identity;
 mod impaired;
 mod input;
@@ -70,7 +72,16 @@ mod writing;
 
 use qute_e2e::binaries::Binaries;
 
-/// The programs under test.
+/// The programs under test: those that cargo has built for the tests, unless `TEST_QUTE_PROGRAMS` names a folder with others.
 fn bins() -> Binaries {
-    qute_e2e::binaries!()
+    programs_in("TEST_QUTE_PROGRAMS").unwrap_or_else(|| qute_e2e::binaries!())
+}
+
+/// The programs in the folder that an environment variable names.
+fn programs_in(variable: &str) -> Option<Binaries> {
+    let folder = std::path::PathBuf::from(std::env::var_os(variable)?);
+    Some(Binaries {
+        broker: folder.join("qute-broker"),
+        qute: folder.join("qute"),
+    })
 }

@@ -38,18 +38,19 @@ fn wipe(cluster: &mut Cluster, place: usize) -> Result<()> {
 }
 
 #[test]
-fn s30_all_disks_are_replaced_one_after_the_other_guided_by_readyz() -> Result<()> {
+fn s30_broker_with_a_new_disk_is_ready_only_when_the_next_disk_can_go() -> Result<()> {
     let mut cluster = Cluster::start(&bins(), 3)?;
     cluster.create_topic("t", 3, 3)?;
     produce(&cluster, 300, 10)?;
-    for place in 0..3 {
-        wipe(&mut cluster, place)?;
-        cluster.start_one(place)?;
-        cluster.node(place)?.wait_ready()?;
-        let metrics = cluster.nodes[place].metrics()?;
-        let stored = metrics.sum("qute_partition_high_watermark");
-        ensure!(stored == 300.0, "b{place} is ready with {stored} records");
-    }
+    wipe(&mut cluster, 0)?;
+    cluster.start_one(0)?;
+    cluster.node(0)?.wait_ready()?;
+    let stored = cluster.nodes[0]
+        .metrics()?
+        .sum("qute_partition_high_watermark");
+    ensure!(stored == 300.0, "it is ready with {stored} records");
+    wipe(&mut cluster, 1)?;
+    cluster.create_topic("needs-the-controller", 1, 1)?;
     produce(&cluster, 1, 10)?;
     let read = cluster.qute(["consume", "t", "-o", "start", "-e"]);
     ensure!(read.run()?.ok()?.text().lines().count() == 301);

@@ -4,7 +4,6 @@
 //! know one feature level less.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -38,12 +37,8 @@ struct Release {
 }
 
 /// The programs of the previous release, if the script has built them.
-fn previous_programs() -> Option<Binaries> {
-    let folder = PathBuf::from(std::env::var_os("TEST_QUTE_PREVIOUS_RELEASE")?);
-    Some(Binaries {
-        broker: folder.join("qute-broker"),
-        qute: folder.join("qute"),
-    })
+pub(crate) fn previous_programs() -> Option<Binaries> {
+    crate::programs_in("TEST_QUTE_PREVIOUS_RELEASE")
 }
 
 fn older() -> Release {
