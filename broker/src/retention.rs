@@ -97,6 +97,8 @@ pub async fn run(cluster: Cluster, replicas: Replicas, clock: Arc<dyn Clock>) {
 /// A partition that is led here and seems to have expired records.
 struct Candidate<'a> {
     replica: &'a Replica,
+    /// The segments may end with entries that are not committed. A command of the same term is committed only after them.
+    term: u64,
     segments: Vec<SegmentInfo>,
     time: Option<&'a ConfirmedTime>,
 }
@@ -108,7 +110,7 @@ impl<'a> Candidate<'a> {
         settings: &TopicSettings,
         time: Option<&'a ConfirmedTime>,
     ) -> Option<Self> {
-        replica.serving()?;
+        let term = replica.serving()?;
         let log = replica.group().log();
         let log_start = replica.bounds().log_start;
         let mut segments = log.segments();
@@ -117,11 +119,9 @@ impl<'a> Candidate<'a> {
             log_failure(replica, replica.begin_segment().await);
             segments = log.segments();
         }
-        // Records that are not committed can be replaced by others, and must not push older ones out.
-        let committed = replica.bounds().high_watermark.0;
-        segments.retain(|segment| segment.base_offset <= committed);
         (expired_before(&segments, settings, time) > log_start).then_some(Self {
             replica,
+            term,
             segments,
             time,
         })
@@ -134,7 +134,7 @@ impl<'a> Candidate<'a> {
             return;
         };
         let start = expired_before(&self.segments, settings, self.time);
-        if start > replica.bounds().log_start {
+        if start > replica.bounds().log_start && replica.serving() == Some(self.term) {
             log_failure(replica, replica.set_log_start(start).await);
         }
     }

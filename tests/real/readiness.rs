@@ -65,11 +65,27 @@ fn s30_new_broker_at_another_address_is_not_ready_until_it_has_taken_over() -> R
     wipe(&mut cluster, 0)?;
     let new = cluster.add(None)?;
     cluster.start_one(new)?;
+    // It has a replica and is restarted, as in the middle of a takeover.
+    wait::until_true("the new broker in place of b0", wait::LONG, || {
+        let brokers = cluster.brokers()?;
+        let is = |name: &str, state: &str| {
+            brokers
+                .iter()
+                .any(|it| it["name"] == name && it["state"] == state)
+        };
+        Ok(is("b0", "dead") && is("b3", "alive"))
+    })?;
+    cluster.create_topic("other", 1, 3)?;
+    cluster.node(new)?.terminate()?;
+    cluster.start_one(new)?;
     let answer = wait::until("the new broker to join", wait::LONG, || {
         let answer = http::get(&cluster.nodes[new].http(), "/readyz")?;
         Ok((answer.status == 200 || answer.body.contains("b0")).then_some(answer))
     })?;
-    ensure!(answer.status == 503, "it is ready without any replica");
+    ensure!(
+        answer.status == 503,
+        "it is ready without the replica of b0"
+    );
     ensure!(grpc_health(&cluster.nodes[new], "")? == ServingStatus::NotServing);
     for command in [&["cluster", "info"][..], &["doctor"]] {
         let output = cluster.qute(command).run()?;

@@ -211,7 +211,7 @@ impl Cluster {
                 overview: watch::Sender::new(None),
                 reported_ends: Mutex::default(),
                 fatal: watch::Sender::new(None),
-                readiness: Readiness::default(),
+                readiness: Readiness::new(&base.store),
                 gossip: Mutex::new(None),
                 stop,
                 tasks: TaskTracker::new(),
@@ -221,6 +221,7 @@ impl Cluster {
             &cluster.inner,
             running::run(Arc::clone(&cluster.inner), base.opened, base.gossip_socket),
         );
+        spawn(&cluster.inner, cluster.inner.readiness.persist(base.store));
         Ok(cluster)
     }
 

@@ -8,24 +8,62 @@
 //! - it votes wherever the broker did whose place it takes.
 //!
 //! While all brokers are ready, any one of them can stop. A broker that is down does not make the others unready as long as they
-//! have a quorum, or load balancers would drop them all. It is computed when somebody asks; nothing runs here.
+//! have a quorum, or load balancers would drop them all. It is computed when somebody asks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use qute_log::Store;
 use qute_proto::ids::{BrokerId, PartitionId};
-use qute_raft::{RaftReplica, SyncState};
+use qute_raft::{GroupMembers, RaftReplica, SyncState};
+use tokio::sync::watch;
 
 use super::Cluster;
 use super::health::FAULTS_MAX;
 use super::reconciler::placements;
 use super::view::{ClusterView, RegisteredBroker};
 
+/// The blob of the meta log that is 1 from the first start of a data directory until the broker is first ready.
+const NEWCOMER_BLOB: &str = "newcomer";
+
 /// What readiness depends on besides the state of the cluster.
-#[derive(Default)]
 pub(super) struct Readiness {
-    was_ready: AtomicBool,
+    /// The broker has never been ready. It may have been started for any missing broker, under another name and address.
+    is_newcomer: watch::Sender<bool>,
     is_stopping: AtomicBool,
+}
+
+impl Readiness {
+    pub(super) fn new(store: &Store) -> Self {
+        let is_stored = store
+            .get_blob(NEWCOMER_BLOB)
+            .is_some_and(|blob| blob[..] == [1]);
+        Self {
+            is_newcomer: watch::Sender::new(is_stored || store.replicas().is_empty()),
+            is_stopping: AtomicBool::new(false),
+        }
+    }
+
+    /// Keeps a newcomer one across restarts.
+    pub(super) fn persist(&self, store: Store) -> impl Future<Output = ()> + use<> {
+        let mut is_newcomer = self.is_newcomer.subscribe();
+        async move {
+            if !*is_newcomer.borrow() {
+                return;
+            }
+            store_newcomer(store.clone(), true).await;
+            if is_newcomer.wait_for(|it| !it).await.is_ok() {
+                store_newcomer(store, false).await;
+            }
+        }
+    }
+}
+
+async fn store_newcomer(store: Store, is_newcomer: bool) {
+    let put = move || store.put_blob(NEWCOMER_BLOB, vec![u8::from(is_newcomer)].into());
+    if let Ok(Err(error)) = tokio::task::spawn_blocking(put).await {
+        tracing::warn!(%error, "could not store whether this broker has ever been ready");
+    }
 }
 
 impl Cluster {
@@ -71,7 +109,7 @@ impl Cluster {
         waits.extend(self.out_of_sync(&view));
         waits.extend(self.takeovers(&view));
         if waits.is_empty() {
-            inner.readiness.was_ready.store(true, Ordering::Relaxed);
+            inner.readiness.is_newcomer.send_if_modified(std::mem::take);
         }
         waits
     }
@@ -128,10 +166,15 @@ impl Cluster {
         };
         let alive = inner.peers.alive();
         let is_alive = |broker| alive.contains_key(&broker);
-        // It may have been started for any missing broker, under another name and address.
-        let is_newcomer = !inner.readiness.was_ready.load(Ordering::Relaxed)
-            && (me.boot == 1 || view.replicas_on(me.id) == 0);
+        let is_newcomer = *inner.readiness.is_newcomer.borrow();
         let mut lines = Vec::new();
+        // A failed voter is removed before its replacement is promoted, which leaves an even number.
+        if self.cluster_learner().is_some_and(|(raft, members)| {
+            let is_complete = is_settled(&members) && members.voters.len() % 2 == 1;
+            raft.replica() != me.cluster_replica && !is_complete
+        }) {
+            lines.push("its new replica of `__cluster` does not vote yet".to_owned());
+        }
         for other in view.brokers.values().filter(|it| !is_alive(it.id)) {
             let is_older =
                 !view.founding.contains(&me.id) && other.cluster_replica < me.cluster_replica;
@@ -140,7 +183,7 @@ impl Cluster {
                 continue;
             }
             let mut open = votes_to_take_over(view, other, me, is_alive);
-            if self.awaits_cluster_vote_of(other.id) {
+            if self.cluster_learner().is_some() && self.cluster_voters().contains(&other.id) {
                 open.insert(0, PartitionId::CLUSTER);
             }
             if open.is_empty() {
@@ -158,15 +201,17 @@ impl Cluster {
         lines
     }
 
-    fn awaits_cluster_vote_of(&self, missing: BrokerId) -> bool {
-        let raft = self.inner.replicas.raft(PartitionId::CLUSTER);
-        raft.is_some_and(|raft| {
-            let members = raft.members();
-            let is_settled = members.is_committed && !members.is_joint;
-            let votes = is_settled && members.voters.contains(&raft.replica());
-            !votes && raft.voting_brokers().contains(&missing)
-        })
+    /// This broker's replica of `__cluster`, unless it is a voter of a settled membership.
+    fn cluster_learner(&self) -> Option<(RaftReplica, GroupMembers)> {
+        let raft = self.inner.replicas.raft(PartitionId::CLUSTER)?;
+        let members = raft.members();
+        let votes = is_settled(&members) && members.voters.contains(&raft.replica());
+        (!votes).then_some((raft, members))
     }
+}
+
+fn is_settled(members: &GroupMembers) -> bool {
+    members.is_committed && !members.is_joint
 }
 
 /// Whether acknowledged data depend on a replica. They do not on a learner of a move, nor in a partition that is just being
