@@ -1,7 +1,12 @@
 //! Offsets and groups from outside of sessions.
 
+use std::time::{Duration, Instant};
+
 use bytes::Bytes;
+use prost::Message as _;
 use qute_proto::ids::TopicId;
+use qute_proto::internal::groups_command::Command;
+use qute_proto::internal::{ForgetTopics, GroupsCommand};
 use qute_proto::v1::{self, ErrorCode, GroupState};
 
 use super::client::{
@@ -9,7 +14,8 @@ use super::client::{
     start, topic,
 };
 use crate::broker::tests::cluster::TestCluster;
-use crate::wait::found;
+use crate::consumer_groups::replica::partition_id;
+use crate::wait::{LONG, found};
 
 fn nobody() -> (Bytes, u64) {
     (Bytes::new(), 0)
@@ -271,6 +277,30 @@ async fn offsets_of_a_group_without_members_go_after_their_retention() {
     })
     .await;
     assert_eq!(committed(&cluster, at, "g").await, [(0, 5)].into());
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn s29_entry_from_a_clock_that_was_ahead_expires_no_offsets_early() {
+    let cluster = TestCluster::start(|_, config| config.group_offsets_retention_ms = 3000).await;
+    let at = coordinator(&cluster, "g").await;
+    commit(&cluster, at, "g", nobody(), &[(0, 0, 1)]).await;
+    // The first offset expires so much earlier, which causes a sweep.
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    let committed = Instant::now();
+    let answer = commit(&cluster, at, "g", nobody(), &[(1, 0, 1)]).await;
+    assert_eq!(outcomes(&answer), [Ok(1)]);
+    let partition = partition_id(qute_proto::partition::partition_of(b"g", 16));
+    let raft = cluster.broker(at).replicas.raft(partition).unwrap();
+    let command = Some(Command::ForgetTopics(ForgetTopics::default()));
+    let command = GroupsCommand { command }.encode_to_vec().into();
+    let ahead_ms = qute_raft::wall_ms() + 3_600_000;
+    raft.command(command, ahead_ms, None, LONG).await.unwrap();
+    found("the group to go", async || {
+        describe(&cluster, at, "g").await.error
+    })
+    .await;
+    assert!(committed.elapsed() >= Duration::from_millis(2900));
     cluster.shutdown().await;
 }
 
