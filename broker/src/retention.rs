@@ -70,7 +70,7 @@ pub async fn run(cluster: Cluster, replicas: Replicas, clock: Arc<dyn Clock>) {
         for chunk in due.chunks(AT_ONCE) {
             let mut looks = Vec::new();
             for (replica, settings) in chunk {
-                looks.extend(settings.map(|it| Candidate::find(replica, it, time.as_ref())));
+                looks.extend(settings.map(|it| ExpiryCandidate::find(replica, it, time.as_ref())));
             }
             let candidates: Vec<_> = join_all(looks).await.into_iter().flatten().collect();
             if can_confirm && !candidates.is_empty() {
@@ -95,7 +95,7 @@ pub async fn run(cluster: Cluster, replicas: Replicas, clock: Arc<dyn Clock>) {
 }
 
 /// A partition that is led here and seems to have expired records.
-struct Candidate<'a> {
+struct ExpiryCandidate<'a> {
     replica: &'a Replica,
     /// The segments may end with entries that are not committed. A command of the same term is committed only after them.
     term: u64,
@@ -103,7 +103,7 @@ struct Candidate<'a> {
     time: Option<&'a ConfirmedTime>,
 }
 
-impl<'a> Candidate<'a> {
+impl<'a> ExpiryCandidate<'a> {
     /// Deletes nothing, so the `settings` need no confirmation.
     async fn find(
         replica: &'a Replica,

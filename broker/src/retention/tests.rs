@@ -27,7 +27,7 @@ async fn retain(
     current: &TopicSettings,
 ) {
     let time = broker.clock.confirmed();
-    if let Some(candidate) = Candidate::find(replica, known, time.as_ref()).await {
+    if let Some(candidate) = ExpiryCandidate::find(replica, known, time.as_ref()).await {
         let topic = replica.group().id().partition.topic;
         candidate
             .delete(&ConfirmedView::with_topic(topic, current.clone()))
