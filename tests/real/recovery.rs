@@ -191,7 +191,9 @@ fn s24_survivor_that_missed_a_new_broker_and_a_move_waits_for_the_other_one() ->
     wait_records(&cluster, 0, 100)?;
     cluster.node(0)?.terminate()?;
     cluster.add(None)?;
-    start(&mut cluster, 3..4)?;
+    // It is not ready while b0 is down.
+    cluster.start_one(3)?;
+    cluster.node(3)?.wait_says("gossip: alive")?;
     cluster.create_topic("later", 1, 3)?;
     move_to(&cluster, "b1,b0,b3")?;
     produce(&cluster, 100..1100)?;
@@ -257,7 +259,12 @@ fn wait_three_voters(cluster: &Cluster, changes: usize) -> Result<()> {
 
 #[test]
 fn s9_failed_replicas_of_the_cluster_log_are_replaced_and_vote() -> Result<()> {
-    let mut cluster = Cluster::start(&bins(), 3)?;
+    let mut cluster = Cluster::prepare(&bins(), 3)?;
+    cluster
+        .node(0)?
+        .set_wrap(&["env", "TEST_QUTE_FEATURE_LEVEL=2"]);
+    cluster.start_all()?;
+    cluster.node(0)?.set_wrap(&[]);
     cluster.create_topic(TOPIC, 1, 3)?;
     produce(&cluster, 0..100)?;
 
@@ -265,7 +272,14 @@ fn s9_failed_replicas_of_the_cluster_log_are_replaced_and_vote() -> Result<()> {
     cluster.node(0)?.terminate()?;
     let first = cluster_replicas(&cluster, 0);
     std::fs::remove_dir_all(&first[0])?;
-    start(&mut cluster, 0..1)?;
+    cluster.start_one(0)?;
+    // S25
+    cluster
+        .node(0)?
+        .wait_says("`qute cluster finalize` first")?;
+    let finalize = cluster.qute_at(&cluster.nodes[1].address(), ["cluster", "finalize"]);
+    finalize.run()?.ok()?;
+    cluster.node(0)?.wait_ready()?;
     let second = cluster_replicas(&cluster, 0);
     ensure!(second.len() == 1 && second != first, "{second:?}");
     wait_three_voters(&cluster, 1)?;

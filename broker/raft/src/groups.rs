@@ -272,6 +272,7 @@ impl RaftGroups {
                 peers: self.inner.peers.clone(),
                 contact: Contact::new(),
                 survey,
+                permits_replacements: AtomicBool::new(false),
                 preferred: Mutex::default(),
                 log_use: spec.log_use,
                 needed_from,

@@ -12,6 +12,7 @@
 //! ```
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -74,6 +75,13 @@ impl RaftGroups {
 }
 
 impl RaftReplica {
+    /// S25: lets this replica give out new ids while it leads. Older releases would take them out of the group.
+    pub fn permit_replacements(&self) {
+        self.inner
+            .permits_replacements
+            .store(true, Ordering::Relaxed);
+    }
+
     /// The broker of each member, in the newest membership that this replica knows.
     #[must_use]
     pub fn member_brokers(&self) -> BTreeMap<ReplicaId, BrokerId> {
@@ -91,9 +99,6 @@ pub(super) async fn answer(
     from: BrokerId,
     request: Bytes,
 ) -> Result<Bytes, String> {
-    if leader.id().partition != PartitionId::CLUSTER {
-        return Err("the replicas of this group are placed by the controller".to_owned());
-    }
     let oldest = decode(request)?;
     let confirmed = leader.confirm_serving(STEP_DEADLINE).await;
     confirmed.map_err(|refused| refused.to_string())?;
@@ -103,6 +108,11 @@ pub(super) async fn answer(
     match next_step(members.membership(), from, oldest)? {
         ReplacementStep::Done(replica) if is_committed => return Ok(encode(replica)),
         ReplacementStep::Done(_) | ReplacementStep::Wait => {}
+        ReplacementStep::AddLearner
+            if !leader.inner.permits_replacements.load(Ordering::Relaxed) =>
+        {
+            return Err("upgrade all brokers and run `qute cluster finalize` first".to_owned());
+        }
         ReplacementStep::AddLearner => {
             let added = leader.add_learners([(ReplicaId(oldest), from)].into(), STEP_DEADLINE);
             added.await.map_err(|refused| refused.to_string())?;

@@ -153,6 +153,7 @@ pub(super) struct Inner {
     pub(super) peers: Peers,
     pub(super) contact: Contact,
     pub(super) survey: Survey,
+    pub(super) permits_replacements: AtomicBool,
     pub(super) preferred: Mutex<PreferredLeader>,
     pub(super) log_use: LogUse,
     pub(super) needed_from: Arc<NeededFrom>,

@@ -16,6 +16,7 @@ use qute_proto::internal::{
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::features;
 use super::gossip_keys;
 use super::placement::cluster_voters;
 use super::proposer::Proposer;
@@ -54,6 +55,9 @@ pub async fn lead(
     let mut leadership = handle.watch_leadership();
     loop {
         let now = Arc::clone(&view.borrow_and_update());
+        if now.feature_level >= features::CLUSTER_REPLACEMENT {
+            handle.permit_replacements();
+        }
         let is_incomplete = leadership.current().is_local
             && !complete_cluster(&handle, set.as_ref(), &proposer, &now).await;
         let retry = async {

@@ -9,6 +9,7 @@
 //! | --- | --- |
 //! | 1 | everything up to now |
 //! | 2 | moving replicas |
+//! | 3 | replacing a failed replica of `__cluster` |
 
 use qute_proto::v1::{Error, ErrorCode};
 
@@ -16,6 +17,8 @@ use super::view::ClusterView;
 
 /// From this level on, replicas can be moved.
 pub const MOVES: u32 = 2;
+/// From this level on, a broker can get another replica of `__cluster`.
+pub const CLUSTER_REPLACEMENT: u32 = 3;
 
 /// Refuses what needs replicas to be moved.
 ///
@@ -32,7 +35,7 @@ pub fn check_moves(view: &ClusterView) -> Result<(), Error> {
 /// The highest level that this release knows.
 #[must_use]
 pub fn level_max() -> u32 {
-    const LEVEL_MAX: u32 = MOVES;
+    const LEVEL_MAX: u32 = CLUSTER_REPLACEMENT;
     // Tests run this release as a newer one. Builds for production have no such variable.
     #[cfg(debug_assertions)]
     if let Some(level) = std::env::var_os("TEST_QUTE_FEATURE_LEVEL") {
