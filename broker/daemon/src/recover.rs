@@ -47,8 +47,10 @@ impl Recover {
     }
 
     fn recover(&self) -> Result<(), RecoveryError> {
-        let plan = RecoveryPlan::new(&self.dir, &self.lost)?;
-        let plan = plan.with_survivor_count(self.survivors.unwrap_or(0));
+        let mut plan = RecoveryPlan::new(&self.dir, &self.lost)?;
+        if let Some(count) = self.survivors {
+            plan = plan.with_survivor_count(count);
+        }
         for (group, outcome) in &plan.groups {
             println!("{group}\t{}", describe(outcome));
         }

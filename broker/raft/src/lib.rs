@@ -75,6 +75,7 @@ pub use peer::{
     dial_unencrypted,
 };
 pub use proposal::{Admission, Proposal};
+pub use recovery::passed_over::{pass_over_replicas, surviving_replica};
 pub use recovery::survey::KnownReplicas;
 pub use recovery::{StoppedReplica, expect_survivors, give_up_brokers};
 pub use refused::Refused;

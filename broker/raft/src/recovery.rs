@@ -16,6 +16,7 @@
 //!
 //! Nothing that is stored changes. Replicas on lost brokers become learners, and [`Peers`](super::Peers) refuses these brokers.
 
+pub(super) mod passed_over;
 pub(super) mod survey;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -172,6 +173,8 @@ pub struct StoppedReplica {
     pub end: Offset,
     /// The index after its last log entry.
     pub next_index: u64,
+    /// The term of that entry.
+    pub last_term: u64,
     members: Membership,
 }
 
@@ -194,6 +197,9 @@ impl StoppedReplica {
         let checkpoint = log.checkpoint.map(Checkpoint::decode).transpose();
         let checkpoint = checkpoint.map_err(|error| damaged(error.to_string()))?;
         let known_end = checkpoint.as_ref().map_or(0, |it| it.next_offset.0);
+        // Each term begins with an entry that is no batch.
+        let known_term = checkpoint.as_ref().map_or(0, |it| it.last.leader_id);
+        let last_term = log.entries.last().map_or(known_term, |entry| entry.term);
         let last = log.entries.iter().rev();
         let mut last = last.filter(|entry| entry.kind == EntryKind::Membership);
         let members = match last.next() {
@@ -216,6 +222,7 @@ impl StoppedReplica {
             key,
             end: Offset(log.end_offset.unwrap_or(known_end)),
             next_index: log.next_index,
+            last_term,
             members,
         })
     }

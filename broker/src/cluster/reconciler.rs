@@ -16,13 +16,14 @@ use std::time::Duration;
 
 use futures::future::OptionFuture;
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use qute_log::ReplicaKey;
+use qute_log::{ReplicaKey, Store};
 use qute_proto::ids::{BrokerId, PartitionId};
 use qute_proto::internal::{
     InitializedPartition, PartitionsInitialized, ReplicaDeleted, ReplicasDeleted,
     cluster_command::Command,
 };
 use qute_proto::v1::Drain;
+use qute_raft::surviving_replica;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -146,6 +147,23 @@ fn keep_survivors(
     }
 }
 
+/// S24: of two replicas on this broker, the `surviving` one is open while their partition lacks a majority.
+fn open_survivors(
+    all: &mut DesiredReplicas,
+    view: &ClusterView,
+    lost: &BTreeSet<BrokerId>,
+    surviving: impl Fn(PartitionId) -> Option<ReplicaKey>,
+) {
+    for (key, spec) in &mut all.replicas {
+        let placement = view.placement(key.partition);
+        if placement.is_some_and(|it| lacks_majority(it, lost))
+            && let Some(surviving) = surviving(key.partition)
+        {
+            spec.is_superseded = *key != surviving;
+        }
+    }
+}
+
 /// Adds this broker's replica of `__cluster` once those that it replaces are gone: they share a directory and a Raft group.
 fn add_cluster_replica(
     all: &mut DesiredReplicas,
@@ -259,6 +277,7 @@ pub(super) struct Reconciler {
     pub(super) membership: watch::Receiver<Option<ClusterMembership>>,
     /// S24: the brokers that a forced recovery has given up.
     pub(super) lost: Arc<BTreeSet<BrokerId>>,
+    pub(super) store: Store,
     pub(super) replicas: Replicas,
     /// The size of a segment where the topic does not set it.
     pub(super) segment_bytes: u64,
@@ -364,7 +383,12 @@ impl Reconciler {
         };
         let first = spec.first.filter(|_| view.cluster_id.is_none());
         let stored = self.replicas.stored();
-        keep_survivors(&mut all, view, &self.lost, &stored, self.segment_bytes);
+        if !self.lost.is_empty() {
+            keep_survivors(&mut all, view, &self.lost, &stored, self.segment_bytes);
+            open_survivors(&mut all, view, &self.lost, |it| {
+                surviving_replica(&self.store, it)
+            });
+        }
         add_cluster_replica(
             &mut all,
             (cluster, ReplicaSpec { first, ..spec }),

@@ -193,3 +193,19 @@ fn s22_replica_of_the_cluster_goes_only_when_the_record_names_a_newer_one() {
     );
     assert_eq!(wanted(new, &[key(0, 1)], None), (vec![new], vec![]));
 }
+
+#[test]
+fn s24_renewed_replica_opens_again_while_its_partition_has_lost_its_majority() {
+    let mut view = view(1, true);
+    let topic = Arc::make_mut(view.topics_by_id.values_mut().next().unwrap());
+    topic.partitions[0].set_target(&[1, 2, 3].map(BrokerId), &[OWN], &mut 9);
+    let open = |lost: &[u64]| {
+        let mut all = desired(OWN, &view, SEGMENT_BYTES);
+        let lost = lost.iter().copied().map(BrokerId).collect();
+        open_survivors(&mut all, &view, &lost, |_| Some(key(0, 1)));
+        all.replicas.retain(|_, spec| !spec.is_superseded);
+        Vec::from_iter(all.replicas.into_keys())
+    };
+    assert_eq!(open(&[3, 4]), [key(0, 9)]);
+    assert_eq!(open(&[2, 3]), [key(0, 1)]);
+}

@@ -5,13 +5,14 @@
 
 pub(super) mod survivors;
 
-use std::collections::BTreeSet;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use qute_log::{ReplicaKey, StoppedStore, Store, StoreConfig};
 use qute_proto::ids::{BrokerId, Offset, PartitionId};
-use qute_raft::{OpenError, StoppedReplica, expect_survivors, give_up_brokers};
+use qute_raft::{OpenError, StoppedReplica, expect_survivors, give_up_brokers, pass_over_replicas};
 use tokio::sync::watch;
 
 use super::reconciler::placements;
@@ -82,12 +83,14 @@ pub struct RecoveryPlan {
     pub survivors: Vec<String>,
     dir: PathBuf,
     lost: BTreeSet<BrokerId>,
-    /// How many brokers are left; 0 if the operator has not said so.
-    survivor_count: u16,
+    /// How many brokers are left, if the operator has said so.
+    survivor_count: Option<u16>,
     /// The replicas on this broker that are recovered.
     recovered: Vec<ReplicaKey>,
     /// All that have a log. Their groups can lack a majority although this broker does not know it.
     readable: Vec<ReplicaKey>,
+    /// Those without a directory, and those beside which this broker has a longer log.
+    passed_over: Vec<ReplicaKey>,
 }
 
 impl RecoveryPlan {
@@ -98,7 +101,7 @@ impl RecoveryPlan {
     /// [`RecoveryError`]
     pub fn new(dir: &Path, lost: &[String]) -> Result<Self, RecoveryError> {
         let store = StoppedStore::open(dir)?;
-        let (cluster, view) = read_cluster(&store)?;
+        let view = read_view(&store)?;
         let lost = find_brokers(&view, lost)?;
         if lost.contains(&store.identity()) {
             return Err(RecoveryError::Own(store.identity()));
@@ -109,29 +112,26 @@ impl RecoveryPlan {
             survivors: survivors.map(|it| it.name.clone()).collect(),
             dir: dir.to_path_buf(),
             lost,
-            survivor_count: 0,
+            survivor_count: None,
+            passed_over: Vec::new(),
             recovered: Vec::new(),
             readable: Vec::new(),
         };
-        let brokers = view.brokers.keys().copied().collect();
-        plan.add("__cluster".to_owned(), &brokers, Ok(Some(cluster)));
-        for (partition, _, placement) in placements(&view) {
-            let placed = placement.all();
-            let brokers = placed.iter().map(|it| it.broker).collect();
-            let here = store.replicas().find(|it| {
-                let is_placed = placed.iter().any(|placed| placed.replica == it.replica);
-                it.partition == partition && is_placed
-            });
-            let here = here.map(|key| StoppedReplica::read(&store, key, None));
-            plan.add(view.name_of(partition), &brokers, here.transpose());
+        let mut here = plan.read_replicas(&store);
+        let cluster = (
+            PartitionId::CLUSTER,
+            "__cluster".to_owned(),
+            view.brokers.keys().copied().collect(),
+        );
+        let of_topics = placements(&view).map(|(partition, _, placement)| {
+            let brokers = placement.all().iter().map(|it| it.broker).collect();
+            (partition, view.name_of(partition), brokers)
+        });
+        for (partition, name, brokers) in [cluster].into_iter().chain(of_topics) {
+            let here = here.remove(&partition).transpose();
+            plan.groups
+                .push((name, outcome(&brokers, &here, &plan.lost)));
         }
-        let placed = placements(&view).flat_map(|(_, _, it)| it.all());
-        let placed: BTreeSet<_> = placed.map(|it| it.replica).collect();
-        let of_topics = store
-            .replicas()
-            .filter(|it| it.partition != PartitionId::CLUSTER);
-        let former = of_topics.filter(|it| !placed.contains(&it.replica));
-        plan.readable.extend(former);
         // This broker may have missed moves. Only with one lost broker is it sure that they changed nothing.
         let mut outcomes = plan.groups.iter().map(|(_, outcome)| outcome);
         if plan.lost.len() < 2 && outcomes.all(|it| *it == RecoveryOutcome::LeftAlone) {
@@ -140,33 +140,52 @@ impl RecoveryPlan {
         Ok(plan)
     }
 
-    /// Says how many brokers are left, this one included. It then also waits for those that joined while it was stopped.
+    /// Says how many brokers are left, this one included. It then also waits for those that joined while it was stopped. Without
+    /// this call, the number of an earlier recovery stays.
     #[must_use]
     pub fn with_survivor_count(self, survivor_count: u16) -> Self {
         Self {
-            survivor_count,
+            survivor_count: Some(survivor_count),
             ..self
         }
     }
 
-    /// Adds a group. `brokers` have its replicas, and `here` is the one on this broker.
-    fn add(
+    /// Notes what becomes of each stored replica. Returns the one that counts for each partition.
+    fn read_replicas(
         &mut self,
-        name: String,
-        brokers: &BTreeSet<BrokerId>,
-        here: Result<Option<StoppedReplica>, OpenError>,
-    ) {
-        let outcome = outcome(brokers, &here, &self.lost);
-        // An empty replica with a vote could not initialize its group.
-        if let Ok(Some(replica)) = &here
-            && replica.next_index > 0
-        {
-            self.readable.push(replica.key);
+        store: &StoppedStore,
+    ) -> BTreeMap<PartitionId, Result<StoppedReplica, OpenError>> {
+        let read = store
+            .replicas()
+            .map(|key| (key, StoppedReplica::read(store, key, None)));
+        let mut read: Vec<_> = read.collect();
+        // The longest log last. One that cannot be read may be that.
+        read.sort_by_cached_key(|(key, replica)| {
+            let end = replica
+                .as_ref()
+                .ok()
+                .map(|it| (it.last_term, it.next_index));
+            (
+                !store.is_dir_missing(key),
+                end.is_none(),
+                end,
+                Reverse(*key),
+            )
+        });
+        let mut counting = BTreeMap::new();
+        for (key, replica) in read.into_iter().rev() {
+            if store.is_dir_missing(&key) || counting.contains_key(&key.partition) {
+                self.passed_over.push(key);
+            } else if let Ok(replica) = &replica {
+                // An empty replica with a vote could not initialize its group.
+                self.readable
+                    .extend((replica.next_index > 0).then_some(key));
+                self.recovered
+                    .extend((!replica.can_elect_without(&self.lost)).then_some(key));
+            }
+            counting.entry(key.partition).or_insert(replica);
         }
-        if let (RecoveryOutcome::Recovered { .. }, Ok(Some(replica))) = (&outcome, here) {
-            self.recovered.push(replica.key);
-        }
-        self.groups.push((name, outcome));
+        counting
     }
 
     /// Has the broker do without the lost ones from its next start on. It can be repeated. Blocks on files.
@@ -175,20 +194,27 @@ impl RecoveryPlan {
     /// [`RecoveryError::Storage`]
     pub fn execute(&self) -> Result<(), RecoveryError> {
         let store = Store::open(StoreConfig::new(&self.dir))?;
-        expect_survivors(&store, self.survivor_count)?;
-        Ok(give_up_brokers(&store, &self.lost, &self.readable)?)
+        if let Some(count) = self.survivor_count {
+            expect_survivors(&store, count)?;
+        }
+        pass_over_replicas(&store, &self.passed_over)?;
+        give_up_brokers(&store, &self.lost, &self.readable)?;
+        // No leader can replace these if they have lost their ends with the journal.
+        Ok(store.accept_log_ends(&self.recovered)?)
     }
 }
 
-/// The replica of `__cluster`, and its state.
-fn read_cluster(store: &StoppedStore) -> Result<(StoppedReplica, Arc<ClusterView>), RecoveryError> {
+/// The state of `__cluster` on this broker; an empty one if the directory of its replica is missing.
+fn read_view(store: &StoppedStore) -> Result<Arc<ClusterView>, RecoveryError> {
     let mut replicas = store.replicas();
     let key = replicas.find(|it| it.partition == PartitionId::CLUSTER);
     let key = key.ok_or(RecoveryError::NoCluster)?;
     let views = watch::Sender::new(Arc::default());
-    let replica = StoppedReplica::read(store, key, Some(&mut ClusterState::new(&views)))?;
+    if !store.is_dir_missing(&key) {
+        StoppedReplica::read(store, key, Some(&mut ClusterState::new(&views)))?;
+    }
     let view = Arc::clone(&views.borrow());
-    Ok((replica, view))
+    Ok(view)
 }
 
 fn find_brokers(view: &ClusterView, named: &[String]) -> Result<BTreeSet<BrokerId>, RecoveryError> {
@@ -237,6 +263,10 @@ fn outcome(
 
 #[cfg(test)]
 mod tests {
+    use qute_log::{LogConfig, LogEntry};
+    use qute_proto::ids::{ReplicaId, TopicId};
+    use qute_raft::surviving_replica;
+
     use super::*;
 
     fn ids(ids: &[u64]) -> BTreeSet<BrokerId> {
@@ -251,6 +281,48 @@ mod tests {
         assert_eq!(of(&[1, 2, 3], &[1, 2, 3, 4]), RecoveryOutcome::Gone);
         assert_eq!(of(&[1, 2, 3, 4, 5], &[4, 5, 6]), RecoveryOutcome::LeftAlone);
         assert_eq!(of(&[1], &[2]), RecoveryOutcome::LeftAlone);
+    }
+
+    #[tokio::test]
+    async fn s24_longest_log_of_a_broker_survives_and_none_without_a_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path().join("data");
+        let partition = PartitionId {
+            topic: TopicId::random(),
+            partition: 0,
+        };
+        let key = |partition, id| ReplicaKey {
+            partition,
+            replica: ReplicaId(id),
+        };
+        let store = Store::open(StoreConfig::new(&dir)).unwrap();
+        store
+            .create_log(key(PartitionId::CLUSTER, 2), LogConfig::default())
+            .unwrap();
+        for (id, term, entries) in [(1, 1, 5), (2, 2, 3), (3, 2, 2)] {
+            let log = store
+                .create_log(key(partition, id), LogConfig::default())
+                .unwrap();
+            let entry = |index| LogEntry {
+                term,
+                index,
+                ..LogEntry::command("x".into(), 1)
+            };
+            log.append((0..entries).map(entry).collect::<Vec<_>>(), |_| {})
+                .unwrap();
+            log.sync().await.unwrap();
+        }
+        store.shutdown().await;
+        std::fs::remove_dir_all(dir.join("topics").join(TopicId::CLUSTER.to_string())).unwrap();
+
+        let plan = RecoveryPlan::new(&dir, &["7".to_owned(), "8".to_owned()]).unwrap();
+        plan.execute().unwrap();
+        let store = Store::open(StoreConfig::new(&dir)).unwrap();
+        assert_eq!(
+            surviving_replica(&store, partition),
+            Some(key(partition, 2))
+        );
+        assert_eq!(surviving_replica(&store, PartitionId::CLUSTER), None);
     }
 
     #[test]

@@ -140,6 +140,7 @@ fn start_reconciler(inner: &Arc<Inner>, membership: &ClusterMembership) -> Repli
         own: inner.me_id(),
         cluster: (key, spec),
         membership: inner.bootstrap.membership(),
+        store: inner.groups.store().clone(),
         lost: inner.peers.lost_brokers(),
         replicas: inner.replicas.clone(),
         segment_bytes: inner.segment_bytes,

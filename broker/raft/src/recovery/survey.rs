@@ -16,6 +16,7 @@ use qute_log::Store;
 use qute_proto::ids::{BrokerId, PartitionId, ReplicaId};
 use qute_proto::internal::{FrameKind, LogEndResponse};
 
+use super::passed_over::surviving_replica;
 use super::{Recovery, has_quorum, is_forced, is_left, survivors_min};
 use crate::codec;
 use crate::groups::{GroupSpec, RaftGroups};
@@ -23,6 +24,9 @@ use crate::log_store::log_id_at;
 use crate::peer::Peers;
 use crate::replica::RaftReplica;
 use crate::types::{GroupId, LogId, Membership};
+
+/// In place of a replica id: all replicas of the group on that broker are passed over.
+const PASSED_OVER: u64 = u64::MAX;
 
 /// Where the cluster has replicas of a partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -37,8 +41,7 @@ type Locate = Box<dyn Fn(PartitionId) -> Option<KnownReplicas> + Send + Sync>;
 
 /// What the surveys of all replicas of a broker share.
 pub(crate) struct Surveys {
-    /// How many brokers are left, this one included, if the operator has said so.
-    survivors_min: usize,
+    store: Store,
     locate: OnceLock<Locate>,
     /// Members whose brokers have answered that they do not have them.
     deleted: Mutex<BTreeMap<GroupId, BTreeSet<u64>>>,
@@ -47,10 +50,30 @@ pub(crate) struct Surveys {
 impl Surveys {
     pub(crate) fn new(store: &Store) -> Arc<Self> {
         Arc::new(Self {
-            survivors_min: survivors_min(store),
+            store: store.clone(),
             locate: OnceLock::new(),
             deleted: Mutex::default(),
         })
+    }
+
+    /// What this broker answers about a group. A log that is not open can be the longest one.
+    fn log_end(&self, group: GroupId, open: Option<&RaftReplica>) -> Result<LogEnd, String> {
+        let surviving = surviving_replica(&self.store, group.partition).map(|key| key.replica);
+        if let Some(replica) = surviving
+            && open.map(RaftReplica::replica) != surviving
+        {
+            return Err(format!(
+                "its replica {replica} is not open; if it is damaged, see `qute-broker truncate`"
+            ));
+        }
+        Ok(open.map(LogEnd::of).unwrap_or_else(|| {
+            let stored = self.store.replicas();
+            let has_one = stored.iter().any(|key| key.partition == group.partition);
+            LogEnd {
+                replica: if has_one { PASSED_OVER } else { 0 },
+                ..LogEnd::default()
+            }
+        }))
     }
 
     /// What a replica needs that opens.
@@ -84,7 +107,7 @@ impl Survey {
         self.stopped.get().cloned()
     }
 
-    /// Whether the replica may stand for election. Asks nobody unless its group lacks a majority after a forced recovery.
+    /// Whether the replica may stand for election. Asks nobody unless its group lacks a voter after a forced recovery.
     pub(crate) async fn permits_election(&self, replica: &RaftReplica) -> bool {
         if replica.peers().lost_brokers().is_empty() {
             return true;
@@ -127,7 +150,7 @@ impl Survey {
         if candidate.own.members.voter_ids().next().is_none() {
             return SurveyResult::Wait("it knows no members yet".to_owned());
         }
-        if !candidate.needs_survey() {
+        if !candidate.needs_survey() || !(is_current || is_forced(&candidate.own.members)) {
             return SurveyResult::Stand;
         }
         if !is_current {
@@ -135,18 +158,21 @@ impl Survey {
                 "this broker's copy of `__cluster` is not current".to_owned(),
             );
         }
-        let alive = peers.alive();
+        candidate.known.brokers.insert(peers.identity().broker);
         // Nothing current lists the brokers of `__cluster` itself.
         if group.partition == PartitionId::CLUSTER {
-            candidate.known.brokers.extend(alive.keys());
-            candidate.survivors_min = self.shared.survivors_min;
+            candidate.known.brokers.extend(peers.alive().keys());
+            candidate.survivors_min = survivors_min(&self.shared.store);
         }
         let answers = peers.ask_all(group, FrameKind::LogEndRequest, Bytes::new());
         let answers = answers.await.into_iter();
         let mut answers: LogEnds = answers
             .map(|(broker, answer)| (broker, answer.and_then(LogEnd::decode)))
             .collect();
-        answers.insert(peers.identity().broker, Ok(candidate.own.clone()));
+        answers.insert(
+            peers.identity().broker,
+            self.shared.log_end(group, Some(replica)),
+        );
         candidate.verdict(&answers)
     }
 }
@@ -225,7 +251,7 @@ impl Survivor {
     fn needs_survey(&self) -> bool {
         let members = &self.own.members;
         let may_vote = |id| is_left(members, id, &self.lost) && self.is_listed(id) != Some(false);
-        is_forced(members) || !has_quorum(members, may_vote)
+        is_forced(members) || !members.voter_ids().all(may_vote)
     }
 
     fn verdict(&self, answers: &LogEnds) -> SurveyResult {
@@ -253,7 +279,7 @@ impl Survivor {
             return false;
         };
         // A broker without a replica can be about to create it.
-        let is_awaited = self.is_listed(member).unwrap_or(answer.replica == 0);
+        let is_awaited = answer.replica == 0 && self.is_listed(member) != Some(false);
         answer.replica != member && !is_awaited
     }
 
@@ -278,7 +304,7 @@ impl Survivor {
             return Some(format!("broker {broker} may have a longer log: {reason}"));
         }
         let (answered, all) = (ends.count(), self.survivors_min);
-        (answered < all).then(|| format!("only {answered} of {all} survivors have answered"))
+        (answered < all).then(|| format!("only {answered} of {all} survivors have answered (`qute-broker recover --survivors`)"))
     }
 
     fn yields_to(&self, other: &LogEnd, is_there: impl Fn(u64) -> bool) -> bool {
@@ -305,16 +331,10 @@ impl RaftGroups {
         self.surveys().locate.get_or_init(|| Box::new(locate));
     }
 
-    /// LogEnds a survey. A log that is not open can be the longest one.
+    /// LogEnds a survey.
     pub(crate) fn answer_log_end(&self, group: GroupId) -> Result<Bytes, String> {
-        if let Some(replica) = self.get(group) {
-            return Ok(LogEnd::of(&replica).encode());
-        }
-        let stored = self.store().replicas();
-        match stored.iter().any(|key| key.partition == group.partition) {
-            true => Err("its replica is not open".to_owned()),
-            false => Ok(LogEnd::default().encode()),
-        }
+        let end = self.surveys().log_end(group, self.get(group).as_ref())?;
+        Ok(end.encode())
     }
 }
 

@@ -83,7 +83,6 @@ fn voter_counts_as_deleted_only_if_the_cluster_and_its_broker_say_so() {
     let own = end(1, 5, &[&[1, 2, 9]]);
     let mut answers = answers(&[&own]);
     let mut candidate = candidate(&own);
-    assert!(!candidate.needs_survey());
     candidate.known.replicas = Some([1, 8, 9].map(ReplicaId).into());
     assert!(candidate.needs_survey());
     assert_eq!(candidate.verdict(&answers), SurveyResult::Stand);
@@ -94,4 +93,9 @@ fn voter_counts_as_deleted_only_if_the_cluster_and_its_broker_say_so() {
     );
     candidate.known.replicas = Some([1, 2, 9].map(ReplicaId).into());
     assert_eq!(candidate.verdict(&answers), SurveyResult::Stand);
+}
+
+#[test]
+fn group_with_all_its_voters_asks_nobody() {
+    assert!(!candidate(&end(1, 5, &[&[1, 2, 3]])).needs_survey());
 }

@@ -238,3 +238,37 @@ async fn s24_former_voter_present_voter_and_learner_agree_in_any_order_of_starti
         join_all(runs.map(|order| keeps_all_records(&[1, 2, 3], LogUse::Records, order))).await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn s24_voter_that_is_passed_over_is_not_waited_for() {
+    let mut cluster = with_stale_voter(4, &[0, 1, 3], LogUse::Records).await;
+    let broker = Broker::start(cluster.dir(0), cluster.cluster).await;
+    assert!(broker.groups.answer_log_end(cluster.group).is_err());
+    pass_over_replicas(&broker.store, &broker.store.replicas()).unwrap();
+    cluster.brokers[0] = Some(broker);
+    cluster.restart(3).await;
+    eventually("the wish to open again", async || {
+        cluster.handle(3).stopped()
+    })
+    .await;
+    cluster.broker(3).groups.close(cluster.group).await;
+    cluster.open(3).await;
+    cluster.propose(&cluster.leader().await.1, 20..30, 8).await;
+    cluster.converged(&range(0..30)).await;
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn s24_new_replica_does_not_speak_for_a_longer_one_on_its_broker() {
+    let mut cluster = with_stale_voter(3, &[0, 1, 2], LogUse::Records).await;
+    let broker = Broker::start(cluster.dir(0), cluster.cluster).await;
+    let (groups, store) = (broker.groups.clone(), broker.store.clone());
+    cluster.brokers[0] = Some(broker);
+    let old = store.replicas();
+    let state = Box::new(cluster.numbers[0].clone());
+    groups.open(cluster.spec(8), state).await.unwrap();
+    assert!(groups.answer_log_end(cluster.group).is_err());
+    pass_over_replicas(&store, &old).unwrap();
+    assert!(groups.answer_log_end(cluster.group).is_ok());
+    cluster.stop_all().await;
+}
