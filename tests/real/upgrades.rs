@@ -1,7 +1,7 @@
 //! Two releases in one cluster, upgrades and downgrades (S25).
 //!
 //! `tests/mixed-releases` runs this with the programs of the previous release. Otherwise the older release is this one, told to
-//! know one feature level less.
+//! know only feature level 1.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -60,7 +60,7 @@ fn newer() -> Release {
     Release {
         programs: bins(),
         wrap: &[],
-        level: 2,
+        level: 3,
     }
 }
 
@@ -231,10 +231,12 @@ fn stop_and_compare(cluster: &mut Cluster, records: u64) -> Result<()> {
 fn finalize(cluster: &mut Cluster, older: &Release, newer: &Release) -> Result<()> {
     // What the older release does not know is off until somebody switches it on.
     let moved = ["partition", "move", TOPIC, "0", "--to", "b2,b1,b0"];
-    let refused = cluster.qute(moved).run()?.expect(1)?;
-    refused.says("`qute cluster finalize`")?;
+    if older.level == 1 {
+        let refused = cluster.qute(moved).run()?.expect(1)?;
+        refused.says("`qute cluster finalize`")?;
+    }
     let finalized = cluster.qute(["cluster", "finalize"]).run()?.ok()?;
-    finalized.says("feature level 2")?;
+    finalized.says("feature level 3")?;
     cluster.qute(moved).run()?.ok()?;
 
     // There is no way back.
@@ -265,9 +267,7 @@ fn s25_upgrade_downgrade_upgrade_and_finalize() -> Result<()> {
     restart_as(&mut cluster, &newer, &load)?;
 
     ensure!(levels(&cluster)? == [older.level, newer.level]);
-    if older.level < newer.level {
-        finalize(&mut cluster, &older, &newer)?;
-    }
+    finalize(&mut cluster, &older, &newer)?;
 
     let records = load.end()?;
     stop_and_compare(&mut cluster, records)
