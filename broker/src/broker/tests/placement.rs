@@ -328,3 +328,23 @@ async fn s22_no_replica_is_deleted_in_favour_of_a_damaged_one() {
     assert!((0..3).all(|at| raft(&cluster, at, "t").is_some()));
     cluster.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replica_that_was_closed_for_its_successor_votes_again_when_another_one_dies() {
+    let mut cluster = with_records(10_000).await;
+    damage_for_good(&mut cluster, 0).await;
+    let (dying, open) = (leader(&cluster, "t").await.max(1), || {
+        raft(&cluster, 0, "t").map(|it| it.replica())
+    });
+    let damaged = open();
+    until("the damaged replica to close", || open() != damaged).await;
+    cluster.abort(dying).await;
+    found("a leader with a quorum", async || {
+        let leading = raft(&cluster, leader(&cluster, "t").await, "t")?;
+        leading.confirm(LONG / 60).await.ok()
+    })
+    .await;
+    cluster.restart(dying).await;
+    until_renewed(&cluster, 0).await;
+    cluster.shutdown().await;
+}

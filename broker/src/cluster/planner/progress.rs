@@ -16,7 +16,10 @@ use super::plan::PlannedMove;
 
 /// A move that has made no progress for so long gives way to others.
 const STALLED_AFTER: Duration = Duration::from_secs(30);
-/// After this time it is cancelled.
+/// Copies take turns within `copy_bytes_per_second`, so that time is at least this long for each one that has begun.
+/// Otherwise slow copies would give way to more copies, and get slower still.
+const TURN_OF_A_COPY: Duration = Duration::from_secs(8);
+/// A move that has made no progress for so long is cancelled.
 const CANCELLED_AFTER: Duration = Duration::from_secs(600);
 /// The same if a broker of the target is out of reach.
 const ABANDONED_AFTER: Duration = Duration::from_secs(60);
@@ -98,8 +101,16 @@ impl Progress {
     }
 
     pub(super) fn stalled(&self, now: Instant) -> BTreeSet<PartitionId> {
+        let copying = self
+            .stages
+            .values()
+            .filter(|(it, _)| it.has_leader && it.copied_bytes > Some(0));
+        let limit = copying
+            .map(|_| TURN_OF_A_COPY)
+            .sum::<Duration>()
+            .max(STALLED_AFTER);
         let stages = self.stages.iter();
-        let stalled = stages.filter(|(_, (_, since))| now >= *since + STALLED_AFTER);
+        let stalled = stages.filter(|(_, (_, since))| now >= *since + limit);
         stalled.map(|(partition, _)| *partition).collect()
     }
 
@@ -233,6 +244,24 @@ mod tests {
             only_stalled,
             "cancelled"
         );
+    }
+
+    #[test]
+    fn copies_that_take_turns_are_given_more_time() {
+        let (began, mut progress) = (Instant::now(), Progress::default());
+        let stage = Stage {
+            version: 2,
+            has_leader: true,
+            copied_bytes: Some(1),
+        };
+        for partition in 0..16 {
+            let topic = TopicId::GROUPS;
+            progress
+                .stages
+                .insert(PartitionId { topic, partition }, (stage, began));
+        }
+        assert_eq!(progress.stalled(began + 15 * TURN_OF_A_COPY).len(), 0);
+        assert_eq!(progress.stalled(began + 16 * TURN_OF_A_COPY).len(), 16);
     }
 
     #[test]
