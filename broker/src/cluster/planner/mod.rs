@@ -191,7 +191,8 @@ impl Planner {
         };
         if view.feature_level >= features::MOVES {
             overview.waits = self.contacts.waits(&view, &overview.brokers, now);
-            voters::change(&self.raft, &view, &overview.brokers).await;
+            let crowded = voters::change(&self.raft, &view, &overview.brokers).await;
+            overview.waits.extend(crowded);
             self.drain_given_up(&view).await;
             self.remove_replaced(&view, &overview.brokers).await;
             self.cancel_stalled(&view, &overview, now).await;

@@ -63,6 +63,16 @@ impl Reports {
         leaderless.map(|(partition, ..)| partition).collect()
     }
 
+    /// Whether most replicas are dead or have failed, and none reports a quorum all the same, as it can during a move or after
+    /// a forced recovery.
+    fn lacks_quorum(&self, placement: &Placement, is_alive: impl Fn(BrokerId) -> bool) -> bool {
+        let report = |it: &PlacedReplica| self.replicas.get(&it.replica);
+        let is_gone =
+            |it: &&PlacedReplica| !is_alive(it.broker) || report(it).is_some_and(|it| it.failed);
+        placement.replicas.iter().filter(is_gone).count() * 2 > placement.replicas.len()
+            && !placement.all().iter().filter_map(report).any(|it| it.leads)
+    }
+
     fn bytes(&self, replica: ReplicaId) -> u64 {
         self.replicas.get(&replica).map_or(0, |it| it.bytes)
     }
@@ -115,7 +125,8 @@ impl Troubles {
                 topic: String::new(),
                 partition: partition.partition,
                 since_ms: known.get(&partition).copied().unwrap_or(now_ms),
-                leaderless: !leader.is_some_and(is_alive),
+                leaderless: !leader.is_some_and(is_alive)
+                    || reports.lacks_quorum(placement, is_alive),
                 behind: reports.behind(placement, is_alive),
                 copies: reports.copies(placement),
             };
@@ -134,5 +145,26 @@ impl Troubles {
             });
         }
         statuses
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn partition_lacks_a_quorum_if_most_replicas_are_gone_and_none_reports_one() {
+        let replica = |id| PlacedReplica {
+            replica: ReplicaId(id),
+            broker: BrokerId(id),
+        };
+        let placement = Placement::new((1..=3).map(replica).collect());
+        let mut reports = Reports::default();
+        assert!(!reports.lacks_quorum(&placement, |id| id.0 != 3));
+        assert!(reports.lacks_quorum(&placement, |id| id.0 == 1));
+        reports.replicas.entry(ReplicaId(2)).or_default().failed = true;
+        assert!(reports.lacks_quorum(&placement, |id| id.0 != 3));
+        reports.replicas.entry(ReplicaId(1)).or_default().leads = true;
+        assert!(!reports.lacks_quorum(&placement, |id| id.0 == 1));
     }
 }
