@@ -79,11 +79,15 @@ pub(crate) fn controller(cluster: &Cluster) -> Result<usize> {
 
 /// How often each broker has begun this step.
 fn begun(cluster: &Cluster, step: &str) -> Result<Vec<usize>> {
-    let step = format!("step={step}");
-    let logs = cluster
-        .nodes
-        .iter()
-        .map(|node| Ok(node.log()?.matches(&step).count()));
+    let mut lines = vec![format!("step={step}")];
+    if step == "TransferLeadership" {
+        // A replica that stays is the preferred leader, and can get the leadership before that step.
+        lines.push("leadership went to the preferred replica".to_owned());
+    }
+    let logs = cluster.nodes.iter().map(|node| {
+        let log = node.log()?;
+        Ok(lines.iter().map(|line| log.matches(line).count()).sum())
+    });
     logs.collect()
 }
 

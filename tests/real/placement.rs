@@ -317,7 +317,8 @@ fn rebalance_spreads_topics_and_groups_over_new_racks() -> Result<()> {
     let warns = || Ok(info(&cluster)?["waits"].to_string().contains(warning));
     wait::until_true("a warning of `cluster info`", wait::LONG, warns)?;
     wait::until_true("a warning of `doctor`", wait::LONG, || {
-        Ok(cluster.qute(["doctor"]).run()?.text().contains(warning))
+        let doctor = cluster.qute(["doctor", "--output", "json"]);
+        Ok(doctor.run()?.text().contains(warning))
     })?;
 
     let rebalance = cluster.qute(["cluster", "rebalance", "--execute"]);
