@@ -400,6 +400,9 @@ fn no_replica_fills_a_disk_beyond_80_percent() -> Result<()> {
         .run_with(records.as_bytes())?
         .ok()?;
     move_to("b1")?.says("the disk of b1")?;
+    // `__groups` is the exception: it needs all three brokers.
+    let consume = cluster.qute(["consume", TOPIC, "-g", "g", "-e", "-f", r"%o\n"]);
+    ensure!(consume.run()?.ok()?.text().lines().count() == 170);
     cluster.stop()
 }
 

@@ -119,6 +119,11 @@ impl Admission<'_> {
         })
     }
 
+    /// Admits replicas on disks that are beyond their limit, too.
+    pub(super) fn ignore_disks(&mut self) {
+        self.rooms.values_mut().for_each(Room::ignore_disk);
+    }
+
     /// Takes the room for a copy of a partition on a broker.
     pub(super) fn take(
         &mut self,

@@ -130,6 +130,11 @@ impl Room {
         self.replicas > 0 && bytes < self.bytes
     }
 
+    /// Leaves only the limit for the number of replicas.
+    pub fn ignore_disk(&mut self) {
+        self.bytes = u64::MAX;
+    }
+
     /// Counts a new replica of this size.
     pub fn take(&mut self, bytes: u64) {
         self.replicas = self.replicas.saturating_sub(1);

@@ -16,6 +16,7 @@ use qute_proto::topic::GROUPS_NAME;
 use qute_proto::v1::{self, ErrorCode};
 use tokio::time::{Instant, timeout_at};
 
+use super::admission::Admission;
 use super::facade::Inner;
 use super::placement;
 use super::settings;
@@ -59,7 +60,7 @@ pub(super) async fn ensure(inner: &Inner, timeout: Duration) -> Result<u64, v1::
         };
         let is_final = matches!(
             failure.code(),
-            ErrorCode::InvalidArgument | ErrorCode::NotEnoughBrokers | ErrorCode::StorageFull
+            ErrorCode::InvalidArgument | ErrorCode::NotEnoughBrokers
         );
         if is_final || Instant::now() + RETRY_PAUSE >= end {
             return Err(failure);
@@ -98,7 +99,8 @@ async fn attempt(inner: &Inner, end: Instant) -> Result<u64, v1::Error> {
 ///
 /// The number of replicas is automatic, as for other topics. If too few brokers are alive, a broker that is down
 /// gets a replica as well: a majority is enough to begin, and otherwise the loss of one broker would keep all
-/// groups from starting.
+/// groups from starting. So does one whose disk is beyond 80%: the topic is small, and records have to be consumed
+/// before they can be trimmed.
 ///
 /// # Errors
 /// `NOT_LEADER`, `NOT_READY`, or a refusal by the state machine.
@@ -106,7 +108,7 @@ async fn attempt(inner: &Inner, end: Instant) -> Result<u64, v1::Error> {
 /// # Cancel safety
 /// The topic may have been created although the call was dropped.
 pub(super) async fn create_here(inner: &Inner) -> Result<u64, v1::Error> {
-    let admission = inner.admit().await?;
+    let mut admission = inner.admit().await?;
     let now = Arc::clone(&admission.view);
     if let Some(index) = index_with_groups(&now) {
         return Ok(index);
@@ -117,9 +119,15 @@ pub(super) async fn create_here(inner: &Inner) -> Result<u64, v1::Error> {
     }
     let replicas = placement::automatic_replicas(placement::members(&now));
     let partitions = now.groups_partitions;
-    let placed = admission
-        .place(GROUPS_NAME, partitions, replicas, |id| inner.is_alive(id))
-        .or_else(|_| admission.place(GROUPS_NAME, partitions, replicas, |_| true))?;
+    let place = |admission: &Admission<'_>| {
+        admission
+            .place(GROUPS_NAME, partitions, replicas, |id| inner.is_alive(id))
+            .or_else(|_| admission.place(GROUPS_NAME, partitions, replicas, |_| true))
+    };
+    let placed = place(&admission).or_else(|_| {
+        admission.ignore_disks();
+        place(&admission)
+    })?;
     let config = HashMap::from([("segment_bytes".to_owned(), SEGMENT_BYTES.to_string())]);
     let config = settings::normalize(&config)
         .map_err(|problem| v1::Error::new(ErrorCode::Internal, problem.to_string()))?;
