@@ -203,12 +203,12 @@ impl Planner {
 
     async fn ask_for_reports(&mut self, view: &ClusterView) {
         let all: Vec<BrokerId> = view.brokers.keys().copied().collect();
-        let request = ReportRequest::default();
+        let (request, asked_at) = (ReportRequest::default(), Instant::now());
         let reports = self
             .inner
             .ask_for_reports(view, &all, request, REPORT_DEADLINE)
             .await;
-        self.reports.update(view, reports);
+        self.reports.update(view, reports, asked_at);
         self.bytes = Arc::new(capacity::sizes(self.reports.replicas.values()));
     }
 
@@ -289,7 +289,7 @@ impl Planner {
             }
             self.set_targets(planned.moves).await;
         }
-        self.is_balancing = planned.is_balancing || (self.is_balancing && planned.is_moving);
+        self.is_balancing = planned.is_balancing;
         overview.waits.extend(planned.waits);
     }
 

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use qute_proto::ids::{BrokerId, PartitionId, ReplicaId};
 use qute_proto::internal::{ReplicaReport, ReportResponse};
 use qute_proto::v1::{BrokerState, PartitionStatus, ReplicaCopy};
+use tokio::time::Instant;
 
 use super::super::capacity::Capacities;
 use super::super::reconciler::placements;
@@ -21,18 +22,27 @@ pub(super) struct Reports {
     pub(super) brokers: BTreeMap<BrokerId, ReportResponse>,
     pub(super) replicas: BTreeMap<ReplicaId, ReplicaReport>,
     pub(super) capacities: Capacities,
+    /// When each broker was asked for its last report.
+    pub(super) asked_at: BTreeMap<BrokerId, Instant>,
 }
 
 impl Reports {
     /// Takes new reports. Those of brokers that did not answer stay.
-    pub(super) fn update(&mut self, view: &ClusterView, reports: Vec<(BrokerId, ReportResponse)>) {
+    pub(super) fn update(
+        &mut self,
+        view: &ClusterView,
+        reports: Vec<(BrokerId, ReportResponse)>,
+        asked_at: Instant,
+    ) {
         for (broker, mut report) in reports {
             self.capacities.0.insert(broker, (&report).into());
             let replicas = std::mem::take(&mut report.replicas).into_iter();
             self.replicas
                 .extend(replicas.map(|it| (ReplicaId(it.replica_id), it)));
+            self.asked_at.insert(broker, asked_at);
             self.brokers.insert(broker, report);
         }
+        self.asked_at.retain(|id, _| view.brokers.contains_key(id));
         self.brokers.retain(|id, _| view.brokers.contains_key(id));
         let placed = placements(view).flat_map(|(_, _, it)| it.all());
         let placed: BTreeSet<_> = placed.map(|it| it.replica).collect();

@@ -105,8 +105,6 @@ pub struct PlacementPlan {
     pub waits: Vec<String>,
     /// Replicas are being spread evenly, and more moves follow.
     pub is_balancing: bool,
-    /// Moves are under way that are not stuck.
-    pub is_moving: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -149,6 +147,8 @@ struct Planning<'a> {
 #[must_use]
 pub fn plan(situation: Situation<'_>) -> PlacementPlan {
     let mut planning = Planning::new(situation);
+    // Only earlier moves count. After a move by bytes, evening out the numbers again would undo it.
+    planning.plan.is_balancing = situation.balance == Balance::UntilEven && planning.moving > 0;
     planning.check_racks();
     if let Some(wait) = network_fault(&situation) {
         planning.plan.waits.push(wait);
@@ -284,7 +284,6 @@ impl<'a> Planning<'a> {
                 _ => format!("{count} partitions, such as {example}, have {what}"),
             });
         }
-        self.plan.is_moving = self.moving > 0;
         self.plan
     }
 

@@ -23,6 +23,8 @@ const TURN_OF_A_COPY: Duration = Duration::from_secs(8);
 const CANCELLED_AFTER: Duration = Duration::from_secs(600);
 /// The same if a broker of the target is out of reach.
 const ABANDONED_AFTER: Duration = Duration::from_secs(60);
+/// A renewal without a leader is cancelled after this time, which is enough for an election.
+const LEADERLESS_FOR: Duration = Duration::from_secs(3);
 /// The partition is then left alone for so long, doubled each time.
 const POSTPONED_FOR: Duration = Duration::from_secs(600);
 const POSTPONED_MAX: Duration = Duration::from_secs(7200);
@@ -74,7 +76,11 @@ impl Progress {
             let since = unchanged.map_or(now, |(_, since)| *since);
             self.stages.insert(partition, (stage, since));
             let limit = time_limit(placement, stage.has_leader, reports, &is_alive);
-            if limit.is_none_or(|limit| now.duration_since(since) < limit) {
+            let known_until = match stage.has_leader {
+                true => now,
+                false => known_until(placement, reports, now).unwrap_or(since),
+            };
+            if limit.is_none_or(|limit| known_until < since + limit) {
                 continue;
             }
             // Otherwise a broker is missing, and another one can take the replica at once.
@@ -120,6 +126,17 @@ impl Progress {
     }
 }
 
+/// Up to when it is known that a move without a leader may be cancelled. Cancelling a renewal closes the new replica, so its broker has to have
+/// reported that it does not vote. `None`: it has not.
+fn known_until(placement: &Placement, reports: &Reports, now: Instant) -> Option<Instant> {
+    let target = placement.target.iter();
+    let mut renewed = target.filter(|it| placement.replica_on(it.broker) != Some(**it));
+    renewed.try_fold(now, |until, it| {
+        reports.replicas.get(&it.replica)?;
+        Some(until.min(*reports.asked_at.get(&it.broker)?))
+    })
+}
+
 /// After how long without progress a move is cancelled. `None`: never.
 fn time_limit(
     placement: &Placement,
@@ -128,12 +145,12 @@ fn time_limit(
     is_alive: impl Fn(BrokerId) -> bool,
 ) -> Option<Duration> {
     let report = |it: &PlacedReplica| reports.replicas.get(&it.replica);
-    let (staying, new): (Vec<_>, Vec<_>) = placement
+    let (staying, new): (Vec<&PlacedReplica>, Vec<_>) = placement
         .target
         .iter()
         .partition(|it| placement.replicas.contains(it));
     if placement.target == placement.replicas
-        || new.into_iter().filter_map(report).any(|it| it.votes)
+        || new.iter().copied().filter_map(report).any(|it| it.votes)
     {
         return None;
     }
@@ -141,7 +158,13 @@ fn time_limit(
         // The replica that was closed for its successor is opened again, because the quorum needs it.
         let runs = |it: &PlacedReplica| is_alive(it.broker) && report(it).is_none_or(|it| it.open);
         let is_needed = placement.is_renewing() && !staying.into_iter().all(runs);
-        return is_needed.then_some(Duration::ZERO);
+        // A new replica that is being opened does not know yet whether it votes.
+        let is_known = new.into_iter().all(runs);
+        return is_needed.then_some(if is_known {
+            LEADERLESS_FOR
+        } else {
+            ABANDONED_AFTER
+        });
     }
     match placement.target.iter().all(|it| is_alive(it.broker)) {
         true => Some(CANCELLED_AFTER),
@@ -190,7 +213,9 @@ mod tests {
         let (mut progress, mut reports) = (Progress::default(), Reports::default());
         let (began, mut stalled) = (Instant::now(), None);
         for second in 0..1000 {
-            for replica_id in 1..=5 {
+            for replica_id in (1..=5).filter(|_| second % 5 == 0) {
+                let asked_at = began + Duration::from_secs(second);
+                reports.asked_at.insert(BrokerId(replica_id), asked_at);
                 let mut it = ReplicaReport {
                     replica_id,
                     open: true,
@@ -265,9 +290,13 @@ mod tests {
     }
 
     #[test]
-    fn renewal_is_cancelled_at_once_if_the_quorum_needs_the_old_replica() {
+    fn renewal_is_cancelled_if_a_fresh_report_shows_that_the_quorum_needs_the_old_replica() {
         let renewed = [BrokerId(3)];
-        assert_eq!(follow([1, 2, 3], &renewed, 1, |_, _| {}).1, Some(0));
+        assert_eq!(follow([1, 2, 3], &renewed, 1, |_, _| {}).1, Some(5));
+        let was_promoted = |second, it: &mut ReplicaReport| it.votes = second > 0;
+        assert_eq!(follow([1, 2, 3], &renewed, 1, was_promoted).1, None);
+        let opens = |_, it: &mut ReplicaReport| it.open = it.replica_id != 4;
+        assert_eq!(follow([1, 2, 3], &renewed, 1, opens).1, Some(60));
         assert_eq!(
             follow([1, 2, 3], &renewed, 1, |_, it| it.votes = true).1,
             None

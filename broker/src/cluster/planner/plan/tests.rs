@@ -544,6 +544,20 @@ fn moves_share_the_room_of_a_disk_whatever_their_reason() {
     }
 }
 
+#[test]
+fn evening_out_numbers_goes_on_during_its_moves_and_ends_before_a_move_by_bytes() {
+    let mut example = Example::new(2);
+    example.topic(Some(1), &[&[1], &[1], &[2], &[2]]);
+    example
+        .bytes
+        .extend([(partition(0), 10 << 30), (partition(1), 4 << 30)]);
+    let plan = example.plan(Balance::UntilEven);
+    assert_eq!((plan.moves.len(), plan.is_balancing), (1, false));
+    example.set_target(1, &[2]);
+    assert!(!example.plan(Balance::IfUneven).is_balancing);
+    assert!(example.plan(Balance::UntilEven).is_balancing);
+}
+
 proptest::proptest! {
     /// Brokers come, go and are drained. The moves end, and leave every partition as it shall be.
     #[test]
