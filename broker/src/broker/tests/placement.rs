@@ -1,5 +1,6 @@
 //! Room for new replicas, moves that cannot end, and replicas that cannot be repaired.
 
+use std::io::Read as _;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -256,13 +257,18 @@ fn first_segment(cluster: &TestCluster, at: usize) -> PathBuf {
 }
 
 /// Damages a segment of a running replica. No repair succeeds, because a directory has taken the name of the file.
-async fn damage_for_good(cluster: &mut TestCluster, at: usize) {
+/// Returns what the file contains.
+async fn damage_for_good(cluster: &mut TestCluster, at: usize) -> Vec<u8> {
     // After a restart, records are read from the disk.
     cluster.brokers[at].take().unwrap().shutdown().await;
     cluster.restart(at).await;
     until_whole(cluster, at).await;
     let path = first_segment(cluster, at);
-    let file = std::fs::File::options().write(true).open(&path).unwrap();
+    let mut file = std::fs::File::options()
+        .read(true)
+        .write(true)
+        .open(&path)
+        .unwrap();
     std::fs::remove_file(&path).unwrap();
     std::fs::create_dir(&path).unwrap();
     // Not the same record everywhere.
@@ -271,6 +277,9 @@ async fn damage_for_good(cluster: &mut TestCluster, at: usize) {
     assert_eq!(readable(cluster, at), None);
     let is_noted = || cluster.broker(at).cluster.progress().damaged == 1;
     until("the damage to be noted", is_noted).await;
+    let mut content = Vec::new();
+    file.read_to_end(&mut content).unwrap();
+    content
 }
 
 async fn until_renewed(cluster: &TestCluster, at: usize) {
@@ -332,19 +341,22 @@ async fn s22_no_replica_is_deleted_in_favour_of_a_damaged_one() {
 #[tokio::test(flavor = "multi_thread")]
 async fn replica_that_was_closed_for_its_successor_votes_again_when_another_one_dies() {
     let mut cluster = with_records(10_000).await;
-    damage_for_good(&mut cluster, 0).await;
+    let path = first_segment(&cluster, 0);
+    let content = damage_for_good(&mut cluster, 0).await;
     let (dying, open) = (leader(&cluster, "t").await.max(1), || {
         raft(&cluster, 0, "t").map(|it| it.replica())
     });
     let damaged = open();
     until("the damaged replica to close", || open() != damaged).await;
+    // It opens with a damaged file, but not with a directory in its place.
+    std::fs::remove_dir(&path).unwrap();
+    std::fs::write(&path, content).unwrap();
     cluster.abort(dying).await;
     found("a leader with a quorum", async || {
         let leading = raft(&cluster, leader(&cluster, "t").await, "t")?;
         leading.confirm(LONG / 60).await.ok()
     })
     .await;
-    cluster.restart(dying).await;
-    until_renewed(&cluster, 0).await;
+    until_whole(&cluster, 0).await;
     cluster.shutdown().await;
 }
