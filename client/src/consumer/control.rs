@@ -139,7 +139,7 @@ impl ConsumerControl {
     ///
     /// # Errors
     /// [`crate::ErrorKind::Timeout`] if the coordinator has not confirmed it within the call timeout,
-    /// [`crate::ErrorKind::Fenced`] if the member has lost its session or a partition before that, and
+    /// [`crate::ErrorKind::Fenced`] if acknowledgements since the previous call were lost with a session or a partition, and
     /// [`crate::ErrorKind::Closed`] if the consumer has ended.
     ///
     /// # Cancel safety

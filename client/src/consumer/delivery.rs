@@ -191,18 +191,15 @@ impl Batch {
     /// Drops the records from before a seek or a lost claim.
     pub(super) fn drop_obsolete(&mut self) {
         let mut start = 0;
-        self.origins.retain(|(count, origin)| {
-            let range = start..start + count;
-            let records = &self.records[range.clone()];
-            let is_kept = origin
+        self.origins.retain_mut(|(count, origin)| {
+            let end = start + *count;
+            let records = &self.records[start..end];
+            *count = origin
                 .partitions
                 .keep_collected(origin.id, origin.generation, records);
-            if is_kept {
-                start = range.end;
-            } else {
-                self.records.drain(range);
-            }
-            is_kept
+            start += *count;
+            self.records.drain(start..end);
+            *count > 0
         });
     }
 

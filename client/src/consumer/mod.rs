@@ -237,7 +237,8 @@ impl Consumer {
     /// # Errors
     /// [`crate::ErrorKind::Timeout`] if the coordinator has not confirmed that within the limit. Then the last records can
     /// come again. [`crate::ErrorKind::Fenced`] if the member had lost its session or a partition before its last
-    /// acknowledgements were stored. Then they do come again.
+    /// acknowledgements were stored. Then they do come again. A loss after which the member has rejoined and the program
+    /// has asked for more records is no error here; [`ConsumerControl::commit`] reports that, too.
     ///
     /// # Cancel safety
     /// If the future is dropped, the consumer leaves the group in the background.

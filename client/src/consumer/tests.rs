@@ -82,3 +82,32 @@ async fn returned_records_do_not_hold_the_credit_of_their_messages() {
         assert!(consumer.next().await.unwrap().unwrap().ack());
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn collected_records_below_the_end_of_a_shortened_log_are_delivered() {
+    let fake = Fake::start(1, 1).await;
+    let client = fake.client().await;
+    let producer = client.producer(ProducerConfig::default()).unwrap();
+    for _ in 0..10 {
+        drop(producer.enqueue(Record::to(TOPIC)).await.unwrap());
+    }
+    producer.flush().await.unwrap();
+    for builder in [client.consumer(TOPIC), client.consumer(TOPIC).group("g")] {
+        let mut consumer = builder.open().await.unwrap();
+        let wait = Duration::from_secs(10);
+        assert!(
+            tokio::time::timeout(wait / 2, consumer.next_batch(100, wait))
+                .await
+                .is_err()
+        );
+        let id = consumer.partitions.selected(|_| true).await.unwrap()[0].0;
+        consumer.partitions.out_of_range(id, 0, 0, 4);
+        let batch = tokio::time::timeout(wait, consumer.next_batch(100, wait)).await;
+        let batch = batch.expect("records are left").unwrap().unwrap();
+        assert_eq!(
+            Vec::from_iter(batch.iter().map(|it| it.offset)),
+            [0, 1, 2, 3]
+        );
+        assert!(batch.ack());
+    }
+}

@@ -71,15 +71,26 @@ impl Member {
     /// Another member has these claims, or this one has them under a new epoch.
     fn remove_lost(&mut self, claims: &[v1::Claim]) {
         let listed = claims.iter();
-        let listed = listed.filter_map(|claim| Some((read_place(claim)?, claim.claim_epoch)));
-        let listed: BTreeMap<PartitionId, u64> = listed.collect();
-        let lost = self
-            .claims
-            .extract_if(.., |place, claim| listed.get(place) != Some(&claim.epoch));
+        let listed = listed.filter_map(|claim| Some((read_place(claim)?, claim)));
+        let listed: BTreeMap<PartitionId, &v1::Claim> = listed.collect();
+        let lost = self.claims.extract_if(.., |place, claim| {
+            listed
+                .get(place)
+                .is_none_or(|it| it.claim_epoch != claim.epoch)
+        });
         let ids: Vec<_> = lost.filter_map(|(_, claim)| claim.id).collect();
         if !self.is_leaving {
-            // An update can overtake the answer to a release.
-            self.partitions.confirm_releases(&ids);
+            // The answer to a release can be late or lost. Within a session, only the release takes a partition away from its
+            // member. A new epoch can also come from a forced reset, so there the offset decides.
+            let is_stored = |commit: &Commit| {
+                listed.get(&commit.claim.id).is_none_or(|claim| {
+                    let stored = claim.committed.as_ref();
+                    stored.is_some_and(|it| commit.is_covered_by(it.offset, &it.metadata))
+                })
+            };
+            let releases = self.partitions.unconfirmed_releases().into_iter();
+            let stored: Vec<_> = releases.filter(is_stored).map(|commit| commit.id).collect();
+            self.partitions.confirm_releases(&stored);
         }
         self.lose(&ids);
     }

@@ -470,3 +470,23 @@ async fn assignment_is_incomplete_while_a_revoked_claim_is_a_target_again() {
     group.update(&[0], &[(0, 2, None)]);
     assert!(group.is_complete());
 }
+
+#[tokio::test(start_paused = true)]
+async fn release_without_an_answer_is_stored_unless_a_reset_has_replaced_its_claim() {
+    let cases: [(&[OfferedClaim], bool); 3] = [
+        (&[], true),
+        (&[(0, 2, Some(12))], true),
+        (&[(0, 2, Some(0))], false),
+    ];
+    for (claims, is_stored) in cases {
+        let mut group = PlayedCoordinator::with_claims("", &[(0, 1, Some(10))]);
+        group.deliver(0, 10..12);
+        group.finish(0, 10..12);
+        group.update(&[], &[(0, 1, Some(10))]);
+        group.member.release();
+        group.accept();
+        group.update(&[], claims);
+        let committed = group.partitions.commit().now_or_never().unwrap();
+        assert_eq!(committed.is_ok(), is_stored);
+    }
+}

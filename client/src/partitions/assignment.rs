@@ -164,8 +164,8 @@ impl Partitions {
         self.update(|state| {
             for id in ids {
                 let pending = state.partitions.get(id).and_then(Partition::commit);
-                if pending.is_some() || state.unstored.releases.remove(id).is_some() {
-                    state.unstored.note_loss();
+                if let Some(commit) = pending.or_else(|| state.unstored.releases.remove(id)) {
+                    state.unstored.note_loss(commit);
                     state.wake_stream = true;
                 }
             }

@@ -1,12 +1,15 @@
 //! What a group has to store, and which acknowledgements it has not stored.
 //!
 //! An acknowledgement that is not stored is in its partition, in the final commit of a release, or lost with its claim.
-//! `commit` and `close` succeed only if none is left in any of the three.
+//! `commit` and `close` wait for the first two. `commit` reports each loss, and `close` one that the program has not read on
+//! after.
 
 use std::collections::BTreeMap;
 
+use qute_proto::ids::PartitionId;
+
 use super::partition::Partition;
-use super::{AssignmentId, Commit, Partitions};
+use super::{AssignmentId, Commit, Partitions, State};
 use crate::error::{Code, Error, Result};
 
 /// The acknowledgements of partitions that the consumer does not have any more.
@@ -20,12 +23,35 @@ pub(super) struct Unstored {
     pub(super) has_lost: bool,
     /// Counts losses, so that a waiting commit overlooks none.
     losses: u64,
+    /// The highest lost commit of each partition since the last call of `commit`.
+    unreported: BTreeMap<PartitionId, Commit>,
 }
 
 impl Unstored {
-    pub(super) fn note_loss(&mut self) {
+    pub(super) fn note_loss(&mut self, commit: Commit) {
+        if self
+            .unreported
+            .get(&commit.claim.id)
+            .is_none_or(|earlier| earlier.offset <= commit.offset)
+        {
+            self.unreported.insert(commit.claim.id, commit);
+        }
         self.has_lost = true;
         self.losses += 1;
+    }
+}
+
+impl State {
+    /// Whether acknowledgements are lost that the program has not repeated under a later claim.
+    fn has_unreported_loss(&self) -> bool {
+        self.unstored.unreported.values().any(|lost| {
+            let present = self
+                .partitions
+                .values()
+                .find(|it| it.claim().id == lost.claim.id);
+            let present = present.and_then(Partition::last_commit);
+            !present.is_some_and(|it| lost.is_covered_by(it.offset, &it.metadata))
+        })
     }
 }
 
@@ -108,10 +134,11 @@ impl Partitions {
             let wanted: Vec<_> = commits
                 .chain(state.unstored.releases.values().cloned())
                 .collect();
-            (wanted, state.unstored.has_lost, state.unstored.losses)
+            let had_lost = state.unstored.has_lost || state.has_unreported_loss();
+            (wanted, had_lost, state.unstored.losses)
         };
         self.commit_wanted.notify_one();
-        self.wait_for(|state| {
+        let stored = self.wait_for(|state| {
             let is_pending = |commit: &Commit| match state.partitions.get(&commit.id) {
                 Some(partition) => partition.lacks(commit),
                 None => state.unstored.releases.contains_key(&commit.id),
@@ -125,7 +152,12 @@ impl Partitions {
             } else {
                 Some(Ok(()))
             }
-        })
-        .await
+        });
+        let result = stored.await;
+        let unstored = &mut self.state.lock().unstored;
+        if result.is_err() || unstored.losses == losses {
+            unstored.unreported.clear();
+        }
+        result
     }
 }

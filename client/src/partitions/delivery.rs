@@ -141,32 +141,32 @@ impl Partitions {
         })
     }
 
-    /// Whether the program still gets these records, which were collected for a batch. If a seek has skipped them, they stop
-    /// being open, because the program has never seen them.
+    /// How many of these records, which were collected for a batch, the program still gets. Those that a seek has skipped
+    /// stop being open, because the program has never seen them.
     pub(crate) fn keep_collected(
         &self,
         id: AssignmentId,
         generation: u64,
         records: &[ConsumedRecord],
-    ) -> bool {
+    ) -> usize {
         let Some((first, last)) = records.first().zip(records.last()) else {
-            return false;
+            return 0;
         };
         self.update(|state| {
             let delivers = state.has_lease() && !state.is_closing;
             let Some(partition) = state.partitions.get_mut(&id).filter(|_| delivers) else {
-                return false;
+                return 0;
             };
-            if partition.generation() == generation {
-                return true;
+            if let Some(end) = partition.wanted_below(generation) {
+                return records.partition_point(|record| record.offset < end);
             }
             // A returned record is collected alone, and a seek beyond it leaves it open.
             if first.attempt > 1 {
-                return partition.is_open(generation, first.offset);
+                return partition.is_open(generation, first.offset).into();
             }
             partition.finish(generation, first.offset..last.offset + 1);
             state.wake_session |= partition.revoked().is_some();
-            false
+            0
         })
     }
 

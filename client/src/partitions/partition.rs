@@ -174,6 +174,8 @@ pub(crate) struct Partition {
     /// A broker has confirmed the position.
     exists: bool,
     generation: u64,
+    /// The generations since the last seek of the program that ended because the log was shorter, each with the new position.
+    truncations: Vec<(u64, u64)>,
     queue: VecDeque<Queued>,
     /// By their first offset. Neighbours of one generation are one range.
     open: BTreeMap<u64, OpenRange>,
@@ -226,6 +228,7 @@ impl Partition {
             fetched: position,
             exists: false,
             generation: 0,
+            truncations: Vec::new(),
             queue: VecDeque::new(),
             open: BTreeMap::new(),
             returned: BTreeMap::new(),
@@ -254,8 +257,16 @@ impl Partition {
         self.start.is_none().then_some(self.position)
     }
 
-    pub(crate) fn generation(&self) -> u64 {
-        self.generation
+    /// The offset below which the records of a generation are still wanted. `None` after a seek of the program.
+    pub(crate) fn wanted_below(&self, generation: u64) -> Option<u64> {
+        if generation == self.generation {
+            return Some(u64::MAX);
+        }
+        let since = self
+            .truncations
+            .iter()
+            .skip_while(|(ended, _)| *ended != generation);
+        since.map(|(_, position)| *position).min()
     }
 
     /// The lowest open offset, or the position if none is open.
@@ -381,7 +392,8 @@ impl Partition {
         let missing = self.missing_offset(generation, log_start, high_watermark);
         if self.fetched > high_watermark {
             // What was fetched from beyond the end is not in the log any more.
-            self.seek(self.position.min(high_watermark));
+            self.begin_generation(self.position.min(high_watermark));
+            self.truncations.push((generation, self.position));
         }
         self.exists = true;
         let from = missing?;
@@ -671,6 +683,11 @@ impl Partition {
 
     /// Continues at another offset, which exists. Open records below it stay open, all others come again.
     pub(crate) fn seek(&mut self, offset: u64) {
+        self.truncations.clear();
+        self.begin_generation(offset);
+    }
+
+    fn begin_generation(&mut self, offset: u64) {
         self.generation += 1;
         self.revision += 1;
         self.queue.clear();

@@ -184,3 +184,39 @@ async fn client_reports_a_commit_that_is_not_stored() {
         ErrorKind::Timeout
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn client_flushes_and_closes_its_producers() {
+    let (fake, client) = filled(0).await;
+    let producer = client
+        .producer(ProducerConfig::default().linger(LIMIT))
+        .unwrap();
+    drop(
+        producer
+            .enqueue(Record::to(TOPIC).value("7"))
+            .await
+            .unwrap(),
+    );
+    client.close(SECOND).await.unwrap();
+    assert_eq!(fake.values(0), ["7"]);
+    let refused = producer.send(Record::to(TOPIC)).await.unwrap_err();
+    assert_eq!(refused.cause().kind(), ErrorKind::Closed);
+    let refused = client.producer(ProducerConfig::default()).unwrap_err();
+    assert_eq!(refused.kind(), ErrorKind::Closed);
+}
+
+#[tokio::test(start_paused = true)]
+async fn commit_reports_lost_acknowledgements_once_unless_they_were_repeated() {
+    for (repeated, expected) in [(1, Err(ErrorKind::Fenced)), (3, Ok(()))] {
+        let (fake, _client, mut member) = uncommitted("").await;
+        fake.expire(GROUP, &fake.group(GROUP).members[0].join.member_id);
+        sleep(SECOND).await;
+        acknowledge(&mut member, repeated).await;
+        let control = member.control();
+        assert_eq!(
+            control.commit().await.map_err(|error| error.kind()),
+            expected
+        );
+        control.commit().await.unwrap();
+    }
+}
