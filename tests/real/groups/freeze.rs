@@ -108,7 +108,13 @@ fn member_frozen_past_its_session_commits_and_delivers_nothing_of_what_others_ha
     let story = crew.check(&written)?;
     ensure!(story.redelivered >= 20, "{story:?}");
     sleeper.seen(|seen| {
-        ensure!(seen.commit_errors.is_empty(), "{:?}", seen.commit_errors);
+        // A commit reports the acknowledgements that were lost with the session, and nothing else.
+        let is_fenced = |error: &qute_client::Error| error.kind() == qute_client::ErrorKind::Fenced;
+        ensure!(
+            seen.commit_errors.iter().all(is_fenced),
+            "{:?}",
+            seen.commit_errors
+        );
         Ok(())
     })?;
     for member in [sleeper, heir] {
