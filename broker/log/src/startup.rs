@@ -9,6 +9,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use qute_proto::ids::BrokerId;
 
 use super::ballast::Ballast;
@@ -27,7 +28,7 @@ pub(super) const OPENINGS: &str = "storage/boot";
 
 /// What a start has found.
 pub(super) struct Startup {
-    pub meta: MetaState,
+    pub meta: Mutex<MetaState>,
     pub meta_file: MetaFile,
     pub openings: Openings,
     pub replay: Replay,
@@ -75,13 +76,18 @@ impl Startup {
         // on pages of a sync that failed in the run before.
         let create =
             || MetaFile::create(Arc::clone(shared_fs), &meta_dir, identity.0, number, &meta);
-        let meta_file = ballast.spend_on(create)?;
+        let mut meta_file = ballast.spend_on(create)?;
         for stale in &found.stale {
             // One of them may have been written over and renamed.
             remove_if_there(fs, stale).at("remove", stale)?;
         }
         replay.remove_journal(fs, dir);
         let unknown = replica_dir::survey(fs, &topics, &meta)?;
+        let progress = replay.progress(&meta);
+        let meta = Mutex::new(meta);
+        if progress.is_some() {
+            ballast.spend_on(|| meta_file.commit(&meta, progress.as_slice()))?;
+        }
         ballast.fill();
         Ok(Self {
             meta,

@@ -161,7 +161,7 @@ impl Store {
             budget: TailBudget::new(config.tail_cache_bytes),
             space,
             ballast,
-            meta: Mutex::new(meta),
+            meta,
             events: Events::new(),
             unsynced_bytes: Arc::default(),
             progress: Progress::default(),
@@ -460,6 +460,7 @@ impl Store {
         let meta = shared.meta.lock().clone();
         let restore = || {
             let mut replay = Replay::run(shared.fs.as_ref(), &shared.dir, &meta, Some(key))?;
+            replay.marks.extend(replay.progress(&meta));
             replay.unrestored.remove(&key).map_or(Ok(replay.marks), Err)
         };
         // Records wait for space. Without the cluster's own log, no topic could be deleted to make it.

@@ -3,6 +3,7 @@
 //! By Raft's log matching property, two logs that have the same entry in front of a range and behind it are the same in
 //! between. So any replica can help, whoever leads, and also before Raft has started here.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +11,6 @@ use bytes::Bytes;
 use prost::Message;
 use qute_log::{
     EntryKind, Error, Log, LogEntry, LogPosition, MissingRange, Repair, ReplicaKey, StoppedLog,
-    Store,
 };
 use qute_proto::internal::{self, FrameKind, PeerFrame};
 use tokio::task::spawn_blocking;
@@ -53,21 +53,6 @@ async fn blocking<T: Send + 'static>(
     }
 }
 
-/// A log that may have lost its end with the journal must not vote, and waits to be replaced. The only member of a group goes
-/// on instead, unless its own files prove a loss: nobody has more. Returns whether it does.
-fn accept_end_if_alone(store: &Store, key: ReplicaKey) -> Result<bool, Error> {
-    let members = store.read_incomplete(key)?.and_then(last_members);
-    let is_alone = members.is_some_and(|it| it.nodes().map(|(id, _)| *id).eq([key.replica.0]));
-    if is_alone {
-        store.accept_log_ends(&[key])?;
-        tracing::error!(
-            replica = %key,
-            "the only replica goes on, although its last records may be lost with the journal"
-        );
-    }
-    Ok(is_alone)
-}
-
 fn last_members(log: StoppedLog) -> Option<Membership> {
     match log
         .entries
@@ -89,8 +74,7 @@ impl RaftGroups {
         id: GroupId,
         key: ReplicaKey,
     ) -> Result<bool, RepairError> {
-        let store = self.store().clone();
-        let mut is_mended = blocking(move || accept_end_if_alone(&store, key)).await?;
+        let mut is_mended = self.accept_end_of_only_voter(id, key).await?;
         loop {
             let store = self.store().clone();
             let Some(repair) = blocking(move || store.begin_repair(key)).await? else {
@@ -100,6 +84,50 @@ impl RaftGroups {
             blocking(move || repair.finish()).await?;
             is_mended = true;
         }
+    }
+
+    /// A log that may have lost its end with the journal must not vote, and waits to be replaced. Nobody can replace the only
+    /// voter of a group, so it goes on, unless its own files or a learner prove a loss. Returns whether it does.
+    async fn accept_end_of_only_voter(
+        &self,
+        id: GroupId,
+        key: ReplicaKey,
+    ) -> Result<bool, RepairError> {
+        let store = self.store().clone();
+        let Some(log) = blocking(move || store.read_incomplete(key)).await? else {
+            return Ok(false);
+        };
+        let next_index = log.next_index;
+        let Some(members) = last_members(log).filter(|it| it.voter_ids().eq([key.replica.0]))
+        else {
+            return Ok(false);
+        };
+        let learners = members.nodes().filter(|(id, _)| **id != key.replica.0);
+        let mut unknown: BTreeSet<_> = learners.map(|(_, node)| node.broker).collect();
+        if !unknown.is_empty() {
+            let answers = self
+                .peers()
+                .ask_all(id, FrameKind::LogEndRequest, Bytes::new());
+            for (broker, answer) in answers.await {
+                let end = answer
+                    .ok()
+                    .and_then(|it| internal::LogEndResponse::decode(it).ok());
+                if end.is_some_and(|end| end.last_log_id.is_none_or(|it| it.index < next_index)) {
+                    unknown.remove(&broker);
+                }
+            }
+        }
+        if !unknown.is_empty() {
+            tracing::warn!(replica = %key, brokers = ?unknown, "the only voter stays closed: learners have more entries, or do not answer");
+            return Ok(false);
+        }
+        let store = self.store().clone();
+        blocking(move || store.accept_log_ends(&[key])).await?;
+        tracing::error!(
+            replica = %key,
+            "the only voter goes on, although its last records may be lost with the journal"
+        );
+        Ok(true)
     }
 
     /// Mends what reads have found damaged in an open log.

@@ -89,6 +89,12 @@ impl Contents {
         }
     }
 
+    /// Tells this journal from any other.
+    pub fn checksum(&self) -> u32 {
+        let files = self.files.iter();
+        files.fold(0, |crc, file| crc32c::crc32c_append(crc, &file.bytes))
+    }
+
     pub fn older_file(&self) -> Option<PathBuf> {
         self.files.first().map(|file| file.path.clone())
     }

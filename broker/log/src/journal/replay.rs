@@ -8,8 +8,10 @@
 //! A lost piece in front of a later one of the same replica leaves a hole, which the opening finds and other replicas fill (S7).
 //! The loss of its last piece would look like a torn tail, so such a log is marked as *incomplete* in the meta log before the
 //! journal is removed.
+//!
+//! If the journal has to stay, the meta log notes for which replicas. Its gaps say nothing about logs that have gone on since.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,14 +20,17 @@ use super::contents::{Contents, JournalItem};
 use super::format::JournaledFrames;
 use crate::data_dir::{self, DataDir};
 use crate::error::{At as _, Error};
-use crate::format::codec::usize_of;
+use crate::format::codec::{Reader, usize_of};
 use crate::format::frame::{FRAME_HEADER, FrameHeader};
 use crate::format::header::{SEGMENT_HEADER, SegmentHeader};
 use crate::fs::{File, Fs, UnreadablePages, read_exact_at};
-use crate::meta_record::{MetaRecord, MetaState, ReplicaMeta};
+use crate::meta_record::{self, MetaRecord, MetaState, ReplicaMeta};
 use crate::segment::segment_name;
 use crate::types::ReplicaKey;
 use crate::{recovery, replica_dir};
+
+/// The blob with the checksum of a journal that has stayed, and the replicas that are not restored from it yet.
+const KEPT: &str = "storage/kept_journal";
 
 /// The outcome of a replay.
 #[derive(Default)]
@@ -37,6 +42,9 @@ pub(crate) struct Replay {
     /// Whether the journal is there.
     pub has_journal: bool,
     older_file: Option<PathBuf>,
+    checksum: u32,
+    /// The replicas that still need the journal. `None`: it is that of this run, so any may.
+    pending: Option<BTreeSet<ReplicaKey>>,
 }
 
 impl Replay {
@@ -53,14 +61,18 @@ impl Replay {
         let contents = Contents::load(fs, &super::dir(data_dir))?;
         let (items, is_damaged) = contents.items();
         let pieces = SortedPieces::new(items, meta);
+        let checksum = contents.checksum();
+        let pending = pending_replicas(meta, checksum);
         let mut replay = Self {
+            checksum,
             has_journal: true,
             older_file: contents.older_file(),
             ..Self::default()
         };
         for (key, replica) in &meta.replicas {
             let is_concerned = is_damaged || pieces.last.contains_key(key);
-            if !is_concerned || only.is_some_and(|only| only != *key) {
+            let is_done = pending.as_ref().is_some_and(|it| !it.contains(key));
+            if !is_concerned || is_done || only.is_some_and(|only| only != *key) {
                 continue;
             }
             let dir = replica_dir::path(&DataDir::topics(data_dir), key);
@@ -71,6 +83,14 @@ impl Replay {
                 Err(error) => _ = replay.unrestored.insert(*key, error),
             }
         }
+        let unrestored = replay.unrestored.keys().copied();
+        replay.pending = match only {
+            None => Some(unrestored.collect()),
+            Some(only) => pending.map(|pending| {
+                let others = pending.into_iter().filter(|key| *key != only);
+                others.chain(unrestored).collect()
+            }),
+        };
         if is_damaged {
             tracing::error!(
                 dir = %data_dir.display(), incomplete_replicas = replay.marks.len(),
@@ -78,6 +98,19 @@ impl Replay {
             );
         }
         Ok(replay)
+    }
+
+    /// The record that says who still needs the journal, if the meta log says something else. It must not precede the marks.
+    pub(crate) fn progress(&self, meta: &MetaState) -> Option<MetaRecord> {
+        let mut bytes = Vec::new();
+        if self.has_journal {
+            bytes.extend(self.checksum.to_le_bytes());
+            for key in self.pending.as_ref()? {
+                meta_record::put_key(&mut bytes, key);
+            }
+        }
+        let stored = meta.blobs.get(KEPT).cloned().unwrap_or_default();
+        (stored != bytes).then(|| MetaRecord::Blob(KEPT.to_owned(), bytes.into()))
     }
 
     /// Removes the journal, unless marks are not stored or replicas not restored.
@@ -90,6 +123,12 @@ impl Replay {
             Err(error) => tracing::warn!(%error, "the journal of the last run is not removed"),
         }
     }
+}
+
+/// The replicas that an earlier replay of this journal has left. `None`: there was none.
+fn pending_replicas(meta: &MetaState, checksum: u32) -> Option<BTreeSet<ReplicaKey>> {
+    let mut from = Reader::new(meta.blobs.get(KEPT)?);
+    (from.u32()? == checksum).then(|| std::iter::from_fn(|| meta_record::key(&mut from)).collect())
 }
 
 /// The items of the journal by their owners.

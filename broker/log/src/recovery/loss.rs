@@ -3,7 +3,7 @@
 //! The log then votes as though it had never acknowledged them. The caller has to know that nobody else has them, or an operator
 //! has to accept the loss.
 
-use super::{damage, damaged, drop_ended, list, read_headers, scan};
+use super::{damage, damaged, drop_ended, list, read_headers, scan, sealed};
 use crate::checkpoint;
 use crate::error::{At as _, Error};
 use crate::meta_record::{MetaRecord, TruncationMark};
@@ -45,7 +45,8 @@ impl Store {
     /// end offset. It can be repeated. Blocks on files.
     ///
     /// # Errors
-    /// [`Error::Damaged`] if a segment header is broken or no checkpoint would be left, and what the file system reports.
+    /// [`Error::Damaged`] if the log would not open all the same (a header, a closed segment, no checkpoint left), and what the
+    /// file system reports.
     pub fn truncate_at_damage(&self, key: ReplicaKey) -> Result<u64, Error> {
         let (fs, dir) = (self.shared().fs.as_ref(), self.replica_dir(&key));
         self.wait_closed(&key)?;
@@ -60,6 +61,9 @@ impl Store {
         let active = found
             .back()
             .ok_or_else(|| damaged(key, "it has no segment"))?;
+        for (segment, successor) in found.iter().zip(found.iter().skip(1)) {
+            sealed(fs, key, segment, &successor.header)?;
+        }
         let file = fs.open(&active.path).at("open", &active.path)?;
         let is_void = |index, flush_batch| meta.is_void(index, flush_batch);
         let scanned = scan::scan(file.as_ref(), &active.header, active.crc, None, &is_void)

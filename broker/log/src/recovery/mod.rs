@@ -34,8 +34,8 @@ use crate::state::State;
 use crate::types::ReplicaKey;
 
 /// Why a log that is marked as incomplete is not opened.
-pub(crate) const INCOMPLETE: &str =
-    "its last entries could not be restored from the journal, and may be lost";
+pub(crate) const INCOMPLETE: &str = "its last entries could not be restored from the journal, and may be lost; \
+     if its partition gets no leader without it, see `qute-broker truncate`";
 
 /// An opened log.
 pub(crate) struct RecoveredLog {

@@ -241,3 +241,37 @@ fn truncation_at_an_unreadable_page_drops_marks_and_checkpoints_behind_it() {
     let log = reopen(&fs.crash(), one_segment()).unwrap();
     assert_eq!(log.read(0..60, usize::MAX).unwrap(), entries[..54]);
 }
+
+#[test]
+fn journal_that_has_to_stay_fails_each_replica_only_once() {
+    use crate::fs::FaultOp;
+    for (op, path) in [(FaultOp::Write, "3-3/"), (FaultOp::Remove, "/journal/")] {
+        let (fs, _) = crashed(&[1, 2, 3, 1, 2, 1, 2, 1, 2], false);
+        fs.break_page(Path::new(FIRST), 4096).unwrap();
+        fs.inject(super::failures::fault(op, path, 5, u64::MAX));
+        let store = open(&fs);
+        store.accept_log_ends(&[key(1)]).unwrap();
+        store.create_log(key(5), one_segment()).unwrap();
+        close(store);
+        let opens =
+            |store: &Store| [1, 3, 4, 5].map(|it| store.open_log(key(it), one_segment()).is_ok());
+        let store = open(&fs);
+        assert_eq!(opens(&store), [true, false, false, true], "{op:?}");
+        fs.clear_faults();
+        assert_eq!(opens(&store), [true, false, false, true], "{op:?}");
+        assert_eq!(store.truncate_at_damage(key(3)).unwrap(), 2);
+        close(store);
+        assert_eq!(opens(&open(&fs)), [true, true, false, true], "{op:?}");
+        assert!(!fs.exists(Path::new(FIRST)).unwrap());
+    }
+}
+
+#[test]
+fn truncation_is_refused_if_a_closed_segment_is_damaged() {
+    let fs = SimFs::new(1);
+    super::repair::written(&fs, small());
+    fs.damage(&segment_of(1, 0), |bytes| bytes.truncate(500))
+        .unwrap();
+    let error = open(&fs).truncate_at_damage(key(1)).unwrap_err();
+    assert!(matches!(error, Error::Damaged { .. }), "{error}");
+}
