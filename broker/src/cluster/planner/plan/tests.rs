@@ -526,7 +526,8 @@ fn undamaged_replica_stays_when_there_are_too_many() {
 
 #[test]
 fn moves_share_the_room_of_a_disk_whatever_their_reason() {
-    let reasons: [(&str, fn(&mut Example, u64)); 4] = [
+    type Change = fn(&mut Example, u64);
+    let reasons: [(&str, Change); 4] = [
         ("", Example::lose),
         ("", Example::drain),
         ("", |_, _| {}),
