@@ -263,8 +263,10 @@ fn outcome(
 
 #[cfg(test)]
 mod tests {
-    use qute_log::{LogConfig, LogEntry};
+    use prost::Message as _;
+    use qute_log::{EntryKind, LogConfig, LogEntry};
     use qute_proto::ids::{ReplicaId, TopicId};
+    use qute_proto::internal::{MemberNode, Membership, VoterSet};
     use qute_raft::surviving_replica;
 
     use super::*;
@@ -323,6 +325,86 @@ mod tests {
             Some(key(partition, 2))
         );
         assert_eq!(surviving_replica(&store, PartitionId::CLUSTER), None);
+    }
+
+    /// Stores a log whose voters are on this broker and on two `others`.
+    async fn store_voter(dir: &Path, partition: PartitionId, others: [u64; 2]) -> ReplicaKey {
+        let store = Store::open(StoreConfig::new(dir)).unwrap();
+        let brokers = (1..).zip([store.identity().0, others[0], others[1]]);
+        let nodes = brokers.map(|(replica_id, broker_id)| MemberNode {
+            replica_id,
+            broker_id,
+        });
+        let members = Membership {
+            configs: vec![VoterSet {
+                replica_ids: vec![1, 2, 3],
+            }],
+            nodes: nodes.collect(),
+        };
+        let entry = LogEntry {
+            kind: EntryKind::Membership,
+            ..LogEntry::command(members.encode_to_vec().into(), 1)
+        };
+        let replica = ReplicaId(1);
+        let key = ReplicaKey { partition, replica };
+        let log = store.create_log(key, LogConfig::default()).unwrap();
+        log.append(vec![entry], |_| {}).unwrap();
+        log.sync().await.unwrap();
+        store.shutdown().await;
+        key
+    }
+
+    fn without_7_and_8(dir: &Path) -> RecoveryPlan {
+        RecoveryPlan::new(dir, &["7".to_owned(), "8".to_owned()]).unwrap()
+    }
+
+    #[tokio::test]
+    async fn s24_incomplete_log_goes_on_only_if_no_leader_can_replace_it() {
+        let partition = |partition| PartitionId {
+            topic: TopicId::GROUPS,
+            partition,
+        };
+        for has_started_since in [false, true] {
+            let dir = tempfile::tempdir().unwrap();
+            let dir = dir.path().join("data");
+            let keys = [
+                store_voter(&dir, PartitionId::CLUSTER, [7, 8]).await,
+                store_voter(&dir, partition(0), [7, 8]).await,
+                store_voter(&dir, partition(1), [6, 7]).await,
+            ];
+            // A crash has left a journal of which nothing can be read.
+            std::fs::write(dir.join("VERSION"), "2\n").unwrap();
+            std::fs::create_dir_all(dir.join("journal")).unwrap();
+            std::fs::write(dir.join("journal/1.log"), [0xff; 4096]).unwrap();
+            let ends = async || {
+                let store = Store::open(StoreConfig::new(&dir)).unwrap();
+                let open = |key| store.open_log(key, LogConfig::default()).ok();
+                let ends = keys.map(|key| open(key).map(|log| log.next_index()));
+                store.shutdown().await;
+                ends
+            };
+            if has_started_since {
+                assert_eq!(ends().await, [None; 3]);
+            }
+            without_7_and_8(&dir).execute().unwrap();
+            assert_eq!(ends().await, [Some(1), Some(1), None]);
+        }
+    }
+
+    #[tokio::test]
+    async fn s24_number_of_survivors_stays_until_another_one_is_given() {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path().join("data");
+        store_voter(&dir, PartitionId::CLUSTER, [7, 8]).await;
+        for (given, expected) in [(Some(3), 3u16), (None, 3), (Some(2), 2)] {
+            let mut plan = without_7_and_8(&dir);
+            if let Some(count) = given {
+                plan = plan.with_survivor_count(count);
+            }
+            plan.execute().unwrap();
+            let stored = StoppedStore::open(&dir).unwrap().get_blob("raft/survivors");
+            assert_eq!(stored.unwrap()[..], expected.to_le_bytes());
+        }
     }
 
     #[test]
