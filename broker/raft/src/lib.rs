@@ -77,7 +77,7 @@ pub use peer::{
 pub use proposal::{Admission, Proposal};
 pub use recovery::passed_over::{pass_over_replicas, surviving_replica};
 pub use recovery::survey::KnownReplicas;
-pub use recovery::{StoppedReplica, expect_survivors, give_up_brokers};
+pub use recovery::{StoppedReplica, UNKNOWN_TERMS, expect_survivors, give_up_brokers};
 pub use refused::Refused;
 pub use repair::RepairError;
 pub use replica::{AppliedMark, Confirmed, Leader, Leadership, LeadershipWatch, RaftReplica};

@@ -38,8 +38,8 @@ const LOST_BROKERS: &str = "raft/lost_brokers";
 const SURVIVORS: &str = "raft/survivors";
 
 /// The lost brokers may have held so many elections that the survivors do not know of. Clients ignore leaders with lower terms
-/// than they have seen.
-const UNKNOWN_TERMS: u64 = 1_000_000;
+/// than they have seen. `__cluster` derives replica ids from this number, so it must not change (S13).
+pub const UNKNOWN_TERMS: u64 = 1_000_000;
 
 /// Adds brokers to those that this broker does without from its next start on. `replicas` are those whose groups may have no
 /// majority without them. Blocks on files.

@@ -156,6 +156,9 @@ impl PeerApi {
             Some(Command::CheckTarget(check)) => {
                 check_has_replicas(&self.cluster.view(), caller, check.target.as_slice())?;
             }
+            Some(Command::KeepReplica(keep)) => {
+                check_has_replicas(&self.cluster.view(), caller, keep.target.as_slice())?;
+            }
             // The leader decides where it goes.
             Some(Command::CreateTopic(create)) if create.topic_id == TopicId::GROUPS.to_wire() => {
                 return Ok(ProposeResponse {

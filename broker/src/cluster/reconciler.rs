@@ -8,7 +8,8 @@
 //!   and a tombstone is not taken back before the files are gone, so an old view serves as well. A
 //!   replica that the view does not know is kept and reported. The tombstone of a replica of
 //!   `__cluster` is a newer id in the broker's own record.
-//! - S24: a tombstone waits while its partition has lost its majority for good.
+//! - S24: a tombstone waits while its partition has lost its majority for good. Of two replicas on this broker, only the
+//!   surviving one opens then, and the cluster is told to keep it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,8 +20,8 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 use qute_log::{ReplicaKey, Store};
 use qute_proto::ids::{BrokerId, PartitionId};
 use qute_proto::internal::{
-    InitializedPartition, PartitionsInitialized, ReplicaDeleted, ReplicasDeleted,
-    cluster_command::Command,
+    InitializedPartition, KeepReplicaCommand, PartitionsInitialized, ReplicaDeleted,
+    ReplicasDeleted, TargetVersion, cluster_command::Command,
 };
 use qute_proto::v1::Drain;
 use qute_raft::surviving_replica;
@@ -28,6 +29,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::bootstrap::record::ClusterMembership;
+use super::features;
 use super::proposer::Proposer;
 use super::recovery::survivors::lacks_majority;
 use super::settings::{SEGMENT_BYTES_MIN, TopicSettings};
@@ -162,6 +164,36 @@ fn open_survivors(
             spec.is_superseded = *key != surviving;
         }
     }
+}
+
+/// S24: the commands that end renewals in favour of the replicas that [`open_survivors`] has chosen. A target with the other
+/// replica would never be reached.
+fn survivors_to_keep(
+    desired: &DesiredReplicas,
+    view: &ClusterView,
+    lost: &BTreeSet<BrokerId>,
+    states: &BTreeMap<ReplicaKey, ReplicaState>,
+) -> Vec<(ReplicaKey, Command)> {
+    if lost.is_empty() || view.feature_level < features::RECOVERED_PLACEMENTS {
+        return Vec::new();
+    }
+    let running = desired.replicas.iter().filter(|(key, spec)| {
+        !spec.is_superseded && matches!(states.get(key), Some(ReplicaState::Running { .. }))
+    });
+    let commands = running.filter_map(|(key, _)| {
+        let placement = view.placement(key.partition);
+        let placement = placement.filter(|it| lacks_majority(it, lost))?;
+        let keep = KeepReplicaCommand {
+            replica_id: placement.contested(key.replica)?.replica.0,
+            target: Some(TargetVersion {
+                topic_id: key.partition.topic.to_wire(),
+                partition: key.partition.partition,
+                version: placement.version,
+            }),
+        };
+        Some((*key, Command::KeepReplica(keep)))
+    });
+    commands.collect()
 }
 
 /// Adds this broker's replica of `__cluster` once those that it replaces are gone: they share a directory and a Raft group.
@@ -332,13 +364,17 @@ impl Reconciler {
                 let raft = self.replicas.raft(partition);
                 raft.is_some_and(|raft| raft.serving().is_some())
             };
-            let news = news(&desired, &self.replicas.states(), leads);
-            let is_incomplete = news.is_incomplete;
+            let states = self.replicas.states();
+            let news = news(&desired, &states, leads);
+            let mut kept = survivors_to_keep(&desired, &current, &self.lost, &states);
+            let is_incomplete = news.is_incomplete || !kept.is_empty();
             reported.retain(|_, at| now < *at + REPORT_AGAIN);
             let news = news.filter(|key| is_due(&mut reported, *key, now));
+            kept.retain(|(key, _)| is_due(&mut reported, *key, now));
             reporting.extend(
                 news.commands()
                     .into_iter()
+                    .chain(kept.into_iter().map(|(_, command)| command))
                     .map(|it| report(&self.proposer, it)),
             );
             let is_early = self.look_for_unknown(&desired, &mut unknown_since, now);

@@ -209,3 +209,31 @@ fn s24_renewed_replica_opens_again_while_its_partition_has_lost_its_majority() {
     assert_eq!(open(&[3, 4]), [key(0, 9)]);
     assert_eq!(open(&[2, 3]), [key(0, 1)]);
 }
+
+#[test]
+fn s24_running_survivor_of_a_renewal_is_reported_until_it_is_kept() {
+    fn placement(view: &mut ClusterView) -> &mut Placement {
+        &mut Arc::make_mut(view.topics_by_id.values_mut().next().unwrap()).partitions[0]
+    }
+    for survivor in [key(0, 1), key(0, 9)] {
+        let reported = |view: &ClusterView, lost: [u64; 2], running: &[u64]| {
+            let (mut all, lost) = (desired(OWN, view, SEGMENT_BYTES), lost.map(BrokerId).into());
+            open_survivors(&mut all, view, &lost, |_| Some(survivor));
+            let state = ReplicaState::Running {
+                impairments: BTreeMap::new(),
+            };
+            let states = running.iter().map(|id| (key(0, *id), state.clone()));
+            let kept = survivors_to_keep(&all, view, &lost, &states.collect());
+            Vec::from_iter(kept.into_iter().map(|(key, _)| key))
+        };
+        let mut view = view(1, true);
+        placement(&mut view).set_target(&[1, 2, 3].map(BrokerId), &[OWN], &mut 9);
+        assert_eq!(reported(&view, [2, 3], &[1, 9]), [], "S25");
+        view.feature_level = features::RECOVERED_PLACEMENTS;
+        assert_eq!(reported(&view, [2, 3], &[1, 9]), [survivor]);
+        assert_eq!(reported(&view, [2, 3], &[]), []);
+        assert_eq!(reported(&view, [3, 4], &[1, 9]), []);
+        placement(&mut view).keep(survivor.replica);
+        assert_eq!(reported(&view, [2, 3], &[1, 9]), []);
+    }
+}

@@ -14,6 +14,7 @@
 //! A command is applied or refused as a whole. A refusal is a reply, not an error.
 
 mod brokers;
+mod recovery;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -158,6 +159,10 @@ impl ClusterState {
             Command::CheckTarget(check) => self
                 .check_target(&check.target.unwrap_or_default())
                 .map(|()| None),
+            Command::KeepReplica(keep) => {
+                self.keep_replica(&keep);
+                Ok(None)
+            }
             Command::DrainBroker(drain) => self.drain_broker(&drain).map(|()| None),
             Command::RemoveBroker(remove) => self.remove_broker(&remove).map(|()| None),
             Command::Finalize(finalize) => self.finalize(finalize.feature_level).map(|()| None),
@@ -553,6 +558,7 @@ impl ClusterState {
 
 impl qute_raft::StateMachine for ClusterState {
     fn apply(&mut self, entry: &qute_log::LogEntry) -> Result<Bytes, UnknownCommand> {
+        self.skip_lost_replica_ids(entry.term);
         Ok(match entry.kind {
             qute_log::EntryKind::Command => {
                 let reply = self.apply_command(entry.index, &entry.payload)?;

@@ -166,6 +166,30 @@ impl Placement {
         self.version += 1;
     }
 
+    /// This replica, if the placement or its target has another one on the same broker.
+    pub(super) fn contested(&self, replica: ReplicaId) -> Option<PlacedReplica> {
+        let found = self.all().into_iter().find(|it| it.replica == replica)?;
+        let mut placed = self.replicas.iter().chain(&self.target);
+        placed
+            .any(|it| it.broker == found.broker && *it != found)
+            .then_some(found)
+    }
+
+    /// S24: puts this replica in the place of the others on its broker. They are kept until the target is reached (S22).
+    pub(super) fn keep(&mut self, replica: ReplicaId) {
+        let Some(kept) = self.contested(replica) else {
+            return;
+        };
+        self.abandoned = self.all();
+        let placed = self.replicas.iter_mut().chain(&mut self.target);
+        for other in placed.filter(|it| it.broker == kept.broker) {
+            *other = kept;
+        }
+        self.abandoned
+            .retain(|it| !self.target.contains(it) && !self.replicas.contains(it));
+        self.version += 1;
+    }
+
     /// Makes the target the placement. Returns the replicas that are no longer needed.
     pub(super) fn reach_target(&mut self) -> Vec<PlacedReplica> {
         let mut needless = self.all();

@@ -1426,7 +1426,7 @@ pub mod peer_server {
 pub struct ClusterCommand {
     #[prost(
         oneof = "cluster_command::Command",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19"
     )]
     pub command: ::core::option::Option<cluster_command::Command>,
 }
@@ -1470,6 +1470,8 @@ pub mod cluster_command {
         DrainBroker(super::DrainBrokerCommand),
         #[prost(message, tag = "18")]
         RemoveBroker(super::RemoveBrokerCommand),
+        #[prost(message, tag = "19")]
+        KeepReplica(super::KeepReplicaCommand),
     }
 }
 /// First command of a cluster.
@@ -1653,6 +1655,15 @@ pub struct TargetVersion {
 pub struct CheckTargetCommand {
     #[prost(message, optional, tag = "1")]
     pub target: ::core::option::Option<TargetVersion>,
+}
+/// Ends a renewal that a forced recovery has interrupted (S24): this replica takes the place of the
+/// other one on its broker, in the placement and in its target. From feature level 3.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeepReplicaCommand {
+    #[prost(message, optional, tag = "1")]
+    pub target: ::core::option::Option<TargetVersion>,
+    #[prost(uint64, tag = "2")]
+    pub replica_id: u64,
 }
 /// Says what a broker shall not have any more. From feature level 2.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

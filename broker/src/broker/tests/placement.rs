@@ -6,8 +6,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures::future::join_all;
+use prost::Message as _;
 use qute_proto::batch::{Codec, ProducerStamp};
 use qute_proto::ids::{BrokerId, PartitionId, ProducerId};
+use qute_proto::internal::{
+    ClusterCommand, PartitionTarget, SetTargetsCommand, cluster_command::Command,
+};
 use qute_proto::v1::log_client::LogClient;
 use qute_proto::v1::{self, ErrorCode};
 use qute_raft::{GroupId, RaftReplica};
@@ -200,7 +204,13 @@ async fn partitions_that_only_a_lost_broker_has_block_no_replacement() {
 /// Three brokers whose replicas of `t` have several segments.
 async fn with_records(lost_after_ms: u64) -> TestCluster {
     let cluster = TestCluster::start(|_, config| config.broker_lost_after_ms = lost_after_ms).await;
-    let topic_id = cluster.create_topic("t", 1).await.topic_id;
+    cluster.create_topic("t", 1).await;
+    filled(cluster).await
+}
+
+/// Produces to `t`, until the first three brokers have all records.
+async fn filled(cluster: TestCluster) -> TestCluster {
+    let topic_id = first(&cluster, "t").topic.to_wire();
     for base_sequence in 0..RECORDS {
         let stamp = ProducerStamp {
             producer_id: ProducerId(7),
@@ -358,5 +368,69 @@ async fn replica_that_was_closed_for_its_successor_votes_again_when_another_one_
     })
     .await;
     until_whole(&cluster, 0).await;
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn s24_partition_that_is_recovered_during_a_renewal_moves_on_with_the_new_replica() {
+    let mut cluster = TestCluster::of_size(4, |_, _| {}).await;
+    cluster.create_topic("t", 1).await;
+    move_to(&cluster, "t", &[1, 2, 0]).await.unwrap();
+    until("the move", || placement(&cluster, "t").target.is_empty()).await;
+    // The renewal cannot end, because its target has a dead broker.
+    let before = placement(&cluster, "t");
+    let targets = vec![PartitionTarget {
+        topic_id: first(&cluster, "t").topic.to_wire(),
+        partition: 0,
+        version: before.version,
+        broker_ids: [1, 3, 0].map(|at| id(&cluster, at).0).into(),
+        renewed_broker_ids: vec![id(&cluster, 0).0],
+    }];
+    cluster.abort(3).await;
+    let command = Some(Command::SetTargets(SetTargetsCommand { targets }));
+    let command = ClusterCommand { command }.encode_to_vec();
+    let renew = async |it: &Cluster| {
+        it.proposer()
+            .propose_here(command.clone().into(), LONG)
+            .await
+    };
+    ask(&cluster, renew).await.unwrap();
+    let new = found("the new replica", async || {
+        let open = raft(&cluster, 0, "t")?.replica();
+        before
+            .replicas
+            .iter()
+            .all(|it| it.replica != open)
+            .then_some(open)
+    })
+    .await;
+    let mut cluster = filled(cluster).await;
+    for at in [1, 2] {
+        cluster.abort(at).await;
+    }
+    cluster.brokers[0].take().unwrap().shutdown().await;
+    let lost = ["b1", "b2", "b3"].map(str::to_owned);
+    let plan = crate::RecoveryPlan::new(&cluster.configs[0].data_dir, &lost);
+    plan.unwrap().execute().unwrap();
+
+    cluster.restart(0).await;
+    until("the new replica to be kept", || {
+        let now = view(&cluster);
+        let mut replicas = now
+            .topics
+            .values()
+            .flat_map(|it| &it.partitions[0].replicas);
+        replicas.any(|it| it.replica == new)
+    })
+    .await;
+    move_to(&cluster, "t", &[0]).await.unwrap();
+    until("the move", || placement(&cluster, "t").replicas.len() == 1).await;
+    until_whole(&cluster, 0).await;
+    // S9: the lost brokers can have given out the next ids.
+    create(&cluster, "later", 1, 1).await.unwrap();
+    assert_eq!(
+        placement(&cluster, "later").replicas[0].replica.0,
+        1_000_000_000
+    );
     cluster.shutdown().await;
 }

@@ -128,3 +128,59 @@ fn abandoned_replica_is_kept_until_the_next_target_is_reached() {
     assert_eq!(view.tombstones.keys().collect::<Vec<_>>(), [&ReplicaId(4)]);
     assert_eq!(placement(&machine).replicas, back.replicas);
 }
+
+#[test]
+fn s24_next_target_has_the_replica_that_survived_a_renewal() {
+    for (kept, other, is_cancelled) in [(4, 1, false), (4, 1, true), (1, 4, false)] {
+        let mut machine = machine();
+        machine.accepted(initialized(10, 0));
+        let mut renew = set(10, 1, &[1, 2, 3]);
+        if let Command::SetTargets(set) = &mut renew {
+            set.targets[0].renewed_broker_ids = vec![1];
+        }
+        machine.accepted(renew);
+        if is_cancelled {
+            machine.accepted(set(10, 2, &[1, 2, 3]));
+        }
+        let keep = |version| {
+            Command::KeepReplica(internal::KeepReplicaCommand {
+                target: Some(target(10, version)),
+                replica_id: kept,
+            })
+        };
+        let before = placement(&machine);
+        machine.accepted(keep(1));
+        assert_eq!(placement(&machine), before, "S16");
+        machine.accepted(keep(before.version));
+        assert!(!placement(&machine).is_renewing());
+        machine.refused(check(10, before.version));
+        machine.state.restore(&machine.state.checkpoint()).unwrap();
+
+        machine.accepted(set(10, before.version + 1, &[1]));
+        assert_eq!(ids(&placement(&machine).target), [(kept, 1)]);
+        assert!(machine.state.view().tombstones.is_empty(), "S22");
+        machine.accepted(reached(10, before.version + 2));
+        let tombstones = machine.state.view().tombstones.keys().map(|it| it.0);
+        assert_eq!(BTreeSet::from_iter(tombstones), [other, 2, 3].into());
+    }
+}
+
+#[test]
+fn s9_s24_replica_id_of_a_lost_entry_is_not_given_out_again() {
+    let new_id = |level, recoveries| {
+        let mut machine = machine();
+        machine.accepted(initialized(10, 0));
+        machine.state.edit().feature_level = level;
+        let command = Some(set(10, 1, &[4]));
+        let entry = qute_log::LogEntry {
+            term: 5 + recoveries * qute_raft::UNKNOWN_TERMS,
+            index: machine.index + 1,
+            ..qute_log::LogEntry::command(ClusterCommand { command }.encode_to_vec().into(), 1)
+        };
+        qute_raft::StateMachine::apply(&mut machine.state, &entry).unwrap();
+        placement(&machine).target[0].replica.0
+    };
+    let ids = [0, 1, 2].map(|recoveries| new_id(3, recoveries));
+    assert_eq!(ids, [4, 1_000_000_000, 2_000_000_000]);
+    assert_eq!(new_id(2, 1), 4, "S25");
+}
