@@ -354,6 +354,18 @@ fn topic_beyond_the_limit_of_open_files_is_refused_and_blocks_no_other() -> Resu
     cluster.stop()
 }
 
+#[test]
+fn first_group_is_refused_with_the_cause_if_its_topic_has_no_room() -> Result<()> {
+    let mut cluster = Cluster::prepare(&bins(), 1)?;
+    cluster.node(0)?.set_wrap(&["env", "QUTE_REPLICAS_MAX=12"]);
+    cluster.start_all()?;
+    cluster.create_topic(TOPIC, 1, 1)?;
+    let refused = cluster.qute(["consume", TOPIC, "-g", "g", "-e"]).run()?;
+    ensure!(refused.code != Some(0));
+    refused.says("replicas_max")?;
+    cluster.stop()
+}
+
 /// Brokers on disks of 100 MiB, of which another file takes so many. `None` where the system has no user namespaces.
 fn on_filled_disks(filled_mib: &[u32]) -> Result<Option<Cluster>> {
     let probe = std::process::Command::new("unshare")

@@ -127,6 +127,11 @@ pub(super) async fn create_here(inner: &Inner) -> Result<u64, v1::Error> {
     let placed = place(&admission).or_else(|_| {
         admission.ignore_disks();
         place(&admission)
+    });
+    // Members repeat a retriable refusal for ever, and this one lasts until an operator makes room.
+    let placed = placed.map_err(|error| match error.code() {
+        ErrorCode::NotEnoughBrokers => v1::Error::new(ErrorCode::InvalidArgument, error.message),
+        _ => error,
     })?;
     let config = HashMap::from([("segment_bytes".to_owned(), SEGMENT_BYTES.to_string())]);
     let config = settings::normalize(&config)
