@@ -41,6 +41,7 @@ fn wipe(cluster: &mut Cluster, place: usize) -> Result<()> {
 fn s30_broker_with_a_new_disk_is_ready_only_when_the_next_disk_can_go() -> Result<()> {
     let mut cluster = Cluster::start(&bins(), 3)?;
     cluster.create_topic("t", 3, 3)?;
+    cluster.create_topic("single", 3, 1)?;
     produce(&cluster, 300, 10)?;
     wipe(&mut cluster, 0)?;
     cluster.start_one(0)?;
@@ -49,8 +50,16 @@ fn s30_broker_with_a_new_disk_is_ready_only_when_the_next_disk_can_go() -> Resul
         .metrics()?
         .sum("qute_partition_high_watermark");
     ensure!(stored == 300.0, "it is ready with {stored} records");
+    wait::until_true("the lost partition to be named", wait::LONG, || {
+        let info = cluster.qute(["cluster", "info", "--output", "json"]);
+        Ok(info
+            .run()?
+            .ok()?
+            .text()
+            .contains("no replica is left of single/"))
+    })?;
     wipe(&mut cluster, 1)?;
-    cluster.create_topic("needs-the-controller", 1, 1)?;
+    cluster.qute(["topic", "delete", "single"]).run()?.ok()?;
     produce(&cluster, 1, 10)?;
     let read = cluster.qute(["consume", "t", "-o", "start", "-e"]);
     ensure!(read.run()?.ok()?.text().lines().count() == 301);

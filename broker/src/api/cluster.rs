@@ -257,7 +257,11 @@ impl cluster_server::Cluster for ClusterApi {
             .cluster
             .overview()
             .filter(|_| controller.as_ref().is_some_and(is_own));
-        let overview = overview.map(|it| Overview::clone(&it)).unwrap_or_default();
+        let lost = overview
+            .as_ref()
+            .and_then(|_| self.cluster.lost_partitions());
+        let mut overview = overview.map(|it| Overview::clone(&it)).unwrap_or_default();
+        overview.waits.extend(lost);
         let view = self.cluster.view();
         let (topics, partitions) = view.counts();
         let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);

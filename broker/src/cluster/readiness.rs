@@ -15,13 +15,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use qute_log::Store;
 use qute_proto::ids::{BrokerId, PartitionId};
+use qute_proto::v1::Drain;
 use qute_raft::{GroupMembers, RaftReplica, SyncState};
 use tokio::sync::watch;
 
 use super::Cluster;
 use super::health::FAULTS_MAX;
 use super::reconciler::placements;
-use super::view::{ClusterView, RegisteredBroker};
+use super::view::{ClusterView, Placement, RegisteredBroker};
 
 /// The blob of the meta log that is 1 from the first start of a data directory until the broker is first ready.
 const NEWCOMER_BLOB: &str = "newcomer";
@@ -122,15 +123,46 @@ impl Cluster {
             .store(true, Ordering::Relaxed);
     }
 
-    /// The brokers that vote in `__cluster` or in any partition.
+    /// The brokers that vote in `__cluster` or in any partition that is not lost.
     #[must_use]
     pub fn voting_brokers(&self) -> BTreeSet<BrokerId> {
         let view = self.view();
-        let replicas = placements(&view).flat_map(|(_, _, it)| &it.replicas);
+        let gone = self.gone_brokers(&view);
+        let replicas = placements(&view)
+            .filter(|(_, _, it)| !is_lost(it, &gone))
+            .flat_map(|(_, _, it)| &it.replicas);
         replicas
             .map(|it| it.broker)
             .chain(self.cluster_voters())
             .collect()
+    }
+
+    /// Names the partitions that have no replica left. No broker waits for them: going on loses nothing more of them.
+    #[must_use]
+    pub fn lost_partitions(&self) -> Option<String> {
+        let view = self.view();
+        let gone = self.gone_brokers(&view);
+        let lost = placements(&view).filter(|(_, _, it)| is_lost(it, &gone));
+        let lost: Vec<PartitionId> = lost.map(|(partition, ..)| partition).collect();
+        (!lost.is_empty()).then(|| {
+            format!(
+                "no replica is left of {}: unless a data directory returns, see \"Lost partitions\" in docs/OPERATIONS.md",
+                listed(&view, &lost)
+            )
+        })
+    }
+
+    /// The brokers that are down, and drained or replaced.
+    fn gone_brokers(&self, view: &ClusterView) -> BTreeSet<BrokerId> {
+        let alive = self.inner.peers.alive();
+        let down = view
+            .brokers
+            .values()
+            .filter(|it| !alive.contains_key(&it.id));
+        let gone = down.filter(|it| {
+            it.drain == Drain::Replicas || view.brokers.values().any(|other| other.replaces(it))
+        });
+        gone.map(|it| it.id).collect()
     }
 
     fn cluster_voters(&self) -> BTreeSet<BrokerId> {
@@ -178,7 +210,7 @@ impl Cluster {
         for other in view.brokers.values().filter(|it| !is_alive(it.id)) {
             let is_older =
                 !view.founding.contains(&me.id) && other.cluster_replica < me.cluster_replica;
-            let is_same = other.name == me.name && other.peer_address == me.peer_address;
+            let is_same = me.replaces(other);
             if !is_older || !(is_same || is_newcomer) {
                 continue;
             }
@@ -190,7 +222,7 @@ impl Cluster {
                 continue;
             }
             let (name, open) = (&other.name, listed(view, &open));
-            lines.push(match is_same {
+            lines.push(match self.gone_brokers(view).contains(&other.id) {
                 true => format!("it is taking the place of the former {name}, and does not vote yet in {open}"),
                 false => format!(
                     "it is new, and {name} is down and still has a vote in {open}: start {name}, or replace it by \
@@ -208,6 +240,13 @@ impl Cluster {
         let votes = is_settled(&members) && members.voters.contains(&raft.replica());
         (!votes).then_some((raft, members))
     }
+}
+
+fn is_lost(placement: &Placement, gone: &BTreeSet<BrokerId>) -> bool {
+    placement
+        .replicas
+        .iter()
+        .all(|it| gone.contains(&it.broker))
 }
 
 fn is_settled(members: &GroupMembers) -> bool {

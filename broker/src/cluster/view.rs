@@ -43,6 +43,16 @@ pub struct RegisteredBroker {
     pub drain: Drain,
 }
 
+impl RegisteredBroker {
+    /// Whether it has joined later than `other`, with that one's name and address.
+    #[must_use]
+    pub fn replaces(&self, other: &Self) -> bool {
+        self.cluster_replica > other.cluster_replica
+            && self.name == other.name
+            && self.peer_address == other.peer_address
+    }
+}
+
 /// One replica and its broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PlacedReplica {

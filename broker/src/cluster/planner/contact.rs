@@ -65,10 +65,7 @@ impl Contacts {
             let is_replaced = !contact.is_alive
                 && lasts >= REPLACED_AFTER
                 && view.brokers.values().any(|other| {
-                    other.cluster_replica > broker.cluster_replica
-                        && other.name == broker.name
-                        && other.peer_address == broker.peer_address
-                        && self.seen.get(&other.id).is_some_and(|it| it.is_alive)
+                    other.replaces(broker) && self.seen.get(&other.id).is_some_and(|it| it.is_alive)
                 });
             let condition = BrokerCondition {
                 is_alive: contact.is_alive,
@@ -107,7 +104,8 @@ impl Contacts {
                 .checked_sub(now.duration_since(contact.since))?;
             let broker = view.brokers.get(id)?;
             let replicas = view.replicas_on(*id);
-            (replicas > 0).then(|| {
+            let has_successor = view.brokers.values().any(|other| other.replaces(broker));
+ (replicas > 0 && !has_successor).then(|| {
                 format!(
                     "{} cannot be reached: its {replicas} replicas are replaced in {} min if it does not return",
                     broker.name,

@@ -60,7 +60,10 @@ async fn info(global: &Global) -> Result<Exit, CommandError> {
     if unready.is_empty() {
         return Ok(Exit::Done);
     }
-    let names: Vec<&str> = unready.iter().map(|it| it.name.as_str()).collect();
+    let mut names: Vec<&str> = unready.iter().map(|it| it.name.as_str()).collect();
+    // A broker with a new disk has the name of its predecessor.
+    names.sort_unstable();
+    names.dedup();
     Err(
         CommandError::error(format!("not ready: {}", names.join(", ")))
             .hint("stop no other broker until all are ready"),

@@ -111,7 +111,7 @@ pub(super) fn one_broker(findings: &Findings, broker: &BrokerDescription) -> Che
                 "broker",
                 &name,
                 format!("the others have given it up (it was at {at})"),
-                "start it with the data directory that it had, or with an empty one if that is lost: the cluster fills it again",
+                "start it with the data directory that it had. If that is lost, an empty one is filled again wherever a majority is left; else see `qute-broker recover --help`",
             );
         }
         (BrokerState::Suspect, Some(Ok(_))) => {
