@@ -4,7 +4,7 @@
 //!  a broker is lost -----> its groups give up their leader --.
 //!  a leader has closed --> this group gives it up -----------+--> campaign: pre-vote, vote
 //!  every 1 to 5 s ---------> groups without a leader ----------'
-//!  a broker is back -----> one heartbeat for each group led here
+//!  a broker is back -----> two heartbeats for each group led here
 //!  every second ---------> leaders that make no progress are watched (`stall.rs`)
 //!  every 20 s -----------> one heartbeat for each group led here
 //! ```
@@ -41,6 +41,8 @@ const PASSES_PER_LOOK: u64 = 10;
 const PASSES_PER_QUIET_LOOK: u64 = 50;
 /// Every second, so large a part of the groups gets a heartbeat: each one in 20 seconds. Those to one broker travel together.
 const HEARTBEAT_PARTS: usize = 20;
+/// A broker that is back misses the heartbeats of replicas that are not open yet, and is not ready without them (S30).
+const GREET_AGAIN_AFTER: Duration = Duration::from_millis(700);
 /// Elections at the same time. Their votes are synced together.
 const ELECTIONS_MAX: usize = 64;
 /// The first live voter stands for election after this delay, so that the others have noticed the loss as well.
@@ -66,6 +68,7 @@ pub(super) async fn run(groups: WeakGroups, peers: Peers) {
         peers: peers.clone(),
         alive: Alive::new(),
         since: BTreeMap::new(),
+        greet_again_at: None,
         next_heartbeat: 0,
         led_groups: None,
         elections: Arc::new(Semaphore::new(ELECTIONS_MAX)),
@@ -112,6 +115,7 @@ struct Driver {
     alive: Alive,
     /// Since when each of them is alive.
     since: BTreeMap<BrokerId, Instant>,
+    greet_again_at: Option<Instant>,
     /// The group with the next heartbeat, by position.
     next_heartbeat: usize,
     /// The number of groups, if each had a leader at the last look.
@@ -124,6 +128,13 @@ struct Driver {
 impl Driver {
     /// Compares the brokers that are alive with those of the last pass. True if one was lost.
     fn update_alive(&mut self, replicas: &[RaftReplica]) -> bool {
+        if self
+            .greet_again_at
+            .take_if(|at| *at <= Instant::now())
+            .is_some()
+        {
+            self.greet(replicas);
+        }
         let alive = self.peers.alive();
         if alive == self.alive {
             return false;
@@ -149,17 +160,8 @@ impl Driver {
             }
         }
         if !back.is_empty() {
-            // Followers learn of the last commits, and from whom they hear.
-            let led: Vec<_> = replicas
-                .iter()
-                .filter(|it| it.is_leader())
-                .cloned()
-                .collect();
-            self.peers.spawn(async move {
-                for replica in led {
-                    replica.send_heartbeat().await;
-                }
-            });
+            self.greet(replicas);
+            self.greet_again_at = Some(now + GREET_AGAIN_AFTER);
         }
         !lost.is_empty()
     }
@@ -181,6 +183,17 @@ impl Driver {
                 self.peers.request_review();
             }
         }
+    }
+
+    /// Followers learn of the last commits, and from whom they hear.
+    fn greet(&self, replicas: &[RaftReplica]) {
+        let led = replicas.iter().filter(|it| it.is_leader());
+        let led: Vec<_> = led.cloned().collect();
+        self.peers.spawn(async move {
+            for replica in led {
+                replica.send_heartbeat().await;
+            }
+        });
     }
 
     /// Leaders that have failed on this broker: the others would not notice it, because the broker is alive.
