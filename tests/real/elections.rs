@@ -207,8 +207,17 @@ type Leaders = BTreeMap<u64, Option<String>>;
 fn start_and_restart_a_leader() -> Result<(Cluster, Leaders)> {
     let mut cluster = Cluster::start(&bins(), 3)?;
     cluster.create_topic(TOPIC, 12, 3)?;
-    cluster.wait_led(TOPIC, None)?;
-    let before = cluster.leaders(TOPIC)?;
+    // On a busy machine, another replica than the preferred one can win the first election.
+    let describe = cluster.qute(["topic", "describe", TOPIC, "--output", "json"]);
+    let topic = describe.run()?.ok()?.json()?;
+    let partitions = topic["partitions"].as_array().context("no partitions")?;
+    let first = partitions
+        .iter()
+        .map(|it| it["replicas"][0]["broker"].as_str());
+    let before: Leaders = (0..).zip(first.map(|it| it.map(str::to_owned))).collect();
+    wait::until_true("the preferred leaders", 2 * wait::LONG, || {
+        Ok(cluster.leaders(TOPIC)? == before)
+    })?;
     let killed = cluster.busiest_leader(TOPIC)?;
     let place = cluster.place_of(&killed)?;
     cluster.node(place)?.kill()?;

@@ -67,13 +67,12 @@ fn wiped_data_directory_is_a_new_broker() -> Result<()> {
         let new = |b: &Value| b["name"] == "b2" && b["state"] == "alive" && b["id"] != before;
         Ok(cluster.brokers()?.iter().any(new).then_some(()))
     })?;
-    let ids: Vec<_> = cluster.brokers()?.iter().map(|b| b["id"].clone()).collect();
-    ensure!(
-        ids.iter().any(|id| *id == before),
-        "the lost broker was forgotten: {ids:?}"
-    );
+    // It is ready once it has all replicas of the lost one, which is then removed.
+    wait::until_true("the lost broker to be removed", wait::LONG, || {
+        Ok(cluster.brokers()?.iter().all(|b| b["id"] != before))
+    })?;
 
-    // What was acknowledged is still there, on the other two.
+    // What was acknowledged is still there.
     let output = cluster.qute(["consume", "t", "-e"]).run()?.ok()?;
     ensure!(output.text().lines().count() == 3, "{}", output.text());
     cluster.stop()

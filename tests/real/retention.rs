@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result, ensure};
-use qute_client::{Client, Event, Position, ProducerConfig, Record, TopicSpec};
+use qute_client::{Client, Event, Position, ProducerConfig, Record, TopicDescription, TopicSpec};
 use qute_e2e::cluster::Cluster;
 use qute_e2e::wait;
 use tokio::runtime::Runtime;
@@ -40,6 +40,14 @@ async fn read_slowly(client: Client, until: u64) -> Result<(u64, u64)> {
     // With the default buffer, it could have everything before something is deleted.
     let mut consumer = consumer.buffer_bytes(1 << 20).open().await?;
     let (mut next, mut read, mut deleted) = (0, 0, 0);
+    // However slow the producer is, retention gets ahead of what this buffer holds.
+    let is_ahead = |topic: TopicDescription| topic.partitions[0].log_start_offset > Some(1000);
+    let overtaken = async {
+        while !client.describe_topic(TOPIC).await.is_ok_and(is_ahead) {
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+    };
+    tokio::time::timeout(2 * wait::LONG, overtaken).await?;
     while next < until {
         let event = consumer
             .next_event()
