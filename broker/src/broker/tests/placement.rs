@@ -129,7 +129,9 @@ async fn replicas_without_room_are_refused_on_every_path_and_leave_nothing() {
     names_cause(create(&cluster, "many", 11, 3).await.unwrap_err());
     for at in 0..3 {
         let groups = cluster.broker(at).cluster.ensure_groups_topic(LONG);
-        names_cause(groups.await.unwrap_err());
+        let error = groups.await.unwrap_err();
+        assert_eq!(error.code(), ErrorCode::InvalidArgument, "{error:?}");
+        assert!(error.message.contains("`replicas_max`"), "{error:?}");
     }
     assert!(view(&cluster).topics.is_empty());
 
