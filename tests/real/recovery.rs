@@ -313,7 +313,8 @@ fn s9_failed_replicas_of_the_cluster_log_are_replaced_and_vote() -> Result<()> {
     cluster.node(2)?.kill()?;
     cluster.node(0)?.kill()?;
     start(&mut cluster, 0..1)?;
-    cluster.create_topic("later", 1, 1)?;
+    let alter = cluster.qute(["topic", "alter", TOPIC, "--set", "retention_ms=-1"]);
+    alter.run()?.ok()?;
     ensure!(cluster_replicas(&cluster, 0) == second);
     ensure!(consume(&cluster)? == Vec::from_iter(0..100));
     cluster.stop()
