@@ -202,10 +202,13 @@ impl Cluster {
         let mut lines = Vec::new();
         // A failed voter is removed before its replacement is promoted, which leaves an even number.
         if self.cluster_learner().is_some_and(|(raft, members)| {
-            let is_complete = is_settled(&members) && members.voters.len() % 2 == 1;
-            raft.replica() != me.cluster_replica && !is_complete
+            if is_settled(&members) {
+                members.voters.len() % 2 == 0
+            } else {
+                raft.replica() != me.cluster_replica
+            }
         }) {
-            lines.push("its new replica of `__cluster` does not vote yet".to_owned());
+            lines.push("`__cluster` lacks a voter, and this broker has no vote yet".to_owned());
         }
         for other in view.brokers.values().filter(|it| !is_alive(it.id)) {
             let is_older =
