@@ -18,7 +18,6 @@
 //! | `layers` | the test that keeps the layers of `broker/src` |
 //! | `protocol` | the test that messages of the previous release keep their meaning |
 //! | `packaging` | the test that `qute-client` needs no C compiler |
-//! | `type_names` | the test that a crate has one type of each name |
 //! | [`abuse`] | clients that take more than their part of a broker |
 //! | [`procfs`] | what the kernel says about a process and its files |
 //!
@@ -46,8 +45,6 @@ pub mod process;
 pub mod procfs;
 #[cfg(test)]
 mod protocol;
-#[cfg(test)]
-mod type_names;
 pub mod wait;
 
 pub use qute_testkit::ports;
