@@ -53,7 +53,7 @@ macro_rules! uuid_newtype {
             /// A new random id.
             #[must_use]
             pub fn random() -> Self {
-                Self(Uuid::new_v4())
+                Self(uuid::Builder::from_random_bytes(qute_env::random::random()).into_uuid())
             }
 
             /// Reads 16 bytes; `None` for any other length.

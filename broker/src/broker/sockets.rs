@@ -3,7 +3,8 @@
 
 use std::net::SocketAddr;
 
-use tokio::net::{TcpListener, TcpSocket, UdpSocket};
+use qute_env::net::UdpSocket;
+use tokio::net::{TcpListener, TcpSocket};
 
 use super::StartError;
 use crate::config::{self, Config};

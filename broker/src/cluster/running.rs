@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use qute_env::net::UdpSocket;
 use qute_log::ReplicaKey;
 use qute_proto::ids::{BrokerId, ClusterId, PartitionId};
 use qute_proto::internal::FoundingSet;
-use tokio::net::UdpSocket;
 use tokio::sync::{mpsc, watch};
 
 use super::bootstrap::record::ClusterMembership;

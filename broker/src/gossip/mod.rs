@@ -19,9 +19,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use foca::{AccumulatingRuntime, Foca, PeriodicParams, PostcardCodec, State, Timer};
+use qute_env::net::UdpSocket;
 use qute_proto::ids::{BrokerId, ClusterId};
 use rand::rngs::StdRng;
-use tokio::net::UdpSocket;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -422,7 +422,7 @@ mod tests {
     }
 
     async fn start(cluster: u128, broker: u64, boot: u64) -> (Gossip, Peer) {
-        let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let socket = UdpSocket::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
         let address = socket.local_addr().unwrap();
         let local = Local {
             cluster: ClusterId(uuid::Uuid::from_u128(cluster)),
@@ -497,7 +497,7 @@ mod tests {
         let (a, peer_a) = start(1, 1, 1).await;
         let (stranger, _) = start(2, 9, 1).await;
         stranger.introducer().introduce(vec![peer_a], keys()).await;
-        let noise = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let noise = UdpSocket::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
         for length in [0, 1, 23, 24, 25, 1304, 1305, 4000] {
             noise
                 .send_to(&vec![0xa5; length], peer_a.address)

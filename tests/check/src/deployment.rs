@@ -1,0 +1,136 @@
+//! The machines that a run works on: simulated ones, or real processes. Machines are numbered from 0.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use qute_log::fs::Fs;
+use qute_proto::ids::BrokerId;
+
+/// A machine with one broker.
+#[derive(Clone, Debug)]
+pub struct Machine {
+    /// The broker's setting `name`.
+    pub name: String,
+    /// `HOST:PORT`, for clients.
+    pub address: String,
+    /// Empty without racks.
+    pub rack: String,
+}
+
+/// What is true of a broker's process.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Status {
+    /// It was not started, or was stopped or killed, or has lost its power.
+    Down,
+    /// It has refused to start or has ended by itself, with this message.
+    Exited(String),
+    /// It is starting, stopping or frozen.
+    Unresponsive,
+    /// What `/readyz` waits for; nothing if the broker is ready.
+    Running { waits: Vec<String> },
+}
+
+/// One end of a link of the network.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Node {
+    Broker(usize),
+    /// All programs of [`Deployment::spawn_client`]. The run itself, and so the operator, is never cut off.
+    Clients,
+}
+
+/// The file operations that can fail.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FileOperation {
+    Read,
+    Write,
+    Fsync,
+    /// Creating, renaming and removing, and the fsync of a directory.
+    Directory,
+}
+
+/// Something that goes wrong. It lasts until it is healed, also across restarts of the broker.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Fault {
+    /// SIGKILL, after so many more changes of files, and at the latest when it is healed. The page cache stays.
+    Kill { machine: usize, after_changes: u64 },
+    /// As `Kill`, but unsynced pages are lost, torn or reordered, and no connection is closed.
+    PowerCut { machine: usize, after_changes: u64 },
+    /// SIGSTOP.
+    Freeze { machine: usize },
+    /// No packet gets from one of `from` to one of `to`. The other direction works.
+    Cut { from: Vec<Node>, to: Vec<Node> },
+    /// Packets to and from `node` are lost, and delayed by up to `delay_max`.
+    BadLink {
+        node: Node,
+        loss_percent: u32,
+        delay_max: Duration,
+    },
+    /// The connections of `node` are reset once.
+    Reset { node: Node },
+    /// Another program takes all space but `free_bytes`.
+    FullDisk { machine: usize, free_bytes: u64 },
+    /// Each operation takes up to `latency_max`.
+    SlowDisk {
+        machine: usize,
+        latency_max: Duration,
+    },
+    /// After `skip` operations of this kind, `times` of them fail with EIO.
+    Eio {
+        machine: usize,
+        operation: FileOperation,
+        skip: u64,
+        times: u64,
+    },
+    /// A bit of a stored file flips. Healing does not undo it.
+    FlippedBit { machine: usize },
+    /// A page of a stored file gives EIO until it is written. Healing does not undo it.
+    BadSector { machine: usize },
+    /// The time of day steps. Healing steps it back.
+    ClockStep { machine: usize, by_ms: i64 },
+}
+
+/// A program that uses the client.
+pub trait Program: Send + Sync {
+    /// Ends it without closing anything.
+    fn kill(&self);
+    /// Stops or continues all its tasks. Returns `false` if the deployment cannot do that.
+    fn set_frozen(&self, is_frozen: bool) -> bool;
+}
+
+/// Machines, their network and their disks.
+pub trait Deployment: Send + Sync + 'static {
+    /// The same for the whole run.
+    fn machines(&self) -> Vec<Machine>;
+
+    /// Starts the broker unless it runs, and does not wait for it. Nothing else starts a broker.
+    fn start(&self, machine: usize) -> BoxFuture<'_, anyhow::Result<()>>;
+
+    /// Sends SIGTERM, and waits for the end of the process.
+    fn stop(&self, machine: usize) -> BoxFuture<'_, anyhow::Result<()>>;
+
+    /// Gives a machine whose broker does not run an empty disk.
+    fn replace_disk(&self, machine: usize) -> BoxFuture<'_, anyhow::Result<()>>;
+
+    /// `qute-broker recover --unsafe --execute` on a machine whose broker does not run.
+    fn force_recovery(
+        &self,
+        machine: usize,
+        lost: Vec<BrokerId>,
+    ) -> BoxFuture<'_, anyhow::Result<()>>;
+
+    fn status(&self, machine: usize) -> BoxFuture<'_, Status>;
+
+    /// The file system and the data directory of a machine whose broker does not run.
+    fn disk(&self, machine: usize) -> (Arc<dyn Fs>, PathBuf);
+
+    /// Returns `false`, and does nothing, if the deployment does not have this kind of fault.
+    fn inject<'a>(&'a self, fault: &'a Fault) -> BoxFuture<'a, anyhow::Result<bool>>;
+
+    /// Ends a fault that was injected.
+    fn heal<'a>(&'a self, fault: &'a Fault) -> BoxFuture<'a, anyhow::Result<()>>;
+
+    /// Runs `main` as a program of its own. It has to make its own client, and all its tasks end with it.
+    fn spawn_client(&self, name: &str, main: BoxFuture<'static, ()>) -> Box<dyn Program>;
+}

@@ -1,0 +1,3 @@
+//! The work, the faults and the checkers that the simulation and the chaos run share.
+
+pub mod deployment;
