@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 use std::path::Path;
+use std::sync::Arc;
 
 use super::data_dir::DataDir;
 use super::error::{At as _, Error};
@@ -12,7 +13,7 @@ use super::replica_dir;
 use super::stopped::StoppedStore;
 use super::types::ReplicaKey;
 use crate::entry::EntryKind;
-use crate::fs::{Fs, UnreadablePages};
+use crate::fs::{Fs, RealFs, UnreadablePages};
 use crate::segment::segment_name;
 
 /// One replica of a stopped broker.
@@ -33,7 +34,15 @@ pub struct CheckedReplica {
 /// # Errors
 /// The directory is not that of a broker, is in use, or is damaged as a whole.
 pub fn check(dir: &Path) -> Result<Vec<CheckedReplica>, Error> {
-    let store = StoppedStore::open(dir)?;
+    check_on(Arc::new(RealFs), dir)
+}
+
+/// As [`check`], on any file system.
+///
+/// # Errors
+/// As [`check`].
+pub fn check_on(fs: Arc<dyn Fs>, dir: &Path) -> Result<Vec<CheckedReplica>, Error> {
+    let store = StoppedStore::open_on(fs, dir)?;
     let fs = &store.fs;
     let replicas = store.meta.replicas.iter().map(|(key, meta)| {
         let dir = replica_dir::path(&DataDir::topics(dir), key);

@@ -76,7 +76,7 @@ mod types;
 mod unsynced;
 mod watchdog;
 
-pub use check::{CheckedReplica, check};
+pub use check::{CheckedReplica, check, check_on};
 pub use entry::{EntryKind, LogEntry};
 pub use error::{Error, Full, NoRoom};
 pub use events::{Condition, StorageEvent};

@@ -52,7 +52,14 @@ impl StoppedStore {
     /// # Errors
     /// The directory is not that of a broker, is in use, or is damaged as a whole.
     pub fn open(dir: &Path) -> Result<Self, Error> {
-        let fs = Arc::new(RealFs);
+        Self::open_on(Arc::new(RealFs), dir)
+    }
+
+    /// As [`Self::open`], on any file system.
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    pub fn open_on(fs: Arc<dyn Fs>, dir: &Path) -> Result<Self, Error> {
         let data_dir = DataDir::open_existing(fs.as_ref(), dir)?;
         let mut meta = meta::recover(fs.as_ref(), &DataDir::meta(dir), data_dir.identity.0)?;
         let mut replay = Replay::run(fs.as_ref(), dir, &meta.state, None)?;
