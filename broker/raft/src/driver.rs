@@ -26,6 +26,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::TransferLeaderRequest;
+use qute_env::Threshold;
 use qute_proto::ids::BrokerId;
 use rand::RngExt;
 use tokio::sync::Semaphore;
@@ -44,7 +45,7 @@ const HEARTBEAT_PARTS: usize = 20;
 /// A broker that is back misses the heartbeats of replicas that are not open yet, and is not ready without them (S30).
 const GREET_AGAIN_AFTER: Duration = Duration::from_millis(700);
 /// Elections at the same time. Their votes are synced together.
-const ELECTIONS_MAX: usize = 64;
+const ELECTIONS_MAX: Threshold<usize> = Threshold::new("raft.elections_max", 64, &[8]);
 /// The first live voter stands for election after this delay, so that the others have noticed the loss as well.
 const CAMPAIGN_DELAY: Duration = Duration::from_millis(20);
 /// Each further voter waits so much longer.
@@ -52,7 +53,11 @@ const CAMPAIGN_STEP: Duration = Duration::from_millis(300);
 /// An election that has no result by then has failed.
 const ELECTION_WAIT: Duration = Duration::from_millis(300);
 /// The broker of a preferred leader has to be back for so long before it gets its groups.
-const PREFERRED_AFTER: Duration = Duration::from_secs(30);
+const PREFERRED_AFTER: Threshold<Duration> = Threshold::new(
+    "raft.preferred_after",
+    Duration::from_secs(30),
+    &[Duration::from_secs(5)],
+);
 /// Leaders that this broker transfers to preferred ones at the same time.
 const TRANSFERS_MAX: usize = 4;
 const TRANSFER_WAIT: Duration = Duration::from_millis(500);
@@ -71,7 +76,7 @@ pub(super) async fn run(groups: WeakGroups, peers: Peers) {
         greet_again_at: None,
         next_heartbeat: 0,
         led_groups: None,
-        elections: Arc::new(Semaphore::new(ELECTIONS_MAX)),
+        elections: Arc::new(Semaphore::new(ELECTIONS_MAX.get())),
         transfers: Arc::new(Semaphore::new(1)),
     };
     let mut pass = tokio::time::interval(PASS_INTERVAL);
@@ -156,6 +161,7 @@ impl Driver {
         for replica in replicas {
             let leader = replica.leadership().leader;
             if leader.is_some_and(|leader| lost.contains(&leader.broker)) {
+                qute_env::reached("raft.early_election");
                 replica.inner.contact.give_up();
             }
         }
@@ -234,7 +240,7 @@ impl Driver {
     fn prefer_leaders(&self, replicas: &[RaftReplica]) {
         let is_stable = |broker| {
             let since = self.since.get(&broker);
-            since.is_some_and(|since| since.elapsed() >= PREFERRED_AFTER)
+            since.is_some_and(|since| since.elapsed() >= PREFERRED_AFTER.get())
         };
         let Ok(permit) = Arc::clone(&self.transfers).try_acquire_owned() else {
             return;
@@ -250,6 +256,7 @@ impl Driver {
         }
         let transfer = async |(replica, preferred): (RaftReplica, u64)| {
             if replica.transfer_to(preferred, TRANSFER_WAIT).await {
+                qute_env::reached("raft.preferred_leader_restored");
                 tracing::info!(group = %replica.id(), replica = preferred, "leadership went to the preferred replica");
             }
         };
@@ -299,7 +306,7 @@ async fn campaign(replica: RaftReplica, alive: Alive, elections: Arc<Semaphore>)
         let _permit = elections.acquire().await;
         if !has_leader() && replica.elect().await.is_ok() {
             let mut leadership = replica.watch_leadership();
-            let wait = ELECTION_WAIT.mul_f64(rand::rng().random_range(1.0..1.5));
+            let wait = ELECTION_WAIT.mul_f64(qute_env::random::rng().random_range(1.0..1.5));
             let elected = async { while !has_leader() && leadership.changed().await.is_some() {} };
             has_timed_out = tokio::time::timeout(wait, elected).await.is_err();
             tracing::debug!(

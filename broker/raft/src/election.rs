@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
+use qute_env::Threshold;
 use qute_proto::ids::{BrokerId, ReplicaId};
 use qute_proto::internal::GroupLeader;
 use tokio::time::Instant;
@@ -17,9 +18,13 @@ use super::types::{Metrics, ReplicaNode, StoredMembership};
 /// A group that has a majority has a new leader by then.
 const ELECTION_MAX: Duration = Duration::from_secs(2);
 /// A preferred leader that did not take over is asked again after this time.
-const PREFERRED_RETRY: Duration = Duration::from_secs(120);
+const PREFERRED_RETRY: Threshold<Duration> = Threshold::new(
+    "raft.preferred_retry",
+    Duration::from_secs(120),
+    &[Duration::from_secs(10), Duration::from_secs(30)],
+);
 /// A replica that lacks more entries does not take over leadership by preference.
-const LAG_MAX: u64 = 64;
+const LAG_MAX: Threshold<u64> = Threshold::new("raft.transfer_lag_max", 64, &[16]);
 
 /// Which replica shall lead while all are well.
 #[derive(Default)]
@@ -145,8 +150,9 @@ impl RaftReplica {
         let successor = members.voter_ids().find(is_meant);
         let successor = successor.ok_or(Refused::NotTransferred)?;
         let is_alive = self.inner.peers.alive().contains_key(&broker);
-        let is_ready =
-            || is_alive && missing_entries(&metrics, successor).is_some_and(|it| it <= LAG_MAX);
+        let is_ready = || {
+            is_alive && missing_entries(&metrics, successor).is_some_and(|it| it <= LAG_MAX.get())
+        };
         if successor == metrics.id || (is_ready() && self.transfer_to(successor, wait_max).await) {
             Ok(())
         } else {
@@ -310,13 +316,13 @@ impl RaftReplica {
             let broker = members.get_node(&found)?.broker;
             (found != metrics.id && is_stable(broker)).then_some(found)?
         };
-        if missing_entries(&self.metrics(), found)? > LAG_MAX {
+        if missing_entries(&self.metrics(), found)? > LAG_MAX.get() {
             return None;
         }
         let mut preferred = self.inner.preferred.lock();
         if preferred
             .asked
-            .is_some_and(|at| at.elapsed() < PREFERRED_RETRY)
+            .is_some_and(|at| at.elapsed() < PREFERRED_RETRY.get())
         {
             return None;
         }

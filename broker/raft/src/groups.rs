@@ -4,7 +4,7 @@
 //! replica without its files is damaged, not made anew (S6); a log that ends below its
 //! checkpoint is damaged (S1); a restarted leader takes a new term (S8).
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -12,6 +12,8 @@ use std::time::Duration;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::{SnapshotPolicy, StepDownPolicy};
 use parking_lot::{Mutex, RwLock};
+use qute_env::Threshold;
+use qute_env::collections::HashMap;
 use qute_proto::ids::{BrokerId, ReplicaId};
 use qute_proto::internal::GroupLeader;
 use tokio::sync::Semaphore;
@@ -41,6 +43,9 @@ pub(super) const LEASE: Duration = Duration::from_millis(1000);
 /// A heartbeat that is not answered by then is lost, and the next one can be sent. Followers answer it when everything
 /// before it is synced, which takes long on a busy disk.
 pub(super) const HEARTBEAT_WAIT_MS: u64 = 400;
+
+/// Entries of one append, at most.
+const APPEND_ENTRIES_MAX: Threshold<u64> = Threshold::new("raft.append_entries_max", 64, &[2, 8]);
 
 /// What the log of a group is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -233,7 +238,7 @@ impl RaftGroups {
         let recovered = {
             let (log, recovery, guard) = (Arc::clone(&log), recovery.clone(), guard.clone());
             let recover = move || Machine::recover(state, log, recovery, guard);
-            tokio::task::spawn_blocking(recover)
+            qute_env::task::spawn_blocking(recover)
         };
         let (machine, watched) = recovered
             .await
@@ -281,7 +286,7 @@ impl RaftGroups {
                 back_pressure,
                 uncommitted_tail: Mutex::default(),
                 closed: guard.as_ref().map(Arc::downgrade).unwrap_or_default(),
-                in_flight: Arc::new(Semaphore::new(replica::IN_FLIGHT_BYTES_MAX)),
+                in_flight: Arc::new(Semaphore::new(replica::IN_FLIGHT_BYTES_MAX.get())),
                 stands_for_election: AtomicBool::new(true),
             }),
         };
@@ -313,7 +318,7 @@ impl RaftGroups {
         raft.run();
         handle.resume_reversion();
         if spec.log_use == LogUse::Commands {
-            tokio::spawn(purge::run(raft, purged_log, watched.saved, guard));
+            qute_env::task::spawn(purge::run(raft, purged_log, watched.saved, guard));
         }
         Ok(handle)
     }
@@ -325,7 +330,7 @@ impl RaftGroups {
     ) -> Result<Arc<Log>, qute_log::Error> {
         let store = self.inner.store.clone();
         // S6: listed means recovered or damaged, never made anew.
-        let opened = tokio::task::spawn_blocking(move || {
+        let opened = qute_env::task::spawn_blocking(move || {
             if store.replicas().contains(&key) {
                 store.open_log(key, config)
             } else {
@@ -431,7 +436,7 @@ impl RaftGroups {
             enable_pre_vote: Some(true),
             // S8: what it sent before the restart may not be synced here.
             enable_leader_restore: Some(false),
-            max_payload_entries: 64,
+            max_payload_entries: APPEND_ENTRIES_MAX.get(),
             replication_lag_threshold: 16,
             // Snapshots are checkpoints: taken into account when we say so, never by count.
             snapshot_policy: SnapshotPolicy::Never,

@@ -11,6 +11,7 @@ use futures::StreamExt;
 use futures::stream::FuturesOrdered;
 use openraft::raft::AppendEntriesRequest;
 use parking_lot::Mutex;
+use qute_env::Threshold;
 use tokio::sync::Notify;
 use tokio_util::sync::DropGuard;
 
@@ -23,7 +24,7 @@ use qute_log::{EntryKind, Log, LogEntry, NoRoom, Reservation};
 const QUEUED_BYTES_MAX: usize = 16 << 20;
 
 /// Appends handed to openraft and not yet synced.
-const HANDED_OVER_MAX: usize = 64;
+const HANDED_OVER_MAX: Threshold<usize> = Threshold::new("raft.unsynced_appends_max", 64, &[2, 8]);
 
 struct QueuedAppend {
     request: AppendEntriesRequest<TypeConfig>,
@@ -81,7 +82,7 @@ impl Inbound {
         if start {
             // Unconstrained: an append that is told to wait for the next turn of the scheduler
             // could be overtaken. The loop waits by itself at each step.
-            tokio::spawn(tokio::task::unconstrained(Arc::clone(self).run()));
+            qute_env::task::spawn(tokio::task::unconstrained(Arc::clone(self).run()));
         } else {
             self.pushed.notify_one();
         }
@@ -91,13 +92,14 @@ impl Inbound {
         let mut handed_over = FuturesOrdered::new();
         loop {
             let mut handed = false;
-            while handed_over.len() < HANDED_OVER_MAX {
+            while handed_over.len() < HANDED_OVER_MAX.get() {
                 let Some(job) = self.pop() else { break };
                 handed = true;
                 // S4: before openraft sees the entries. The leader sends refused ones again.
                 let space = match self.reserve(&job.request.entries) {
                     Ok(space) => space,
                     Err(full) => {
+                        qute_env::reached("raft.follower_full");
                         job.reply.append(&AppendAnswer::Refused(full.to_string()));
                         continue;
                     }
@@ -117,7 +119,7 @@ impl Inbound {
                 }
                 continue;
             }
-            let has_room = handed_over.len() < HANDED_OVER_MAX;
+            let has_room = handed_over.len() < HANDED_OVER_MAX.get();
             let done = tokio::select! {
                 // First: this is also what hands the newest appends over, in order.
                 biased;

@@ -34,6 +34,8 @@
 //! The answer comes back when the follower has synced. A quorum of syncs commits it, [`machine`]
 //! applies it, the applied watch moves, and the proposal resolves.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types))]
+
 mod checkpoint;
 mod codec;
 mod contact;
@@ -60,6 +62,7 @@ mod replacement;
 mod replica;
 mod retention;
 mod reversion;
+mod runtime;
 mod stall;
 mod state_machine;
 mod step_down;

@@ -22,6 +22,7 @@ use futures::{Stream, StreamExt, TryStreamExt};
 use openraft::OptionalSend;
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
+use qute_env::Threshold;
 
 use tokio_util::sync::DropGuard;
 
@@ -31,7 +32,8 @@ use super::types::{Entry, LogId, TypeConfig, Vote, log_id};
 use qute_log::{EntryKind, Log, LogEntry, LogPosition, VoteRecord};
 
 /// Bytes of one read for replication, at most (but never less than one entry).
-const READ_BYTES_MAX: usize = 2 << 20;
+const READ_BYTES_MAX: Threshold<usize> =
+    Threshold::new("raft.read_bytes_max", 2 << 20, &[2 << 10, 16 << 10]);
 /// Between two attempts to open a file while there is no file handle.
 const HANDLE_PAUSE: Duration = Duration::from_millis(100);
 /// Between two attempts to send a follower an entry that cannot be read.
@@ -89,10 +91,11 @@ async fn read(log: &Arc<Log>, start: u64, end: u64) -> Result<Vec<Entry>, io::Er
     let entries = loop {
         // From memory at once; a read of files must not hold a worker of the runtime.
         let read = if start >= log.cached_from() {
-            log.read(start..end, READ_BYTES_MAX)
+            log.read(start..end, READ_BYTES_MAX.get())
         } else {
             let log = Arc::clone(log);
-            tokio::task::spawn_blocking(move || log.read(start..end, READ_BYTES_MAX)).await?
+            qute_env::task::spawn_blocking(move || log.read(start..end, READ_BYTES_MAX.get()))
+                .await?
         };
         match read {
             // There is no file handle. An error would stop the replica.
@@ -296,6 +299,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
+        if last < self.log.last().map(log_id_at) {
+            qute_env::reached("raft.suffix_truncated");
+        }
         self.log
             .truncate_after(last.map(|last| last.index))
             .await
@@ -308,7 +314,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             return Ok(());
         }
         let log = Arc::clone(&self.log);
-        let copied = tokio::task::spawn_blocking(move || log.copy_checkpoint(upto.index));
+        let copied = qute_env::task::spawn_blocking(move || log.copy_checkpoint(upto.index));
         if let Err(error) = copied.await? {
             // One copy is enough as long as it is whole.
             tracing::warn!(replica = %self.log.key(), %error, "a checkpoint has no second copy");
@@ -317,9 +323,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             .purge(position(upto))
             .await
             .map_err(io::Error::other)?;
+        qute_env::reached("raft.log_purged");
         // What is older than the snapshot can never be one again.
         let log = Arc::clone(&self.log);
-        tokio::task::spawn_blocking(move || log.drop_checkpoints_below(upto.index));
+        qute_env::task::spawn_blocking(move || log.drop_checkpoints_below(upto.index));
         Ok(())
     }
 }

@@ -26,6 +26,7 @@ use bytes::Bytes;
 use futures::{Stream, TryStreamExt};
 use openraft::OptionalSend;
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
+use qute_env::Threshold;
 use qute_proto::ids::Offset;
 use tokio::sync::watch;
 use tokio_util::sync::DropGuard;
@@ -45,14 +46,18 @@ use qute_log::{EntryKind, Log};
 
 /// A log of commands is checkpointed after this many bytes, or as many as the state has: what is
 /// applied again at a restart is bounded, and checkpoints cost no more than the log does.
-const COMMAND_BYTES_MIN: u64 = 1 << 20;
+const COMMAND_BYTES_MIN: Threshold<u64> = Threshold::new(
+    "raft.checkpoint_command_bytes",
+    1 << 20,
+    &[512, 4 << 10, 32 << 10],
+);
 /// What an entry counts for beyond its payload.
 const ENTRY_OVERHEAD: u64 = 64;
 /// States that may wait in memory to be saved.
 const UNSAVED_MAX: usize = 2;
 
 /// Entries applied between two moves of the applied watch, at most.
-const PUBLISH_EVERY: usize = 256;
+const PUBLISH_EVERY: Threshold<usize> = Threshold::new("raft.publish_every", 256, &[1, 4]);
 
 /// A group's snapshot: one checkpoint envelope.
 pub type SnapshotData = Bytes;
@@ -123,6 +128,7 @@ impl Machine {
             _closed: closed,
         };
         if let Some(checkpoint) = checkpoint {
+            qute_env::reached("raft.restored_from_checkpoint");
             machine.stand_at(&checkpoint);
         }
         machine.publish();
@@ -153,6 +159,9 @@ impl Machine {
         let last = log_id(entry.term, entry.index);
         if entry.kind == EntryKind::Membership {
             let membership = codec::decode_membership(&entry.payload).map_err(io::Error::other)?;
+            if membership.get_joint_config().len() > 1 {
+                qute_env::reached("raft.joint_membership");
+            }
             self.membership = StoredMembership::new(Some(last), membership);
         }
         self.applied_bytes += ENTRY_OVERHEAD + len(&entry.payload);
@@ -201,7 +210,7 @@ impl Machine {
         };
         let is_due = match self.log_use {
             LogUse::Records => roll.is_some_and(|base| last.index + 1 >= base),
-            LogUse::Commands => self.applied_bytes >= COMMAND_BYTES_MIN.max(self.state_bytes),
+            LogUse::Commands => self.applied_bytes >= COMMAND_BYTES_MIN.get().max(self.state_bytes),
         };
         if is_due {
             self.take_checkpoint(last);
@@ -251,7 +260,7 @@ impl Machine {
             ready.drain(..ready.len() - 1);
         }
         let (log, saved) = (Arc::clone(&self.log), self.saved.clone());
-        tokio::task::spawn_blocking(move || {
+        qute_env::task::spawn_blocking(move || {
             for checkpoint in ready {
                 let index = checkpoint.last.index;
                 match log.save_checkpoint(index, &checkpoint.encode()) {
@@ -287,6 +296,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
     {
         let mut answers = Vec::new();
         let mut unpublished = 0;
+        let publish_every = PUBLISH_EVERY.get();
         let mut roll = self.next_roll();
         while let Some((entry, responder)) = entries.try_next().await? {
             self.checkpoint_if_due(&mut roll);
@@ -295,7 +305,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
                 answers.push((responder, applied));
             }
             unpublished += 1;
-            if unpublished >= PUBLISH_EVERY {
+            if unpublished >= publish_every {
                 self.answer(&mut answers);
                 unpublished = 0;
             }
@@ -337,7 +347,8 @@ impl RaftStateMachine<TypeConfig> for Machine {
             // log is purged in front of them.
             self.log.sync().await.map_err(io::Error::other)?;
             let log = Arc::clone(&self.log);
-            let saved = tokio::task::spawn_blocking(move || log.save_checkpoint(last.index, &data));
+            let saved =
+                qute_env::task::spawn_blocking(move || log.save_checkpoint(last.index, &data));
             saved.await?.map_err(io::Error::other)?;
         } else {
             self.log
@@ -350,6 +361,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
                 .await
                 .map_err(io::Error::other)?;
         }
+        qute_env::reached("raft.snapshot_installed");
         self.stand_at(&checkpoint);
         self.publish();
         Ok(())

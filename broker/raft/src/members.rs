@@ -104,6 +104,7 @@ impl RaftReplica {
     /// # Errors
     /// [`Refused`]; after `deadline` the outcome is unknown.
     pub async fn complete_change(&self, deadline: Duration) -> Result<(), Refused> {
+        qute_env::reached("raft.joint_membership_resumed");
         // openraft leaves a joint membership with the next change, whatever that is.
         self.change(ChangeMembers::AddVoterIds(BTreeSet::new()), deadline)
             .await

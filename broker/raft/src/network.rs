@@ -28,6 +28,7 @@ use openraft::raft::{
 };
 use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use prost::Message as _;
+use qute_env::Threshold;
 use qute_proto::internal::{FrameKind, PeerFrame};
 use rand::RngExt;
 use tokio::time::Instant;
@@ -59,8 +60,12 @@ const SNAPSHOT_BYTES_PER_SECOND_MIN: usize = 2 << 20;
 const COMMIT_DELAY: Duration = Duration::from_millis(2);
 
 /// Unanswered appends of one group, so that one group does not fill the connection.
-const IN_FLIGHT_MAX: usize = 64;
-const IN_FLIGHT_BYTES_MAX: usize = 8 << 20;
+const IN_FLIGHT_MAX: Threshold<usize> = Threshold::new("raft.appends_in_flight_max", 64, &[4, 16]);
+const IN_FLIGHT_BYTES_MAX: Threshold<usize> = Threshold::new(
+    "raft.append_bytes_in_flight_max",
+    8 << 20,
+    &[16 << 10, 128 << 10],
+);
 
 type RpcError = RPCError<TypeConfig>;
 
@@ -227,6 +232,7 @@ impl ReplicaClient {
         if next >= needed_from && (next >= first || !request.entries.is_empty()) {
             return Ok(());
         }
+        qute_env::reached("raft.purged_entries_withheld");
         let gone = std::io::Error::other(format!(
             "replica {} lacks index {next}, and the log begins at {}",
             self.target,
@@ -385,7 +391,7 @@ impl RaftNetworkV2<TypeConfig> for ReplicaClient {
         // Jittered, so that the groups do not all try a dead peer at the same time.
         let delays = std::iter::successors(Some(50_u64), |delay| Some((delay * 2).min(500)));
         Some(Backoff::new(delays.map(|delay| {
-            Duration::from_millis(delay).mul_f64(rand::rng().random_range(0.5..1.5))
+            Duration::from_millis(delay).mul_f64(qute_env::random::rng().random_range(0.5..1.5))
         })))
     }
 }
@@ -493,7 +499,8 @@ where
 
     /// Whichever comes first: the oldest answer, another append while there is room, or the end of a commit's wait.
     async fn step(&mut self) -> Option<StreamStep> {
-        let room = self.in_flight.len() < IN_FLIGHT_MAX && self.bytes < IN_FLIGHT_BYTES_MAX;
+        let room =
+            self.in_flight.len() < IN_FLIGHT_MAX.get() && self.bytes < IN_FLIGHT_BYTES_MAX.get();
         let oldest = self.in_flight.front_mut();
         let input = self.input.as_mut().filter(|_| room);
         if oldest.is_none() && input.is_none() {

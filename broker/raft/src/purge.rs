@@ -68,7 +68,10 @@ async fn purge(raft: &Raft, log: &Log) -> Result<(), Fatal<TypeConfig>> {
         .await
     {
         // Inclusive. Never beyond the snapshot: openraft sees to that, too.
-        Ok(_) => raft.trigger().purge_log(upto).await,
+        Ok(_) => {
+            qute_env::reached("raft.commands_purged");
+            raft.trigger().purge_log(upto).await
+        }
         Err(error) => {
             tracing::debug!(replica = %log.key(), %error, "the log is not purged now");
             Ok(())

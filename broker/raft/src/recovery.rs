@@ -133,6 +133,7 @@ impl Recovery {
         if has_quorum(stored, |id| is_left(&id)) {
             return None;
         }
+        qute_env::reached("raft.forced_recovery");
         let mut voters: BTreeSet<u64> = stored.voter_ids().filter(is_left).collect();
         // Learners can lack most of the records. But they have applied nearly all commands, and perhaps more than a voter has.
         if voters.is_empty() || self.log_use == LogUse::Commands {

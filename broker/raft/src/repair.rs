@@ -9,11 +9,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
+use qute_env::Threshold;
+use qute_env::task::spawn_blocking;
 use qute_log::{
     EntryKind, Error, Log, LogEntry, LogPosition, MissingRange, Repair, ReplicaKey, StoppedLog,
 };
 use qute_proto::internal::{self, FrameKind, PeerFrame};
-use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 use super::checkpoint::Checkpoint;
@@ -25,7 +26,8 @@ use super::replica::RaftReplica;
 use super::types::{GroupId, Membership};
 
 /// Bytes of entries in one answer.
-const ANSWER_BYTES: usize = 2 << 20;
+const ANSWER_BYTES: Threshold<usize> =
+    Threshold::new("raft.repair_answer_bytes", 2 << 20, &[256, 8 << 10]);
 const ANSWER_DEADLINE: Duration = Duration::from_secs(10);
 
 /// Why a log is not mended.
@@ -82,6 +84,7 @@ impl RaftGroups {
             };
             let repair = self.complete(id, repair).await?;
             blocking(move || repair.finish()).await?;
+            qute_env::reached("raft.closed_log_repaired");
             is_mended = true;
         }
     }
@@ -143,6 +146,7 @@ impl RaftGroups {
             let repair = self.complete(replica.id(), repair).await?;
             let log = Arc::clone(replica.log());
             blocking(move || log.finish_repair(repair)).await?;
+            qute_env::reached("raft.open_log_repaired");
         }
     }
 
@@ -236,7 +240,7 @@ pub(super) async fn answer(log: &Arc<Log>, request: Bytes) -> Result<Bytes, Stri
         Arc::clone(log),
         request.first..request.last.saturating_add(1),
     );
-    let read = spawn_blocking(move || log.read(range, ANSWER_BYTES)).await;
+    let read = spawn_blocking(move || log.read(range, ANSWER_BYTES.get())).await;
     let entries = read
         .map_err(|error| error.to_string())?
         .map_err(|error| error.to_string())?;

@@ -114,6 +114,7 @@ pub(super) async fn answer(
             return Err("upgrade all brokers and run `qute cluster finalize` first".to_owned());
         }
         ReplacementStep::AddLearner => {
+            qute_env::reached("raft.cluster_replica_replaced");
             let added = leader.add_learners([(ReplicaId(oldest), from)].into(), STEP_DEADLINE);
             added.await.map_err(|refused| refused.to_string())?;
         }

@@ -15,6 +15,7 @@ use openraft::errors::{Fatal, InitializeError, RaftError};
 use openraft::metrics::RaftServerMetrics;
 use openraft_rt_tokio::TokioWatchReceiver;
 use parking_lot::Mutex;
+use qute_env::Threshold;
 use qute_proto::ids::{BrokerId, Offset, ReplicaId};
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::DropGuard;
@@ -35,7 +36,8 @@ use super::types::{Applied, Entry, GroupId, Metrics, Raft, ReplicaNode, Responde
 use qute_log::{Log, LogEntry, NoRoom, Reservation};
 
 /// The bytes of all proposals of one group that are admitted and not yet applied.
-pub const IN_FLIGHT_BYTES_MAX: usize = 16 << 20;
+pub const IN_FLIGHT_BYTES_MAX: Threshold<usize> =
+    Threshold::new("raft.proposal_bytes_max", 16 << 20, &[4 << 10, 64 << 10]);
 
 /// The size of the largest log entry.
 pub const ENTRY_BYTES_MAX: usize = 8 << 20;
@@ -213,7 +215,7 @@ impl RaftReplica {
     pub(super) async fn stop_raft(&self) {
         let raft = self.raft().clone();
         // A panic was reported where it occurred.
-        let _ = tokio::spawn(async move { raft.shutdown().await }).await;
+        let _ = qute_env::task::spawn(async move { raft.shutdown().await }).await;
     }
 
     /// Runs a task until Raft stops, at most. Closing the replica waits for it, so it may hold a handle.
@@ -597,6 +599,6 @@ fn permits(bytes: usize) -> Result<u32, Refused> {
     if bytes > ENTRY_BYTES_MAX {
         return Err(Refused::TooLarge);
     }
-    // Empty entries count as one byte, so that their number is limited, too.
-    u32::try_from(bytes.max(1)).map_err(|_| Refused::TooLarge)
+    // Empty entries count as one byte, so that their number is limited, too. One above the limit is in flight alone.
+    u32::try_from(bytes.clamp(1, IN_FLIGHT_BYTES_MAX.get())).map_err(|_| Refused::TooLarge)
 }

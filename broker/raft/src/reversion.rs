@@ -123,7 +123,7 @@ impl Reversions {
 
     async fn save(&self, stage: Stage) {
         let (store, blob) = (self.store.clone(), self.blob.clone());
-        let saved = tokio::task::spawn_blocking(move || store.put_blob(&blob, stage.encode()));
+        let saved = qute_env::task::spawn_blocking(move || store.put_blob(&blob, stage.encode()));
         if let Ok(Err(error)) = saved.await {
             tracing::warn!(blob = self.blob, %error, "a loss of synced entries is not on record");
         }
@@ -144,6 +144,7 @@ impl RaftReplica {
             Some(_) => return,
         };
         if self.follow_up(stage) {
+            qute_env::reached("raft.reversion");
             tracing::error!(
                 group = %self.id(), index, is_repeat = matches!(stage, Stage::LacksAgain(_)),
                 "a replica has lost synced entries: check its disk; it is refilled, and replaced after a repeat"
@@ -187,7 +188,7 @@ impl RaftReplica {
     async fn retire(&self) {
         let reversions = &self.inner.reversions;
         while !self.begin_retiring().await {
-            let pause = RETIRE_RETRY.mul_f64(rand::rng().random_range(1.0..2.0));
+            let pause = RETIRE_RETRY.mul_f64(qute_env::random::rng().random_range(1.0..2.0));
             tokio::time::sleep(pause).await;
         }
         reversions.save(retired_now(self.peers())).await;

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use openraft::Instant as _;
 use parking_lot::Mutex;
+use qute_env::Threshold;
 use qute_proto::internal::GroupLeader;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
@@ -30,9 +31,17 @@ const ABSTAIN_FOR: Duration = Duration::from_secs(5);
 /// It counts as stalled for so long, doubled with each repeat: a preferred leader would else get its group back and stall it
 /// every few minutes.
 const STALLED_MIN: Duration = Duration::from_secs(30);
-const STALLED_MAX: Duration = Duration::from_secs(900);
+const STALLED_MAX: Threshold<Duration> = Threshold::new(
+    "raft.stalled_max",
+    Duration::from_secs(900),
+    &[Duration::from_secs(30)],
+);
 /// A stall after a longer time is no repeat.
-const REPEAT_WITHIN: Duration = Duration::from_secs(3600);
+const REPEAT_WITHIN: Threshold<Duration> = Threshold::new(
+    "raft.stall_repeat_within",
+    Duration::from_secs(3600),
+    &[Duration::from_secs(45)],
+);
 
 /// Until when each follower is known to hold replication up. No other leader would change that.
 #[derive(Default)]
@@ -72,8 +81,8 @@ struct Stall {
 
 impl Stall {
     fn after(earlier: Option<Self>, term: u64, at: Instant) -> Self {
-        let repeated = earlier.filter(|earlier| at < earlier.at + REPEAT_WITHIN);
-        let lasts = repeated.map_or(STALLED_MIN, |it| (it.lasts * 2).min(STALLED_MAX));
+        let repeated = earlier.filter(|earlier| at < earlier.at + REPEAT_WITHIN.get());
+        let lasts = repeated.map_or(STALLED_MIN, |it| (it.lasts * 2).min(STALLED_MAX.get()));
         Self { term, at, lasts }
     }
 }
@@ -96,7 +105,7 @@ impl RaftReplica {
     pub(super) fn check_progress(&self) {
         let applied = self.applied().next_index;
         let has_work = applied < self.log().next_index()
-            || self.inner.in_flight.available_permits() < IN_FLIGHT_BYTES_MAX;
+            || self.inner.in_flight.available_permits() < IN_FLIGHT_BYTES_MAX.get();
         let mut progress = self.inner.progress.lock();
         let waiting_at = (has_work || progress.is_unconfirmed).then_some(applied);
         let before = std::mem::replace(&mut progress.waiting_at, waiting_at);
@@ -178,6 +187,7 @@ impl RaftReplica {
         let Some(successor) = successors.first() else {
             return;
         };
+        qute_env::reached("raft.stall");
         tracing::warn!(
             group = %self.id(), term = led.term,
             "the leader cannot commit although a quorum is alive: it gives way to another replica"
@@ -212,7 +222,7 @@ mod tests {
         let seconds: Vec<u64> = stalls.take(7).map(|it| it.lasts.as_secs()).collect();
         assert_eq!(seconds, [30, 60, 120, 240, 480, 900, 900]);
         assert_eq!(
-            Stall::after(Some(first), 2, now + REPEAT_WITHIN).lasts,
+            Stall::after(Some(first), 2, now + REPEAT_WITHIN.get()).lasts,
             STALLED_MIN
         );
     }

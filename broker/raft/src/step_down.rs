@@ -67,6 +67,7 @@ impl RaftReplica {
             .vote(request)
             .await
             .map_err(|_| Refused::Stopped)?;
+        qute_env::reached("raft.step_down");
         let earlier = *self.inner.uncommitted_tail.lock();
         let tail = self.raft().with_raft_state(move |state| {
             let last = *state.log_ids.last()?;

@@ -21,7 +21,7 @@ pub(super) async fn at_log_start(
         return Ok(None);
     }
     let log = Arc::clone(log);
-    let found = tokio::task::spawn_blocking(move || {
+    let found = qute_env::task::spawn_blocking(move || {
         let purged = log.purged().map(|purged| purged.index);
         let indexes = log.checkpoint_indexes().into_iter().rev();
         let mut candidates = indexes

@@ -14,13 +14,14 @@
 //! unanswered requests on it fail at once, and nothing is sent twice. A refusal by the peer is shown
 //! and tried again, whatever its code.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::Stream;
 use parking_lot::Mutex;
 use prost::Message;
+use qute_env::Threshold;
+use qute_env::collections::HashMap;
 use qute_proto::ids::BrokerId;
 use qute_proto::internal::peer_client::PeerClient;
 use qute_proto::internal::{FrameKind, PeerFrame, PeerHello, PeerMessage};
@@ -47,7 +48,8 @@ pub(crate) const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 pub(crate) const HTTP2_FRAME_BYTES: u32 = 256 << 10;
 
 /// Queued and unanswered bytes of one connection, at most.
-const IN_FLIGHT_BYTES_MAX: usize = 64 << 20;
+const IN_FLIGHT_BYTES_MAX: Threshold<usize> =
+    Threshold::new("raft.connection_bytes_max", 64 << 20, &[64 << 10]);
 
 const CONNECT_DEADLINE: Duration = Duration::from_secs(2);
 const HELLO_DEADLINE: Duration = Duration::from_secs(2);
@@ -140,7 +142,7 @@ impl PeerConnection {
             traffic,
             requests: Mutex::default(),
             state: watch::Sender::new(State::Opening),
-            in_flight: Arc::new(Semaphore::new(IN_FLIGHT_BYTES_MAX)),
+            in_flight: Arc::new(Semaphore::new(IN_FLIGHT_BYTES_MAX.get())),
             snapshots: Arc::new(Semaphore::new(1)),
             retry_now: Notify::new(),
         })
@@ -189,7 +191,7 @@ impl PeerConnection {
             let (limit, permits) = if frame.kind() == FrameKind::SnapshotRequest {
                 (&self.snapshots, 1)
             } else {
-                let permits = u32::try_from(bytes.clamp(1, IN_FLIGHT_BYTES_MAX));
+                let permits = u32::try_from(bytes.clamp(1, IN_FLIGHT_BYTES_MAX.get()));
                 (&self.in_flight, permits.unwrap_or(u32::MAX))
             };
             let permit = Arc::clone(limit)
@@ -355,7 +357,7 @@ pub(super) async fn run(connection: Arc<PeerConnection>, context: Arc<Context>) 
             }
         };
         connection.on_closed(refusal);
-        let jittered = back_off.mul_f64(rand::rng().random_range(0.5..1.5));
+        let jittered = back_off.mul_f64(qute_env::random::rng().random_range(0.5..1.5));
         back_off = (back_off * 2).min(BACK_OFF_MAX);
         tokio::select! {
             () = tokio::time::sleep_until(started + jittered) => {}
@@ -453,6 +455,7 @@ async fn open(
 /// Connects to another broker, with the settings that brokers use among themselves.
 async fn connect(address: &str, dial: &Dial) -> Result<Channel, tonic::transport::Error> {
     Endpoint::from_shared(format!("http://{address}"))?
+        .executor(qute_env::task::Executor)
         .connect_timeout(CONNECT_DEADLINE)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
@@ -557,12 +560,12 @@ mod tests {
             let mut answer = sent.unwrap();
             assert!(queue.bytes() > 1 << 20);
             assert_eq!(answer.wait(deadline).await, Err(RequestError::Timeout));
-            assert!(connection.in_flight.available_permits() < IN_FLIGHT_BYTES_MAX);
+            assert!(connection.in_flight.available_permits() < IN_FLIGHT_BYTES_MAX.get());
             drop(answer);
             assert_eq!(queue.bytes(), 0);
             assert_eq!(
                 connection.in_flight.available_permits(),
-                IN_FLIGHT_BYTES_MAX
+                IN_FLIGHT_BYTES_MAX.get()
             );
         }
     }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
+use qute_env::net::TcpStream;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 use tonic::transport::Uri;
 use tower::Service;
 
@@ -24,8 +24,7 @@ pub type Dial =
 pub fn dial_unencrypted() -> Dial {
     Arc::new(|address| {
         Box::pin(async move {
-            let socket = TcpStream::connect(address).await?;
-            socket.set_nodelay(true)?;
+            let socket = TcpStream::connect_to_host(&address).await?;
             Ok(Box::new(socket) as Box<dyn Socket>)
         })
     })

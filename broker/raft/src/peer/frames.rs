@@ -13,15 +13,18 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use qute_env::Threshold;
 use qute_proto::internal::{PeerFrame, PeerMessage};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 /// A message is closed once it holds this many bytes. One frame may be larger.
-pub(crate) const MESSAGE_BYTES: usize = 1 << 20;
+pub(crate) const MESSAGE_BYTES: Threshold<usize> =
+    Threshold::new("raft.message_bytes", 1 << 20, &[256, 8 << 10]);
 
 /// Frames of one message, at most.
-const MESSAGE_FRAMES_MAX: usize = 4096;
+const MESSAGE_FRAMES_MAX: Threshold<usize> =
+    Threshold::new("raft.message_frames_max", 4096, &[1, 4]);
 
 /// Lazy frames leave at most this often.
 const LAZY_INTERVAL: Duration = Duration::from_millis(5);
@@ -130,7 +133,10 @@ impl FrameQueue {
             };
         }
         let lazy_at = last_sent + LAZY_INTERVAL;
-        if state.urgent || state.closed || state.bytes >= MESSAGE_BYTES || lazy_at <= Instant::now()
+        if state.urgent
+            || state.closed
+            || state.bytes >= MESSAGE_BYTES.get()
+            || lazy_at <= Instant::now()
         {
             NextMessage::Take
         } else {
@@ -142,7 +148,8 @@ impl FrameQueue {
         let mut state = self.state.lock();
         let mut message = PeerMessage::default();
         let mut bytes = 0;
-        while bytes < MESSAGE_BYTES && message.frames.len() < MESSAGE_FRAMES_MAX {
+        let (bytes_max, frames_max) = (MESSAGE_BYTES.get(), MESSAGE_FRAMES_MAX.get());
+        while bytes < bytes_max && message.frames.len() < frames_max {
             let Some((size, frame)) = state.frames.pop_front() else {
                 break;
             };

@@ -18,12 +18,13 @@
 //! A refusal ends a connection and never a process: the refused broker shows the reason and tries
 //! again. Only the state of `__cluster` tells a broker that another process has taken its place.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use parking_lot::Mutex;
+use qute_env::collections::HashMap;
 use qute_proto::ids::{BrokerId, ClusterId};
 use qute_proto::internal::PeerHello;
 use qute_proto::v1;
@@ -66,8 +67,7 @@ pub fn is_credible(number: u64, known: u64) -> bool {
 /// The clock of this machine, Unix milliseconds. It can jump in both directions.
 #[must_use]
 pub fn wall_ms() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    let now_ms = since.map_or(0, millis);
+    let now_ms = qute_env::time::unix_ms();
     // Tests give brokers wrong clocks. Builds for production have no such variable.
     #[cfg(debug_assertions)]
     let now_ms = now_ms.saturating_add_signed(*TEST_AHEAD_MS);

@@ -19,11 +19,12 @@ mod frames;
 pub mod identity;
 mod server;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use prost::Message;
+use qute_env::collections::HashMap;
 use qute_proto::ids::{BrokerId, ClusterId};
 use qute_proto::internal::{FrameKind, GroupLeader, LeaderHints, PeerFrame, PeerHello};
 use tokio::sync::{Notify, watch};
@@ -50,7 +51,7 @@ struct Context {
     earlier_processes: Vec<u64>,
     dial: Dial,
     cluster: watch::Sender<Option<ClusterId>>,
-    addresses: watch::Sender<HashMap<BrokerId, String>>,
+    addresses: watch::Sender<BTreeMap<BrokerId, String>>,
     known: KnownPeers,
     hints: OnceLock<HintSink>,
     copy_limit: CopyLimit,
@@ -110,7 +111,7 @@ impl Peers {
                 earlier_processes: earlier_processes.to_vec(),
                 dial,
                 cluster: watch::Sender::new(None),
-                addresses: watch::Sender::new(HashMap::new()),
+                addresses: watch::Sender::new(BTreeMap::new()),
                 known: KnownPeers::default(),
                 hints: OnceLock::new(),
                 copy_limit: CopyLimit::new(),
@@ -147,7 +148,12 @@ impl Peers {
     }
 
     /// Replaces the addresses (`host:port`) at which the peers listen for brokers.
-    pub fn set_addresses(&self, addresses: HashMap<BrokerId, String>) {
+    #[expect(
+        clippy::disallowed_types,
+        reason = "public API; the map is sorted here"
+    )]
+    pub fn set_addresses(&self, addresses: std::collections::HashMap<BrokerId, String>) {
+        let addresses = BTreeMap::from_iter(addresses);
         self.context.addresses.send_if_modified(|known| {
             let changed = *known != addresses;
             *known = addresses;
@@ -316,15 +322,16 @@ impl Peers {
         let connection = PeerConnection::new(peer, traffic);
         connections.insert((peer, traffic), Arc::clone(&connection));
         drop(connections);
-        self.tasks.spawn(connection::run(
+        self.spawn(connection::run(
             Arc::clone(&connection),
             Arc::clone(&self.context),
         ));
         connection
     }
 
+    #[track_caller]
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.tasks.spawn(task);
+        qute_env::task::spawn_tracked(&self.tasks, task);
     }
 
     /// Connects to a peer now, because it has just opened a stream to this broker.

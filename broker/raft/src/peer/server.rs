@@ -5,7 +5,6 @@
 //! and only a few of each kind at once for one group: a replica that waits for its disk does not
 //! delay the votes and heartbeats of other groups.
 
-use std::collections::HashMap;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +16,7 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{AppendEntriesResponse, VoteResponse};
 use parking_lot::Mutex;
 use prost::Message;
+use qute_env::collections::HashMap;
 use qute_proto::ids::{BrokerId, ReplicaId};
 use qute_proto::internal::{FrameKind, LeaderHints, PeerFrame, PeerMessage};
 use tokio::time::Instant;
@@ -508,6 +508,7 @@ async fn answer(open: &OpenGroup, content: RequestContent) -> Result<Bytes, Stri
                     open.handle.send_heartbeat().await;
                 }
                 let vote = raft.server_metrics().borrow_watched().vote;
+                qute_env::reached("raft.pre_vote_refused");
                 let refusal = VoteResponse::new(vote, None, false);
                 return Ok(codec::encode_vote_response(&refusal));
             }

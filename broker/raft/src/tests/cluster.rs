@@ -308,7 +308,7 @@ async fn proposals_beyond_the_bytes_in_flight_are_busy_until_some_are_applied() 
     let mut cluster = Cluster::form(1).await;
     let (_, leader) = cluster.leader().await;
     let size = replica::ENTRY_BYTES_MAX;
-    let held: Vec<Admission> = (0..replica::IN_FLIGHT_BYTES_MAX / size)
+    let held: Vec<Admission> = (0..replica::IN_FLIGHT_BYTES_MAX.get() / size)
         .map(|_| leader.try_admit(size).unwrap())
         .collect();
     assert!(matches!(leader.try_admit(1), Err(Refused::Busy)));
