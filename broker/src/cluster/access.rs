@@ -1,8 +1,9 @@
 //! Users, rules and quotas, as `__cluster` keeps them: every broker decides by its own copy.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use qute_env::collections::HashSet;
 use qute_proto::access::{Resource, decide};
 use qute_proto::internal::{ChangeAccessCommand, cluster_command::Command};
 use qute_proto::v1::{self, AccessRule, ErrorCode, Operation, ResourceKind};
@@ -159,7 +160,7 @@ pub fn hash(token: &str) -> TokenHash {
 /// A token that nobody can guess.
 #[must_use]
 pub fn new_token() -> String {
-    let random: [u8; TOKEN_BYTES] = rand::random();
+    let random: [u8; TOKEN_BYTES] = qute_env::random::random();
     random.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 

@@ -3,10 +3,11 @@
 //! There is one channel per address. It is made when it is first needed, and dropped when a call
 //! fails, so that the next call resolves the name again.
 
-use std::collections::HashMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use qute_env::Threshold;
+use qute_env::collections::HashMap;
 use qute_proto::internal::peer_client::PeerClient;
 use qute_proto::internal::{
     FoundRequest, FoundResponse, JoinRequest, JoinResponse, ProbeRequest, ProbeResponse,
@@ -21,7 +22,7 @@ const CONNECT_DEADLINE: Duration = Duration::from_secs(1);
 /// Bytes of an answer, at most.
 const ANSWER_BYTES_MAX: usize = 4 << 20;
 /// Channels that are kept, at most. Beyond that, all are dropped.
-const CHANNELS_MAX: usize = 256;
+const CHANNELS_MAX: Threshold<usize> = Threshold::new("cluster.channels_max", 256, &[3]);
 
 /// A call that got no answer.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -104,9 +105,10 @@ impl Calls {
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .map_err(|_| CallError::Address(address.to_owned()))?;
         let channel = endpoint
+            .executor(qute_env::task::Executor)
             .connect_timeout(CONNECT_DEADLINE)
             .connect_with_connector_lazy(qute_raft::connector(Dial::clone(&self.dial)));
-        if channels.len() >= CHANNELS_MAX {
+        if channels.len() >= CHANNELS_MAX.get() {
             channels.clear();
         }
         channels.insert(address.to_owned(), channel.clone());

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prost::Message as _;
+use qute_env::Threshold;
 use qute_proto::ids::{BrokerId, ReplicaId};
 use qute_proto::internal::{
     BrokerAddress, ClusterCommand, FoundCluster, FoundingSet, RegisterBroker,
@@ -24,7 +25,8 @@ use super::view::ClusterView;
 use qute_raft::RaftReplica;
 
 /// The number of partitions of `__groups`, which is fixed when the cluster is founded.
-const GROUPS_PARTITIONS: u32 = 16;
+const GROUPS_PARTITIONS: Threshold<u32> =
+    Threshold::new("cluster.groups_partitions", 16, &[1, 2, 3]);
 /// How long a command may take to be applied.
 const DECIDE_DEADLINE: Duration = Duration::from_secs(5);
 /// The pause between two attempts.
@@ -107,7 +109,7 @@ async fn complete_cluster(
         let command = ClusterCommand {
             command: Some(Command::Found(FoundCluster {
                 set: Some(set.clone()),
-                groups_partitions: GROUPS_PARTITIONS,
+                groups_partitions: GROUPS_PARTITIONS.get(),
                 feature_level: founding_level(set),
             })),
         };

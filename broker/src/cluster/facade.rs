@@ -370,7 +370,7 @@ impl Cluster {
         let replicas = self.inner.replicas.clone();
         // In a task, because a dropped transfer leaves a partition that accepts no writes.
         let transfer = async move { leaders::transfer(&replicas, leaders).await };
-        let transferred = self.inner.tasks.spawn(transfer).await;
+        let transferred = qute_env::task::spawn_tracked(&self.inner.tasks, transfer).await;
         transferred.unwrap_or_else(|error| {
             let text = format!("transferring leadership failed: {error}");
             Some(v1::Error::new(v1::ErrorCode::Internal, text))
@@ -555,14 +555,14 @@ impl Inner {
 pub(super) fn spawn(inner: &Arc<Inner>, work: impl Future<Output = ()> + Send + 'static) {
     let stop = inner.stop.clone();
     let guarded = Arc::downgrade(inner);
-    let task = tokio::spawn(async move {
+    let task = qute_env::task::spawn(async move {
         tokio::select! {
             () = work => {}
             () = stop.cancelled() => {}
         }
     });
     // A task that panics surfaces.
-    inner.tasks.spawn(async move {
+    qute_env::task::spawn_tracked(&inner.tasks, async move {
         if let Err(error) = task.await
             && error.is_panic()
             && let Some(inner) = guarded.upgrade()
@@ -584,7 +584,7 @@ impl RecordStore for StoredRecords {
         let store = self.0.clone();
         Box::pin(async move {
             // It syncs.
-            tokio::task::spawn_blocking(move || store.put_blob(name, bytes))
+            qute_env::task::spawn_blocking(move || store.put_blob(name, bytes))
                 .await
                 .map_err(|error| error.to_string())?
                 .map_err(|error| error.to_string())

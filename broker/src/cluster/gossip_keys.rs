@@ -6,7 +6,6 @@ use std::sync::Arc;
 use qute_proto::internal::AddGossipKeyCommand;
 use qute_proto::internal::cluster_command::Command;
 use qute_proto::v1;
-use rand::Rng as _;
 use tokio::sync::watch;
 
 use super::proposer::Proposer;
@@ -17,7 +16,7 @@ use super::view::ClusterView;
 #[must_use]
 pub fn add_key() -> Command {
     let mut secret = [0; 32];
-    rand::rng().fill_bytes(&mut secret);
+    qute_env::random::fill(&mut secret);
     Command::AddGossipKey(AddGossipKeyCommand {
         secret: secret.to_vec().into(),
     })

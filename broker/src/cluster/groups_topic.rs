@@ -4,12 +4,13 @@
 //! Every broker can be asked for it ([`ensure`]), and the controller creates it ([`create_here`]). It uses the
 //! same command as for other topics, so several requests at the same time create one topic.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
+use qute_env::Threshold;
 use qute_proto::ids::TopicId;
 use qute_proto::internal::{ClusterCommand, CreateTopicCommand, cluster_command::Command};
 use qute_proto::topic::GROUPS_NAME;
@@ -19,12 +20,15 @@ use tokio::time::{Instant, timeout_at};
 use super::admission::Admission;
 use super::facade::Inner;
 use super::placement;
-use super::settings;
 use super::topics;
 use super::view::ClusterView;
 
 /// The size of the segments of `__groups`.
-const SEGMENT_BYTES: u64 = 16 << 20;
+const SEGMENT_BYTES: Threshold<u64> = Threshold::new(
+    "cluster.groups_segment_bytes",
+    16 << 20,
+    &[4 << 10, 16 << 10],
+);
 /// The pause between two attempts. A new cluster view ends it early.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
@@ -133,9 +137,7 @@ pub(super) async fn create_here(inner: &Inner) -> Result<u64, v1::Error> {
         ErrorCode::NotEnoughBrokers => v1::Error::new(ErrorCode::InvalidArgument, error.message),
         _ => error,
     })?;
-    let config = HashMap::from([("segment_bytes".to_owned(), SEGMENT_BYTES.to_string())]);
-    let config = settings::normalize(&config)
-        .map_err(|problem| v1::Error::new(ErrorCode::Internal, problem.to_string()))?;
+    let config = BTreeMap::from([("segment_bytes".to_owned(), SEGMENT_BYTES.get().to_string())]);
     let command = ClusterCommand {
         command: Some(Command::CreateTopic(CreateTopicCommand {
             name: GROUPS_NAME.to_owned(),

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
+use qute_env::Threshold;
 use qute_proto::ids::{BrokerId, PartitionId, TopicId};
 use qute_proto::internal::cluster_command::Command;
 use qute_proto::internal::{FinalizeCommand, PreferLeadersCommand, PreferredReplica};
@@ -21,7 +22,8 @@ use super::view::{ClusterView, PlacedReplica};
 use crate::replicas::Replicas;
 
 /// Leaders that one call transfers at the same time.
-const TRANSFERS_MAX: usize = 16;
+const TRANSFERS_MAX: Threshold<usize> =
+    Threshold::new("cluster.requested_transfers_max", 16, &[1, 2]);
 const TRANSFER_WAIT: Duration = Duration::from_millis(500);
 /// Shorter than clients wait for an answer (the client's `routing/ask.rs`). They ask again for the rest.
 const TRANSFER_FOR: Duration = Duration::from_secs(3);
@@ -91,7 +93,7 @@ pub async fn transfer(replicas: &Replicas, leaders: Vec<v1::PreferredLeader>) ->
     let transfers = futures::stream::iter(leaders)
         .take_until(tokio::time::sleep(TRANSFER_FOR))
         .map(transfer)
-        .buffer_unordered(TRANSFERS_MAX);
+        .buffer_unordered(TRANSFERS_MAX.get());
     let failures: Vec<_> = transfers.filter_map(std::future::ready).collect().await;
     failures.into_iter().next()
 }

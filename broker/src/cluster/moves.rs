@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use futures::future::OptionFuture;
 use futures::stream::{FuturesUnordered, StreamExt as _};
+use qute_env::Threshold;
 use qute_proto::ids::{BrokerId, PartitionId, ReplicaId};
 use qute_proto::internal::{
     CheckTargetCommand, PartitionTarget, SetTargetsCommand, TargetVersion, cluster_command::Command,
@@ -50,7 +51,7 @@ const IN_STEP_WITHIN: Duration = Duration::from_secs(1);
 const STEP_DEADLINE: Duration = Duration::from_secs(5);
 const TRANSFER_WAIT: Duration = Duration::from_millis(500);
 /// Partitions whose members this broker changes at the same time.
-const STEPS_MAX: usize = 16;
+const STEPS_MAX: Threshold<usize> = Threshold::new("cluster.membership_changes_max", 16, &[1, 2]);
 
 /// Says on which brokers the replicas of partitions shall be. This runs on the controller. Returns the `__cluster` index of the
 /// decision.
@@ -251,7 +252,7 @@ impl Moves {
                 let is_due = failed_at
                     .get(&partition)
                     .is_none_or(|at| at.elapsed() >= LOOK_INTERVAL);
-                if is_due && busy.len() < STEPS_MAX && busy.insert(partition) {
+                if is_due && busy.len() < STEPS_MAX.get() && busy.insert(partition) {
                     let (proposer, replicas) = (Arc::clone(&self.proposer), self.replicas.clone());
                     working.push(
                         async move { (partition, carry_out(it, &proposer, &replicas).await) },
@@ -343,6 +344,7 @@ async fn carry_out(it: Move, proposer: &Proposer, replicas: &Replicas) -> Result
     tracing::debug!(group = %raft.id(), ?step, "changing the replicas of a partition");
     if step == MembershipStep::Finish {
         let confirmed = ConfirmedTarget::confirm(&it, replicas).await?;
+        qute_env::reached("cluster.move_finished");
         return propose(confirmed.into_report()).await;
     }
     if matches!(step, MembershipStep::SetVoters(_)) {

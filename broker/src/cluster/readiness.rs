@@ -62,7 +62,7 @@ impl Readiness {
 
 async fn store_newcomer(store: Store, is_newcomer: bool) {
     let put = move || store.put_blob(NEWCOMER_BLOB, vec![u8::from(is_newcomer)].into());
-    if let Ok(Err(error)) = tokio::task::spawn_blocking(put).await {
+    if let Ok(Err(error)) = qute_env::task::spawn_blocking(put).await {
         tracing::warn!(%error, "could not store whether this broker has ever been ready");
     }
 }

@@ -73,7 +73,7 @@ pub(super) fn placements(
 /// smaller where little is kept.
 fn replica_settings(settings: &TopicSettings, segment_bytes: u64) -> ReplicaSettings {
     let segment_bytes = match settings.retention_bytes {
-        Some(kept) => segment_bytes.min((kept / 4).max(SEGMENT_BYTES_MIN)),
+        Some(kept) => segment_bytes.min((kept / 4).max(SEGMENT_BYTES_MIN.get())),
         None => segment_bytes,
     };
     ReplicaSettings {
@@ -281,6 +281,7 @@ impl News {
             }));
         }
         if !self.removed.is_empty() {
+            qute_env::reached("cluster.tombstone");
             commands.push(Command::ReplicasDeleted(ReplicasDeleted {
                 replicas: removed.collect(),
             }));

@@ -1,12 +1,12 @@
 //! What a member of a cluster runs: the tasks behind [`super::Cluster`], in the order in which
 //! they start.
 
-use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use qute_env::Threshold;
 use qute_env::net::UdpSocket;
 use qute_log::ReplicaKey;
 use qute_proto::ids::{BrokerId, ClusterId, PartitionId};
@@ -33,7 +33,11 @@ use crate::replicas::{
 };
 use qute_raft::{LogUse, RaftReplica};
 
-const CLUSTER_SEGMENT_BYTES: u64 = 16 << 20;
+const CLUSTER_SEGMENT_BYTES: Threshold<u64> = Threshold::new(
+    "cluster.metadata_segment_bytes",
+    16 << 20,
+    &[4 << 10, 16 << 10],
+);
 /// How much later each further founder initializes `__cluster`.
 const INITIALIZE_DELAY: Duration = Duration::from_secs(1);
 
@@ -127,7 +131,7 @@ fn start_reconciler(inner: &Arc<Inner>, membership: &ClusterMembership) -> Repli
     let rank = u32::try_from(key.replica.0.saturating_sub(1)).unwrap_or(u32::MAX);
     let spec = ReplicaSpec {
         settings: ReplicaSettings {
-            segment_bytes: CLUSTER_SEGMENT_BYTES,
+            segment_bytes: CLUSTER_SEGMENT_BYTES.get(),
             ..ReplicaSettings::default()
         },
         first: voters.map(|voters| FirstPlacement {
@@ -336,7 +340,7 @@ async fn introduce(inner: Arc<Inner>) {
 }
 
 async fn resolve(address: &str) -> Option<SocketAddr> {
-    tokio::net::lookup_host(address).await.ok()?.next()
+    qute_env::net::resolve(address).await.ok()?.first().copied()
 }
 
 /// Keeps the directory and the addresses of peers up to date with the view.
@@ -363,7 +367,7 @@ async fn keep_directory(inner: Arc<Inner>) {
         let is_incomplete = now.cluster_id.is_none() || is_recovering;
         // Other brokers that were heard of during the bootstrap are not connected to.
         let is_member = |id: &BrokerId| is_incomplete || now.brokers.contains_key(id);
-        let addresses: HashMap<BrokerId, String> = inner
+        let addresses = inner
             .directory
             .addresses
             .all()

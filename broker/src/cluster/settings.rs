@@ -17,6 +17,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use qute_env::Threshold;
+
 use super::placement::check;
 
 const AUTOMATIC: &str = "auto";
@@ -25,7 +27,8 @@ const MIB: u64 = 1024 * KIB;
 const GIB: u64 = 1024 * MIB;
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 /// The smallest segment.
-pub const SEGMENT_BYTES_MIN: u64 = 64 * KIB;
+pub const SEGMENT_BYTES_MIN: Threshold<u64> =
+    Threshold::new("cluster.segment_bytes_min", 64 * KIB, &[4 * KIB]);
 
 /// How many replicas each partition has.
 pub const REPLICAS: &str = "replicas";
@@ -157,7 +160,8 @@ pub fn normalize<'a>(
     config: impl IntoIterator<Item = (&'a String, &'a String)>,
 ) -> Result<BTreeMap<String, String>, SettingsError> {
     let mut normal = BTreeMap::new();
-    for (key, value) in config {
+    // Sorted, so that the error does not depend on the order of a hash map.
+    for (key, value) in BTreeMap::from_iter(config) {
         normal.insert(key.clone(), normal_value(key, value)?);
     }
     Ok(normal)
@@ -188,7 +192,7 @@ fn normal_value(key: &str, value: &str) -> Result<String, SettingsError> {
         _ => Err(bad(accepts)),
     };
     match key {
-        "segment_bytes" => within(size(value), SEGMENT_BYTES_MIN, GIB, "64KiB to 1GiB"),
+        "segment_bytes" => within(size(value), SEGMENT_BYTES_MIN.get(), GIB, "64KiB to 1GiB"),
         "record_bytes_max" => within(size(value), 1, MIB, "1 byte to 1MiB"),
         "segment_ms" => within(
             duration_ms(value),

@@ -547,6 +547,9 @@ impl ClusterState {
     pub fn restore(&mut self, checkpoint: &[u8]) -> Result<(), ClusterCheckpointError> {
         let state = internal::ClusterState::decode(checkpoint)?;
         let view = checkpoint::view_from_wire(&state)?;
+        if view.cluster_id.is_some() {
+            qute_env::reached("cluster.checkpoint_restored");
+        }
         self.founding = state.founding;
         self.next_replica = state.next_replica_id.max(1);
         self.next_cluster_replica = state.next_cluster_replica_id.max(1);

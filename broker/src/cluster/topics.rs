@@ -3,7 +3,6 @@
 //! Every broker refuses invalid names, numbers and settings. All other refusals come from the controller after
 //! a ReadIndex round, so they are final.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -92,8 +91,7 @@ pub(super) async fn create(
 ) -> Result<(Arc<Topic>, u64), v1::Error> {
     topic::check_name(&request.name)
         .map_err(|problem| v1::Error::new(ErrorCode::InvalidTopicName, problem.to_string()))?;
-    let config: HashMap<String, String> = request.config;
-    let mut config = settings::normalize(&config)
+    let mut config = settings::normalize(&request.config)
         .map_err(|problem| v1::Error::new(ErrorCode::InvalidArgument, problem.to_string()))?;
     if request.replicas != 0 {
         config.insert(settings::REPLICAS.to_owned(), request.replicas.to_string());

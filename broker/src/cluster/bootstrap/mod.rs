@@ -462,6 +462,7 @@ impl ClusterBootstrap {
                 founding: None,
             });
             if matches!(machine.record(), BootstrapPhase::Empty) {
+                qute_env::reached("cluster.broker_joined");
                 self.store(&mut machine, joined).await?;
             }
             return Ok(());

@@ -8,6 +8,7 @@
 
 use std::time::Duration;
 
+use qute_env::Threshold;
 use qute_log::ReplicaKey;
 use qute_proto::ids::{PartitionId, ReplicaId};
 use tokio::time::Instant;
@@ -21,9 +22,17 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// Damaged files get a second opening, at which the other brokers are connected and can repair them.
 const DAMAGED_FOR: Duration = Duration::from_secs(8);
 /// Any other fault gets two more openings, or two repairs.
-const FAULTY_FOR: Duration = Duration::from_secs(90);
+const FAULTY_FOR: Threshold<Duration> = Threshold::new(
+    "cluster.metadata_replica_faulty_for",
+    Duration::from_secs(90),
+    &[Duration::from_secs(15)],
+);
 /// A disk that damages each new replica does not keep the members changing.
-const REPLACE_INTERVAL: Duration = Duration::from_secs(60);
+const REPLACE_INTERVAL: Threshold<Duration> = Threshold::new(
+    "cluster.metadata_replica_replace_interval",
+    Duration::from_secs(60),
+    &[Duration::from_secs(10)],
+);
 
 /// Runs until the record cannot be stored. `own` is the replica that the record names.
 pub(in crate::cluster) async fn run(inner: &Inner, mut own: ReplicaId) -> Error {
@@ -66,6 +75,7 @@ pub(in crate::cluster) async fn run(inner: &Inner, mut own: ReplicaId) -> Error 
                 if let Err(error) = inner.bootstrap.replace_replica(replica).await {
                     return error;
                 }
+                qute_env::reached("cluster.metadata_replica_replaced");
                 tracing::warn!(old = %own, new = %replica, "this broker's replica of `__cluster` is replaced");
                 (own, state, is_asking) = (replica, None, false);
                 faults = FaultTimer::after_replacement(Instant::now());
@@ -104,7 +114,7 @@ impl FaultTimer {
     fn after_replacement(now: Instant) -> Self {
         Self {
             since: None,
-            not_before: Some(now + REPLACE_INTERVAL),
+            not_before: Some(now + REPLACE_INTERVAL.get()),
         }
     }
 
@@ -113,11 +123,11 @@ impl FaultTimer {
             Some(ReplicaState::Failed {
                 is_damaged: true, ..
             }) => DAMAGED_FOR,
-            Some(ReplicaState::Failed { .. }) => FAULTY_FOR,
+            Some(ReplicaState::Failed { .. }) => FAULTY_FOR.get(),
             Some(ReplicaState::Running { impairments })
                 if impairments.contains_key(&Impairment::Damaged) =>
             {
-                FAULTY_FOR
+                FAULTY_FOR.get()
             }
             Some(ReplicaState::Running { .. }) => {
                 self.since = None;

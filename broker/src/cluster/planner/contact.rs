@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use qute_env::Threshold;
 use qute_proto::ids::BrokerId;
 use qute_proto::v1::Drain;
 use tokio::time::Instant;
@@ -16,7 +17,11 @@ const NEW_FOR: Duration = Duration::from_secs(5);
 /// its address.
 const REPLACED_AFTER: Duration = Duration::from_secs(10);
 /// Replicas are spread evenly once no broker has come or gone for so long.
-const SETTLED_AFTER: Duration = Duration::from_secs(60);
+const SETTLED_AFTER: Threshold<Duration> = Threshold::new(
+    "cluster.balance_after",
+    Duration::from_secs(60),
+    &[Duration::from_secs(6), Duration::from_secs(15)],
+);
 
 #[derive(Clone, Copy, Debug)]
 struct BrokerContact {
@@ -82,7 +87,7 @@ impl Contacts {
     /// Whether no broker has come or gone for a while.
     pub(super) fn are_settled(&self, now: Instant) -> bool {
         let mut contacts = self.seen.values();
-        contacts.all(|it| now.duration_since(it.since) >= SETTLED_AFTER)
+        contacts.all(|it| now.duration_since(it.since) >= SETTLED_AFTER.get())
     }
 
     /// Brokers that may still return, for people.

@@ -244,6 +244,7 @@ impl Planner {
                 boot: broker.boot,
             };
             if self.propose(Command::RemoveBroker(remove)).await {
+                qute_env::reached("cluster.broker_replaced");
                 tracing::info!(broker = %id, "a broker was removed, because another one has taken its place");
             }
         }
@@ -255,6 +256,7 @@ impl Planner {
         let (reports, leaderless) = (&self.reports, &overview.leaderless);
         let targets = self.progress.look(view, reports, leaderless, is_alive, now);
         for target in &targets {
+            qute_env::reached("cluster.move_cancelled");
             tracing::warn!(
                 partition = view.name_of(target.partition),
                 "a move of replicas makes no progress and is cancelled"
@@ -280,7 +282,13 @@ impl Planner {
             set_capacities(&mut overview.brokers, &admission.capacities);
             overview.bytes = Arc::new(admission.sizes.clone());
             planned = self.plan(&admission.view, overview, now);
+            if planned.is_balancing {
+                qute_env::reached("cluster.balancing");
+            }
             for one in &planned.moves {
+                if !one.renewed.is_empty() {
+                    qute_env::reached("cluster.renewal");
+                }
                 tracing::info!(
                     partition = admission.view.name_of(one.partition),
                     brokers = ?one.brokers,

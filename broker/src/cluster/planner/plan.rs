@@ -16,6 +16,7 @@ mod repair;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use qute_env::Threshold;
 use qute_proto::ids::{BrokerId, PartitionId, TopicId};
 use qute_proto::v1::Drain;
 
@@ -26,9 +27,9 @@ use super::super::view::{ClusterView, PlacedReplica, Placement};
 use super::failures::ReplicaFaults;
 
 /// Partitions whose replicas are moved at the same time.
-const MOVES_MAX: usize = 16;
+const MOVES_MAX: Threshold<usize> = Threshold::new("cluster.moves_max", 16, &[1, 2, 4]);
 /// Of them, those that one broker receives.
-const RECEIVED_MAX: usize = 8;
+const RECEIVED_MAX: Threshold<usize> = Threshold::new("cluster.received_moves_max", 8, &[1, 2]);
 
 /// What the controller knows about a broker.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -263,6 +264,7 @@ impl<'a> Planning<'a> {
         };
         if let Some(obstacle) = obstacle {
             self.wait(partition, obstacle);
+            qute_env::reached("cluster.move_stuck");
             self.stuck.insert(partition);
         }
         self.begin(partition, &brokers_of(&new), obstacle.is_none());
@@ -358,7 +360,7 @@ impl<'a> Planning<'a> {
     }
 
     fn is_busy(&self, broker: BrokerId) -> bool {
-        self.situation.is_limited && self.load(broker).receiving >= RECEIVED_MAX
+        self.situation.is_limited && self.load(broker).receiving >= RECEIVED_MAX.get()
     }
 
     fn can_receive(&self, broker: BrokerId, partition: PartitionId) -> bool {
@@ -380,7 +382,7 @@ impl<'a> Planning<'a> {
     }
 
     fn has_room(&self) -> bool {
-        !self.situation.is_limited || self.moving < MOVES_MAX
+        !self.situation.is_limited || self.moving < MOVES_MAX.get()
     }
 
     fn runs(&self, replica: &PlacedReplica) -> bool {

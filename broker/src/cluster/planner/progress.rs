@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use qute_env::Threshold;
 use qute_proto::ids::{BrokerId, PartitionId};
 use tokio::time::Instant;
 
@@ -15,19 +16,43 @@ use super::overview::Reports;
 use super::plan::PlannedMove;
 
 /// A move that has made no progress for so long gives way to others.
-const STALLED_AFTER: Duration = Duration::from_secs(30);
+const STALLED_AFTER: Threshold<Duration> = Threshold::new(
+    "cluster.move_stalled_after",
+    Duration::from_secs(30),
+    &[Duration::from_secs(8)],
+);
 /// Copies take turns within `copy_bytes_per_second`, so that time is at least this long for each one that has begun.
 /// Otherwise slow copies would give way to more copies, and get slower still.
-const TURN_OF_A_COPY: Duration = Duration::from_secs(8);
+const TURN_OF_A_COPY: Threshold<Duration> = Threshold::new(
+    "cluster.turn_of_a_copy",
+    Duration::from_secs(8),
+    &[Duration::from_secs(2)],
+);
 /// A move that has made no progress for so long is cancelled.
-const CANCELLED_AFTER: Duration = Duration::from_secs(600);
+const CANCELLED_AFTER: Threshold<Duration> = Threshold::new(
+    "cluster.move_cancelled_after",
+    Duration::from_secs(600),
+    &[Duration::from_secs(20), Duration::from_secs(40)],
+);
 /// The same if a broker of the target is out of reach.
-const ABANDONED_AFTER: Duration = Duration::from_secs(60);
+const ABANDONED_AFTER: Threshold<Duration> = Threshold::new(
+    "cluster.move_abandoned_after",
+    Duration::from_secs(60),
+    &[Duration::from_secs(2), Duration::from_secs(10)],
+);
 /// A renewal without a leader is cancelled after this time, which is enough for an election.
 const LEADERLESS_FOR: Duration = Duration::from_secs(3);
 /// The partition is then left alone for so long, doubled each time.
-const POSTPONED_FOR: Duration = Duration::from_secs(600);
-const POSTPONED_MAX: Duration = Duration::from_secs(7200);
+const POSTPONED_FOR: Threshold<Duration> = Threshold::new(
+    "cluster.move_postponed_for",
+    Duration::from_secs(600),
+    &[Duration::from_secs(5), Duration::from_secs(15)],
+);
+const POSTPONED_MAX: Threshold<Duration> = Threshold::new(
+    "cluster.move_postponed_max",
+    Duration::from_secs(7200),
+    &[Duration::from_secs(20)],
+);
 
 /// How far a move is. Any change is progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,7 +109,7 @@ impl Progress {
                 continue;
             }
             // Otherwise a broker is missing, and another one can take the replica at once.
-            if limit == Some(CANCELLED_AFTER) {
+            if limit == Some(CANCELLED_AFTER.get()) {
                 self.postpone(partition, now);
             }
             cancellations.push(PlannedMove {
@@ -101,8 +126,8 @@ impl Progress {
         let wait = self
             .postponed
             .get(&partition)
-            .map_or(POSTPONED_FOR, |it| it.next);
-        let (until, next) = (now + wait, (wait * 2).min(POSTPONED_MAX));
+            .map_or(POSTPONED_FOR.get(), |it| it.next);
+        let (until, next) = (now + wait, (wait * 2).min(POSTPONED_MAX.get()));
         self.postponed.insert(partition, Postponed { until, next });
     }
 
@@ -112,9 +137,9 @@ impl Progress {
             .values()
             .filter(|(it, _)| it.has_leader && it.copied_bytes > Some(0));
         let limit = copying
-            .map(|_| TURN_OF_A_COPY)
+            .map(|_| TURN_OF_A_COPY.get())
             .sum::<Duration>()
-            .max(STALLED_AFTER);
+            .max(STALLED_AFTER.get());
         let stages = self.stages.iter();
         let stalled = stages.filter(|(_, (_, since))| now >= *since + limit);
         stalled.map(|(partition, _)| *partition).collect()
@@ -163,12 +188,12 @@ fn time_limit(
         return is_needed.then_some(if is_known {
             LEADERLESS_FOR
         } else {
-            ABANDONED_AFTER
+            ABANDONED_AFTER.get()
         });
     }
     match placement.target.iter().all(|it| is_alive(it.broker)) {
-        true => Some(CANCELLED_AFTER),
-        false => Some(ABANDONED_AFTER),
+        true => Some(CANCELLED_AFTER.get()),
+        false => Some(ABANDONED_AFTER.get()),
     }
 }
 
@@ -285,8 +310,11 @@ mod tests {
                 .stages
                 .insert(PartitionId { topic, partition }, (stage, began));
         }
-        assert_eq!(progress.stalled(began + 15 * TURN_OF_A_COPY).len(), 0);
-        assert_eq!(progress.stalled(began + 16 * TURN_OF_A_COPY).len(), 16);
+        assert_eq!(progress.stalled(began + 15 * TURN_OF_A_COPY.get()).len(), 0);
+        assert_eq!(
+            progress.stalled(began + 16 * TURN_OF_A_COPY.get()).len(),
+            16
+        );
     }
 
     #[test]

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use qute_env::Threshold;
 use qute_proto::ids::{BrokerId, ReplicaId};
 use qute_proto::v1::Drain;
 use qute_raft::{RaftReplica, Refused};
@@ -16,7 +17,7 @@ use super::super::view::{ClusterView, PlacedReplica, RegisteredBroker};
 use super::plan::BrokerCondition;
 
 /// A learner may lack so many entries when it becomes a voter.
-const MISSING_MAX: u64 = 100;
+const MISSING_MAX: Threshold<u64> = Threshold::new("cluster.new_voter_lag_max", 100, &[2]);
 const STEP_DEADLINE: Duration = Duration::from_secs(5);
 /// How long future voters may take to store an entry, and how often that is looked up.
 const STORE_DEADLINE: Duration = Duration::from_secs(1);
@@ -106,7 +107,7 @@ fn step_to_wanted(
     let end = raft.applied().next_index;
     let is_in_step = |learner| {
         let has = raft.replicated_to(learner);
-        has.is_some_and(|has| has + MISSING_MAX >= end)
+        has.is_some_and(|has| has + MISSING_MAX.get() >= end)
     };
     match next_step(raft.replica(), &wanted, &raft.members(), is_in_step) {
         // Every broker has a replica.
@@ -124,6 +125,7 @@ async fn carry_out(raft: &RaftReplica, step: MembershipStep) -> bool {
     let changed = async {
         if let MembershipStep::SetVoters(voters) = &step {
             check_quorum(raft, voters).await?;
+            qute_env::reached("cluster.metadata_voters_changed");
         }
         change_members(raft, step, STEP_DEADLINE).await
     };

@@ -3,9 +3,13 @@
 use std::cmp::Reverse;
 use std::ops::RangeInclusive;
 
+use qute_env::Threshold;
 use qute_proto::ids::{BrokerId, PartitionId};
 
 use super::{Balance, Load, Placement, Planning, placements};
+
+const TOLERATED_BYTES: Threshold<u64> =
+    Threshold::new("cluster.imbalance_bytes_max", 1 << 30, &[64 << 10]);
 
 /// What is spread evenly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,7 +30,7 @@ impl Measure {
     fn tolerated(self) -> u64 {
         match self {
             Self::Replicas => 2,
-            Self::Bytes => 1 << 30,
+            Self::Bytes => TOLERATED_BYTES.get(),
         }
     }
 }

@@ -42,6 +42,7 @@ impl Planning<'_> {
                 continue;
             }
             if !self.has_room() {
+                qute_env::reached("cluster.moves_at_limit");
                 continue;
             }
             let present = placement.wanted().len();
@@ -59,6 +60,11 @@ impl Planning<'_> {
                 .iter()
                 .filter(|it| placement.replica_on(**it).is_none());
             if !new.chain(&renewed).any(|it| self.is_busy(*it)) {
+                match reason {
+                    Reason::Replace(_) => qute_env::reached("cluster.replica_replaced"),
+                    Reason::Resize => qute_env::reached("cluster.partition_resized"),
+                    Reason::Drain => qute_env::reached("cluster.replica_drained"),
+                }
                 self.decide(partition, placement, brokers, renewed);
             }
         }

@@ -464,7 +464,7 @@ fn healing_and_draining_wait_for_a_busy_broker_in_the_right_rack() {
         example.topic(Some(3), &[&[1_u64, 2, 3][..]; 20]);
         leave(&mut example, 3);
         let plan = example.plan(Balance::Never);
-        assert_eq!(plan.moves.len(), RECEIVED_MAX);
+        assert_eq!(plan.moves.len(), RECEIVED_MAX.get());
         assert!(plan.waits.is_empty(), "{:?}", plan.waits);
         example.settle();
         assert_eq!(example.count(|it| it.contains(&4)), 20);
