@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use qute_log::fs::{Fs, RealFs};
 use qute_log::{ReplicaKey, StoppedStore, Store, StoreConfig};
 use qute_proto::ids::{BrokerId, Offset, PartitionId};
 use qute_raft::{OpenError, StoppedReplica, expect_survivors, give_up_brokers, pass_over_replicas};
@@ -75,12 +76,13 @@ pub enum RecoveryOutcome {
 }
 
 /// What a forced recovery of one broker would do.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct RecoveryPlan {
     /// All groups by name, that of `__cluster` first.
     pub groups: Vec<(String, RecoveryOutcome)>,
     /// The names of all brokers that are not lost, as far as this one knows.
     pub survivors: Vec<String>,
+    fs: Arc<dyn Fs>,
     dir: PathBuf,
     lost: BTreeSet<BrokerId>,
     /// How many brokers are left, if the operator has said so.
@@ -93,6 +95,21 @@ pub struct RecoveryPlan {
     passed_over: Vec<ReplicaKey>,
 }
 
+impl std::fmt::Debug for RecoveryPlan {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("RecoveryPlan")
+            .field("groups", &self.groups)
+            .field("survivors", &self.survivors)
+            .field("dir", &self.dir)
+            .field("lost", &self.lost)
+            .finish_non_exhaustive()
+    }
+}
+
+// A plan never changes, so a panic cannot leave it inconsistent.
+impl std::panic::UnwindSafe for RecoveryPlan {}
+impl std::panic::RefUnwindSafe for RecoveryPlan {}
+
 impl RecoveryPlan {
     /// Finds out what it means for the broker that has stopped in `dir` that the `lost` ones (names or ids) never return. Changes
     /// nothing. Blocks on files.
@@ -100,7 +117,15 @@ impl RecoveryPlan {
     /// # Errors
     /// [`RecoveryError`]
     pub fn new(dir: &Path, lost: &[String]) -> Result<Self, RecoveryError> {
-        let store = StoppedStore::open(dir)?;
+        Self::new_on(Arc::new(RealFs), dir, lost)
+    }
+
+    /// As [`new`](Self::new), on another file system, which [`execute`](Self::execute) uses too.
+    ///
+    /// # Errors
+    /// [`RecoveryError`]
+    pub fn new_on(fs: Arc<dyn Fs>, dir: &Path, lost: &[String]) -> Result<Self, RecoveryError> {
+        let store = StoppedStore::open_on(Arc::clone(&fs), dir)?;
         let view = read_view(&store)?;
         let lost = find_brokers(&view, lost)?;
         if lost.contains(&store.identity()) {
@@ -110,6 +135,7 @@ impl RecoveryPlan {
         let mut plan = Self {
             groups: Vec::new(),
             survivors: survivors.map(|it| it.name.clone()).collect(),
+            fs,
             dir: dir.to_path_buf(),
             lost,
             survivor_count: None,
@@ -193,7 +219,10 @@ impl RecoveryPlan {
     /// # Errors
     /// [`RecoveryError::Storage`]
     pub fn execute(&self) -> Result<(), RecoveryError> {
-        let store = Store::open(StoreConfig::new(&self.dir))?;
+        let store = Store::open(StoreConfig {
+            fs: Arc::clone(&self.fs),
+            ..StoreConfig::new(&self.dir)
+        })?;
         if let Some(count) = self.survivor_count {
             expect_survivors(&store, count)?;
         }
