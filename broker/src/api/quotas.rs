@@ -3,11 +3,12 @@
 //! A quota is used up to one second ahead. Then the broker reads the next batch later, or sends the next message later, and HTTP/2
 //! passes the delay on: nothing is refused, and nobody tries again.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use qute_env::collections::HashMap;
+use qute_env::rate::RateLimiter;
 use tokio::time::Instant;
 
 /// What was not used can be used later, up to so much time.
@@ -17,35 +18,21 @@ const HOUR: Duration = Duration::from_secs(3600);
 /// Principals that are remembered.
 const PRINCIPALS_MAX: usize = 10_000;
 
-/// When everything that was used so far will have been paid for.
-struct Account(Instant);
-
-impl Account {
-    /// Uses an amount, and returns how long to wait before the next.
-    fn charge(&mut self, amount: u64, limit: u64, per: Duration) -> Duration {
-        let now = Instant::now();
-        let earliest = now.checked_sub(per).unwrap_or(now);
-        self.0 = self.0.max(earliest) + share(amount, limit, per);
-        self.0.saturating_duration_since(now)
-    }
-
-    fn refund(&mut self, amount: u64, limit: u64, per: Duration) {
-        self.0 = self
-            .0
-            .checked_sub(share(amount, limit, per))
-            .unwrap_or(self.0);
-    }
+fn per_second(per_hour: u64) -> f64 {
+    per_hour as f64 / HOUR.as_secs_f64()
 }
 
-#[allow(clippy::cast_precision_loss, reason = "a rate need not be exact")]
-fn share(amount: u64, limit: u64, per: Duration) -> Duration {
-    per.mul_f64(amount as f64 / limit.max(1) as f64)
+/// Uses an amount, and returns how long to wait before the next.
+fn charge(limiter: &mut RateLimiter, amount: u64, per_second: f64) -> Duration {
+    let now = Instant::now();
+    let slot = limiter.reserve(amount, per_second, now);
+    slot.end.saturating_duration_since(now)
 }
 
 struct Accounts {
-    inbound: Account,
-    outbound: Account,
-    partitions: Account,
+    inbound: RateLimiter,
+    outbound: RateLimiter,
+    partitions: RateLimiter,
 }
 
 /// What principals have used lately. Cheap to clone; all clones are the same.
@@ -76,9 +63,9 @@ impl Quotas {
         }
         let now = Instant::now();
         change(all.entry(Arc::clone(who)).or_insert_with(|| Accounts {
-            inbound: Account(now),
-            outbound: Account(now),
-            partitions: Account(now.checked_sub(HOUR).unwrap_or(now)),
+            inbound: RateLimiter::new(now, BURST),
+            outbound: RateLimiter::new(now, BURST),
+            partitions: RateLimiter::new(now.checked_sub(HOUR).unwrap_or(now), HOUR),
         }))
     }
 
@@ -89,8 +76,8 @@ impl Quotas {
             return Duration::ZERO;
         }
         self.with(who, |accounts| match used {
-            Used::BytesIn => accounts.inbound.charge(amount, limit, BURST),
-            Used::BytesOut => accounts.outbound.charge(amount, limit, BURST),
+            Used::BytesIn => charge(&mut accounts.inbound, amount, limit as f64),
+            Used::BytesOut => charge(&mut accounts.outbound, amount, limit as f64),
         })
     }
 
@@ -108,11 +95,11 @@ impl Quotas {
             return Err(QuotaExceeded::Always);
         }
         self.with(who, |accounts| {
-            let wait = accounts.partitions.charge(count, limit, HOUR);
+            let wait = charge(&mut accounts.partitions, count, per_second(limit));
             if wait.is_zero() {
                 return Ok(());
             }
-            accounts.partitions.refund(count, limit, HOUR);
+            accounts.partitions.refund(count, per_second(limit));
             Err(QuotaExceeded::For(wait))
         })
     }
@@ -121,7 +108,7 @@ impl Quotas {
     pub(super) fn return_partitions(&self, who: &Arc<str>, count: u64, limit: u64) {
         if limit > 0 {
             self.with(who, |accounts| {
-                accounts.partitions.refund(count, limit, HOUR);
+                accounts.partitions.refund(count, per_second(limit));
             });
         }
     }

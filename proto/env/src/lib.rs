@@ -26,6 +26,7 @@
 pub mod collections;
 pub mod net;
 pub mod random;
+pub mod rate;
 pub mod simulation;
 pub mod task;
 mod threshold;
