@@ -41,7 +41,8 @@ mod header;
 #[deny(clippy::indexing_slicing)]
 mod record;
 #[deny(clippy::indexing_slicing)]
-mod varint;
+#[doc(hidden)]
+pub mod varint;
 #[deny(clippy::indexing_slicing)]
 mod view;
 

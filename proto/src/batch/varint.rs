@@ -1,9 +1,10 @@
 //! Variable-length integers: LEB128, and zigzag for signed ones.
 
-use bytes::{BufMut, BytesMut};
+use bytes::BufMut;
 
 /// Appends `value`, 7 bits a byte, low bits first.
-pub(super) fn put(out: &mut BytesMut, mut value: u64) {
+#[inline]
+pub fn put(out: &mut impl BufMut, mut value: u64) {
     while value >= 0x80 {
         out.put_u8(low_byte(value) | 0x80);
         value >>= 7;
@@ -19,7 +20,8 @@ pub(super) fn len(value: u64) -> usize {
 }
 
 /// Reads one integer off the front of `input`; `None` if it is cut off or exceeds 64 bits.
-pub(super) fn take(input: &mut &[u8]) -> Option<u64> {
+#[inline]
+pub fn take(input: &mut &[u8]) -> Option<u64> {
     let mut value = 0u64;
     for shift in (0..64).step_by(7) {
         let (&byte, rest) = input.split_first()?;
@@ -58,7 +60,7 @@ mod tests {
     proptest! {
         #[test]
         fn varint_round_trip_keeps_value_and_length(value: u64) {
-            let mut out = BytesMut::new();
+            let mut out = Vec::new();
             put(&mut out, value);
             prop_assert_eq!(out.len(), len(value));
             let mut input = &out[..];

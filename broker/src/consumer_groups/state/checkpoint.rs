@@ -24,6 +24,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes};
+use qute_proto::batch::varint;
 use qute_proto::group::check_name;
 use qute_proto::ids::{MemberId, TopicId};
 use qute_proto::v1::AssignorVersion;
@@ -125,14 +126,8 @@ struct CheckpointWriter<'a> {
 }
 
 impl CheckpointWriter<'_> {
-    fn number(&mut self, mut number: u64) {
-        while number >= 0x80 {
-            let [low, ..] = number.to_le_bytes();
-            self.out.put_u8(low | 0x80);
-            number >>= 7;
-        }
-        let [last, ..] = number.to_le_bytes();
-        self.out.put_u8(last);
+    fn number(&mut self, number: u64) {
+        varint::put(&mut self.out, number);
     }
 
     fn count(&mut self, count: usize) {
@@ -251,20 +246,7 @@ impl<'a> CheckpointReader<'a> {
     }
 
     fn number(&mut self) -> Result<u64, RestoreError> {
-        let mut number = 0u64;
-        for shift in (0..64).step_by(7) {
-            let byte = self.byte()?;
-            let bits = u64::from(byte & 0x7f);
-            // Only one bit of the tenth byte fits into 64 bits.
-            if shift == 63 && bits > 1 {
-                break;
-            }
-            number |= bits << shift;
-            if byte & 0x80 == 0 {
-                return Ok(number);
-            }
-        }
-        Err(malformed("number"))
+        varint::take(&mut self.input).ok_or_else(|| malformed("number"))
     }
 
     fn short(&mut self, what: &'static str) -> Result<u32, RestoreError> {
