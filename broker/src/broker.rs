@@ -15,12 +15,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::StreamExt as _;
 use futures::future::{BoxFuture, OptionFuture};
 use parking_lot::Mutex;
 use qute_proto::ids::{BrokerId, TopicId};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
+use tonic::service::Routes;
 
 use crate::api::access::AccessApi;
 use crate::api::audit::AuditLog;
@@ -35,11 +37,12 @@ use crate::clock::{Clock, ClusterClock};
 use crate::cluster::{self, Cluster, ClusterConfig, Foundation};
 use crate::config::{self, Config};
 use crate::consumer_groups::{Coordinators, GroupLimits, GroupReplica};
-use crate::http;
+use crate::http::{self, StatusSource as _};
 use crate::net::{self, Protocol, Tls, TlsFiles};
 use crate::records::replica::Replica;
 use crate::replicas::Replicas;
 use crate::retention;
+use qute_log::fs::{Fs, RealFs};
 use qute_log::{Store, StoreConfig};
 use qute_raft::{Identity, Peers, RaftGroups};
 
@@ -127,6 +130,7 @@ pub struct Broker {
     grpc: ListenerTask,
     http: Option<ListenerTask>,
     tls: Option<Tls>,
+    status: Arc<BrokerStatus>,
     upkeep: JoinHandle<()>,
 }
 
@@ -166,16 +170,28 @@ impl Broker {
     /// # Errors
     /// [`StartError`], with everything released again.
     pub fn start(config: Config) -> BoxFuture<'static, Result<Self, StartError>> {
-        Box::pin(Self::open(config))
+        Self::start_on(config, Arc::new(RealFs))
     }
 
-    async fn open(config: Config) -> Result<Self, StartError> {
+    /// As [`start`](Self::start), with the data directory on `fs`. Certificates and the audit log are
+    /// always files of the host.
+    ///
+    /// # Errors
+    /// [`StartError`], with everything released again.
+    pub fn start_on(
+        config: Config,
+        fs: Arc<dyn Fs>,
+    ) -> BoxFuture<'static, Result<Self, StartError>> {
+        Box::pin(Self::open(config, fs))
+    }
+
+    async fn open(config: Config, fs: Arc<dyn Fs>) -> Result<Self, StartError> {
         config.check()?;
         let sockets = Sockets::bind(&config).await?;
         let tls = load_certificates(&config, &sockets).await?;
         let audit = open_audit_log(&config)?;
         let handles = FileHandles::divide(&config);
-        let store = open_store(&config, handles).await?;
+        let store = open_store(&config, fs, handles).await?;
         report_leftovers(&store);
         report_open_permissions(&config.data_dir);
         let identity = Identity {
@@ -274,7 +290,7 @@ impl Broker {
             let tls = tls.clone().filter(|_| !config::is_loopback(&config.http));
             let listener =
                 listener.encrypted(tls, Protocol::Http, &config.broker_names, config.insecure);
-            serve_http(listener, status)
+            serve_http(listener, Arc::clone(&status))
         });
         tracing::info!(
             broker = %identity.broker, boot = identity.boot, name = config.name,
@@ -290,7 +306,7 @@ impl Broker {
             advertise: sockets.advertise,
             advertise_peers: sockets.advertise_peers,
             http_address: sockets.http_address,
-            upkeep: tokio::spawn(upkeep),
+            upkeep: qute_env::task::spawn(upkeep),
             store,
             peers,
             replicas,
@@ -302,6 +318,7 @@ impl Broker {
             grpc,
             http,
             tls,
+            status,
         })
     }
 
@@ -309,7 +326,7 @@ impl Broker {
     pub fn reload_certificates(&self) {
         if let Some(tls) = self.tls.clone() {
             // It logs what comes of it.
-            tokio::task::spawn_blocking(move || tls.reload());
+            qute_env::task::spawn_blocking(move || tls.reload());
         }
     }
 
@@ -341,6 +358,21 @@ impl Broker {
     #[must_use]
     pub fn waits(&self) -> Vec<String> {
         self.cluster.waits()
+    }
+
+    /// Sets the gauges in the current recorder, as a request for `/metrics` does.
+    #[doc(hidden)]
+    pub fn refresh_gauges(&self) {
+        self.status.refresh_gauges();
+    }
+
+    /// What `/healthz` answers: the notes for the operator.
+    ///
+    /// # Errors
+    /// Why the process cannot go on.
+    #[doc(hidden)]
+    pub fn health(&self) -> Result<Vec<String>, Vec<String>> {
+        self.status.health()
     }
 
     /// Waits until the broker is ready: the cluster is formed, `__cluster` has a leader, the
@@ -483,20 +515,25 @@ async fn load_certificates(config: &Config, sockets: &Sockets) -> Result<Option<
         ca: config.tls_ca.clone(),
         hosts: hosts.map(|it| net::host_name(it).to_owned()).to_vec(),
     };
-    match tokio::task::spawn_blocking(move || Tls::load(files)).await {
+    match qute_env::task::spawn_blocking(move || Tls::load(files)).await {
         Ok(loaded) => Ok(Some(loaded?)),
         Err(panic) => std::panic::resume_unwind(panic.into_panic()),
     }
 }
 
-async fn open_store(config: &Config, handles: FileHandles) -> Result<Store, StartError> {
+async fn open_store(
+    config: &Config,
+    fs: Arc<dyn Fs>,
+    handles: FileHandles,
+) -> Result<Store, StartError> {
     let mut store = StoreConfig::new(&config.data_dir);
+    store.fs = fs;
     store.tail_cache_bytes = config.tail_cache_bytes;
     store.open_files_max = handles.sealed_segments;
     if config.disk_reserve_bytes > 0 {
         store.disk_reserve_bytes = config.disk_reserve_bytes;
     }
-    match tokio::task::spawn_blocking(move || Store::open(store)).await {
+    match qute_env::task::spawn_blocking(move || Store::open(store)).await {
         Ok(opened) => Ok(opened?),
         Err(panic) => std::panic::resume_unwind(panic.into_panic()),
     }
@@ -526,9 +563,10 @@ fn report_leftovers(store: &Store) {
 
 /// A new data directory belongs to its owner alone. One that an operator has made is left as it is.
 fn report_open_permissions(data_dir: &Path) {
-    let is_open = data_dir
-        .metadata()
-        .is_ok_and(|metadata| metadata.permissions().mode() & 0o007 != 0);
+    let is_open = !qute_env::simulation::is_active()
+        && data_dir
+            .metadata()
+            .is_ok_and(|metadata| metadata.permissions().mode() & 0o007 != 0);
     if is_open {
         tracing::warn!(
             path = %data_dir.display(),
@@ -549,7 +587,7 @@ async fn serve_grpc(
         .register_encoded_file_descriptor_set(qute_proto::DESCRIPTORS)
         .build_v1()?;
     let control = AccessControl::new(cluster.watch_view(), audit.clone());
-    let router = server::builder(control)
+    let routes = Routes::default()
         .add_service(HealthApi::server(cluster.clone(), watches.clone()))
         .add_service(reflection)
         .add_service(ClusterApi::new(cluster.clone(), audit, watches).server())
@@ -559,17 +597,14 @@ async fn serve_grpc(
         .add_service(groups.misplaced_server())
         .add_service(groups.server());
     let (stop, stopped) = oneshot::channel::<()>();
-    let task = tokio::spawn(async move {
-        let served = router
-            .serve_with_incoming_shutdown(incoming, async {
-                // A dropped sender is an abrupt stop.
-                let _ = stopped.await;
-            })
-            .await;
-        if let Err(error) = served {
-            tracing::error!(%error, "the gRPC listener has failed");
-        }
+    let incoming = incoming.map(|connection| {
+        let info = connection.info().clone();
+        (connection, info)
     });
+    let task = qute_env::task::spawn(server::serve(incoming, routes, control, async {
+        // A dropped sender is an abrupt stop.
+        let _ = stopped.await;
+    }));
     Ok(ListenerTask { stop, task })
 }
 
@@ -582,7 +617,7 @@ fn serve_http(listener: net::Listener, status: Arc<BrokerStatus>) -> ListenerTas
         }
     };
     let (stop, stopped) = oneshot::channel::<()>();
-    let task = tokio::spawn(http::serve(listener, status, metrics, async {
+    let task = qute_env::task::spawn(http::serve(listener, status, metrics, async {
         // A dropped sender is an abrupt stop.
         let _ = stopped.await;
     }));

@@ -16,19 +16,24 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use qute_env::Threshold;
 use qute_raft::{Peers, wall_ms};
 use tokio::time::Instant;
 
 /// How far the clocks of brokers may be apart.
 const SKEW_MAX: Duration = Duration::from_secs(5);
 /// A clock that no majority confirms is believed after this time.
-const TRUST_AFTER: Duration = Duration::from_secs(3600);
+const TRUST_AFTER: Threshold<Duration> = Threshold::new(
+    "clock.trust_after",
+    Duration::from_secs(3600),
+    &[Duration::from_secs(20), Duration::from_secs(60)],
+);
 /// Clocks are compared again after this time.
 const COMPARE_INTERVAL: Duration = Duration::from_millis(100);
 /// A broker that has just started does not know all other clocks yet.
 const START: Duration = Duration::from_secs(10);
 /// Steps ahead that are remembered one by one.
-const STEPS_MAX: usize = 64;
+const STEPS_MAX: Threshold<usize> = Threshold::new("clock.steps_max", 64, &[1, 2]);
 
 /// S29: a time by which data may be deleted because of their age. Only a [`Clock`] makes one.
 #[derive(Clone, Debug)]
@@ -181,6 +186,7 @@ impl ClusterTime {
                 } else {
                     time_ms
                 };
+                qute_env::reached("clock.two_disagree");
                 self.doubt_ms = time_ms - earlier;
                 time_ms
             }
@@ -205,9 +211,10 @@ impl ClusterTime {
     }
 
     fn note_step(&mut self, before: Reading) {
+        qute_env::reached("clock.stepped_ahead");
         self.steps.push_back(before);
         // The two oldest count as one, at the later instant: that only keeps data longer.
-        if self.steps.len() > STEPS_MAX
+        if self.steps.len() > STEPS_MAX.get()
             && let Some(oldest) = self.steps.pop_front()
             && let Some(next) = self.steps.front_mut()
         {
@@ -216,7 +223,7 @@ impl ClusterTime {
     }
 
     fn confirmed(&self, now: Instant) -> Option<ConfirmedTime> {
-        let is_trusted = self.is_new || now.duration_since(self.started) >= TRUST_AFTER;
+        let is_trusted = self.is_new || now.duration_since(self.started) >= TRUST_AFTER.get();
         (self.has_median || is_trusted).then(|| ConfirmedTime {
             now_ms: self.now_ms(now).saturating_sub(self.doubt_ms),
             at: now,

@@ -46,6 +46,15 @@ fn invalid(origin: impl Into<String>, message: impl Into<String>) -> Error {
     }
 }
 
+/// The least value of a setting. A simulation may go lower, so that short runs get beyond it.
+fn least(production: u64, simulated: u64) -> u64 {
+    if qute_env::simulation::is_active() {
+        simulated
+    } else {
+        production
+    }
+}
+
 /// The settings of one broker.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -193,22 +202,24 @@ impl Config {
         if self.expect > 100 {
             return Err(invalid("expect", "at most 100 brokers can found a cluster"));
         }
-        if self.copy_bytes_per_second < 1 << 20 {
+        if self.copy_bytes_per_second < least(1 << 20, 1 << 10) {
             return Err(invalid(
                 "copy_bytes_per_second",
                 "must be 1048576 (1 MiB) or more",
             ));
         }
-        if self.broker_lost_after_ms < 10_000 {
+        if self.broker_lost_after_ms < least(10_000, 1000) {
             return Err(invalid(
                 "broker_lost_after_ms",
                 "must be 10000 (10 s) or more",
             ));
         }
-        if !(1 << 20..=1 << 30).contains(&self.segment_bytes) {
+        if !(least(1 << 20, qute_log::LogConfig::SEGMENT_BYTES_MIN)..=1 << 30)
+            .contains(&self.segment_bytes)
+        {
             return Err(invalid("segment_bytes", "must lie between 1 MiB and 1 GiB"));
         }
-        if self.open_files_max < 16 {
+        if self.open_files_max < least(16, 1) {
             return Err(invalid("open_files_max", "must be at least 16"));
         }
         if self.connections_max == 0 || self.connections_per_address_max == 0 {

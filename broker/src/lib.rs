@@ -17,6 +17,8 @@
 //! | `api` | one file per gRPC service |
 //! | `http` | `/metrics`, `/healthz`, `/readyz` |
 
+#![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types))]
+
 mod api;
 mod broker;
 mod clock;

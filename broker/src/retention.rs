@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use qute_env::Threshold;
 use qute_log::SegmentInfo;
 use qute_proto::ids::Offset;
 use tokio::time::{Instant, MissedTickBehavior};
@@ -30,17 +31,25 @@ use crate::records::replica::Replica;
 use crate::replicas::Replicas;
 
 /// How often the disk is looked at, and the replicas with a limit of bytes.
-const SPACE_INTERVAL: Duration = Duration::from_secs(5);
+const SPACE_INTERVAL: Threshold<Duration> = Threshold::new(
+    "retention.space_interval",
+    Duration::from_secs(5),
+    &[Duration::from_secs(1), Duration::from_secs(2)],
+);
 /// How often the others are looked at, if the disk has room.
-const INTERVAL: Duration = Duration::from_secs(30);
+const INTERVAL: Threshold<Duration> = Threshold::new(
+    "retention.interval",
+    Duration::from_secs(30),
+    &[Duration::from_secs(1), Duration::from_secs(5)],
+);
 /// Less space than this above the reserve is little.
 const SPACE_MIN: u64 = 64 << 20;
 /// Replicas that are looked at at the same time. They share one confirmation.
-const AT_ONCE: usize = 48;
+const AT_ONCE: Threshold<usize> = Threshold::new("retention.at_once", 48, &[1, 3]);
 
 /// Deletes old records until it is dropped.
 pub async fn run(cluster: Cluster, replicas: Replicas, clock: Arc<dyn Clock>) {
-    let mut ticks = tokio::time::interval(SPACE_INTERVAL);
+    let mut ticks = tokio::time::interval(SPACE_INTERVAL.get());
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut last_run = Instant::now();
     loop {
@@ -49,7 +58,7 @@ pub async fn run(cluster: Cluster, replicas: Replicas, clock: Arc<dyn Clock>) {
         let time = clock.confirmed();
         let space = cluster.groups().store().free_space();
         let is_full = space.available_bytes < space.reserve_bytes.saturating_add(SPACE_MIN);
-        let is_due = is_full || last_run.elapsed() >= INTERVAL;
+        let is_due = is_full || last_run.elapsed() >= INTERVAL.get();
         if is_due {
             last_run = Instant::now();
         }
@@ -67,7 +76,7 @@ pub async fn run(cluster: Cluster, replicas: Replicas, clock: Arc<dyn Clock>) {
         });
         let due: Vec<_> = due.collect();
         let mut can_confirm = true;
-        for chunk in due.chunks(AT_ONCE) {
+        for chunk in due.chunks(AT_ONCE.get()) {
             let mut looks = Vec::new();
             for (replica, settings) in chunk {
                 looks.extend(settings.map(|it| ExpiryCandidate::find(replica, it, time.as_ref())));
@@ -77,6 +86,7 @@ pub async fn run(cluster: Cluster, replicas: Replicas, clock: Arc<dyn Clock>) {
                 match cluster.confirmed_view().await {
                     Ok(view) => _ = join_all(candidates.iter().map(|it| it.delete(&view))).await,
                     Err(error) => {
+                        qute_env::reached("retention.unconfirmed");
                         can_confirm = false;
                         if is_due {
                             tracing::warn!(
@@ -116,6 +126,7 @@ impl<'a> ExpiryCandidate<'a> {
         let mut segments = log.segments();
         // The segment is closed first, because every command is an entry of the present time.
         if shall_close(segments.last()?, log_start, settings, time) {
+            qute_env::reached("retention.segment_closed");
             log_failure(replica, replica.begin_segment().await);
             segments = log.segments();
         }
@@ -135,6 +146,7 @@ impl<'a> ExpiryCandidate<'a> {
         };
         let start = expired_before(&self.segments, settings, self.time);
         if start > replica.bounds().log_start && replica.serving() == Some(self.term) {
+            qute_env::reached("retention.records_expired");
             log_failure(replica, replica.set_log_start(start).await);
         }
     }

@@ -3,15 +3,16 @@
 //! A thread writes the file, so no call waits for the disk. The same refusal is written once a minute, with the number of times
 //! that it was repeated: otherwise, whoever is refused could fill the disk.
 
-use std::collections::HashMap;
 use std::fs::File;
 use std::io::{self, Write as _};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use qute_env::collections::HashMap;
 use serde::Serialize;
+use tokio::time::Instant;
 
 /// A file of this size is put aside, and a new one begins.
 const FILE_BYTES_MAX: u64 = 64 << 20;
@@ -49,6 +50,10 @@ impl AuditLog {
     ///
     /// # Errors
     /// The file cannot be opened.
+    #[allow(
+        clippy::disallowed_methods,
+        reason = "simulated brokers have no audit log"
+    )]
     pub fn open(path: &Path) -> io::Result<Self> {
         let writer = AuditWriter::open(path)?;
         let (sender, events) = sync_channel(QUEUE_MAX);
@@ -92,7 +97,7 @@ impl AuditWriter {
             path: path.to_owned(),
             bytes: file.metadata()?.len(),
             file,
-            refusals: HashMap::new(),
+            refusals: HashMap::default(),
             refused_since: Instant::now(),
         })
     }

@@ -15,7 +15,6 @@ use qute_proto::v1::Operation;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::Service;
-use tower::Layer;
 
 use self::body::{AnswerBody, Messages};
 use super::audit::AuditEvent;
@@ -241,26 +240,17 @@ impl MessageLimits {
     }
 }
 
-/// Applies the table to every call of a server.
-#[derive(Clone)]
-pub struct CallLimits(pub Arc<AccessControl>);
-
-impl<S> Layer<S> for CallLimits {
-    type Service = Limited<S>;
-
-    fn layer(&self, service: S) -> Self::Service {
-        Limited {
-            service,
-            control: Arc::clone(&self.0),
-        }
-    }
-}
-
 /// A service whose callers are known, and whose requests and answers are limited.
 #[derive(Clone)]
 pub struct Limited<S> {
     service: S,
     control: Arc<AccessControl>,
+}
+
+impl<S> Limited<S> {
+    pub(super) fn new(service: S, control: Arc<AccessControl>) -> Self {
+        Self { service, control }
+    }
 }
 
 impl<S> Service<Request<Body>> for Limited<S>

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use futures::Stream;
 use prost::Message as _;
+use qute_env::Threshold;
 use qute_proto::access::Resource;
 use qute_proto::group::check_name;
 use qute_proto::ids::{PartitionId, TopicId};
@@ -40,7 +41,7 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
 /// Messages that a session's stream may queue for the client.
 const RESPONSES_MAX: usize = 4;
 /// Groups in one response.
-const LISTED_MAX: usize = 1000;
+const LISTED_MAX: Threshold<usize> = Threshold::new("groups.listed_max", 1000, &[1, 2]);
 /// A larger response is refused, or sent without the metadata of offsets.
 const RESPONSE_BYTES_MAX: usize = MESSAGE_BYTES_MAX / 2;
 
@@ -174,9 +175,9 @@ impl Inner {
             listed_elsewhere = self.migration.ensure_all(&coordinator).await?;
         }
         let coordinator = self.confirmed(request.partition).await?;
-        let limit = match usize::try_from(request.limit).unwrap_or(LISTED_MAX) {
-            0 => LISTED_MAX,
-            limit => limit.min(LISTED_MAX),
+        let limit = match usize::try_from(request.limit).unwrap_or(LISTED_MAX.get()) {
+            0 => LISTED_MAX.get(),
+            limit => limit.min(LISTED_MAX.get()),
         };
         Ok(coordinator.read(|groups| {
             let is_visible = |name: &str| {
@@ -313,7 +314,7 @@ impl Groups for GroupsApi {
         let rights = Rights::of(&request)?;
         let requests = request.into_inner();
         let run = session::run(Arc::clone(&self.inner), rights, requests, responses);
-        self.streams.spawn(run);
+        qute_env::task::spawn_tracked(&self.streams, run);
         Ok(Response::new(Box::pin(ReceiverStream::new(outgoing))))
     }
 

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, Stream, StreamExt};
+use qute_env::Threshold;
 use qute_proto::ids::Offset;
 use qute_proto::v1;
 use qute_proto::v1::log_server::{Log, LogServer};
@@ -32,12 +33,13 @@ use crate::records::replica::{FoundOffset, ListPosition, Replica};
 use crate::replicas::Replicas;
 
 /// Bytes of batches that all produce streams together may have unanswered.
-const PRODUCE_BYTES_MAX: usize = 256 << 20;
+const PRODUCE_BYTES_MAX: Threshold<usize> =
+    Threshold::new("produce.bytes_max", 256 << 20, &[64 << 10, 512 << 10]);
 /// Answers that wait for the client to read them.
-const ACKS_QUEUED: usize = 1024;
+const ACKS_QUEUED: Threshold<usize> = Threshold::new("produce.acks_queued", 1024, &[1, 4]);
 const FETCHES_QUEUED: usize = 4;
 const QUERIES_MAX: usize = 10_000;
-const QUERIES_AT_ONCE: usize = 64;
+const QUERIES_AT_ONCE: Threshold<usize> = Threshold::new("offsets.queries_at_once", 64, &[4]);
 /// How long a partition may take to confirm its leader (S18) before its query is refused. Shorter than
 /// clients wait for an answer (the client's `admin/offsets.rs`, and 2 s where it describes a topic): a
 /// partition without a quorum must not cost them the offsets of all others.
@@ -75,7 +77,7 @@ impl LogService {
             shared: Arc::new(Shared {
                 replicas,
                 directory,
-                produce_budget: Arc::new(Semaphore::new(PRODUCE_BYTES_MAX)),
+                produce_budget: Arc::new(Semaphore::new(PRODUCE_BYTES_MAX.get())),
                 stop: CancellationToken::new(),
             }),
             streams: TaskTracker::new(),
@@ -177,11 +179,11 @@ impl Log for LogService {
         &self,
         request: Request<Streaming<v1::ProduceRequest>>,
     ) -> Result<Response<Self::ProduceStream>, Status> {
-        let (answers, outgoing) = mpsc::channel(ACKS_QUEUED);
+        let (answers, outgoing) = mpsc::channel(ACKS_QUEUED.get());
         let (usage, rights) = (usage(&request), Rights::of(&request)?);
         let requests = request.into_inner();
         let run = produce::run(Arc::clone(&self.shared), usage, rights, requests, answers);
-        self.streams.spawn(run);
+        qute_env::task::spawn_tracked(&self.streams, run);
         Ok(Response::new(Box::pin(ReceiverStream::new(outgoing))))
     }
 
@@ -193,7 +195,7 @@ impl Log for LogService {
         let (usage, rights) = (usage(&request), Rights::of(&request)?);
         let requests = request.into_inner();
         let run = fetch::run(Arc::clone(&self.shared), usage, rights, requests, answers);
-        self.streams.spawn(run);
+        qute_env::task::spawn_tracked(&self.streams, run);
         // From here on, the server counts what the client has not read.
         let outgoing = ReceiverStream::new(outgoing).map(|queued: fetch::Queued| queued.answer);
         Ok(Response::new(Box::pin(outgoing)))
@@ -211,7 +213,7 @@ impl Log for LogService {
         }
         let answers = stream::iter(queries)
             .map(|query| self.answer(query, &rights))
-            .buffered(QUERIES_AT_ONCE)
+            .buffered(QUERIES_AT_ONCE.get())
             .collect()
             .await;
         Ok(Response::new(v1::ListOffsetsResponse { answers }))

@@ -10,7 +10,7 @@
 
 mod selection;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -148,7 +148,7 @@ pub(super) fn topic_info(directory: &Directory, topic: &Topic) -> TopicInfo {
         name: topic.name.clone(),
         topic_id: topic.id.to_wire(),
         partitions: partitions.collect(),
-        config: topic.config.clone().into_iter().collect::<HashMap<_, _>>(),
+        config: topic.config.clone().into_iter().collect(),
         internal: topic.is_internal(),
         partition_count: u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX),
     }

@@ -3,11 +3,11 @@
 //! Where connections are not encrypted, and for brokers, everything is allowed. Whoever else calls is known by a certificate or
 //! by a token, and needs a rule for each topic and group. Changes count at once, for open streams too.
 
-use std::collections::HashSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use qute_env::collections::HashSet;
 use qute_proto::access::{Resource, text_of_operation};
 use qute_proto::ids::TopicId;
 use qute_proto::v1::{self, ErrorCode, Operation};
@@ -361,7 +361,7 @@ impl TopicRights {
             rights,
             operation,
             table: Arc::default(),
-            allowed: HashSet::new(),
+            allowed: HashSet::default(),
         }
     }
 
@@ -373,7 +373,7 @@ impl TopicRights {
         };
         let table = self.rights.control.table();
         if !Arc::ptr_eq(&table, &self.table) {
-            (self.table, self.allowed) = (table, HashSet::new());
+            (self.table, self.allowed) = (table, HashSet::default());
         }
         let is_known = named.is_known(&self.table, qute_raft::wall_ms());
         // A topic that this broker does not know yet is judged again when it does.

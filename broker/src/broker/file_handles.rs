@@ -64,6 +64,9 @@ impl FileHandles {
 
 /// The number of files that this process may have open.
 fn raise_limit() -> usize {
+    if qute_env::simulation::is_active() {
+        return usize::MAX;
+    }
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let raised = Rlimit {
         current: maximum,

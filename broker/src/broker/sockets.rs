@@ -3,8 +3,7 @@
 
 use std::net::SocketAddr;
 
-use qute_env::net::UdpSocket;
-use tokio::net::{TcpListener, TcpSocket};
+use qute_env::net::{TcpListener, UdpSocket};
 
 use super::StartError;
 use crate::config::{self, Config};
@@ -95,17 +94,7 @@ fn bind_tcp(
     address: &str,
 ) -> Result<TcpListener, StartError> {
     let resolved = config::resolve(setting, address)?;
-    let listen = || {
-        let socket = match resolved {
-            SocketAddr::V4(_) => TcpSocket::new_v4()?,
-            SocketAddr::V6(_) => TcpSocket::new_v6()?,
-        };
-        // A restarted broker needs its port while connections of the former one still end.
-        socket.set_reuseaddr(true)?;
-        socket.bind(resolved)?;
-        socket.listen(BACKLOG)
-    };
-    listen().map_err(|source| StartError::Bind {
+    TcpListener::bind(resolved, BACKLOG).map_err(|source| StartError::Bind {
         purpose,
         setting,
         address: address.to_owned(),

@@ -1,6 +1,8 @@
 //! Addresses in the form `HOST:PORT`.
 
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, SocketAddr};
+
+use qute_env::net::resolve_blocking;
 
 use super::{Error, invalid};
 use crate::net::host_name;
@@ -28,10 +30,9 @@ pub(super) fn check(key: &str, address: &str) -> Result<(), Error> {
 /// # Errors
 /// The name is unknown.
 pub(crate) fn resolve(key: &str, address: &str) -> Result<SocketAddr, Error> {
-    address
-        .to_socket_addrs()
+    resolve_blocking(address)
         .ok()
-        .and_then(|mut found| found.next())
+        .and_then(|found| found.first().copied())
         .ok_or_else(|| invalid(key, format!("`{address}` does not resolve to an address")))
 }
 
@@ -44,8 +45,12 @@ pub(crate) fn is_any_address(address: &str) -> bool {
 
 /// Whether only this host can reach a socket at this address. One that does not resolve cannot be bound either.
 pub(crate) fn is_loopback(address: &str) -> bool {
-    let found = address.to_socket_addrs();
-    found.is_ok_and(|mut found| found.all(|address| address.ip().to_canonical().is_loopback()))
+    let found = resolve_blocking(address);
+    found.is_ok_and(|found| {
+        found
+            .iter()
+            .all(|address| address.ip().to_canonical().is_loopback())
+    })
 }
 
 /// The part before the port of `HOST:PORT`.

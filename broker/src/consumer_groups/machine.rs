@@ -11,6 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use prost::Message as _;
+use qute_env::Threshold;
 use qute_proto::internal::{GroupsCommand, GroupsReply};
 use qute_proto::v1::ErrorCode;
 use tokio::sync::Notify;
@@ -20,7 +21,7 @@ use qute_log::{EntryKind, LogEntry};
 use qute_raft::{RestoreError, StateMachine, UnknownCommand};
 
 /// If more groups have changed, all of them count as changed.
-const CHANGED_MAX: usize = 1024;
+const CHANGED_MAX: Threshold<usize> = Threshold::new("groups.changed_max", 1024, &[0, 1]);
 
 /// The groups that have changed. A commit does not count as a change.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,7 +48,7 @@ impl ChangedGroups {
             return;
         };
         names.extend(changed);
-        if names.len() > CHANGED_MAX {
+        if names.len() > CHANGED_MAX.get() {
             *self = Self::All;
         }
     }

@@ -4,10 +4,10 @@
 //! groups that they lead themselves. The newest term counts, so hints may arrive late, twice or in any order.
 //! Nothing durable depends on them: a broker that does not lead a partition refuses its clients.
 
-use std::collections::HashMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use qute_env::collections::HashMap;
 use qute_proto::ids::{BrokerId, PartitionId, TopicId};
 use qute_proto::internal::{GroupLeader, LeaderHints};
 use qute_raft::{GroupId, Leadership, is_credible};

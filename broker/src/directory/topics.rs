@@ -4,14 +4,16 @@
 //! its deletion. Any broker may then give the final answer. Only the newest deletions are remembered; about
 //! a topic id that this broker does not know, only the leader of `__cluster` has the final word.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use parking_lot::Mutex;
+use qute_env::Threshold;
+use qute_env::collections::HashMap;
 use qute_proto::ids::{PartitionId, TopicId};
 use tokio::sync::watch;
 
 /// Deleted topics that are remembered.
-const DELETED_MAX: usize = 4096;
+const DELETED_MAX: Threshold<usize> = Threshold::new("directory.deleted_topics_max", 4096, &[2, 4]);
 
 /// An existing topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,7 +59,7 @@ impl KnownTopics {
         }
         self.deleted.insert(id, name);
         self.deletion_order.push_back(id);
-        if self.deletion_order.len() > DELETED_MAX
+        if self.deletion_order.len() > DELETED_MAX.get()
             && let Some(oldest) = self.deletion_order.pop_front()
         {
             self.deleted.remove(&oldest);
@@ -201,6 +203,6 @@ mod tests {
         }
         assert!(!topics.is_deleted(id(0)));
         assert!(topics.is_deleted(id(4999)));
-        assert_eq!(topics.known.lock().deleted.len(), DELETED_MAX);
+        assert_eq!(topics.known.lock().deleted.len(), DELETED_MAX.get());
     }
 }

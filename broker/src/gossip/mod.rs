@@ -21,6 +21,7 @@ use std::time::Duration;
 use foca::{AccumulatingRuntime, Foca, PeriodicParams, PostcardCodec, State, Timer};
 use qute_env::net::UdpSocket;
 use qute_proto::ids::{BrokerId, ClusterId};
+use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
@@ -106,7 +107,12 @@ impl Gossip {
         let (published, members) = watch::channel(Arc::default());
         let identity = GossipIdentity::new(local.broker, local.boot, local.address);
         let task = Task {
-            foca: Foca::new(identity, settings(), rand::make_rng(), PostcardCodec),
+            foca: Foca::new(
+                identity,
+                settings(),
+                StdRng::from_seed(qute_env::random::random()),
+                PostcardCodec,
+            ),
             runtime: AccumulatingRuntime::new(),
             timers: BinaryHeap::new(),
             submitted: 0,
@@ -118,7 +124,7 @@ impl Gossip {
         Self {
             requests,
             members,
-            task: tokio::spawn(task.run(inbox)),
+            task: qute_env::task::spawn(task.run(inbox)),
         }
     }
 

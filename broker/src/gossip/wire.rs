@@ -9,13 +9,12 @@
 //! changed, of another cluster, or simply noise. The number rises with each datagram of a sender, and tells those that are sent
 //! a second time. Reading never panics and never allocates for strangers.
 
-use std::collections::HashMap;
 use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use qute_env::collections::HashMap;
 use qute_proto::ids::{BrokerId, ClusterId};
-use rand::Rng as _;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -179,7 +178,7 @@ impl GossipCipher {
             sent: 0,
             keys: Vec::new(),
             newest_from: Instant::now(),
-            heard: HashMap::new(),
+            heard: HashMap::default(),
         };
         cipher.set_keys(keys);
         cipher.newest_from = Instant::now();
@@ -206,7 +205,7 @@ impl GossipCipher {
         let (id, key) = self.keys.iter().rev().nth(usize::from(is_early))?;
         self.sent += 1;
         let mut nonce = [0; NONCE_LEN];
-        rand::rng().fill_bytes(&mut nonce);
+        qute_env::random::fill(&mut nonce);
         let mut encrypted = Vec::with_capacity(SENDER_BYTES + packet.len() + TAG_BYTES);
         for number in [self.broker, self.boot, self.sent] {
             encrypted.extend_from_slice(&number.to_le_bytes());

@@ -22,7 +22,7 @@ use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
-use tokio::net::TcpListener;
+use qute_env::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -48,6 +48,16 @@ pub trait StatusSource: Send + Sync + 'static {
     fn waits(&self) -> Vec<String>;
     /// Sets the gauges that are read off at the time of a scrape.
     fn refresh_gauges(&self);
+
+    /// The notes, or the faults if there are any.
+    fn health(&self) -> Result<Vec<String>, Vec<String>> {
+        let faults = self.faults();
+        if faults.is_empty() {
+            Ok(self.notes())
+        } else {
+            Err(faults)
+        }
+    }
 }
 
 /// The process's metrics recorder. Brokers embedded in one process share it.
@@ -92,9 +102,9 @@ pub async fn serve(
             }
             // A panic was printed when it happened.
             Some(_) = connections.join_next() => {}
-            Some(Ok(connection)) = accepted.next() => {
+            Some(connection) = accepted.next() => {
                 let served = answer(connection, Arc::clone(&status), metrics.clone());
-                connections.spawn(tokio::time::timeout(REQUEST_WITHIN, served));
+                qute_env::task::spawn_in(&mut connections, tokio::time::timeout(REQUEST_WITHIN, served));
             }
         }
     }
@@ -106,13 +116,13 @@ async fn answer(
     status: Arc<dyn StatusSource>,
     metrics: Option<PrometheusHandle>,
 ) {
-    let is_known = *connection.caller() != Caller::Anonymous;
+    let is_known = connection.info().caller != Caller::Anonymous;
     let service = hyper::service::service_fn(move |request: Request<Incoming>| {
         let (status, metrics) = (Arc::clone(&status), metrics.clone());
         async move {
             // With thousands of partitions, the metrics take long to write.
             let answer = move || respond(&request, is_known, status.as_ref(), metrics.as_ref());
-            let response = tokio::task::spawn_blocking(answer).await;
+            let response = qute_env::task::spawn_blocking(answer).await;
             Ok::<_, Infallible>(response.unwrap_or_else(|_| {
                 text(StatusCode::INTERNAL_SERVER_ERROR, "see the log\n".into())
             }))
@@ -154,12 +164,12 @@ fn respond<B>(
                 (!reasons.is_empty()).then(|| "the reasons need a client certificate".to_owned());
             check(not_ok.into_iter().collect())
         }
-        "/healthz" => match status.faults() {
-            faults if faults.is_empty() => {
-                let lines = std::iter::once("ok".to_owned()).chain(status.notes());
+        "/healthz" => match status.health() {
+            Ok(notes) => {
+                let lines = std::iter::once("ok".to_owned()).chain(notes);
                 text(StatusCode::OK, lines.collect::<Vec<_>>().join("\n") + "\n")
             }
-            faults => check(faults),
+            Err(faults) => check(faults),
         },
         "/readyz" => check(status.waits()),
         "/metrics" => match metrics {
@@ -230,7 +240,7 @@ mod tests {
     const END: &[u8] = b"\r\n\r\n";
 
     async fn served() -> SocketAddr {
-        let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let socket = TcpListener::bind(([127, 0, 0, 1], 0).into(), 128).unwrap();
         let address = socket.local_addr().unwrap();
         let status = Arc::new(Fixed(vec![]));
         tokio::spawn(serve(listen(socket), status, None, std::future::pending()));

@@ -1,11 +1,11 @@
 //! How many connections are open, in total and from one address.
 
-use std::collections::HashMap;
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use qute_env::collections::HashMap;
 
 /// How many connections may be open at once.
 #[derive(Debug, Clone, Copy)]

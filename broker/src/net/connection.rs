@@ -8,12 +8,11 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Buf as _;
+use qute_env::net::TcpStream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
-use tonic::transport::server::Connected;
 
 use super::admission::Slot;
 use super::usage::Usage;
@@ -99,7 +98,8 @@ impl Connection {
         Self {
             socket,
             received: io::Cursor::new(received),
-            closed: Box::pin(closed),
+            // It stays ready for every later read and write.
+            closed: Box::pin(futures::future::maybe_done(closed)),
             info: ConnectionInfo {
                 caller,
                 login: Arc::default(),
@@ -110,8 +110,8 @@ impl Connection {
         }
     }
 
-    pub(crate) fn caller(&self) -> &Caller {
-        &self.info.caller
+    pub(crate) fn info(&self) -> &ConnectionInfo {
+        &self.info
     }
 
     /// Ready once the connection has to end. The task is woken then, too.
@@ -183,14 +183,5 @@ impl AsyncWrite for Connection {
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let polled = Pin::new(&mut self.socket).poll_shutdown(cx);
         self.unless_closed(cx, polled)
-    }
-}
-
-/// Services find it in the extensions of each request.
-impl Connected for Connection {
-    type ConnectInfo = ConnectionInfo;
-
-    fn connect_info(&self) -> Self::ConnectInfo {
-        self.info.clone()
     }
 }

@@ -3,10 +3,10 @@
 use std::io;
 use std::sync::Arc;
 
+use qute_env::net::TcpStream;
 use qute_raft::Dial;
 use rustls::AlertDescription;
 use rustls::pki_types::ServerName;
-use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use super::tls::Tls;
@@ -22,8 +22,7 @@ pub(crate) fn dialer(tls: Option<Tls>, is_optional: bool) -> Dial {
         Box::pin(async move {
             let name = ServerName::try_from(host_name(&address).to_owned());
             let name = name.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
-            let socket = TcpStream::connect(&address).await?;
-            socket.set_nodelay(true)?;
+            let socket = TcpStream::connect_to_host(&address).await?;
             let connector = TlsConnector::from(Arc::clone(&tls.credentials().client));
             match connector.connect(name, socket).await {
                 Ok(encrypted) => Ok(Box::new(encrypted) as Box<dyn qute_raft::Socket>),

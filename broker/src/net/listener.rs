@@ -1,7 +1,6 @@
 //! Accepts connections within the limits.
 
 use std::collections::VecDeque;
-use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -9,9 +8,9 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures::Stream;
+use qute_env::net::{TcpListener, TcpStream};
 use qute_proto::NEEDS_TLS;
 use tokio::io::{AsyncRead as _, ReadBuf};
-use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, Sleep};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
@@ -357,11 +356,11 @@ impl Listener {
 }
 
 impl Stream for Listener {
-    type Item = io::Result<Connection>;
+    type Item = Connection;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         if let Poll::Ready(begun) = self.poll_silent(cx) {
-            return Poll::Ready(Some(Ok(begun)));
+            return Poll::Ready(Some(begun));
         }
         loop {
             let (socket, address) = ready!(self.poll_accept(cx));
@@ -373,10 +372,6 @@ impl Stream for Listener {
                 );
                 continue;
             };
-            // Otherwise, small answers wait for the acknowledgement of the ones before them.
-            if socket.set_nodelay(true).is_err() {
-                continue;
-            }
             let mut silent = Silent {
                 progress: ConnectionPhase::Accepted(socket),
                 slot,
@@ -387,7 +382,7 @@ impl Stream for Listener {
                 Poll::Ready(has_begun) => {
                     let begun = has_begun.then_some(silent);
                     if let Some(connection) = begun.and_then(|begun| self.connection(begun)) {
-                        return Poll::Ready(Some(Ok(connection)));
+                        return Poll::Ready(Some(connection));
                     }
                 }
                 Poll::Pending => self.silent.push_back(silent),
@@ -398,6 +393,8 @@ impl Stream for Listener {
 
 #[cfg(test)]
 mod tests {
+    use std::io;
+
     use futures::{FutureExt as _, StreamExt as _};
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -406,7 +403,7 @@ mod tests {
     const PREFACE: &[u8; PREFACE_BYTES] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
     async fn listen(total: usize) -> (Listener, SocketAddr, CancellationToken) {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let listener = TcpListener::bind(([127, 0, 0, 1], 0).into(), 128).unwrap();
         let address = listener.local_addr().unwrap();
         let limits = ConnectionLimits {
             total,
@@ -440,7 +437,7 @@ mod tests {
         assert!(listener.next().now_or_never().is_none());
         let mut client = TcpStream::connect(address).await.unwrap();
         client.write_all(PREFACE).await.unwrap();
-        let _connection = listener.next().await.unwrap().unwrap();
+        let _connection = listener.next().await.unwrap();
         assert_closed(silent.read_u8().await);
 
         // Nothing gives way any more.
@@ -456,13 +453,15 @@ mod tests {
         let (mut listener, address, closed) = listen(1).await;
         let mut client = TcpStream::connect(address).await.unwrap();
         client.write_all(PREFACE).await.unwrap();
-        let mut connection = listener.next().await.unwrap().unwrap();
+        let mut connection = listener.next().await.unwrap();
         client.write_all(b"more").await.unwrap();
         let mut received = [0; PREFACE_BYTES + 4];
         connection.read_exact(&mut received).await.unwrap();
         assert_eq!(received, *b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\nmore");
         closed.cancel();
-        let read = connection.read_u8().await;
-        assert_eq!(read.unwrap_err().kind(), io::ErrorKind::ConnectionAborted);
+        for _ in 0..2 {
+            let read = connection.read_u8().await;
+            assert_eq!(read.unwrap_err().kind(), io::ErrorKind::ConnectionAborted);
+        }
     }
 }

@@ -233,7 +233,7 @@ impl Tls {
             tokio::time::sleep(RELOAD_INTERVAL).await;
             let tls = self.clone();
             // It reads files and verifies signatures. A panic was printed when it happened.
-            let _ = tokio::task::spawn_blocking(move || tls.reload()).await;
+            let _ = qute_env::task::spawn_blocking(move || tls.reload()).await;
         }
     }
 }

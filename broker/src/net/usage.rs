@@ -5,15 +5,22 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use parking_lot::Mutex;
+use qute_env::Threshold;
 
 /// Bytes of messages that arrive at the same time on all streams of a connection.
 const ARRIVING_BYTES_MAX: usize = 32 << 20;
 /// Bytes of batches that all produce streams of a connection have unanswered.
-const UNANSWERED_BYTES_MAX: usize = 32 << 20;
+const UNANSWERED_BYTES_MAX: Threshold<usize> = Threshold::new(
+    "connection.unanswered_bytes_max",
+    32 << 20,
+    &[16 << 10, 128 << 10],
+);
 /// Bytes of fetched batches that wait for their turn on the connection.
-const QUEUED_BYTES_MAX: usize = 8 << 20;
+const QUEUED_BYTES_MAX: Threshold<usize> =
+    Threshold::new("connection.queued_bytes_max", 8 << 20, &[1 << 10, 16 << 10]);
 /// Bytes of answers that are being sent: the client has not read them.
-const UNREAD_BYTES_MAX: usize = 8 << 20;
+const UNREAD_BYTES_MAX: Threshold<usize> =
+    Threshold::new("connection.unread_bytes_max", 8 << 20, &[1 << 10, 16 << 10]);
 /// What all subscriptions of a connection may take.
 const SUBSCRIPTION_BYTES_MAX: usize = 16 << 20;
 
@@ -31,9 +38,9 @@ impl Default for Usage {
     fn default() -> Self {
         Self {
             arriving: ByteBudget::new(ARRIVING_BYTES_MAX),
-            unanswered: ByteBudget::new(UNANSWERED_BYTES_MAX),
-            queued: ByteBudget::new(QUEUED_BYTES_MAX),
-            unread: ByteBudget::new(UNREAD_BYTES_MAX),
+            unanswered: ByteBudget::new(UNANSWERED_BYTES_MAX.get()),
+            queued: ByteBudget::new(QUEUED_BYTES_MAX.get()),
+            unread: ByteBudget::new(UNREAD_BYTES_MAX.get()),
             subscriptions: ByteBudget::new(SUBSCRIPTION_BYTES_MAX),
         }
     }

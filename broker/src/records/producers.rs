@@ -17,23 +17,42 @@
 //!     per batch, oldest first: base sequence u64 | records u32 | base offset u64
 //! ```
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::{Buf, BufMut};
+use qute_env::Threshold;
+use qute_env::collections::HashMap;
 use qute_proto::batch::BatchHeader;
 use qute_proto::ids::{Offset, ProducerId};
 
 /// Batches per producer: a client may have as many in flight per partition.
 pub const BATCHES_KEPT: usize = 5;
-/// Producers per partition. Beyond that, the one with the oldest last batch is removed.
-pub const PRODUCERS_MAX: usize = 32_768;
-/// A producer is removed when it has stored nothing for this long, by the time of the log entries.
-pub const EXPIRY_MS: u64 = 24 * 60 * 60 * 1000;
-/// S29: a longer gap between two batches may be a step of the clock, and counts only for this long.
-const GAP_MS_MAX: u64 = EXPIRY_MS / 2;
-/// A full table accepts a new producer only if the oldest one has stored nothing for this long.
-/// Before that, it could still send a batch again.
-pub const YOUNG_MS: u64 = 5 * 60 * 1000;
+
+/// When producers are removed. The times must exceed the time for which a producer retries a batch.
+#[derive(Clone, Copy)]
+struct Limits {
+    /// Producers per partition. Beyond that, the one with the oldest last batch is removed.
+    producers_max: usize,
+    /// A producer is removed when it has stored nothing for this long, by the time of the log entries.
+    expiry_ms: u64,
+    /// A full table accepts a new producer only if the oldest one has stored nothing for this long.
+    /// Before that, it could still send a batch again.
+    young_ms: u64,
+}
+
+const LIMITS: Threshold<Limits> = Threshold::new(
+    "records.producer_table",
+    Limits {
+        producers_max: 32_768,
+        expiry_ms: 24 * 60 * 60 * 1000,
+        young_ms: 5 * 60 * 1000,
+    },
+    &[Limits {
+        producers_max: 16,
+        expiry_ms: 80_000,
+        young_ms: 40_000,
+    }],
+);
 
 const VERSION: u8 = 1;
 const PRODUCER_BYTES: usize = 8 + 4 + 8 + 8 + 1;
@@ -204,13 +223,14 @@ impl ProducerTable {
     /// a batch again. The producers in flight may all be new ones.
     #[must_use]
     pub fn has_room(&self, producer: ProducerId, in_flight: usize, now_ms: u64) -> bool {
+        let limits = LIMITS.get();
         let stored = self.producers.len() + in_flight;
-        if stored < PRODUCERS_MAX || self.producers.contains_key(&producer) {
+        if stored < limits.producers_max || self.producers.contains_key(&producer) {
             return true;
         }
-        let last_removed = self.order.values().nth(stored - PRODUCERS_MAX);
+        let last_removed = self.order.values().nth(stored - limits.producers_max);
         let last_removed = last_removed.and_then(|id| self.producers.get(id));
-        last_removed.is_some_and(|it| it.last_time_ms.saturating_add(YOUNG_MS) < now_ms)
+        last_removed.is_some_and(|it| it.last_time_ms.saturating_add(limits.young_ms) < now_ms)
     }
 
     /// Adds a batch that the log contains at `index`. The calls are in log order.
@@ -253,23 +273,26 @@ impl ProducerTable {
         let newest = self.order.values().next_back();
         let newest = newest.and_then(|id| self.producers.get(id));
         let gap_ms = newest.map_or(0, |it| time_ms.saturating_sub(it.last_time_ms));
-        if gap_ms > GAP_MS_MAX {
+        // S29: a longer gap between two batches may be a step of the clock, and counts only for this long.
+        let gap_ms_max = LIMITS.get().expiry_ms / 2;
+        if gap_ms > gap_ms_max {
             for producer in self.producers.values_mut() {
-                producer.last_time_ms = producer.last_time_ms.saturating_add(gap_ms - GAP_MS_MAX);
+                producer.last_time_ms = producer.last_time_ms.saturating_add(gap_ms - gap_ms_max);
             }
         }
     }
 
     /// S12: depends only on the time and the order of the log entries.
     fn evict(&mut self, time_ms: u64) {
+        let limits = LIMITS.get();
         while let Some((&index, &id)) = self.order.first_key_value() {
-            let expired = self
-                .producers
-                .get(&id)
-                .is_none_or(|oldest| oldest.last_time_ms.saturating_add(EXPIRY_MS) < time_ms);
-            if !expired && self.producers.len() <= PRODUCERS_MAX {
+            let expired = self.producers.get(&id).is_none_or(|oldest| {
+                oldest.last_time_ms.saturating_add(limits.expiry_ms) < time_ms
+            });
+            if !expired && self.producers.len() <= limits.producers_max {
                 break;
             }
+            qute_env::reached("records.producer_evicted");
             self.order.remove(&index);
             self.producers.remove(&id);
         }
@@ -317,7 +340,7 @@ impl ProducerTable {
             .try_get_u32_le()
             .map_err(|_| ProducerTableError::Length)?;
         let count = usize::try_from(count).unwrap_or(usize::MAX);
-        if count > PRODUCERS_MAX {
+        if count > LIMITS.get().producers_max {
             return Err(ProducerTableError::Impossible("count of producers"));
         }
         if input.len() < count.saturating_mul(PRODUCER_BYTES + BATCH_BYTES) {

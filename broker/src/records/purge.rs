@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use qute_env::Threshold;
 use qute_log::SegmentInfo;
 use qute_proto::ids::Offset;
 use tokio::time::Instant;
@@ -12,7 +13,11 @@ use super::error::Error;
 use super::replica::Replica;
 
 /// A follower that still needs old records holds up their purge for so long.
-const FOLLOWER_WAIT: Duration = Duration::from_secs(60);
+const FOLLOWER_WAIT: Threshold<Duration> = Threshold::new(
+    "records.purge_follower_wait",
+    Duration::from_secs(60),
+    &[Duration::from_secs(1), Duration::from_secs(10)],
+);
 
 /// The segment from which on the log is needed, if there are older ones.
 fn first_needed(segments: &[SegmentInfo], log_start: Offset) -> Option<&SegmentInfo> {
@@ -33,10 +38,11 @@ impl Replica {
         let is_overdue = {
             let mut since = self.unpurged_since.lock();
             *since = needed.and(since.or_else(|| Some(Instant::now())));
-            since.is_some_and(|since| is_disk_full || since.elapsed() >= FOLLOWER_WAIT)
+            since.is_some_and(|since| is_disk_full || since.elapsed() >= FOLLOWER_WAIT.get())
         };
         if let Some(needed) = needed {
             if is_overdue {
+                qute_env::reached("records.purge_overdue");
                 self.group().stop_sending_before(needed.base_index);
             }
             self.group().purge_log().await?;

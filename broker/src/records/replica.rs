@@ -403,6 +403,7 @@ impl Replica {
     /// without a quorum; [`Refused::OutcomeUnknown`] once submitted.
     pub async fn set_log_start(&self, offset: Offset) -> Result<Offset, Error> {
         self.command(RecordsCommand::LogStart(offset)).await?;
+        qute_env::reached("records.log_start_raised");
         Ok(self.state.log_start())
     }
 
@@ -428,7 +429,7 @@ impl Replica {
         read: impl FnOnce(&qute_log::Log) -> Result<T, qute_log::Error> + Send + 'static,
     ) -> Result<T, Error> {
         let log = Arc::clone(&self.log);
-        match tokio::task::spawn_blocking(move || read(&log)).await {
+        match qute_env::task::spawn_blocking(move || read(&log)).await {
             Ok(Ok(value)) => Ok(value),
             Ok(Err(error)) => Err(read_failed(&error)),
             Err(join) => Err(Error::Failed(join.to_string())),

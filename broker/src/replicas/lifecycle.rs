@@ -24,19 +24,43 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use qute_env::Threshold;
 use tokio::time::Instant;
 
 /// A replica that failed is opened again after these times; the last one is repeated.
-const REOPEN_AFTER: [Duration; 3] = [
-    Duration::from_secs(5),
-    Duration::from_secs(30),
-    Duration::from_secs(300),
-];
+const REOPEN_AFTER: Threshold<[Duration; 3]> = Threshold::new(
+    "replicas.reopen_after",
+    [
+        Duration::from_secs(5),
+        Duration::from_secs(30),
+        Duration::from_secs(300),
+    ],
+    &[
+        [
+            Duration::from_secs(1),
+            Duration::from_secs(2),
+            Duration::from_secs(4),
+        ],
+        [
+            Duration::from_secs(2),
+            Duration::from_secs(5),
+            Duration::from_secs(15),
+        ],
+    ],
+);
 /// Failures that are older do not lengthen the wait.
-const FAILURES_COUNT_FOR: Duration = Duration::from_secs(3600);
+const FAILURES_COUNT_FOR: Threshold<Duration> = Threshold::new(
+    "replicas.failures_count_for",
+    Duration::from_secs(3600),
+    &[Duration::from_secs(20), Duration::from_secs(60)],
+);
 /// An obstacle that can go away by itself is tried again after this time, doubled each time.
 const RETRY_FIRST: Duration = Duration::from_secs(1);
-const RETRY_MAX: Duration = Duration::from_secs(30);
+const RETRY_MAX: Threshold<Duration> = Threshold::new(
+    "replicas.retry_max",
+    Duration::from_secs(30),
+    &[Duration::from_secs(2), Duration::from_secs(8)],
+);
 /// An impairment ends this long after its cause has gone.
 const RECOVERED_AFTER: Duration = Duration::from_secs(10);
 /// A pause that is shorter costs no change of leader.
@@ -45,13 +69,25 @@ const PAUSE_TOLERATED: Duration = Duration::from_secs(1);
 const LEADERLESS_MAX: Duration = Duration::from_secs(5);
 /// An impaired replica that is elected again keeps leadership for this long. If several replicas are
 /// impaired, for instance because they share a slow disk, leadership does not circulate.
-const TRANSFER_INTERVAL: Duration = Duration::from_secs(60);
+const TRANSFER_INTERVAL: Threshold<Duration> = Threshold::new(
+    "replicas.transfer_interval",
+    Duration::from_secs(60),
+    &[Duration::from_secs(10), Duration::from_secs(20)],
+);
 /// A damaged replica asks the others for what it lacks after this time again.
-const REPAIR_RETRY: Duration = Duration::from_secs(60);
+const REPAIR_RETRY: Threshold<Duration> = Threshold::new(
+    "replicas.repair_retry",
+    Duration::from_secs(60),
+    &[Duration::from_secs(5), Duration::from_secs(15)],
+);
 /// A transfer that nobody accepted is tried again after this time, doubled each time. It interrupts
 /// writing, and does not help while the others are impaired, too.
 const TRANSFER_RETRY: Duration = Duration::from_secs(5);
-const TRANSFER_RETRY_MAX: Duration = Duration::from_secs(300);
+const TRANSFER_RETRY_MAX: Threshold<Duration> = Threshold::new(
+    "replicas.transfer_retry_max",
+    Duration::from_secs(300),
+    &[Duration::from_secs(10), Duration::from_secs(20)],
+);
 
 /// Why a running replica should not lead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -328,6 +364,7 @@ impl Lifecycle {
             State::Obstructed { retry_at, .. } | State::Failed { retry_at, .. }
                 if !self.has_tombstone && due(*retry_at) =>
             {
+                qute_env::reached("replicas.reopened");
                 self.state = State::Opening(Running::new(now));
                 vec![Action::Open]
             }
@@ -337,12 +374,13 @@ impl Lifecycle {
 
     fn fail(&mut self, failure: Failure, now: Instant) {
         self.failures
-            .retain(|failed| now.duration_since(*failed) < FAILURES_COUNT_FOR);
+            .retain(|failed| now.duration_since(*failed) < FAILURES_COUNT_FOR.get());
         let wait = match self.failures.len() {
-            0 => REOPEN_AFTER[0],
-            1 => REOPEN_AFTER[1],
-            _ => REOPEN_AFTER[2],
+            0 => REOPEN_AFTER.get()[0],
+            1 => REOPEN_AFTER.get()[1],
+            _ => REOPEN_AFTER.get()[2],
         };
+        qute_env::reached("replicas.failed");
         self.failures.push(now);
         let retry_at = now + wait;
         self.state = State::Failed { failure, retry_at };
@@ -350,7 +388,7 @@ impl Lifecycle {
 
     fn next_retry(&mut self) -> Duration {
         let after = self.retry_after;
-        self.retry_after = (after * 2).min(RETRY_MAX);
+        self.retry_after = (after * 2).min(RETRY_MAX.get());
         after
     }
 }
@@ -413,7 +451,7 @@ impl Running {
             }
             ReplicaEvent::NotTransferred => {
                 self.transfer_from = now + self.transfer_retry;
-                self.transfer_retry = (self.transfer_retry * 2).min(TRANSFER_RETRY_MAX);
+                self.transfer_retry = (self.transfer_retry * 2).min(TRANSFER_RETRY_MAX.get());
             }
             ReplicaEvent::Observed(leader) => return self.review(leader, now),
             _ => {}
@@ -439,7 +477,7 @@ impl Running {
         let mut actions = Vec::new();
         let damage = self.impairments.get(&Impairment::Damaged);
         if damage.is_some_and(|cause| cause.ends_at.is_none()) && now >= self.repair_at {
-            self.repair_at = now + REPAIR_RETRY;
+            self.repair_at = now + REPAIR_RETRY.get();
             actions.push(Action::Repair);
         }
         let should_stand = !is_impaired || nobody_else_can;
@@ -450,7 +488,7 @@ impl Running {
         // A stalled leader gives way by itself. If it leads again, no other replica could.
         let should_transfer = self.impairments.keys().any(|it| *it != Impairment::Stalled);
         if should_transfer && leader == LeaderLocation::Here && now >= self.transfer_from {
-            self.transfer_from = now + TRANSFER_INTERVAL;
+            self.transfer_from = now + TRANSFER_INTERVAL.get();
             actions.push(Action::TransferLeadership);
         }
         actions

@@ -68,7 +68,7 @@ fn damaged_leader_transfers_leadership_and_stands_for_election_only_if_nobody_le
         [Action::StandForElection(false)]
     );
     let later = story.after(
-        TRANSFER_INTERVAL,
+        TRANSFER_INTERVAL.get(),
         ReplicaEvent::Observed(LeaderLocation::Here),
     );
     assert_eq!(later, [Action::Repair, Action::TransferLeadership]);
@@ -191,7 +191,7 @@ fn s4_failed_replica_is_closed_and_opened_again_later_each_time() {
         assert_eq!(story.after(Duration::ZERO, ReplicaEvent::Opened), []);
     }
     // An hour later it counts anew.
-    story.now += FAILURES_COUNT_FOR;
+    story.now += FAILURES_COUNT_FOR.get();
     let stopped = ReplicaEvent::Stopped("a sync has failed".to_owned());
     story.after(Duration::ZERO, stopped);
     story.after(Duration::ZERO, ReplicaEvent::Closed);

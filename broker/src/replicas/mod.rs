@@ -184,7 +184,7 @@ impl Replicas {
         let (opened, following) = mpsc::channel(OPENED_MAX);
         let stop = CancellationToken::new();
         let worker = worker::Worker::new(Arc::clone(&registry), replicas_max, prepare, opened);
-        let worker = tokio::spawn(worker.run(watched, stop.clone()));
+        let worker = qute_env::task::spawn(worker.run(watched, stop.clone()));
         let replicas = Self {
             registry,
             desired: Arc::new(desired),

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
 use futures::stream::{FuturesUnordered, StreamExt as _};
+use qute_env::Threshold;
 use qute_log::{Condition, Durability, LogConfig, ReplicaKey, StorageEvent};
 use qute_proto::ids::PartitionId;
 use qute_raft::{GroupId, GroupSpec, OpenError, RaftReplica, RepairError};
@@ -23,9 +24,9 @@ use super::{
 };
 
 /// Actions that are carried out at the same time.
-const WORKING_MAX: usize = 16;
+const WORKING_MAX: Threshold<usize> = Threshold::new("replicas.working_max", 16, &[5]);
 /// Removals among them. On a full disk they can wait for long.
-const REMOVING_MAX: usize = 4;
+const REMOVING_MAX: Threshold<usize> = Threshold::new("replicas.removing_max", 4, &[1]);
 /// How long a stopping broker waits for them.
 const WORK_DEADLINE: Duration = Duration::from_secs(10);
 /// How often the replicas are looked at that are not healthy.
@@ -36,8 +37,6 @@ const OBSERVE_ALL_AFTER: u64 = 5;
 const INITIALIZE_RETRY: Duration = Duration::from_millis(500);
 /// Less space than this above the reserve is too little for the largest batch.
 const SPACE_MIN: u64 = 8 << 20;
-/// How often the obstacle to the opening of one replica is logged.
-const WARN_INTERVAL: Duration = Duration::from_secs(60);
 /// How long one voter has to take over leadership.
 const TRANSFER_WAIT_MAX: Duration = Duration::from_millis(500);
 /// Why a replica with [`ReplicaSpec::is_superseded`] is closed.
@@ -67,8 +66,6 @@ struct Managed {
     lifecycle: Lifecycle,
     spec: ReplicaSpec,
     initialize_at: Option<Instant>,
-    /// When an obstacle to its opening was logged last.
-    warned_at: Option<Instant>,
 }
 
 /// See the module.
@@ -155,7 +152,7 @@ impl Worker {
 
     /// Starts work up to the limit.
     fn start_waiting(&mut self) {
-        while self.working.len() < WORKING_MAX
+        while self.working.len() < WORKING_MAX.get()
             && let Some((key, work)) = self.next_work()
         {
             let (registry, prepare) = (Arc::clone(&self.registry), Arc::clone(&self.prepare));
@@ -174,7 +171,7 @@ impl Worker {
                 Work::Initialize(..) => Outcome::NotInitialized,
             };
             // In a task of its own: nothing of it is left half done if the worker ends.
-            let task = tokio::spawn(async move {
+            let task = qute_env::task::spawn(async move {
                 match work {
                     Work::Open(settings) => open(&registry, &prepare, key, settings, opened).await,
                     Work::Close(open) => {
@@ -201,7 +198,7 @@ impl Worker {
 
     fn next_work(&mut self) -> Option<(ReplicaKey, Work)> {
         let is_startable = |(_, work): &(_, Work)| {
-            !matches!(work, Work::Remove(_)) || self.removing < REMOVING_MAX
+            !matches!(work, Work::Remove(_)) || self.removing < REMOVING_MAX.get()
         };
         let place = self.waiting.iter().position(is_startable)?;
         let next = self.waiting.remove(place)?;
@@ -251,7 +248,6 @@ impl Worker {
             lifecycle: Lifecycle::new(),
             spec,
             initialize_at: None,
-            warned_at: None,
         };
         let registered = Registered {
             state: managed.lifecycle.state(),
@@ -470,8 +466,8 @@ impl Worker {
     }
 
     /// Shows a new state to everybody else, and logs what a person should know.
-    fn publish(&mut self, key: ReplicaKey) {
-        let Some(managed) = self.replicas.get_mut(&key) else {
+    fn publish(&self, key: ReplicaKey) {
+        let Some(managed) = self.replicas.get(&key) else {
             return;
         };
         let state = managed.lifecycle.state();
@@ -486,13 +482,7 @@ impl Worker {
                 replica = %key, reason, is_damaged,
                 "a replica has failed; its files are kept and it will be opened again"
             ),
-            // Each attempt may meet the same obstacle.
-            ReplicaState::Obstructed { reason }
-                if managed
-                    .warned_at
-                    .is_none_or(|at| at.elapsed() >= WARN_INTERVAL) =>
-            {
-                managed.warned_at = Some(Instant::now());
+            ReplicaState::Obstructed { reason } => {
                 tracing::warn!(replica = %key, reason, "a replica cannot be opened yet; it will be tried again");
             }
             ReplicaState::Running { impairments } if !impairments.is_empty() => tracing::warn!(
@@ -505,10 +495,7 @@ impl Worker {
                 }
                 _ => tracing::debug!(replica = %key, "the replica is open"),
             },
-            ReplicaState::Opening
-            | ReplicaState::Obstructed { .. }
-            | ReplicaState::Removing
-            | ReplicaState::Removed => {}
+            ReplicaState::Opening | ReplicaState::Removing | ReplicaState::Removed => {}
         }
         self.registry.update(|replicas| {
             if let Some(replica) = replicas.get_mut(&key) {
@@ -630,7 +617,8 @@ async fn remove(registry: &Registry, key: ReplicaKey, open: Option<OpenReplica>)
     if !store.replicas().contains(&key) {
         return ReplicaEvent::Removed;
     }
-    let deleted = tokio::task::spawn_blocking(move || store.delete_log(key)).await;
+    qute_env::reached("replicas.removed");
+    let deleted = qute_env::task::spawn_blocking(move || store.delete_log(key)).await;
     let reason = match deleted {
         Ok(Ok(())) => return ReplicaEvent::Removed,
         Ok(Err(error)) => error.to_string(),
@@ -642,6 +630,7 @@ async fn remove(registry: &Registry, key: ReplicaKey, open: Option<OpenReplica>)
 
 async fn transfer(raft: &RaftReplica) -> Outcome {
     if raft.transfer_leadership(TRANSFER_WAIT_MAX).await {
+        qute_env::reached("replicas.impaired_leader_transferred");
         tracing::info!(group = %raft.id(), "leadership has been transferred");
         Outcome::Transferred
     } else {

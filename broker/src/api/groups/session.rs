@@ -24,6 +24,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{Stream, StreamExt};
 use prost::Message as _;
+use qute_env::Threshold;
 use qute_proto::access::Resource;
 use qute_proto::v1::session_request::Request;
 use qute_proto::v1::session_response::Response;
@@ -40,7 +41,7 @@ use crate::consumer_groups::{CommandResult, MemberHandle, MemberSession};
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Commands and results that one stream may hold. No request is read while there are more, or while the requests of
 /// the commands have [`MESSAGE_BYTES_MAX`].
-const COMMANDS_MAX: usize = 32;
+const COMMANDS_MAX: Threshold<usize> = Threshold::new("groups.session_commands_max", 32, &[2, 4]);
 
 type Responses = mpsc::Sender<Result<v1::SessionResponse, Status>>;
 type Requests = Streaming<v1::SessionRequest>;
@@ -282,7 +283,8 @@ impl MemberStream {
 
     fn may_read(&self) -> bool {
         let commands = self.commands.waiting.len() + self.commands.results.len();
-        let has_space = commands < COMMANDS_MAX && self.commands.request_bytes < MESSAGE_BYTES_MAX;
+        let has_space =
+            commands < COMMANDS_MAX.get() && self.commands.request_bytes < MESSAGE_BYTES_MAX;
         !self.is_input_ended && has_space
     }
 

@@ -18,7 +18,7 @@
 //! then ([`REPORT_INTERVAL`]), so that its lag is known, and is ended when its replica stops serving. A
 //! stream on which nothing waits for credit keeps no timer.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,6 +26,8 @@ use futures::StreamExt;
 use futures::future::{AbortHandle, Abortable, BoxFuture};
 use futures::stream::FuturesUnordered;
 use prost::Message as _;
+use qute_env::Threshold;
+use qute_env::collections::HashMap;
 use qute_proto::ids::{Offset, PartitionId};
 use qute_proto::{FETCH_CREDIT_BYTES_MAX, v1};
 use tokio::sync::mpsc;
@@ -42,11 +44,12 @@ use qute_raft::Refused;
 
 /// Batches of one message together, unless a single one is larger. With all that is around them, they need a little less than
 /// 1 MiB: allocators of clients would round more up to 1.25 MiB.
-const MESSAGE_BYTES: usize = (1 << 20) - (32 << 10);
+const MESSAGE_BYTES: Threshold<usize> =
+    Threshold::new("fetch.message_bytes", (1 << 20) - (32 << 10), &[256, 4096]);
 /// What a subscription takes at most, with its place in the tables and its future.
 const SUBSCRIPTION_BYTES: usize = 1 << 10;
 /// Control messages that wait for room; beyond it no request is read.
-const OUTBOX_MAX: usize = 1024;
+const OUTBOX_MAX: Threshold<usize> = Threshold::new("fetch.outbox_max", 1024, &[2, 8]);
 /// How long a subscription waits for its leader to get ready and confirm itself.
 const START_WITHIN: Duration = Duration::from_secs(5);
 
@@ -158,8 +161,8 @@ pub(super) async fn run(
         shared,
         rights: rights.clone(),
         usage: Arc::clone(&usage),
-        subscriptions: HashMap::new(),
-        by_id: HashMap::new(),
+        subscriptions: HashMap::default(),
+        by_id: HashMap::default(),
         next_generation: 0,
         events: FuturesUnordered::new(),
         ready: VecDeque::new(),
@@ -173,7 +176,7 @@ pub(super) async fn run(
                 let _ = answers.try_send(Queued::last(Status::unavailable("the broker is stopping")));
                 return;
             }
-            request = requests.next(), if fetcher.outbox.len() < OUTBOX_MAX => match request {
+            request = requests.next(), if fetcher.outbox.len() < OUTBOX_MAX.get() => match request {
                 Some(Ok(request)) => fetcher.request(request),
                 Some(Err(status)) => {
                     fetcher.shared.send(&answers, Queued::last(status)).await;
@@ -214,7 +217,7 @@ async fn room<'a>(
         tokio::time::sleep_until(paused_until).await;
     }
     let room = answers.reserve().await.ok()?;
-    Some((room, usage.queued.wait_hold(MESSAGE_BYTES).await))
+    Some((room, usage.queued.wait_hold(MESSAGE_BYTES.get()).await))
 }
 
 impl Fetcher {
@@ -234,7 +237,7 @@ impl Fetcher {
         let mut ended = Vec::new();
         // Those that got a report are passed over the next time: all get their turn.
         for generation in &self.ready {
-            if self.outbox.len() + ended.len() >= OUTBOX_MAX {
+            if self.outbox.len() + ended.len() >= OUTBOX_MAX.get() {
                 break;
             }
             let Some(subscription) = self.subscriptions.get_mut(generation) else {
@@ -380,7 +383,8 @@ impl Fetcher {
                 continue;
             };
             // What is left of the credit, or one batch that is larger.
-            let room = usize::try_from(self.credit).map_or(1, |credit| credit.min(MESSAGE_BYTES));
+            let room =
+                usize::try_from(self.credit).map_or(1, |credit| credit.min(MESSAGE_BYTES.get()));
             match live.read(subscription.next, room).await {
                 Ok(chunk) if chunk.batches.is_empty() => self.sleep(generation, live),
                 Ok(chunk) => return Some(self.batches(generation, live, chunk)),

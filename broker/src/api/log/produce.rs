@@ -11,7 +11,7 @@
 //!    '-- not read while too much is unanswered      answers <-- per partition, oldest first
 //! ```
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -21,6 +21,8 @@ use std::time::Duration;
 use futures::future::{Fuse, FusedFuture};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
+use qute_env::Threshold;
+use qute_env::collections::HashMap;
 use qute_proto::ids::PartitionId;
 use qute_proto::v1;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
@@ -36,7 +38,7 @@ use crate::records::replica::Replica;
 use qute_raft::Refused;
 
 /// Batches of one stream that may be unanswered.
-const UNANSWERED_MAX: usize = 4096;
+const UNANSWERED_MAX: Threshold<usize> = Threshold::new("produce.unanswered_max", 4096, &[16, 64]);
 /// How long a batch waits for its share of the budget before it is refused: the stream is not
 /// read meanwhile.
 const WAIT_MAX: Duration = Duration::from_millis(250);
@@ -147,7 +149,7 @@ pub(super) async fn run(
     let mut unsent = VecDeque::new();
     let mut open = true;
     while open || unanswered.count > 0 || !unsent.is_empty() || !admitting.is_terminated() {
-        let is_full = unanswered.count + unsent.len() >= UNANSWERED_MAX;
+        let is_full = unanswered.count + unsent.len() >= UNANSWERED_MAX.get();
         let may_read = open && !is_full && admitting.is_terminated();
         tokio::select! {
             biased;
@@ -221,7 +223,8 @@ async fn admit(
     request: v1::ProduceRequest,
 ) -> (v1::ProduceRequest, Option<BudgetShare>) {
     let bytes = request.batch.len().max(1);
-    let Ok(permits) = u32::try_from(bytes) else {
+    // A batch that is larger than the whole budget is admitted alone.
+    let Ok(permits) = u32::try_from(bytes.min(super::PRODUCE_BYTES_MAX.get())) else {
         return (request, None);
     };
     let pause = caller.charge(Used::BytesIn, bytes);
@@ -299,7 +302,7 @@ mod tests {
         }
         assert_eq!(
             shares.len() * (4 << 20),
-            super::super::PRODUCE_BYTES_MAX / 8
+            super::super::PRODUCE_BYTES_MAX.get() / 8
         );
         let now = tokio::time::Instant::now();
         let (_, share) = admit(&shared, &modest, &caller, request()).await;

@@ -12,12 +12,13 @@ use qute_proto::internal::BrokerAddress;
 use qute_proto::v1;
 use qute_proto::v1::log_client::LogClient;
 use tokio::sync::mpsc;
-use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
+use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::Streaming;
 use tonic::transport::Channel;
 
 use super::LogService;
+use crate::api::server::{accept_all, serve};
 use crate::directory::Directory;
 use crate::directory::leaders::KnownLeader;
 use crate::directory::topics::TopicEntry;
@@ -75,16 +76,13 @@ impl Served {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let stop = CancellationToken::new();
-        let serving = super::super::server::builder(crate::api::rights::AccessControl::new(
+        let control = crate::api::rights::AccessControl::new(
             tokio::sync::watch::Sender::default().subscribe(),
             crate::api::audit::AuditLog::default(),
-        ))
-        .add_service(service.server())
-        .serve_with_incoming_shutdown(
-            TcpListenerStream::new(listener),
-            stop.clone().cancelled_owned(),
         );
-        let server = tokio::spawn(async move { serving.await.unwrap() });
+        let routes = tonic::service::Routes::new(service.server());
+        let stopped = stop.clone().cancelled_owned();
+        let server = tokio::spawn(serve(accept_all(listener), routes, control, stopped));
         Self {
             broker,
             service,

@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use qute_env::Threshold;
 use qute_proto::ids::TopicId;
 use qute_proto::internal::groups_command::Command;
 use qute_proto::internal::{ForgetTopics, SweepOffsets};
@@ -16,16 +17,20 @@ use super::partition::Coordinator;
 use crate::consumer_groups::state::{Group, PartitionState};
 
 const PERIOD_MIN: Duration = Duration::from_millis(200);
-const PERIOD_MAX: Duration = Duration::from_secs(600);
+const PERIOD_MAX: Threshold<Duration> = Threshold::new(
+    "groups.cleanup_period_max",
+    Duration::from_secs(600),
+    &[Duration::from_secs(2), Duration::from_secs(20)],
+);
 /// Expired offsets are looked for so many times within the retention time.
 const RUNS_PER_RETENTION: u32 = 10;
 /// Topics in one command.
-const TOPICS_MAX: usize = 1000;
+const TOPICS_MAX: Threshold<usize> = Threshold::new("groups.cleanup_topics_max", 1000, &[1]);
 
 /// Runs until it is dropped.
 pub(super) async fn run(coordinator: &Coordinator) {
     let retention = coordinator.context.limits.offsets_retention;
-    let period = (retention / RUNS_PER_RETENTION).clamp(PERIOD_MIN, PERIOD_MAX);
+    let period = (retention / RUNS_PER_RETENTION).clamp(PERIOD_MIN, PERIOD_MAX.get());
     let mut ticker = tokio::time::interval_at(Instant::now() + period, period);
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut deletions = coordinator.context.directory.topics.deletions();
@@ -59,9 +64,10 @@ async fn remove_deleted_topics(coordinator: &Coordinator) {
         .filter(|topic| known.is_deleted(*topic))
         .peekable();
     while deleted.peek().is_some() {
-        let topic_ids: Vec<_> = deleted.by_ref().take(TOPICS_MAX).collect();
+        let topic_ids: Vec<_> = deleted.by_ref().take(TOPICS_MAX.get()).collect();
         tracing::info!(topics = ?topic_ids, "removing deleted topics from their groups");
         let topic_ids = topic_ids.into_iter().map(TopicId::to_wire).collect();
+        qute_env::reached("groups.deleted_topic_forgotten");
         let command = Command::ForgetTopics(ForgetTopics { topic_ids });
         if let Err(refused) = coordinator.command(command).await {
             // The next run finds them again.

@@ -11,6 +11,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::future::OptionFuture;
 use futures::stream::FuturesUnordered;
+use qute_env::Threshold;
 use qute_proto::ids::MemberId;
 use qute_proto::internal::groups_command::Command;
 use qute_proto::internal::{ExpireMembers, MemberEpoch};
@@ -27,7 +28,7 @@ use qute_raft::Refused;
 const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
 /// Removals that are proposed at the same time, so that the loss of all members does not flood the
 /// log.
-const REMOVALS_MAX: usize = 64;
+const REMOVALS_MAX: Threshold<usize> = Threshold::new("groups.removals_max", 64, &[1]);
 /// The shortest time between two updates of the sessions, so that many changes in a row lead to one
 /// message for each member.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(5);
@@ -35,7 +36,7 @@ const UPDATE_INTERVAL: Duration = Duration::from_millis(5);
 /// costs.
 const UPDATE_COST: Duration = Duration::from_micros(50);
 /// Groups that are updated before other tasks get the thread.
-const GROUPS_PER_YIELD: usize = 128;
+const GROUPS_PER_YIELD: Threshold<usize> = Threshold::new("groups.per_yield", 128, &[1]);
 /// The time between two proposals that find out what came of an earlier one.
 const PROPOSAL_RETRY: Duration = Duration::from_secs(1);
 
@@ -89,7 +90,7 @@ pub(super) async fn drive(coordinator: &Arc<Coordinator>, on_loaded: impl FnOnce
             members: vec![member],
             reason: RemovalReason::Replaced,
         }));
-        while removals.len() < REMOVALS_MAX
+        while removals.len() < REMOVALS_MAX.get()
             && let Some(next) = queued_removals.pop_front()
         {
             removals.push(remove_members(coordinator, next));
@@ -134,7 +135,7 @@ async fn update_sessions(coordinator: &Coordinator, changed: ChangedGroups) -> u
         ChangedGroups::Names(names) => names.into_iter().collect(),
     };
     let mut notified = 0;
-    for some in names.chunks(GROUPS_PER_YIELD) {
+    for some in names.chunks(GROUPS_PER_YIELD.get()) {
         let counts = some.iter().map(|name| coordinator.update_and_notify(name));
         notified += counts.sum::<usize>();
         tokio::task::yield_now().await;
@@ -173,6 +174,7 @@ fn on_round(
             %partition,
             "a coordinator reaches no majority of its replicas; its members have to find another one"
         );
+        qute_env::reached("groups.coordinator_without_quorum");
         coordinator.fail_round(pending, &error);
         return Ok(());
     }
@@ -201,6 +203,7 @@ async fn remove_members(coordinator: &Coordinator, removal: Removal) -> Removal 
     match propose_until_decided(!is_expiry, propose).await {
         Ok(_) if is_expiry => {
             let count = u64::try_from(count).unwrap_or(u64::MAX);
+            qute_env::reached("groups.member_expired");
             metrics::counter!("qute_group_expiries_total").increment(count);
             let ids = removal.members.iter().map(|(id, _)| id.to_string());
             tracing::info!(

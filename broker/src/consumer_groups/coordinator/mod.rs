@@ -38,10 +38,11 @@ pub mod session_updates;
 pub mod sessions;
 pub mod stall_tolerant_clock;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use qute_env::collections::HashMap;
 use qute_proto::v1::{self, ErrorCode};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -172,14 +173,14 @@ impl Coordinators {
 
     pub(super) fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         let stop = self.stop.clone();
-        let task = tokio::spawn(async move {
+        let task = qute_env::task::spawn(async move {
             tokio::select! {
                 () = work => {}
                 () = stop.cancelled() => {}
             }
         });
         let fatal = self.fatal.clone();
-        self.tasks.spawn(async move {
+        qute_env::task::spawn_tracked(&self.tasks, async move {
             if let Err(error) = task.await
                 && error.is_panic()
             {
@@ -192,7 +193,7 @@ impl Coordinators {
     /// Runs one task for each open replica.
     async fn follow_replicas(&self) {
         let mut changes = self.replicas.watch();
-        let mut followed: HashMap<u32, Arc<GroupReplica>> = HashMap::new();
+        let mut followed: HashMap<u32, Arc<GroupReplica>> = HashMap::default();
         loop {
             changes.borrow_and_update();
             let open = self.open_replicas();

@@ -6,16 +6,17 @@
 //!
 //! Lock order: `state` first, then the applied groups. `state` is never held across an await.
 
-use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
+use qute_env::collections::HashMap;
 use qute_proto::ids::{MemberId, PartitionId};
 use qute_proto::internal::GroupsReply;
 use qute_proto::internal::groups_command::Command;
 use qute_proto::v1::{self, ErrorCode};
 use tokio::sync::{Notify, RwLock, oneshot, watch};
+use tokio::time::Instant;
 
 use super::context::CoordinatorContext;
 use super::session_updates::Mailbox;
@@ -115,8 +116,8 @@ impl Coordinator {
             context,
             state: Mutex::new(CoordinatorState {
                 sessions: Sessions::new(Instant::now()),
-                mailboxes: HashMap::new(),
-                waiting_joins: HashMap::new(),
+                mailboxes: HashMap::default(),
+                waiting_joins: HashMap::default(),
                 callers: Vec::new(),
                 uncertain_takeovers: Vec::new(),
                 stopped: None,

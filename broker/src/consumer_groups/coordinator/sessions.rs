@@ -22,10 +22,12 @@
 
 mod events;
 
-use std::collections::{BTreeSet, HashMap, HashSet};
-use std::time::{Duration, Instant};
+use std::collections::BTreeSet;
+use std::time::Duration;
 
+use qute_env::collections::{HashMap, HashSet};
 use qute_proto::ids::MemberId;
+use tokio::time::Instant;
 
 use super::assignment_request::AssignmentRequest;
 use super::stall_tolerant_clock::{Moment, StallTolerantClock};
@@ -95,12 +97,12 @@ impl Sessions {
     pub fn new(now: Instant) -> Self {
         Self {
             clock: StallTolerantClock::new(now),
-            groups: HashMap::new(),
-            sessions: HashMap::new(),
-            waiters: HashMap::new(),
+            groups: HashMap::default(),
+            sessions: HashMap::default(),
+            waiters: HashMap::default(),
             deadlines: BTreeSet::new(),
             assignments_due: BTreeSet::new(),
-            heartbeats: HashMap::new(),
+            heartbeats: HashMap::default(),
             joined: Vec::new(),
             next_id: 0,
         }
@@ -497,7 +499,7 @@ impl Sessions {
     pub fn tick(&mut self, now: Instant) -> DueWork {
         let now = self.clock.read(now);
         let mut due = DueWork::default();
-        let mut expired: HashMap<SharedName, Vec<(MemberId, u64)>> = HashMap::new();
+        let mut expired: HashMap<SharedName, Vec<(MemberId, u64)>> = HashMap::default();
         while let Some((deadline, _, _)) = self.deadlines.first()
             && *deadline <= now
             && let Some((_, name, member)) = self.deadlines.pop_first()

@@ -4,7 +4,9 @@
 //! its sockets. Each reading therefore advances this clock by at most [`STEP_MAX`], so that a stall
 //! postpones all deadlines by its length, and members that were on time before it remain on time.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 /// How often the clock is read while a deadline is pending.
 pub const TICK: Duration = Duration::from_millis(100);

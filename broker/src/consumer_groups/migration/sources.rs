@@ -1,9 +1,10 @@
 //! Lists, fetches and removes misplaced groups at the leader of their source, which may be this broker.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use qute_env::collections::HashMap;
 use qute_proto::internal::MisplacedGroupRequest;
 use qute_proto::internal::misplaced_groups_client::MisplacedGroupsClient;
 use qute_proto::partition::partition_of;
@@ -136,7 +137,8 @@ impl SourceClient {
 
     fn channel(&self, address: &str) -> Result<Channel, Error> {
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
-            .map_err(|error| Error::Unreachable(format!("{address}: {error}")))?;
+            .map_err(|error| Error::Unreachable(format!("{address}: {error}")))?
+            .executor(qute_env::task::Executor);
         let connect = || {
             endpoint.connect_with_connector_lazy(qute_raft::connector(self.cluster.peers().dial()))
         };

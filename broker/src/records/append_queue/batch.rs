@@ -3,12 +3,13 @@
 //! A broker verifies the header, the checksum and the size, but does not decompress the records. The
 //! header states the size of the largest record. Consumers check each record.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use qute_proto::batch::{BATCH_BYTES_MAX, BatchError, BatchHeader};
 use tokio::sync::oneshot;
 use tokio::task::coop::Unconstrained;
+use tokio::time::Instant;
 
 use super::AppendResult;
 use super::in_flight::ProposalId;

@@ -11,8 +11,7 @@
 //!    '------- leadership lost, from every state                Draining ----------'
 //! ```
 
-use std::collections::HashMap;
-
+use qute_env::collections::HashMap;
 use qute_proto::ids::ProducerId;
 
 use crate::records::producers::{ProducerTable, SequenceCheck, SequenceRange};

@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Instant;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use qute_env::Threshold;
 use qute_proto::ids::Offset;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::AppendWorker;
@@ -22,7 +23,8 @@ use crate::records::machine::RecordsState;
 use qute_raft::{RaftReplica, Refused};
 
 /// Batches that wait for the worker. The group's admission also limits their bytes.
-const QUEUE_BATCHES_MAX: usize = 8192;
+const QUEUE_BATCHES_MAX: Threshold<usize> =
+    Threshold::new("append.queue_batches_max", 8192, &[4, 16]);
 
 /// A committed batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,7 +69,7 @@ pub(crate) struct AppendQueue {
 impl AppendQueue {
     /// Starts the worker. `records` is the state that the applied log has produced.
     pub(crate) fn start(raft: RaftReplica, records: RecordsState, clock: Arc<dyn Clock>) -> Self {
-        let (batches, submitted) = mpsc::channel(QUEUE_BATCHES_MAX);
+        let (batches, submitted) = mpsc::channel(QUEUE_BATCHES_MAX.get());
         let stop = CancellationToken::new();
         let worker = AppendWorker {
             raft: raft.clone(),
@@ -84,7 +86,7 @@ impl AppendQueue {
             needs_confirmation: false,
             confirmed_at: None,
         };
-        let worker = tokio::spawn(worker.run(stop.clone()));
+        let worker = qute_env::task::spawn(worker.run(stop.clone()));
         Self {
             raft,
             batches,

@@ -6,6 +6,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures::FutureExt;
+use qute_env::Threshold;
 use tokio::time::Instant;
 
 use super::batch::{ProposedBatch, QueuedBatch, VerifiedBatch};
@@ -17,7 +18,7 @@ use qute_log::LogEntry;
 use qute_raft::{Applied, Leadership, Refused};
 
 /// With more proposals than this, the worker asks Raft which of them are in the log.
-const UNACCEPTED_MAX: usize = 32;
+const UNACCEPTED_MAX: Threshold<usize> = Threshold::new("append.unaccepted_max", 32, &[0, 2]);
 /// How long a batch waits for a quorum before its producer gets an error.
 const QUORUM_WAIT_MAX: Duration = Duration::from_secs(10);
 /// A batch that has waited this long makes the leader check that it still has a quorum.
@@ -43,6 +44,7 @@ impl AppendWorker {
         self.needs_confirmation = false;
         for mut batch in self.in_log.drain(..).chain(self.proposed.drain(..)) {
             // S11: the batch can be in a log. The producer finds out by sending it again.
+            qute_env::reached("append.outcome_unknown");
             metrics::counter!("qute_append_outcome_unknown_total").increment(1);
             batch.queued.answer(Err(Refused::OutcomeUnknown.into()));
         }
@@ -93,7 +95,7 @@ impl AppendWorker {
                 }
             }
         }
-        if self.proposed.len() > UNACCEPTED_MAX {
+        if self.proposed.len() > UNACCEPTED_MAX.get() {
             self.ask_for_acceptance();
         }
     }
@@ -102,6 +104,7 @@ impl AppendWorker {
         // The original is always there. If it were not, the dropped reply would mean "unknown".
         let mut in_flight = self.in_log.iter_mut().chain(&mut self.proposed);
         if let Some(original) = in_flight.find(|batch| batch.id == id) {
+            qute_env::reached("append.duplicate_in_flight");
             original.queued.duplicates.extend(duplicate.reply);
         }
     }
@@ -152,6 +155,7 @@ impl AppendWorker {
                 self.restart(QueueState::Closed);
             }
             Err(_) => {
+                qute_env::reached("append.queue_draining");
                 metrics::counter!("qute_append_proposed_again_total").increment(1);
                 self.needs_confirmation = true;
                 self.in_flight.refused(batch.id);
@@ -236,6 +240,7 @@ impl AppendWorker {
         let is_old = |batch: &QueuedBatch| batch.has_waited(QUORUM_WAIT_MAX);
         for batch in self.in_log.iter_mut().chain(&mut self.proposed) {
             if is_old(&batch.queued) {
+                qute_env::reached("append.quorum_wait_expired");
                 // S11: the batch stays in flight. If it is sent again, it gets the real result.
                 batch.queued.answer(Err(Refused::OutcomeUnknown.into()));
             }
@@ -280,11 +285,14 @@ pub(super) async fn next_result(
 /// The result of a batch that needs no proposal.
 fn result_of(check: SequenceCheck, batch: &VerifiedBatch, leader_epoch: u64) -> AppendResult {
     match (check, batch.sequences) {
-        (SequenceCheck::Duplicate(base_offset), _) => Ok(Appended {
-            base_offset,
-            leader_epoch,
-            duplicate: true,
-        }),
+        (SequenceCheck::Duplicate(base_offset), _) => {
+            qute_env::reached("append.duplicate_recognized");
+            Ok(Appended {
+                base_offset,
+                leader_epoch,
+                duplicate: true,
+            })
+        }
         (SequenceCheck::DuplicateUnknownOffset, _) => Err(Error::DuplicateUnknownOffset),
         (SequenceCheck::OutOfOrder { expected }, Some(sequences)) => Err(Error::OutOfOrder {
             expected,

@@ -4,6 +4,10 @@ use proptest::prelude::*;
 
 use super::*;
 
+const PRODUCERS_MAX: usize = LIMITS.production().producers_max;
+const EXPIRY_MS: u64 = LIMITS.production().expiry_ms;
+const YOUNG_MS: u64 = LIMITS.production().young_ms;
+
 fn batch(producer: u64, epoch: u32, base_sequence: u64, records: u32) -> SequenceRange {
     SequenceRange {
         producer: ProducerId(producer),

@@ -3,15 +3,15 @@
 use std::collections::HashMap;
 use std::path::Path;
 
+use qute_env::net::UdpSocket;
 use qute_proto::ids::{BrokerId, TopicId};
 use qute_proto::v1::TopicInfo;
 use qute_proto::v1::cluster_client::ClusterClient;
-use tokio::net::UdpSocket;
-use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::Channel;
 
 use crate::api::cluster::*;
 use crate::api::peer::PeerApi;
+use crate::api::server::{accept_all, serve};
 use crate::cluster::{ClusterConfig, Foundation};
 use crate::records::replica::Replica;
 use crate::replicas::Replicas;
@@ -77,7 +77,7 @@ pub(super) async fn start_over(
             _ => Replica::prepare(settings, &state_clock),
         }),
     );
-    let gossip_socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let gossip_socket = UdpSocket::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
     let config = ClusterConfig {
         name: seat.address.clone(),
         client_address: seat.address.clone(),
@@ -105,17 +105,17 @@ pub(super) async fn start_over(
     let stop = CancellationToken::new();
     let listener = tokio::net::TcpListener::from_std(seat.listener).unwrap();
     let api = ClusterApi::new(cluster.clone(), Default::default(), stop.clone());
-    let services = crate::api::server::builder(crate::api::rights::AccessControl::new(
+    let control = crate::api::rights::AccessControl::new(
         cluster.watch_view(),
         crate::api::audit::AuditLog::default(),
-    ))
-    .add_service(PeerApi::new(cluster.clone()).server())
-    .add_service(api.server());
+    );
+    let routes = tonic::service::Routes::new(PeerApi::new(cluster.clone()).server())
+        .add_service(api.server());
     let stopped = stop.clone();
     let server = tokio::spawn(async move {
         // Streams of a dead test node must not hold it up: dropped, not drained.
         tokio::select! {
-            _ = services.serve_with_incoming(TcpListenerStream::new(listener)) => {}
+            () = serve(accept_all(listener), routes, control, std::future::pending()) => {}
             () = stopped.cancelled() => {}
         }
     });
