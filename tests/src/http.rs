@@ -44,34 +44,9 @@ pub fn get(address: &str, path: &str) -> Result<Answer> {
         .nth(1)
         .and_then(|code| code.parse().ok())
         .with_context(|| format!("no status in {head:?}"))?;
-    let body = if head
-        .to_ascii_lowercase()
-        .contains("transfer-encoding: chunked")
-    {
-        unchunk(body)?
-    } else {
-        body.to_owned()
-    };
+    // A broker knows the length of each body, so none is chunked.
+    let body = body.to_owned();
     Ok(Answer { status, body })
-}
-
-/// Joins the chunks of a chunked body.
-fn unchunk(mut rest: &str) -> Result<String> {
-    let mut body = String::new();
-    while let Some((size, after)) = rest.split_once("\r\n") {
-        let size = usize::from_str_radix(size.trim(), 16).context("chunk size")?;
-        if size == 0 {
-            break;
-        }
-        ensure!(
-            after.is_char_boundary(size),
-            "a chunk of {size} is cut short"
-        );
-        let (chunk, next) = after.split_at(size);
-        body.push_str(chunk);
-        rest = next.strip_prefix("\r\n").unwrap_or(next);
-    }
-    Ok(body)
 }
 
 /// All samples of `/metrics`, labels included in the name.
@@ -120,13 +95,5 @@ mod tests {
         let metrics = Metrics::parse("# HELP a\na{x=\"1\"} 2\na{x=\"2\"} 3.5\nab 7\n");
         assert!((metrics.sum("a") - 5.5).abs() < 1e-9);
         assert!((metrics.sum("ab") - 7.0).abs() < 1e-9);
-    }
-
-    #[test]
-    fn chunked_body_is_joined() {
-        assert_eq!(
-            unchunk("3\r\nabc\r\n2\r\nde\r\n0\r\n\r\n").unwrap(),
-            "abcde"
-        );
     }
 }
