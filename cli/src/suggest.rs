@@ -1,5 +1,7 @@
 //! Which of the names that exist was meant by one that does not.
 
+use strsim::osa_distance;
+
 /// Names are compared up to this many characters; longer ones are meant to be pasted.
 const NAME_CHARS_MAX: usize = 256;
 /// A beginning this long says which name was meant, if only one goes on from it.
@@ -13,19 +15,21 @@ pub fn nearest<'a>(name: &str, candidates: impl IntoIterator<Item = &'a str>) ->
     if wanted.is_empty() {
         return None;
     }
+    let wanted_chars = wanted.chars().count();
     let mut best: Option<(usize, &str)> = None;
     let mut longer = (0usize, None);
     for candidate in candidates {
         let folded = folded(candidate);
-        let allowed = (folded.len().max(wanted.len()) / 3).max(1);
-        if folded.len().abs_diff(wanted.len()) <= allowed {
-            let edits = edits(&wanted, &folded);
+        let chars = folded.chars().count();
+        let allowed = (chars.max(wanted_chars) / 3).max(1);
+        if chars.abs_diff(wanted_chars) <= allowed {
+            let edits = osa_distance(&wanted, &folded);
             // Of two that are as near, the first in the order of names: the same each time.
             if edits <= allowed && best.is_none_or(|best| (edits, candidate) < best) {
                 best = Some((edits, candidate));
             }
         }
-        if wanted.len() >= BEGINNING_CHARS_MIN && folded.starts_with(&wanted) {
+        if wanted_chars >= BEGINNING_CHARS_MIN && folded.starts_with(&wanted) {
             longer = (longer.0 + 1, Some(candidate));
         }
     }
@@ -44,7 +48,7 @@ pub fn did_you_mean<'a>(
     nearest(name, candidates).map(|meant| format!("did you mean '{meant}'?"))
 }
 
-fn folded(name: &str) -> Vec<char> {
+fn folded(name: &str) -> String {
     name.chars()
         .take(NAME_CHARS_MAX)
         .map(|c| match c {
@@ -54,33 +58,12 @@ fn folded(name: &str) -> Vec<char> {
         .collect()
 }
 
-/// How many characters are to be inserted, removed, replaced or swapped with their neighbour:
-/// optimal string alignment, which edits no place twice.
-fn edits(a: &[char], b: &[char]) -> usize {
-    let mut before: Vec<usize> = Vec::new();
-    let mut last: Vec<usize> = (0..=b.len()).collect();
-    for (i, from) in a.iter().enumerate() {
-        let mut row = Vec::with_capacity(b.len() + 1);
-        row.push(i + 1);
-        for (j, to) in b.iter().enumerate() {
-            let replaced = last[j] + usize::from(from != to);
-            let mut least = replaced.min(last[j + 1] + 1).min(row[j] + 1);
-            if i > 0 && j > 0 && *from == b[j - 1] && a[i - 1] == *to {
-                least = least.min(before[j - 1] + 1);
-            }
-            row.push(least);
-        }
-        before = std::mem::replace(&mut last, row);
-    }
-    last.last().copied().unwrap_or(0)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn distance(a: &str, b: &str) -> usize {
-        edits(&folded(a), &folded(b))
+        osa_distance(&folded(a), &folded(b))
     }
 
     #[test]
