@@ -10,7 +10,9 @@ use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use parking_lot::{Condvar, Mutex};
+use parking_lot::Mutex;
+use qute_env::Threshold;
+use qute_env::time::monotonic;
 
 use super::error::{At as _, Error};
 use super::flusher::remove_segments;
@@ -21,8 +23,8 @@ use super::meta_record::MetaRecord;
 use super::preallocation::PIECE_BYTES;
 use super::segment::{Segment, index_path};
 use super::shared::Shared;
-use super::types::Durability;
 use crate::fs::{File, remove_if_there};
+use crate::worker::{Next, Wakeup, Worker};
 
 /// Failed preallocations are logged at most this often, for all logs together.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
@@ -30,15 +32,19 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 
 /// A log that fills its segments more slowly gains nothing from spare files.
-const SPARE_LIFETIME: Duration = Duration::from_secs(60);
+const SPARE_LIFETIME: Threshold<Duration> = Threshold::new(
+    "log.spare_lifetime",
+    Duration::from_secs(60),
+    &[Duration::from_secs(3)],
+);
 /// Of one log. Retention purges all that it can at once.
-const SPARES_MAX: usize = 4;
+const SPARES_MAX: Threshold<usize> = Threshold::new("log.spares_max", 4, &[1]);
 
 /// The jobs of the thread.
 pub(super) struct Background {
     preallocates: bool,
     inner: Mutex<Inner>,
-    wake: Condvar,
+    pub wakeup: Arc<Wakeup>,
 }
 
 #[derive(Default)]
@@ -83,7 +89,7 @@ impl Background {
         Self {
             preallocates,
             inner: Mutex::new(Inner::default()),
-            wake: Condvar::new(),
+            wakeup: Arc::default(),
         }
     }
 
@@ -98,7 +104,7 @@ impl Background {
             _ => inner.jobs.push_back(job),
         }
         drop(inner);
-        self.wake.notify_one();
+        self.wakeup.notify();
     }
 
     pub(super) fn preallocate(&self, core: &Arc<LogCore>) {
@@ -143,11 +149,11 @@ impl Background {
     fn spares_missing(&self, core: &LogCore) -> usize {
         let inner = self.inner.lock();
         let spares = inner.spares.iter().filter(|it| it.log == core.slot);
-        SPARES_MAX.saturating_sub(spares.count())
+        SPARES_MAX.get().saturating_sub(spares.count())
     }
 
     fn keep_spares(&self, core: &LogCore, paths: Vec<PathBuf>) {
-        let until = Instant::now() + SPARE_LIFETIME;
+        let until = monotonic() + SPARE_LIFETIME.get();
         let spares = paths.into_iter().map(|path| Spare {
             log: core.slot,
             path,
@@ -159,7 +165,7 @@ impl Background {
     /// The thread ends after the jobs that are queued.
     pub(super) fn close(&self) {
         self.inner.lock().is_closed = true;
-        self.wake.notify_all();
+        self.wakeup.notify();
     }
 
     /// Meanwhile, the log may be closed: its next opening does without the index.
@@ -170,54 +176,93 @@ impl Background {
             .push((Arc::downgrade(core), segment, flush_batch));
         inner
             .retry_at
-            .get_or_insert_with(|| Instant::now() + RETRY_AFTER);
+            .get_or_insert_with(|| monotonic() + RETRY_AFTER);
     }
 
-    fn next(&self) -> Option<Job> {
+    /// The next job, or else when to look again.
+    fn next(&self) -> Result<Job, Next> {
         let mut inner = self.inner.lock();
-        loop {
-            if let Some(job) = inner.jobs.pop_front() {
-                return Some(job);
+        let now = monotonic();
+        if !inner.is_closed && inner.retry_at.take_if(|at| *at <= now).is_some() {
+            for (core, segment, flush_batch) in std::mem::take(&mut inner.unsealed) {
+                inner.jobs.extend(core.upgrade().map(|core| Job::Seal {
+                    core,
+                    segment,
+                    flush_batch,
+                }));
             }
-            if inner.is_closed {
-                return None;
+        }
+        if let Some(job) = inner.jobs.pop_front() {
+            return Ok(job);
+        }
+        if inner.is_closed {
+            return Err(Next::Done);
+        }
+        if let Some(spare) = inner.spares.pop_front_if(|spare| spare.until <= now) {
+            return Ok(Job::RemoveSpare(spare.path));
+        }
+        let spare_until = inner.spares.front().map(|spare| spare.until);
+        Err(Next::Idle(
+            inner.retry_at.into_iter().chain(spare_until).min(),
+        ))
+    }
+}
+
+/// Does one job in each step, until the jobs are closed.
+pub(super) struct BackgroundWorker {
+    shared: Arc<Shared>,
+    job: Option<Job>,
+    zeros: Vec<u8>,
+    warnings: WarningLimit,
+}
+
+impl Worker for BackgroundWorker {
+    fn step(&mut self) -> Next {
+        if let Some(job) = self.job.take() {
+            self.run(job);
+        }
+        match self.shared.background.next() {
+            Ok(job) => {
+                self.job = Some(job);
+                Next::Io
             }
-            let now = Instant::now();
-            if let Some(spare) = inner.spares.pop_front_if(|spare| spare.until <= now) {
-                return Some(Job::RemoveSpare(spare.path));
+            Err(Next::Done) => {
+                // The flusher has ended. What is free is kept for the next start.
+                self.shared.ballast.fill();
+                Next::Done
             }
-            let spare_until = inner.spares.front().map(|spare| spare.until);
-            let Some(until) = inner.retry_at.into_iter().chain(spare_until).min() else {
-                self.wake.wait(&mut inner);
-                continue;
-            };
-            self.wake.wait_until(&mut inner, until);
-            if inner.retry_at.is_some_and(|at| at <= Instant::now()) {
-                inner.retry_at = None;
-                for (core, segment, flush_batch) in std::mem::take(&mut inner.unsealed) {
-                    inner.jobs.extend(core.upgrade().map(|core| Job::Seal {
-                        core,
-                        segment,
-                        flush_batch,
-                    }));
-                }
-            }
+            Err(idle) => idle,
         }
     }
 }
 
-/// Runs until the jobs are closed.
-pub(super) fn run(shared: &Arc<Shared>) {
-    let zeros = vec![0; usize_of(PIECE_BYTES)];
-    let mut warnings = WarningLimit::default();
-    while let Some(job) = shared.background.next() {
+impl Drop for BackgroundWorker {
+    fn drop(&mut self) {
+        // Jobs hold their logs.
+        self.shared.background.close();
+        while self.shared.background.next().is_ok() {}
+    }
+}
+
+impl BackgroundWorker {
+    pub(super) fn new(shared: Arc<Shared>) -> Self {
+        Self {
+            shared,
+            job: None,
+            zeros: vec![0; usize_of(PIECE_BYTES)],
+            warnings: WarningLimit::default(),
+        }
+    }
+
+    fn run(&mut self, job: Job) {
+        let shared = &self.shared;
         match job {
             Job::Preallocate(core) => {
                 if let Some(core) = core.upgrade()
-                    && let Err(error) = preallocate(shared, &core, &zeros)
+                    && let Err(error) = preallocate(shared, &core, &self.zeros)
                 {
                     metrics::counter!("qute_storage_preallocation_failures_total").increment(1);
-                    if let Some(suppressed) = warnings.check(Instant::now()) {
+                    if let Some(suppressed) = self.warnings.check(monotonic()) {
                         tracing::warn!(
                             replica = %core.key, %error, suppressed,
                             "no blocks are preallocated: syncs are slower until this works again"
@@ -264,8 +309,6 @@ pub(super) fn run(shared: &Arc<Shared>) {
             }
         }
     }
-    // The flusher has ended. What is free is kept for the next start.
-    shared.ballast.fill();
 }
 
 /// Removes purged segments, and keeps some of their files for the next ones.
@@ -283,7 +326,6 @@ fn remove_purged(
         segment.retire();
         let bytes = u64::from(segment.end().pos);
         let is_useful = spares.len() < missing
-            && core.durability == Durability::Disk
             && bytes >= core.segment_bytes() / 2
             && shared.space.is_ample(bytes);
         // Whoever reads a segment holds it. The next segment must not appear in its place.
@@ -387,7 +429,7 @@ mod tests {
     #[test]
     fn warnings_are_limited_and_counted_in_between() {
         let mut warnings = WarningLimit::default();
-        let start = Instant::now();
+        let start = monotonic();
         assert_eq!(warnings.check(start), Some(0));
         assert_eq!(warnings.check(start), None);
         assert_eq!(warnings.check(start + WARNING_INTERVAL / 2), None);

@@ -10,13 +10,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
+use qute_env::Threshold;
 
 use super::error::Error;
 use super::store::FreeSpace;
 use crate::fs::{File, Fs};
+use crate::worker::Wakeup;
 
 /// Enough for both copies of the meta log of thousands of replicas, and for the largest producer table.
-const BYTES_MAX: u64 = 8 << 20;
+const BYTES_MAX: Threshold<u64> = Threshold::new("log.ballast_bytes", 8 << 20, &[256 << 10]);
 /// A block of the file system.
 const STEP_BYTES_MIN: u64 = 4096;
 
@@ -27,18 +29,22 @@ pub(super) struct Ballast {
     /// Readable without the lock, which is held across file access.
     bytes: AtomicU64,
     resizing: Mutex<()>,
+    /// Notified when it has shrunk.
+    shrunk: Arc<Wakeup>,
 }
 
 impl Ballast {
-    pub(super) fn open(fs: Arc<dyn Fs>, dir: &Path, space: FreeSpace) -> Self {
+    pub(super) fn open(fs: Arc<dyn Fs>, dir: &Path, space: FreeSpace, shrunk: Arc<Wakeup>) -> Self {
         let path = dir.join("BALLAST");
         let bytes = fs.open(&path).and_then(|file| file.len()).unwrap_or(0);
         Self {
             fs,
             path,
-            target_bytes: BYTES_MAX.min(space.reserve_bytes) / STEP_BYTES_MIN * STEP_BYTES_MIN,
+            target_bytes: BYTES_MAX.get().min(space.reserve_bytes) / STEP_BYTES_MIN
+                * STEP_BYTES_MIN,
             bytes: AtomicU64::new(bytes),
             resizing: Mutex::new(()),
+            shrunk,
         }
     }
 
@@ -59,6 +65,7 @@ impl Ballast {
         loop {
             match step() {
                 Err(error) if error.is_no_space() && error.can_wait() && self.shrink(bytes) => {
+                    qute_env::reached("log.ballast_spent");
                     bytes *= 2
                 }
                 outcome => return outcome,
@@ -73,7 +80,9 @@ impl Ballast {
             // Some file systems reuse blocks only once their release is durable.
             file.sync_data()
         };
-        self.bytes() > 0 && self.resize(shrink)
+        let has_freed = self.bytes() > 0 && self.resize(shrink);
+        self.shrunk.notify();
+        has_freed
     }
 
     /// Takes what is missing, or as much of it as the file system has.

@@ -9,6 +9,7 @@ use std::sync::Weak;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
+use qute_env::Threshold;
 
 use super::log_core::LogCore;
 use super::unsynced::subtract;
@@ -29,7 +30,7 @@ struct Ages {
     sweep_at: usize,
 }
 
-const SWEEP_AT_MIN: usize = 1024;
+const SWEEP_AT_MIN: Threshold<usize> = Threshold::new("log.cache_sweep_appends", 1024, &[16]);
 /// Appends whose frames have to stay that one call passes over. A log that cannot write must not keep
 /// the frames of all others in memory.
 const PASSED_OVER_MAX: usize = 16;
@@ -41,7 +42,7 @@ impl TailBudget {
             used_bytes: AtomicU64::new(0),
             ages: Mutex::new(Ages {
                 oldest: VecDeque::new(),
-                sweep_at: SWEEP_AT_MIN,
+                sweep_at: SWEEP_AT_MIN.get(),
             }),
         }
     }
@@ -95,7 +96,7 @@ impl TailBudget {
                 .is_some_and(|core| core.has_cached(*last_index))
         });
         let mut ages = self.ages.lock();
-        ages.sweep_at = SWEEP_AT_MIN.max(oldest.len() * 2);
+        ages.sweep_at = SWEEP_AT_MIN.get().max(oldest.len() * 2);
         oldest.append(&mut ages.oldest);
         ages.oldest = oldest;
     }

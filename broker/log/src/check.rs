@@ -6,14 +6,12 @@ use std::sync::Arc;
 
 use super::data_dir::DataDir;
 use super::error::{At as _, Error};
-use super::format::header::{SEGMENT_HEADER, SegmentHeader};
-use super::recovery::scan::Salvage;
 use super::recovery::{INCOMPLETE, damage, list};
 use super::replica_dir;
-use super::stopped::StoppedStore;
+use super::stopped::{StoppedStore, whole_frames};
 use super::types::ReplicaKey;
 use crate::entry::EntryKind;
-use crate::fs::{Fs, RealFs, UnreadablePages};
+use crate::fs::{Fs, RealFs};
 use crate::segment::segment_name;
 
 /// One replica of a stopped broker.
@@ -71,15 +69,8 @@ fn read(fs: &dyn Fs, dir: &Path, first_index: u64) -> Result<(Range<u64>, u32), 
     for base in list(fs, dir)?.bases {
         let path = dir.join(segment_name(base));
         let file = fs.open(&path).at("open", &path)?;
-        let mut bytes = [0; SEGMENT_HEADER];
-        UnreadablePages::default()
-            .read_around(file.as_ref(), &mut bytes, 0)
-            .at("read", &path)?;
-        let Ok((header, _)) = SegmentHeader::decode(&bytes) else {
-            continue;
-        };
-        let salvage = Salvage::of(file.as_ref(), header.nonce, &|_, _| false).at("read", &path)?;
-        for (_, frame) in salvage.frames.range(first_index..).map(|(_, frame)| frame) {
+        let frames = whole_frames(file.as_ref(), &|_, _| false).at("read", &path)?;
+        for (_, frame) in frames.range(first_index..).map(|(_, frame)| frame) {
             let entry = &frame.entry;
             if entry.kind != EntryKind::Batch {
                 continue;

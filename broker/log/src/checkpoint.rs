@@ -17,6 +17,7 @@ use std::path::Path;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use qute_env::Threshold;
 
 use super::error::{At as _, Error};
 use super::format::codec::{Put, Reader, usize_of};
@@ -111,7 +112,7 @@ pub(super) fn remove(fs: &dyn Fs, dir: &Path, indexes: &BTreeSet<u64>) {
 }
 
 /// Checkpoints of one log, at most.
-const CHECKPOINTS_MAX: usize = 64;
+const CHECKPOINTS_MAX: Threshold<usize> = Threshold::new("log.checkpoints_max", 64, &[4, 8]);
 
 /// Which checkpoints a log has.
 #[derive(Debug)]
@@ -143,7 +144,7 @@ impl Checkpoints {
     /// later log start finds one near it. The oldest, the snapshot and the newest two stay.
     fn take_surplus(&mut self) -> BTreeSet<u64> {
         let mut surplus = BTreeSet::new();
-        while self.indexes.len() > CHECKPOINTS_MAX {
+        while self.indexes.len() > CHECKPOINTS_MAX.get() {
             let indexes: Vec<u64> = self.indexes.iter().copied().collect();
             let but_newest = indexes.get(..indexes.len() - 1).unwrap_or_default();
             let closest = but_newest
@@ -156,6 +157,7 @@ impl Checkpoints {
                 .min();
             let Some((_, index)) = closest else { break };
             self.indexes.remove(&index);
+            qute_env::reached("log.checkpoints_thinned");
             surplus.insert(index);
         }
         surplus
@@ -292,7 +294,7 @@ mod tests {
             checkpoints.take_surplus();
         }
         let left: Vec<u64> = checkpoints.indexes.iter().copied().collect();
-        assert_eq!(left.len(), CHECKPOINTS_MAX);
+        assert_eq!(left.len(), CHECKPOINTS_MAX.get());
         assert_eq!(left.first(), Some(&0));
         assert!(left.contains(&4000), "the snapshot: {left:?}");
         assert!(

@@ -14,6 +14,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use qute_env::random::random;
 use qute_proto::ids::BrokerId;
 
 use super::error::{At as _, Error};
@@ -220,7 +221,7 @@ fn identity(fs: &dyn Fs, path: &Path) -> Result<BrokerId, Error> {
             return Err(damaged(&file, "it is missing"));
         }
     }
-    let id = rand::random::<u64>().max(1);
+    let id = random::<u64>().max(1);
     let text = identity_text(id);
     write_atomically(fs, &file, text.as_bytes()).at("write", &file)?;
     Ok(BrokerId(id))

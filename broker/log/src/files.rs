@@ -1,10 +1,11 @@
 //! The open files of sealed segments. Their number is limited: the least recently used are closed.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
+use qute_env::collections::HashMap;
 
 use super::error::{At as _, Error};
 use super::format::index::SparseIndex;

@@ -30,9 +30,10 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
+use qute_env::Threshold;
 
 use self::format::{
-    ALIGN, FILE_BYTES, FILE_HEADER, FileHeader, NAMES, RECORD_BYTES_MAX, RECORD_HEADER, record_crc,
+    ALIGN, FILE_BYTES, FILE_HEADER, FileHeader, NAMES, RECORD_HEADER, fits_record, record_crc,
 };
 use super::data_dir;
 use super::error::{At as _, Error};
@@ -48,7 +49,8 @@ use crate::fs::{File, Fs, read_exact_at, remove_if_there};
 pub(super) use replay::Replay;
 
 /// Larger pieces are limited by the disk's bandwidth, and writing them twice would take half of it.
-pub(super) const JOURNALED_BYTES_MAX: u32 = 64 << 10;
+pub(super) const JOURNALED_BYTES_MAX: Threshold<u32> =
+    Threshold::new("log.journaled_bytes_max", 64 << 10, &[1 << 10]);
 
 /// Belongs to the flusher's thread.
 pub(super) struct Journal {
@@ -109,7 +111,7 @@ impl Journal {
 
     /// Whether to write so many unsynced bytes of so many segments into the journal.
     pub(super) fn is_useful(&self, segments: usize, bytes: u64) -> bool {
-        segments >= self.segments_min && bytes <= RECORD_BYTES_MAX && !self.is_kept()
+        segments >= self.segments_min && fits_record(segments, bytes) && !self.is_kept()
     }
 
     /// The segment was synced, with all that it has.
@@ -212,7 +214,7 @@ impl Journal {
     /// Makes sure that the current file has space, if necessary by going on in the other one.
     fn has_space(&mut self, bytes: u64) -> Result<bool, Error> {
         if let Some(current) = &self.current
-            && current.pos + bytes <= FILE_BYTES
+            && current.pos + bytes <= FILE_BYTES.get()
         {
             return Ok(true);
         }
@@ -226,8 +228,11 @@ impl Journal {
             return Ok(false);
         }
         let (path, file) = match self.previous.take() {
-            Some(free) => (free.path, free.file),
-            None if !self.shared.space.is_ample(FILE_BYTES) => return Ok(false),
+            Some(free) => {
+                qute_env::reached("log.journal_reuse");
+                (free.path, free.file)
+            }
+            None if !self.shared.space.is_ample(FILE_BYTES.get()) => return Ok(false),
             None => self.create()?,
         };
         let next = JournalFile::begin(path, file, self.sequence + 1)?;
@@ -259,7 +264,7 @@ impl Journal {
     }
 
     /// Syncs all segments and removes the journal. It stays if something has failed.
-    pub(super) fn close(self) {
+    pub(super) fn close(&self) {
         let mut files = [&self.previous, &self.current].into_iter().flatten();
         let are_synced = files.all(|file| sync_segments(&self.shared, &file.segments));
         if self.current.is_none() || !are_synced || self.is_kept() {

@@ -2,7 +2,7 @@
 //!
 //! | file | holds |
 //! | --- | --- |
-//! | `store`, `threads` | opens the data directory, hands out logs; the threads behind them |
+//! | `store`, `workers` | opens the data directory, hands out logs; the threads behind them |
 //! | `startup` | the order of a start: journal, space, meta log |
 //! | `data_dir`, `openings` | lock, version, identity; by whom it was opened |
 //! | `replica_dir` | making, removing, surveying directories of replicas |
@@ -28,11 +28,13 @@
 //!
 //! # Invariants
 //!
-//! - An index is acknowledged only after its bytes are synced (durability `disk`).
+//! - An index is acknowledged only after its bytes are synced.
 //! - A flush batch of a log is written only after the one before is synced (S2).
 //! - Frames that are not stable yet are in memory: whoever reads finds them.
 //! - Only the flusher's thread writes to segment files and the meta log, apart from the background
 //!   thread's zeros behind the write position and the trimming of closed segments.
+
+#![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types))]
 
 mod background;
 mod ballast;
@@ -71,10 +73,11 @@ mod stopped;
 mod store;
 #[cfg(test)]
 mod tests;
-mod threads;
 mod types;
 mod unsynced;
 mod watchdog;
+mod worker;
+mod workers;
 
 pub use check::{CheckedReplica, check, check_on};
 pub use entry::{EntryKind, LogEntry};

@@ -24,7 +24,7 @@ use super::preallocation::Preallocation;
 use super::segment::Segment;
 use super::shared::Shared;
 use super::state::{Cached, State, cost};
-use super::types::{Durability, ReplicaKey};
+use super::types::ReplicaKey;
 use super::unsynced::UnsyncedBytes;
 
 pub(super) struct LogCore {
@@ -33,7 +33,6 @@ pub(super) struct LogCore {
     /// Unique in this process.
     pub slot: u64,
     pub shared: Arc<Shared>,
-    pub durability: Durability,
     /// Size at which a segment is closed. May change while the log is in use.
     pub segment_bytes: AtomicU64,
     pub state: Mutex<State>,
@@ -41,8 +40,6 @@ pub(super) struct LogCore {
     pub unsynced: UnsyncedBytes,
     /// Index after the last synced frame (S1: marks and checkpoints stay below).
     pub synced_end: AtomicU64,
-    /// Index after the last frame that may leave the cache.
-    pub stable_end: AtomicU64,
     pub(super) failure: OnceLock<String>,
     failed: watch::Sender<bool>,
     /// Base indexes of the segments with entries that cannot be read back.
@@ -74,13 +71,11 @@ impl LogCore {
             dir,
             slot: SLOT.fetch_add(1, Ordering::Relaxed),
             shared,
-            durability: config.durability,
             segment_bytes: AtomicU64::new(config.segment_bytes),
             state: Mutex::new(state),
             preallocation,
             unsynced,
             synced_end: AtomicU64::new(end),
-            stable_end: AtomicU64::new(end),
             failure: OnceLock::new(),
             failed: watch::Sender::new(false),
             damaged: Mutex::default(),
@@ -104,6 +99,7 @@ impl LogCore {
             reason,
             "a write or sync has failed: the log has stopped until it is opened again"
         );
+        qute_env::reached("log.failed");
         metrics::counter!("qute_storage_failed_replicas_total").increment(1);
         self.clear_cache();
         self.failed.send_replace(true);
@@ -154,8 +150,8 @@ impl LogCore {
 
     /// Whether entries wait for the disk.
     pub(super) fn has_waiting(&self) -> bool {
-        let stable_end = self.stable_end.load(Ordering::Acquire);
-        self.failure.get().is_none() && self.state.lock().next_index > stable_end
+        let synced_end = self.synced_end.load(Ordering::Acquire);
+        self.failure.get().is_none() && self.state.lock().next_index > synced_end
     }
 
     fn report_recovered(&self) {
@@ -220,11 +216,11 @@ impl LogCore {
         let is_done = {
             let mut state = self.state.lock();
             // Under the lock: a truncation lowers it.
-            let stable_end = self.stable_end.load(Ordering::Acquire);
+            let synced_end = self.synced_end.load(Ordering::Acquire);
             loop {
                 match state.cache.front() {
                     Some(oldest) if oldest.entry.index > last_index => break true,
-                    Some(oldest) if oldest.entry.index >= stable_end => break false,
+                    Some(oldest) if oldest.entry.index >= synced_end => break false,
                     Some(_) => gone.extend(state.cache.pop_front()),
                     None => break true,
                 }

@@ -30,6 +30,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use qute_env::Threshold;
+use qute_env::random::random;
 
 use super::error::{At as _, Error};
 use super::format::codec::{Put, Reader, align_up, usize_of};
@@ -42,7 +44,8 @@ const FILE_HEADER: usize = 40;
 const RECORD_HEADER: usize = 32;
 const ALIGN: u64 = 8;
 /// A file is compacted when it has outgrown this and four times its state.
-const COMPACT_BYTES_MIN: u64 = 1 << 20;
+const COMPACT_BYTES_MIN: Threshold<u64> =
+    Threshold::new("log.meta_compaction_bytes", 1 << 20, &[2 << 10, 16 << 10]);
 /// New files that may fail in a row before the broker gives up.
 const NEW_FILES_MAX: usize = 3;
 const FILE_BYTES_MAX: usize = 1 << 30;
@@ -124,7 +127,7 @@ impl MetaFile {
         number: u64,
         state: &MetaState,
     ) -> Result<Self, Error> {
-        let nonce: u64 = rand::random();
+        let nonce: u64 = random();
         let create = |path: PathBuf| {
             let beside = beside(&path);
             remove_if_there(fs.as_ref(), &beside).at("remove", &beside)?;
@@ -152,7 +155,7 @@ impl MetaFile {
         let header = file_header(broker_id, nonce, out.pos);
         out.write_at(&header, 0)?;
         out.sync()?;
-        out.compact_at = COMPACT_BYTES_MIN.max(4 * out.pos);
+        out.compact_at = COMPACT_BYTES_MIN.get().max(4 * out.pos);
         Ok(out)
     }
 
@@ -294,10 +297,11 @@ impl MetaFile {
         if self.pos < self.compact_at {
             return;
         }
+        qute_env::reached("log.meta_compaction");
         let state = state.lock().clone();
         if let Err(error) = self.replace(&state) {
             tracing::warn!(%error, "the meta log is not compacted");
-            self.compact_at = self.pos + COMPACT_BYTES_MIN;
+            self.compact_at = self.pos + COMPACT_BYTES_MIN.get();
             self.is_spent |= self.pos > FILE_BYTES_MAX as u64 / 2;
         }
     }

@@ -4,18 +4,26 @@
 //! file (`docs/adr/0004-sync-strategy.md`). The background thread writes the zeros in pieces. The
 //! flusher waits only for a piece that it runs into, and otherwise overtakes.
 
+#![expect(
+    clippy::disallowed_types,
+    reason = "a piece is written within one step, so a simulation never waits for it"
+)]
+
 use std::ops::Range;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
+use qute_env::Threshold;
+use qute_env::time::monotonic;
 
 use super::format::codec::align_up;
 
 /// Zeros that are written and synced at once.
 pub(super) const PIECE_BYTES: u64 = 256 << 10;
 const PAGE: u64 = 4096;
-const STEP_BYTES_MIN: u64 = 64 << 10;
+const STEP_BYTES_MIN: Threshold<u64> =
+    Threshold::new("log.preallocation_bytes", 64 << 10, &[4 << 10, 16 << 10]);
 const STEP_BYTES_MAX: u64 = 4 << 20;
 /// Zeros are written only while flush batches are smaller than this on average. Larger ones are
 /// limited by bandwidth, and zeros would take half of it.
@@ -25,8 +33,6 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// The preallocated blocks of one log.
 pub(super) struct Preallocation {
-    /// Only useful where somebody waits for syncs.
-    is_enabled: bool,
     inner: Mutex<Inner>,
     piece_done: Condvar,
 }
@@ -50,15 +56,8 @@ struct Inner {
 }
 
 impl Preallocation {
-    pub(super) fn new(
-        is_enabled: bool,
-        segment: u64,
-        path: PathBuf,
-        write_pos: u64,
-        end: u64,
-    ) -> Self {
+    pub(super) fn new(segment: u64, path: PathBuf, write_pos: u64, end: u64) -> Self {
         Self {
-            is_enabled,
             inner: Mutex::new(Inner {
                 segment,
                 path,
@@ -103,12 +102,11 @@ impl Preallocation {
         inner.write_pos = end;
         inner.end = inner.end.max(end);
         let left = inner.end - end;
-        let wants_more = self.is_enabled
-            && left < step(end) / 2
+        let wants_more = left < step(end) / 2
             && !inner.is_queued
             && !inner.is_journaled
             && inner.flush_batch_bytes < FLUSH_BATCH_BYTES_MAX
-            && inner.not_before.is_none_or(|at| at <= Instant::now());
+            && inner.not_before.is_none_or(|at| at <= monotonic());
         inner.is_queued |= wants_more;
         (fresh, wants_more)
     }
@@ -139,7 +137,7 @@ impl Preallocation {
         inner.not_before = None;
         if !is_written {
             inner.is_queued = false;
-            inner.not_before = Some(Instant::now() + RETRY_AFTER);
+            inner.not_before = Some(monotonic() + RETRY_AFTER);
         }
         self.piece_done.notify_all();
     }
@@ -153,7 +151,7 @@ impl Preallocation {
 
 /// How much is preallocated at once. It grows with the segment, so that small partitions stay small.
 fn step(write_pos: u64) -> u64 {
-    write_pos.clamp(STEP_BYTES_MIN, STEP_BYTES_MAX)
+    write_pos.clamp(STEP_BYTES_MIN.get(), STEP_BYTES_MAX)
 }
 
 #[cfg(test)]
@@ -162,14 +160,14 @@ mod tests {
 
     #[test]
     fn failed_piece_is_tried_again_later_not_with_the_next_flush_batch() {
-        let blocks = Preallocation::new(true, 1, PathBuf::from("a"), 0, 0);
+        let blocks = Preallocation::new(1, PathBuf::from("a"), 0, 0);
         assert_eq!(blocks.claim(100), (100, true));
         assert!(blocks.next_piece(1 << 20).is_some());
         blocks.piece_done(false);
         for end in 1..100 {
             assert_eq!(blocks.claim(100 + end), (1, false), "{end}");
         }
-        blocks.inner.lock().not_before = Some(Instant::now());
+        blocks.inner.lock().not_before = Some(monotonic());
         assert_eq!(blocks.claim(300), (101, true));
         assert!(blocks.next_piece(1 << 20).is_some());
         blocks.piece_done(true);
@@ -180,7 +178,7 @@ mod tests {
     #[test]
     fn blocks_are_preallocated_for_small_flush_batches_only() {
         let wants_more = |flush_batch_bytes: u64| {
-            let blocks = Preallocation::new(true, 1, PathBuf::from("a"), 0, 0);
+            let blocks = Preallocation::new(1, PathBuf::from("a"), 0, 0);
             for flush_batch in 1..=100_u64 {
                 blocks.claim(flush_batch * flush_batch_bytes);
                 blocks.inner.lock().is_queued = false;

@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use qute_env::Threshold;
 
 use super::entry::{EntryKind, LogEntry};
 use super::error::{At as _, Error};
@@ -18,7 +19,7 @@ use super::segment::{Readable, Seek, Segment};
 use super::state::{Cached, State};
 use crate::fs::is_unreadable;
 
-const CHUNK_BYTES_MIN: usize = 64 << 10;
+const CHUNK_BYTES_MIN: Threshold<usize> = Threshold::new("log.read_chunk_bytes", 64 << 10, &[512]);
 const CHUNK_BYTES_MAX: usize = 4 << 20;
 
 /// What to do with an entry.
@@ -367,8 +368,8 @@ fn walk(
         from,
         chunk: query
             .bytes_max
-            .saturating_add(CHUNK_BYTES_MIN / 4)
-            .clamp(CHUNK_BYTES_MIN, CHUNK_BYTES_MAX),
+            .saturating_add(CHUNK_BYTES_MIN.get() / 4)
+            .clamp(CHUNK_BYTES_MIN.get(), CHUNK_BYTES_MAX),
         bytes: Bytes::new(),
         at: 0,
     };
@@ -455,7 +456,7 @@ pub(super) fn find_place(
     let from = segment.seek(shared.fs.as_ref(), &shared.files, Seek::Index(index))?;
     let mut chunks = Chunks {
         from: &from,
-        chunk: CHUNK_BYTES_MIN,
+        chunk: CHUNK_BYTES_MIN.get(),
         bytes: Bytes::new(),
         at: 0,
     };

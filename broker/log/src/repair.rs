@@ -19,6 +19,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use qute_env::Threshold;
+
 use super::entry::LogEntry;
 use super::error::{At as _, Error};
 use super::format::codec::usize_of;
@@ -33,7 +35,7 @@ use super::types::{LogPosition, ReplicaKey};
 use crate::fs::{File, read_exact_at, remove_if_there};
 
 /// Bytes that are written at once.
-const WRITE_BYTES: usize = 1 << 20;
+const WRITE_BYTES: Threshold<usize> = Threshold::new("log.repair_write_bytes", 1 << 20, &[1 << 10]);
 /// A segment that outgrows this cannot be rebuilt: positions have 32 bits.
 const FILE_BYTES_MAX: u32 = 3 << 30;
 
@@ -216,7 +218,7 @@ impl Repair {
             term: entry.term,
             index: entry.index,
         });
-        if self.buffer.len() >= WRITE_BYTES {
+        if self.buffer.len() >= WRITE_BYTES.get() {
             self.flush()?;
         }
         Ok(())
@@ -254,6 +256,7 @@ impl Repair {
         self.shared
             .repaired_segments
             .fetch_add(1, Ordering::Relaxed);
+        qute_env::reached("log.repair");
         metrics::counter!("qute_storage_repaired_segments_total").increment(1);
         tracing::warn!(
             replica = %self.key, segment = %path.display(),

@@ -3,18 +3,25 @@
 //! One round takes the configured interval, at an even pace of 8 MiB/s at most. The scrubber rests while the flusher has
 //! to wait for the disk, and leaves nothing of what it reads in the page cache. It holds no log, so that logs can be closed.
 
-use std::io::{self, IoSlice};
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
+
+use qute_env::time::monotonic;
 
 use super::error::{At as _, Error};
 use super::log_core::LogCore;
 use super::recovery::scan;
 use super::segment::Segment;
 use super::shared::Shared;
-use super::watchdog::Stop;
+use crate::format::index::SegmentEnd;
 use crate::fs::File;
+use crate::worker::{Next, Worker};
 
+/// Bytes that one step reads.
+const STEP_BYTES: u32 = 1 << 20;
+const BYTES_PER_SECOND_MIN: u64 = 1 << 20;
 const BYTES_PER_SECOND_MAX: u64 = 8 << 20;
 /// A pass of the flusher that takes longer has to wait for the disk.
 const BUSY_PASS: Duration = Duration::from_millis(20);
@@ -28,44 +35,141 @@ struct Closed {
     bytes: u64,
 }
 
-/// Runs until it is stopped. One round takes `interval`.
-pub(super) fn run(shared: &Arc<Shared>, interval: Duration, stop: &Arc<Stop>) {
-    while !stop.is_stopped() {
-        let began = Instant::now();
-        let closed: Vec<Closed> = shared
-            .open_logs()
-            .iter()
-            .flat_map(closed_segments)
-            .collect();
-        let sizes = closed.iter().map(|it| it.bytes);
-        let pace = sizes.sum::<u64>() / interval.as_secs().max(1);
-        let pacer = Arc::new(Pacer {
-            shared: Arc::clone(shared),
-            stop: Arc::clone(stop),
-            bytes_per_second: pace.clamp(1 << 20, BYTES_PER_SECOND_MAX),
-        });
-        for Closed { log, segment, .. } in closed {
+/// A segment that is being read.
+struct Reading {
+    log: Weak<LogCore>,
+    segment: Arc<Segment>,
+    file: Arc<dyn File>,
+    verified: SegmentEnd,
+    end: SegmentEnd,
+}
+
+pub(super) struct Scrubber {
+    shared: Arc<Shared>,
+    is_stopped: Arc<AtomicBool>,
+    /// The time of one round.
+    interval: Duration,
+    round_began: Option<Instant>,
+    bytes_per_second: u64,
+    waiting: VecDeque<Closed>,
+    reading: Option<Reading>,
+}
+
+impl Worker for Scrubber {
+    fn step(&mut self) -> Next {
+        if self.is_stopped.load(Ordering::Acquire) {
+            return Next::Done;
+        }
+        let began = self.round_began.unwrap_or_else(|| self.begin_round());
+        let pause = match self.reading.take().or_else(|| self.open_next()) {
+            Some(reading) if self.shared.progress.age() > BUSY_PASS => {
+                self.reading = Some(reading);
+                PAUSE
+            }
+            Some(reading) => self.read(reading),
+            None => {
+                metrics::counter!("qute_storage_scrubs_total").increment(1);
+                self.round_began = None;
+                self.interval.saturating_sub(monotonic() - began).max(PAUSE)
+            }
+        };
+        Next::Idle(monotonic().checked_add(pause))
+    }
+}
+
+impl Scrubber {
+    pub(super) fn new(
+        shared: Arc<Shared>,
+        interval: Duration,
+        is_stopped: Arc<AtomicBool>,
+    ) -> Self {
+        Self {
+            shared,
+            is_stopped,
+            interval,
+            round_began: None,
+            bytes_per_second: BYTES_PER_SECOND_MIN,
+            waiting: VecDeque::new(),
+            reading: None,
+        }
+    }
+
+    fn begin_round(&mut self) -> Instant {
+        let logs = self.shared.open_logs();
+        self.waiting = logs.iter().flat_map(closed_segments).collect();
+        let bytes: u64 = self.waiting.iter().map(|it| it.bytes).sum();
+        let pace = bytes / self.interval.as_secs().max(1);
+        self.bytes_per_second = pace.clamp(BYTES_PER_SECOND_MIN, BYTES_PER_SECOND_MAX);
+        *self.round_began.insert(monotonic())
+    }
+
+    fn open_next(&mut self) -> Option<Reading> {
+        loop {
+            let Closed { log, segment, .. } = self.waiting.pop_front()?;
             let Some(segment) = segment.upgrade() else {
                 continue;
             };
-            let checked = check(&pacer, &segment).or_else(|error| match error.is_damage() {
-                true => Ok(Some(error.to_string())),
-                false => Err(error),
-            });
-            match checked {
-                _ if stop.is_stopped() => return,
-                Ok(None) => {}
-                Ok(Some(damage)) => {
-                    if let Some(log) = log.upgrade() {
-                        log.found_damage(&segment, damage);
-                    }
+            match self.shared.fs.open(&segment.path).at("open", &segment.path) {
+                Ok(file) => {
+                    // What is read shall come from the disk. Without that, it may come from memory.
+                    let _ = file.drop_cache();
+                    return Some(Reading {
+                        log,
+                        file,
+                        verified: SegmentEnd::empty(&segment.header, segment.header_crc),
+                        end: segment.end(),
+                        segment,
+                    });
                 }
-                // It was purged, or there is no file handle for it.
-                Err(error) => tracing::debug!(%error, "a segment was not checked"),
+                Err(error) => report_error(&log, &segment, &error),
             }
         }
-        metrics::counter!("qute_storage_scrubs_total").increment(1);
-        stop.wait(interval.saturating_sub(began.elapsed()).max(PAUSE));
+    }
+
+    /// Reads the next part of a segment. Returns the pause that keeps the pace.
+    fn read(&mut self, mut reading: Reading) -> Duration {
+        let Reading {
+            log,
+            segment,
+            file,
+            verified,
+            end,
+        } = &mut reading;
+        let from = verified.pos;
+        let until = end.pos.min(from + STEP_BYTES);
+        let is_whole = scan::verify(file.as_ref(), segment.header.nonce, verified, until);
+        let micros = u64::from(verified.pos - from) * 1_000_000 / self.bytes_per_second;
+        let pause = Duration::from_micros(micros);
+        match is_whole.at("read", &segment.path) {
+            Ok(true) if verified.pos < end.pos => {
+                self.reading = Some(reading);
+                return pause;
+            }
+            Ok(true) => {}
+            Ok(false) => {
+                let (path, pos) = (segment.path.display(), verified.pos);
+                let damage = format!("{path} at position {pos}: the scrubber found no whole frame");
+                report_damage(log, segment, damage);
+            }
+            Err(error) => report_error(log, segment, &error),
+        }
+        let _ = file.drop_cache();
+        pause
+    }
+}
+
+fn report_error(log: &Weak<LogCore>, segment: &Segment, error: &Error) {
+    match error.is_damage() {
+        true => report_damage(log, segment, error.to_string()),
+        // It was purged, or there is no file handle for it.
+        false => tracing::debug!(%error, "a segment was not checked"),
+    }
+}
+
+fn report_damage(log: &Weak<LogCore>, segment: &Segment, damage: String) {
+    if let Some(log) = log.upgrade() {
+        qute_env::reached("log.scrubber_found_damage");
+        log.found_damage(segment, damage);
     }
 }
 
@@ -79,79 +183,4 @@ fn closed_segments(log: &Arc<LogCore>) -> Vec<Closed> {
         segment: Arc::downgrade(&segment),
     });
     closed.collect()
-}
-
-/// Reads a segment, and says what is wrong with it.
-fn check(pacer: &Arc<Pacer>, segment: &Segment) -> Result<Option<String>, Error> {
-    let fs = &pacer.shared.fs;
-    let file = fs.open(&segment.path).at("open", &segment.path)?;
-    // What is read shall come from the disk. Without that, it may come from memory.
-    let _ = file.drop_cache();
-    let end = segment.end();
-    let paced = PacedFile {
-        file: Arc::clone(&file),
-        pacer: Arc::clone(pacer),
-    };
-    let (header, crc) = (&segment.header, segment.header_crc);
-    let scanned = scan::scan(&paced, header, crc, Some(end.index), &|_, _| false);
-    let _ = file.drop_cache();
-    let scanned = scanned.at("read", &segment.path)?;
-    let is_whole = scanned.end.index >= end.index;
-    Ok((!is_whole).then(|| {
-        format!(
-            "{} at position {}: the scrubber found no whole frame",
-            segment.path.display(),
-            scanned.end.pos
-        )
-    }))
-}
-
-/// Spreads reads over time.
-struct Pacer {
-    shared: Arc<Shared>,
-    stop: Arc<Stop>,
-    bytes_per_second: u64,
-}
-
-impl Pacer {
-    fn pause_after(&self, bytes: usize) -> io::Result<()> {
-        let micros = (bytes as u64).saturating_mul(1_000_000) / self.bytes_per_second;
-        self.stop.wait(Duration::from_micros(micros));
-        while !self.stop.is_stopped() && self.shared.progress.age() > BUSY_PASS {
-            self.stop.wait(PAUSE);
-        }
-        match self.stop.is_stopped() {
-            true => Err(io::ErrorKind::Interrupted.into()),
-            false => Ok(()),
-        }
-    }
-}
-
-struct PacedFile {
-    file: Arc<dyn File>,
-    pacer: Arc<Pacer>,
-}
-
-impl File for PacedFile {
-    fn read_at(&self, buf: &mut [u8], at: u64) -> io::Result<usize> {
-        let read = self.file.read_at(buf, at)?;
-        self.pacer.pause_after(read)?;
-        Ok(read)
-    }
-
-    fn write_all_at(&self, bufs: &mut [IoSlice<'_>], at: u64) -> io::Result<()> {
-        self.file.write_all_at(bufs, at)
-    }
-
-    fn sync_data(&self) -> io::Result<()> {
-        self.file.sync_data()
-    }
-
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        self.file.set_len(len)
-    }
-
-    fn len(&self) -> io::Result<u64> {
-        self.file.len()
-    }
 }

@@ -1,11 +1,12 @@
 //! What all logs of a data directory share.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
+use qute_env::collections::HashMap;
 use tokio::sync::watch;
 
 use super::background::Background;

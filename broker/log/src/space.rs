@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use qute_env::time::monotonic;
 
 use super::error::{At as _, Error, Full};
 use super::store::FreeSpace;
@@ -81,7 +82,7 @@ impl DiskSpace {
             disk_reserve_max,
             inner: Mutex::new(Inner {
                 space,
-                asked: Instant::now(),
+                asked: monotonic(),
                 used_bytes: 0,
                 reserved_bytes: 0,
             }),
@@ -104,7 +105,7 @@ impl DiskSpace {
             inner.space = space;
             inner.used_bytes = 0;
         }
-        inner.asked = Instant::now();
+        inner.asked = monotonic();
     }
 
     /// What is neither used nor reserved, the disk reserve included.
@@ -112,7 +113,7 @@ impl DiskSpace {
         // Near the disk reserve, other programs and the overhead of the file system matter.
         let available = inner.space.available_bytes;
         let room = available.saturating_sub(self.disk_reserve(&inner.space));
-        if inner.asked.elapsed() > ASK_INTERVAL
+        if monotonic() - inner.asked > ASK_INTERVAL
             || inner.used_bytes > ASK_AFTER_BYTES
             || inner.used_bytes > room / 8
         {

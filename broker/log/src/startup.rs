@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use qute_env::random::random;
 use qute_proto::ids::BrokerId;
 
 use super::ballast::Ballast;
@@ -69,7 +70,7 @@ impl Startup {
             space.available_bytes.saturating_add(ballast.bytes()),
         );
 
-        let openings = Openings::next(meta.blobs.get(OPENINGS), rand::random());
+        let openings = Openings::next(meta.blobs.get(OPENINGS), random());
         meta.apply(&MetaRecord::Blob(OPENINGS.to_owned(), openings.encode()));
         let number = found.number.map_or(0, |number| number + 1);
         // S23: synced before anybody hears of this opening. S4: written anew, so that nothing rests

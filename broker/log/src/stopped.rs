@@ -2,7 +2,7 @@
 //! segments first, as the next start would do. If replicas may lack entries, the journal stays, so that the start finds the same.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -16,12 +16,12 @@ use super::journal::Replay;
 use super::meta;
 use super::meta_record::{MetaState, ReplicaMeta};
 use super::recovery::list;
-use super::recovery::scan::Salvage;
+use super::recovery::scan::{Frames, Salvage};
 use super::repair::read_entry;
 use super::replica_dir;
 use super::types::ReplicaKey;
 use crate::entry::{EntryKind, LogEntry};
-use crate::fs::{File, Fs, RealFs, read_exact_at};
+use crate::fs::{File, Fs, RealFs, UnreadablePages, read_exact_at};
 use crate::segment::segment_name;
 
 /// The data directory of a stopped broker. No broker can start on it meanwhile.
@@ -102,15 +102,59 @@ impl StoppedStore {
     /// # Errors
     /// [`Error::Damaged`] if no checkpoint covers what was purged, and what the file system reports.
     pub fn read(&self, replica: ReplicaKey) -> Result<StoppedLog, Error> {
-        let fs = self.fs.as_ref();
-        let dir = replica_dir::path(&DataDir::topics(&self.data_dir.path), &replica);
-        let Some(meta) = self.meta.replicas.get(&replica) else {
-            return Err(Error::UnknownReplica { replica });
-        };
-        match self.unrestored.get(&replica) {
-            Some(error) => Err(error.clone()),
-            None => StoppedLog::read(fs, replica, &dir, meta),
+        let (dir, meta) = self.find(replica)?;
+        StoppedLog::read(self.fs.as_ref(), replica, &dir, meta)
+    }
+
+    /// The index of the saved commit mark.
+    #[must_use]
+    pub fn committed(&self, replica: ReplicaKey) -> Option<u64> {
+        Some(self.meta.replicas.get(&replica)?.committed?.index)
+    }
+
+    /// All whole entries behind the purge mark, in order and with their payloads. Damage and a torn tail leave gaps. Blocks on
+    /// files.
+    ///
+    /// # Errors
+    /// The replica is unknown, and what the file system reports.
+    pub fn entries(&self, replica: ReplicaKey) -> Result<Vec<LogEntry>, Error> {
+        let (dir, meta) = self.find(replica)?;
+        let first_index = meta.purged.map_or(0, |purged| purged.index + 1);
+        let mut entries: Vec<LogEntry> = Vec::new();
+        for base in list(self.fs.as_ref(), &dir)?.bases {
+            let path = dir.join(segment_name(base));
+            let file = self.fs.open(&path).at("open", &path)?;
+            let is_void = |index, flush_batch| meta.is_void(index, flush_batch);
+            let mut frames = whole_frames(file.as_ref(), &is_void).at("read", &path)?;
+            // A segment that is not sealed yet may have the rest of a torn tail behind its end.
+            entries.retain(|entry| entry.index < base);
+            for (pos, frame) in frames.split_off(&first_index).into_values() {
+                entries.push(read_entry(file.as_ref(), pos, frame).at("read", &path)?);
+            }
         }
+        Ok(entries)
+    }
+
+    fn find(&self, replica: ReplicaKey) -> Result<(PathBuf, &ReplicaMeta), Error> {
+        if let Some(error) = self.unrestored.get(&replica) {
+            return Err(error.clone());
+        }
+        let dir = replica_dir::path(&DataDir::topics(&self.data_dir.path), &replica);
+        let meta = self.meta.replicas.get(&replica);
+        Ok((dir, meta.ok_or(Error::UnknownReplica { replica })?))
+    }
+}
+
+/// The whole frames of a segment file; none if its header is broken.
+pub(super) fn whole_frames(
+    file: &dyn File,
+    is_void: &dyn Fn(u64, u64) -> bool,
+) -> std::io::Result<Frames> {
+    let mut bytes = [0; SEGMENT_HEADER];
+    UnreadablePages::default().read_around(file, &mut bytes, 0)?;
+    match SegmentHeader::decode(&bytes) {
+        Ok((header, _)) => Ok(Salvage::of(file, header.nonce, is_void)?.frames),
+        Err(_) => Ok(Frames::new()),
     }
 }
 

@@ -1,15 +1,18 @@
 //! The store of one broker: opens the data directory, starts the flusher, hands out logs.
 
-use std::collections::HashMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, mpsc};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use qute_env::Threshold;
+use qute_env::collections::HashMap;
+use qute_env::random::random;
+use qute_env::time::monotonic;
 use qute_proto::ids::{BrokerId, PartitionId};
-use tokio::sync::{mpsc as async_mpsc, oneshot, watch};
+use tokio::sync::{mpsc as async_mpsc, watch};
 
 use super::background::Background;
 use super::ballast::Ballast;
@@ -18,7 +21,7 @@ use super::data_dir::{DataDir, full_disk};
 use super::error::{At as _, Error, Full};
 use super::events::{Events, StorageEvent};
 use super::files::FileCache;
-use super::flusher::{Done, ExclusiveOp, LogOp, Queue, create_segment};
+use super::flusher::{ExclusiveOp, Flusher, LogOp, Queue, create_segment};
 use super::format::header::SegmentHeader;
 use super::journal::{Journal, Replay};
 use super::log::Log;
@@ -31,15 +34,23 @@ use super::replica_dir;
 use super::shared::{OpenedLog, Shared};
 use super::space::{DiskSpace, Reservation};
 use super::startup::{OPENINGS, Startup};
-use super::threads::Threads;
-use super::types::{Durability, LogConfig, ReplicaKey, VoteRecord};
+use super::types::{LogConfig, ReplicaKey, VoteRecord};
 use super::watchdog::Progress;
-use crate::fs::{Fs, LockGuard, RealFs};
+use super::workers::Workers;
+use crate::fs::{Fs, RealFs};
 
 /// How long opening a log again waits for others to drop its handle.
 const DROP_DEADLINE: Duration = Duration::from_secs(1);
 /// How long opening a log again waits for the threads that still write to its files.
 const CLOSE_DEADLINE: Duration = Duration::from_secs(10);
+
+const JOURNAL_SEGMENTS_MIN: Threshold<usize> =
+    Threshold::new("log.journal_segments_min", 4, &[1, 2]);
+const SCRUB_INTERVAL: Threshold<Duration> = Threshold::new(
+    "log.scrub_interval",
+    Duration::from_secs(7 * 24 * 3600),
+    &[Duration::from_secs(5), Duration::from_secs(20)],
+);
 
 /// How to open a store.
 #[derive(Clone)]
@@ -75,9 +86,9 @@ impl StoreConfig {
             open_files_max: 256,
             sync_threads: 4,
             disk_reserve_bytes: 1 << 30,
-            journal_segments_min: 4,
+            journal_segments_min: JOURNAL_SEGMENTS_MIN.get(),
             preallocate: true,
-            scrub_interval: Duration::from_secs(7 * 24 * 3600),
+            scrub_interval: SCRUB_INTERVAL.get(),
         }
     }
 }
@@ -103,13 +114,8 @@ struct Handle {
     shared: Arc<Shared>,
     identity: BrokerId,
     openings: Openings,
-    running: Mutex<Option<RunningStore>>,
+    workers: Arc<Workers>,
     unknown: Vec<PathBuf>,
-}
-
-struct RunningStore {
-    threads: Threads,
-    lock: Box<dyn LockGuard>,
 }
 
 impl std::fmt::Debug for Store {
@@ -143,7 +149,9 @@ impl Store {
             lock,
         } = data_dir;
         let space = DiskSpace::open(Arc::clone(&fs), dir.clone(), config.disk_reserve_bytes)?;
-        let ballast = Ballast::open(Arc::clone(&fs), &dir, space.free());
+        let progress = Progress::default();
+        let watchdog = Arc::clone(&progress.watchdog);
+        let ballast = Ballast::open(Arc::clone(&fs), &dir, space.free(), watchdog);
         let Startup {
             meta,
             meta_file,
@@ -164,12 +172,12 @@ impl Store {
             meta,
             events: Events::new(),
             unsynced_bytes: Arc::default(),
-            progress: Progress::default(),
+            progress,
             repaired_segments: AtomicU64::new(0),
             has_failed_log: AtomicBool::new(false),
             unrestored: Mutex::new(replay.unrestored.into_keys().collect()),
             background_sync: Mutex::new(()),
-            logs: Mutex::new(HashMap::new()),
+            logs: Mutex::new(HashMap::default()),
             fatal: watch::Sender::new(None),
         });
         let journal = Journal::new(
@@ -177,19 +185,14 @@ impl Store {
             config.journal_segments_min,
             replay.has_journal,
         );
-        let threads = Threads::start(
-            &shared,
-            meta_file,
-            journal,
-            config.sync_threads,
-            config.scrub_interval,
-        )?;
+        let flusher = Flusher::new(Arc::clone(&shared), meta_file, journal, config.sync_threads);
+        let workers = Workers::start(&shared, flusher, config.scrub_interval, lock)?;
         Ok(Self {
             handle: Arc::new(Handle {
                 shared,
                 identity,
                 openings,
-                running: Mutex::new(Some(RunningStore { threads, lock })),
+                workers,
                 unknown,
             }),
         })
@@ -336,7 +339,8 @@ impl Store {
             // The flusher answers only after a write.
             return Ok(());
         }
-        write_meta(&self.handle.shared, records)
+        let submit = |done| self.shared().queue.meta(records, done);
+        self.handle.workers.wait_done(submit)
     }
 
     pub(super) fn shared(&self) -> &Arc<Shared> {
@@ -380,7 +384,7 @@ impl Store {
                 replica: key.replica.0,
                 base_index: 0,
                 base_offset: 0,
-                nonce: rand::random(),
+                nonce: random(),
                 flush_batch_min: 1,
                 prev_term: 0,
                 prev_time_ms: 0,
@@ -410,7 +414,7 @@ impl Store {
         self.restore_from_journal(key)?;
         let meta = self.replica_meta(key)?;
         let dir = self.replica_dir(&key);
-        let note = |record| write_meta(shared, vec![record]);
+        let note = |record| self.meta(vec![record]);
         let is_unclear = shared.has_failed_log.load(Ordering::Acquire);
         let recovered = recovery::recover(shared.fs.as_ref(), key, &dir, &meta, is_unclear, &note)
             .map_err(|error| error.of_replica(key))
@@ -420,7 +424,6 @@ impl Store {
                 }
             })?;
         let preallocation = Preallocation::new(
-            config.durability == Durability::Disk,
             recovered.writer.segment.id,
             recovered.writer.segment.path.clone(),
             u64::from(recovered.writer.end.pos),
@@ -475,7 +478,8 @@ impl Store {
     /// The flusher and the background thread may still write to the files of a log whose handle was
     /// dropped. Waits until they have let it go.
     pub(super) fn wait_closed(&self, key: &ReplicaKey) -> Result<(), Error> {
-        let since = Instant::now();
+        let since = monotonic();
+        let mut can_wait = true;
         loop {
             let (core, deadline) = match self.handle.shared.logs.lock().get(key) {
                 Some(open) if open.handle.strong_count() > 0 => {
@@ -487,14 +491,14 @@ impl Store {
             let Some(core) = core else {
                 return Ok(());
             };
-            if since.elapsed() > deadline {
+            if !can_wait || monotonic() - since > deadline {
                 return Err(Error::Conflict {
                     replica: *key,
                     reason: "it is open",
                 });
             }
             drop(core);
-            std::thread::sleep(Duration::from_millis(1));
+            can_wait = self.handle.workers.wait_briefly();
         }
     }
 
@@ -513,7 +517,7 @@ impl Store {
         if let Some(core) = open.and_then(|open| open.core.upgrade()) {
             core.retire();
             // The answer is that the log has stopped. Afterwards, the flusher does not write to it.
-            let _ = wait_done(|done| {
+            let _ = self.handle.workers.wait_done(|done| {
                 shared
                     .queue
                     .log(&core, LogOp::Exclusive(ExclusiveOp::Sync, done))
@@ -529,41 +533,13 @@ impl Store {
     /// # Cancel safety
     /// A dropped future does not stop the shutdown.
     pub async fn shutdown(&self) {
-        let handle = Arc::clone(&self.handle);
-        let (done, receiver) = oneshot::channel();
-        let spawned = std::thread::Builder::new()
-            .name("storage-shutdown".into())
-            .spawn(move || {
-                handle.stop();
-                // The caller may have gone.
-                let _ = done.send(());
-            });
-        match spawned {
-            Ok(_) => {
-                let _ = receiver.await;
-            }
-            Err(_) => self.handle.stop(),
-        }
-    }
-}
-
-impl Handle {
-    fn stop(&self) {
-        let mut running = self.running.lock();
-        if let Some(RunningStore { threads, lock }) = running.take() {
-            threads.stop(&self.shared);
-            drop(lock);
-        }
+        self.handle.workers.shutdown().await;
     }
 }
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        match self.running.get_mut() {
-            // A callback held the last store.
-            Some(running) if running.threads.is_flusher() => running.threads.close(&self.shared),
-            _ => self.stop(),
-        }
+        self.workers.stop();
     }
 }
 
@@ -578,18 +554,4 @@ fn check_config(config: &LogConfig) -> Result<(), Error> {
         allowed.start(),
         allowed.end()
     )))
-}
-
-fn write_meta(shared: &Shared, records: Vec<MetaRecord>) -> Result<(), Error> {
-    wait_done(|done| shared.queue.meta(records, done))
-}
-
-/// Submits an operation to the flusher and waits for its answer.
-fn wait_done(submit: impl FnOnce(Done) -> Result<(), Error>) -> Result<(), Error> {
-    let (done, receiver) = mpsc::sync_channel(1);
-    submit(Box::new(move |outcome| {
-        // The receiver waits below.
-        let _ = done.send(outcome);
-    }))?;
-    receiver.recv().unwrap_or(Err(Error::Closed))
 }

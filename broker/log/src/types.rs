@@ -46,8 +46,6 @@ pub enum Durability {
     /// When it is synced.
     #[default]
     Disk,
-    /// When the page cache has it; synced in the background. Votes are always synced.
-    Memory,
 }
 
 /// Settings of one log.

@@ -6,12 +6,16 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use qute_env::Threshold;
+
 use super::error::NoRoom;
 
 /// Bytes that one log may have waiting for the disk.
-const LOG_BYTES_MAX: u64 = 32 << 20;
+const LOG_BYTES_MAX: Threshold<u64> =
+    Threshold::new("log.unsynced_bytes_max", 32 << 20, &[16 << 10]);
 /// Bytes that all logs together may have waiting for the disk.
-const ALL_BYTES_MAX: u64 = 256 << 20;
+const ALL_BYTES_MAX: Threshold<u64> =
+    Threshold::new("log.unsynced_bytes_total_max", 256 << 20, &[64 << 10]);
 
 /// Subtracts what was added before. If it was not, the count would become enormous and refuse
 /// everything, so it ends at 0 and the mistake is reported.
@@ -56,7 +60,10 @@ impl UnsyncedBytes {
 
     /// Whether `bytes` more may wait. Where nothing waits, any number may.
     pub(super) fn check_room(&self, bytes: u64) -> Result<(), NoRoom> {
-        for (count, bytes_max) in [(&self.here, LOG_BYTES_MAX), (&*self.all, ALL_BYTES_MAX)] {
+        for (count, bytes_max) in [
+            (&self.here, LOG_BYTES_MAX.get()),
+            (&*self.all, ALL_BYTES_MAX.get()),
+        ] {
             let unsynced_bytes = count.load(Ordering::Relaxed);
             if unsynced_bytes > 0 && unsynced_bytes + bytes > bytes_max {
                 metrics::counter!("qute_storage_unsynced_refusals_total").increment(1);
@@ -87,20 +94,20 @@ mod tests {
             .map(|_| UnsyncedBytes::new(Arc::clone(&all)))
             .collect();
         assert!(
-            logs[0].check_room(LOG_BYTES_MAX + 1).is_ok(),
+            logs[0].check_room(LOG_BYTES_MAX.get() + 1).is_ok(),
             "nothing waits"
         );
         for log in &logs[..8] {
-            log.add(LOG_BYTES_MAX - 10);
+            log.add(LOG_BYTES_MAX.get() - 10);
             assert!(log.check_room(10).is_ok());
             assert!(log.check_room(11).is_err());
         }
         assert!(logs[8].check_room(80).is_ok());
         let refused = logs[8].check_room(81).unwrap_err();
         assert!(
-            matches!(refused, NoRoom::Unsynced { bytes_max, .. } if bytes_max == ALL_BYTES_MAX)
+            matches!(refused, NoRoom::Unsynced { bytes_max, .. } if bytes_max == ALL_BYTES_MAX.get())
         );
-        logs[0].remove(LOG_BYTES_MAX - 10);
+        logs[0].remove(LOG_BYTES_MAX.get() - 10);
         assert!(logs[8].check_room(81).is_ok());
         drop(logs);
         assert_eq!(all.load(Ordering::Relaxed), 0);

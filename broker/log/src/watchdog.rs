@@ -1,7 +1,7 @@
 //! The watchdog: notices that the flusher is slow, or hangs.
 //!
-//! A sync can take for ever, so the flusher cannot report that itself. This thread looks at its
-//! progress four times a second:
+//! A sync can take for ever, so the flusher cannot report that itself. The watchdog looks at its
+//! progress four times a second, and sleeps while it is idle:
 //!
 //! | observed | reported |
 //! | --- | --- |
@@ -15,9 +15,11 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use qute_env::time::monotonic;
 
 use super::log_core::LogCore;
 use super::shared::Shared;
+use crate::worker::{Next, Wakeup, Worker};
 
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 /// A pass that takes longer is slow. On a busy disk that works, one takes up to some 100 ms.
@@ -30,7 +32,11 @@ const BALLAST_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The progress of the flusher, as others see it.
 #[derive(Default)]
-pub(super) struct Progress(Mutex<Passes>);
+pub(super) struct Progress {
+    passes: Mutex<Passes>,
+    /// Notified by the first pass after [`Self::unwatch`].
+    pub watchdog: Arc<Wakeup>,
+}
 
 #[derive(Default)]
 struct Passes {
@@ -40,33 +46,50 @@ struct Passes {
     step_began: Option<Instant>,
     /// When the first of the last passes began that were all slow, and when the last one ended.
     slow: Option<(Instant, Instant)>,
+    is_watched: bool,
 }
 
 impl Progress {
     pub(super) fn begin(&self) {
-        let now = Some(Instant::now());
-        let mut passes = self.0.lock();
+        let now = Some(monotonic());
+        let mut passes = self.passes.lock();
         (passes.began, passes.step_began) = (now, now);
+        if !std::mem::replace(&mut passes.is_watched, true) {
+            self.watchdog.notify();
+        }
+    }
+
+    /// Whether the flusher has been idle for this time. If so, its next pass wakes the watchdog.
+    pub(super) fn unwatch(&self, idle_for: Duration) -> bool {
+        let mut passes = self.passes.lock();
+        let is_recent = |began| monotonic() - began < idle_for;
+        passes.is_watched = passes.began.is_some() || passes.step_began.is_some_and(is_recent);
+        !passes.is_watched
+    }
+
+    /// For how long the flusher has been slow, if this has to be reported.
+    pub(super) fn slow_for(&self) -> Option<Duration> {
+        self.passes.lock().slow_for(monotonic())
     }
 
     /// The present pass goes on with its next step.
     pub(super) fn step(&self) {
-        self.0.lock().step_began = Some(Instant::now());
+        self.passes.lock().step_began = Some(monotonic());
     }
 
     /// The present pass has ended. One without a sync says nothing about the disk.
     pub(super) fn end(&self, has_synced: bool) {
-        self.0.lock().end(Instant::now(), has_synced);
+        self.passes.lock().end(monotonic(), has_synced);
     }
 
     /// How long the present pass has taken so far.
     pub(super) fn age(&self) -> Duration {
-        self.0.lock().age(Instant::now())
+        self.passes.lock().age(monotonic())
     }
 
     /// Whether the flusher will probably never end its present pass.
     pub(super) fn hangs(&self) -> bool {
-        self.0.lock().hangs(Instant::now())
+        self.passes.lock().hangs(monotonic())
     }
 }
 
@@ -108,42 +131,35 @@ impl Passes {
     }
 }
 
-/// Ends a thread when the store is shut down.
-#[derive(Default)]
-pub(super) struct Stop(AtomicBool);
+pub(super) struct Watchdog {
+    shared: Arc<Shared>,
+    is_stopped: Arc<AtomicBool>,
+    /// Logs that were reported as slow.
+    slow: Vec<Weak<LogCore>>,
+    ballast_asked: Instant,
+}
 
-impl Stop {
-    pub(super) fn stop(&self, thread: &std::thread::Thread) {
-        self.0.store(true, Ordering::Release);
-        thread.unpark();
-    }
-
-    pub(super) fn is_stopped(&self) -> bool {
-        self.0.load(Ordering::Acquire)
-    }
-
-    /// Rests, until the end at most. Only the thread that is to be stopped calls it.
-    pub(super) fn wait(&self, time: Duration) {
-        let end = Instant::now() + time;
-        while !self.is_stopped() && Instant::now() < end {
-            std::thread::park_timeout(end.saturating_duration_since(Instant::now()));
+impl Watchdog {
+    pub(super) fn new(shared: Arc<Shared>, is_stopped: Arc<AtomicBool>) -> Self {
+        Self {
+            shared,
+            is_stopped,
+            slow: Vec::new(),
+            ballast_asked: monotonic(),
         }
     }
 }
 
-/// Runs until it is stopped.
-pub(super) fn run(shared: &Shared, stop: &Stop) {
-    // Logs that were reported as slow.
-    let mut slow: Vec<Weak<LogCore>> = Vec::new();
-    let mut ballast_asked = Instant::now();
-    while !stop.is_stopped() {
-        stop.wait(LOOK_INTERVAL);
-        let (age, slow_for) = {
-            let passes = shared.progress.0.lock();
-            let now = Instant::now();
-            (passes.age(now), passes.slow_for(now))
-        };
-        metrics::gauge!("qute_storage_flush_age_seconds").set(age.as_secs_f64());
+impl Worker for Watchdog {
+    fn step(&mut self) -> Next {
+        if self.is_stopped.load(Ordering::Acquire) {
+            return Next::Done;
+        }
+        let (shared, now) = (&self.shared, monotonic());
+        // First, so that what is reported below holds until the next pass.
+        let is_idle = shared.progress.unwatch(LOOK_INTERVAL);
+        let lacks_ballast = shared.ballast.missing_bytes() > 0;
+        metrics::gauge!("qute_storage_flush_age_seconds").set(shared.progress.age());
         if shared.progress.hangs() {
             shared.stop_for(format!(
                 "a write or sync in {} has not ended for {} s",
@@ -151,24 +167,27 @@ pub(super) fn run(shared: &Shared, stop: &Stop) {
                 HANGS_AFTER.as_secs()
             ));
         }
-        if shared.ballast.missing_bytes() > 0 && ballast_asked.elapsed() > BALLAST_INTERVAL {
-            ballast_asked = Instant::now();
+        if lacks_ballast && now - self.ballast_asked > BALLAST_INTERVAL {
+            self.ballast_asked = now;
             shared.background.fill_ballast();
         }
-        match slow_for {
+        match shared.progress.slow_for() {
             Some(slow_for) => {
                 for core in shared.open_logs() {
                     if core.has_waiting() && core.set_slow(Some(slow_for)) {
-                        slow.push(Arc::downgrade(&core));
+                        qute_env::reached("log.slow");
+                        self.slow.push(Arc::downgrade(&core));
                     }
                 }
             }
             None => {
-                for core in slow.drain(..).filter_map(|core| core.upgrade()) {
+                for core in self.slow.drain(..).filter_map(|core| core.upgrade()) {
                     core.set_slow(None);
                 }
             }
         }
+        let looks_again = !is_idle || lacks_ballast || !self.slow.is_empty();
+        Next::Idle(looks_again.then(|| now + LOOK_INTERVAL))
     }
 }
 
@@ -191,7 +210,7 @@ mod tests {
     #[test]
     fn passes_that_all_take_a_second_are_slow_after_two() {
         let mut passes = Passes::default();
-        let now = run_passes(&mut passes, Instant::now(), &[20, 1000]);
+        let now = run_passes(&mut passes, monotonic(), &[20, 1000]);
         assert_eq!(passes.slow_for(now), None);
         let now = run_passes(&mut passes, now + MS, &[1000]);
         assert_eq!(passes.slow_for(now), Some(MS * 2001));
@@ -204,11 +223,11 @@ mod tests {
 
     #[test]
     fn pass_that_does_not_end_is_slow_after_two_seconds_and_hangs_after_thirty() {
-        let now = Instant::now();
+        let now = monotonic();
         let mut passes = Passes {
             began: Some(now),
             step_began: Some(now),
-            slow: None,
+            ..Passes::default()
         };
         assert_eq!(passes.slow_for(now + MS * 1999), None);
         assert_eq!(passes.slow_for(now + MS * 2000), Some(MS * 2000));
@@ -222,7 +241,7 @@ mod tests {
     #[test]
     fn slow_passes_with_long_breaks_are_not_reported() {
         let mut passes = Passes::default();
-        let mut now = Instant::now();
+        let mut now = monotonic();
         for _ in 0..5 {
             now = run_passes(&mut passes, now, &[1000]) + SLOW_PASS;
             assert_eq!(passes.slow_for(now), None);

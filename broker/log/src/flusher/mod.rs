@@ -27,8 +27,7 @@ mod sync_pool;
 mod write_buffers;
 mod writer;
 
-use std::collections::{BTreeSet, HashMap};
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -37,16 +36,20 @@ use queue::Op;
 use sync_pool::SyncPool;
 use write_buffers::WriteBuffers;
 
+use qute_env::collections::HashMap;
+use qute_env::time::monotonic;
+
 use super::error::Error;
 use super::journal::{JOURNALED_BYTES_MAX, Journal};
 use super::meta::MetaFile;
 use super::shared::Shared;
+use crate::worker::{Next, Worker};
 
 pub(super) use queue::{Done, ExclusiveOp, LogOp, MetaWrite, Queue};
 pub(super) use writer::{PendingFrame, Truncation, Writer, create_segment, remove_segments};
 
-/// Logs of memory durability are synced, and commit marks written, this often.
-const BACKGROUND_SYNC_INTERVAL: Duration = Duration::from_millis(500);
+/// Commit marks are written this often, unless other records take them along.
+const COMMIT_MARK_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) struct Flusher {
     shared: Arc<Shared>,
@@ -58,22 +61,66 @@ pub(super) struct Flusher {
     logs: HashMap<u64, OpenLog>,
     /// Logs with something to do.
     busy: BTreeSet<u64>,
-    /// Logs of memory durability with written frames that are not synced.
-    unsynced: BTreeSet<u64>,
-    last_background_sync: Instant,
+    /// The pass that has begun, and its next phase.
+    pass: Option<(Pass, Phase)>,
+    commits_written: Instant,
     sync_pool: SyncPool,
     journal: Journal,
     buffers: WriteBuffers,
 }
 
-/// The flusher's thread. If it ends early, nothing is answered any more: the broker has to stop.
-pub(super) fn run(flusher: Flusher) {
-    let shared = Arc::clone(&flusher.shared);
-    if catch_unwind(AssertUnwindSafe(|| flusher.run())).is_err() {
-        shared.stop_for("the thread that writes the data directory has ended".into());
-        shared.queue.close();
+/// Lets every log do what it can, with one sync for all of them.
+struct Pass {
+    began: Instant,
+    /// The logs that take part.
+    ready: Vec<u64>,
+    /// Those whose syncs have begun while others wrote.
+    syncing: BTreeSet<u64>,
+    has_synced: bool,
+    are_commits_due: bool,
+    is_closed: bool,
+    is_last: bool,
+}
+
+/// The steps of a pass. Those with nothing to do are skipped.
+enum Phase {
+    Write,
+    Sync,
+    Marks,
+}
+
+impl Worker for Flusher {
+    fn step(&mut self) -> Next {
+        let Some((mut pass, phase)) = self.pass.take() else {
+            return self.begin_pass();
+        };
+        match phase {
+            Phase::Write => self.write(&mut pass),
+            Phase::Sync => pass.has_synced = self.sync(&pass),
+            Phase::Marks => return self.end_pass(&pass),
+        }
+        let logs = || pass.ready.iter().filter_map(|slot| self.logs.get(slot));
+        let next = match phase {
+            Phase::Write if !pass.syncing.is_empty() || logs().any(OpenLog::needs_sync) => {
+                Phase::Sync
+            }
+            _ if logs().any(|log| !log.due_marks().is_empty()) => Phase::Marks,
+            _ => return self.end_pass(&pass),
+        };
+        self.pass = Some((pass, next));
+        Next::Io
+    }
+}
+
+impl Drop for Flusher {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.shared
+                .stop_for("the thread that writes the data directory has ended".into());
+        }
+        self.shared.queue.close();
         // Whoever waits for one of these gets an error as soon as it is dropped.
-        drop(shared.queue.take(|_| Some(Instant::now())));
+        drop(self.shared.queue.take());
     }
 }
 
@@ -89,57 +136,68 @@ impl Flusher {
             meta,
             records: Vec::new(),
             records_pause: None,
-            logs: HashMap::new(),
+            logs: HashMap::default(),
             busy: BTreeSet::new(),
-            unsynced: BTreeSet::new(),
-            last_background_sync: Instant::now(),
+            pass: None,
+            commits_written: monotonic(),
             sync_pool: SyncPool::new(sync_threads),
             journal,
             buffers: WriteBuffers::default(),
         }
     }
 
-    /// Runs until the queue is closed and empty.
-    fn run(mut self) {
-        let queue = Arc::clone(&self.shared.queue);
-        loop {
-            let (ops, is_closed) = queue.take(|has_commits| self.next_pass(has_commits));
-            let is_last = is_closed && ops.is_empty() && self.busy.is_empty();
-            for op in ops {
-                self.accept(op);
-            }
-            if is_closed {
-                // From now on, what cannot be written is given up instead of repeated.
-                self.logs.values_mut().for_each(OpenLog::begin_close);
-                self.records_pause = None;
-            }
-            let is_due = is_last || self.last_background_sync.elapsed() >= BACKGROUND_SYNC_INTERVAL;
-            if is_due {
-                self.last_background_sync = Instant::now();
-            }
-            self.shared.progress.begin();
-            let has_synced = self.pass(is_due, is_closed);
-            self.shared.progress.end(has_synced);
-            if is_last {
-                self.journal.close();
-                return;
+    /// Takes what is queued. The last pass is that which finds the queue closed and empty.
+    fn begin_pass(&mut self) -> Next {
+        let (ops, is_closed) = self.shared.queue.take();
+        let now = monotonic();
+        if ops.is_empty() && !is_closed {
+            let due = self.next_pass(now);
+            if due.is_none_or(|due| due > now) {
+                return Next::Idle(due);
             }
         }
+        let is_last = is_closed && ops.is_empty() && self.busy.is_empty();
+        for op in ops {
+            self.accept(op);
+        }
+        if is_closed {
+            // From now on, what cannot be written is given up instead of repeated.
+            self.logs.values_mut().for_each(OpenLog::begin_close);
+            self.records_pause = None;
+        }
+        let are_commits_due = is_last || now >= self.commits_written + COMMIT_MARK_INTERVAL;
+        if are_commits_due {
+            self.commits_written = now;
+        }
+        self.shared.progress.begin();
+        self.journal.begin_pass();
+        let is_ready = |log: &OpenLog| log.paused_until().is_none_or(|until| until <= now);
+        let mut ready: Vec<u64> = self.busy.iter().copied().collect();
+        ready.retain(|slot| self.logs.get(slot).is_some_and(is_ready));
+        let pass = Pass {
+            began: now,
+            ready,
+            syncing: BTreeSet::new(),
+            has_synced: false,
+            are_commits_due,
+            is_closed,
+            is_last,
+        };
+        self.pass = Some((pass, Phase::Write));
+        Next::Io
     }
 
     /// When there is something to do, if nothing is submitted before.
-    fn next_pass(&self, has_commits: bool) -> Option<Instant> {
-        let has_background_work = has_commits || !self.unsynced.is_empty();
+    fn next_pass(&self, now: Instant) -> Option<Instant> {
         let records = match self.records_pause {
             Some(pause) => Some(pause.until),
-            None => (!self.records.is_empty()).then(Instant::now),
+            None => (!self.records.is_empty()).then_some(now),
         };
+        let has_commits = self.shared.queue.has_commits();
         let logs = self.busy.iter().filter_map(|slot| self.logs.get(slot));
-        logs.map(|log| log.paused_until().unwrap_or_else(Instant::now))
+        logs.map(|log| log.paused_until().unwrap_or(now))
             .chain(records)
-            .chain(
-                has_background_work.then(|| self.last_background_sync + BACKGROUND_SYNC_INTERVAL),
-            )
+            .chain(has_commits.then(|| self.commits_written + COMMIT_MARK_INTERVAL))
             .min()
     }
 
@@ -159,26 +217,20 @@ impl Flusher {
         }
     }
 
-    /// Lets every log do what it can, with one sync for all of them.
-    /// Returns whether it has synced segments.
-    fn pass(&mut self, is_due: bool, is_closed: bool) -> bool {
-        self.journal.begin_pass();
-        let now = Instant::now();
-        let is_ready = |log: &OpenLog| log.paused_until().is_none_or(|until| until <= now);
-        let mut ready: Vec<u64> = self.busy.iter().copied().collect();
-        ready.retain(|slot| self.logs.get(slot).is_some_and(is_ready));
-
-        let mut syncing = BTreeSet::new();
-        for slot in &ready {
+    fn write(&mut self, pass: &mut Pass) {
+        for slot in &pass.ready {
             if self.advance(*slot) {
-                syncing.insert(*slot);
+                pass.syncing.insert(*slot);
             }
             self.shared.progress.step();
         }
         // A vote waits for the data of its own log only. After the loss of a broker, many logs vote while others write.
-        self.write_records(&ready, false, is_closed);
-        let has_synced = self.sync(&ready, syncing, is_due);
-        for slot in &ready {
+        self.write_records(&pass.ready, false, pass.is_closed);
+    }
+
+    /// Writes the marks that have waited for the sync, and goes on with the next pass.
+    fn end_pass(&mut self, pass: &Pass) -> Next {
+        for slot in &pass.ready {
             if let Some(log) = self.logs.get_mut(slot) {
                 match log.core.check() {
                     Ok(()) => log.answer_written(),
@@ -186,24 +238,27 @@ impl Flusher {
                 }
             }
         }
-        self.write_records(&ready, is_due, is_closed);
-
-        for slot in ready {
-            let Some(log) = self.logs.get_mut(&slot) else {
+        self.write_records(&pass.ready, pass.are_commits_due, pass.is_closed);
+        for slot in &pass.ready {
+            let Some(log) = self.logs.get_mut(slot) else {
                 continue;
             };
-            if log.paused_until().is_some_and(|until| until <= now) {
+            if log.paused_until().is_some_and(|until| until <= pass.began) {
                 log.resume();
             }
             if log.is_idle() {
-                self.busy.remove(&slot);
+                self.busy.remove(slot);
             }
             if log.is_closed {
-                self.unsynced.remove(&slot);
-                self.logs.remove(&slot);
+                self.logs.remove(slot);
             }
         }
-        has_synced
+        self.shared.progress.end(pass.has_synced);
+        if pass.is_last {
+            self.journal.close();
+            return Next::Done;
+        }
+        self.begin_pass()
     }
 
     /// Lets a log write. What is too much for the journal is synced while others write: returns whether that has begun.
@@ -216,8 +271,8 @@ impl Flusher {
         }
         let (_, bytes) = log.writer.unsynced();
         // A log that loses its end with the journal has to know whether there are other members.
-        let skips_journal = bytes > JOURNALED_BYTES_MAX || log.writer.has_membership;
-        let begins = skips_journal && log.needs_sync() && log.core.check().is_ok();
+        let skips_journal = bytes > JOURNALED_BYTES_MAX.get() || log.writer.has_membership;
+        let begins = skips_journal && log.needs_sync();
         if begins {
             let file = Arc::clone(&log.writer.file);
             self.sync_pool.start(slot, file, true);
@@ -225,28 +280,14 @@ impl Flusher {
         begins
     }
 
-    /// Syncs what somebody waits for; everything, if it is time. The files of `syncing` are being synced already.
-    fn sync(&mut self, ready: &[u64], syncing: BTreeSet<u64>, is_due: bool) -> bool {
-        let mut slots = BTreeSet::new();
-        for slot in ready {
-            if let Some(log) = self.logs.get(slot) {
-                if log.needs_sync() {
-                    slots.insert(*slot);
-                } else if log.writer.has_unsynced {
-                    self.unsynced.insert(*slot);
-                }
-            }
-        }
-        if is_due {
-            slots.append(&mut self.unsynced);
-        }
+    /// Syncs what the pass has written, and answers these appends. Returns whether there were any.
+    fn sync(&mut self, pass: &Pass) -> bool {
+        let mut slots = BTreeSet::from_iter(pass.ready.iter().copied());
         slots.retain(|slot| {
-            let log = self.logs.get(slot);
-            !syncing.contains(slot)
-                && log.is_some_and(|log| log.writer.has_unsynced && log.core.check().is_ok())
+            !pass.syncing.contains(slot) && self.logs.get(slot).is_some_and(OpenLog::needs_sync)
         });
-        let started = Instant::now();
-        let mut syncs = syncing.len();
+        let started = monotonic();
+        let mut syncs = pass.syncing.len();
         if !slots.is_empty() && !self.sync_journal(&slots) {
             syncs += slots.len();
             for slot in &slots {
@@ -277,7 +318,7 @@ impl Flusher {
         if syncs == 0 && slots.is_empty() {
             return false;
         }
-        metrics::histogram!("qute_storage_sync_seconds").record(started.elapsed().as_secs_f64());
+        metrics::histogram!("qute_storage_sync_seconds").record(monotonic() - started);
         metrics::counter!("qute_storage_syncs_total").increment(syncs as u64);
         true
     }
@@ -321,7 +362,7 @@ impl Flusher {
         }
         let is_ready = self
             .records_pause
-            .is_none_or(|pause| pause.until <= Instant::now());
+            .is_none_or(|pause| pause.until <= monotonic());
         if is_ready {
             let of_no_log = self
                 .records
@@ -353,8 +394,10 @@ impl Flusher {
                 }
             }
         }
+        // The callers block. In a simulation no time would pass meanwhile, so they get the error.
+        let may_pause = !is_closed && !qute_env::simulation::is_active();
         match &outcome {
-            Err(error) if is_ready && error.can_wait() && !is_closed => {
+            Err(error) if is_ready && error.can_wait() && may_pause => {
                 self.records_pause = Some(Pause::after(self.records_pause));
             }
             _ if is_ready => {

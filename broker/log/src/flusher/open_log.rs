@@ -12,6 +12,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use qute_env::Threshold;
+use qute_env::time::monotonic;
+
 use super::queue::{Done, ExclusiveOp, LogOp, MetaWrite};
 use super::write_buffers::WriteBuffers;
 use super::writer::{PendingFrame, Writer};
@@ -22,10 +25,10 @@ use crate::log_core::LogCore;
 use crate::meta::MetaFile;
 use crate::meta_record::{MetaRecord, TruncationMark};
 use crate::state::Plan;
-use crate::types::Durability;
 
 /// Payload bytes that one log writes before the others have their turn.
-const WRITE_BYTES_MAX: usize = 8 << 20;
+const WRITE_BYTES_MAX: Threshold<usize> =
+    Threshold::new("log.flush_batch_bytes_max", 8 << 20, &[4 << 10]);
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
@@ -36,7 +39,7 @@ pub(super) struct OpenLog {
     next: NextFrames,
     /// Appends whose frames are written.
     written: Vec<Done>,
-    /// Bytes of frames that are written and not stored as durably as they have to be.
+    /// Bytes of frames that are written and not synced.
     written_bytes: u64,
     /// They follow `next`, and nothing behind them begins before they are in the meta log.
     marks: Vec<MetaWrite>,
@@ -75,7 +78,7 @@ impl Pause {
     pub fn after(previous: Option<Self>) -> Self {
         let delay = previous.map_or(PAUSE_MIN, |pause| (pause.delay * 2).min(PAUSE_MAX));
         Self {
-            until: Instant::now() + delay,
+            until: monotonic() + delay,
             delay,
         }
     }
@@ -110,7 +113,7 @@ impl OpenLog {
         self.pause = None;
     }
 
-    /// Whether nothing waits, apart from frames of memory durability that may be synced later.
+    /// Whether nothing waits.
     pub fn is_idle(&self) -> bool {
         self.ops.is_empty()
             && self.next.frames.is_empty()
@@ -174,7 +177,7 @@ impl OpenLog {
             match self.ops.front_mut() {
                 Some(LogOp::Append { frames, .. }) if self.marks.is_empty() => {
                     while let Some(first) = frames.front() {
-                        if bytes >= WRITE_BYTES_MAX {
+                        if bytes >= WRITE_BYTES_MAX.get() {
                             return;
                         }
                         if let Some(starts) = first.starts {
@@ -210,21 +213,14 @@ impl OpenLog {
         }
         let bytes = self.writer.write(&self.core, &self.next.frames, buffers)?;
         metrics::counter!("qute_storage_written_bytes_total").increment(bytes);
-        if self.core.durability == Durability::Memory {
-            let end = self.writer.end.index;
-            self.core.stable_end.store(end, Ordering::Release);
-        }
         self.written_bytes += bytes;
         self.next.frames.clear();
         self.written.append(&mut self.next.done);
         Ok(())
     }
 
-    /// Whether somebody waits for the sync of what is written. S5: a vote follows the data,
-    /// whatever the durability.
     pub fn needs_sync(&self) -> bool {
-        let is_waited_for = self.core.durability == Durability::Disk || !self.marks.is_empty();
-        self.writer.has_unsynced && is_waited_for
+        self.writer.has_unsynced && self.core.check().is_ok()
     }
 
     /// Everything written is synced.
@@ -245,7 +241,7 @@ impl OpenLog {
         synced_to(&self.core, self.writer.end.index);
     }
 
-    /// Answers the appends that are as durable as they have to be.
+    /// Answers the appends that are synced.
     pub fn answer_written(&mut self) {
         self.core
             .unsynced
@@ -277,6 +273,7 @@ impl OpenLog {
             self.core.fail(error.to_string());
         } else if !self.is_closing {
             if self.pause.is_none() {
+                qute_env::reached("log.paused");
                 self.core.set_paused(Some(error.to_string()));
             }
             self.pause = Some(Pause::after(self.pause));
@@ -323,7 +320,6 @@ impl OpenLog {
 
 fn synced_to(core: &LogCore, end_index: u64) {
     core.synced_end.store(end_index, Ordering::Release);
-    core.stable_end.store(end_index, Ordering::Release);
 }
 
 fn run_exclusive_op(
@@ -345,6 +341,7 @@ fn run_exclusive_op(
             writer.flush_batch += 1;
             // S3: what is truncated is void before it is written over.
             shared.write_meta(meta, &[MetaRecord::Truncated(core.key, mark)])?;
+            qute_env::reached("log.truncation");
             writer.truncate(core, to)?;
         }
         ExclusiveOp::Reset {
@@ -361,6 +358,7 @@ fn run_exclusive_op(
                 mark.position.index,
                 checkpoint,
             )?;
+            qute_env::reached("log.reset");
             writer.restart(core, plan)?;
             shared.write_meta(meta, &[MetaRecord::ResetDone(core.key)])?;
         }

@@ -1,11 +1,10 @@
 //! What the flusher is asked to do, in the order in which it was asked.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::time::Instant;
 
 use bytes::Bytes;
-use parking_lot::{Condvar, Mutex};
+use parking_lot::Mutex;
 
 use super::writer::{PendingFrame, Truncation, Writer};
 use crate::error::Error;
@@ -13,6 +12,7 @@ use crate::log_core::LogCore;
 use crate::meta_record::{MetaRecord, ResetMark};
 use crate::state::Plan;
 use crate::types::{LogPosition, ReplicaKey};
+use crate::worker::Wakeup;
 
 /// Called once, on the flusher's thread: must be quick.
 pub(crate) type Done = Box<dyn FnOnce(Result<(), Error>) + Send>;
@@ -60,7 +60,7 @@ impl LogOp {
 }
 
 pub(crate) enum ExclusiveOp {
-    /// Syncs, whatever the durability.
+    /// Syncs the segment itself, whatever the journal has.
     Sync,
     Truncate(Truncation),
     Reset {
@@ -73,13 +73,13 @@ pub(crate) enum ExclusiveOp {
 #[derive(Default)]
 pub(crate) struct Queue {
     inner: Mutex<Inner>,
-    wake: Condvar,
+    pub wakeup: Arc<Wakeup>,
 }
 
 #[derive(Default)]
 struct Inner {
     ops: Vec<Op>,
-    commits: HashMap<ReplicaKey, LogPosition>,
+    commits: BTreeMap<ReplicaKey, LogPosition>,
     is_closed: bool,
 }
 
@@ -93,7 +93,7 @@ impl Queue {
         let is_first = inner.ops.len() == 1;
         drop(inner);
         if is_first {
-            self.wake.notify_one();
+            self.wakeup.notify();
         }
         Ok(())
     }
@@ -116,7 +116,7 @@ impl Queue {
         let is_first = inner.commits.insert(key, position).is_none() && inner.commits.len() == 1;
         drop(inner);
         if is_first {
-            self.wake.notify_one();
+            self.wakeup.notify();
         }
     }
 
@@ -131,23 +131,16 @@ impl Queue {
     /// Refuses everything from now on. What is queued is still done.
     pub(crate) fn close(&self) {
         self.inner.lock().is_closed = true;
-        self.wake.notify_one();
+        self.wakeup.notify();
     }
 
-    /// Takes all operations, and says whether the queue is closed. Waits for the first one, but not
-    /// past `until`, which is given whether there are commit marks.
-    pub(super) fn take(&self, until: impl Fn(bool) -> Option<Instant>) -> (Vec<Op>, bool) {
+    pub(super) fn has_commits(&self) -> bool {
+        !self.inner.lock().commits.is_empty()
+    }
+
+    /// Takes all operations, and says whether the queue is closed.
+    pub(super) fn take(&self) -> (Vec<Op>, bool) {
         let mut inner = self.inner.lock();
-        while inner.ops.is_empty() && !inner.is_closed {
-            match until(!inner.commits.is_empty()) {
-                Some(until) => {
-                    if self.wake.wait_until(&mut inner, until).timed_out() {
-                        break;
-                    }
-                }
-                None => self.wake.wait(&mut inner),
-            }
-        }
         (std::mem::take(&mut inner.ops), inner.is_closed)
     }
 

@@ -1,5 +1,11 @@
 //! A few threads that sync files while the flusher writes others: a device takes several syncs side by side.
 
+#![expect(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "a simulation has no threads here: the caller syncs every file"
+)]
+
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
@@ -41,6 +47,7 @@ impl SyncPool {
             done: Condvar::new(),
         });
         let threads = (1..threads)
+            .filter(|_| !qute_env::simulation::is_active())
             .filter_map(|number| {
                 let inner = Arc::clone(&inner);
                 std::thread::Builder::new()

@@ -10,6 +10,8 @@ use std::io::IoSlice;
 use std::path::Path;
 use std::sync::Arc;
 
+use qute_env::random::random;
+
 use super::write_buffers::WriteBuffers;
 use crate::entry::{EntryKind, LogEntry};
 use crate::error::{At as _, Error};
@@ -207,7 +209,7 @@ impl Writer {
             replica: core.key.replica.0,
             base_index: plan.base_index,
             base_offset: plan.base_offset,
-            nonce: rand::random(),
+            nonce: random(),
             flush_batch_min: self.flush_batch,
             prev_term: plan.prev_term,
             prev_time_ms: plan.prev_time_ms,
@@ -369,6 +371,7 @@ pub(crate) fn create_segment(
     );
     let blocks_end = match is_reused {
         true => {
+            qute_env::reached("log.segment_reuse");
             metrics::counter!("qute_storage_segments_reused_total").increment(1);
             file.len().at("measure", &segment.path)?
         }

@@ -17,11 +17,14 @@
 //! An index is a hint: one that is absent, damaged or does not match its segment and the header of
 //! the segment after it is rebuilt by reading the segment.
 
+use qute_env::Threshold;
+
 use super::codec::{Put, Reader, usize_of};
 use super::frame::{FrameHeader, position_after};
 use super::header::{FIRST_FRAME, SegmentHeader};
 
-const INTERVAL_BYTES: u32 = 16 << 10;
+const INTERVAL_BYTES: Threshold<u32> =
+    Threshold::new("log.index_interval_bytes", 16 << 10, &[256, 2 << 10]);
 const MAGIC: [u8; 8] = *b"QUTEIDX1";
 const VERSION: u32 = 1;
 /// Bytes before the terms.
@@ -139,7 +142,7 @@ impl SparseIndex {
         if self
             .entries
             .last()
-            .is_none_or(|last| pos.saturating_sub(last.pos) >= INTERVAL_BYTES)
+            .is_none_or(|last| pos.saturating_sub(last.pos) >= INTERVAL_BYTES.get())
         {
             self.entries.push(IndexEntry {
                 index: entry.index,

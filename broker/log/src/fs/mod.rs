@@ -173,7 +173,7 @@ pub trait Fs: Send + Sync + 'static {
 fn append_noise(file: &(impl File + ?Sized), len: u64) -> io::Result<()> {
     let from = file.len()?;
     let mut noise = vec![0; crate::format::codec::usize_of(len.saturating_sub(from))];
-    rand::fill(noise.as_mut_slice());
+    qute_env::random::fill(noise.as_mut_slice());
     file.write_all_at(&mut [IoSlice::new(&noise)], from)
 }
 

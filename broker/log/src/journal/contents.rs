@@ -12,15 +12,13 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use super::format::{
-    ALIGN, FILE_BYTES, FILE_HEADER, FileHeader, JournaledFrames, NAMES, RECORD_BYTES_MAX,
-    RECORD_HEADER, Record, record_crc,
+    ALIGN, FILE_BYTES, FILE_HEADER, FileHeader, JournaledFrames, NAMES, RECORD_HEADER, Record,
+    record_crc, record_len_max,
 };
 use crate::error::{At as _, Error};
 use crate::format::codec::{Reader, usize_of};
 use crate::fs::{Fs, UnreadablePages, is_unreadable};
 
-/// No record is longer, with the headers of its pieces.
-const RECORD_LEN_MAX: u64 = RECORD_BYTES_MAX + FILE_BYTES / 32;
 /// Sequences begin at 1 with each start.
 const SEQUENCES: Range<u64> = 1..1 << 48;
 
@@ -130,7 +128,7 @@ impl Contents {
 impl LoadedFile {
     fn load(fs: &dyn Fs, path: &Path) -> io::Result<Self> {
         let file = fs.open(path)?;
-        let mut bytes = vec![0; usize_of(file.len()?.min(FILE_BYTES))];
+        let mut bytes = vec![0; usize_of(file.len()?.min(FILE_BYTES.get()))];
         let mut unreadable = UnreadablePages::default();
         let read = unreadable.read_around(file.as_ref(), &mut bytes, 0)?;
         bytes.truncate(read);
@@ -146,7 +144,7 @@ impl LoadedFile {
 
     /// Whether a power cut before the first fsync of a new file can leave this.
     fn may_be_unsynced(&self) -> bool {
-        self.bytes.len() as u64 <= RECORD_LEN_MAX
+        self.bytes.len() as u64 <= record_len_max()
             && self.bytes.iter().take(FILE_HEADER).all(|byte| *byte == 0)
             && !self.unreadable.touch(0..FILE_HEADER as u64)
     }
@@ -155,10 +153,10 @@ impl LoadedFile {
     /// when the other one is full and the segments are synced, so nothing is lost.
     fn is_torn_by_reuse(&self, found: &FileItems<'_>, newer_end: usize) -> bool {
         self.header.is_some_and(|it| !it.is_emptied_before_reuse())
-            && newer_end as u64 + RECORD_LEN_MAX > FILE_BYTES
+            && newer_end as u64 + record_len_max() > FILE_BYTES.get()
             && found
                 .last_break
-                .is_some_and(|pos| (pos as u64) < RECORD_LEN_MAX)
+                .is_some_and(|pos| (pos as u64) < record_len_max())
     }
 
     /// The first whole record at or behind `from` with one of these sequences, and its position.
@@ -181,7 +179,8 @@ impl LoadedFile {
             ..FileItems::default()
         };
         let mut sequence = self.sequence;
-        while let Some((pos, record)) = self.next_record(found.end, sequence..sequence + FILE_BYTES)
+        while let Some((pos, record)) =
+            self.next_record(found.end, sequence..sequence + FILE_BYTES.get())
         {
             if record.sequence > sequence {
                 let body = self.bytes.get(found.end + RECORD_HEADER..pos);

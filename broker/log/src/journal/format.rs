@@ -11,6 +11,9 @@
 //! piece:     replica (28 bytes); base index u64, nonce u64 of its segment; flush batch u64; position u32; length u32; bytes
 //! ```
 
+use qute_env::Threshold;
+use qute_env::random::random;
+
 use crate::format::codec::{Put, Reader, usize_of};
 use crate::format::frame::{FRAME_HEADER, FrameHeader};
 use crate::meta_record;
@@ -21,14 +24,28 @@ const MAGIC: [u8; 8] = *b"QUTEJRNL";
 const VERSION: u32 = 1;
 pub(super) const FILE_HEADER: usize = 32;
 pub(super) const RECORD_HEADER: usize = 16;
+const PIECE_HEADER: usize = 60;
 pub(super) const ALIGN: usize = 8;
 /// Of each of the two files. Tests go from one to the other all the time.
-pub(super) const FILE_BYTES: u64 = if cfg!(test) { 100 << 10 } else { 32 << 20 };
-/// Bytes of frames in one record.
-pub(super) const RECORD_BYTES_MAX: u64 = FILE_BYTES / 4;
+pub(super) const FILE_BYTES: Threshold<u64> = Threshold::new(
+    "log.journal_file_bytes",
+    if cfg!(test) { 100 << 10 } else { 32 << 20 },
+    &[8 << 10, 64 << 10],
+);
 /// The upper half of the nonce if the writer empties files before it reuses them. It is no new version, because earlier
 /// releases would skip the file.
 const EMPTIES_FILES: u64 = u32::from_le_bytes(*b"EMPT") as u64;
+
+/// No record is longer, even with the header of its file.
+pub(super) fn record_len_max() -> u64 {
+    FILE_BYTES.get() / 4 + FILE_BYTES.get() / 32
+}
+
+/// Whether one record can hold so many pieces with so many bytes of frames.
+pub(super) fn fits_record(pieces: usize, bytes: u64) -> bool {
+    let headers = FILE_HEADER + RECORD_HEADER + pieces * PIECE_HEADER + ALIGN;
+    bytes <= FILE_BYTES.get() / 4 && bytes + headers as u64 <= record_len_max()
+}
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct FileHeader {
@@ -41,7 +58,7 @@ impl FileHeader {
     pub const EMPTY: u64 = 0;
 
     pub fn new(sequence: u64) -> Self {
-        let nonce = EMPTIES_FILES << 32 | u64::from(rand::random::<u32>());
+        let nonce = EMPTIES_FILES << 32 | u64::from(random::<u32>());
         Self { sequence, nonce }
     }
 

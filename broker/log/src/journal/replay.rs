@@ -11,10 +11,12 @@
 //!
 //! If the journal has to stay, the meta log notes for which replicas. Its gaps say nothing about logs that have gone on since.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+
+use qute_env::collections::HashMap;
 
 use super::contents::{Contents, JournalItem};
 use super::format::JournaledFrames;
@@ -192,6 +194,7 @@ impl<'a> SortedPieces<'a> {
         };
         let pieces = self.whole.get(&segment.header.nonce).into_iter().flatten();
         for piece in pieces.filter(|piece| !is_truncated(piece)) {
+            qute_env::reached("log.journal_replay");
             segment.write(piece)?;
         }
         let has_last = last.is_none_or(|last| !segment.lacks(last));

@@ -42,8 +42,8 @@ impl Log {
 
     /// Appends entries that follow the last one. New ones get their base offset, time and checksum
     /// here; those of a leader are compared with this log (see [`LogEntry::checksum`]). They are
-    /// readable when this returns; `done` is called once, on the flusher's thread, when they are as
-    /// durable as the log's durability says. Callbacks of one log come in the order of the appends.
+    /// readable when this returns; `done` is called once, on the flusher's thread, when they are
+    /// synced. Callbacks of one log come in the order of the appends.
     /// Does not block on files.
     ///
     /// # Errors
@@ -120,7 +120,7 @@ impl Log {
         self.core.state.lock().roll_asked = true;
     }
 
-    /// Waits until everything appended before is synced, whatever the durability.
+    /// Waits until everything appended before is synced.
     ///
     /// # Errors
     /// When the log has failed.

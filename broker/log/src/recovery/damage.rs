@@ -8,6 +8,8 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 
+use qute_env::random::random;
+
 use super::scan::{self, Frames, Salvage};
 use super::{list, unreadable};
 use crate::error::{At as _, Error};
@@ -192,7 +194,7 @@ fn rebuilt_header(
         replica: key.replica.0,
         base_index: base,
         base_offset: first_offset.or(base_offset)?,
-        nonce: nonce.unwrap_or_else(rand::random),
+        nonce: nonce.unwrap_or_else(random),
         flush_batch_min: flush_batch,
         prev_term: before.map_or(0, |before| before.term),
         prev_time_ms: 0,

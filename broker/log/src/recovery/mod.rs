@@ -21,6 +21,8 @@ use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use qute_env::random::random;
+
 use crate::checkpoint;
 use crate::error::{At as _, Error};
 use crate::flusher::{Writer, create_segment};
@@ -309,6 +311,7 @@ fn sealed(
         );
         return Err(damaged(key, reason));
     }
+    qute_env::reached("log.index_rebuilt");
     let path = index_path(&segment.path);
     if let Err(error) = write_atomically(
         fs,
@@ -347,6 +350,9 @@ fn open_active(
     }
     if scanned.is_unreadable {
         return Err(unreadable(key, &active.path, scanned.end.pos));
+    }
+    if scanned.has_torn_tail {
+        qute_env::reached("log.torn_tail");
     }
     // S4: if the last run's last sync failed, its pages may be in the cache and not on disk, marked
     // clean. Earlier flush batches were synced; the last one is written again before it counts. Where the journal was synced in place of
@@ -459,7 +465,7 @@ fn finish_reset(
         replica: key.replica.0,
         base_index: reset.position.index + 1,
         base_offset: reset.base_offset,
-        nonce: rand::random(),
+        nonce: random(),
         flush_batch_min: flush_batch + 1,
         prev_term: reset.position.term,
         prev_time_ms: reset.time_ms,

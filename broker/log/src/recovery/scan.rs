@@ -15,6 +15,8 @@ const CHUNK: usize = 1 << 20;
 struct Window<'a> {
     file: &'a dyn File,
     len: u64,
+    /// Bytes that are read at once.
+    chunk: usize,
     buf: Vec<u8>,
     at: u64,
     unreadable: UnreadablePages,
@@ -25,6 +27,7 @@ impl<'a> Window<'a> {
         Ok(Self {
             file,
             len: file.len()?,
+            chunk: CHUNK,
             buf: Vec::new(),
             at: 0,
             unreadable: UnreadablePages::default(),
@@ -36,8 +39,12 @@ impl<'a> Window<'a> {
         let need = need.min(usize_of(self.len.saturating_sub(pos)));
         let inside = pos >= self.at && pos + need as u64 <= self.at + self.buf.len() as u64;
         if !inside {
-            let want = need.max(CHUNK).min(usize_of(self.len.saturating_sub(pos)));
-            self.buf.resize(want, 0);
+            let want = need
+                .max(self.chunk)
+                .min(usize_of(self.len.saturating_sub(pos)));
+            if self.buf.len() != want {
+                self.buf = vec![0; want];
+            }
             let read = self.unreadable.read_around(self.file, &mut self.buf, pos)?;
             self.buf.truncate(read);
             self.at = pos;
@@ -46,10 +53,15 @@ impl<'a> Window<'a> {
         Ok(self.buf.get(from..).unwrap_or_default())
     }
 
+    /// The header at `pos` when it is placed in this file.
+    fn header(&mut self, pos: u64, nonce: u64) -> io::Result<Option<FrameHeader>> {
+        let frame = FrameHeader::decode(self.bytes(pos, FRAME_HEADER)?);
+        Ok(frame.filter(|frame| frame.is_placed(nonce)))
+    }
+
     /// The frame at `pos` when it is whole and placed in this file.
     fn frame(&mut self, pos: u64, nonce: u64) -> io::Result<Option<FrameHeader>> {
-        let frame = FrameHeader::decode(self.bytes(pos, FRAME_HEADER)?);
-        match frame.filter(|frame| frame.is_placed(nonce)) {
+        match self.header(pos, nonce)? {
             Some(frame) => self.whole(pos, frame),
             None => Ok(None),
         }
@@ -68,8 +80,7 @@ impl<'a> Window<'a> {
 
     /// Whether an unreadable page may hide a whole frame at `pos`.
     fn hides_frame(&mut self, pos: u64, nonce: u64) -> io::Result<bool> {
-        let frame = FrameHeader::decode(self.bytes(pos, FRAME_HEADER)?);
-        let frame = frame.filter(|frame| frame.is_placed(nonce));
+        let frame = self.header(pos, nonce)?;
         let len = frame.map_or(FRAME_HEADER as u64, |frame| frame.stored_len());
         self.bytes(pos, usize_of(len))?;
         Ok(self.unreadable.touch(pos..pos + len))
@@ -142,6 +153,8 @@ pub(crate) struct Scan {
     pub evidence: Option<Evidence>,
     /// It ended at an unreadable page, which is no torn tail.
     pub is_unreadable: bool,
+    /// It ended at a frame whose header is there and whose payload is not.
+    pub has_torn_tail: bool,
 }
 
 /// Proof that the bytes before it were synced.
@@ -169,19 +182,17 @@ pub(crate) fn scan(
         flush_batch_max: header.flush_batch_min,
         evidence: None,
         is_unreadable: false,
+        has_torn_tail: false,
     };
     while index_end.is_none_or(|index_end| found.end.index < index_end) {
         let Some(frame) = window.frame(u64::from(found.end.pos), header.nonce)? else {
             found.is_unreadable = window.hides_frame(u64::from(found.end.pos), header.nonce)?;
+            found.has_torn_tail = window
+                .header(u64::from(found.end.pos), header.nonce)?
+                .is_some();
             break;
         };
-        let follows = frame.prev_link == found.end.link
-            && frame.entry.index == found.end.index
-            && frame.entry.base_offset == found.end.offset
-            && frame.flush_batch >= found.end.flush_batch
-            && frame.flush_batch_start <= found.end.pos
-            && !is_void(frame.entry.index, frame.flush_batch);
-        if !follows {
+        if !follows(&frame, &found.end) || is_void(frame.entry.index, frame.flush_batch) {
             break;
         }
         found.index.note(&frame, found.end.pos);
@@ -193,6 +204,33 @@ pub(crate) fn scan(
         look_behind(&mut window, header.nonce, is_void, &mut found)?;
     }
     Ok(found)
+}
+
+fn follows(frame: &FrameHeader, end: &SegmentEnd) -> bool {
+    frame.prev_link == end.link
+        && frame.entry.index == end.index
+        && frame.entry.base_offset == end.offset
+        && frame.flush_batch >= end.flush_batch
+        && frame.flush_batch_start <= end.pos
+}
+
+/// Moves `end` over the good frames that begin before the position `until`. Returns false if it meets anything else.
+pub(crate) fn verify(
+    file: &dyn File,
+    nonce: u64,
+    end: &mut SegmentEnd,
+    until: u32,
+) -> io::Result<bool> {
+    let mut window = Window::new(file)?;
+    // What is read beyond `until` is read again by the next call.
+    window.chunk = CHUNK / 8;
+    while end.pos < until {
+        match window.frame(u64::from(end.pos), nonce)? {
+            Some(frame) if follows(&frame, end) => *end = end.after(&frame),
+            _ => return Ok(false),
+        }
+    }
+    Ok(true)
 }
 
 /// S2: looks at every aligned position behind the end for a whole frame of a later flush batch.

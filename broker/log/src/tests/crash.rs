@@ -347,18 +347,14 @@ fn check(
     );
 }
 
-/// Memory durability promises nothing but order: what is found is a prefix, votes come after their
+/// Appends that are not acknowledged promise nothing but order: what is found is a prefix, votes come after their
 /// data (S5), sealed segments are whole (S2), and it is never called damage.
 #[test]
-fn memory_log_after_power_cut_is_a_prefix() {
+fn unacknowledged_log_after_power_cut_is_a_prefix() {
     for seed in 0..60 {
         let fs = SimFs::new(seed);
         let store = open(&fs);
-        let memory = LogConfig {
-            durability: Durability::Memory,
-            ..small()
-        };
-        let log = store.create_log(key(1), memory).unwrap();
+        let log = store.create_log(key(1), small()).unwrap();
         let vote = VoteRecord {
             term: 1,
             voted_for: None,
@@ -366,7 +362,7 @@ fn memory_log_after_power_cut_is_a_prefix() {
         };
         let (mut voted_at, votes_from) = (0, seed % 20);
         for index in 0..40 {
-            append(&log, vec![batch(1, index, vec![1; 300])]).unwrap();
+            begin(&log, vec![batch(1, index, vec![1; 300])]).unwrap();
             if index % 20 == votes_from {
                 block_on(log.save_vote(VoteRecord {
                     term: index,
@@ -378,7 +374,7 @@ fn memory_log_after_power_cut_is_a_prefix() {
         }
         let crashed = fs.crash();
         let store = open(&crashed);
-        let log = store.open_log(key(1), memory).unwrap();
+        let log = store.open_log(key(1), small()).unwrap();
         assert!(log.next_index() >= voted_at, "seed {seed}");
         assert_eq!(log.vote().unwrap().term + 1, voted_at);
         assert_eq!(content(&log).len() as u64, log.next_index());

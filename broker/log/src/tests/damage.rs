@@ -348,16 +348,13 @@ fn copy_disk(from: &SimFs, to: &SimFs) {
 }
 
 #[test]
-fn s9_memory_durability_completes_without_sync_and_syncs_before_a_vote() {
+fn s5_appends_are_synced_before_a_vote() {
     let fs = SimFs::new(1);
     let store = open(&fs);
-    let memory = LogConfig {
-        durability: Durability::Memory,
-        ..one_segment()
-    };
-    let log = store.create_log(key(1), memory).unwrap();
-    let before = fs.written().1;
-    fill(&log, 1, 5, 10);
+    let log = store.create_log(key(1), one_segment()).unwrap();
+    for index in 0..5 {
+        begin(&log, vec![batch(1, index, vec![1; 10])]).unwrap();
+    }
     block_on(log.save_vote(VoteRecord {
         term: 1,
         voted_for: None,
@@ -365,12 +362,8 @@ fn s9_memory_durability_completes_without_sync_and_syncs_before_a_vote() {
     }))
     .unwrap();
     assert_eq!(log.synced_index(), Some(4), "S5");
-    assert!(
-        fs.written().1 <= before + 4,
-        "five appends, at most a lazy sync, one for the vote, one meta"
-    );
     let crashed = fs.crash();
-    let log = reopen(&crashed, memory).unwrap();
+    let log = reopen(&crashed, one_segment()).unwrap();
     assert_eq!(log.next_index(), 5);
     assert!(log.vote().is_some());
 }

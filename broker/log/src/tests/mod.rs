@@ -14,6 +14,8 @@ mod full_disk;
 mod journal;
 mod journal_damage;
 mod repair;
+mod sim_fs;
+mod simulated;
 mod unreadable;
 
 use std::path::{Path, PathBuf};
