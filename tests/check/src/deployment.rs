@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use qute_log::fs::Fs;
 use qute_proto::ids::BrokerId;
+use tokio::sync::broadcast;
 
 /// A machine with one broker.
 #[derive(Clone, Debug)]
@@ -54,6 +55,7 @@ pub enum FileOperation {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// SIGKILL, after so many more changes of files, and at the latest when it is healed. The page cache stays.
+    /// If the broker does not run, the changes of its next start count.
     Kill { machine: usize, after_changes: u64 },
     /// As `Kill`, but unsynced pages are lost, torn or reordered, and no connection is closed.
     PowerCut { machine: usize, after_changes: u64 },
@@ -87,7 +89,7 @@ pub enum Fault {
     FlippedBit { machine: usize },
     /// A page of a stored file gives EIO until it is written. Healing does not undo it.
     BadSector { machine: usize },
-    /// The time of day steps. Healing steps it back.
+    /// The time of day steps. Steps add up, and healing steps it back.
     ClockStep { machine: usize, by_ms: i64 },
 }
 
@@ -113,7 +115,8 @@ pub trait Deployment: Send + Sync + 'static {
     /// Gives a machine whose broker does not run an empty disk.
     fn replace_disk(&self, machine: usize) -> BoxFuture<'_, anyhow::Result<()>>;
 
-    /// `qute-broker recover --unsafe --execute` on a machine whose broker does not run.
+    /// `qute-broker recover --unsafe --execute` on a machine whose broker does not run. `--survivors` is the
+    /// number of machines less the lost ones.
     fn force_recovery(
         &self,
         machine: usize,
@@ -133,4 +136,9 @@ pub trait Deployment: Send + Sync + 'static {
 
     /// Runs `main` as a program of its own. It has to make its own client, and all its tasks end with it.
     fn spawn_client(&self, name: &str, main: BoxFuture<'static, ()>) -> Box<dyn Program>;
+
+    /// The machine and the name of each `qute_env::reached` in a broker from now on, if the deployment sees them.
+    fn rare_paths(&self) -> Option<broadcast::Receiver<(usize, &'static str)>> {
+        None
+    }
 }
