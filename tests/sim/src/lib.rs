@@ -1,1 +1,17 @@
-//! Whole clusters in a deterministic simulation.
+//! Whole clusters in a deterministic simulation: the broker and the client as they are shipped, on one thread,
+//! with a clock that jumps to the next timer. See `docs/RELIABILITY.md`.
+//!
+//! | module | holds |
+//! | --- | --- |
+//! | [`world`] | scheduler, hosts, processes and the network; knows nothing of brokers |
+//! | [`cluster`] | brokers on simulated machines, and their faults |
+//! | [`scale`] | what the loss of a rack costs in a large cluster |
+//! | [`scenario()`] | a written test in the simulation |
+
+pub mod cluster;
+pub mod scale;
+mod scenario;
+pub mod world;
+
+pub use cluster::Cluster;
+pub use scenario::{scenario, scenario_with, until};

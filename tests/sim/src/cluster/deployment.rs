@@ -1,0 +1,109 @@
+//! The simulated cluster, as the work, the operator and the checkers see it.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::Result;
+use futures::future::BoxFuture;
+use qute_broker::RecoveryPlan;
+use qute_check::deployment::{Deployment, Fault, Machine, Program, Status};
+use qute_log::fs::Fs;
+use qute_proto::ids::BrokerId;
+use tokio::sync::broadcast;
+
+use super::{Cluster, DATA_DIR};
+use crate::world::Process;
+
+struct ClientProcess(Arc<Process>);
+
+impl Program for ClientProcess {
+    fn kill(&self) {
+        self.0.kill();
+    }
+
+    fn set_frozen(&self, is_frozen: bool) -> bool {
+        self.0.set_frozen(is_frozen);
+        true
+    }
+}
+
+impl Deployment for Cluster {
+    fn machines(&self) -> Vec<Machine> {
+        let describe = |machine: &super::Machine| Machine {
+            name: machine.name.clone(),
+            address: machine.address.clone(),
+            rack: machine.rack.clone(),
+        };
+        self.machines.iter().map(describe).collect()
+    }
+
+    fn start(&self, machine: usize) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            if self.machines[machine].process().is_none() {
+                self.machines[machine].start()?;
+                self.update_machine(machine);
+            }
+            Ok(())
+        })
+    }
+
+    fn stop(&self, machine: usize) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            self.machines[machine].stop().await;
+            Ok(())
+        })
+    }
+
+    fn replace_disk(&self, machine: usize) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            self.machines[machine].replace_disk();
+            Ok(())
+        })
+    }
+
+    fn force_recovery(&self, machine: usize, lost: Vec<BrokerId>) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let lost: Vec<_> = lost.iter().map(ToString::to_string).collect();
+            let disk = Arc::new(self.machines[machine].disk());
+            let plan = RecoveryPlan::new_on(disk, Path::new(DATA_DIR), &lost)?;
+            let survivors = self.machines.len() - lost.len();
+            Ok(plan.with_survivor_count(survivors.try_into()?).execute()?)
+        })
+    }
+
+    fn status(&self, machine: usize) -> BoxFuture<'_, Status> {
+        Box::pin(async move { self.machines[machine].status() })
+    }
+
+    fn disk(&self, machine: usize) -> (Arc<dyn Fs>, PathBuf) {
+        (Arc::new(self.machines[machine].disk()), DATA_DIR.into())
+    }
+
+    fn inject<'a>(&'a self, fault: &'a Fault) -> BoxFuture<'a, Result<bool>> {
+        Box::pin(async move {
+            Self::inject(self, fault);
+            Ok(true)
+        })
+    }
+
+    fn heal<'a>(&'a self, fault: &'a Fault) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            Self::heal(self, fault);
+            Ok(())
+        })
+    }
+
+    fn rare_paths(&self) -> Option<broadcast::Receiver<(usize, &'static str)>> {
+        Some(self.rare_paths.subscribe())
+    }
+
+    fn spawn_client(&self, name: &str, main: BoxFuture<'static, ()>) -> Box<dyn Program> {
+        let process = self.program(name);
+        let exiting = Arc::clone(&process);
+        process.spawn(async move {
+            main.await;
+            exiting.kill();
+        });
+        Box::new(ClientProcess(process))
+    }
+}

@@ -1,0 +1,199 @@
+//! What each fault does to the simulated network, disks and clocks.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+use qute_check::deployment::{Fault, FileOperation, Node};
+use qute_env::random::rng;
+use qute_log::fs::{self, FaultOp, Fs as _, SimFs};
+use rand::RngExt as _;
+use rand::seq::IndexedRandom as _;
+
+use super::Cluster;
+use super::machine::{Crash, DISK_BYTES};
+use crate::world::net::BadLink;
+
+impl Cluster {
+    /// Begins a fault.
+    pub fn inject(&self, fault: &Fault) {
+        self.faults.lock().push(fault.clone());
+        match *fault {
+            Fault::Kill {
+                machine,
+                after_changes: 0,
+            } => self.machines[machine].kill(),
+            Fault::PowerCut {
+                machine,
+                after_changes: 0,
+            } => self.machines[machine].cut_power(),
+            Fault::Kill {
+                machine,
+                after_changes,
+            } => self.machines[machine].crash_after(after_changes, Crash::Kill),
+            Fault::PowerCut {
+                machine,
+                after_changes,
+            } => self.machines[machine].crash_after(after_changes, Crash::PowerCut),
+            Fault::Reset { node } => self.world.network.reset(self.ip(node)),
+            Fault::ClockStep { machine, by_ms } => self.machines[machine].host.step_clock(by_ms),
+            Fault::FlippedBit { machine } => flip_bit(&self.machines[machine].disk()),
+            Fault::BadSector { machine } => break_sector(&self.machines[machine].disk()),
+            Fault::FullDisk {
+                machine,
+                free_bytes,
+            } => {
+                let disk = self.machines[machine].disk();
+                disk.set_capacity(disk.used_bytes() + free_bytes);
+            }
+            Fault::Cut { .. } | Fault::BadLink { .. } => self.update_network(),
+            Fault::Freeze { machine }
+            | Fault::SlowDisk { machine, .. }
+            | Fault::Eio { machine, .. } => self.update_machine(machine),
+        }
+    }
+
+    /// Ends a fault, if it was injected.
+    pub fn heal(&self, fault: &Fault) {
+        let Some(at) = self.faults.lock().iter().position(|active| active == fault) else {
+            return;
+        };
+        self.faults.lock().remove(at);
+        match *fault {
+            Fault::Kill { machine, .. } | Fault::PowerCut { machine, .. } => {
+                self.machines[machine].crash_now_if_armed();
+                self.machines[machine].power_on();
+            }
+            Fault::Reset { .. } | Fault::FlippedBit { .. } | Fault::BadSector { .. } => {}
+            Fault::ClockStep { machine, by_ms } => self.machines[machine].host.step_clock(-by_ms),
+            Fault::FullDisk { machine, .. } => {
+                self.machines[machine].disk().set_capacity(DISK_BYTES)
+            }
+            Fault::Cut { .. } | Fault::BadLink { .. } => self.update_network(),
+            Fault::Freeze { machine }
+            | Fault::SlowDisk { machine, .. }
+            | Fault::Eio { machine, .. } => self.update_machine(machine),
+        }
+    }
+
+    /// Ends all faults.
+    pub fn heal_all(&self) {
+        let faults = self.faults.lock().clone();
+        faults.iter().for_each(|fault| self.heal(fault));
+    }
+
+    fn ip(&self, node: Node) -> IpAddr {
+        match node {
+            Node::Broker(machine) => self.machines[machine].host.ip,
+            Node::Clients => self.clients.ip,
+        }
+    }
+
+    fn update_network(&self) {
+        let (mut cuts, mut bad) = (BTreeSet::new(), Vec::new());
+        for fault in self.faults.lock().iter() {
+            match *fault {
+                Fault::Cut { ref from, ref to } => {
+                    let pairs = from
+                        .iter()
+                        .flat_map(|from| to.iter().map(move |to| (*from, *to)));
+                    cuts.extend(
+                        pairs
+                            .filter(|(from, to)| from != to)
+                            .map(|(from, to)| (self.ip(from), self.ip(to))),
+                    );
+                }
+                Fault::BadLink {
+                    node,
+                    loss_percent,
+                    delay_max,
+                } => bad.push(BadLink {
+                    host: self.ip(node),
+                    loss_percent,
+                    delay_max,
+                }),
+                _ => {}
+            }
+        }
+        self.world.network.set_faults(cuts, bad);
+    }
+
+    /// Applies the lasting faults of a machine, also to a new process.
+    pub(super) fn update_machine(&self, number: usize) {
+        let (mut is_frozen, mut latency) = (false, None);
+        let disk = self.machines[number].disk();
+        disk.clear_faults();
+        for fault in self.faults.lock().iter() {
+            match *fault {
+                Fault::Freeze { machine } if machine == number => is_frozen = true,
+                Fault::SlowDisk {
+                    machine,
+                    latency_max,
+                } if machine == number => latency = latency.max(Some(latency_max)),
+                Fault::Eio {
+                    machine,
+                    operation,
+                    skip,
+                    times,
+                } if machine == number => {
+                    for &op in operations(operation) {
+                        disk.inject(fs::Fault {
+                            op,
+                            path_contains: String::new(),
+                            skip,
+                            times,
+                            errno: libc::EIO,
+                        });
+                    }
+                }
+                _ => {}
+            }
+        }
+        self.machines[number].set_frozen(is_frozen);
+        self.machines[number].host.set_slow_disk(latency);
+    }
+}
+
+fn operations(operation: FileOperation) -> &'static [FaultOp] {
+    match operation {
+        FileOperation::Read => &[FaultOp::Read],
+        FileOperation::Write => &[FaultOp::Write],
+        FileOperation::Fsync => &[FaultOp::Sync],
+        FileOperation::Directory => &[
+            FaultOp::Create,
+            FaultOp::Rename,
+            FaultOp::Remove,
+            FaultOp::SyncDir,
+        ],
+    }
+}
+
+fn flip_bit(disk: &SimFs) {
+    if let Some((path, at)) = stored_byte(disk) {
+        let bit = 1 << rng().random_range(0..8);
+        let flipped = disk.damage(&path, |bytes| bytes[at] ^= bit);
+        tracing::info!(path = %path.display(), at, ?flipped, "a bit flips");
+    }
+}
+
+fn break_sector(disk: &SimFs) {
+    if let Some((path, at)) = stored_byte(disk) {
+        let broken = disk.break_page(&path, at as u64);
+        tracing::info!(path = %path.display(), at, ?broken, "a sector breaks");
+    }
+}
+
+/// A position in a random file, in front of its preallocated zeros. As on a real disk, most are in segments.
+fn stored_byte(disk: &SimFs) -> Option<(PathBuf, usize)> {
+    let weight = |(path, size): &(PathBuf, u64)| match path.extension() {
+        _ if *size == 0 => 0,
+        Some(extension) if extension == "log" => 8,
+        _ => 1,
+    };
+    let files = disk.file_sizes();
+    let (path, size) = files.choose_weighted(&mut rng(), weight).ok()?;
+    let mut bytes = vec![0; usize::try_from(*size).ok()?];
+    disk.open(path).ok()?.read_at(&mut bytes, 0).ok()?;
+    let last = bytes.iter().rposition(|byte| *byte != 0)?;
+    Some((path.clone(), rng().random_range(0..=last)))
+}

@@ -1,0 +1,121 @@
+//! Runs a world on a thread of its own, and fails it on a panic, a hang, or a task outside of every process.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::{Arc, Once};
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use tokio::runtime::{Builder, Handle};
+
+use super::logs::Logs;
+use super::task::PROGRESS;
+use super::{Host, Options, Process, World, system};
+
+/// Real time that one poll may take.
+const POLL_TIME_MAX: Duration = Duration::from_secs(60);
+/// Futures are large on the stack without optimization.
+const STACK_BYTES: usize = 64 << 20;
+
+/// How a world has ended.
+pub struct Outcome<T> {
+    /// What `main` has returned, or why the world was ended before.
+    pub result: Result<T, String>,
+    pub trace: u64,
+    pub elapsed: Duration,
+    /// How often each rare path was taken.
+    pub reached: BTreeMap<&'static str, u64>,
+}
+
+/// Runs `main` in a process of a new world. Its host is never cut off.
+///
+/// # Errors
+/// The world could not be set up, or its thread hangs.
+pub fn run<F>(
+    options: Options,
+    main: impl FnOnce(Arc<World>) -> F + Send + 'static,
+) -> Result<Outcome<F::Output>>
+where
+    F: Future<Output: Send> + 'static,
+{
+    fail_worlds_on_panics();
+    let logs = Logs::new(options.clone())?;
+    let (done, outcome) = mpsc::channel();
+    let simulate = move || {
+        let _logs = tracing::subscriber::set_default(logs);
+        system::take_over(options.seed);
+        let runtime = Builder::new_current_thread()
+            .enable_time()
+            .start_paused(true)
+            .build()?;
+        let outcome = runtime.block_on(supervise(Arc::new(World::new(options)), main));
+        // The destructors of a whole cluster would only cost time.
+        std::mem::forget(runtime);
+        Ok(outcome)
+    };
+    let thread = std::thread::Builder::new()
+        .name("world".into())
+        .stack_size(STACK_BYTES);
+    thread.spawn(move || done.send(simulate()).is_ok())?;
+    loop {
+        let progress = PROGRESS.load(Relaxed);
+        match outcome.recv_timeout(POLL_TIME_MAX) {
+            Ok(outcome) => return outcome,
+            Err(RecvTimeoutError::Disconnected) => bail!("the main task has panicked"),
+            Err(RecvTimeoutError::Timeout) if PROGRESS.load(Relaxed) == progress => {
+                bail!("a task blocks its thread: it has not yielded for {POLL_TIME_MAX:?}")
+            }
+            Err(RecvTimeoutError::Timeout) => {}
+        }
+    }
+}
+
+async fn supervise<F: Future>(
+    world: Arc<World>,
+    main: impl FnOnce(Arc<World>) -> F,
+) -> Outcome<F::Output> {
+    let process = Process::new(
+        &Host::new(&world, Ipv4Addr::new(127, 3, 0, 1).into()),
+        "main",
+    );
+    let main = process.enter(|| qute_env::task::bind(Box::pin(main(Arc::clone(&world)))));
+    let time_max = world.options.time_max;
+    let ended = world
+        .failed
+        .run_until_cancelled(tokio::time::timeout(time_max, main))
+        .await;
+    let spawned = Handle::current().metrics().num_alive_tasks();
+    if spawned > world.tasks_alive.load(Relaxed) {
+        world.fail("a task belongs to no process: it was not spawned by qute_env::task".into());
+    }
+    let result = match (world.failure.lock().take(), ended) {
+        (Some(failure), _) => Err(failure),
+        (None, Some(Ok(output))) => Ok(output),
+        (None, _) => Err(format!("the run has not ended after {time_max:?}")),
+    };
+    Outcome {
+        result,
+        trace: world.trace.load(Relaxed),
+        elapsed: world.elapsed(),
+        reached: world.reached.lock().clone(),
+    }
+}
+
+/// Tokio and the broker catch the panics of tasks, and a broker may even get over one.
+fn fail_worlds_on_panics() {
+    static HOOK: Once = Once::new();
+    HOOK.call_once(|| {
+        let print = std::panic::take_hook();
+        std::panic::set_hook(Box::new(move |panic| {
+            match Process::current() {
+                // A real process runs no code after it is killed.
+                Some(process) if !process.is_alive() => return,
+                Some(process) => process.world().fail(format!("{} {panic}", process.name)),
+                None => {}
+            }
+            print(panic);
+        }));
+    });
+}
