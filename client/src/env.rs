@@ -1,5 +1,5 @@
-//! What the client takes from its surroundings: clock, random numbers, sockets, and the runtime that its
-//! tasks run on. `clippy.toml` forbids other ways to them, so a simulated world needs changes here alone.
+//! What the client adds to `qute_env`: deadlines, the runtime that its tasks run on, and the time of day and the
+//! sockets of the feature `testing`.
 //!
 //! The clock is tokio's, which a test can stop. Tokio's timers follow it and are used directly.
 
@@ -8,11 +8,11 @@ pub(crate) mod memory;
 
 use std::io;
 use std::net::SocketAddr;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
-use rand::Rng;
-use rand::distr::{Distribution, StandardUniform};
-use tokio::net::TcpStream;
+use qute_env::net::TcpStream;
+#[cfg(not(feature = "testing"))]
+pub(crate) use qute_env::time::unix_ms;
 use tokio::runtime::{Handle, TryCurrentError};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -34,44 +34,25 @@ pub(crate) fn capped(limit: Duration) -> Duration {
     limit.min(LIMIT_MAX)
 }
 
-/// The time of day, in milliseconds since 1970.
-pub(crate) fn unix_ms() -> u64 {
-    let since = time_of_day().duration_since(UNIX_EPOCH);
-    u64::try_from(since.unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
-}
-
-/// Follows the system's clock, also when that is corrected.
-#[cfg(not(feature = "testing"))]
-fn time_of_day() -> SystemTime {
-    SystemTime::now()
-}
-
-/// Stops and advances with tokio's clock. Both clocks were read together once, so that a stopped clock
-/// always gives the same time.
+/// The time of day, in milliseconds since 1970. It stops and advances with tokio's clock: both clocks were read
+/// together once, so that a stopped clock always gives the same time. A simulated machine has its own clock.
 #[cfg(feature = "testing")]
-fn time_of_day() -> SystemTime {
+pub(crate) fn unix_ms() -> u64 {
     use std::sync::LazyLock;
+    use std::time::{SystemTime, UNIX_EPOCH};
+
+    use qute_env::time;
+
     static START: LazyLock<(SystemTime, std::time::Instant)> =
-        LazyLock::new(|| (SystemTime::now(), std::time::Instant::now()));
+        LazyLock::new(|| (time::wall_clock(), time::monotonic()));
+    if qute_env::simulation::is_active() {
+        return time::unix_ms();
+    }
     let (time, start) = *START;
     let now = now().into_std();
-    time + now.saturating_duration_since(start) - start.saturating_duration_since(now)
-}
-
-pub(crate) fn random<T>() -> T
-where
-    StandardUniform: Distribution<T>,
-{
-    rand::random()
-}
-
-pub(crate) fn rng() -> impl Rng {
-    rand::rng()
-}
-
-/// All addresses that the system knows for `host:port`.
-pub(crate) async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
-    Ok(tokio::net::lookup_host(address).await?.collect())
+    let time = time + now.saturating_duration_since(start) - start.saturating_duration_since(now);
+    let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// A connection that is not encrypted.
@@ -86,7 +67,6 @@ pub(crate) async fn connect(address: SocketAddr) -> io::Result<Stream> {
         return connected.map(Stream::Right);
     }
     let stream = TcpStream::connect(address).await?;
-    stream.set_nodelay(true)?;
     #[cfg(feature = "testing")]
     let stream = Stream::Left(stream);
     Ok(stream)
@@ -102,19 +82,21 @@ impl Runtime {
         Handle::try_current().map(Self)
     }
 
+    #[track_caller]
     pub(crate) fn spawn<F>(&self, task: F) -> JoinHandle<F::Output>
     where
         F: Future<Output: Send> + Send + 'static,
     {
-        self.0.spawn(task)
+        qute_env::task::spawn_on(&self.0, task)
     }
 
     /// Starts a task that `tasks` can wait for.
+    #[track_caller]
     pub(crate) fn spawn_in<F>(&self, tasks: &TaskTracker, task: F)
     where
         F: Future<Output: Send> + Send + 'static,
     {
-        tasks.spawn_on(task, &self.0);
+        self.spawn(tasks.track_future(task));
     }
 }
 

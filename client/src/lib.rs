@@ -289,7 +289,14 @@
 //! public signatures are `bytes::Bytes` and the traits of `futures`; errors have none.
 
 #![warn(missing_docs)]
-#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "test code"))]
+#![cfg_attr(
+    test,
+    allow(
+        clippy::disallowed_methods,
+        clippy::disallowed_types,
+        reason = "test code"
+    )
+)]
 
 mod admin;
 mod client;

@@ -48,11 +48,15 @@ pub(crate) struct WarningLimit(Option<Instant>);
 impl WarningLimit {
     /// Whether the warning is due. If so, the next one has to wait.
     pub(crate) fn is_due(&mut self) -> bool {
-        let now = env::now();
-        let is_due = self.0.is_none_or(|at| at + Duration::from_secs(60) <= now);
+        let is_due = !self.is_suppressing();
         if is_due {
-            self.0 = Some(now);
+            self.0 = Some(env::deadline(Duration::from_secs(60)));
         }
         is_due
+    }
+
+    /// Whether a warning would have to wait.
+    pub(crate) fn is_suppressing(&self) -> bool {
+        self.0.is_some_and(|until| env::now() < until)
     }
 }

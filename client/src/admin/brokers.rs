@@ -1,7 +1,6 @@
 //! Draining and removing brokers, and moves that spread replicas evenly.
 
-use std::collections::HashMap;
-
+use qute_env::collections::HashMap;
 use qute_proto::ids::BrokerId;
 use qute_proto::v1;
 

@@ -1,9 +1,10 @@
 //! Offsets by position or time, from the leader of each partition.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures::future::{join_all, try_join_all};
+use qute_env::collections::HashMap;
 use qute_proto::v1::{self, offset_query::Position};
 use tokio::time::Instant;
 
@@ -171,7 +172,7 @@ async fn ask_leaders(
     deadline: Instant,
 ) -> Vec<Option<ListedOffset>> {
     let view = routing.view();
-    let mut by_leader: HashMap<&Address, Vec<(usize, &LeaderQuery)>> = HashMap::new();
+    let mut by_leader: HashMap<&Address, Vec<(usize, &LeaderQuery)>> = HashMap::default();
     for (number, query) in queries.iter().enumerate() {
         if let Some((_, address)) = view.leader_of(&query.topic, query.partition) {
             by_leader.entry(address).or_default().push((number, query));

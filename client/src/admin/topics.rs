@@ -1,10 +1,10 @@
 //! Create, grow, list, describe and delete topics.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use qute_env::collections::HashMap;
 use qute_proto::ids::{BrokerId, TopicId};
 use qute_proto::partition::KeyRanges;
 use qute_proto::topic::check_name;

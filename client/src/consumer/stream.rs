@@ -8,6 +8,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use qute_env::Threshold;
 use qute_proto::batch::{BatchError, Record, Records};
 use tokio::time::Sleep;
 
@@ -22,7 +23,8 @@ use crate::stats::Stats;
 
 /// A batch for the program has no more records than this. Larger ones come in pieces, because records that are mostly
 /// empty take far more memory decoded than encoded.
-const BATCH_RECORDS_MAX: usize = 16 * 1024;
+const BATCH_RECORDS_MAX: Threshold<usize> =
+    Threshold::new("client.batch_records_max", 16 * 1024, &[1, 3]);
 
 /// The batch that is being decoded. Its part of the buffer is free once it is dropped, and in a group its deliveries.
 struct Hand {
@@ -166,7 +168,7 @@ impl RecordStream {
         };
         let event = loop {
             if records_max > 0 && self.hand.is_some() {
-                match self.rest_of_hand(records_max.clamp(1, BATCH_RECORDS_MAX)) {
+                match self.rest_of_hand(records_max.clamp(1, BATCH_RECORDS_MAX.get())) {
                     Some(delivered) => return Poll::Ready(Some(delivered.map(Event::Batch))),
                     None => continue,
                 }

@@ -4,7 +4,6 @@
 //! Their addresses are literals of the range for documentation, so every client in the process reaches them
 //! in the usual way, and none of them exists outside.
 
-use std::collections::HashMap;
 use std::io;
 use std::net::{Ipv6Addr, SocketAddr};
 use std::pin::Pin;
@@ -14,6 +13,7 @@ use std::task::{Context, Poll};
 
 use futures::Stream;
 use parking_lot::Mutex;
+use qute_env::collections::HashMap;
 use tokio::io::DuplexStream;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
@@ -68,7 +68,7 @@ pub(super) fn connect(address: SocketAddr) -> Option<io::Result<DuplexStream>> {
     let SocketAddr::V6(v6) = address else {
         return None;
     };
-    if v6.ip().to_bits() >> 96 != PREFIX >> 96 {
+    if v6.ip().to_bits() >> 96 != PREFIX >> 96 || qute_env::simulation::is_active() {
         return None;
     }
     let (ours, theirs) = tokio::io::duplex(BUFFER_BYTES);

@@ -1,9 +1,10 @@
 //! The task that fetches for one consumer.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use qute_env::collections::{HashMap, HashSet};
 use qute_proto::ids::{BrokerId, TopicId};
 use qute_proto::v1;
 use tokio::sync::{mpsc, watch};
@@ -96,13 +97,13 @@ impl Fetcher {
             config,
             sources: BTreeMap::new(),
             streams: Vec::new(),
-            subscriptions: HashMap::new(),
+            subscriptions: HashMap::default(),
             last_subscription: 0,
             timer: None,
             next_follower_check: None,
             questions: JoinSet::new(),
-            questioned: HashSet::new(),
-            deleted: HashSet::new(),
+            questioned: HashSet::default(),
+            deleted: HashSet::default(),
             sender,
             events,
         }

@@ -10,9 +10,11 @@
 //! send is dropped the second time. A follower that is cut off, or far behind, sends nothing and does not say so:
 //! from time to time, leaders are asked how far they are.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use qute_env::collections::HashMap;
+use qute_env::task::spawn_in;
 use qute_proto::ids::TopicId;
 use tokio::time::Instant;
 use tracing::debug;
@@ -135,6 +137,7 @@ impl Fetcher {
 
     /// A follower does not serve: the leader does for a while.
     pub(super) fn leave_follower(&mut self, id: AssignmentId, cause: &str) {
+        qute_env::reached("client.follower_left");
         let until = env::now() + self.patience() * AGAIN_PATIENCE;
         self.leave(id);
         let Some(source) = self.sources.get_mut(&id) else {
@@ -205,7 +208,7 @@ impl Fetcher {
         let deadline = env::now() + self.patience();
         for (topic, queries) in queries.into_values() {
             let shared = Arc::clone(&self.shared);
-            self.questions.spawn(async move {
+            spawn_in(&mut self.questions, async move {
                 let view = shared.routing.view();
                 let present = view.topic_by_id(&topic.name, topic.id).unwrap_or(&topic);
                 let listed = list_each_offset(&shared, present, &queries, deadline).await;

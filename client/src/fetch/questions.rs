@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use qute_env::task::spawn_in;
 use qute_proto::ids::TopicId;
 use tracing::warn;
 
@@ -88,7 +89,7 @@ impl Fetcher {
         }
         if self.questioned.insert(topic.id) {
             let shared = Arc::clone(&self.shared);
-            self.questions.spawn(async move {
+            spawn_in(&mut self.questions, async move {
                 let incarnation = shared.routing.confirm(&topic).await;
                 Answer::Topic(topic, incarnation)
             });
@@ -159,7 +160,7 @@ impl Fetcher {
         source.is_looking_up = true;
         let (shared, topic) = (Arc::clone(&self.shared), Arc::clone(&source.topic));
         let partition = source.partition();
-        self.questions.spawn(async move {
+        spawn_in(&mut self.questions, async move {
             // The end at a time to come is known once that has come.
             let time_ms = u64::try_from(unix_ms_of(time)).unwrap_or(0);
             let now_ms = env::unix_ms();

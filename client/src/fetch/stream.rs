@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use qute_env::Threshold;
 use qute_proto::batch::{BatchError, BatchView, HEADER_BYTES};
 use qute_proto::ids::BrokerId;
 use qute_proto::v1::{self, fetch_request::Request, fetch_response::Response};
@@ -25,7 +26,8 @@ use crate::trace;
 /// How long a broker may take to accept the stream.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// A broker accepts about 16,000 subscriptions on a connection.
-const SUBSCRIPTIONS_MAX: usize = 10_000;
+const SUBSCRIPTIONS_MAX: Threshold<usize> =
+    Threshold::new("client.subscriptions_max", 10_000, &[8]);
 
 /// What the fetcher learns from a stream.
 pub(super) enum StreamEvent {
@@ -125,7 +127,7 @@ impl FetchStream {
     }
 
     pub(super) fn has_space(&self) -> bool {
-        self.subscriptions.load(Ordering::Relaxed) < SUBSCRIPTIONS_MAX
+        self.subscriptions.load(Ordering::Relaxed) < SUBSCRIPTIONS_MAX.get()
     }
 
     pub(super) fn subscribe(&self, subscribe: v1::Subscribe) {

@@ -16,8 +16,10 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 
+use qute_env::Threshold;
+use qute_env::collections::HashMap;
 use qute_proto::ids::{BrokerId, MemberId, PartitionId, TopicId};
 use qute_proto::partition::PARTITIONS_MAX;
 use qute_proto::v1;
@@ -26,7 +28,7 @@ use crate::error::{Code, Error, Result};
 use crate::routing::View;
 
 /// A move considers so many partitions at most, since a member can have a hundred thousand.
-const CANDIDATES_MAX: usize = 100;
+const CANDIDATES_MAX: Threshold<usize> = Threshold::new("client.candidates_max", 100, &[1, 3]);
 
 /// The racks that have a replica, for each partition of a topic.
 type Racks = BTreeMap<TopicId, Vec<BTreeSet<String>>>;
@@ -97,10 +99,10 @@ impl<'a> PlannedAssignment<'a> {
                 .iter()
                 .map(|it| read_member(it))
                 .collect::<Result<_>>()?,
-            holders: HashMap::new(),
+            holders: HashMap::default(),
             racks,
         };
-        let mut targets = HashMap::new();
+        let mut targets = HashMap::default();
         for (number, told) in told.into_iter().enumerate() {
             let reads = |place: &PartitionId| plan.members[number].reads(*place);
             for place in read_partitions(&told.targets)?.into_iter().filter(reads) {
@@ -184,7 +186,7 @@ impl<'a> PlannedAssignment<'a> {
     fn choose(&self, giver: usize, taker: usize) -> Option<PartitionId> {
         let places = self.members[giver].partitions.iter().copied();
         let wanted = places.filter(|place| self.members[taker].reads(*place));
-        wanted.take(CANDIDATES_MAX).min_by_key(|&place| {
+        wanted.take(CANDIDATES_MAX.get()).min_by_key(|&place| {
             let is_held = self.holders.get(&place) == Some(&giver);
             let (near_taker, near_giver) = (self.is_near(taker, place), self.is_near(giver, place));
             (is_held, !near_taker, near_giver, place)
@@ -225,7 +227,7 @@ impl<'a> PlannedAssignment<'a> {
 }
 
 fn read_member(told: &v1::GroupMember) -> Result<PlannedMember> {
-    let mut topics = HashMap::new();
+    let mut topics = HashMap::default();
     for topic in &told.topics {
         let id = TopicId::from_wire(&topic.topic_id).ok_or_else(|| malformed("topic"))?;
         topics.insert(id, topic.partitions.min(PARTITIONS_MAX));

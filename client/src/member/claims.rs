@@ -201,7 +201,7 @@ impl Member {
         });
         let claims = claims.filter(|(claim, _)| !sent.contains(claim));
         let claims: Vec<_> = claims.collect();
-        for some in claims.chunks(OFFSETS_MAX) {
+        for some in claims.chunks(OFFSETS_MAX.get()) {
             let (places, claims): (Vec<_>, Vec<_>) = some.iter().cloned().unzip();
             let keeps_place = self.keeps_place();
             self.request(PendingRequest::Release(places), |correlation_id| {
@@ -236,7 +236,7 @@ impl Member {
         }
         self.wants_commit = false;
         let mut commits = self.partitions.commits();
-        commits.truncate(OFFSETS_MAX);
+        commits.truncate(OFFSETS_MAX.get());
         commits.retain(|commit| self.claims.contains_key(&commit.claim.id));
         let mut offsets = Vec::with_capacity(commits.len());
         for commit in &commits {
@@ -337,7 +337,7 @@ impl Member {
         }
         self.partitions.committed(&stored);
         self.lose(&lost);
-        if self.wants_commit || commits.len() == OFFSETS_MAX {
+        if self.wants_commit || commits.len() == OFFSETS_MAX.get() {
             self.commit();
         }
     }

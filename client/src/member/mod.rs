@@ -42,6 +42,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use qute_env::Threshold;
 use qute_proto::ids::{MemberId, PartitionId, TopicId};
 use qute_proto::v1::session_request::{Request, Subscribed};
 use qute_proto::v1::session_response::Response;
@@ -65,7 +66,7 @@ const LONG_WAIT: Duration = Duration::from_secs(2);
 const JOIN_PATIENCE: Duration = Duration::from_secs(30);
 
 /// The offsets of one request. Each one can have 3 KiB of metadata.
-const OFFSETS_MAX: usize = 500;
+const OFFSETS_MAX: Threshold<usize> = Threshold::new("client.offsets_max", 500, &[2, 5]);
 
 /// How a member behaves.
 #[derive(Debug, Clone)]
@@ -413,6 +414,7 @@ impl Member {
 
     /// S26: others can have the partitions now.
     fn lose_session(&mut self) -> SessionStep {
+        qute_env::reached("client.session_lost");
         let claims = std::mem::take(&mut self.claims);
         let ids: Vec<_> = claims.into_values().filter_map(|claim| claim.id).collect();
         self.complete_generation = None;

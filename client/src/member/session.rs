@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, OptionFuture};
+use qute_env::task::{spawn_blocking, spawn_in};
 use qute_proto::ids::{PartitionId, TopicId};
 use qute_proto::v1;
 use tokio::sync::watch;
@@ -370,7 +371,7 @@ impl Session {
 
     fn compute(&mut self, task: v1::AssignTask) {
         let routing = Arc::clone(&self.shared.routing);
-        self.tasks.spawn(async move {
+        spawn_in(&mut self.tasks, async move {
             // Other members may read topics that this one does not know.
             let has_racks = task.members.iter().any(|member| !member.rack.is_empty());
             let view = match has_racks {
@@ -380,7 +381,7 @@ impl Session {
             let view = view.unwrap_or_else(|_| View::clone(&routing.view()));
             let generation = task.generation;
             // Large groups take some time.
-            let computed = tokio::task::spawn_blocking(move || assign(&task, &racks(&view)));
+            let computed = spawn_blocking(move || assign(&task, &racks(&view)));
             let assignment = computed.await.unwrap_or_else(|error| {
                 let message = format!("the assignment was not computed: {error}");
                 Err(Error::new(Code::NotAssigned, message))
@@ -392,7 +393,7 @@ impl Session {
     fn look_up(&mut self, lookup: OffsetLookup) {
         let routing = Arc::clone(&self.shared.routing);
         let (group, limit) = (self.group.clone(), self.shared.config.call_timeout);
-        self.tasks.spawn(async move {
+        spawn_in(&mut self.tasks, async move {
             let offsets = fetch_offsets(&routing, &group, &lookup.partitions, limit).await;
             Finding::Offsets(lookup.revision, offsets)
         });
@@ -431,7 +432,7 @@ async fn fetch_offsets(
 ) -> Result<CommittedOffsets> {
     let (coordinator, deadline) = (Destination::Coordinator(group.into()), env::deadline(limit));
     let mut offsets = Vec::new();
-    for some in places.chunks(OFFSETS_MAX) {
+    for some in places.chunks(OFFSETS_MAX.get()) {
         let partitions = some.iter().map(|place| v1::TopicPartitions {
             topic_id: place.topic.to_wire(),
             partitions: vec![place.partition],

@@ -6,11 +6,11 @@
 
 use std::time::Duration;
 
+use qute_env::random::random;
 use tokio::time::Instant;
 
 use super::Budget;
 use crate::config::ClientConfig;
-use crate::env;
 
 /// The floor is this part of the shortest back-off.
 const FLOOR_DIVISOR: u32 = 4;
@@ -38,12 +38,12 @@ impl Backoff {
 
     /// The next pause.
     pub(crate) fn step(&mut self) -> Duration {
-        self.step_drawn(env::random())
+        self.step_drawn(random())
     }
 
     /// The next pause before a retry that the budget is charged for.
     pub(crate) fn step_within(&mut self, budget: &Budget, now: Instant) -> Duration {
-        self.step_within_drawn(budget, now, env::random())
+        self.step_within_drawn(budget, now, random())
     }
 
     /// The same, by a draw from `0.0..=1.0`.

@@ -10,6 +10,7 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use qute_env::Threshold;
 use tokio::time::Instant;
 
 /// A retry, in the units that the bucket counts.
@@ -19,7 +20,8 @@ const PER_SUCCESS: u64 = RETRY / 5;
 /// Put in per second whatever succeeds, by the millisecond: ten retries.
 const PER_MILLISECOND: u64 = 10 * RETRY / 1000;
 /// Saved up at most.
-const SAVED_MAX: u64 = 100 * RETRY;
+const SAVED_MAX: Threshold<u64> =
+    Threshold::new("client.retries_saved_max", 100 * RETRY, &[3 * RETRY]);
 
 /// The retries that a client may still make.
 #[derive(Debug)]
@@ -38,7 +40,7 @@ impl Budget {
     pub(crate) fn new(now: Instant) -> Self {
         Self {
             bucket: Mutex::new(Bucket {
-                saved: SAVED_MAX,
+                saved: SAVED_MAX.get(),
                 filled_at: now,
             }),
         }
@@ -47,7 +49,7 @@ impl Budget {
     /// A request succeeded.
     pub(crate) fn deposit(&self) {
         let mut bucket = self.bucket.lock();
-        bucket.saved = (bucket.saved + PER_SUCCESS).min(SAVED_MAX);
+        bucket.saved = (bucket.saved + PER_SUCCESS).min(SAVED_MAX.get());
     }
 
     /// Takes a retry; false if there is none.
@@ -58,7 +60,7 @@ impl Budget {
         // Whole milliseconds only: the rest counts next time.
         bucket.filled_at += Duration::from_millis(elapsed_ms);
         let gained = elapsed_ms.saturating_mul(PER_MILLISECOND);
-        bucket.saved = bucket.saved.saturating_add(gained).min(SAVED_MAX);
+        bucket.saved = bucket.saved.saturating_add(gained).min(SAVED_MAX.get());
         if bucket.saved < RETRY {
             return false;
         }

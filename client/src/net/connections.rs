@@ -3,7 +3,6 @@
 //!
 //! Also what goes with an address: its breaker, its limits. Does not know what travels.
 
-use std::collections::HashMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -11,6 +10,8 @@ use std::sync::{Arc, OnceLock};
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
 use parking_lot::Mutex;
+use qute_env::collections::HashMap;
+use qute_env::random::random;
 use qute_proto::ids::ClusterId;
 use tokio::time::{Instant, timeout_at};
 use tonic::transport::Channel;
@@ -387,7 +388,7 @@ impl Inner {
         let mut brokers = self.brokers.lock();
         let broker = brokers.entry(Arc::clone(address)).or_default();
         broker.last_failure = Some(cause.into());
-        let opened = broker.breaker.failed(failure, env::now(), env::random());
+        let opened = broker.breaker.failed(failure, env::now(), random());
         if opened {
             self.stats.breaker_openings.increment();
             debug!(target: trace::CONNECTION, %address, cause, "calls to this broker fail at once for a while");

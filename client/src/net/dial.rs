@@ -46,7 +46,7 @@ pub(crate) type Resolver =
 
 /// The system's resolver, asked anew each time.
 pub(crate) fn system_resolver(address: Address) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
-    Box::pin(async move { env::resolve(&address).await })
+    Box::pin(async move { qute_env::net::resolve(&address).await })
 }
 
 /// One connection over one socket; it is never replaced unseen.
@@ -175,7 +175,7 @@ impl Dialer {
                 CallFailure::Told,
             )),
             Ok(Ok(mut sockets)) => {
-                let mut seen = std::collections::HashSet::new();
+                let mut seen = qute_env::collections::HashSet::default();
                 sockets.retain(|socket| seen.insert(*socket));
                 Ok(sockets)
             }
@@ -291,6 +291,7 @@ impl Dialer {
         };
         Ok(Endpoint::from_shared(format!("http://{address}"))
             .map_err(bad)?
+            .executor(qute_env::task::Executor)
             .user_agent(self.config.client_name.clone())
             .map_err(bad)?
             .http2_keep_alive_interval(self.config.keep_alive_interval)

@@ -1,10 +1,10 @@
 //! What the brokers accept, as each told when it was connected to (`Hello`).
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
+use qute_env::collections::HashMap;
 use qute_proto::batch::{BATCH_BYTES_MAX, RECORD_BYTES_MAX, UNCOMPRESSED_BYTES_MAX};
 use qute_proto::v1;
 

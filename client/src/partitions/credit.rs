@@ -28,12 +28,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
+use qute_env::Threshold;
 use qute_proto::FETCH_CREDIT_BYTES_MAX;
 use qute_proto::v1::{self, fetch_request::Request};
 use tokio::sync::mpsc;
 
 /// A stream's share of the buffer is at least this, and it gets no more before its first batch.
-pub(crate) const STREAM_CREDIT_MIN: i64 = 256 * 1024;
+pub(crate) const STREAM_CREDIT_MIN: Threshold<i64> =
+    Threshold::new("client.stream_credit_min", 256 * 1024, &[2048, 16 * 1024]);
 /// Credit is given back in steps of this part of a stream's share.
 const CREDIT_STEP: i64 = 8;
 /// Wire bytes that a stream may have outstanding: no more than its broker counts.
@@ -114,7 +116,7 @@ impl StreamAccount {
         let before = self.drawn();
         let mut wire = (room.saturating_mul(RATIO_ONE) / self.ratio()).max(1);
         if self.ratio.is_none() {
-            wire = wire.min(STREAM_CREDIT_MIN - self.outstanding);
+            wire = wire.min(STREAM_CREDIT_MIN.get() - self.outstanding);
         }
         let left = WIRE_CREDIT_MAX - self.outstanding.max(0);
         if left < wire {
@@ -223,7 +225,7 @@ impl FetchCredit {
     ) {
         let account = StreamAccount {
             requests,
-            share: signed(share).max(STREAM_CREDIT_MIN),
+            share: signed(share).max(STREAM_CREDIT_MIN.get()),
             outstanding: 0,
             held: 0,
             ratio: None,
@@ -322,9 +324,12 @@ impl State {
     fn distribute(&mut self) {
         let drawn: i64 = self.live.values().map(StreamAccount::drawn).sum();
         let mut free = self.buffer - drawn - self.orphaned - self.parked;
-        let least = (STREAM_CREDIT_MIN - self.orphaned).max(0);
+        let least = (STREAM_CREDIT_MIN.get() - self.orphaned).max(0);
         for account in self.live.values_mut() {
-            free -= account.fill(least - account.drawn(), STREAM_CREDIT_MIN / CREDIT_STEP);
+            free -= account.fill(
+                least - account.drawn(),
+                STREAM_CREDIT_MIN.get() / CREDIT_STEP,
+            );
         }
         for account in self.live.values_mut() {
             let room = free.min(account.share - account.drawn());
@@ -444,9 +449,9 @@ mod tests {
     fn stream_gets_its_share_once_it_knows_how_batches_are_compressed() {
         let pool = pool(16 * MIB);
         let mut plain = open(&pool, 1, 8 * MIB);
-        assert_eq!(plain.granted(), STREAM_CREDIT_MIN);
+        assert_eq!(plain.granted(), STREAM_CREDIT_MIN.get());
         let batch = plain.arrive(&pool, 64 * KIB);
-        assert_eq!(plain.granted(), 8 * MIB - STREAM_CREDIT_MIN);
+        assert_eq!(plain.granted(), 8 * MIB - STREAM_CREDIT_MIN.get());
         drop(batch);
         let mut tight = open(&pool, 2, 8 * MIB);
         let first = tight.granted();
@@ -471,7 +476,7 @@ mod tests {
             outstanding -= 64 * KIB;
             assert_eq!(stream.granted(), 0);
         }
-        assert_eq!(pool.held().wire, STREAM_CREDIT_MIN);
+        assert_eq!(pool.held().wire, STREAM_CREDIT_MIN.get());
         while held.len() > 1 {
             held.pop();
             assert_eq!(stream.granted(), 0, "still more than the buffer");
@@ -500,11 +505,11 @@ mod tests {
         drop(held);
         assert_eq!(
             second.granted(),
-            STREAM_CREDIT_MIN,
+            STREAM_CREDIT_MIN.get(),
             "what came late is held"
         );
         learn_one(&pool, second.id);
-        assert_eq!(second.granted(), 3 * MIB - STREAM_CREDIT_MIN);
+        assert_eq!(second.granted(), 3 * MIB - STREAM_CREDIT_MIN.get());
         drop(late);
         assert_eq!(second.granted(), MIB);
         pool.close(second.id);
@@ -518,16 +523,16 @@ mod tests {
         let (idle, granted) = warm(&pool, 1, MIB);
         assert_eq!(granted, MIB);
         let mut broken = open(&pool, 2, MIB);
-        assert_eq!(broken.granted(), STREAM_CREDIT_MIN);
-        let held = broken.arrive(&pool, STREAM_CREDIT_MIN);
+        assert_eq!(broken.granted(), STREAM_CREDIT_MIN.get());
+        let held = broken.arrive(&pool, STREAM_CREDIT_MIN.get());
         pool.close(broken.id);
         let mut again = open(&pool, 3, MIB);
         assert_eq!(again.granted(), 0);
         drop(held);
-        assert_eq!(again.granted(), STREAM_CREDIT_MIN);
+        assert_eq!(again.granted(), STREAM_CREDIT_MIN.get());
         learn_one(&pool, again.id);
         pool.close(idle.id);
-        assert_eq!(again.granted(), MIB - STREAM_CREDIT_MIN);
+        assert_eq!(again.granted(), MIB - STREAM_CREDIT_MIN.get());
     }
 
     #[test]

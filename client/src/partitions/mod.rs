@@ -208,7 +208,10 @@ impl State {
             let claim = partition.claim().clone();
             let next = match partition.take() {
                 Some(Taken::Batch(batch)) => Next::Batch(id, claim, batch),
-                Some(Taken::Reset { from, to }) => Next::Reset { claim, from, to },
+                Some(Taken::Reset { from, to }) => {
+                    qute_env::reached("client.offset_reset");
+                    Next::Reset { claim, from, to }
+                }
                 Some(Taken::Ended) => Next::Ended(claim),
                 None => continue,
             };

@@ -10,8 +10,11 @@
 use std::fmt::Write as _;
 use std::ops::Range;
 
+use qute_env::Threshold;
+
 /// The longest text. Groups store up to 4 KiB of metadata, and other fields may follow.
-const TEXT_BYTES_MAX: usize = 3 * 1024;
+const TEXT_BYTES_MAX: Threshold<usize> =
+    Threshold::new("client.progress_bytes_max", 3 * 1024, &[8, 20]);
 const FIELD: &str = "done=";
 const PARTITIONS_FIELD: &str = "partitions=";
 
@@ -24,8 +27,9 @@ pub(super) fn encode(offset: u64, finished: impl Iterator<Item = Range<u64>>) ->
         let (open, done) = (range.start - end, range.end - range.start);
         // Writing to a text does not fail.
         let _ = write!(text, "{open}+{done}");
-        if text.len() > TEXT_BYTES_MAX {
+        if text.len() > TEXT_BYTES_MAX.get() {
             text.truncate(length);
+            qute_env::reached("client.progress_truncated");
             break;
         }
         end = range.end;
@@ -123,10 +127,10 @@ mod tests {
                 start..end
             }).collect();
             let text = encode(7, ranges.iter().cloned());
-            prop_assert!(text.len() <= TEXT_BYTES_MAX);
+            prop_assert!(text.len() <= TEXT_BYTES_MAX.get());
             let decoded = decode(7, &text);
             prop_assert!(ranges.starts_with(&decoded));
-            prop_assert!(decoded.len() == ranges.len() || text.len() > TEXT_BYTES_MAX - 40);
+            prop_assert!(decoded.len() == ranges.len() || text.len() > TEXT_BYTES_MAX.get() - 40);
         }
     }
 }

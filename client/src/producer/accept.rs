@@ -14,6 +14,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use qute_env::random::random;
 use qute_proto::batch::{BatchError, RecordRef};
 use qute_proto::ids::ProducerId;
 use tokio::task::coop;
@@ -102,7 +103,7 @@ impl Inner {
             streams: Arc::new(ProduceStreams::new(&shared, stop.clone())),
             shared,
             // 0 stands for "no producer".
-            producer_id: ProducerId(env::random::<u64>().max(1)),
+            producer_id: ProducerId(random::<u64>().max(1)),
             topics: ProducerTopics::default(),
             buffer,
             results: Arc::new(results),

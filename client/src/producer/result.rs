@@ -14,23 +14,17 @@ use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use qute_proto::batch::{BatchError, BatchView};
-use tokio::time::Instant;
 use tracing::warn;
 
-use crate::env;
 use crate::error::{Error, FailedWrites, SendError, Undelivered};
 use crate::interceptor::Hooks;
 use crate::record::{Record, TopicPartition, Written, time_of};
 use crate::stats::Stats;
-use crate::trace;
-
-/// Failures of a partition that no ticket reports are logged no more often.
-const LOG_PAUSE: Duration = Duration::from_secs(60);
+use crate::trace::{self, WarningLimit};
 
 /// Where the results of a producer go besides its tickets.
 #[derive(Debug, Default)]
@@ -43,7 +37,7 @@ pub(super) struct Results {
 /// The failures of one partition that nobody has reported yet.
 #[derive(Debug, Default)]
 struct Unread {
-    logged_at: Option<Instant>,
+    warnings: WarningLimit,
     not_written: Option<(u64, Error)>,
     maybe_written: Option<(u64, Error)>,
 }
@@ -63,7 +57,6 @@ impl Results {
             records: 0,
             partitions: Vec::new(),
         };
-        let now = env::now();
         self.unread.lock().retain(|partition, unread| {
             let outcomes = [
                 (false, unread.not_written.take()),
@@ -81,7 +74,7 @@ impl Results {
                     cause,
                 });
             }
-            unread.logged_at.is_some_and(|at| now < at + LOG_PAUSE)
+            unread.warnings.is_suppressing()
         });
         match undelivered.records {
             0 => Ok(()),
@@ -102,12 +95,7 @@ impl Results {
             };
             let (count, _) = failed.get_or_insert_with(|| (0, failure.cause.clone()));
             *count += records;
-            let now = env::now();
-            let log = unread.logged_at.is_none_or(|at| at + LOG_PAUSE <= now);
-            if log {
-                unread.logged_at = Some(now);
-            }
-            log
+            unread.warnings.is_due()
         };
         if log {
             warn!(

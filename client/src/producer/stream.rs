@@ -1,11 +1,12 @@
 //! One produce stream to one broker. Requests go in through a bounded channel, in order; a task passes each response to
 //! the partition that asked, and says "broken" to all that still wait when the stream ends.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use qute_env::Threshold;
+use qute_env::collections::HashMap;
 use qute_proto::ids::BrokerId;
 use qute_proto::v1::{self, produce_response::Result as ProduceResult};
 use tokio::sync::mpsc;
@@ -20,7 +21,7 @@ use crate::net::{Address, Connections, Lane, log_client, never_sent};
 use crate::trace;
 
 /// Requests between the partitions and the connection.
-const QUEUED_REQUESTS: usize = 32;
+const QUEUED_REQUESTS: Threshold<usize> = Threshold::new("client.queued_requests", 32, &[1, 4]);
 /// How long a broker may take to accept the stream.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -105,7 +106,7 @@ pub(super) type Permit = mpsc::OwnedPermit<v1::ProduceRequest>;
 
 impl ProduceStream {
     fn open(connections: Arc<Connections>, address: Address, stop: CancellationToken) -> Self {
-        let (requests, outbound) = mpsc::channel(QUEUED_REQUESTS);
+        let (requests, outbound) = mpsc::channel(QUEUED_REQUESTS.get());
         let pending = Arc::new(Mutex::new(Pending::default()));
         let unused = CancellationToken::new();
         let stream = Self {

@@ -4,11 +4,13 @@
 //! A record without a key goes to the available partition with the fewest bytes that wait for a result, in runs of
 //! one batch. A frozen broker acknowledges nothing, so what waits there keeps further records away.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
+use qute_env::collections::HashMap;
+use qute_env::random::random;
 use qute_proto::batch::BatchError;
 use qute_proto::ids::TopicId;
 use tokio::sync::watch;
@@ -89,7 +91,7 @@ impl ProducerTopics {
             queues: RwLock::default(),
             run: Mutex::new(KeylessRun {
                 // Several producers do not all begin with the same one.
-                partition: env::random::<u32>() % topic.partitions().max(1),
+                partition: random::<u32>() % topic.partitions().max(1),
                 bytes_left: 0,
                 until: env::now(),
             }),

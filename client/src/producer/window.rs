@@ -310,6 +310,7 @@ impl<P> SendWindow<P> {
         }
         self.window.retain(|slot| slot.payload.is_some());
         self.epoch += 1;
+        qute_env::reached("client.producer_epoch_raised");
         self.renumber(0);
         lost
     }

@@ -19,6 +19,8 @@ use std::thread::available_parallelism;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use qute_env::Threshold;
+use qute_env::task::spawn_blocking;
 use qute_proto::batch::{Codec, ProducerStamp, UnsealedBatch};
 use qute_proto::ids::ProducerId;
 use qute_proto::v1::{self, ErrorCode};
@@ -47,7 +49,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(1);
 /// leader that does not know it yet may lack what its successor acknowledged.
 const OUT_OF_ORDER_MAX: u32 = 5;
 /// Larger batches are compressed on a blocking thread: it takes milliseconds, and the runtime has other tasks.
-const COMPRESSED_INLINE_BYTES: usize = 16 * 1024;
+const COMPRESSED_INLINE_BYTES: Threshold<usize> =
+    Threshold::new("client.compressed_inline_bytes", 16 * 1024, &[256]);
 
 /// While a batch has no answer, one that is not full waits for more records, for half of the time that answers take, within
 /// these limits. Small batches would keep all brokers so busy that each of them took longer.
@@ -637,11 +640,15 @@ pub(super) async fn compress(batch: Arc<UnsealedBatch>, codec: Codec) -> Option<
     /// No more threads than cores: each keeps a compressor and its output.
     static THREADS: LazyLock<Semaphore> =
         LazyLock::new(|| Semaphore::new(available_parallelism().map_or(1, NonZero::get)));
-    if batch.size_bytes() <= COMPRESSED_INLINE_BYTES {
+    if batch.size_bytes() <= COMPRESSED_INLINE_BYTES.get() {
         return batch.compressed(codec).ok()?;
     }
-    let _permit = THREADS.acquire().await.ok()?;
-    let compressed = tokio::task::spawn_blocking(move || batch.compressed(codec).ok()?);
+    // Simulated processes share statics, and a frozen one would keep its permit.
+    let _permit = match qute_env::simulation::is_active() {
+        true => None,
+        false => Some(THREADS.acquire().await.ok()?),
+    };
+    let compressed = spawn_blocking(move || batch.compressed(codec).ok()?);
     compressed.await.ok()?
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use qute_env::Threshold;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -13,7 +14,11 @@ use super::view::CLUSTER_TOPIC;
 use crate::env;
 
 /// The view keeps a topic for this time after its last use, for programs that come back to it.
-pub(super) const UNUSED_MAX: Duration = Duration::from_secs(60);
+pub(super) const UNUSED_MAX: Threshold<Duration> = Threshold::new(
+    "client.topic_unused_max",
+    Duration::from_secs(60),
+    &[Duration::from_secs(3)],
+);
 
 /// The topics that one producer, consumer or group member uses. The view contains them as long as this value
 /// lives, a broker pushes their changes, and nobody else is woken by these.
@@ -157,7 +162,7 @@ impl Users {
     pub(super) fn forget_unused(&mut self) {
         self.topics.retain(|_, users| {
             let is_used = !users.wakes.is_empty() || users.questions > 0;
-            is_used || users.used_at.elapsed() < UNUSED_MAX
+            is_used || users.used_at.elapsed() < UNUSED_MAX.get()
         });
     }
 

@@ -34,6 +34,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
+use qute_env::random::{random, rng};
 use qute_proto::ids::{BrokerId, ClusterId};
 use qute_proto::v1;
 use rand::seq::SliceRandom;
@@ -229,7 +230,7 @@ impl Routing {
         let view = self.view();
         let brokers = view.brokers.values();
         let mut known: Vec<_> = brokers.filter(|it| !it.address.is_empty()).collect();
-        known.shuffle(&mut env::rng());
+        known.shuffle(&mut rng());
         known.sort_by_key(|broker| {
             let is_refused = self.connections.refused_until(&broker.address).is_some();
             (doubted.contains(&broker.id), is_refused)
@@ -237,7 +238,7 @@ impl Routing {
         let known = known.into_iter().map(|broker| Arc::clone(&broker.address));
         let mut endpoints: Vec<Address> = known.collect();
         let mut bootstrap = self.config.bootstrap.addresses().to_vec();
-        bootstrap.shuffle(&mut env::rng());
+        bootstrap.shuffle(&mut rng());
         for address in bootstrap {
             if !endpoints.iter().any(|known| **known == *address) {
                 endpoints.push(address.into());
@@ -255,7 +256,7 @@ impl Routing {
             let first = async {
                 let first = self.refresh_now().await;
                 if first.as_ref().is_err_and(is_forming) {
-                    let pause = FORMING_PAUSE.mul_f64(0.5 + env::random::<f64>());
+                    let pause = FORMING_PAUSE.mul_f64(0.5 + random::<f64>());
                     tokio::time::sleep(pause).await;
                 }
                 first

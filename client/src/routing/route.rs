@@ -27,6 +27,7 @@
 //! }
 //! ```
 
+use qute_env::random::random;
 use qute_proto::ids::BrokerId;
 use qute_proto::v1::BrokerState;
 use tokio::time::Instant;
@@ -140,7 +141,7 @@ impl<'a> RetryCost<'a> {
     pub(crate) fn free() -> Self {
         Self {
             now: env::now(),
-            draw: env::random(),
+            draw: random(),
             budget: None,
         }
     }

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use qute_env::random::random;
 use qute_proto::v1;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
@@ -75,7 +76,7 @@ fn aged_at(confirmed_at: Instant, max_age: Duration, draw: f64) -> Instant {
 async fn refresh(routing: &Routing) {
     let mut cadence = Cadence::new(&routing.config);
     let max_age = routing.config.metadata_max_age;
-    let mut draw = env::random();
+    let mut draw = random();
     let mut tried = env::now();
     loop {
         // Whoever is asked may be the last one to learn of a change, so pushed changes count, too.
@@ -88,7 +89,7 @@ async fn refresh(routing: &Routing) {
         if !is_wanted && aged_at(confirmed_at(), max_age, draw) > aged {
             continue;
         }
-        sleep(cadence.pause(env::now(), env::random())).await;
+        sleep(cadence.pause(env::now(), random())).await;
         let before = routing.view();
         if let Err(error) = routing.refresh().await {
             debug!(target: trace::METADATA, %error, "metadata refresh failed");
@@ -98,7 +99,7 @@ async fn refresh(routing: &Routing) {
             routing.watch_doubted.notify_one();
         }
         tried = env::now();
-        draw = env::random();
+        draw = random();
     }
 }
 
@@ -152,7 +153,10 @@ impl Watched {
     /// Waits until somebody uses a topic that is not included, or most of those included are not used any more.
     async fn outdated(&self, routing: &Routing) {
         loop {
-            if timeout(UNUSED_MAX, routing.grown.notified()).await.is_ok() {
+            if timeout(UNUSED_MAX.get(), routing.grown.notified())
+                .await
+                .is_ok()
+            {
                 sleep(GROWTH_DELAY).await;
             }
             let mut users = routing.users.lock();

@@ -36,6 +36,7 @@
     clippy::unwrap_used,
     clippy::cast_possible_truncation,
     clippy::disallowed_methods,
+    clippy::disallowed_types,
     reason = "these brokers run in tests alone, and a test may end by a panic"
 )]
 pub mod fake;

@@ -20,9 +20,9 @@ mod state;
 use std::fmt;
 
 use bytes::Bytes;
+use qute_env::random::random;
 use qute_proto::batch::RecordHeader;
 
-use crate::env;
 use crate::record::ConsumedRecord;
 pub use layer::TraceContextLayer;
 
@@ -58,8 +58,8 @@ impl TraceContext {
     #[must_use]
     pub fn root(sampled: bool) -> Self {
         Self {
-            trace_id: env::random::<u128>().max(1),
-            parent_id: env::random::<u64>().max(1),
+            trace_id: random::<u128>().max(1),
+            parent_id: random::<u64>().max(1),
             flags: if sampled { SAMPLED } else { 0 },
             state: String::new(),
         }
@@ -69,7 +69,7 @@ impl TraceContext {
     #[must_use]
     pub fn child(&self) -> Self {
         Self {
-            parent_id: env::random::<u64>().max(1),
+            parent_id: random::<u64>().max(1),
             ..self.clone()
         }
     }

@@ -34,6 +34,8 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use qute_env::random::random;
+use qute_env::task::spawn_in;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tracing::{debug, warn};
@@ -361,7 +363,7 @@ impl Run {
             }
             let letter = job.records().find_map(|received| received.letter.clone());
             if let Some(letter) = letter {
-                self.tasks.spawn(async move {
+                spawn_in(&mut self.tasks, async move {
                     let outcome = match letter.producer.send(letter.record).await {
                         Ok(_) => JobResult::Written,
                         Err(error) => JobResult::NotWritten(error),
@@ -378,7 +380,7 @@ impl Run {
             let (records, handle) = (records.collect(), Arc::clone(&self.handle));
             job.attempts.count = attempts.saturating_add(1);
             let limit = self.policy.attempt_timeout;
-            self.tasks.spawn(async move {
+            spawn_in(&mut self.tasks, async move {
                 let outcome = match attempt(&*handle, records, limit).await {
                     Ok(()) => JobResult::Handled,
                     Err(error) => JobResult::Failed(error),
@@ -428,7 +430,7 @@ impl Run {
                 if may_pass || error.cause().is_retriable() {
                     let (partition, offset) = job.place();
                     debug!(target: trace::GROUP, partition, offset, %error, "dead letter not stored yet");
-                    let pause = self.policy.next_pause(&mut job.attempts, env::random());
+                    let pause = self.policy.next_pause(&mut job.attempts, random());
                     self.schedule.retry(job, env::deadline(pause));
                 } else {
                     self.schedule.done(job, env::now());
@@ -456,9 +458,7 @@ impl Run {
             debug!(target: trace::GROUP, partition, offset, attempt, %error, "a handler has failed");
         }
         let retry = retry_of(&*error);
-        let pause = self
-            .policy
-            .pause(&mut job.attempts, retry, now, env::random());
+        let pause = self.policy.pause(&mut job.attempts, retry, now, random());
         let is_batch = job.entries.len() > 1;
         match pause {
             // The records are left to the next run.

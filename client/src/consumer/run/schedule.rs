@@ -16,9 +16,11 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use qute_env::Threshold;
+use qute_env::collections::HashMap;
 use tokio::time::Instant;
 
 use crate::env;
@@ -26,7 +28,7 @@ use crate::net::Backoff;
 use crate::partitions::AssignmentId;
 
 /// A partition with more waiting records than this pauses, until half of them are gone.
-const WAITING_MAX: usize = 4096;
+const WAITING_MAX: Threshold<usize> = Threshold::new("client.waiting_max", 4096, &[4, 16]);
 
 /// Records of one queue are handled one after the other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -135,14 +137,14 @@ impl<T> Schedule<T> {
         let wait = env::capped(limits.wait);
         Self {
             limits: Limits { wait, ..limits },
-            queues: HashMap::new(),
+            queues: HashMap::default(),
             ready: VecDeque::new(),
             ready_records: 0,
             ready_since: None,
             delayed: BTreeMap::new(),
             running: 0,
             last_number: 0,
-            crowds: HashMap::new(),
+            crowds: HashMap::default(),
             crowded: Vec::new(),
             store,
         }
@@ -196,8 +198,9 @@ impl<T> Schedule<T> {
     fn count_waiting(&mut self, partition: AssignmentId, records: usize) {
         let crowd = self.crowds.entry(partition).or_default();
         crowd.records += records;
-        if crowd.records >= WAITING_MAX.max(2 * self.limits.records) && !crowd.is_paused {
+        if crowd.records >= WAITING_MAX.get().max(2 * self.limits.records) && !crowd.is_paused {
             crowd.is_paused = true;
+            qute_env::reached("client.partition_crowded");
             self.crowded.push((partition, true));
         }
     }
@@ -207,7 +210,7 @@ impl<T> Schedule<T> {
             return;
         };
         crowd.records -= 1;
-        if crowd.is_paused && crowd.records <= WAITING_MAX / 2 {
+        if crowd.is_paused && crowd.records <= WAITING_MAX.get() / 2 {
             crowd.is_paused = false;
             self.crowded.push((partition, false));
         }

@@ -196,7 +196,7 @@ fn batch_waits_for_more_records_until_it_is_full_or_late() {
 #[test]
 fn partition_with_too_many_waiting_records_pauses_until_half_are_gone() {
     let (mut schedule, now) = (schedule(1, 1, SECOND), env::now());
-    let count = u64::try_from(WAITING_MAX).unwrap();
+    let count = u64::try_from(WAITING_MAX.get()).unwrap();
     for number in 0..count {
         assert_eq!(schedule.take_crowded(), []);
         schedule.push(PARTITION, Some(0), (Some(0), number), false, now);
