@@ -1,0 +1,145 @@
+//! An acknowledged record is at its offset in the end, unless a trim, the settings in force, the deletion of its topic or a
+//! forced recovery (S24) allowed its loss.
+
+use std::collections::BTreeMap;
+
+use qute_client::TopicPartition;
+
+use super::facts::Facts;
+use super::retention::allowed_start;
+use crate::history::{Change, SendResult};
+
+pub(super) fn check(facts: &Facts<'_>) -> Vec<String> {
+    let (mut found, mut allowed) = (Vec::new(), BTreeMap::new());
+    for (id, write) in &facts.writes {
+        let Some((at, SendResult::Written { partition, offset })) = write.result else {
+            continue;
+        };
+        let was_on_no_survivor = facts.changes.iter().any(|it| match it.change {
+            Change::ForcedRecovery { surviving } => {
+                write.began < it.began && !surviving.contains(id)
+            }
+            _ => false,
+        });
+        if was_on_no_survivor || !facts.is_kept(&write.sent.topic, facts.end) {
+            continue;
+        }
+        let place = TopicPartition::new(&write.sent.topic, partition);
+        let allowed = *allowed
+            .entry(place.clone())
+            .or_insert_with(|| allowed_start(facts, &place, facts.end));
+        let fault = match (facts.state.topics.get(&place), offset) {
+            (None, _) => "the partition is gone".to_owned(),
+            (Some(log), Some(offset)) if offset < log.log_start.min(allowed) => continue,
+            (Some(log), Some(offset)) if offset < log.log_start => {
+                format!(
+                    "the log starts at {}, and deletion was allowed below {allowed} only",
+                    log.log_start
+                )
+            }
+            (Some(log), Some(offset)) => match log.records.get(&offset) {
+                Some(stored) if *stored == Some(*id) => continue,
+                Some(stored) => format!("the log has {stored:?} there"),
+                None => "the log has nothing there".to_owned(),
+            },
+            (Some(log), None) if log.log_start.min(allowed) > 0 => continue,
+            (Some(log), None) if log.records.values().any(|it| *it == Some(*id)) => continue,
+            (Some(_), None) => "it is not in the log".to_owned(),
+        };
+        let offset = offset.map_or("unknown".to_owned(), |it| it.to_string());
+        found.push(format!(
+            "{place} offset {offset}: {id:?} was acknowledged at {at:.3?}, but {fault}"
+        ));
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::fixture::Run;
+    use super::*;
+    use crate::history::Outcome::{Done, Refused, Unknown};
+
+    #[test]
+    fn lost_or_replaced_record_is_found() {
+        Run::with(2).send().passes(check);
+        Run::with(2).stored(&[0]).fails(check, "t/0 offset 1");
+        Run::with(2).send().stored(&[0, 2, 1]).fails(check, "#1.2");
+    }
+
+    #[test]
+    fn record_without_an_offset_has_to_be_somewhere() {
+        let run = Run::with(1).send().resolve(SendResult::Written {
+            partition: 0,
+            offset: None,
+        });
+        run.fails(check, "not in the log");
+        run.stored(&[0, 1]).passes(check);
+    }
+
+    #[test]
+    fn trim_and_deletion_allow_only_what_they_name() {
+        Run::with(3).trim(2).passes(check);
+        Run::with(3).trim(2).delete(3).fails(check, "offset 2");
+        let deleted = |outcome| {
+            Run::with(1)
+                .attempt(Change::DeleteTopic { topic: "t".into() }, outcome)
+                .stored(&[])
+        };
+        deleted(Unknown).passes(check);
+        deleted(Refused).fails(check, "offset 0");
+    }
+
+    #[test]
+    fn retention_by_age_counts_only_while_it_may_be_in_force() {
+        let raised = |outcome| {
+            let run = Run::with(1)
+                .set("retention_ms", 60_000, Done)
+                .wait(60)
+                .write(1);
+            run.set("retention_ms", -1, outcome).wait(600)
+        };
+        raised(Done).delete(1).passes(check);
+        raised(Done).delete(2).fails(check, "offset 1");
+        raised(Unknown).delete(2).passes(check);
+    }
+
+    #[test]
+    fn aging_allows_deletion_only_of_earlier_records_with_a_retention() {
+        let by = std::time::Duration::from_secs(7_200);
+        let aged = |limit| {
+            Run::with(1)
+                .set("retention_ms", limit, Done)
+                .change(Change::Age { by })
+                .write(1)
+        };
+        aged(3_600_000).delete(1).passes(check);
+        aged(3_600_000).delete(2).fails(check, "offset 1");
+        aged(-1).delete(1).fails(check, "offset 0");
+    }
+
+    #[test]
+    fn retention_by_size_keeps_the_limit() {
+        let run = Run::with(20).set("retention_bytes", 100_000, Done);
+        run.clone().delete(10).passes(check);
+        run.delete(12).fails(check, "offset 11");
+    }
+
+    #[test]
+    fn s24_forced_recovery_keeps_what_a_survivor_has() {
+        Run::with(3)
+            .recover(2)
+            .stored(&[0, 1])
+            .write(1)
+            .passes(check);
+        Run::with(3)
+            .recover(2)
+            .stored(&[0])
+            .fails(check, "offset 1");
+        Run::with(0)
+            .recover(0)
+            .write(1)
+            .stored(&[])
+            .fails(check, "offset 0");
+    }
+}

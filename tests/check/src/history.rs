@@ -1,0 +1,187 @@
+//! What happened in a run: what programs and the operator began, and how it ended. The checkers judge it.
+//!
+//! A cause is recorded before its call and a result after it, so the order of the entries holds on any number of
+//! threads. No two entries have the same time.
+
+mod event;
+mod final_state;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+pub use event::{
+    Change, ChangeId, Claim, Event, Name, Outcome, RecordId, Selection, SendResult, Sent,
+    Subscription,
+};
+pub use final_state::{FinalPartition, FinalState, FinalTopics, StoredEntry, StoredReplica};
+
+/// An event, and its time since the run began.
+#[derive(Clone, Debug)]
+pub struct Entry {
+    pub at: Duration,
+    pub event: Event,
+}
+
+/// All clones record into the same history.
+#[derive(Clone, Debug)]
+pub struct History {
+    began: Instant,
+    state: Arc<Mutex<State>>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    entries: Vec<Entry>,
+    changes: Vec<Change>,
+    topics: BTreeMap<Name, u32>,
+    last_time: Duration,
+    last_id: u32,
+}
+
+impl Default for History {
+    fn default() -> Self {
+        Self {
+            began: Instant::now(),
+            state: Arc::default(),
+        }
+    }
+}
+
+impl History {
+    /// A time after all entries so far, and before all later ones.
+    pub fn now(&self) -> Duration {
+        self.tick(&mut self.state.lock())
+    }
+
+    fn tick(&self, state: &mut State) -> Duration {
+        let next = state.last_time + Duration::from_nanos(1);
+        state.last_time = self.began.elapsed().max(next);
+        state.last_time
+    }
+
+    pub fn entries(&self) -> Vec<Entry> {
+        self.state.lock().entries.clone()
+    }
+
+    pub(crate) fn record(&self, event: Event) {
+        let mut state = self.state.lock();
+        let at = self.tick(&mut state);
+        match event {
+            Event::Sent(..)
+            | Event::Resolved(..)
+            | Event::Received { .. }
+            | Event::Handled { .. }
+            | Event::Positioned { .. }
+            | Event::Committed { .. }
+            | Event::CallBegan { .. }
+            | Event::CallEnded(_) => tracing::debug!("{at:.3?} {event:?}"),
+            _ => tracing::info!("{at:.3?} {event:?}"),
+        }
+        state.entries.push(Entry { at, event });
+    }
+
+    /// Records a change before it is asked for. Without [`Self::end`], its outcome is unknown.
+    pub fn begin(&self, change: Change) -> ChangeId {
+        let id = {
+            let mut state = self.state.lock();
+            state.changes.push(change.clone());
+            ChangeId(state.changes.len() - 1)
+        };
+        self.record(Event::ChangeBegan(id, change));
+        id
+    }
+
+    pub fn end(&self, id: ChangeId, outcome: Outcome) {
+        self.record(Event::ChangeEnded(id, outcome));
+        let state = &mut *self.state.lock();
+        match (&state.changes[id.0], outcome) {
+            (_, Outcome::Refused) => {}
+            (
+                Change::CreateTopic {
+                    topic, partitions, ..
+                }
+                | Change::AddPartitions { topic, partitions },
+                _,
+            ) => {
+                state.topics.insert(topic.as_str().into(), *partitions);
+            }
+            (Change::DeleteTopic { topic }, _) => _ = state.topics.remove(topic.as_str()),
+            _ => {}
+        }
+    }
+
+    /// The topics that probably exist, with their numbers of partitions.
+    pub(crate) fn topics(&self) -> Vec<(Name, u32)> {
+        self.state.lock().topics.clone().into_iter().collect()
+    }
+
+    /// A number that is unique in this run.
+    pub(crate) fn next_id(&self) -> u32 {
+        let mut state = self.state.lock();
+        state.last_id += 1;
+        state.last_id
+    }
+
+    /// Awaits a call that has to end within `limit`. Cancelling it ends it.
+    pub async fn timed<T>(
+        &self,
+        program: &str,
+        name: &'static str,
+        limit: Duration,
+        call: impl Future<Output = T>,
+    ) -> T {
+        struct Running<'a>(&'a History, u32);
+        impl Drop for Running<'_> {
+            fn drop(&mut self) {
+                self.0.record(Event::CallEnded(self.1));
+            }
+        }
+        let (id, program) = (self.next_id(), program.into());
+        self.record(Event::CallBegan {
+            id,
+            program,
+            name,
+            limit,
+        });
+        let _running = Running(self, id);
+        call.await
+    }
+
+    pub fn totals(&self) -> Totals {
+        let mut totals = Totals::default();
+        for entry in &self.state.lock().entries {
+            match entry.event {
+                Event::Sent(..) => totals.sent += 1,
+                Event::Resolved(_, SendResult::Written { .. }) => totals.acknowledged += 1,
+                Event::Received { .. } => totals.received += 1,
+                Event::Handled { .. } => totals.handled += 1,
+                _ => {}
+            }
+        }
+        totals
+    }
+}
+
+/// Numbers of records.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Totals {
+    pub sent: u64,
+    pub acknowledged: u64,
+    pub received: u64,
+    pub handled: u64,
+}
+
+impl fmt::Display for Totals {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "{} records sent, {} acknowledged, {} received, {} handled",
+            self.sent, self.acknowledged, self.received, self.handled
+        )
+    }
+}

@@ -1,0 +1,229 @@
+//! The events of a history.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use qute_client::{ErrorKind, Position, TopicPartition};
+
+/// The name of a topic, a group or a program. A program runs once, and has one producer or consumer at most.
+pub type Name = Arc<str>;
+
+#[derive(Clone, Debug)]
+pub enum Event {
+    ChangeBegan(ChangeId, Change),
+    ChangeEnded(ChangeId, Outcome),
+    CallBegan {
+        id: u32,
+        program: Name,
+        name: &'static str,
+        limit: Duration,
+    },
+    CallEnded(u32),
+    Frozen(Name),
+    Thawed(Name),
+    /// The program has ended or was killed.
+    Exited(Name),
+    /// The program's client, producer or consumer did not open, or has stopped by itself.
+    Failed {
+        program: Name,
+        kind: ErrorKind,
+        topic: Option<Name>,
+        message: String,
+    },
+    Sent(RecordId, Sent),
+    Resolved(RecordId, SendResult),
+    /// The program is about to open its consumer.
+    Subscribed(Name, Subscription),
+    /// An `open` or a `seek` that began at `asked` has resolved `to` to `offset`.
+    Positioned {
+        program: Name,
+        place: TopicPartition,
+        to: Position,
+        offset: u64,
+        asked: Duration,
+    },
+    Received {
+        program: Name,
+        place: TopicPartition,
+        offset: u64,
+        /// `None` if no program makes such a record.
+        record: Option<RecordId>,
+        /// `None` without a group, and if the program cannot tell.
+        claim: Option<Claim>,
+    },
+    /// A member is about to acknowledge the record.
+    Handled {
+        program: Name,
+        place: TopicPartition,
+        offset: u64,
+    },
+    /// The program's stream or run has reached its end without an error.
+    ReachedEnd(Name),
+    /// The group has stored this offset, or a higher one. With `asked`, the coordinator was asked then, and has
+    /// answered with exactly this one.
+    Committed {
+        group: Name,
+        place: TopicPartition,
+        offset: u64,
+        asked: Option<Duration>,
+    },
+    /// The cluster is healed, the producers have ended, and each group gets a member that stays.
+    CatchUpBegan,
+    /// The consumers have had their time to catch up.
+    CatchUpEnded,
+}
+
+/// Pairs the end of a change with its beginning.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ChangeId(pub(crate) usize);
+
+/// An operation or a fault that changes what the cluster owes to programs.
+#[derive(Clone, Debug)]
+pub enum Change {
+    /// `retention_ms` and `retention_bytes` are plain numbers, or -1.
+    CreateTopic {
+        topic: String,
+        partitions: u32,
+        settings: BTreeMap<String, String>,
+    },
+    AlterTopic {
+        topic: String,
+        settings: BTreeMap<String, String>,
+    },
+    /// `partitions` is the new total.
+    AddPartitions {
+        topic: String,
+        partitions: u32,
+    },
+    /// Records do not name their topic's id, so offsets under this name are not checked afterwards.
+    DeleteTopic {
+        topic: String,
+    },
+    /// More replicas are broken than the topic tolerates.
+    Destroy {
+        topic: String,
+    },
+    Trim {
+        topic: String,
+        partition: u32,
+        before: u64,
+    },
+    /// `None` deletes the committed offset.
+    ResetGroup {
+        group: String,
+        offsets: Vec<(TopicPartition, Option<u64>)>,
+    },
+    DeleteGroup {
+        group: String,
+    },
+    ClockStep {
+        machine: usize,
+        by_ms: i64,
+    },
+    /// All clocks go ahead while all machines are off.
+    Age {
+        by: Duration,
+    },
+    /// S24: of the records so far, only those on the survivors' disks have to stay.
+    ForcedRecovery {
+        surviving: BTreeSet<RecordId>,
+    },
+}
+
+/// How a change has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    Done,
+    /// It has no effect.
+    Refused,
+    /// It can take effect at any later time, or never.
+    Unknown,
+}
+
+impl Outcome {
+    /// Most refusals can answer the client's retry of a call that has taken effect.
+    pub fn of<T>(result: &qute_client::Result<T>) -> Self {
+        match result.as_ref().map_err(qute_client::Error::kind) {
+            Ok(_) => Self::Done,
+            Err(ErrorKind::Denied | ErrorKind::OutOfRange) => Self::Refused,
+            Err(_) => Self::Unknown,
+        }
+    }
+}
+
+/// Names a record. Each one is sent once, and a producer sends its records in the order of `sequence`.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RecordId {
+    pub producer: u32,
+    pub sequence: u32,
+}
+
+impl fmt::Debug for RecordId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "#{}.{}", self.producer, self.sequence)
+    }
+}
+
+/// A record that is about to be passed to a producer.
+#[derive(Clone, Debug)]
+pub struct Sent {
+    pub program: Name,
+    pub topic: Name,
+    /// A record has a partition or a key, or neither.
+    pub partition: Option<u32>,
+    pub key: Option<u8>,
+    pub filler_bytes: u16,
+    /// The delivery timeout, if it is known.
+    pub limit: Option<Duration>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SendResult {
+    Written {
+        partition: u32,
+        offset: Option<u64>,
+    },
+    /// With the error's code.
+    NotWritten(&'static str),
+    MaybeWritten(&'static str),
+}
+
+/// What a consumer reads. All members of a group have the same topics and the same start.
+#[derive(Clone, Debug)]
+pub struct Subscription {
+    pub group: Option<Name>,
+    pub topics: Selection,
+    pub start: Position,
+    /// It reads until [`Position::End`].
+    pub is_bounded: bool,
+    /// It is a `run` that handles the records of a key in order.
+    pub orders_keys: bool,
+}
+
+#[derive(Clone, Debug)]
+pub enum Selection {
+    Names(Vec<Name>),
+    /// A pattern: the names whose bytes have a sum that is a multiple of this number.
+    OneIn(u32),
+}
+
+impl Selection {
+    pub(crate) fn contains(&self, topic: &str) -> bool {
+        match self {
+            Self::Names(names) => names.iter().any(|name| &**name == topic),
+            Self::OneIn(count) => topic.bytes().map(u32::from).sum::<u32>() % count == 0,
+        }
+    }
+}
+
+/// Under which claim a member got a record.
+#[derive(Clone, Copy, Debug)]
+pub struct Claim {
+    pub epoch: u64,
+    /// The client has delivered the record after this time.
+    pub polled: Duration,
+    /// The member had returned the record.
+    pub is_retry: bool,
+}

@@ -1,0 +1,49 @@
+//! What a cluster holds at the end of a run.
+
+use std::collections::BTreeMap;
+
+use qute_client::TopicPartition;
+use qute_proto::ids::PartitionId;
+
+use super::event::RecordId;
+
+#[derive(Clone, Debug, Default)]
+pub struct FinalState {
+    pub topics: FinalTopics,
+    /// Empty if the disks were not read.
+    pub replicas: Vec<StoredReplica>,
+}
+
+/// What a consumer reads from all topics.
+pub type FinalTopics = BTreeMap<TopicPartition, FinalPartition>;
+
+#[derive(Clone, Debug)]
+pub struct FinalPartition {
+    pub id: PartitionId,
+    pub voters: usize,
+    /// The log start offset after the read.
+    pub log_start: u64,
+    /// By offset. `None` if no program makes such a record.
+    pub records: BTreeMap<u64, Option<RecordId>>,
+}
+
+/// A log on the disk of a stopped broker.
+#[derive(Clone, Debug)]
+pub struct StoredReplica {
+    pub machine: usize,
+    pub partition: PartitionId,
+    /// The index of the saved commit mark.
+    pub committed: Option<u64>,
+    /// Without those that are damaged.
+    pub entries: Vec<StoredEntry>,
+}
+
+#[derive(Clone, Debug)]
+pub struct StoredEntry {
+    pub index: u64,
+    pub term: u64,
+    /// The content checksum.
+    pub checksum: u32,
+    pub base_offset: u64,
+    pub records: Vec<Option<RecordId>>,
+}

@@ -1,0 +1,165 @@
+//! Reads what a cluster holds: the topics through the client, and the disks of stopped brokers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow};
+use qute_client::{
+    Client, Event, OffsetSpec, Position, ReplicaRole, TopicDescription, TopicPartition, Topics,
+};
+use qute_env::task::spawn_blocking;
+use qute_log::{EntryKind, LogEntry, StoppedStore};
+use qute_proto::batch::BatchView;
+use qute_proto::ids::PartitionId;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::payload::identify;
+use crate::deployment::Deployment;
+use crate::history::{FinalPartition, FinalTopics, RecordId, StoredEntry, StoredReplica};
+
+/// Reads all topics from their start to their end.
+///
+/// # Errors
+/// The last obstacle, if that has not succeeded within `limit`.
+pub async fn read_topics(client: &Client, limit: Duration) -> Result<FinalTopics> {
+    let deadline = Instant::now() + limit;
+    let mut obstacle = anyhow!("no answer");
+    loop {
+        let read = async {
+            let mut all = FinalTopics::new();
+            for topic in client.list_topics().await? {
+                all.extend(read_topic(client, &topic).await?);
+            }
+            Ok(all)
+        };
+        match timeout_at(deadline, read).await {
+            Ok(Ok(all)) => return Ok(all),
+            Ok(Err(error)) => obstacle = error,
+            Err(_) => {}
+        }
+        if Instant::now() >= deadline {
+            return Err(obstacle.context(format!("the topics were not read within {limit:?}")));
+        }
+        sleep(Duration::from_secs(1)).await;
+    }
+}
+
+async fn read_topic(client: &Client, topic: &TopicDescription) -> Result<FinalTopics> {
+    let numbers = || topic.partitions.iter().map(|it| it.partition);
+    let places = Topics::partitions(numbers().map(|number| (&topic.name, number)));
+    let mut consumer = client.consumer(places).until(Position::End).open().await?;
+    let mut records = BTreeMap::<u32, BTreeMap<_, _>>::new();
+    while let Some(event) = consumer.next_event().await {
+        match event? {
+            Event::Batch(batch) => {
+                for record in batch.iter() {
+                    let id = identify(record.key.as_deref(), record.value.as_deref());
+                    records
+                        .entry(record.partition)
+                        .or_default()
+                        .insert(record.offset, id);
+                }
+            }
+            Event::Failed(place, error) => return Err(error).context(place),
+            _ => {}
+        }
+    }
+    // Afterwards, because retention goes on during the read.
+    let queries: Vec<_> = numbers().map(|number| (number, OffsetSpec::End)).collect();
+    let listed = client.list_offsets(&topic.name, &queries).await?;
+    let partitions = topic
+        .partitions
+        .iter()
+        .zip(listed)
+        .map(|(described, listed)| {
+            let partition = described.partition;
+            let voters = described
+                .replicas
+                .iter()
+                .filter(|it| it.role == ReplicaRole::Voter);
+            let log = FinalPartition {
+                id: PartitionId {
+                    topic: topic.id,
+                    partition,
+                },
+                voters: voters.count(),
+                log_start: listed.log_start_offset,
+                records: records.remove(&partition).unwrap_or_default(),
+            };
+            (TopicPartition::new(&topic.name, partition), log)
+        });
+    Ok(partitions.collect())
+}
+
+/// Reads all logs of these machines, whose brokers must not run. A log that cannot be read is left out.
+///
+/// # Errors
+/// A data directory does not open.
+pub async fn read_disks(
+    deployment: &dyn Deployment,
+    machines: &[usize],
+) -> Result<Vec<StoredReplica>> {
+    let mut replicas = Vec::new();
+    for &machine in machines {
+        let (fs, dir) = deployment.disk(machine);
+        let read = spawn_blocking(move || {
+            StoppedStore::open_on(fs, &dir).map(|store| read_store(machine, &store))
+        });
+        replicas.extend(
+            read.await?
+                .with_context(|| format!("the disk of machine {machine}"))?,
+        );
+    }
+    Ok(replicas)
+}
+
+/// The records on these machines, for [`crate::history::Change::ForcedRecovery`].
+///
+/// # Errors
+/// As [`read_disks`].
+pub async fn surviving_records(
+    deployment: &dyn Deployment,
+    machines: &[usize],
+) -> Result<BTreeSet<RecordId>> {
+    let replicas = read_disks(deployment, machines).await?;
+    // What follows a gap can be part of a torn tail.
+    let whole = replicas
+        .iter()
+        .filter_map(|it| it.entries.chunk_by(|a, b| a.index + 1 == b.index).next());
+    Ok(whole
+        .flatten()
+        .flat_map(|it| &it.records)
+        .flatten()
+        .copied()
+        .collect())
+}
+
+fn read_store(machine: usize, store: &StoppedStore) -> Vec<StoredReplica> {
+    let replicas = store.replicas().filter_map(|key| {
+        let entries = store.entries(key);
+        let entries = entries
+            .inspect_err(|error| tracing::warn!(machine, %key, %error, "a log cannot be read"));
+        Some(StoredReplica {
+            machine,
+            partition: key.partition,
+            committed: store.committed(key),
+            entries: entries.ok()?.iter().map(stored_entry).collect(),
+        })
+    });
+    replicas.collect()
+}
+
+fn stored_entry(entry: &LogEntry) -> StoredEntry {
+    let payload = (entry.kind == EntryKind::Batch).then(|| entry.payload.clone());
+    let records = payload.and_then(|it| BatchView::parse(it).ok()?.records().ok());
+    let records = records.into_iter().flatten().map_while(Result::ok);
+    StoredEntry {
+        index: entry.index,
+        term: entry.term,
+        checksum: entry.checksum,
+        base_offset: entry.base_offset,
+        records: records
+            .map(|it| identify(it.key.as_deref(), it.value.as_deref()))
+            .collect(),
+    }
+}

@@ -1,0 +1,308 @@
+//! A program that is a member of a group: it reads a stream and acknowledges in any order, or it runs handlers.
+
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use qute_client::{
+    Client, ConsumedRecord, Consumer, ConsumerControl, Delivery, ErrorKind, HandlerError, OrderBy,
+    Position, Result, RunPolicy,
+};
+use tokio::time::{Instant, sleep_until, timeout};
+
+use super::context::{Choices, Context, ReadCall};
+use crate::history::{Claim, Event, Name, Selection, Subscription};
+
+/// What the members of a group have in common.
+#[derive(Clone, Debug)]
+pub(super) struct Group {
+    pub name: Name,
+    pub topics: Selection,
+    pub start: Position,
+    /// The members that read until the end.
+    pub bounded_percent: u32,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Habits {
+    /// The longest time that a record takes.
+    delay_max: Duration,
+    /// How many records are worked on at a time.
+    concurrency: usize,
+    fail_percent: u32,
+}
+
+pub(super) async fn run(
+    context: &Context,
+    client: &Client,
+    mut choices: Choices,
+    group: &Group,
+    instance: Option<&str>,
+) -> Result<()> {
+    let orders = [
+        OrderBy::Key,
+        OrderBy::Key,
+        OrderBy::Partition,
+        OrderBy::None,
+    ];
+    let order = choices.percent(40).then(|| choices.pick(&orders));
+    let subscription = Subscription {
+        group: Some(group.name.clone()),
+        topics: group.topics.clone(),
+        start: group.start,
+        is_bounded: choices.percent(group.bounded_percent) && !context.is_catching_up(),
+        orders_keys: order.is_some_and(|order| order != OrderBy::None),
+    };
+    let habits = Habits {
+        delay_max: context.shared.batch_interval / 10 * choices.pick(&[0, 1, 10, 40]),
+        concurrency: choices.pick(&[1, 4, 32]),
+        fail_percent: choices.pick(&[0, 3, 25]),
+    };
+    let session_timeout = choices.millis(&[2_000, 5_000, 10_000]);
+    tracing::info!(
+        program = &*context.name,
+        instance,
+        ?session_timeout,
+        ?order,
+        ?habits
+    );
+    let mut builder = context
+        .subscribe(client, subscription, &mut choices)
+        .session_timeout(session_timeout)
+        .commit_interval(choices.millis(&[300, 1_000, 5_000]))
+        .revoke_timeout(choices.millis(&[200, 3_000, 30_000]));
+    if let Some(instance) = instance {
+        builder = builder.instance(instance);
+    }
+    let Some(consumer) = context
+        .stop
+        .run_until_cancelled(builder.open())
+        .await
+        .transpose()?
+    else {
+        return Ok(());
+    };
+    if let Some(order) = order {
+        return run_handlers(context, consumer, choices, habits, order).await;
+    }
+    let member = StreamMember {
+        context,
+        group: &group.name,
+        control: consumer.control(),
+        call_timeout: client.config().call_timeout,
+        choices,
+        habits,
+        held: BTreeMap::new(),
+    };
+    member.run(consumer).await
+}
+
+fn handled(context: &Context, record: &ConsumedRecord) {
+    context.record(Event::Handled {
+        program: context.name.clone(),
+        place: record.topic_partition(),
+        offset: record.offset,
+    });
+}
+
+async fn run_handlers(
+    context: &Context,
+    consumer: Consumer,
+    mut choices: Choices,
+    habits: Habits,
+    order: OrderBy,
+) -> Result<()> {
+    let policy = RunPolicy::default()
+        .concurrency(habits.concurrency)
+        .order_by(order)
+        .backoff(choices.millis(&[10, 500]), Duration::from_secs(3))
+        .stop_timeout(choices.millis(&[0, 5_000]));
+    let (of_handlers, shared_choices) = (context.clone(), Mutex::new(choices.fork()));
+    let handle = move |records: Vec<ConsumedRecord>| {
+        let (context, mut choices) = (of_handlers.clone(), shared_choices.lock().fork());
+        async move {
+            records
+                .iter()
+                .for_each(|record| context.received(record, None));
+            context.dawdle(choices.up_to(habits.delay_max)).await;
+            if choices.percent(habits.fail_percent) && !context.is_catching_up() {
+                return Err(HandlerError::from("the handler fails on purpose"));
+            }
+            records.iter().for_each(|record| handled(&context, record));
+            Ok(())
+        }
+    };
+    let stop = context.stop.cancelled();
+    let result = if choices.percent(30) {
+        let wait = context.shared.batch_interval / 10;
+        consumer.run_batches(policy, 5, wait, handle, stop).await
+    } else {
+        consumer
+            .run(policy, move |record| handle(vec![record]), stop)
+            .await
+    };
+    match result {
+        Ok(_) if !context.stop.is_cancelled() => {
+            context.record(Event::ReachedEnd(context.name.clone()))
+        }
+        // These two say that the last commit is not confirmed.
+        Err(error) if !matches!(error.kind(), ErrorKind::Timeout | ErrorKind::Fenced) => {
+            return Err(error);
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+/// Reads and records the next deliveries. `None` at the end of the stream. Cancel-safe.
+async fn receive(
+    context: &Context,
+    consumer: &mut Consumer,
+    call: ReadCall,
+) -> Result<Option<Vec<Delivery>>> {
+    let control = consumer.control();
+    let mut read = pin!(call.read(consumer));
+    // A delivery does not name its claim. It is known if it is the same before and after the poll.
+    let (polled, before, deliveries) = poll_fn(|cx| {
+        let (polled, before) = (context.now(), control.partitions());
+        read.as_mut().poll(cx).map(|read| (polled, before, read))
+    })
+    .await;
+    let (after, deliveries) = (control.partitions(), deliveries.transpose()?);
+    for delivery in deliveries.iter().flatten() {
+        let place = delivery.topic_partition();
+        let [before, after] = [&before, &after].map(|it| Some(it.get(&place)?.claim_epoch));
+        let claim = before.filter(|_| before == after).map(|epoch| Claim {
+            epoch,
+            polled,
+            is_retry: delivery.attempt > 1,
+        });
+        context.received(delivery, claim);
+    }
+    Ok(deliveries)
+}
+
+struct StreamMember<'a> {
+    context: &'a Context,
+    group: &'a Name,
+    control: ConsumerControl,
+    call_timeout: Duration,
+    choices: Choices,
+    habits: Habits,
+    /// The open records, by when they are finished.
+    held: BTreeMap<Instant, Vec<Delivery>>,
+}
+
+impl StreamMember<'_> {
+    async fn run(mut self, mut consumer: Consumer) -> Result<()> {
+        let (context, call) = (self.context, ReadCall::choose(&mut self.choices));
+        let steer_max = self.choices.millis(&[8_000, 40_000, 600_000]);
+        let mut steer_at = Instant::now() + self.choices.up_to(steer_max);
+        loop {
+            let due = self.held.keys().next().copied();
+            let wants_more = self.held.len() < self.habits.concurrency;
+            tokio::select! {
+                biased;
+                () = context.stop.cancelled() => break,
+                () = sleep_until(due.unwrap_or(steer_at)), if due.is_some() => self.finish_first(),
+                () = sleep_until(steer_at), if !context.is_catching_up() => {
+                    self.steer().await;
+                    steer_at = Instant::now() + self.choices.up_to(steer_max);
+                }
+                received = receive(context, &mut consumer, call), if wants_more => {
+                    let Some(deliveries) = received? else {
+                        context.record(Event::ReachedEnd(context.name.clone()));
+                        break;
+                    };
+                    deliveries.into_iter().for_each(|delivery| self.hold(delivery));
+                }
+            }
+        }
+        while !self.held.is_empty() && self.choices.percent(90) {
+            self.finish_first();
+        }
+        let limit = self.choices.millis(&[200, 3_000, 15_000]);
+        self.store("close", limit, consumer.close(limit)).await;
+        Ok(())
+    }
+
+    fn hold(&mut self, delivery: Delivery) {
+        let delay = self.choices.up_to(self.habits.delay_max);
+        if delay.is_zero() || self.context.is_catching_up() {
+            return self.finish(delivery);
+        }
+        self.held
+            .entry(Instant::now() + delay)
+            .or_default()
+            .push(delivery);
+    }
+
+    fn finish_first(&mut self) {
+        if let Some((_, deliveries)) = self.held.pop_first() {
+            deliveries.into_iter().for_each(|it| self.finish(it));
+        }
+    }
+
+    /// Acknowledges, returns or drops a record.
+    fn finish(&mut self, delivery: Delivery) {
+        if self.context.is_catching_up() || !self.choices.percent(self.habits.fail_percent) {
+            handled(self.context, &delivery);
+            delivery.ack();
+        } else if self.choices.percent(70) {
+            delivery.retry_after(self.choices.millis(&[0, 200, 5_000]));
+        }
+    }
+
+    /// Commits, or seeks back in one partition.
+    async fn steer(&mut self) {
+        let (context, limit) = (self.context, self.call_timeout);
+        if self.choices.percent(70) {
+            return self.store("commit", limit, self.control.commit()).await;
+        }
+        let Some((place, progress)) = self.choices.pick_any(self.control.partitions()) else {
+            return;
+        };
+        // Above the acknowledged offset, it would skip records if the claim were renewed meanwhile.
+        let offset = progress.acknowledged.saturating_sub(self.choices.up_to(10));
+        let (to, asked) = (Position::Offset(offset), context.now());
+        // A seek waits for an assignment without a limit. If it is cancelled, it may have moved.
+        let sought = timeout(limit, self.control.seek(place.clone(), to)).await;
+        if !matches!(sought, Ok(Err(_))) {
+            context.record(Event::Positioned {
+                program: context.name.clone(),
+                place,
+                to,
+                offset,
+                asked,
+            });
+        }
+    }
+
+    /// Awaits a call whose success means that all acknowledgements so far are stored.
+    async fn store(
+        &self,
+        name: &'static str,
+        limit: Duration,
+        call: impl Future<Output = Result<()>>,
+    ) {
+        let partitions = self.control.partitions();
+        let is_stored = self.context.timed(name, limit, call).await.is_ok();
+        for (place, progress) in partitions {
+            if let Some(committed) = progress.committed {
+                let offset = if is_stored {
+                    committed.max(progress.acknowledged)
+                } else {
+                    committed
+                };
+                self.context.record(Event::Committed {
+                    group: self.group.clone(),
+                    place,
+                    offset,
+                    asked: None,
+                });
+            }
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! The programs of a run. They use the client's public API, and record what they see in the [`History`].
+//!
+//! A seed chooses the programs and the habits of each, so that one run does much of a few things (swarm testing).
+//!
+//! | file | holds |
+//! | --- | --- |
+//! | `payload.rs` | records that name and verify themselves |
+//! | `context.rs` | what each program has: its client, its random choices, the phase of the run |
+//! | `producer.rs`, `reader.rs`, `member.rs`, `observer.rs` | the programs |
+//! | `supervisor.rs` | starts, stops, kills and freezes them |
+//! | `final_read.rs` | reads topics and disks at the end |
+
+mod context;
+mod final_read;
+mod member;
+mod observer;
+mod payload;
+mod producer;
+mod reader;
+mod supervisor;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use qute_client::Position;
+use qute_env::task::spawn_in;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use crate::checkers;
+use crate::deployment::Deployment;
+use crate::history::{Event, History, Name};
+use context::{Choices, Phase, Shared};
+pub use final_read::{read_disks, read_topics, surviving_records};
+use member::Group;
+pub use producer::probe;
+use supervisor::{Role, Supervisor};
+
+#[derive(Clone, Copy, Debug)]
+pub struct Config {
+    pub seed: u64,
+    /// Of all producers together, on average.
+    pub batches_per_second: f64,
+    /// Whether programs are killed and frozen.
+    pub disturbs: bool,
+}
+
+/// The running programs. Dropping it kills them.
+pub struct Work {
+    shared: Arc<Shared>,
+    groups: Vec<Name>,
+    producers: JoinSet<()>,
+    consumers: JoinSet<()>,
+}
+
+impl Work {
+    /// The programs use the topics whose creation is in `history`, now or later.
+    pub fn start(deployment: Arc<dyn Deployment>, history: History, config: Config) -> Self {
+        let mut choices = Choices::new(config.seed);
+        let (roles, groups) = choose_roles(&mut choices, &history);
+        let phase = if config.disturbs {
+            Phase::Disturbed
+        } else {
+            Phase::Calm
+        };
+        let shared = Arc::new(Shared {
+            history,
+            machines: deployment.machines(),
+            batch_interval: Duration::from_secs(1).div_f64(config.batches_per_second),
+            phase: watch::Sender::new(phase),
+        });
+        let (mut producers, mut consumers) = (JoinSet::new(), JoinSet::new());
+        for role in roles {
+            let set = match role {
+                Role::Producer { .. } => &mut producers,
+                _ => &mut consumers,
+            };
+            let supervisor = Supervisor::new(&shared, &deployment, role, choices.fork());
+            spawn_in(set, supervisor.run());
+        }
+        Self {
+            shared,
+            groups,
+            producers,
+            consumers,
+        }
+    }
+
+    pub fn groups(&self) -> Vec<String> {
+        self.groups.iter().map(Name::to_string).collect()
+    }
+
+    /// Thaws all programs, and kills and freezes none any more.
+    pub fn calm(&self) {
+        self.enter(Phase::Calm);
+    }
+
+    /// Closes the producers, gives the consumers up to `limit` to catch up, and closes them. The cluster has to be healed.
+    pub async fn finish(&mut self, limit: Duration) {
+        self.enter(Phase::CatchingUp);
+        std::mem::take(&mut self.producers).join_all().await;
+        let history = &self.shared.history;
+        history.record(Event::CatchUpBegan);
+        let (deadline, mut pause) = (Instant::now() + limit, Duration::from_secs(1));
+        while Instant::now() < deadline && !checkers::has_caught_up(&history.entries()) {
+            sleep(pause).await;
+            pause += Duration::from_millis(500);
+        }
+        history.record(Event::CatchUpEnded);
+        self.enter(Phase::Over);
+        std::mem::take(&mut self.consumers).join_all().await;
+    }
+
+    fn enter(&self, next: Phase) {
+        self.shared
+            .phase
+            .send_modify(|phase| *phase = next.max(*phase));
+    }
+}
+
+/// The roles of a run, and the names of its groups.
+fn choose_roles(choices: &mut Choices, history: &History) -> (Vec<Role>, Vec<Name>) {
+    let producers = choices.pick(&[1, 2, 3]);
+    let mut roles: Vec<_> = (0..producers)
+        .map(|_| Role::Producer { producers })
+        .collect();
+    roles.extend((0..choices.pick(&[0, 1, 1, 2])).map(|_| Role::Reader));
+    let mut groups = Vec::new();
+    for _ in 0..choices.pick(&[0, 1, 1, 2, 2]) {
+        let group = Group {
+            // The name decides which partition of `__groups` stores it.
+            name: format!("group-{}", choices.below(1_000_000_000)).into(),
+            topics: choices.selection(history),
+            start: choices.pick(&[Position::Start, Position::Start, Position::End]),
+            bounded_percent: choices.pick(&[0, 0, 30, 100]),
+        };
+        let stable_percent = choices.pick(&[0, 50, 100]);
+        for number in 0..choices.pick(&[1, 1, 2, 3]) {
+            let instance = choices
+                .percent(stable_percent)
+                .then(|| format!("instance-{number}"));
+            roles.push(Role::Member(group.clone(), instance));
+        }
+        groups.push(group.name);
+    }
+    if !groups.is_empty() {
+        roles.push(Role::Observer(groups.clone()));
+    }
+    (roles, groups)
+}

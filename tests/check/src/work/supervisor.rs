@@ -1,0 +1,205 @@
+//! Runs one program after another in the same role, and stops, kills and freezes them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::context::{Choices, Context, Phase, Shared};
+use super::member::{self, Group};
+use super::{observer, producer, reader};
+use crate::deployment::{Deployment, Program};
+use crate::history::{Event, Name};
+
+/// More than the limits of all calls that a program makes once it is asked to stop.
+const STOP_LIMIT: Duration = Duration::from_secs(30);
+
+#[derive(Clone, Debug)]
+pub(super) enum Role {
+    Producer {
+        producers: u32,
+    },
+    Reader,
+    /// With its stable name.
+    Member(Group, Option<String>),
+    Observer(Vec<Name>),
+}
+
+impl Role {
+    fn name(&self) -> &'static str {
+        match self {
+            Self::Producer { .. } => "producer",
+            Self::Reader => "reader",
+            Self::Member(..) => "member",
+            Self::Observer(_) => "observer",
+        }
+    }
+
+    async fn main(self, context: &Context, mut choices: Choices) -> qute_client::Result<()> {
+        let client = &context.client(&mut choices)?;
+        match self {
+            Self::Producer { producers } => {
+                producer::run(context, client, choices, producers).await
+            }
+            Self::Reader => reader::run(context, client, choices).await,
+            Self::Member(group, instance) => {
+                member::run(context, client, choices, &group, instance.as_deref()).await
+            }
+            Self::Observer(groups) => {
+                let observe = observer::run(context, client, choices, &groups);
+                context.stop.run_until_cancelled(observe).await;
+                Ok(())
+            }
+        }
+    }
+}
+
+/// A program, which is killed when this is dropped.
+struct Running {
+    context: Context,
+    program: Box<dyn Program>,
+    ended: oneshot::Receiver<()>,
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.program.kill();
+        self.context
+            .record(Event::Exited(self.context.name.clone()));
+    }
+}
+
+pub(super) struct Supervisor {
+    shared: Arc<Shared>,
+    deployment: Arc<dyn Deployment>,
+    role: Role,
+    choices: Choices,
+    /// The longest time for which a program is left alone.
+    uptime_max: Duration,
+    /// The longest time between two programs.
+    downtime_max: Duration,
+    freeze_percent: u32,
+    kill_percent: u32,
+}
+
+impl Supervisor {
+    pub fn new(
+        shared: &Arc<Shared>,
+        deployment: &Arc<dyn Deployment>,
+        role: Role,
+        mut choices: Choices,
+    ) -> Self {
+        let (uptimes, downtimes): (&[u64], &[u64]) = match role {
+            Role::Producer { .. } => (&[30_000, 90_000, 600_000], &[1_000]),
+            Role::Reader => (&[60_000, 600_000], &[20_000]),
+            Role::Member(..) => (&[15_000, 40_000, 90_000, 600_000], &[500, 5_000, 40_000]),
+            Role::Observer(_) => (&[600_000], &[1_000]),
+        };
+        Self {
+            shared: Arc::clone(shared),
+            deployment: Arc::clone(deployment),
+            role,
+            uptime_max: choices.millis(uptimes),
+            downtime_max: choices.millis(downtimes),
+            freeze_percent: choices.pick(&[0, 30, 70]),
+            kill_percent: choices.pick(&[0, 50, 100]),
+            choices,
+        }
+    }
+
+    pub async fn run(mut self) {
+        let (starts_before, stops_at) = match self.role {
+            Role::Producer { .. } => (Phase::CatchingUp, Phase::CatchingUp),
+            Role::Reader => (Phase::CatchingUp, Phase::Over),
+            Role::Member(..) | Role::Observer(_) => (Phase::Over, Phase::Over),
+        };
+        while self.shared.is_before(starts_before) {
+            let running = self.start();
+            let has_ended_by_itself = self.supervise(running, stops_at).await;
+            let mut downtime = self.choices.up_to(self.downtime_max);
+            if has_ended_by_itself {
+                // Its successor may end at once, too.
+                self.shared
+                    .sleep_before(starts_before, Duration::from_secs(1))
+                    .await;
+                downtime += self.choices.up_to(Duration::from_secs(15));
+            }
+            self.shared.sleep_before(Phase::CatchingUp, downtime).await;
+        }
+    }
+
+    fn start(&mut self) -> Running {
+        let context = Context {
+            name: format!("{}-{}", self.role.name(), self.shared.history.next_id()).into(),
+            shared: Arc::clone(&self.shared),
+            stop: CancellationToken::new(),
+        };
+        let (end, ended) = oneshot::channel();
+        let (role, own, choices) = (self.role.clone(), context.clone(), self.choices.fork());
+        let main = async move {
+            if let Err(error) = role.main(&own, choices).await {
+                own.record(Event::Failed {
+                    program: own.name.clone(),
+                    kind: error.kind(),
+                    topic: error.topic().map(Name::from),
+                    message: error.to_string(),
+                });
+            }
+            let _ = end.send(());
+        };
+        Running {
+            program: self.deployment.spawn_client(&context.name, Box::pin(main)),
+            context,
+            ended,
+        }
+    }
+
+    /// Returns whether the program has ended by itself.
+    async fn supervise(&mut self, mut running: Running, stops_at: Phase) -> bool {
+        loop {
+            tokio::select! {
+                biased;
+                ended = &mut running.ended => {
+                    if ended.is_err() {
+                        running.context.record(Event::Failed {
+                            program: running.context.name.clone(),
+                            kind: qute_client::ErrorKind::Internal,
+                            topic: None,
+                            message: "it has panicked".to_owned(),
+                        });
+                    }
+                    return true;
+                }
+                () = self.shared.reached(stops_at) => break,
+                () = sleep(self.choices.up_to(self.uptime_max)) => {}
+            }
+            let disturbs = self.shared.is_before(Phase::Calm);
+            if disturbs && self.choices.percent(self.freeze_percent) {
+                self.freeze(&running).await;
+            } else if disturbs && self.choices.percent(self.kill_percent) {
+                return false;
+            } else if self.shared.is_before(Phase::CatchingUp) {
+                break;
+            }
+        }
+        running.context.stop.cancel();
+        let ended = timeout(2 * STOP_LIMIT, &mut running.ended);
+        let _ = running.context.timed("stop", STOP_LIMIT, ended).await;
+        false
+    }
+
+    async fn freeze(&mut self, running: &Running) {
+        let context = &running.context;
+        context.record(Event::Frozen(context.name.clone()));
+        if running.program.set_frozen(true) {
+            let longest = self.choices.millis(&[3_000, 20_000]);
+            self.shared
+                .sleep_before(Phase::Calm, self.choices.up_to(longest))
+                .await;
+            running.program.set_frozen(false);
+        }
+        context.record(Event::Thawed(context.name.clone()));
+    }
+}
