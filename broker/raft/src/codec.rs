@@ -3,28 +3,27 @@
 //! Nothing read here panics or allocates more than the bytes justify: a message that makes no
 //! sense is a [`DecodeError`]. Batches are shared, not copied (see [`own`]).
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderError,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use prost::Message;
-use qute_proto::ids::BrokerId;
+use qute_log::{EntryKind, LogEntry};
 use qute_proto::internal;
 
-use super::replica::ENTRY_BYTES_MAX;
-use super::types::{
-    Entry, LeaderId, LogId, Membership, ReplicaNode, StoredMembership, TypeConfig, Vote, log_id,
+use crate::types::{
+    DecodeError, ENTRY_BYTES_MAX, Entry, LogId, StoredMembership, TypeConfig, Vote,
+    decode_membership, log_id_from_wire, log_id_to_wire, stored_membership_from_wire,
+    stored_membership_to_wire, vote,
 };
-use qute_log::{EntryKind, LogEntry};
 
-/// Voters and learners of one group, at most.
-pub const MEMBERS_MAX: usize = 1024;
+/// Bytes of one message between brokers, at most: one frame can carry a large snapshot.
+pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
-/// Sets of voters of one group, at most. There are two while voters are changed, and more in a forced recovery (S24).
-const VOTER_SETS_MAX: usize = MEMBERS_MAX + 1;
+/// Bytes of one snapshot, at most, because it travels in one frame. A state machine keeps its state
+/// below.
+pub const SNAPSHOT_BYTES_MAX: usize = MESSAGE_BYTES_MAX - (1 << 20);
 
 /// Entries of one append, at most.
 const ENTRIES_MAX: usize = 4096;
@@ -32,28 +31,6 @@ const ENTRIES_MAX: usize = 4096;
 /// Payloads shorter than this are copied out of the message they came in, so that a small entry
 /// in the tail cache does not keep a message of a megabyte alive.
 const SHARED_BYTES_MIN: usize = 16 << 10;
-
-/// Bytes that are not the message they should be.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum DecodeError {
-    /// Not protobuf, or cut short.
-    #[error("not an encoded message: {0}")]
-    Malformed(#[from] prost::DecodeError),
-    /// A field that must be there is not.
-    #[error("{0} is missing")]
-    Missing(&'static str),
-    /// A field has a value that is not allowed.
-    #[error("{0} is out of range")]
-    OutOfRange(&'static str),
-    /// A log entry that is not what its leader sent (S3).
-    #[error("the checksum of entry {term}.{index} does not match its content")]
-    Corrupt {
-        /// Its term, if that is what was sent.
-        term: u64,
-        /// Its index, if that is what was sent.
-        index: u64,
-    },
-}
 
 fn own(bytes: Bytes) -> Bytes {
     if bytes.len() < SHARED_BYTES_MIN {
@@ -63,18 +40,7 @@ fn own(bytes: Bytes) -> Bytes {
     }
 }
 
-pub(super) fn log_id_to_wire(id: LogId) -> internal::LogId {
-    internal::LogId {
-        term: id.leader_id,
-        index: id.index,
-    }
-}
-
-pub(super) fn log_id_from_wire(wire: internal::LogId) -> LogId {
-    log_id(wire.term, wire.index)
-}
-
-pub(super) fn vote_to_wire(vote: &Vote) -> internal::Vote {
+pub(crate) fn vote_to_wire(vote: &Vote) -> internal::Vote {
     internal::Vote {
         term: vote.leader_id.term,
         voted_for: vote.leader_id.replica,
@@ -83,97 +49,12 @@ pub(super) fn vote_to_wire(vote: &Vote) -> internal::Vote {
     }
 }
 
-pub(super) fn vote_from_wire(wire: Option<internal::Vote>) -> Result<Vote, DecodeError> {
+pub(crate) fn vote_from_wire(wire: Option<internal::Vote>) -> Result<Vote, DecodeError> {
     let wire = wire.ok_or(DecodeError::Missing("vote"))?;
     if !wire.has_voted_for {
         return Err(DecodeError::Missing("vote.voted_for"));
     }
     Ok(vote(wire.term, wire.voted_for, wire.committed))
-}
-
-/// A vote for `voted_for` in `term`.
-pub(super) fn vote(term: u64, voted_for: u64, committed: bool) -> Vote {
-    Vote {
-        leader_id: LeaderId {
-            term,
-            replica: voted_for,
-        },
-        committed,
-    }
-}
-
-fn membership_to_wire(membership: &Membership) -> internal::Membership {
-    internal::Membership {
-        configs: membership
-            .get_joint_config()
-            .iter()
-            .map(|voters| internal::VoterSet {
-                replica_ids: voters.iter().copied().collect(),
-            })
-            .collect(),
-        nodes: membership
-            .nodes()
-            .map(|(replica_id, node)| internal::MemberNode {
-                replica_id: *replica_id,
-                broker_id: node.broker.0,
-            })
-            .collect(),
-    }
-}
-
-fn membership_from_wire(wire: &internal::Membership) -> Result<Membership, DecodeError> {
-    if wire.configs.len() > VOTER_SETS_MAX || wire.nodes.len() > MEMBERS_MAX {
-        return Err(DecodeError::OutOfRange("membership"));
-    }
-    let configs: Vec<BTreeSet<u64>> = wire
-        .configs
-        .iter()
-        .map(|voters| voters.replica_ids.iter().copied().collect())
-        .collect();
-    let nodes: BTreeMap<u64, ReplicaNode> = wire
-        .nodes
-        .iter()
-        .map(|node| {
-            let broker = BrokerId(node.broker_id);
-            (node.replica_id, ReplicaNode { broker })
-        })
-        .collect();
-    // Refuses empty sets of voters and voters without a node.
-    Membership::new(configs, nodes).map_err(|_| DecodeError::OutOfRange("membership"))
-}
-
-/// The payload of a membership entry.
-pub(super) fn encode_membership(membership: &Membership) -> Bytes {
-    membership_to_wire(membership).encode_to_vec().into()
-}
-
-/// Reads the payload of a membership entry. An entry always has voters.
-pub(super) fn decode_membership(bytes: &[u8]) -> Result<Membership, DecodeError> {
-    let membership = membership_from_wire(&internal::Membership::decode(bytes)?)?;
-    if membership.get_joint_config().is_empty() {
-        return Err(DecodeError::Missing("membership.configs"));
-    }
-    Ok(membership)
-}
-
-pub(super) fn stored_membership_to_wire(stored: &StoredMembership) -> internal::StoredMembership {
-    internal::StoredMembership {
-        log_id: stored.log_id().map(log_id_to_wire),
-        membership: Some(membership_to_wire(stored.membership())),
-    }
-}
-
-pub(super) fn stored_membership_from_wire(
-    wire: &internal::StoredMembership,
-) -> Result<StoredMembership, DecodeError> {
-    let membership = match &wire.membership {
-        Some(membership) => membership_from_wire(membership)?,
-        None => Membership::default(),
-    };
-    Ok(StoredMembership::new(
-        wire.log_id.map(log_id_from_wire),
-        membership,
-    ))
 }
 
 fn entry_to_wire(entry: &Entry) -> internal::LogEntry {
@@ -221,7 +102,7 @@ fn entry_from_wire(wire: internal::LogEntry) -> Result<Entry, DecodeError> {
 }
 
 /// Entries for a replica that has lost them.
-pub(super) fn encode_entries(entries: Vec<LogEntry>) -> Bytes {
+pub(crate) fn encode_entries(entries: Vec<LogEntry>) -> Bytes {
     let entries = entries
         .into_iter()
         .map(|entry| entry_to_wire(&Entry(entry)));
@@ -231,13 +112,13 @@ pub(super) fn encode_entries(entries: Vec<LogEntry>) -> Bytes {
     response.encode_to_vec().into()
 }
 
-pub(super) fn decode_entries(bytes: Bytes) -> Result<Vec<Entry>, DecodeError> {
+pub(crate) fn decode_entries(bytes: Bytes) -> Result<Vec<Entry>, DecodeError> {
     let response = internal::ReadEntriesResponse::decode(bytes)?;
     response.entries.into_iter().map(entry_from_wire).collect()
 }
 
 /// The append that travels.
-pub(super) fn append_request_to_wire(
+pub(crate) fn append_request_to_wire(
     request: &AppendEntriesRequest<TypeConfig>,
 ) -> internal::AppendRequest {
     internal::AppendRequest {
@@ -250,7 +131,7 @@ pub(super) fn append_request_to_wire(
 
 /// Reads an append. What openraft takes for granted is checked: a leader's vote, entries that
 /// follow `prev_log_id` and each other, and terms that neither fall nor exceed the leader's.
-pub(super) fn append_request_from_wire(
+pub(crate) fn append_request_from_wire(
     wire: internal::AppendRequest,
 ) -> Result<AppendEntriesRequest<TypeConfig>, DecodeError> {
     let vote = leader_vote_from_wire(wire.vote)?;
@@ -283,14 +164,14 @@ pub(super) fn append_request_from_wire(
 
 /// What a follower answers to an append.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum AppendAnswer {
+pub(crate) enum AppendAnswer {
     /// It handled the append.
     Handled(AppendEntriesResponse<TypeConfig>),
     /// It cannot take it now (S4): retry later.
     Refused(String),
 }
 
-pub(super) fn append_answer_to_wire(answer: &AppendAnswer) -> internal::AppendResponse {
+pub(crate) fn append_answer_to_wire(answer: &AppendAnswer) -> internal::AppendResponse {
     use internal::append_response::Outcome;
     let mut wire = internal::AppendResponse::default();
     match answer {
@@ -313,7 +194,7 @@ pub(super) fn append_answer_to_wire(answer: &AppendAnswer) -> internal::AppendRe
     wire
 }
 
-pub(super) fn append_answer_from_wire(bytes: Bytes) -> Result<AppendAnswer, DecodeError> {
+pub(crate) fn append_answer_from_wire(bytes: Bytes) -> Result<AppendAnswer, DecodeError> {
     use internal::append_response::Outcome;
     let wire = internal::AppendResponse::decode(bytes)?;
     if !wire.refused.is_empty() {
@@ -339,7 +220,7 @@ fn leader_vote_from_wire(wire: Option<internal::Vote>) -> Result<Vote, DecodeErr
     Ok(vote)
 }
 
-pub(super) fn encode_vote_request(request: &VoteRequest<TypeConfig>) -> Bytes {
+pub(crate) fn encode_vote_request(request: &VoteRequest<TypeConfig>) -> Bytes {
     let wire = internal::VoteRequest {
         vote: Some(vote_to_wire(&request.vote)),
         last_log_id: request.last_log_id.map(log_id_to_wire),
@@ -348,7 +229,7 @@ pub(super) fn encode_vote_request(request: &VoteRequest<TypeConfig>) -> Bytes {
     wire.encode_to_vec().into()
 }
 
-pub(super) fn decode_vote_request(bytes: Bytes) -> Result<VoteRequest<TypeConfig>, DecodeError> {
+pub(crate) fn decode_vote_request(bytes: Bytes) -> Result<VoteRequest<TypeConfig>, DecodeError> {
     let wire = internal::VoteRequest::decode(bytes)?;
     let vote = vote_from_wire(wire.vote)?;
     if vote.committed {
@@ -359,7 +240,7 @@ pub(super) fn decode_vote_request(bytes: Bytes) -> Result<VoteRequest<TypeConfig
     Ok(request)
 }
 
-pub(super) fn encode_vote_response(response: &VoteResponse<TypeConfig>) -> Bytes {
+pub(crate) fn encode_vote_response(response: &VoteResponse<TypeConfig>) -> Bytes {
     let wire = internal::VoteResponse {
         vote: Some(vote_to_wire(&response.vote)),
         granted: response.vote_granted,
@@ -368,7 +249,7 @@ pub(super) fn encode_vote_response(response: &VoteResponse<TypeConfig>) -> Bytes
     wire.encode_to_vec().into()
 }
 
-pub(super) fn decode_vote_response(bytes: Bytes) -> Result<VoteResponse<TypeConfig>, DecodeError> {
+pub(crate) fn decode_vote_response(bytes: Bytes) -> Result<VoteResponse<TypeConfig>, DecodeError> {
     let wire = internal::VoteResponse::decode(bytes)?;
     Ok(VoteResponse {
         vote: vote_from_wire(wire.vote)?,
@@ -379,14 +260,14 @@ pub(super) fn decode_vote_response(bytes: Bytes) -> Result<VoteResponse<TypeConf
 
 /// A snapshot on its way: the leader's vote, what the snapshot covers, and its bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct SnapshotMessage {
+pub(crate) struct SnapshotMessage {
     pub vote: Vote,
     pub last_log_id: Option<LogId>,
     pub membership: StoredMembership,
     pub data: Bytes,
 }
 
-pub(super) fn encode_snapshot_request(message: SnapshotMessage) -> Bytes {
+pub(crate) fn encode_snapshot_request(message: SnapshotMessage) -> Bytes {
     let wire = internal::SnapshotRequest {
         vote: Some(vote_to_wire(&message.vote)),
         last_log_id: message.last_log_id.map(log_id_to_wire),
@@ -399,7 +280,7 @@ pub(super) fn encode_snapshot_request(message: SnapshotMessage) -> Bytes {
 
 /// Reads a snapshot. What openraft takes for granted is checked: a leader's vote, and a membership
 /// that is part of what the snapshot covers.
-pub(super) fn decode_snapshot_request(bytes: Bytes) -> Result<SnapshotMessage, DecodeError> {
+pub(crate) fn decode_snapshot_request(bytes: Bytes) -> Result<SnapshotMessage, DecodeError> {
     let wire = internal::SnapshotRequest::decode(bytes)?;
     let vote = leader_vote_from_wire(wire.vote)?;
     let last_log_id = wire.last_log_id.map(log_id_from_wire);
@@ -419,21 +300,21 @@ pub(super) fn decode_snapshot_request(bytes: Bytes) -> Result<SnapshotMessage, D
     })
 }
 
-pub(super) fn encode_snapshot_response(response: &SnapshotResponse<TypeConfig>) -> Bytes {
+pub(crate) fn encode_snapshot_response(response: &SnapshotResponse<TypeConfig>) -> Bytes {
     let wire = internal::SnapshotResponse {
         vote: Some(vote_to_wire(&response.vote)),
     };
     wire.encode_to_vec().into()
 }
 
-pub(super) fn decode_snapshot_response(
+pub(crate) fn decode_snapshot_response(
     bytes: Bytes,
 ) -> Result<SnapshotResponse<TypeConfig>, DecodeError> {
     let wire = internal::SnapshotResponse::decode(bytes)?;
     Ok(SnapshotResponse::new(vote_from_wire(wire.vote)?))
 }
 
-pub(super) fn encode_transfer_request(request: &TransferLeaderRequest<TypeConfig>) -> Bytes {
+pub(crate) fn encode_transfer_request(request: &TransferLeaderRequest<TypeConfig>) -> Bytes {
     let wire = internal::TransferRequest {
         from_leader: Some(vote_to_wire(request.from_leader())),
         to: *request.to_node_id(),
@@ -443,7 +324,7 @@ pub(super) fn encode_transfer_request(request: &TransferLeaderRequest<TypeConfig
     wire.encode_to_vec().into()
 }
 
-pub(super) fn decode_transfer_request(
+pub(crate) fn decode_transfer_request(
     bytes: Bytes,
 ) -> Result<TransferLeaderRequest<TypeConfig>, DecodeError> {
     let wire = internal::TransferRequest::decode(bytes)?;
@@ -454,7 +335,7 @@ pub(super) fn decode_transfer_request(
     ))
 }
 
-pub(super) fn encode_transfer_response(response: &TransferLeaderResponse<TypeConfig>) -> Bytes {
+pub(crate) fn encode_transfer_response(response: &TransferLeaderResponse<TypeConfig>) -> Bytes {
     use internal::transfer_response::Outcome;
     let mut wire = internal::TransferResponse::default();
     match response {
@@ -473,7 +354,7 @@ pub(super) fn encode_transfer_response(response: &TransferLeaderResponse<TypeCon
     wire.encode_to_vec().into()
 }
 
-pub(super) fn decode_transfer_response(
+pub(crate) fn decode_transfer_response(
     bytes: Bytes,
 ) -> Result<TransferLeaderResponse<TypeConfig>, DecodeError> {
     use internal::transfer_response::Outcome;

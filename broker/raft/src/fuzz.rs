@@ -4,8 +4,8 @@ use bytes::Bytes;
 use prost::Message as _;
 use qute_proto::internal;
 
-use crate::checkpoint::{self, Checkpoint};
 use crate::codec;
+use crate::storage::{Checkpoint, check_snapshot};
 
 /// The messages between replicas. The first byte chooses one.
 pub fn raft_messages(data: &[u8]) {
@@ -19,7 +19,7 @@ pub fn raft_messages(data: &[u8]) {
         2 => _ = codec::append_answer_from_wire(bytes),
         3 => _ = codec::decode_vote_request(bytes),
         4 => _ = codec::decode_vote_response(bytes),
-        5 => _ = codec::decode_snapshot_request(bytes).map(|it| checkpoint::check(&it)),
+        5 => _ = codec::decode_snapshot_request(bytes).map(|it| check_snapshot(&it)),
         6 => _ = codec::decode_snapshot_response(bytes),
         7 => _ = codec::decode_transfer_request(bytes),
         8 => _ = codec::decode_transfer_response(bytes),

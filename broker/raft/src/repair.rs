@@ -13,17 +13,17 @@ use qute_env::Threshold;
 use qute_env::task::spawn_blocking;
 use qute_log::{
     EntryKind, Error, Log, LogEntry, LogPosition, MissingRange, Repair, ReplicaKey, StoppedLog,
+    Store,
 };
 use qute_proto::internal::{self, FrameKind, PeerFrame};
 use tokio::time::Instant;
 
-use super::checkpoint::Checkpoint;
-use super::codec;
-use super::groups::RaftGroups;
-use super::log_store::{log_id_at, position};
-use super::peer::{Traffic, Urgency};
-use super::replica::RaftReplica;
-use super::types::{GroupId, Membership};
+use crate::codec;
+use crate::peer::{Peers, Traffic, Urgency};
+use crate::storage::Checkpoint;
+use crate::types::{
+    GroupId, Membership, decode_membership, log_id_at, log_id_from_wire, log_id_to_wire, position,
+};
 
 /// Bytes of entries in one answer.
 const ANSWER_BYTES: Threshold<usize> =
@@ -61,7 +61,7 @@ fn last_members(log: StoppedLog) -> Option<Membership> {
         .iter()
         .rfind(|it| it.kind == EntryKind::Membership)
     {
-        Some(entry) => codec::decode_membership(&entry.payload).ok(),
+        Some(entry) => decode_membership(&entry.payload).ok(),
         None => {
             let checkpoint = Checkpoint::decode(log.checkpoint?).ok()?;
             Some(checkpoint.membership.membership().clone())
@@ -69,16 +69,22 @@ fn last_members(log: StoppedLog) -> Option<Membership> {
     }
 }
 
-impl RaftGroups {
+/// Repairs the logs of one broker.
+pub(crate) struct Repairer<'a> {
+    pub(crate) store: &'a Store,
+    pub(crate) peers: &'a Peers,
+}
+
+impl Repairer<'_> {
     /// Mends a log that is closed. `false`: entries of other replicas would not help.
-    pub(super) async fn repair_closed(
+    pub(crate) async fn repair_closed(
         &self,
         id: GroupId,
         key: ReplicaKey,
     ) -> Result<bool, RepairError> {
         let mut is_mended = self.accept_end_of_only_voter(id, key).await?;
         loop {
-            let store = self.store().clone();
+            let store = self.store.clone();
             let Some(repair) = blocking(move || store.begin_repair(key)).await? else {
                 return Ok(is_mended);
             };
@@ -96,7 +102,7 @@ impl RaftGroups {
         id: GroupId,
         key: ReplicaKey,
     ) -> Result<bool, RepairError> {
-        let store = self.store().clone();
+        let store = self.store.clone();
         let Some(log) = blocking(move || store.read_incomplete(key)).await? else {
             return Ok(false);
         };
@@ -109,7 +115,7 @@ impl RaftGroups {
         let mut unknown: BTreeSet<_> = learners.map(|(_, node)| node.broker).collect();
         if !unknown.is_empty() {
             let answers = self
-                .peers()
+                .peers
                 .ask_all(id, FrameKind::LogEndRequest, Bytes::new());
             for (broker, answer) in answers.await {
                 let end = answer
@@ -124,7 +130,7 @@ impl RaftGroups {
             tracing::warn!(replica = %key, brokers = ?unknown, "the only voter stays closed: learners have more entries, or do not answer");
             return Ok(false);
         }
-        let store = self.store().clone();
+        let store = self.store.clone();
         blocking(move || store.accept_log_ends(&[key])).await?;
         tracing::error!(
             replica = %key,
@@ -134,17 +140,18 @@ impl RaftGroups {
     }
 
     /// Mends what reads have found damaged in an open log.
-    ///
-    /// # Errors
-    /// [`RepairError`]; what was mended stays so.
-    pub async fn repair(&self, replica: &RaftReplica) -> Result<(), RepairError> {
+    pub(crate) async fn repair_open(
+        &self,
+        id: GroupId,
+        open: &Arc<Log>,
+    ) -> Result<(), RepairError> {
         loop {
-            let log = Arc::clone(replica.log());
+            let log = Arc::clone(open);
             let Some(repair) = blocking(move || log.begin_repair()).await? else {
                 return Ok(());
             };
-            let repair = self.complete(replica.id(), repair).await?;
-            let log = Arc::clone(replica.log());
+            let repair = self.complete(id, repair).await?;
+            let log = Arc::clone(open);
             blocking(move || log.finish_repair(repair)).await?;
             qute_env::reached("raft.open_log_repaired");
         }
@@ -177,11 +184,15 @@ impl RaftGroups {
         id: GroupId,
         missing: &MissingRange,
     ) -> Result<Vec<LogEntry>, RepairError> {
-        let to_wire = |position: LogPosition| codec::log_id_to_wire(log_id_at(position));
+        let to_wire = |position: LogPosition| log_id_to_wire(log_id_at(position));
+        let Some(last) = missing.indexes.end.checked_sub(1) else {
+            let reason = "the range is empty".to_owned();
+            return Err(RepairError::NoEntries(missing.indexes.clone(), reason));
+        };
         let request = internal::ReadEntriesRequest {
             before: missing.before.map(to_wire),
             first: missing.indexes.start,
-            last: missing.indexes.end.saturating_sub(1),
+            last,
             after: missing.after.map(to_wire),
         };
         let frame = PeerFrame {
@@ -190,11 +201,11 @@ impl RaftGroups {
             payload: request.encode_to_vec().into(),
             ..Default::default()
         };
-        let own = self.peers().identity().broker;
+        let own = self.peers.identity().broker;
         let mut reasons = Vec::new();
-        for broker in self.peers().alive().into_keys().filter(|it| *it != own) {
+        for broker in self.peers.alive().into_keys().filter(|it| *it != own) {
             let deadline = Instant::now() + ANSWER_DEADLINE;
-            let connection = self.peers().connection(broker, Traffic::Data);
+            let connection = self.peers.connection(broker, Traffic::Data);
             let asked = async {
                 let sent = connection.send(frame.clone(), Urgency::Now, deadline);
                 sent.await?.wait(deadline).await
@@ -220,10 +231,10 @@ impl RaftGroups {
 }
 
 /// Answers the request of another replica.
-pub(super) async fn answer(log: &Arc<Log>, request: Bytes) -> Result<Bytes, String> {
+pub(crate) async fn answer(log: &Arc<Log>, request: Bytes) -> Result<Bytes, String> {
     let request = internal::ReadEntriesRequest::decode(request).map_err(|it| it.to_string())?;
     let has = |id: internal::LogId| {
-        let id = position(codec::log_id_from_wire(id));
+        let id = position(log_id_from_wire(id));
         log.term_at(id.index) == Some(id.term)
     };
     let is_same = request.before.is_none_or(has)
@@ -236,10 +247,11 @@ pub(super) async fn answer(log: &Arc<Log>, request: Bytes) -> Result<Bytes, Stri
     if !is_same || request.first < log.first_index() {
         return Err("its log does not have them, or not all around them".to_owned());
     }
-    let (log, range) = (
-        Arc::clone(log),
-        request.first..request.last.saturating_add(1),
-    );
+    let end = request
+        .last
+        .checked_add(1)
+        .ok_or("the last index is out of range")?;
+    let (log, range) = (Arc::clone(log), request.first..end);
     let read = spawn_blocking(move || log.read(range, ANSWER_BYTES.get())).await;
     let entries = read
         .map_err(|error| error.to_string())?

@@ -4,6 +4,11 @@ use openraft::entry::{RaftEntry as _, RaftPayload as _};
 use proptest::prelude::*;
 
 use super::*;
+use std::collections::{BTreeMap, BTreeSet};
+
+use qute_proto::ids::BrokerId;
+
+use crate::types::{Membership, ReplicaNode, log_id};
 
 fn voters(ids: &[u64]) -> BTreeSet<u64> {
     ids.iter().copied().collect()

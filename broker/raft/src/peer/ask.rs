@@ -7,7 +7,9 @@ use qute_proto::ids::BrokerId;
 use qute_proto::internal::{FrameKind, PeerFrame};
 use tokio::time::Instant;
 
-use super::{Peers, Traffic, Urgency};
+use super::connection::Traffic;
+use super::frames::Urgency;
+use super::peers::Peers;
 use crate::types::GroupId;
 
 const ANSWER_DEADLINE: Duration = Duration::from_secs(5);

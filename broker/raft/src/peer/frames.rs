@@ -19,7 +19,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 /// A message is closed once it holds this many bytes. One frame may be larger.
-pub(crate) const MESSAGE_BYTES: Threshold<usize> =
+pub(super) const MESSAGE_BYTES: Threshold<usize> =
     Threshold::new("raft.message_bytes", 1 << 20, &[256, 8 << 10]);
 
 /// Frames of one message, at most.
@@ -48,7 +48,7 @@ struct State {
 }
 
 /// Frames for one stream, in order.
-pub(crate) struct FrameQueue {
+pub(super) struct FrameQueue {
     // Held to push, take or count, never across an await.
     state: Mutex<State>,
     changed: Notify,
@@ -78,7 +78,7 @@ impl FrameQueue {
     }
 
     /// Removes the frame with this correlation id if it has not been taken yet.
-    pub(crate) fn withdraw(&self, correlation_id: u64) {
+    pub(super) fn withdraw(&self, correlation_id: u64) {
         let mut state = self.state.lock();
         let found = state
             .frames

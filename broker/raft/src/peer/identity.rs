@@ -1,5 +1,4 @@
-//! Checks the hello of another broker: its protocol versions, its cluster, and which process may
-//! use a broker id (S23).
+//! Which process may use a broker id (S23), and what was last heard of it.
 //!
 //! A data directory that was copied, or restored from an old backup, gives two processes the same
 //! broker id. Each start of a broker therefore raises a start counter (`boot`) that is synced before
@@ -19,7 +18,6 @@
 //! again. Only the state of `__cluster` tells a broker that another process has taken its place.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeInclusive;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -27,12 +25,11 @@ use parking_lot::Mutex;
 use qute_env::collections::HashMap;
 use qute_proto::ids::{BrokerId, ClusterId};
 use qute_proto::internal::PeerHello;
-use qute_proto::v1;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// The versions of the protocol between brokers that this release speaks.
-pub const PROTOCOL_VERSIONS: RangeInclusive<u32> = 1..=1;
+use super::clock::millis;
+use super::hello::{HelloRefusal, Identity, check_cluster, common_version, is_credible};
 
 /// A hello lists at least this many earlier processes before it leaves any out.
 const EARLIER_PROCESSES_MIN: usize = 1023;
@@ -51,129 +48,6 @@ const COMPLAINT_WITHIN: Duration = Duration::from_secs(5);
 
 /// Remembered brokers that `__cluster` does not list, at most.
 const UNREGISTERED_MAX: usize = 128;
-
-/// Terms and start counters rise by single steps, so a number from a peer is at most this far above
-/// the known one. A higher one is a fault, and could not be exceeded any more once it was accepted.
-const RISE_MAX: u64 = 1 << 32;
-
-/// Whether a term or a start counter from a peer can be right, given the highest known one.
-#[must_use]
-pub fn is_credible(number: u64, known: u64) -> bool {
-    number
-        .checked_sub(known)
-        .is_none_or(|rise| rise <= RISE_MAX)
-}
-
-/// The clock of this machine, Unix milliseconds. It can jump in both directions.
-#[must_use]
-pub fn wall_ms() -> u64 {
-    let now_ms = qute_env::time::unix_ms();
-    // Tests give brokers wrong clocks. Builds for production have no such variable.
-    #[cfg(debug_assertions)]
-    let now_ms = now_ms.saturating_add_signed(*TEST_AHEAD_MS);
-    now_ms
-}
-
-#[cfg(debug_assertions)]
-static TEST_AHEAD_MS: std::sync::LazyLock<i64> = std::sync::LazyLock::new(|| {
-    let ahead = std::env::var("TEST_QUTE_CLOCK_AHEAD_MS").ok();
-    ahead.and_then(|ahead| ahead.parse().ok()).unwrap_or(0)
-});
-
-fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
-}
-
-/// The process that runs a broker.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Identity {
-    /// The broker id from the data directory.
-    pub broker: BrokerId,
-    /// The start counter: it rises at each start and is synced before it is used.
-    pub boot: u64,
-    /// A random number of this process.
-    pub process: u64,
-}
-
-/// Why the hello of a broker was refused. Every refusal is retried.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum HelloRefusal {
-    /// The hello is missing, or a field of it is invalid.
-    #[error("no valid hello: {0}")]
-    Malformed(&'static str),
-    /// The two brokers have no protocol version in common.
-    #[error(
-        "it speaks the protocol versions {oldest} to {newest}, this broker {} to {}: upgrade the \
-         older one",
-        PROTOCOL_VERSIONS.start(),
-        PROTOCOL_VERSIONS.end()
-    )]
-    ProtocolVersion {
-        /// The oldest version that the other broker speaks.
-        oldest: u32,
-        /// The newest one.
-        newest: u32,
-    },
-    /// The other broker belongs to another cluster.
-    #[error("cluster {theirs} is not this broker's cluster {ours}")]
-    WrongCluster {
-        /// The cluster of this broker.
-        ours: ClusterId,
-        /// The cluster of the other one.
-        theirs: ClusterId,
-    },
-    /// One of the two brokers does not belong to a cluster yet.
-    #[error("not part of a cluster yet")]
-    NotFormed,
-    /// It was removed from the cluster.
-    #[error("broker {0} was removed from the cluster: to return, it needs an empty data directory")]
-    Removed(BrokerId),
-    /// S23: another process has shown the same broker id, with this start or a newer one.
-    #[error(
-        "start {boot} of broker {broker} does not continue start {known}, which the cluster knows: \
-         its data directory is a copy or an old backup. Stop that process and keep its directory: if \
-         the newest one is lost, it may hold records that no other broker has"
-    )]
-    Copied {
-        /// The broker id.
-        broker: BrokerId,
-        /// The refused start.
-        boot: u64,
-        /// The newest known start.
-        known: u64,
-    },
-    /// S23: the process that showed the broker id first is still alive. It may end soon.
-    #[error(
-        "broker {broker} is still alive in another process (start {known}): stop one of the two; if \
-         both were meant to run, one data directory is a copy"
-    )]
-    InUse {
-        /// The broker id.
-        broker: BrokerId,
-        /// The start of the process that is alive.
-        known: u64,
-    },
-}
-
-impl HelloRefusal {
-    /// The error that is sent to the refused broker.
-    #[must_use]
-    pub fn to_wire(&self) -> v1::Error {
-        let code = match self {
-            Self::ProtocolVersion { .. } => v1::ErrorCode::ProtocolVersion,
-            Self::WrongCluster { .. } => v1::ErrorCode::WrongCluster,
-            Self::NotFormed | Self::InUse { .. } => v1::ErrorCode::NotReady,
-            Self::Malformed(_) | Self::Copied { .. } | Self::Removed(_) => {
-                v1::ErrorCode::InvalidArgument
-            }
-        };
-        v1::Error {
-            code: code.into(),
-            message: self.to_string(),
-            ..Default::default()
-        }
-    }
-}
 
 /// The newest known start of another broker.
 struct KnownStart {
@@ -302,7 +176,7 @@ impl KnownPeers {
     }
 
     /// New connections of these brokers are refused. Open ones last, so that the broker hears of it.
-    pub(crate) fn set_removed(&self, removed: BTreeSet<BrokerId>) {
+    pub(super) fn set_removed(&self, removed: BTreeSet<BrokerId>) {
         *self.removed.lock() = removed;
     }
 
@@ -329,7 +203,7 @@ impl KnownPeers {
     }
 
     /// Notes that nobody listens at the peer's address: its process has ended.
-    pub(crate) fn unreachable(&self, broker: BrokerId) {
+    pub(super) fn unreachable(&self, broker: BrokerId) {
         if let Some(known) = self.starts.lock().get_mut(&broker) {
             known.is_unreachable = true;
         }
@@ -345,7 +219,7 @@ impl KnownPeers {
     }
 
     /// Notes that the peer cannot connect to this broker.
-    pub(crate) fn cannot_connect(&self, peer: &AcceptedPeer) {
+    pub(super) fn cannot_connect(&self, peer: &AcceptedPeer) {
         if let Some(known) = self.starts.lock().get_mut(&peer.broker) {
             known.cannot_connect = Some(Instant::now());
         }
@@ -364,7 +238,7 @@ impl KnownPeers {
     }
 
     /// Whether most of the other brokers say that they cannot connect to this one.
-    pub(crate) fn is_unreachable(&self) -> bool {
+    pub(super) fn is_unreachable(&self) -> bool {
         let starts = self.starts.lock();
         let says_so = |known: &&KnownStart| {
             let said = known.cannot_connect;
@@ -376,7 +250,7 @@ impl KnownPeers {
     }
 
     /// What the clocks of the other brokers show now.
-    pub(crate) fn clocks(&self) -> Vec<u64> {
+    pub(super) fn clocks(&self) -> Vec<u64> {
         let starts = self.starts.lock();
         let clocks = starts.values().filter_map(|known| known.clock);
         let recent = clocks.filter(|(_, heard)| heard.elapsed() < CLOCK_WITHIN);
@@ -439,19 +313,6 @@ fn forget_one_if_full(starts: &mut HashMap<BrokerId, KnownStart>) {
     }
 }
 
-/// The highest protocol version that both brokers speak.
-///
-/// # Errors
-/// [`HelloRefusal::ProtocolVersion`].
-pub fn common_version(hello: &PeerHello) -> Result<u32, HelloRefusal> {
-    let (oldest, newest) = (hello.oldest_protocol_version, hello.newest_protocol_version);
-    let common = newest.min(*PROTOCOL_VERSIONS.end());
-    if common < oldest || common < *PROTOCOL_VERSIONS.start() {
-        return Err(HelloRefusal::ProtocolVersion { oldest, newest });
-    }
-    Ok(common)
-}
-
 /// Whether the known process is among the earlier ones of the hello, at its start. A hello that no
 /// longer reaches back so far is believed.
 fn continues(hello: &PeerHello, known: &KnownStart) -> bool {
@@ -468,24 +329,5 @@ fn continues(hello: &PeerHello, known: &KnownStart) -> bool {
         // Starts are counted from 1 and the newest are listed, so a shorter list belongs to another
         // directory.
         None => hello.earlier_process_ids.len() >= EARLIER_PROCESSES_MIN,
-    }
-}
-
-fn check_cluster(cluster: Option<ClusterId>, hello: &PeerHello) -> Result<BrokerId, HelloRefusal> {
-    if hello.broker_id == 0 || hello.process_id == 0 {
-        return Err(HelloRefusal::Malformed(
-            "the broker or the process is not named",
-        ));
-    }
-    if hello.cluster_id.is_empty() {
-        return Err(HelloRefusal::NotFormed);
-    }
-    let theirs = ClusterId::from_wire(&hello.cluster_id).ok_or(HelloRefusal::Malformed(
-        "the cluster id does not have 16 bytes",
-    ))?;
-    match cluster {
-        None => Err(HelloRefusal::NotFormed),
-        Some(ours) if ours != theirs => Err(HelloRefusal::WrongCluster { ours, theirs }),
-        Some(_) => Ok(BrokerId(hello.broker_id)),
     }
 }

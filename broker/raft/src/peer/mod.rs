@@ -1,366 +1,43 @@
-//! The other brokers: where they are, which processes speak for them, and the connections to them.
+//! The transport between brokers. It carries frames and knows no replica.
 //!
 //! | module | holds |
 //! | --- | --- |
-//! | [`identity`] | the checks of a hello: protocol version, cluster, process (S23) |
-//! | `connection` | an outgoing connection: requests and their answers, back-off |
-//! | `ask` | one request to all other brokers |
-//! | `dial` | how connections are made |
+//! | `clock`, `hello`, `identity` | what brokers tell about themselves, and its checks (S23) |
 //! | `frames` | frames that wait for a stream, packed into messages |
-//! | `server` | an incoming stream: requests of other brokers for the replicas here |
-//!
-//! The layers above tell [`Peers`] the cluster id and the addresses, which may change at any time. A
-//! connection is made when it is first needed, and is kept up until the shutdown.
+//! | `copying` | the rate at which new replicas are filled |
+//! | `context` | what all connections share |
+//! | `dial`, `connection`, `outgoing` | an outgoing connection: its socket, its requests, its task |
+//! | `peers`, `ask` | [`Peers`]: all other brokers; one request to all of them |
+//! | `reply`, `incoming` | an incoming stream and its answers |
 
 mod ask;
+mod clock;
 mod connection;
+mod context;
+mod copying;
 mod dial;
 mod frames;
-pub mod identity;
-mod server;
+mod hello;
+mod identity;
+mod incoming;
+mod outgoing;
+mod peers;
+mod reply;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, OnceLock};
-
-use parking_lot::Mutex;
-use prost::Message;
-use qute_env::collections::HashMap;
-use qute_proto::ids::{BrokerId, ClusterId};
-use qute_proto::internal::{FrameKind, GroupLeader, LeaderHints, PeerFrame, PeerHello};
-use tokio::sync::{Notify, watch};
-use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
-
-use super::copying::CopyLimit;
-#[cfg(test)]
-pub(crate) use connection::{CONNECTION_WINDOW_BYTES, HTTP2_FRAME_BYTES, STREAM_WINDOW_BYTES};
-pub use connection::{MESSAGE_BYTES_MAX, SNAPSHOT_BYTES_MAX};
+pub(crate) use clock::millis;
+pub use clock::wall_ms;
 pub(crate) use connection::{PeerConnection, PendingAnswer, RequestError, Traffic};
+pub use context::HintSink;
 pub use dial::{Dial, Socket, connector, dial_unencrypted};
 pub(crate) use frames::Urgency;
-use identity::{AcceptedPeer, HelloRefusal, Identity, KnownPeers, PROTOCOL_VERSIONS};
-pub use server::PeerAnswers;
-pub(crate) use server::Reply;
-
-/// Receives the hints of a peer about the groups that it leads. Must not block.
-pub type HintSink = Arc<dyn Fn(LeaderHints) + Send + Sync>;
-
-/// What all connections share.
-struct Context {
-    identity: Identity,
-    earlier_processes: Vec<u64>,
-    dial: Dial,
-    cluster: watch::Sender<Option<ClusterId>>,
-    addresses: watch::Sender<BTreeMap<BrokerId, String>>,
-    known: KnownPeers,
-    hints: OnceLock<HintSink>,
-    copy_limit: CopyLimit,
-    /// Notified when a group may need another leader.
-    review_requested: Notify,
-    shutdown: CancellationToken,
-}
-
-impl Context {
-    fn address(&self, peer: BrokerId) -> Option<String> {
-        self.addresses.borrow().get(&peer).cloned()
-    }
-
-    /// The hello of this broker, once it belongs to a cluster.
-    fn hello(&self) -> Option<PeerHello> {
-        let cluster = (*self.cluster.borrow())?;
-        Some(self.hello_in(Some(cluster)))
-    }
-
-    fn hello_in(&self, cluster: Option<ClusterId>) -> PeerHello {
-        PeerHello {
-            cluster_id: cluster.map(ClusterId::to_wire).unwrap_or_default(),
-            broker_id: self.identity.broker.0,
-            boot: self.identity.boot,
-            oldest_protocol_version: *PROTOCOL_VERSIONS.start(),
-            newest_protocol_version: *PROTOCOL_VERSIONS.end(),
-            process_id: self.identity.process,
-            earlier_process_ids: self.earlier_processes.clone(),
-        }
-    }
-
-    fn accept(&self, hello: &PeerHello) -> Result<AcceptedPeer, HelloRefusal> {
-        let cluster = *self.cluster.borrow();
-        self.known.accept(self.identity, cluster, hello)
-    }
-}
-
-type Connections = HashMap<(BrokerId, Traffic), Arc<PeerConnection>>;
-
-/// The other brokers. Cheap to clone; all clones are the same.
-#[derive(Clone)]
-pub struct Peers {
-    context: Arc<Context>,
-    // Held for look-ups and inserts only, never across an await.
-    connections: Arc<Mutex<Connections>>,
-    tasks: TaskTracker,
-}
-
-impl Peers {
-    /// Begins without any peer and outside any cluster. `earlier_processes` are those of the starts
-    /// before this one, the newest first (S23).
-    #[must_use]
-    pub fn new(identity: Identity, earlier_processes: &[u64], dial: Dial) -> Self {
-        Self {
-            context: Arc::new(Context {
-                identity,
-                earlier_processes: earlier_processes.to_vec(),
-                dial,
-                cluster: watch::Sender::new(None),
-                addresses: watch::Sender::new(BTreeMap::new()),
-                known: KnownPeers::default(),
-                hints: OnceLock::new(),
-                copy_limit: CopyLimit::new(),
-                review_requested: Notify::new(),
-                shutdown: CancellationToken::new(),
-            }),
-            connections: Arc::default(),
-            tasks: TaskTracker::new(),
-        }
-    }
-
-    /// How this broker connects to others.
-    #[must_use]
-    pub fn dial(&self) -> Dial {
-        Dial::clone(&self.context.dial)
-    }
-
-    /// The process that this broker runs in.
-    #[must_use]
-    pub fn identity(&self) -> Identity {
-        self.context.identity
-    }
-
-    /// Notes that this broker belongs to `cluster`, for good. Before that, no stream is opened or
-    /// accepted.
-    pub fn set_cluster(&self, cluster: ClusterId) {
-        self.context.cluster.send_replace(Some(cluster));
-    }
-
-    /// The cluster that this broker belongs to.
-    #[must_use]
-    pub fn cluster(&self) -> Option<ClusterId> {
-        *self.context.cluster.borrow()
-    }
-
-    /// Replaces the addresses (`host:port`) at which the peers listen for brokers.
-    #[expect(
-        clippy::disallowed_types,
-        reason = "public API; the map is sorted here"
-    )]
-    pub fn set_addresses(&self, addresses: std::collections::HashMap<BrokerId, String>) {
-        let addresses = BTreeMap::from_iter(addresses);
-        self.context.addresses.send_if_modified(|known| {
-            let changed = *known != addresses;
-            *known = addresses;
-            changed
-        });
-    }
-
-    /// The known address of a peer.
-    #[must_use]
-    pub fn address(&self, broker: BrokerId) -> Option<String> {
-        self.context.address(broker)
-    }
-
-    /// Takes over the newest start of a broker that `__cluster` shows (S23).
-    pub fn learn_registered(&self, broker: BrokerId, boot: u64, process: u64) {
-        self.context.known.learn_registered(broker, boot, process);
-    }
-
-    /// Sets how many bytes this broker sends a second to fill new replicas.
-    pub fn set_copy_rate(&self, bytes_per_second: u64) {
-        self.context.copy_limit.set(bytes_per_second);
-    }
-
-    pub(crate) fn copy_limit(&self) -> &CopyLimit {
-        &self.context.copy_limit
-    }
-
-    /// Refuses new connections of former members of the cluster.
-    pub fn set_removed(&self, removed: BTreeSet<BrokerId>) {
-        self.context.known.set_removed(removed);
-    }
-
-    /// Refuses brokers that a forced recovery has given up (S24).
-    pub(crate) fn set_lost_brokers(&self, lost: Arc<BTreeSet<BrokerId>>) {
-        self.context.known.set_lost_brokers(lost);
-    }
-
-    /// The brokers that a forced recovery has given up.
-    #[must_use]
-    pub fn lost_brokers(&self) -> Arc<BTreeSet<BrokerId>> {
-        self.context.known.lost_brokers()
-    }
-
-    /// The hello of this broker for a unary call. Its cluster id is empty before the broker belongs
-    /// to a cluster.
-    #[must_use]
-    pub fn hello(&self) -> PeerHello {
-        self.context.hello_in(self.cluster())
-    }
-
-    /// Checks the hello of a unary call between members of the cluster (S23).
-    ///
-    /// # Errors
-    /// [`HelloRefusal`]; it is [`HelloRefusal::NotFormed`] if one of the two does not belong to a cluster yet.
-    pub fn check_hello(&self, hello: &PeerHello) -> Result<BrokerId, HelloRefusal> {
-        Ok(self.context.accept(hello)?.broker)
-    }
-
-    /// The peers to which there is no connection because one of the two brokers refuses the other,
-    /// with the reasons.
-    #[must_use]
-    pub fn refusals(&self) -> BTreeMap<BrokerId, String> {
-        let connections = self.connections.lock();
-        let refused = connections
-            .iter()
-            .filter_map(|((peer, _), connection)| Some((*peer, connection.refusal()?)));
-        refused.collect()
-    }
-
-    /// Whether the control connection to the peer is open.
-    #[must_use]
-    pub fn is_connected(&self, broker: BrokerId) -> bool {
-        let connections = self.connections.lock();
-        connections
-            .get(&(broker, Traffic::Control))
-            .is_some_and(|connection| connection.is_open())
-    }
-
-    /// The brokers that are alive, this one included, with the start of each one.
-    #[must_use]
-    pub fn alive(&self) -> BTreeMap<BrokerId, u64> {
-        let mut alive = self.context.known.alive();
-        let own = self.context.identity;
-        alive.insert(own.broker, own.boot);
-        alive
-    }
-
-    /// Whether most of the other brokers cannot connect to this one, although its own connections work.
-    #[must_use]
-    pub fn is_unreachable(&self) -> bool {
-        self.context.known.is_unreachable()
-    }
-
-    /// The brokers that are alive and cannot connect to this one.
-    pub(crate) fn unable_to_connect(&self) -> Vec<BrokerId> {
-        self.context.known.unable_to_connect()
-    }
-
-    /// What the clocks of the other brokers show now, Unix milliseconds. Those that are silent do not count.
-    #[must_use]
-    pub fn clocks(&self) -> Vec<u64> {
-        self.context.known.clocks()
-    }
-
-    /// Connects to every broker whose address is known, so that both sides hear each other.
-    pub(crate) fn connect_all(&self) {
-        let own = self.context.identity.broker;
-        let known: Vec<BrokerId> = self.context.addresses.borrow().keys().copied().collect();
-        for broker in known.into_iter().filter(|broker| *broker != own) {
-            self.connection(broker, Traffic::Control);
-        }
-    }
-
-    /// Has the leaders of all groups looked at now.
-    pub(crate) fn request_review(&self) {
-        self.context.review_requested.notify_one();
-    }
-
-    /// Waits until a group may need another leader.
-    ///
-    /// # Cancel safety
-    /// Safe: a request meanwhile completes the next call.
-    pub(crate) async fn review_requested(&self) {
-        self.context.review_requested.notified().await;
-    }
-
-    pub(crate) fn shutdown_token(&self) -> CancellationToken {
-        self.context.shutdown.clone()
-    }
-
-    /// Tells every connected peer that this broker leads these groups no more.
-    pub(crate) fn broadcast_closed(&self, leaders: Vec<GroupLeader>) {
-        self.broadcast(&leaders_frame(FrameKind::LeadersClosed, leaders));
-    }
-
-    /// Sets the receiver of leader hints. Only the first call has an effect.
-    pub fn on_hints(&self, sink: HintSink) {
-        let _ = self.context.hints.set(sink);
-    }
-
-    /// Tells one peer which groups this broker leads; `false` if it is not connected.
-    pub fn send_hints(&self, broker: BrokerId, leaders: Vec<GroupLeader>) -> bool {
-        self.connection(broker, Traffic::Control)
-            .notify(leaders_frame(FrameKind::LeaderHints, leaders))
-    }
-
-    /// Tells every connected peer which groups this broker leads.
-    pub fn broadcast_hints(&self, leaders: Vec<GroupLeader>) {
-        self.broadcast(&leaders_frame(FrameKind::LeaderHints, leaders));
-    }
-
-    fn broadcast(&self, frame: &PeerFrame) {
-        let own = self.context.identity.broker;
-        let known: Vec<BrokerId> = self.context.addresses.borrow().keys().copied().collect();
-        for broker in known.into_iter().filter(|broker| *broker != own) {
-            self.connection(broker, Traffic::Control)
-                .notify(frame.clone());
-        }
-    }
-
-    pub(crate) fn connection(&self, peer: BrokerId, traffic: Traffic) -> Arc<PeerConnection> {
-        let mut connections = self.connections.lock();
-        if let Some(connection) = connections.get(&(peer, traffic)) {
-            return Arc::clone(connection);
-        }
-        let connection = PeerConnection::new(peer, traffic);
-        connections.insert((peer, traffic), Arc::clone(&connection));
-        drop(connections);
-        self.spawn(connection::run(
-            Arc::clone(&connection),
-            Arc::clone(&self.context),
-        ));
-        connection
-    }
-
-    #[track_caller]
-    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        qute_env::task::spawn_tracked(&self.tasks, task);
-    }
-
-    /// Connects to a peer now, because it has just opened a stream to this broker.
-    fn connect_now(&self, peer: BrokerId) {
-        let connections = self.connections.lock();
-        for traffic in [Traffic::Control, Traffic::Data] {
-            if let Some(connection) = connections.get(&(peer, traffic)) {
-                connection.retry_now();
-            }
-        }
-    }
-
-    /// Ends all streams without waiting. From now on, no broker hears from this one.
-    pub fn disconnect(&self) {
-        self.context.shutdown.cancel();
-    }
-
-    /// Ends all streams, and returns when their tasks have ended.
-    pub async fn shutdown(&self) {
-        self.disconnect();
-        self.tasks.close();
-        self.tasks.wait().await;
-    }
-}
-
-fn leaders_frame(kind: FrameKind, leaders: Vec<GroupLeader>) -> PeerFrame {
-    PeerFrame {
-        kind: kind.into(),
-        payload: LeaderHints { leaders }.encode_to_vec().into(),
-        ..Default::default()
-    }
-}
+#[cfg(test)]
+pub(crate) use hello::PROTOCOL_VERSIONS;
+pub use hello::{HelloRefusal, Identity, common_version, is_credible};
+#[cfg(test)]
+pub(crate) use identity::KnownPeers;
+pub(crate) use incoming::FrameReceiver;
+pub use incoming::PeerAnswers;
+#[cfg(test)]
+pub(crate) use outgoing::{CONNECTION_WINDOW_BYTES, HTTP2_FRAME_BYTES, STREAM_WINDOW_BYTES};
+pub use peers::Peers;
+pub(crate) use reply::Reply;

@@ -3,9 +3,9 @@ use std::time::Duration;
 
 use qute_proto::ids::{Offset, ReplicaId};
 
-use super::super::checkpoint::Checkpoint;
 use super::super::*;
 use super::harness::{Cluster, WAIT_MAX, eventually};
+use crate::storage::Checkpoint;
 use qute_log::LogConfig;
 
 fn range(numbers: std::ops::Range<u64>) -> Vec<u64> {
@@ -307,7 +307,7 @@ async fn proposal_for_another_term_writes_nothing() {
 async fn proposals_beyond_the_bytes_in_flight_are_busy_until_some_are_applied() {
     let mut cluster = Cluster::form(1).await;
     let (_, leader) = cluster.leader().await;
-    let size = replica::ENTRY_BYTES_MAX;
+    let size = types::ENTRY_BYTES_MAX;
     let held: Vec<Admission> = (0..replica::IN_FLIGHT_BYTES_MAX.get() / size)
         .map(|_| leader.try_admit(size).unwrap())
         .collect();

@@ -10,9 +10,9 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
-use super::super::checkpoint::Checkpoint;
 use super::super::*;
 use super::harness::{Cluster, WAIT_MAX, batch, eventually};
+use crate::storage::Checkpoint;
 
 /// What an entry of the smallest command takes in a file.
 const ENTRY_BYTES: u64 = 80;

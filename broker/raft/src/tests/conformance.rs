@@ -16,13 +16,10 @@ use openraft::{OptionalSend, StorageError};
 use qute_proto::ids::{Offset, PartitionId, ReplicaId, TopicId};
 use tempfile::TempDir;
 
-use super::super::checkpoint::Checkpoint;
-use super::super::groups::LogUse;
-use super::super::log_store::{LogStore, position};
-use super::super::machine::Machine;
-use super::super::recovery::Recovery;
-use super::super::state_machine::{RestoreError, StateMachine, UnknownCommand};
-use super::super::types::{Entry, LogId, StoredMembership, TypeConfig, Vote, log_id};
+use crate::storage::{
+    Checkpoint, LogStore, LogUse, Machine, Recovery, RestoreError, StateMachine, UnknownCommand,
+};
+use crate::types::{Entry, LogId, StoredMembership, TypeConfig, Vote, log_id, position};
 use qute_log::{Log, LogConfig, LogEntry, ReplicaKey, Store, StoreConfig};
 
 /// Counts what it applies.
@@ -157,7 +154,7 @@ impl RaftLogStorage<TypeConfig> for Checkpointed {
             membership: StoredMembership::default(),
             state: Bytes::new(),
         };
-        let bytes = checkpoint.encode();
+        let bytes = checkpoint.encode().unwrap();
         if self.log.synced_index() < Some(upto.index) {
             let install = self.log.reset_to(position(upto), 0, 0, bytes);
             install.await.map_err(io::Error::other)?;

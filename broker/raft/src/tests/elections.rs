@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use qute_proto::internal::PeerFrame;
 
-use super::super::codec;
 use super::harness::{Cluster, WAIT_MAX, eventually, is_replication_by};
+use crate::types::decode_membership;
 use qute_log::EntryKind;
 
 fn ends_joint_membership(frame: &PeerFrame) -> bool {
     let entries = frame.append.iter().flat_map(|append| &append.entries);
     entries
         .filter(|entry| entry.kind == EntryKind::Membership as u32)
-        .map(|entry| codec::decode_membership(&entry.payload).unwrap())
+        .map(|entry| decode_membership(&entry.payload).unwrap())
         .any(|members| members.get_joint_config().len() == 1)
 }
 

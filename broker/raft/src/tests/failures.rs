@@ -8,9 +8,9 @@ use qute_proto::ids::ReplicaId;
 use qute_proto::internal::{self, FrameKind, GroupLeader, PeerFrame};
 use tokio::time::Instant;
 
-use super::super::peer::{RequestError, Traffic, Urgency};
 use super::super::*;
 use super::harness::{Cluster, WAIT_MAX, batch, eventually};
+use crate::peer::{RequestError, Traffic, Urgency};
 use qute_log::fs::{Fault, FaultOp, Fs as _, SimFs};
 
 async fn ask(cluster: &Cluster, frame: PeerFrame) -> Result<PeerFrame, RequestError> {
@@ -118,6 +118,46 @@ async fn vote_request_with_an_impossible_term_is_refused_and_leaves_the_group_al
     assert_eq!(leader.leadership().term, term);
     cluster.propose(&leader, 0..10, 100).await;
     drop(leader);
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn index_without_a_successor_is_refused() {
+    let mut cluster = Cluster::form(2).await;
+    cluster.write(0..1, 100).await;
+    let last = types::log_id_at(cluster.handle(1).log().last().unwrap());
+    let frame = |kind: FrameKind| PeerFrame {
+        group: Some(cluster.group.to_wire()),
+        target: Cluster::replica(1).0,
+        kind: kind.into(),
+        ..Default::default()
+    };
+    let heartbeat = openraft::raft::AppendEntriesRequest {
+        vote: types::vote(last.leader_id, Cluster::replica(0).0, true),
+        prev_log_id: Some(last),
+        entries: Vec::new(),
+        leader_commit: Some(types::log_id(last.leader_id, u64::MAX)),
+    };
+    let read = internal::ReadEntriesRequest {
+        last: u64::MAX,
+        after: Some(types::log_id_to_wire(last)),
+        ..Default::default()
+    };
+    let frames = [
+        PeerFrame {
+            append: Some(codec::append_request_to_wire(&heartbeat)),
+            ..frame(FrameKind::AppendRequest)
+        },
+        PeerFrame {
+            payload: read.encode_to_vec().into(),
+            ..frame(FrameKind::ReadEntriesRequest)
+        },
+    ];
+    for frame in frames {
+        let error = ask(&cluster, frame).await.unwrap_err();
+        assert!(error.to_string().contains("out of range"), "{error}");
+    }
+    cluster.write(1..2, 100).await;
     cluster.stop_all().await;
 }
 

@@ -8,24 +8,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::TryStreamExt;
 use parking_lot::Mutex;
 use qute_proto::ids::{BrokerId, ClusterId, Offset, PartitionId, ReplicaId, TopicId};
-use qute_proto::internal::peer_server::{Peer, PeerServer};
-use qute_proto::internal::{
-    FoundRequest, FoundResponse, JoinRequest, JoinResponse, PeerFrame, PeerMessage, ProbeRequest,
-    ProbeResponse, PromiseRequest, PromiseResponse, ProposeRequest, ProposeResponse, ReportRequest,
-    ReportResponse,
-};
+use qute_proto::internal::PeerFrame;
+use qute_proto::internal::peer_server::PeerServer;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tonic::transport::server::TcpIncoming;
-use tonic::{Request, Response, Status, Streaming};
 
-use super::super::peer::{CONNECTION_WINDOW_BYTES, HTTP2_FRAME_BYTES, STREAM_WINDOW_BYTES};
 use super::super::*;
+use crate::peer::{CONNECTION_WINDOW_BYTES, HTTP2_FRAME_BYTES, STREAM_WINDOW_BYTES};
+use crate::testing::StreamOnly;
 use qute_log::fs::Fs;
 use qute_log::{EntryKind, LogConfig, LogEntry, Store, StoreConfig};
 
@@ -121,63 +116,10 @@ pub fn batch(number: u64, size: usize) -> LogEntry {
     LogEntry::batch(bytes.into(), 1, 1_700_000_000_000 + number)
 }
 
-/// Which of the frames for a broker are lost on their way.
-type FrameLoss = Arc<Mutex<Box<dyn Fn(&PeerFrame) -> bool + Send>>>;
-
 /// Whether the frame is an append of this leader over the data connection.
 pub fn is_replication_by(frame: &PeerFrame, leader: usize) -> bool {
     let vote = frame.append.as_ref().and_then(|append| append.vote);
     frame.in_order && vote.is_some_and(|vote| vote.voted_for == Cluster::replica(leader).0)
-}
-
-/// The peer service with nothing but the stream.
-struct StreamOnly(RaftGroups, FrameLoss);
-
-#[tonic::async_trait]
-impl Peer for StreamOnly {
-    type StreamStream = PeerAnswers;
-
-    async fn stream(
-        &self,
-        request: Request<Streaming<PeerMessage>>,
-    ) -> Result<Response<PeerAnswers>, Status> {
-        let is_lost = Arc::clone(&self.1);
-        let messages = request.into_inner().map_ok(move |mut message| {
-            message.frames.retain(|frame| !is_lost.lock()(frame));
-            message
-        });
-        Ok(Response::new(self.0.serve_stream(messages)))
-    }
-
-    async fn probe(&self, _: Request<ProbeRequest>) -> Result<Response<ProbeResponse>, Status> {
-        Err(Status::unimplemented("probe"))
-    }
-
-    async fn promise(
-        &self,
-        _: Request<PromiseRequest>,
-    ) -> Result<Response<PromiseResponse>, Status> {
-        Err(Status::unimplemented("promise"))
-    }
-
-    async fn found(&self, _: Request<FoundRequest>) -> Result<Response<FoundResponse>, Status> {
-        Err(Status::unimplemented("found"))
-    }
-
-    async fn join(&self, _: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
-        Err(Status::unimplemented("join"))
-    }
-
-    async fn propose(
-        &self,
-        _: Request<ProposeRequest>,
-    ) -> Result<Response<ProposeResponse>, Status> {
-        Err(Status::unimplemented("propose"))
-    }
-
-    async fn report(&self, _: Request<ReportRequest>) -> Result<Response<ReportResponse>, Status> {
-        Err(Status::unimplemented("report"))
-    }
 }
 
 /// One broker of the raft layer.
@@ -187,7 +129,7 @@ pub struct Broker {
     pub store: Store,
     pub peers: Peers,
     pub groups: RaftGroups,
-    is_lost: FrameLoss,
+    streams: StreamOnly,
     server: JoinHandle<()>,
 }
 
@@ -215,8 +157,8 @@ impl Broker {
         let groups = RaftGroups::new(store.clone(), peers.clone());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let is_lost: FrameLoss = Arc::new(Mutex::new(Box::new(|_| false)));
-        let service = PeerServer::new(StreamOnly(groups.clone(), Arc::clone(&is_lost)))
+        let streams = StreamOnly::new(groups.clone());
+        let service = PeerServer::new(streams.clone())
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
         let server = tonic::transport::Server::builder()
@@ -231,14 +173,14 @@ impl Broker {
             store,
             peers,
             groups,
-            is_lost,
+            streams,
             server: tokio::spawn(async move { server.await.unwrap() }),
         }
     }
 
     /// From now on, exactly these frames do not reach it.
     pub fn lose_frames(&self, is_lost: impl Fn(&PeerFrame) -> bool + Send + 'static) {
-        *self.is_lost.lock() = Box::new(is_lost);
+        self.streams.lose_frames(is_lost);
     }
 
     /// Stops it, and frees its data directory.

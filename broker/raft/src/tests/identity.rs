@@ -5,8 +5,8 @@ use qute_proto::ids::{BrokerId, ClusterId};
 use qute_proto::internal::PeerHello;
 use qute_proto::v1::ErrorCode;
 
-use super::super::peer::identity::{HelloRefusal, Identity, KnownPeers, PROTOCOL_VERSIONS};
 use super::harness::{Broker, Cluster, eventually};
+use crate::peer::{HelloRefusal, Identity, KnownPeers, PROTOCOL_VERSIONS};
 use crate::{Peers, dial_unencrypted};
 
 const OWN: Identity = Identity {

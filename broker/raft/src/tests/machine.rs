@@ -7,12 +7,10 @@ use openraft::storage::RaftStateMachine as _;
 use qute_log::{Log, LogConfig, LogEntry, LogPosition, ReplicaKey, Store, StoreConfig};
 use qute_proto::ids::{Offset, PartitionId, ReplicaId, TopicId};
 
-use super::super::checkpoint::Checkpoint;
-use super::super::groups::LogUse;
-use super::super::machine::{Machine, SnapshotMeta};
-use super::super::recovery::Recovery;
-use super::super::state_machine::{RestoreError, StateMachine, UnknownCommand};
-use super::super::types::{Entry, StoredMembership, log_id};
+use crate::storage::{
+    Checkpoint, LogUse, Machine, Recovery, RestoreError, SnapshotMeta, StateMachine, UnknownCommand,
+};
+use crate::types::{Entry, StoredMembership, log_id};
 
 /// Knows only states of its own release, which are empty.
 struct OldRelease;
@@ -66,7 +64,7 @@ async fn install(log: &Arc<Log>, state: &'static [u8]) -> std::io::Result<()> {
         last_membership: StoredMembership::default(),
     };
     machine(log)
-        .install_snapshot(&meta, checkpoint.encode())
+        .install_snapshot(&meta, checkpoint.encode().unwrap())
         .await
 }
 

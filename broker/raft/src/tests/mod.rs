@@ -13,3 +13,26 @@ mod purges;
 mod recovery;
 mod reversions;
 mod stalls;
+
+use std::collections::BTreeMap;
+
+use qute_proto::ids::BrokerId;
+
+use crate::types::{Membership, ReplicaNode};
+
+/// Replicas and their brokers have the same ids.
+pub(super) fn members(configs: &[&[u64]], learners: &[u64]) -> Membership {
+    let all = configs.iter().copied().flatten().chain(learners);
+    let node = |id| ReplicaNode {
+        broker: BrokerId(id),
+    };
+    let nodes: BTreeMap<u64, ReplicaNode> = all.map(|id| (*id, node(*id))).collect();
+    Membership::new(
+        configs
+            .iter()
+            .map(|voters| voters.iter().copied().collect())
+            .collect(),
+        nodes,
+    )
+    .unwrap()
+}

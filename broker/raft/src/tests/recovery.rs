@@ -243,7 +243,7 @@ async fn s24_former_voter_present_voter_and_learner_agree_in_any_order_of_starti
 async fn s24_voter_that_is_passed_over_is_not_waited_for() {
     let mut cluster = with_stale_voter(4, &[0, 1, 3], LogUse::Records).await;
     let broker = Broker::start(cluster.dir(0), cluster.cluster).await;
-    assert!(broker.groups.answer_log_end(cluster.group).is_err());
+    assert!(broker.groups.dispatcher().log_end(cluster.group).is_err());
     pass_over_replicas(&broker.store, &broker.store.replicas()).unwrap();
     cluster.brokers[0] = Some(broker);
     cluster.restart(3).await;
@@ -267,8 +267,8 @@ async fn s24_new_replica_does_not_speak_for_a_longer_one_on_its_broker() {
     let old = store.replicas();
     let state = Box::new(cluster.numbers[0].clone());
     groups.open(cluster.spec(8), state).await.unwrap();
-    assert!(groups.answer_log_end(cluster.group).is_err());
+    assert!(groups.dispatcher().log_end(cluster.group).is_err());
     pass_over_replicas(&store, &old).unwrap();
-    assert!(groups.answer_log_end(cluster.group).is_ok());
+    assert!(groups.dispatcher().log_end(cluster.group).is_ok());
     cluster.stop_all().await;
 }

@@ -44,12 +44,7 @@ async fn lose_and_refill(cluster: &mut Cluster, at: usize) {
     cluster.open(at).await;
     write(cluster).await;
     eventually("the loss on record", async || {
-        cluster
-            .handle(at)
-            .inner
-            .reversions
-            .is_refilled()
-            .then_some(())
+        cluster.handle(at).reversions().is_refilled().then_some(())
     })
     .await;
     assert_eq!(cluster.handle(at).stopped(), None);
@@ -126,7 +121,7 @@ async fn s9_loss_counts_if_an_append_finds_it_before_any_heartbeat() {
     let follower = cluster.open(2).await;
     write(&cluster).await;
     eventually("the loss on record", async || {
-        follower.inner.reversions.is_refilled().then_some(())
+        follower.reversions().is_refilled().then_some(())
     })
     .await;
     drop(follower);
@@ -144,7 +139,7 @@ async fn s9_restarts_and_new_leaders_are_no_second_loss() {
         cluster.lead_on(leader).await;
         cluster.restart(2).await;
         write(&cluster).await;
-        assert!(cluster.handle(2).inner.reversions.is_refilled());
+        assert!(cluster.handle(2).reversions().is_refilled());
     }
     cluster.stop_all().await;
 }

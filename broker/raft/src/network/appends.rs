@@ -1,0 +1,298 @@
+//! The stream of appends from a leader to one follower.
+//!
+//! `stream_append` is pipelined: appends leave as openraft hands them over, and answers are
+//! yielded in the order of the appends. Three things that openraft expects of it:
+//!
+//! - it takes one append from its input *before* it can fail: the back-off after an error sleeps
+//!   inside that input, and a stream that fails without it is made again at once, for ever;
+//! - when its input ends, its output ends once all answers are in;
+//! - after an answer that is not a plain success it ends.
+//!
+//! After each commit, openraft hands over an append without entries that tells the follower. Where records are written all the time,
+//! the next entries follow at once and tell it, too, so such an append waits for them for a moment. Otherwise, it would be half of
+//! all messages.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::{Stream, StreamExt};
+use openraft::RPCTypes;
+use openraft::entry::RaftEntry;
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult,
+};
+use prost::Message as _;
+use qute_env::Threshold;
+use qute_proto::internal::PeerFrame;
+use tokio::time::Instant;
+
+use super::client::{ReplicaClient, RpcError, check_term, malformed, refused};
+use crate::codec::{self, AppendAnswer};
+use crate::peer::{PeerConnection, PendingAnswer, RequestError, Traffic, Urgency};
+use crate::types::{DecodeError, LogId, TypeConfig, Vote};
+
+/// A follower that has not answered an append for this long has lost it.
+const APPEND_DEADLINE: Duration = Duration::from_secs(5);
+
+/// For so long, an append that only tells the follower what is committed waits for entries that do it, too.
+const COMMIT_DELAY: Duration = Duration::from_millis(2);
+
+/// Unanswered appends of one group, so that one group does not fill the connection.
+const IN_FLIGHT_MAX: Threshold<usize> = Threshold::new("raft.appends_in_flight_max", 64, &[4, 16]);
+const IN_FLIGHT_BYTES_MAX: Threshold<usize> = Threshold::new(
+    "raft.append_bytes_in_flight_max",
+    8 << 20,
+    &[16 << 10, 128 << 10],
+);
+
+/// Sends the appends of `input`, and yields their answers.
+pub(super) fn append_stream<S>(client: &mut ReplicaClient, input: S) -> impl Stream<Item = Answer>
+where
+    S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
+{
+    let session = Session {
+        connection: client.connection(client.appends),
+        client,
+        input: Some(input),
+        sent: None,
+        commit: None,
+        in_flight: VecDeque::new(),
+        bytes: 0,
+        ended: false,
+    };
+    futures::stream::unfold(session, |mut session| async move {
+        let answer = session.next().await?;
+        Some((answer, session))
+    })
+}
+
+/// An append on its way.
+struct InFlight {
+    answer: PendingAnswer,
+    deadline: Instant,
+    vote: Vote,
+    prev: Option<LogId>,
+    last: Option<LogId>,
+}
+
+/// One run of `stream_append`.
+struct Session<'s, S> {
+    client: &'s mut ReplicaClient,
+    connection: Arc<PeerConnection>,
+    // None once it has ended.
+    input: Option<S>,
+    /// The last entry that was sent.
+    sent: Option<LogId>,
+    /// An append without entries, and until when it waits for one with entries.
+    commit: Option<(AppendEntriesRequest<TypeConfig>, Instant)>,
+    in_flight: VecDeque<InFlight>,
+    bytes: usize,
+    ended: bool,
+}
+
+enum StreamStep {
+    Answer(Result<PeerFrame, RequestError>),
+    Input(Option<AppendEntriesRequest<TypeConfig>>),
+    /// No entries have followed the commit.
+    CommitDue,
+}
+
+type Answer = Result<StreamAppendResult<TypeConfig>, RpcError>;
+
+impl<S> Session<'_, S>
+where
+    S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
+{
+    /// The next answer, in the order of the appends.
+    async fn next(&mut self) -> Option<Answer> {
+        if self.ended {
+            return None;
+        }
+        loop {
+            let step = match self.step().await {
+                Some(step) => step,
+                None => {
+                    self.ended = true;
+                    return None;
+                }
+            };
+            let request = match step {
+                StreamStep::Answer(answer) => {
+                    let answer = self.answered(answer);
+                    if let Ok(Err(StreamAppendError::Conflict(lacked))) = &answer {
+                        Box::pin(self.client.report_reversion(*lacked)).await;
+                    }
+                    return Some(answer);
+                }
+                StreamStep::Input(Some(request)) if self.only_commits(&request) => {
+                    let due = self.commit.take().map(|(_, due)| due);
+                    let due = due.unwrap_or_else(|| Instant::now() + COMMIT_DELAY);
+                    self.commit = Some((request, due));
+                    None
+                }
+                StreamStep::Input(Some(request)) => {
+                    // It says what is committed by now.
+                    self.commit = None;
+                    Some(request)
+                }
+                StreamStep::Input(None) => {
+                    self.input = None;
+                    self.commit.take().map(|(request, _)| request)
+                }
+                StreamStep::CommitDue => self.commit.take().map(|(request, _)| request),
+            };
+            let Some(request) = request else {
+                continue;
+            };
+            if let Err(error) = self.client.check_readable(&request) {
+                self.ended = true;
+                return Some(Err(error));
+            }
+            if let Err(error) = self.send(&request).await {
+                return Some(Err(self.fail(error)));
+            }
+        }
+    }
+
+    /// Whether the append does nothing but tell what is committed, and may wait.
+    fn only_commits(&self, request: &AppendEntriesRequest<TypeConfig>) -> bool {
+        self.client.network.delays_commits
+            && request.entries.is_empty()
+            && self.sent.is_some()
+            && request.prev_log_id == self.sent
+    }
+
+    /// Whichever comes first: the oldest answer, another append while there is room, or the end of a commit's wait.
+    async fn step(&mut self) -> Option<StreamStep> {
+        let room =
+            self.in_flight.len() < IN_FLIGHT_MAX.get() && self.bytes < IN_FLIGHT_BYTES_MAX.get();
+        let oldest = self.in_flight.front_mut();
+        let input = self.input.as_mut().filter(|_| room);
+        if oldest.is_none() && input.is_none() {
+            return None;
+        }
+        let answer = async {
+            match oldest {
+                Some(oldest) => oldest.answer.wait(oldest.deadline).await,
+                None => std::future::pending().await,
+            }
+        };
+        let request = async {
+            match input {
+                Some(input) => input.next().await,
+                None => std::future::pending().await,
+            }
+        };
+        let commit_due = async {
+            match &self.commit {
+                Some((_, due)) if room => tokio::time::sleep_until(*due).await,
+                _ => std::future::pending().await,
+            }
+        };
+        Some(tokio::select! {
+            biased;
+            answer = answer => StreamStep::Answer(answer),
+            request = request => StreamStep::Input(request),
+            () = commit_due => StreamStep::CommitDue,
+        })
+    }
+
+    async fn send(
+        &mut self,
+        request: &AppendEntriesRequest<TypeConfig>,
+    ) -> Result<(), RequestError> {
+        let frame = self.client.append_frame(request);
+        if !request.entries.is_empty() && self.client.is_for_learner() {
+            let limit = self.client.network.peers.copy_limit();
+            limit.wait(frame.encoded_len()).await;
+        }
+        let deadline = Instant::now() + APPEND_DEADLINE;
+        // A heartbeat may wait a moment for those of other groups; entries and commits do not.
+        let urgency = match self.client.appends {
+            Traffic::Control => Urgency::Lazy,
+            Traffic::Data => Urgency::Now,
+        };
+        let answer = self.connection.send(frame, urgency, deadline).await?;
+        let last = request.entries.last().map(RaftEntry::log_id);
+        self.sent = last.or(self.sent);
+        self.bytes += answer.frame_bytes;
+        self.in_flight.push_back(InFlight {
+            answer,
+            deadline,
+            vote: request.vote,
+            prev: request.prev_log_id,
+            last: last.or(request.prev_log_id),
+        });
+        Ok(())
+    }
+
+    fn answered(&mut self, answer: Result<PeerFrame, RequestError>) -> Answer {
+        let Some(append) = self.in_flight.pop_front() else {
+            return Err(self.fail(RequestError::Timeout));
+        };
+        self.bytes -= append.answer.frame_bytes;
+        let answer = match answer {
+            Ok(frame) => codec::append_answer_from_wire(frame.payload),
+            Err(error) => {
+                if let (RequestError::Refused(_), Some(log)) =
+                    (&error, self.client.network.log.upgrade())
+                {
+                    // Perhaps for a checksum that does not match: then a repeat must not send the
+                    // same bytes from memory.
+                    let first = append.prev.map_or(0, |prev| prev.index + 1);
+                    log.recheck_cached(first..append.last.map_or(0, |last| last.index + 1));
+                }
+                return Err(self.fail(error));
+            }
+        };
+        let response = match answer {
+            Ok(AppendAnswer::Handled(response)) => response,
+            Ok(AppendAnswer::Refused(reason)) => {
+                self.ended = true;
+                self.note_back_pressure();
+                return Err(refused(reason));
+            }
+            Err(error) => {
+                self.ended = true;
+                return Err(malformed(&error));
+            }
+        };
+        match &response {
+            AppendEntriesResponse::Success => {
+                self.client.acknowledged = append.last.map(|last| (append.vote, last));
+            }
+            AppendEntriesResponse::PartialSuccess(upto) => self.ended = *upto != append.last,
+            AppendEntriesResponse::HigherVote(vote) => {
+                self.ended = true;
+                check_term(vote, &append.vote)?;
+            }
+            AppendEntriesResponse::Conflict => {
+                self.ended = true;
+                if append.prev.is_none() {
+                    // Nothing can conflict with the start of the log.
+                    return Err(malformed(&DecodeError::OutOfRange("outcome")));
+                }
+            }
+        }
+        Ok(response.into_stream_result(append.prev, append.last))
+    }
+
+    /// It holds until the next attempt has a result.
+    fn note_back_pressure(&self) {
+        self.client
+            .network
+            .back_pressure
+            .note(self.client.target, APPEND_DEADLINE);
+    }
+
+    fn fail(&mut self, error: RequestError) -> RpcError {
+        self.ended = true;
+        // A connection that delivers other answers is congested, not stuck.
+        if error == RequestError::Timeout && self.connection.has_answered(APPEND_DEADLINE / 2) {
+            self.note_back_pressure();
+        }
+        self.client
+            .error(RPCTypes::AppendEntries, error, APPEND_DEADLINE)
+    }
+}

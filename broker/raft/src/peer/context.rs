@@ -1,0 +1,61 @@
+//! What all connections of a broker share, in both directions.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+
+use qute_proto::ids::{BrokerId, ClusterId};
+use qute_proto::internal::{LeaderHints, PeerHello};
+use tokio::sync::{Notify, watch};
+use tokio_util::sync::CancellationToken;
+
+use super::copying::CopyLimit;
+use super::dial::Dial;
+use super::hello::{HelloRefusal, Identity, PROTOCOL_VERSIONS};
+use super::identity::{AcceptedPeer, KnownPeers};
+
+/// Receives the hints of a peer about the groups that it leads. Must not block.
+pub type HintSink = Arc<dyn Fn(LeaderHints) + Send + Sync>;
+
+/// What all connections share.
+pub(super) struct Context {
+    pub(super) identity: Identity,
+    pub(super) earlier_processes: Vec<u64>,
+    pub(super) dial: Dial,
+    pub(super) cluster: watch::Sender<Option<ClusterId>>,
+    pub(super) addresses: watch::Sender<BTreeMap<BrokerId, String>>,
+    pub(super) known: KnownPeers,
+    pub(super) hints: OnceLock<HintSink>,
+    pub(super) copy_limit: CopyLimit,
+    /// Notified when a group may need another leader.
+    pub(super) review_requested: Notify,
+    pub(super) shutdown: CancellationToken,
+}
+
+impl Context {
+    pub(super) fn address(&self, peer: BrokerId) -> Option<String> {
+        self.addresses.borrow().get(&peer).cloned()
+    }
+
+    /// The hello of this broker, once it belongs to a cluster.
+    pub(super) fn hello(&self) -> Option<PeerHello> {
+        let cluster = (*self.cluster.borrow())?;
+        Some(self.hello_in(Some(cluster)))
+    }
+
+    pub(super) fn hello_in(&self, cluster: Option<ClusterId>) -> PeerHello {
+        PeerHello {
+            cluster_id: cluster.map(ClusterId::to_wire).unwrap_or_default(),
+            broker_id: self.identity.broker.0,
+            boot: self.identity.boot,
+            oldest_protocol_version: *PROTOCOL_VERSIONS.start(),
+            newest_protocol_version: *PROTOCOL_VERSIONS.end(),
+            process_id: self.identity.process,
+            earlier_process_ids: self.earlier_processes.clone(),
+        }
+    }
+
+    pub(super) fn accept(&self, hello: &PeerHello) -> Result<AcceptedPeer, HelloRefusal> {
+        let cluster = *self.cluster.borrow();
+        self.known.accept(self.identity, cluster, hello)
+    }
+}

@@ -1,0 +1,64 @@
+//! One attempt to get a leader elected. The voters take turns, the preferred leader first.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use openraft::async_runtime::WatchReceiver;
+use openraft::raft::TransferLeaderRequest;
+use rand::RngExt;
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+
+use super::handle::RaftReplica;
+use crate::types::Alive;
+
+/// The first live voter stands for election after this delay, so that the others have noticed the loss as well.
+const CAMPAIGN_DELAY: Duration = Duration::from_millis(20);
+
+/// Each further voter waits so much longer.
+const CAMPAIGN_STEP: Duration = Duration::from_millis(300);
+
+/// An election that has no result by then has failed.
+const ELECTION_WAIT: Duration = Duration::from_millis(300);
+
+/// The id of no replica.
+const NOBODY: u64 = u64::MAX;
+
+/// Gets a new leader elected: this replica, unless another one is faster.
+pub(crate) async fn campaign(replica: RaftReplica, alive: Alive, elections: Arc<Semaphore>) {
+    let began = Instant::now();
+    let contact = replica.contact();
+    let has_leader = || !replica.needs_leader(&alive);
+    // S14: gives up the lease, so that this replica votes for another one. Nothing else happens, because the
+    // leadership is transferred to nobody.
+    let vote = replica.raft().server_metrics().borrow_watched().vote;
+    let request = TransferLeaderRequest::new(vote, NOBODY, None);
+    // If Raft has stopped, there is nothing to elect.
+    let _ = replica.raft().handle_transfer_leader(request).await;
+    let mut has_timed_out = false;
+    // S24: a group that waits for survivors must not take the turn of one that can elect.
+    if replica.stands() && replica.survey_permits_election().await {
+        let in_front = replica.live_voters_in_front(&alive);
+        if replica.voters().len() > 1 {
+            tokio::time::sleep(CAMPAIGN_DELAY + CAMPAIGN_STEP * in_front).await;
+        }
+        // Never closed.
+        let _permit = elections.acquire().await;
+        if !has_leader() && replica.elect().await.is_ok() {
+            let mut leadership = replica.watch_leadership();
+            let wait = ELECTION_WAIT.mul_f64(qute_env::random::rng().random_range(1.0..1.5));
+            let elected = async { while !has_leader() && leadership.changed().await.is_some() {} };
+            has_timed_out = tokio::time::timeout(wait, elected).await.is_err();
+            tracing::debug!(
+                group = %replica.id(), has_leader = has_leader(), took = ?began.elapsed(),
+                "held an election"
+            );
+        }
+    }
+    contact.is_campaigning.store(false, Ordering::Relaxed);
+    // Without an election, no time has passed: another campaign at once would spin. The driver's next look begins it.
+    if has_timed_out && !has_leader() {
+        replica.peers().request_review();
+    }
+}

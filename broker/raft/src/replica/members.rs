@@ -1,0 +1,193 @@
+//! The members of a group, and how its leader changes them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use openraft::ChangeMembers;
+use openraft::async_runtime::WatchReceiver;
+use openraft::errors::{InitializeError, RaftError};
+use qute_proto::ids::{BrokerId, ReplicaId};
+
+use super::handle::RaftReplica;
+use super::refused::Refused;
+use crate::types::{MEMBERS_MAX, ReplicaNode, is_alive, is_majority};
+
+/// The members of a group, in the newest membership that a replica knows.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct GroupMembers {
+    /// Their votes count. While voters are being changed, majorities of both sets are needed.
+    pub voters: BTreeSet<ReplicaId>,
+    /// Those that only follow.
+    pub learners: BTreeSet<ReplicaId>,
+    /// The voters are being changed.
+    pub is_joint: bool,
+    /// A majority has this membership.
+    pub is_committed: bool,
+}
+
+impl RaftReplica {
+    /// Makes `members` the voters of an empty group. `false`: it already has a log or a vote.
+    ///
+    /// S10: only the replicas of a partition's first placement may call it, with exactly that set.
+    ///
+    /// # Errors
+    /// [`Refused::NotReady`] if this replica is not among them, [`Refused::TooLarge`], [`Refused::Stopped`].
+    pub async fn initialize(
+        &self,
+        members: BTreeMap<ReplicaId, BrokerId>,
+    ) -> Result<bool, Refused> {
+        check_membership(members.len())?;
+        let nodes: BTreeMap<u64, ReplicaNode> = members
+            .into_iter()
+            .map(|(replica, broker)| (replica.0, ReplicaNode { broker }))
+            .collect();
+        match self.inner.raft.initialize(nodes).await {
+            Ok(()) => Ok(true),
+            Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(false),
+            Err(RaftError::APIError(error @ InitializeError::NotInMembers(_))) => {
+                tracing::error!(group = %self.id(), %error, "a group cannot be initialized");
+                Err(Refused::NotReady)
+            }
+            Err(RaftError::Fatal(_)) => Err(Refused::Stopped),
+        }
+    }
+
+    /// The voters in the newest membership that this replica knows, committed or not.
+    #[must_use]
+    pub fn voters(&self) -> BTreeSet<ReplicaId> {
+        let metrics = self.inner.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        metrics
+            .membership_config
+            .voter_ids()
+            .map(ReplicaId)
+            .collect()
+    }
+
+    /// The broker of each member, in the newest membership that this replica knows.
+    #[must_use]
+    pub fn member_brokers(&self) -> BTreeMap<ReplicaId, BrokerId> {
+        let members = self.metrics().membership_config;
+        let nodes = members.nodes();
+        nodes
+            .map(|(id, node)| (ReplicaId(*id), node.broker))
+            .collect()
+    }
+
+    /// The members in the newest membership that this replica knows.
+    #[must_use]
+    pub fn members(&self) -> GroupMembers {
+        let metrics = self.raft().server_metrics();
+        let metrics = metrics.borrow_watched();
+        let stored = &metrics.membership_config;
+        let voters: BTreeSet<ReplicaId> = stored.voter_ids().map(ReplicaId).collect();
+        let nodes = stored.nodes().map(|(id, _)| ReplicaId(*id));
+        GroupMembers {
+            learners: nodes.filter(|id| !voters.contains(id)).collect(),
+            voters,
+            is_joint: stored.membership().get_joint_config().len() > 1,
+            is_committed: stored.log_id() == metrics.committed_membership_config.log_id(),
+        }
+    }
+
+    /// How many entries of the log a follower has. `None`: this replica does not lead, or has not heard of it yet.
+    #[must_use]
+    pub fn replicated_to(&self, follower: ReplicaId) -> Option<u64> {
+        let metrics = self.metrics();
+        let matched = metrics.replication.as_ref()?.get(&follower.0).copied()??;
+        Some(matched.index + 1)
+    }
+
+    /// Adds learners, without waiting for them to catch up.
+    ///
+    /// # Errors
+    /// [`Refused`]; after `deadline` the outcome is unknown.
+    pub async fn add_learners(
+        &self,
+        learners: BTreeMap<ReplicaId, BrokerId>,
+        deadline: Duration,
+    ) -> Result<(), Refused> {
+        let present = self.members();
+        check_membership(present.voters.len() + present.learners.len() + learners.len())?;
+        let nodes = learners.into_iter();
+        let nodes = nodes.map(|(replica, broker)| (replica.0, ReplicaNode { broker }));
+        self.change(ChangeMembers::AddNodes(nodes.collect()), deadline)
+            .await
+    }
+
+    /// Removes learners from the group.
+    ///
+    /// # Errors
+    /// [`Refused`]; after `deadline` the outcome is unknown.
+    pub async fn remove_learners(
+        &self,
+        learners: BTreeSet<ReplicaId>,
+        deadline: Duration,
+    ) -> Result<(), Refused> {
+        let learners = learners.into_iter().map(|replica| replica.0).collect();
+        self.change(ChangeMembers::RemoveNodes(learners), deadline)
+            .await
+    }
+
+    /// Makes exactly `voters` the voters, in one joint change. They have to be members. Former voters stay as learners.
+    ///
+    /// # Errors
+    /// [`Refused::NotReady`] if the brokers of most of them are not alive: nothing could be written then. Other [`Refused`]; after `deadline` the outcome is unknown.
+    pub async fn set_voters(
+        &self,
+        voters: BTreeSet<ReplicaId>,
+        deadline: Duration,
+    ) -> Result<(), Refused> {
+        let voters: BTreeSet<u64> = voters.into_iter().map(|replica| replica.0).collect();
+        if !self.is_majority_alive(&voters) {
+            return Err(Refused::NotReady);
+        }
+        self.change(ChangeMembers::ReplaceAllVoters(voters), deadline)
+            .await
+    }
+
+    /// Completes a change of the voters whose leader has died in the middle of it.
+    ///
+    /// # Errors
+    /// [`Refused`]; after `deadline` the outcome is unknown.
+    pub async fn complete_change(&self, deadline: Duration) -> Result<(), Refused> {
+        qute_env::reached("raft.joint_membership_resumed");
+        // openraft leaves a joint membership with the next change, whatever that is.
+        self.change(ChangeMembers::AddVoterIds(BTreeSet::new()), deadline)
+            .await
+    }
+
+    fn is_majority_alive(&self, voters: &BTreeSet<u64>) -> bool {
+        let metrics = self.metrics();
+        let alive = self.peers().alive();
+        is_majority(voters, |voter| {
+            is_alive(&metrics.membership_config, voter, &alive)
+        })
+    }
+
+    async fn change(
+        &self,
+        change: ChangeMembers<u64, ReplicaNode>,
+        deadline: Duration,
+    ) -> Result<(), Refused> {
+        // S15: a change of the members is a write.
+        self.confirm(deadline).await?;
+        let changed = tokio::time::timeout(deadline, self.raft().change_membership(change, true));
+        changed.await.map_err(|_| Refused::OutcomeUnknown)??;
+        if !self.members().voters.contains(&self.replica()) {
+            // A leader that is no voter any more steps down.
+            let trigger = self.raft().trigger();
+            let stepped_down = trigger.refresh_server_state(None, None).await;
+            stepped_down.map_err(|_| Refused::Stopped)?;
+        }
+        Ok(())
+    }
+}
+
+/// No replica could read a larger membership back.
+fn check_membership(members: usize) -> Result<(), Refused> {
+    if members > MEMBERS_MAX {
+        return Err(Refused::TooLarge);
+    }
+    Ok(())
+}

@@ -1,0 +1,50 @@
+//! One replica of one group. A module uses only those in front of it.
+//!
+//! | module | holds |
+//! | --- | --- |
+//! | `config`, `leadership`, `refused`, `state` | the parts of a replica |
+//! | `handle` | [`RaftReplica`], which owns them |
+//! | `read_index`, `proposal`, `members` | what a leader does: confirm itself, write, change the members |
+//! | `step_down`, `election`, `campaign`, `transfer`, `stall` | who leads |
+//! | `sync_state` | reports: quorum, in-sync |
+//! | `purge`, `retention` | purges of logs of commands, and of records |
+//! | `reversion`, `replacement` | replicas that have lost entries; new replicas of `__cluster` |
+//! | `inbound`, `requests` | appends and other requests of other brokers |
+//! | `open` | opening and closing |
+
+mod campaign;
+mod config;
+mod election;
+mod handle;
+mod inbound;
+mod leadership;
+mod members;
+mod open;
+mod proposal;
+mod purge;
+mod read_index;
+mod refused;
+mod replacement;
+mod requests;
+mod retention;
+mod reversion;
+mod stall;
+mod state;
+mod step_down;
+mod sync_state;
+mod transfer;
+
+pub(crate) use campaign::campaign;
+pub(crate) use config::LEASE;
+pub use handle::RaftReplica;
+pub use leadership::{Leader, Leadership, LeadershipWatch};
+pub use members::GroupMembers;
+pub(crate) use open::{BuiltReplica, OpenReplica};
+#[cfg(test)]
+pub(crate) use proposal::IN_FLIGHT_BYTES_MAX;
+pub use proposal::Proposal;
+pub use read_index::Confirmed;
+pub use refused::Refused;
+pub(crate) use replacement::ask_for_replica;
+pub(crate) use requests::RequestContent;
+pub use sync_state::SyncState;

@@ -1,0 +1,241 @@
+//! Opens and closes one replica.
+//!
+//! Opening is where the safety rules of a start are kept, before openraft sees anything: a listed
+//! replica without its files is damaged, not made anew (S6); a log that ends below its
+//! checkpoint is damaged (S1); a restarted leader takes a new term (S8).
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use openraft::async_runtime::WatchReceiver as _;
+use parking_lot::Mutex;
+use qute_log::{Log, ReplicaKey, Store};
+use tokio::sync::{Semaphore, watch};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use super::config::raft_config;
+use super::handle::{Inner, RaftReplica};
+use super::inbound::Inbound;
+use super::proposal::IN_FLIGHT_BYTES_MAX;
+use super::purge;
+use super::reversion::load_reversions;
+use super::state::{Contact, RETIRED};
+use crate::network::{IsVoter, Network};
+use crate::peer::Peers;
+use crate::recovery::Surveys;
+use crate::repair::Repairer;
+use crate::storage::{GroupSpec, LogStore, LogUse, Machine, OpenError, Raft, StateMachine};
+
+/// A replica that is told to stop and does not is left behind after this.
+const CLOSE_DEADLINE: Duration = Duration::from_secs(10);
+
+/// A replica that is open.
+#[derive(Clone)]
+pub(crate) struct OpenReplica {
+    pub(crate) handle: RaftReplica,
+    pub(crate) inbound: Arc<Inbound>,
+    // Cancelled when openraft has let go of the log and the state machine.
+    closed: CancellationToken,
+}
+
+impl OpenReplica {
+    /// Stops Raft, and waits until it has let go of the log.
+    pub(crate) async fn close(self) {
+        let Self {
+            handle,
+            inbound,
+            closed,
+        } = self;
+        let group = handle.id();
+        let stopped = async {
+            handle.stop_raft().await;
+            drop(inbound);
+            drop(handle);
+            closed.cancelled().await;
+        };
+        if tokio::time::timeout(CLOSE_DEADLINE, stopped).await.is_err() {
+            tracing::error!(%group, "replica did not stop in time");
+        }
+    }
+}
+
+/// A replica whose state is recovered, and whose Raft does not run yet.
+pub(crate) struct BuiltReplica {
+    pub(crate) open: OpenReplica,
+    saved: watch::Receiver<u64>,
+    guard: Arc<DropGuard>,
+}
+
+impl BuiltReplica {
+    pub(crate) async fn new(
+        store: &Store,
+        peers: &Peers,
+        surveys: &Arc<Surveys>,
+        spec: GroupSpec,
+        state: Box<dyn StateMachine>,
+    ) -> Result<Self, OpenError> {
+        let config = Arc::new(raft_config(spec.id, spec.log_use)?);
+        let reversions = load_reversions(store, peers, key(spec)).await;
+        let reversions = reversions.ok_or_else(|| damaged(spec, RETIRED))?;
+        let log = open_or_repair_log(store, peers, spec).await?;
+
+        let closed = CancellationToken::new();
+        let guard = Arc::new(closed.clone().drop_guard());
+        let hold = || Some(Arc::clone(&guard));
+        let (recovery, survey) = surveys.open(spec, peers);
+        let log_store = LogStore::new(
+            Arc::clone(&log),
+            state.segment_rule(),
+            recovery.clone(),
+            hold(),
+        );
+        let (machine_log, held) = (Arc::clone(&log), hold());
+        let recover = move || Machine::recover(state, machine_log, recovery, held);
+        let (machine, watched) = qute_env::task::spawn_blocking(recover)
+            .await
+            .map_err(|error| not_started(spec, error))?
+            .map_err(|unusable| damaged(spec, unusable))?;
+
+        let network = network(peers, spec, &log);
+        let Network {
+            needed_from,
+            back_pressure,
+            is_voter,
+            ..
+        } = network.clone();
+        let raft = Raft::build(spec.replica.0, config, network, log_store, machine)
+            .await
+            .map_err(|error| not_started(spec, error))?;
+        publish_voters(&raft, &is_voter);
+
+        let inbound = Inbound::new(raft.clone(), Arc::clone(&log), hold());
+        let handle = RaftReplica {
+            inner: Arc::new(Inner {
+                id: spec.id,
+                replica: spec.replica,
+                raft,
+                log,
+                applied: watched.applied,
+                peers: peers.clone(),
+                contact: Contact::new(),
+                survey,
+                permits_replacements: AtomicBool::new(false),
+                preferred: Mutex::default(),
+                log_use: spec.log_use,
+                needed_from,
+                reversions,
+                progress: Mutex::default(),
+                back_pressure,
+                uncommitted_tail: Mutex::default(),
+                closed: Arc::downgrade(&guard),
+                in_flight: Arc::new(Semaphore::new(IN_FLIGHT_BYTES_MAX.get())),
+                stands_for_election: AtomicBool::new(true),
+            }),
+        };
+        Ok(Self {
+            open: OpenReplica {
+                handle,
+                inbound,
+                closed,
+            },
+            saved: watched.saved,
+            guard,
+        })
+    }
+
+    /// Starts Raft and the tasks of the replica.
+    pub(crate) fn run(self) -> RaftReplica {
+        let replica = self.open.handle;
+        replica.raft().run();
+        replica.resume_reversion();
+        if replica.inner.log_use == LogUse::Commands {
+            let (raft, log) = (replica.raft().clone(), Arc::clone(replica.log()));
+            qute_env::task::spawn(purge::run(raft, log, self.saved, Some(self.guard)));
+        }
+        replica
+    }
+}
+
+fn network(peers: &Peers, spec: GroupSpec, log: &Arc<Log>) -> Network {
+    Network {
+        peers: peers.clone(),
+        group: spec.id,
+        replica: spec.replica.0,
+        log: Arc::downgrade(log),
+        needed_from: Arc::default(),
+        back_pressure: Arc::default(),
+        is_voter: Arc::default(),
+        // Every broker acts on `__cluster` as soon as it knows what is committed.
+        delays_commits: spec.log_use == LogUse::Records,
+    }
+}
+
+fn publish_voters(raft: &Raft, is_voter: &IsVoter) {
+    let metrics = raft.server_metrics();
+    // Nobody else sets it.
+    let _ = is_voter.set(Box::new(move |replica| {
+        let metrics = metrics.borrow_watched();
+        metrics
+            .membership_config
+            .voter_ids()
+            .any(|it| it == replica)
+    }));
+}
+
+async fn open_or_repair_log(
+    store: &Store,
+    peers: &Peers,
+    spec: GroupSpec,
+) -> Result<Arc<Log>, OpenError> {
+    let mut opened = open_log(store, spec).await;
+    if let Err(qute_log::Error::Damaged { reason, .. }) = &opened {
+        tracing::error!(group = %spec.id, reason, "a replica is damaged: it asks the others for what it lacks");
+        let repairer = Repairer { store, peers };
+        match repairer.repair_closed(spec.id, key(spec)).await {
+            Ok(true) => opened = open_log(store, spec).await,
+            Ok(false) => {}
+            Err(error) => tracing::warn!(group = %spec.id, %error, "the replica is not mended yet"),
+        }
+    }
+    opened.map_err(|error| match error {
+        qute_log::Error::Damaged { reason, .. } => damaged(spec, reason),
+        error => error.into(),
+    })
+}
+
+async fn open_log(store: &Store, spec: GroupSpec) -> Result<Arc<Log>, qute_log::Error> {
+    let (store, key) = (store.clone(), key(spec));
+    // S6: listed means recovered or damaged, never made anew.
+    let opened = qute_env::task::spawn_blocking(move || {
+        if store.replicas().contains(&key) {
+            store.open_log(key, spec.log)
+        } else {
+            store.create_log(key, spec.log)
+        }
+    });
+    // A panic was reported where it occurred.
+    opened.await.unwrap_or(Err(qute_log::Error::Closed))
+}
+
+fn key(spec: GroupSpec) -> ReplicaKey {
+    ReplicaKey {
+        partition: spec.id.partition,
+        replica: spec.replica,
+    }
+}
+
+fn damaged(spec: GroupSpec, reason: impl ToString) -> OpenError {
+    OpenError::Damaged {
+        group: spec.id,
+        replica: spec.replica,
+        reason: reason.to_string(),
+    }
+}
+
+fn not_started(spec: GroupSpec, reason: impl ToString) -> OpenError {
+    OpenError::Raft {
+        group: spec.id,
+        reason: reason.to_string(),
+    }
+}

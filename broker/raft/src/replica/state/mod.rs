@@ -1,0 +1,14 @@
+//! What a replica remembers beside the state of openraft. Nothing here calls Raft or another broker.
+
+mod catch_up;
+mod contact;
+mod preferred;
+mod progress;
+mod reversions;
+mod tail;
+
+pub(crate) use contact::{Contact, SILENCE_MAX};
+pub(crate) use preferred::PreferredLeader;
+pub(crate) use progress::Progress;
+pub(crate) use reversions::{RETIRED, Reversions, Stage};
+pub(crate) use tail::UncommittedTail;

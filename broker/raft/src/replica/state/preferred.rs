@@ -1,0 +1,52 @@
+//! The preferred leader of a group, and when it was last asked to take over.
+
+use std::time::Duration;
+
+use qute_env::Threshold;
+use tokio::time::Instant;
+
+use crate::types::StoredMembership;
+
+/// A preferred leader that did not take over is asked again after this time.
+const PREFERRED_RETRY: Threshold<Duration> = Threshold::new(
+    "raft.preferred_retry",
+    Duration::from_secs(120),
+    &[Duration::from_secs(10), Duration::from_secs(30)],
+);
+
+/// Which replica shall lead while all are well.
+#[derive(Default)]
+pub(crate) struct PreferredLeader {
+    /// `None`: the voter with the lowest id.
+    replica: Option<u64>,
+    /// When it was asked last to take over.
+    asked: Option<Instant>,
+}
+
+impl PreferredLeader {
+    pub(crate) fn set(&mut self, replica: u64) {
+        if self.replica != Some(replica) {
+            *self = Self {
+                replica: Some(replica),
+                asked: None,
+            };
+        }
+    }
+
+    /// Notes that it is asked to take over. `false`: it was asked lately.
+    pub(crate) fn try_ask(&mut self) -> bool {
+        let is_due = self
+            .asked
+            .is_none_or(|at| at.elapsed() >= PREFERRED_RETRY.get());
+        if is_due {
+            self.asked = Some(Instant::now());
+        }
+        is_due
+    }
+
+    pub(crate) fn of(&self, members: &StoredMembership) -> Option<u64> {
+        let is_voter = |replica: &u64| members.voter_ids().any(|voter| voter == *replica);
+        let chosen = self.replica.filter(is_voter);
+        chosen.or_else(|| members.voter_ids().min())
+    }
+}

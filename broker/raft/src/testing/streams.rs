@@ -1,0 +1,81 @@
+//! Serves the streams of other brokers without the rest of a broker.
+
+use std::sync::Arc;
+
+use futures::TryStreamExt;
+use parking_lot::Mutex;
+use qute_proto::internal::peer_server::Peer;
+use qute_proto::internal::{
+    FoundRequest, FoundResponse, JoinRequest, JoinResponse, PeerFrame, PeerMessage, ProbeRequest,
+    ProbeResponse, PromiseRequest, PromiseResponse, ProposeRequest, ProposeResponse, ReportRequest,
+    ReportResponse,
+};
+use tonic::{Request, Response, Status, Streaming};
+
+use crate::groups::RaftGroups;
+use crate::peer::PeerAnswers;
+
+/// Which of the frames for a broker are lost on their way.
+type FrameLoss = Arc<Mutex<Box<dyn Fn(&PeerFrame) -> bool + Send>>>;
+
+/// The peer service with nothing but the stream.
+#[derive(Clone)]
+pub struct StreamOnly(RaftGroups, FrameLoss);
+
+impl StreamOnly {
+    pub fn new(groups: RaftGroups) -> Self {
+        Self(groups, Arc::new(Mutex::new(Box::new(|_| false))))
+    }
+
+    /// From now on, exactly these frames do not reach the groups.
+    pub fn lose_frames(&self, is_lost: impl Fn(&PeerFrame) -> bool + Send + 'static) {
+        *self.1.lock() = Box::new(is_lost);
+    }
+}
+
+#[tonic::async_trait]
+impl Peer for StreamOnly {
+    type StreamStream = PeerAnswers;
+
+    async fn stream(
+        &self,
+        request: Request<Streaming<PeerMessage>>,
+    ) -> Result<Response<PeerAnswers>, Status> {
+        let is_lost = Arc::clone(&self.1);
+        let messages = request.into_inner().map_ok(move |mut message| {
+            message.frames.retain(|frame| !is_lost.lock()(frame));
+            message
+        });
+        Ok(Response::new(self.0.serve_stream(messages)))
+    }
+
+    async fn probe(&self, _: Request<ProbeRequest>) -> Result<Response<ProbeResponse>, Status> {
+        Err(Status::unimplemented("probe"))
+    }
+
+    async fn promise(
+        &self,
+        _: Request<PromiseRequest>,
+    ) -> Result<Response<PromiseResponse>, Status> {
+        Err(Status::unimplemented("promise"))
+    }
+
+    async fn found(&self, _: Request<FoundRequest>) -> Result<Response<FoundResponse>, Status> {
+        Err(Status::unimplemented("found"))
+    }
+
+    async fn join(&self, _: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
+        Err(Status::unimplemented("join"))
+    }
+
+    async fn propose(
+        &self,
+        _: Request<ProposeRequest>,
+    ) -> Result<Response<ProposeResponse>, Status> {
+        Err(Status::unimplemented("propose"))
+    }
+
+    async fn report(&self, _: Request<ReportRequest>) -> Result<Response<ReportResponse>, Status> {
+        Err(Status::unimplemented("report"))
+    }
+}
