@@ -1,9 +1,35 @@
 //! The work, the faults and the checkers that the simulation and the chaos run share.
+//!
+//! [`run()`] carries out a [`Plan`] on a [`deployment::Deployment`], and returns a [`Report`].
+//!
+//! | module | holds |
+//! | --- | --- |
+//! | `plan`, `dice` | what a seed chooses |
+//! | `run`, `storm` | the phases and rounds of a run |
+//! | `cluster`, `truth` | the actions on machines, and what they have done to them |
+//! | `faults` | when and where faults strike |
+//! | `operator`, `supervisor` | administration by the manual; restarts |
+//! | [`work`], [`history`] | producers, consumers and groups, and what they have seen |
+//! | [`checkers`] | the properties of the history and of the final state |
+//! | `observer`, `liveness` | the properties of the running cluster |
 
 pub mod checkers;
+mod cluster;
 pub mod deployment;
+mod dice;
+mod faults;
 pub mod history;
+mod liveness;
+mod observer;
+mod operator;
+pub mod plan;
 mod report;
+mod run;
+mod storm;
+mod supervisor;
+mod truth;
 pub mod work;
 
+pub use plan::Plan;
 pub use report::{Report, Violation};
+pub use run::run;

@@ -1,0 +1,85 @@
+//! Moves replicas and leaders. No partition with three replicas or more gets fewer than three.
+
+use qute_client::{PartitionDescription, ReplicaRole, Result};
+use qute_proto::ids::BrokerId;
+
+use super::topics;
+use crate::cluster::Cluster;
+use crate::plan::PlacementOperation;
+
+pub(super) async fn perform(cluster: &Cluster, operation: PlacementOperation) -> Result<()> {
+    let (client, dice) = (cluster.client(), &cluster.dice);
+    let Some(topic) = dice.pick(client.list_topics().await?) else {
+        return Ok(());
+    };
+    let mut partitions = dice.shuffled(topic.partitions);
+    partitions.truncate(dice.one_of([1, 3, 24]));
+    match operation {
+        PlacementOperation::MoveReplicas => {
+            for it in partitions {
+                let (leader, target) = (cluster.machine_of(it.leader), target(cluster, &it));
+                cluster.announce(
+                    "move_replicas",
+                    leader,
+                    (&topic.name, it.partition, &target),
+                );
+                client
+                    .move_replicas(&topic.name, it.partition, &target)
+                    .await?;
+            }
+        }
+        PlacementOperation::MoveLeader => {
+            for it in partitions {
+                let Some(broker) = dice.pick(voters(&it)) else {
+                    continue;
+                };
+                let machine = cluster.machine_of(dice.one_of([it.leader, Some(broker)]));
+                cluster.announce("move_leader", machine, (&topic.name, it.partition, broker));
+                client
+                    .prefer_leader(&topic.name, it.partition, broker)
+                    .await?;
+            }
+        }
+        PlacementOperation::Rebalance => {
+            let moves = client.plan_moves().await?;
+            cluster.announce("rebalance", None, &moves);
+            for it in moves {
+                client
+                    .move_replicas(&it.topic, it.partition, &it.to)
+                    .await?;
+            }
+            client.balance_leaders().await?;
+        }
+        PlacementOperation::Resize => {
+            let replicas = dice.pick(cluster.plan.replicas.iter().copied());
+            if let Some(replicas @ 3..) = replicas {
+                let settings = topics::settings([("replicas", replicas.into())]);
+                topics::alter(cluster, &topic.name, settings).await?;
+            }
+        }
+    }
+    Ok(())
+}
+
+fn voters(partition: &PartitionDescription) -> Vec<BrokerId> {
+    let voters = partition
+        .replicas
+        .iter()
+        .filter(|it| it.role == ReplicaRole::Voter);
+    voters.map(|it| it.broker).collect()
+}
+
+/// As many brokers as the partition has voters. Mostly one of them is new; with none, a move is taken back.
+fn target(cluster: &Cluster, partition: &PartitionDescription) -> Vec<BrokerId> {
+    let (dice, voters) = (&cluster.dice, voters(partition));
+    let brokers = dice.shuffled(cluster.all().filter_map(|machine| cluster.id(machine)));
+    let (present, mut target): (Vec<_>, Vec<_>) =
+        brokers.into_iter().partition(|it| voters.contains(it));
+    let spare = target.split_off(target.len().min(dice.one_of([0, 1, 1, 1, 1, 2, 3])));
+    target.extend(present.into_iter().chain(spare));
+    if target.len() < voters.len() {
+        return voters;
+    }
+    target.truncate(voters.len());
+    dice.shuffled(target)
+}

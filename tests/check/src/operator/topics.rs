@@ -1,0 +1,214 @@
+//! Creates, alters, trims and deletes topics, and tells the history of it.
+//!
+//! A short retention excuses the loss of records, so most topics keep everything, and the first one always does.
+
+use std::collections::BTreeMap;
+
+use qute_client::{OffsetSpec, Result, TopicChanges, TopicDescription, TopicSpec};
+
+use crate::cluster::Cluster;
+use crate::dice::Dice;
+use crate::history::{Change, Outcome};
+use crate::plan::TopicOperation;
+use crate::storm::Storm;
+
+const FIRST: &str = "t1";
+const TOPICS_MAX: usize = 6;
+/// No partitions are added to a topic that has so many.
+const PARTITIONS_MAX: u32 = 6;
+
+type Settings = BTreeMap<String, String>;
+
+pub(super) async fn perform(
+    cluster: &Cluster,
+    storm: &Storm,
+    operation: TopicOperation,
+) -> Result<()> {
+    let (client, dice) = (cluster.client(), &cluster.dice);
+    let topics = client.list_topics().await?;
+    let Some(topic) = dice.pick(&topics) else {
+        return Ok(());
+    };
+    let name = topic.name.as_str();
+    match operation {
+        TopicOperation::Create if topics.len() < TOPICS_MAX => {
+            create(cluster, dice.within(1..=3)).await
+        }
+        TopicOperation::Delete if topics.len() > 2 && name != FIRST => {
+            let change = Change::DeleteTopic {
+                topic: name.to_owned(),
+            };
+            call(
+                cluster,
+                "delete_topic",
+                None,
+                change,
+                client.delete_topic(name),
+            )
+            .await
+        }
+        TopicOperation::Create | TopicOperation::Delete => Ok(()),
+        TopicOperation::Alter if dice.percent(30) => alter(cluster, name, segments(cluster)).await,
+        TopicOperation::Alter => alter(cluster, name, retention(dice, name, 30)).await,
+        TopicOperation::AlterBurst => {
+            for _ in 0..dice.logarithmic(3..=126) {
+                alter(cluster, name, segments(cluster)).await?;
+                if !storm.lasts(dice.millis(0..=2)).await {
+                    break;
+                }
+            }
+            alter(cluster, name, retention(dice, name, 15)).await
+        }
+        TopicOperation::Trim => trim(cluster, topic).await,
+        TopicOperation::AddPartitions => add_partitions(cluster, topic).await,
+    }
+}
+
+/// Creates a topic under a new name.
+pub(crate) async fn create(cluster: &Cluster, partitions: u32) -> Result<()> {
+    let Cluster { dice, plan, .. } = cluster;
+    let topic = format!("t{}", cluster.count("topics"));
+    let mut settings = retention(dice, &topic, 50);
+    settings.extend(segments(cluster));
+    let replicas = match topic.as_str() {
+        FIRST => plan.replicas.first(),
+        _ => dice.pick(&plan.replicas),
+    };
+    let spec = TopicSpec {
+        // Three is also what the cluster chooses.
+        replicas: replicas.copied().filter(|it| *it != 3 || dice.percent(50)),
+        config: settings.clone(),
+        ..TopicSpec::new(&topic).partitions(partitions)
+    };
+    let change = Change::CreateTopic {
+        topic,
+        partitions,
+        settings,
+    };
+    call(
+        cluster,
+        "create_topic",
+        None,
+        change,
+        cluster.client().create_topic(spec),
+    )
+    .await
+}
+
+pub(super) async fn alter(cluster: &Cluster, topic: &str, settings: Settings) -> Result<()> {
+    let changes = TopicChanges {
+        set: settings.clone(),
+        ..TopicChanges::new()
+    };
+    let change = Change::AlterTopic {
+        topic: topic.to_owned(),
+        settings,
+    };
+    call(
+        cluster,
+        "alter_topic",
+        None,
+        change,
+        cluster.client().alter_topic(topic, changes),
+    )
+    .await
+}
+
+async fn add_partitions(cluster: &Cluster, topic: &TopicDescription) -> Result<()> {
+    let present = topic.partitions.last().map_or(0, |it| it.partition + 1);
+    if present >= PARTITIONS_MAX {
+        return Ok(());
+    }
+    let (client, partitions) = (cluster.client(), present + cluster.dice.within(1..=2));
+    let change = Change::AddPartitions {
+        topic: topic.name.clone(),
+        partitions,
+    };
+    let added = client.add_partitions(&topic.name, partitions);
+    call(cluster, "add_partitions", None, change, added).await
+}
+
+async fn trim(cluster: &Cluster, topic: &TopicDescription) -> Result<()> {
+    let (client, dice) = (cluster.client(), &cluster.dice);
+    // One partition keeps all its records, so that the loss of old ones shows in every run.
+    let Some(chosen) = dice.pick(
+        topic
+            .partitions
+            .iter()
+            .skip(usize::from(topic.name == FIRST)),
+    ) else {
+        return Ok(());
+    };
+    let (partition, leader) = (chosen.partition, cluster.machine_of(chosen.leader));
+    for listed in client
+        .list_offsets(&topic.name, &[(partition, OffsetSpec::End)])
+        .await?
+    {
+        let (start, end) = (listed.log_start_offset, listed.high_watermark);
+        let before = start + (end - start) * dice.within(20..=110).min(100) / 100;
+        let change = Change::Trim {
+            topic: topic.name.clone(),
+            partition,
+            before,
+        };
+        call(
+            cluster,
+            "trim",
+            leader,
+            change,
+            client.trim(&topic.name, partition, before),
+        )
+        .await?;
+    }
+    Ok(())
+}
+
+async fn call<T>(
+    cluster: &Cluster,
+    name: &'static str,
+    machine: Option<usize>,
+    change: Change,
+    call: impl Future<Output = Result<T>>,
+) -> Result<()> {
+    cluster.announce(name, machine, &change);
+    let (history, limit) = (&cluster.history, cluster.client().config().call_timeout);
+    let change = history.begin(change);
+    let result = history.timed("operator", name, limit, call).await;
+    history.end(change, Outcome::of(&result));
+    result.map(drop)
+}
+
+fn retention(dice: &Dice, topic: &str, short_percent: u32) -> Settings {
+    let (ms, bytes) = if topic != FIRST && dice.percent(short_percent) {
+        dice.one_of([
+            (2000, -1),
+            (5000, -1),
+            (20_000, -1),
+            (-1, 16 << 10),
+            (-1, 256 << 10),
+        ])
+    } else {
+        dice.one_of([(-1, -1), (-1, -1), (-1, 100 << 30), (3_000_000_000, -1)])
+    };
+    settings([("retention_ms", ms), ("retention_bytes", bytes)])
+}
+
+fn segments(cluster: &Cluster) -> Settings {
+    let Cluster { dice, plan, .. } = cluster;
+    settings([
+        (
+            "segment_bytes",
+            plan.segment_bytes_min * dice.one_of([1, 1, 1, 3, 16]),
+        ),
+        (
+            "segment_ms",
+            dice.one_of([1000, 5000, 86_400_000, 86_400_000]),
+        ),
+    ])
+}
+
+pub(super) fn settings<const N: usize>(values: [(&str, i64); N]) -> Settings {
+    values
+        .map(|(name, value)| (name.to_owned(), value.to_string()))
+        .into()
+}

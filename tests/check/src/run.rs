@@ -1,0 +1,243 @@
+//! One run, from empty machines to the report. It ends at the first violation of liveness.
+//!
+//! ```text
+//! form, create topics, start the work
+//! rounds:  storm of faults and operations
+//!          heal all but a minority -> writes?  sometimes: settled?
+//!          heal all                -> writes?  sometimes: settled?  damage a disk
+//! settled?  writes?  finish the work, read all topics and disks, check the history
+//! ```
+//!
+//! Healing restarts no broker that runs, because a restart would hide a broker that hangs.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use futures::future::try_join_all;
+use futures::{FutureExt as _, try_join};
+use tokio::time::{Instant, sleep};
+
+use crate::cluster::{Cluster, Hold};
+use crate::deployment::Deployment;
+use crate::faults::damage;
+use crate::faults::schedule::{self, Minority};
+use crate::history::FinalState;
+use crate::operator::{self, brokers, recovery, topics};
+use crate::plan::Plan;
+use crate::report::{Report, Violation};
+use crate::storm::Storm;
+use crate::work::{self, Work};
+use crate::{checkers, observer, supervisor};
+
+/// For the work to finish, and again for reading all topics.
+const FINISH_LIMIT: Duration = Duration::from_secs(120);
+/// Each one lasts as long as a call may.
+const UNDRAIN_ATTEMPTS: usize = 45;
+
+/// Starts the brokers of `deployment`, carries out `plan`, and checks what has happened.
+pub async fn run(deployment: Arc<dyn Deployment>, plan: Plan) -> Report {
+    let mut report = Report::default();
+    let result = async {
+        let cluster = Cluster::new(deployment, plan)?;
+        let supervisors = cluster.all().map(|it| supervisor::supervise(&cluster, it));
+        let result = tokio::select! {
+            biased;
+            Err(error) = try_join_all(supervisors) => Err(error),
+            result = phases(&cluster).boxed() => result,
+        };
+        report.counts = counts(&cluster);
+        result
+    };
+    report.violations = result.await.unwrap_or_else(|error| {
+        let violation = error.downcast::<Violation>();
+        vec![violation.unwrap_or_else(|error| Violation::new("run", format!("{error:#}")))]
+    });
+    report
+}
+
+fn counts(cluster: &Cluster) -> std::collections::BTreeMap<String, u64> {
+    let totals = cluster.history.totals();
+    let records = [
+        ("sent", totals.sent),
+        ("acknowledged", totals.acknowledged),
+        ("received", totals.received),
+        ("handled", totals.handled),
+    ];
+    let mut counts = cluster.counts.lock().clone();
+    counts.extend(records.map(|(name, count)| (format!("records.{name}"), count)));
+    counts
+}
+
+async fn phases(cluster: &Cluster) -> Result<Vec<Violation>> {
+    let plan = &cluster.plan;
+    settle(cluster).await?;
+    for partitions in &plan.topics {
+        topics::create(cluster, *partitions)
+            .await
+            .context("creating a topic without any fault")?;
+    }
+    let config = work::Config {
+        seed: plan.seed,
+        batches_per_second: plan.batches_per_second,
+        disturbs: plan.disturbs_clients,
+    };
+    let mut work = Work::start(
+        Arc::clone(&cluster.deployment),
+        cluster.history.clone(),
+        config,
+    );
+    rounds(cluster).boxed().await?;
+    work.calm();
+    settle(cluster).await?;
+    observer::expect_writes(cluster).await?;
+    tracing::info!("the work finishes");
+    work.finish(FINISH_LIMIT).await;
+    let (state, _stopped) = final_state(cluster).boxed().await?;
+    Ok(checkers::check(
+        &cluster.history.entries(),
+        &state,
+        plan.slack,
+    ))
+}
+
+async fn rounds(cluster: &Cluster) -> Result<()> {
+    let Cluster { dice, plan, .. } = cluster;
+    let began = Instant::now();
+    let moment = || plan.duration * dice.within(5..70) / 100;
+    let mut shutdown_at = plan.has_long_shutdown.then(moment);
+    let mut recovery_at = plan.has_forced_recovery.then(moment);
+    while let Some(left) = plan.duration.checked_sub(began.elapsed()) {
+        round(cluster, storm_length(cluster).min(left))
+            .boxed()
+            .await?;
+        if shutdown_at.take_if(|at| *at <= began.elapsed()).is_some() {
+            damage::long_shutdown(cluster).await?;
+        }
+        if recovery_at.take_if(|at| *at <= began.elapsed()).is_some() {
+            disaster(cluster).boxed().await?;
+        }
+        if !plan.damage.is_empty() && dice.percent(60) {
+            settle(cluster).await?;
+            damage::damage_disk(cluster).await?;
+        } else if dice.percent(15) {
+            settle(cluster).await?;
+        }
+    }
+    Ok(())
+}
+
+fn storm_length(cluster: &Cluster) -> Duration {
+    Duration::from_millis(cluster.dice.within(1000..=cluster.plan.storm_max_ms))
+}
+
+async fn round(cluster: &Cluster, length: Duration) -> Result<()> {
+    tracing::info!("round {} begins", cluster.count("rounds"));
+    let storm = Storm::default();
+    let faults = async {
+        let minority = cause_faults(cluster, &storm, length).await?;
+        schedule::heal_majority(cluster, &minority).await?;
+        Ok(minority)
+    };
+    let (minority, ..) = try_join!(
+        faults.boxed(),
+        operator::change_topics(cluster, &storm).boxed(),
+        operator::change_placements(cluster, &storm).boxed(),
+        operator::maintain_brokers(cluster, &storm).boxed(),
+    )?;
+    check_majority(cluster, &minority).await?;
+    cluster.heal_where(|_| true).await?;
+    for hold in minority.dead {
+        brokers::revive(cluster, hold).await?;
+    }
+    // Otherwise the next storm meets a cluster that is still recovering.
+    if cluster.dice.percent(70) {
+        cluster.count("check.writes_after_healing");
+        observer::expect_writes(cluster).await?;
+    }
+    Ok(())
+}
+
+/// Ends the storm after `length`, and leaves its last faults in place.
+async fn cause_faults<'a>(
+    cluster: &'a Cluster,
+    storm: &Storm,
+    length: Duration,
+) -> Result<Minority<'a>> {
+    let incidents =
+        (0..cluster.plan.concurrent_faults).map(|_| schedule::cause_incidents(cluster, storm));
+    let end = async {
+        sleep(length).await;
+        let minority = match cluster.dice.percent(cluster.plan.minority_percent) {
+            true => schedule::break_minority(cluster).await,
+            false => Ok(Minority::default()),
+        };
+        storm.end();
+        minority
+    };
+    Ok(try_join!(end, try_join_all(incidents))?.0)
+}
+
+/// Checks the cluster while a minority stays broken, unless another machine lacks data.
+async fn check_majority(cluster: &Cluster, minority: &Minority<'_>) -> Result<()> {
+    let mut broken = minority.impaired.clone();
+    broken.extend(minority.dead.iter().map(|hold| hold.machine));
+    let unreliable = cluster.truth.lock().unreliable();
+    // While a voter of `__cluster` is replaced, there is one fewer.
+    if broken.is_empty() || !(unreliable.is_empty() || (unreliable == broken && broken.len() == 1))
+    {
+        return Ok(());
+    }
+    cluster.count("check.writes_with_broken_minority");
+    observer::expect_writes(cluster).await?;
+    if minority.impaired.is_empty() && unreliable.is_empty() && cluster.dice.percent(35) {
+        cluster.count("check.settled_with_dead_minority");
+        settle(cluster).await?;
+    }
+    Ok(())
+}
+
+/// A round that ends with a forced recovery. That can undo its changes of `__cluster`, so topics stay as they are.
+async fn disaster(cluster: &Cluster) -> Result<()> {
+    settle(cluster).await?;
+    let absent = schedule::break_minority(cluster).await?;
+    let storm = Storm::default();
+    let (last, ()) = try_join!(
+        cause_faults(cluster, &storm, storm_length(cluster)).boxed(),
+        operator::change_placements(cluster, &storm).boxed(),
+    )?;
+    let down = last.dead.into_iter().chain(absent.dead).collect();
+    recovery::lose_majority(cluster, down).await?;
+    settle(cluster).await?;
+    Ok(observer::expect_writes(cluster).await?)
+}
+
+async fn settle(cluster: &Cluster) -> Result<(), Violation> {
+    cluster.count("check.settled");
+    for _ in 0..UNDRAIN_ATTEMPTS {
+        if brokers::resolve_drains(cluster).await {
+            return observer::expect_settled(cluster).await;
+        }
+    }
+    observer::expect_writes(cluster).await?;
+    Err(Violation::new(
+        "writes",
+        "`__cluster` does not take the end of a drain",
+    ))
+}
+
+/// Leaves all brokers stopped.
+async fn final_state(cluster: &Cluster) -> Result<(FinalState, Vec<Hold<'_>>)> {
+    let topics = work::read_topics(&cluster.client(), FINISH_LIMIT).await;
+    let topics = topics.context("reading all topics of a healed cluster")?;
+    // Reading may have come upon damage, which has to be repaired, too.
+    settle(cluster).await?;
+    let holds = cluster.hold_all().await;
+    let stops: Vec<_> = holds.iter().map(Hold::stop).collect();
+    try_join_all(stops).await?;
+    let damaged = cluster.truth.lock().unreliable();
+    let whole: Vec<usize> = cluster.all().filter(|it| !damaged.contains(it)).collect();
+    let replicas = work::read_disks(cluster.deployment.as_ref(), &whole).await;
+    let replicas = replicas.context("reading the disks")?;
+    Ok((FinalState { topics, replicas }, holds))
+}
