@@ -34,7 +34,7 @@ use crate::api::peer::PeerApi;
 use crate::api::rights::AccessControl;
 use crate::api::server;
 use crate::clock::{Clock, ClusterClock};
-use crate::cluster::{self, Cluster, ClusterConfig, Foundation};
+use crate::cluster::{self, Cluster, ClusterConfig, Dependencies};
 use crate::config::{self, Config};
 use crate::consumer_groups::{Coordinators, GroupLimits, GroupReplica};
 use crate::http::{self, StatusSource as _};
@@ -214,7 +214,7 @@ impl Broker {
             groups.clone(),
             handles.replicas,
             Box::new(move |partition, settings| match partition.topic {
-                TopicId::CLUSTER => cluster::prepare(&views),
+                TopicId::CLUSTER => cluster::metadata::prepare(&views),
                 TopicId::GROUPS => GroupReplica::prepare(&state_clock),
                 _ => Replica::prepare(settings, &state_clock),
             }),
@@ -234,7 +234,7 @@ impl Broker {
                 lost_after: Duration::from_millis(config.broker_lost_after_ms),
                 insecure: config.insecure,
             },
-            Foundation {
+            Dependencies {
                 store: store.clone(),
                 peers: peers.clone(),
                 groups,
@@ -357,7 +357,7 @@ impl Broker {
     /// Why the broker isn't ready; empty: it is.
     #[must_use]
     pub fn waits(&self) -> Vec<String> {
-        self.cluster.waits()
+        self.cluster.readiness().waits()
     }
 
     /// Sets the gauges in the current recorder, as a request for `/metrics` does.
@@ -419,7 +419,7 @@ impl Broker {
 
     async fn stop_in_order(self) {
         tracing::info!("stopping");
-        self.cluster.begin_stop();
+        self.cluster.readiness().begin_stop();
         self.upkeep.abort();
         let partitions = self.replicas.transfer_leadership(TRANSFER_WAIT_MAX).await;
         tracing::info!(partitions, "leadership has been transferred");
@@ -628,7 +628,7 @@ fn serve_http(listener: net::Listener, status: Arc<BrokerStatus>) -> ListenerTas
 async fn announce_readiness(cluster: Cluster) {
     let mut said = Vec::new();
     loop {
-        let waits = cluster.waits();
+        let waits = cluster.readiness().waits();
         if waits.is_empty() {
             tracing::info!("ready");
             return;

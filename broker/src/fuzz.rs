@@ -4,7 +4,7 @@ use qute_proto::ids::{BrokerId, ClusterId};
 use tokio::sync::watch;
 
 use crate::api::calls;
-use crate::cluster::state::ClusterState;
+use crate::cluster::metadata::state::ClusterState;
 use crate::consumer_groups::state::Groups;
 use crate::gossip::{GossipCipher, GossipKey};
 use crate::records::machine::RecordsCommand;

@@ -24,8 +24,8 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::clock::{Clock, ConfirmedTime};
 use crate::cluster::Cluster;
-use crate::cluster::confirmed::ConfirmedView;
-use crate::cluster::settings::TopicSettings;
+use crate::cluster::metadata::confirmed::ConfirmedView;
+use crate::cluster::metadata::settings::TopicSettings;
 use crate::records::error::Error;
 use crate::records::replica::Replica;
 use crate::replicas::Replicas;
@@ -83,7 +83,7 @@ pub async fn run(cluster: Cluster, replicas: Replicas, clock: Arc<dyn Clock>) {
             }
             let candidates: Vec<_> = join_all(looks).await.into_iter().flatten().collect();
             if can_confirm && !candidates.is_empty() {
-                match cluster.confirmed_view().await {
+                match cluster.metadata().confirmed_view().await {
                     Ok(view) => _ = join_all(candidates.iter().map(|it| it.delete(&view))).await,
                     Err(error) => {
                         qute_env::reached("retention.unconfirmed");

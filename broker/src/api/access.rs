@@ -7,7 +7,7 @@ use tonic::{Request, Response, Status};
 
 use super::server::MESSAGE_BYTES_MAX;
 use crate::cluster::Cluster;
-use crate::cluster::access::{hash, new_token};
+use crate::cluster::metadata::access::{hash, new_token};
 
 /// See the module.
 pub struct AccessApi(Cluster);
@@ -40,17 +40,19 @@ impl Access for AccessApi {
             }],
             ..ChangeAccessCommand::default()
         };
-        Ok(Response::new(match self.0.change_access(change).await {
-            Ok(cluster_index) => AddUserResponse {
-                token,
-                cluster_index,
-                error: None,
+        Ok(Response::new(
+            match self.0.admin().change_access(change).await {
+                Ok(cluster_index) => AddUserResponse {
+                    token,
+                    cluster_index,
+                    error: None,
+                },
+                Err(error) => AddUserResponse {
+                    error: Some(error),
+                    ..AddUserResponse::default()
+                },
             },
-            Err(error) => AddUserResponse {
-                error: Some(error),
-                ..AddUserResponse::default()
-            },
-        }))
+        ))
     }
 
     async fn remove_user(
@@ -61,7 +63,7 @@ impl Access for AccessApi {
             remove_users: vec![request.into_inner().name],
             ..ChangeAccessCommand::default()
         };
-        let changed = self.0.change_access(change).await;
+        let changed = self.0.admin().change_access(change).await;
         Ok(Response::new(RemoveUserResponse {
             error: changed.as_ref().err().cloned(),
             cluster_index: changed.unwrap_or_default(),
@@ -78,7 +80,7 @@ impl Access for AccessApi {
             remove_rules: remove,
             ..ChangeAccessCommand::default()
         };
-        let changed = self.0.change_access(change).await;
+        let changed = self.0.admin().change_access(change).await;
         Ok(Response::new(ChangeRulesResponse {
             error: changed.as_ref().err().cloned(),
             cluster_index: changed.unwrap_or_default(),
@@ -93,7 +95,7 @@ impl Access for AccessApi {
             set_quotas: vec![request.into_inner().quota.unwrap_or_default()],
             ..ChangeAccessCommand::default()
         };
-        let changed = self.0.change_access(change).await;
+        let changed = self.0.admin().change_access(change).await;
         Ok(Response::new(v1::SetQuotaResponse {
             error: changed.as_ref().err().cloned(),
             cluster_index: changed.unwrap_or_default(),

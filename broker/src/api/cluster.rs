@@ -33,7 +33,8 @@ use super::metadata::{
 };
 use super::rights::Rights;
 use super::server::MESSAGE_BYTES_MAX;
-use crate::cluster::{Cluster, Overview, access, settings};
+use crate::cluster::metadata::{access, settings};
+use crate::cluster::{Cluster, Overview};
 use crate::net::{Caller, ConnectionInfo, Usage};
 
 /// The cluster service of one broker.
@@ -83,7 +84,7 @@ impl ClusterApi {
         check_can_answer(&self.cluster)?;
         self.reach(request.min_cluster_index).await?;
         if request.authoritative {
-            self.cluster.proposer().confirm().await?;
+            self.cluster.metadata().proposer().confirm().await?;
         }
         let whole = metadata(&self.cluster, selection.as_ref());
         let mut response = visible(whole, selection.as_ref(), rights);
@@ -125,7 +126,7 @@ impl ClusterApi {
 
     /// S28: waits until this broker knows what the client has seen elsewhere.
     async fn reach(&self, cluster_index: u64) -> Result<(), v1::Error> {
-        if self.cluster.wait_index(cluster_index).await {
+        if self.cluster.metadata().wait_index(cluster_index).await {
             return Ok(());
         }
         let text = format!(
@@ -174,10 +175,10 @@ impl ClusterApi {
 /// Refuses to show the cluster before this broker knows it, and while it may run on a copy of a data
 /// directory: clients would write to replicas that the cluster does not count (S23).
 fn check_can_answer(cluster: &Cluster) -> Result<(), v1::Error> {
-    if cluster.view().cluster_id.is_some() && !cluster.is_refused() {
+    if cluster.view().cluster_id.is_some() && !cluster.readiness().is_refused() {
         return Ok(());
     }
-    let waits = cluster.waits().join("; ");
+    let waits = cluster.readiness().waits().join("; ");
     let text = format!("this broker cannot answer yet, try again: {waits}");
     Err(v1::Error::new(ErrorCode::NotReady, text))
 }
@@ -249,17 +250,18 @@ impl cluster_server::Cluster for ClusterApi {
         let is_own = |hint: &v1::LeaderHint| hint.broker_id == self.cluster.me().broker_id;
         // A leader that has lost its majority does not notice that by itself.
         if controller.as_ref().is_some_and(is_own)
-            && self.cluster.proposer().confirm().await.is_err()
+            && self.cluster.metadata().proposer().confirm().await.is_err()
         {
             controller = None;
         }
         let overview = self
             .cluster
+            .admin()
             .overview()
             .filter(|_| controller.as_ref().is_some_and(is_own));
         let lost = overview
             .as_ref()
-            .and_then(|_| self.cluster.lost_partitions());
+            .and_then(|_| self.cluster.readiness().lost_partitions());
         let mut overview = overview.map(|it| Overview::clone(&it)).unwrap_or_default();
         overview.waits.extend(lost);
         let view = self.cluster.view();
@@ -278,10 +280,10 @@ impl cluster_server::Cluster for ClusterApi {
             topics: count(topics),
             partitions: count(partitions),
             broker_id: self.cluster.me().broker_id,
-            faults: self.cluster.faults(),
+            faults: self.cluster.health().faults(),
             time_ms: qute_raft::wall_ms(),
-            storage: Some(self.cluster.storage_status()),
-            replicas: Some(self.cluster.replica_status()),
+            storage: Some(self.cluster.health().storage_status()),
+            replicas: Some(self.cluster.health().replica_status()),
             topic_defaults: settings::defaults(self.cluster.segment_bytes())
                 .into_iter()
                 .map(|(name, value)| (name.to_owned(), value))
@@ -290,9 +292,10 @@ impl cluster_server::Cluster for ClusterApi {
             feature_level_max: view.feature_level_max(),
             partition_status: overview.partitions,
             waits: overview.waits,
-            not_ready: self.cluster.waits(),
+            not_ready: self.cluster.readiness().waits(),
             voting_broker_ids: self
                 .cluster
+                .readiness()
                 .voting_brokers()
                 .iter()
                 .map(|id| id.0)
@@ -310,7 +313,7 @@ impl cluster_server::Cluster for ClusterApi {
         let outcome = match allowed {
             Ok(()) => {
                 let count = request.partitions;
-                let created = self.cluster.create_topic(request);
+                let created = self.cluster.admin().create_topic(request);
                 rights.make_partitions(count, created).await
             }
             Err(denied) => Err(denied),
@@ -344,7 +347,7 @@ impl cluster_server::Cluster for ClusterApi {
         let allowed = rights.check(v1::Operation::Alter, Resource::Topic(&request.name));
         let outcome = match allowed {
             Ok(()) => {
-                let made = self.cluster.add_partitions(request);
+                let made = self.cluster.admin().add_partitions(request);
                 rights.make_partitions(added, made).await
             }
             Err(denied) => Err(denied),
@@ -370,7 +373,7 @@ impl cluster_server::Cluster for ClusterApi {
         let request = request.into_inner();
         let allowed = rights.check(v1::Operation::Alter, Resource::Topic(&request.name));
         let outcome = match allowed {
-            Ok(()) => self.cluster.alter_topic(request).await,
+            Ok(()) => self.cluster.admin().alter_topic(request).await,
             Err(denied) => Err(denied),
         };
         Ok(Response::new(match outcome {
@@ -390,7 +393,11 @@ impl cluster_server::Cluster for ClusterApi {
         &self,
         request: Request<PreferLeadersRequest>,
     ) -> Result<Response<PreferLeadersResponse>, Status> {
-        let outcome = self.cluster.prefer_leaders(request.into_inner()).await;
+        let outcome = self
+            .cluster
+            .admin()
+            .prefer_leaders(request.into_inner())
+            .await;
         Ok(Response::new(match outcome {
             Ok(cluster_index) => PreferLeadersResponse {
                 cluster_index,
@@ -408,7 +415,7 @@ impl cluster_server::Cluster for ClusterApi {
         request: Request<TransferLeadersRequest>,
     ) -> Result<Response<TransferLeadersResponse>, Status> {
         let leaders = request.into_inner().leaders;
-        let error = self.cluster.transfer_leaders(leaders).await;
+        let error = self.cluster.member().transfer_leaders(leaders).await;
         Ok(Response::new(TransferLeadersResponse { error }))
     }
 
@@ -416,7 +423,11 @@ impl cluster_server::Cluster for ClusterApi {
         &self,
         request: Request<MoveReplicasRequest>,
     ) -> Result<Response<MoveReplicasResponse>, Status> {
-        let moved = self.cluster.move_replicas(request.into_inner()).await;
+        let moved = self
+            .cluster
+            .admin()
+            .move_replicas(request.into_inner())
+            .await;
         Ok(Response::new(MoveReplicasResponse {
             error: moved.as_ref().err().cloned(),
             cluster_index: moved.unwrap_or_default(),
@@ -427,7 +438,11 @@ impl cluster_server::Cluster for ClusterApi {
         &self,
         request: Request<DrainBrokerRequest>,
     ) -> Result<Response<DrainBrokerResponse>, Status> {
-        let decided = self.cluster.drain_broker(request.into_inner()).await;
+        let decided = self
+            .cluster
+            .admin()
+            .drain_broker(request.into_inner())
+            .await;
         Ok(Response::new(DrainBrokerResponse {
             error: decided.as_ref().err().cloned(),
             cluster_index: decided.unwrap_or_default(),
@@ -438,7 +453,11 @@ impl cluster_server::Cluster for ClusterApi {
         &self,
         request: Request<RemoveBrokerRequest>,
     ) -> Result<Response<RemoveBrokerResponse>, Status> {
-        let decided = self.cluster.remove_broker(request.into_inner()).await;
+        let decided = self
+            .cluster
+            .admin()
+            .remove_broker(request.into_inner())
+            .await;
         Ok(Response::new(RemoveBrokerResponse {
             error: decided.as_ref().err().cloned(),
             cluster_index: decided.unwrap_or_default(),
@@ -449,7 +468,7 @@ impl cluster_server::Cluster for ClusterApi {
         &self,
         _request: Request<PlanMovesRequest>,
     ) -> Result<Response<PlanMovesResponse>, Status> {
-        let planned = self.cluster.plan_moves().await;
+        let planned = self.cluster.admin().plan_moves().await;
         Ok(Response::new(PlanMovesResponse {
             error: planned.as_ref().err().cloned(),
             moves: planned.unwrap_or_default(),
@@ -460,7 +479,7 @@ impl cluster_server::Cluster for ClusterApi {
         &self,
         _request: Request<FinalizeRequest>,
     ) -> Result<Response<FinalizeResponse>, Status> {
-        Ok(Response::new(match self.cluster.finalize().await {
+        Ok(Response::new(match self.cluster.admin().finalize().await {
             Ok((feature_level, cluster_index)) => FinalizeResponse {
                 feature_level,
                 cluster_index,
@@ -477,7 +496,7 @@ impl cluster_server::Cluster for ClusterApi {
         &self,
         _request: Request<RotateGossipKeyRequest>,
     ) -> Result<Response<RotateGossipKeyResponse>, Status> {
-        let rotated = self.cluster.rotate_gossip_key().await;
+        let rotated = self.cluster.admin().rotate_gossip_key().await;
         Ok(Response::new(RotateGossipKeyResponse {
             error: rotated.as_ref().err().cloned(),
             cluster_index: rotated.unwrap_or_default(),
@@ -492,7 +511,7 @@ impl cluster_server::Cluster for ClusterApi {
         let request = request.into_inner();
         let allowed = rights.check(v1::Operation::Delete, Resource::Topic(&request.name));
         let outcome = match allowed {
-            Ok(()) => self.cluster.delete_topic(request).await,
+            Ok(()) => self.cluster.admin().delete_topic(request).await,
             Err(denied) => Err(denied),
         };
         Ok(Response::new(match outcome {

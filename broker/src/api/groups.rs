@@ -104,7 +104,11 @@ impl Inner {
         request: &v1::FindCoordinatorRequest,
     ) -> Result<v1::FindCoordinatorResponse, v1::Error> {
         let partition = self.partition_of(&request.group)?;
-        let cluster_index = self.cluster.ensure_groups_topic(CREATE_TIMEOUT).await?;
+        let cluster_index = self
+            .cluster
+            .admin()
+            .ensure_groups_topic(CREATE_TIMEOUT)
+            .await?;
         Ok(v1::FindCoordinatorResponse {
             topic_id: TopicId::GROUPS.to_wire(),
             partition,

@@ -54,7 +54,7 @@ impl HealthApi {
         if let Some((status, _)) = last.filter(|(_, at)| at.elapsed() < SHARED_FOR) {
             return status;
         }
-        let status = match self.cluster.waits().is_empty() {
+        let status = match self.cluster.readiness().waits().is_empty() {
             true => ServingStatus::Serving,
             false => ServingStatus::NotServing,
         };

@@ -26,7 +26,8 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use crate::cluster::Cluster;
-use crate::cluster::view::{ClusterView, PlacedReplica, Placement, Topic};
+use crate::cluster::metadata::placement::{PlacedReplica, Placement};
+use crate::cluster::metadata::view::{ClusterView, Topic};
 use crate::directory::{Directory, Liveness};
 use crate::net::Held;
 use qute_proto::access::Resource;
@@ -312,7 +313,7 @@ impl MetadataWatch {
         }
         loop {
             // S23: a process on a copied data directory would send clients to replicas that do not count.
-            while self.cluster.is_refused() {
+            while self.cluster.readiness().is_refused() {
                 tokio::time::sleep(REFUSED_PAUSE).await;
             }
             self.view.mark_unchanged();

@@ -22,8 +22,8 @@ use qute_proto::v1::{self, ErrorCode};
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::cluster::Cluster;
-use crate::cluster::bootstrap::same_id_text;
-use crate::cluster::view::ClusterView;
+use crate::cluster::bootstrap::machine::same_id_text;
+use crate::cluster::metadata::view::ClusterView;
 use qute_raft::{MEMBERS_MAX, MESSAGE_BYTES_MAX, common_version, is_credible};
 
 /// How long the controller may take to decide on a command of another broker.
@@ -108,7 +108,7 @@ impl PeerApi {
         check_own(&hello, &broker)?;
         self.check(&hello, &broker.peer_address)?;
         check_joining(&self.cluster.view(), &broker)?;
-        let proposer = self.cluster.proposer();
+        let proposer = self.cluster.metadata().proposer();
         let command = ClusterCommand {
             command: Some(Command::AdmitBroker(AdmitBroker {
                 broker: Some(broker.clone()),
@@ -162,7 +162,7 @@ impl PeerApi {
             // The leader decides where it goes.
             Some(Command::CreateTopic(create)) if create.topic_id == TopicId::GROUPS.to_wire() => {
                 return Ok(ProposeResponse {
-                    cluster_index: self.cluster.create_groups_topic().await?,
+                    cluster_index: self.cluster.admin().create_groups_topic().await?,
                     ..ProposeResponse::default()
                 });
             }
@@ -172,7 +172,7 @@ impl PeerApi {
                 return Err(v1::Error::new(ErrorCode::InvalidArgument, text));
             }
         }
-        let proposer = self.cluster.proposer();
+        let proposer = self.cluster.metadata().proposer();
         let decided = proposer
             .propose_here(request.command, DECIDE_DEADLINE)
             .await?;
@@ -321,7 +321,9 @@ impl Peer for PeerApi {
         &self,
         request: Request<ReportRequest>,
     ) -> Result<Response<ReportResponse>, Status> {
-        Ok(Response::new(self.cluster.report(request.into_inner())))
+        Ok(Response::new(
+            self.cluster.member().report(request.into_inner()),
+        ))
     }
 
     async fn probe(
@@ -438,8 +440,9 @@ mod tests {
     use qute_proto::partition::KeyRanges;
 
     use super::*;
-    use crate::cluster::settings::TopicSettings;
-    use crate::cluster::view::{PlacedReplica, Placement, RegisteredBroker, Tombstone, Topic};
+    use crate::cluster::metadata::placement::{PlacedReplica, Placement};
+    use crate::cluster::metadata::settings::TopicSettings;
+    use crate::cluster::metadata::view::{RegisteredBroker, Tombstone, Topic};
 
     const OWNER: BrokerId = BrokerId(2);
     const OTHER: BrokerId = BrokerId(3);

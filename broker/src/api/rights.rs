@@ -16,8 +16,8 @@ use tonic::{Request, Status};
 
 use super::audit::{AuditEvent, AuditLog};
 use super::quotas::{QuotaExceeded, Quotas, Used};
-use crate::cluster::access::{AccessTable, TokenHash};
-use crate::cluster::view::ClusterView;
+use crate::cluster::metadata::access::{AccessTable, TokenHash};
+use crate::cluster::metadata::view::ClusterView;
 use crate::net::{Caller, ConnectionInfo};
 
 /// The longest name that is written to the audit log. Nothing has a longer one, but callers may ask for it.
@@ -393,8 +393,8 @@ mod tests {
     use qute_proto::partition::KeyRanges;
 
     use super::*;
-    use crate::cluster::settings::TopicSettings;
-    use crate::cluster::view::Topic;
+    use crate::cluster::metadata::settings::TopicSettings;
+    use crate::cluster::metadata::view::Topic;
 
     fn alice(views: &watch::Sender<Arc<ClusterView>>) -> Rights {
         let control = AccessControl::new(views.subscribe(), AuditLog::default());

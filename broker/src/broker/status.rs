@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use qute_proto::ids::PartitionId;
 
 use crate::cluster::Cluster;
-use crate::cluster::view::ClusterView;
+use crate::cluster::metadata::view::ClusterView;
 use crate::consumer_groups::Coordinators;
 use crate::http;
 use crate::records::replica::Replica;
@@ -46,16 +46,16 @@ impl http::StatusSource for BrokerStatus {
     }
 
     fn notes(&self) -> Vec<String> {
-        self.cluster.faults()
+        self.cluster.health().faults()
     }
 
     fn waits(&self) -> Vec<String> {
-        self.cluster.waits()
+        self.cluster.readiness().waits()
     }
 
     fn refresh_gauges(&self) {
         let view = self.cluster.view();
-        let progress = self.cluster.progress();
+        let progress = self.cluster.health().progress();
         let space = self.store.free_space();
         gauge("qute_replicas_open", &[], progress.open as u64);
         gauge("qute_replicas_desired", &[], progress.desired as u64);

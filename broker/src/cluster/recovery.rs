@@ -3,8 +3,6 @@
 //! Finds out what a forced recovery means for the groups of a stopped broker, and orders it. The next start carries it out, see
 //! `broker/raft/src/recovery.rs`.
 
-pub(super) mod survivors;
-
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -16,9 +14,8 @@ use qute_proto::ids::{BrokerId, Offset, PartitionId};
 use qute_raft::{OpenError, StoppedReplica, expect_survivors, give_up_brokers, pass_over_replicas};
 use tokio::sync::watch;
 
-use super::reconciler::placements;
-use super::state::ClusterState;
-use super::view::{ClusterView, RegisteredBroker};
+use super::metadata::state::ClusterState;
+use super::metadata::view::{ClusterView, RegisteredBroker};
 
 /// Why nothing is recovered.
 #[derive(Debug, thiserror::Error)]
@@ -149,7 +146,7 @@ impl RecoveryPlan {
             "__cluster".to_owned(),
             view.brokers.keys().copied().collect(),
         );
-        let of_topics = placements(&view).map(|(partition, _, placement)| {
+        let of_topics = view.placements().map(|(partition, _, placement)| {
             let brokers = placement.all().iter().map(|it| it.broker).collect();
             (partition, view.name_of(partition), brokers)
         });
@@ -292,6 +289,7 @@ fn outcome(
 
 #[cfg(test)]
 mod tests {
+
     use prost::Message as _;
     use qute_log::{EntryKind, LogConfig, LogEntry};
     use qute_proto::ids::{ReplicaId, TopicId};

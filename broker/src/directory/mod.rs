@@ -122,6 +122,12 @@ impl Directory {
         broker_state(liveness, self.peers.is_connected(broker), is_starting)
     }
 
+    /// Whether a broker is not known to be dead.
+    #[must_use]
+    pub fn is_alive(&self, broker: BrokerId) -> bool {
+        self.broker_state(broker) != BrokerState::Dead
+    }
+
     /// The client address of a broker, or an empty string if it is unknown.
     #[must_use]
     pub fn client_address(&self, broker: BrokerId) -> String {

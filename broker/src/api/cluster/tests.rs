@@ -375,7 +375,7 @@ async fn create_alone(node: &Node) {
 
 async fn waits_for(node: &Node, said: impl Fn(&str) -> bool) -> String {
     found("the reason why the broker is not ready", async || {
-        let waits = node.cluster.waits();
+        let waits = node.cluster.readiness().waits();
         waits.into_iter().find(|wait| said(wait))
     })
     .await
@@ -388,8 +388,8 @@ async fn s4_replica_whose_disk_failed_is_closed_and_named() {
     config.fs = Arc::new(disk.clone());
     let node = start_over(config, seat(), &[], 1).await;
     create_alone(&node).await;
-    assert_eq!(node.cluster.progress().open, 1);
-    assert_eq!(node.cluster.faults(), Vec::<String>::new());
+    assert_eq!(node.cluster.health().progress().open, 1);
+    assert_eq!(node.cluster.health().faults(), Vec::<String>::new());
     let (partition, replica) = node.replicas.all::<Replica>().pop_first().unwrap();
     disk.inject(Fault {
         op: FaultOp::Sync,
@@ -405,7 +405,7 @@ async fn s4_replica_whose_disk_failed_is_closed_and_named() {
     let wait = waits_for(&node, |wait| wait.contains("has failed")).await;
     assert!(wait.starts_with("t/0: replica "), "{wait}");
     assert_eq!(node.faults().await, [wait]);
-    let progress = node.cluster.progress();
+    let progress = node.cluster.health().progress();
     assert_eq!((progress.open, progress.desired), (0, 1));
     assert_eq!(replica.serving(), None);
     drop(replica);

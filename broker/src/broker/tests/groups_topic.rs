@@ -37,7 +37,7 @@ fn group_replica(broker: &Broker, number: u32) -> Option<Arc<GroupReplica>> {
 
 async fn ensure(cluster: &TestCluster, at: usize) -> u64 {
     let cluster = &cluster.broker(at).cluster;
-    cluster.ensure_groups_topic(LONG).await.unwrap()
+    cluster.admin().ensure_groups_topic(LONG).await.unwrap()
 }
 
 /// Which broker serves each partition.

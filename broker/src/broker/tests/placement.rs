@@ -19,7 +19,8 @@ use tokio_stream::StreamExt as _;
 
 use super::cluster::{TestCluster, connect};
 use crate::cluster::Cluster;
-use crate::cluster::view::{ClusterView, Placement};
+use crate::cluster::metadata::placement::Placement;
+use crate::cluster::metadata::view::ClusterView;
 use crate::records::testing::records;
 use crate::wait::{LONG, found, until};
 
@@ -54,7 +55,9 @@ async fn create(
         replicas,
         ..Default::default()
     };
-    let created = ask(cluster, async |it| it.create_topic(request.clone()).await);
+    let created = ask(cluster, async |it| {
+        it.admin().create_topic(request.clone()).await
+    });
     created.await.map(drop)
 }
 
@@ -65,7 +68,10 @@ async fn move_to(cluster: &TestCluster, topic: &str, to: &[usize]) -> Result<u64
         broker_ids: to.iter().map(|at| id(cluster, *at).0).collect(),
     }];
     let request = v1::MoveReplicasRequest { moves };
-    ask(cluster, async |it| it.move_replicas(request.clone()).await).await
+    ask(cluster, async |it| {
+        it.admin().move_replicas(request.clone()).await
+    })
+    .await
 }
 
 fn id(cluster: &TestCluster, at: usize) -> BrokerId {
@@ -102,7 +108,7 @@ async fn leader(cluster: &TestCluster, topic: &str) -> usize {
 async fn until_named(cluster: &TestCluster, text: &str) {
     until(text, || {
         let brokers = cluster.brokers.iter().flatten();
-        let mut overviews = brokers.filter_map(|it| it.cluster.overview());
+        let mut overviews = brokers.filter_map(|it| it.cluster.admin().overview());
         overviews.any(|it| it.waits.iter().any(|it| it.contains(text)))
     })
     .await;
@@ -128,7 +134,7 @@ async fn replicas_without_room_are_refused_on_every_path_and_leave_nothing() {
     };
     names_cause(create(&cluster, "many", 11, 3).await.unwrap_err());
     for at in 0..3 {
-        let groups = cluster.broker(at).cluster.ensure_groups_topic(LONG);
+        let groups = cluster.broker(at).cluster.admin().ensure_groups_topic(LONG);
         let error = groups.await.unwrap_err();
         assert_eq!(error.code(), ErrorCode::InvalidArgument, "{error:?}");
         assert!(error.message.contains("`replicas_max`"), "{error:?}");
@@ -146,7 +152,7 @@ async fn replicas_without_room_are_refused_on_every_path_and_leave_nothing() {
         ..Default::default()
     };
     let added = ask(&cluster, async |it| {
-        it.add_partitions(request.clone()).await
+        it.admin().add_partitions(request.clone()).await
     });
     names_cause(added.await.unwrap_err());
     names_cause(move_to(&cluster, "last", &[0, 1, 2]).await.unwrap_err());
@@ -182,7 +188,7 @@ async fn partitions_that_only_a_lost_broker_has_block_no_replacement() {
     cluster.create_topic("t", 1).await;
     let controller = found("a controller", async || cluster.controller_seen_by(0)).await;
     // The controller asks for reports in every fifth round.
-    let overview = || cluster.broker(controller).cluster.overview();
+    let overview = || cluster.broker(controller).cluster.admin().overview();
     for _ in 0..7 {
         let before = found("an overview", async || overview()).await;
         let is_newer = || overview().is_some_and(|it| !Arc::ptr_eq(&it, &before));
@@ -287,7 +293,7 @@ async fn damage_for_good(cluster: &mut TestCluster, at: usize) -> Vec<u8> {
     let position = if at == 0 { 20_000 } else { 50_000 };
     file.write_all_at(b"damage", position).unwrap();
     assert_eq!(readable(cluster, at), None);
-    let is_noted = || cluster.broker(at).cluster.progress().damaged == 1;
+    let is_noted = || cluster.broker(at).cluster.health().progress().damaged == 1;
     until("the damage to be noted", is_noted).await;
     let mut content = Vec::new();
     file.read_to_end(&mut content).unwrap();
@@ -392,7 +398,8 @@ async fn s24_partition_that_is_recovered_during_a_renewal_moves_on_with_the_new_
     let command = Some(Command::SetTargets(SetTargetsCommand { targets }));
     let command = ClusterCommand { command }.encode_to_vec();
     let renew = async |it: &Cluster| {
-        it.proposer()
+        it.metadata()
+            .proposer()
             .propose_here(command.clone().into(), LONG)
             .await
     };

@@ -26,7 +26,7 @@ use std::collections::BTreeMap;
 use qute_proto::ids::{BrokerId, ClusterId, ReplicaId, TopicId};
 use qute_proto::internal::{BrokerAddress, FoundingSet};
 
-use super::record::{BootstrapPhase, ClusterMembership};
+use super::record::{BootstrapPhase, ClusterMembership, cluster_of};
 
 /// What another broker answered about itself.
 #[derive(Clone, Debug, PartialEq)]
@@ -177,7 +177,7 @@ impl BootstrapMachine {
     /// S23: why nothing may happen while another process uses the id of this broker.
     fn same_id(&self, round: &ProbeRound) -> Option<String> {
         let address = round.same_id_at.as_ref()?;
-        Some(super::same_id_text(&self.me, address))
+        Some(same_id_text(&self.me, address))
     }
 
     fn empty_round(&self, round: &ProbeRound, fresh: ClusterId) -> NextStep {
@@ -333,7 +333,7 @@ impl BootstrapMachine {
     }
 
     fn wanted(&self) -> usize {
-        usize::try_from(self.expect).unwrap_or(usize::MAX)
+        self.expect as usize
     }
 
     /// The founding set that this round shows, lowest ids first.
@@ -474,12 +474,6 @@ impl BootstrapMachine {
     }
 }
 
-/// The cluster id that a set proposes.
-#[must_use]
-pub fn cluster_of(set: &FoundingSet) -> Option<ClusterId> {
-    ClusterId::from_wire(&set.cluster_id)
-}
-
 /// A cluster id is proposed only once, so it identifies the set.
 fn is_same_set(a: &FoundingSet, b: &FoundingSet) -> bool {
     a.cluster_id == b.cluster_id
@@ -520,6 +514,17 @@ fn other_cluster(round: &ProbeRound) -> String {
             broker.peer_address
         )
     })
+}
+
+/// S23: tells the operator that two processes use the id of `me`.
+#[must_use]
+pub fn same_id_text(me: &BrokerAddress, address: &str) -> String {
+    format!(
+        "another process, at {address}, has the same broker id as this one ({}): one of the two data \
+         directories is a copy of the other. Stop the process that runs on the copy; a new broker \
+         needs an empty directory of its own",
+        me.broker_id
+    )
 }
 
 #[cfg(test)]

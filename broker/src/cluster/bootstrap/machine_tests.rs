@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;
+use qute_proto::internal::{BootstrapRecord, BootstrapState};
 
 use super::*;
-use qute_proto::internal::{BootstrapRecord, BootstrapState};
 
 /// A broker at an address (its position). Wiping it changes its id.
 struct SimulatedBroker {

@@ -2,69 +2,52 @@
 //!
 //! | module | holds |
 //! | --- | --- |
-//! | this one | [`Bootstrap`]: probes the seeds, stores decisions, calls other brokers |
+//! | this one | [`ClusterBootstrap`]: makes rounds, stores decisions, joins |
 //! | [`machine`] | the decisions, without I/O |
 //! | [`record`] | what is stored about the broker's cluster |
-//! | `replacement` | gives a member another replica of `__cluster` |
+//! | `store` | where it is stored |
+//! | `probe` | asks the seeds |
+//! | `founding` | collects and gives promises |
 //!
-//! One task ([`Bootstrap::run`]) makes rounds until the broker belongs to a cluster. Meanwhile the
-//! peer service answers other brokers ([`Bootstrap::promise`], [`Bootstrap::found`]). Both hold the
+//! One task ([`ClusterBootstrap::run`]) makes rounds until the broker belongs to a cluster. Meanwhile the
+//! peer service answers other brokers ([`ClusterBootstrap::promise`], [`ClusterBootstrap::found`]). Both hold the
 //! lock of the state machine until a decision is stored, so that nothing is answered or takes effect
 //! before it is durable.
 //!
 //! No answer of another broker ends the bootstrap: it waits, shows the reason and asks again.
 
+mod founding;
 pub mod machine;
+mod probe;
 pub mod record;
-pub(super) mod replacement;
+mod store;
 
-use std::collections::BTreeSet;
-use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures::future::BoxFuture;
-use futures::stream::{FuturesUnordered, StreamExt as _};
 use prost::Message as _;
 use qute_proto::ids::{BrokerId, ClusterId, ReplicaId};
 use qute_proto::internal::{
-    BootstrapRecord, BootstrapState, BrokerAddress, FoundRequest, FoundResponse, FoundingSet,
-    JoinRequest, PeerHello, ProbeRequest, ProbeResponse, PromiseRequest, PromiseResponse,
+    BootstrapRecord, BootstrapState, BrokerAddress, FoundingSet, JoinRequest, PeerHello,
 };
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 
-use self::machine::{
-    BootstrapMachine, NextStep, PeerState, ProbeAnswer, ProbeRound, PromiseAnswer,
-};
+use self::machine::{BootstrapMachine, NextStep};
 use self::record::{BootstrapPhase, ClusterMembership};
-use super::calls::{CallError, Calls};
+use self::store::RecordStore;
+use super::calls::Calls;
 use crate::directory::addresses::Addresses;
 
 /// The name under which the record is stored.
 const RECORD_NAME: &str = "cluster";
-const PROBE_DEADLINE: Duration = Duration::from_secs(2);
-const PROMISE_DEADLINE: Duration = Duration::from_secs(5);
 const JOIN_DEADLINE: Duration = Duration::from_secs(10);
-const FOUND_DEADLINE: Duration = Duration::from_secs(2);
 /// The time between two rounds.
 const ROUND_INTERVAL: Duration = Duration::from_millis(250);
 /// How often the same reason for waiting is logged.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Members that are asked in one round to admit this broker, at most.
 const JOIN_ATTEMPTS_MAX: usize = 8;
-
-/// Stores the record: the meta log of the broker, or a test double.
-pub trait RecordStore: Send + Sync + 'static {
-    /// The bytes that were stored last under `name`.
-    ///
-    /// # Errors
-    /// The error of the store.
-    fn get(&self, name: &str) -> Result<Option<Bytes>, String>;
-    /// Stores and syncs bytes.
-    fn put(&self, name: &'static str, bytes: Bytes) -> BoxFuture<'_, Result<(), String>>;
-}
 
 /// The record of the broker's cluster cannot be stored or read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -149,6 +132,25 @@ impl ClusterBootstrap {
             BootstrapPhase::Empty | BootstrapPhase::Member(_) => None,
         };
         (machine.record().state(), promised, machine.expect())
+    }
+
+    /// This broker as it announces itself.
+    #[must_use]
+    pub fn me(&self) -> &BrokerAddress {
+        &self.me
+    }
+
+    /// Stores the id of this broker's next replica of `__cluster`, which is the tombstone of the older ones (S22).
+    ///
+    /// # Errors
+    /// The record cannot be stored.
+    pub async fn replace_replica(&self, replica: ReplicaId) -> Result<(), Error> {
+        let mut machine = self.machine.lock().await;
+        let BootstrapPhase::Member(before) = machine.record().clone() else {
+            return Err(Error("it names no cluster".to_owned()));
+        };
+        let record = BootstrapPhase::Member(ClusterMembership { replica, ..before });
+        self.store(&mut machine, record).await
     }
 
     /// Makes rounds until this broker belongs to a cluster.
@@ -239,181 +241,6 @@ impl ClusterBootstrap {
             .await
     }
 
-    /// Asks every seed, and every broker that was heard of.
-    async fn probe_all(&self) -> ProbeRound {
-        let (promises_given, expect, promised) = {
-            let machine = self.machine.lock().await;
-            let promised = match machine.record() {
-                BootstrapPhase::Promised(set) => set.brokers.clone(),
-                BootstrapPhase::Empty | BootstrapPhase::Member(_) => Vec::new(),
-            };
-            (machine.promises_given(), machine.expect(), promised)
-        };
-        let others = promised.into_iter().chain(self.addresses.all());
-        let mut targets: BTreeSet<String> = others.map(|broker| broker.peer_address).collect();
-        targets.extend(self.seeds.iter().cloned());
-        targets.remove(&self.me.peer_address);
-        let request = ProbeRequest {
-            hello: Some(self.hello.clone()),
-            caller: Some(self.me.clone()),
-            expect,
-        };
-        let mut probes: FuturesUnordered<_> = targets
-            .into_iter()
-            .map(|address| {
-                let request = request.clone();
-                async move {
-                    let outcome = self.calls.probe(&address, request, PROBE_DEADLINE).await;
-                    (address, outcome)
-                }
-            })
-            .collect();
-        let mut round = ProbeRound {
-            promises_given,
-            ..ProbeRound::default()
-        };
-        while let Some((address, outcome)) = probes.next().await {
-            let added = match outcome {
-                Ok(response) => self.add_answer(&mut round, &address, response),
-                Err(error) => {
-                    tracing::debug!(%error, "a broker does not answer a probe");
-                    Err(match error {
-                        CallError::Failed { address, message } => format!("{address}: {message}"),
-                        CallError::Address(_) | CallError::Deadline { .. } => address.clone(),
-                    })
-                }
-            };
-            if let Err(seed) = added
-                && self.seeds.contains(&address)
-            {
-                round.unreachable_seeds.push(seed);
-            }
-        }
-        round.unreachable_seeds.sort();
-        round
-    }
-
-    /// Returns the address, with the reason, if the answer is of no use.
-    fn add_answer(
-        &self,
-        round: &mut ProbeRound,
-        address: &str,
-        response: ProbeResponse,
-    ) -> Result<(), String> {
-        let hello = response.hello.clone().unwrap_or_default();
-        let is_seed = self.seeds.iter().any(|seed| seed == address);
-        if hello.broker_id == self.me.broker_id {
-            // With the same process, the address is another name of this broker.
-            if hello.process_id != self.me.process_id && is_seed {
-                round.same_id_at = Some(address.to_owned());
-            }
-            return Ok(());
-        }
-        if let Some(refusal) = response.error {
-            return Err(format!("{address}, which says: {}", refusal.message));
-        }
-        let state = match response.state() {
-            BootstrapState::Empty => Some(PeerState::Empty),
-            BootstrapState::Promised => response.promised.clone().map(PeerState::Promised),
-            BootstrapState::Member => {
-                ClusterId::from_wire(&hello.cluster_id).map(PeerState::Member)
-            }
-            BootstrapState::Unspecified => None,
-        };
-        let (Some(state), Some(broker)) = (state, response.broker) else {
-            return Err(address.to_owned());
-        };
-        for known in response.known.iter().chain([&broker]) {
-            self.addresses.learn(known);
-        }
-        let answer = ProbeAnswer {
-            broker,
-            expect: response.expect,
-            state,
-            is_seed,
-        };
-        match round.answers.entry(BrokerId(answer.broker.broker_id)) {
-            Entry::Vacant(vacant) => {
-                vacant.insert(answer);
-            }
-            Entry::Occupied(mut known) => known.get_mut().is_seed |= is_seed,
-        }
-        Ok(())
-    }
-
-    /// S21: the cluster is founded only with the promise of every broker of the set.
-    async fn collect(&self, set: FoundingSet) -> Result<(), Error> {
-        let others = set
-            .brokers
-            .iter()
-            .filter(|b| b.broker_id != self.me.broker_id);
-        let mut asked: FuturesUnordered<_> = others
-            .map(|member| {
-                let request = PromiseRequest {
-                    hello: Some(self.hello.clone()),
-                    set: Some(set.clone()),
-                };
-                let address = &member.peer_address;
-                async move {
-                    (
-                        address,
-                        self.calls.promise(address, request, PROMISE_DEADLINE).await,
-                    )
-                }
-            })
-            .collect();
-        let mut refusal = None;
-        let mut conflict = None;
-        while let Some((address, outcome)) = asked.next().await {
-            match outcome {
-                Ok(answer) if answer.promised => {}
-                Ok(answer) => {
-                    let reason = format!("{address}: {}", answer.reason);
-                    if answer.conflict {
-                        conflict = Some(reason.clone());
-                    }
-                    refusal = Some(reason);
-                }
-                Err(error) => refusal = Some(error.to_string()),
-            }
-        }
-        drop(asked);
-        let mut machine = self.machine.lock().await;
-        if let Some(reason) = conflict {
-            machine.conflicted(&set, reason);
-        }
-        if let Some(reason) = refusal {
-            tracing::debug!(%reason, "not every promise was given");
-            self.waiting_for
-                .send_replace(format!("waiting for promises: {reason}"));
-            return Ok(());
-        }
-        let NextStep::BecomeMember(membership) = machine.complete(&set) else {
-            return Ok(());
-        };
-        self.become_member(&mut machine, membership).await?;
-        drop(machine);
-        self.announce(&set).await;
-        Ok(())
-    }
-
-    /// Tells the others that the set is complete. Those that do not hear it find out by probing.
-    async fn announce(&self, set: &FoundingSet) {
-        let others = set
-            .brokers
-            .iter()
-            .filter(|b| b.broker_id != self.me.broker_id);
-        let calls = others.map(|member| {
-            let request = FoundRequest {
-                hello: Some(self.hello.clone()),
-                set: Some(set.clone()),
-            };
-            self.calls
-                .found(&member.peer_address, request, FOUND_DEADLINE)
-        });
-        futures::future::join_all(calls).await;
-    }
-
     async fn join(
         &self,
         cluster: ClusterId,
@@ -473,72 +300,6 @@ impl ClusterBootstrap {
         );
         Ok(())
     }
-
-    /// Answers another broker that asks for a promise.
-    ///
-    /// # Errors
-    /// The promise cannot be stored.
-    pub async fn promise(&self, set: &FoundingSet) -> Result<PromiseResponse, Error> {
-        let mut machine = self.machine.lock().await;
-        match machine.on_promise(set) {
-            PromiseAnswer::Given => {}
-            PromiseAnswer::Store(set) => {
-                tracing::info!(
-                    founder = set.brokers.first().map_or(0, |b| b.broker_id),
-                    brokers = set.brokers.len(),
-                    "promised to found a cluster"
-                );
-                self.store(&mut machine, BootstrapPhase::Promised(set))
-                    .await?;
-            }
-            PromiseAnswer::Refused {
-                reason,
-                is_conflict,
-            } => {
-                return Ok(PromiseResponse {
-                    promised: false,
-                    reason,
-                    conflict: is_conflict,
-                });
-            }
-        }
-        Ok(PromiseResponse {
-            promised: true,
-            ..PromiseResponse::default()
-        })
-    }
-
-    /// Answers the founder's message that the set is complete.
-    ///
-    /// # Errors
-    /// The membership cannot be stored.
-    pub async fn found(&self, set: &FoundingSet) -> Result<FoundResponse, Error> {
-        let mut machine = self.machine.lock().await;
-        match machine.on_found(set) {
-            Ok(membership) => {
-                self.become_member(&mut machine, membership).await?;
-                Ok(FoundResponse {
-                    accepted: true,
-                    reason: String::new(),
-                })
-            }
-            Err(reason) => Ok(FoundResponse {
-                accepted: false,
-                reason,
-            }),
-        }
-    }
-}
-
-/// S23: tells the operator that two processes use the id of `me`.
-#[must_use]
-pub fn same_id_text(me: &BrokerAddress, address: &str) -> String {
-    format!(
-        "another process, at {address}, has the same broker id as this one ({}): one of the two data \
-         directories is a copy of the other. Stop the process that runs on the copy; a new broker \
-         needs an empty directory of its own",
-        me.broker_id
-    )
 }
 
 /// Logs why the bootstrap waits: when the reason changes, and once a minute.

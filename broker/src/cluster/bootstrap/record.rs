@@ -1,9 +1,11 @@
 //! What a broker stores about the cluster that it belongs to.
 
-use qute_proto::ids::{ClusterId, ReplicaId};
+use std::collections::BTreeMap;
+
+use qute_proto::ids::{BrokerId, ClusterId, ReplicaId};
 use qute_proto::internal::{BootstrapRecord, BootstrapState, FoundingSet};
 
-use super::machine::cluster_of;
+use crate::cluster::metadata::limits::cluster_voters;
 
 /// The cluster of a broker, for the life of its data directory.
 #[derive(Clone, Debug, PartialEq)]
@@ -88,5 +90,51 @@ impl BootstrapPhase {
             Self::Promised(_) => BootstrapState::Promised,
             Self::Member(_) => BootstrapState::Member,
         }
+    }
+}
+
+/// The cluster id that a set proposes.
+#[must_use]
+pub fn cluster_of(set: &FoundingSet) -> Option<ClusterId> {
+    ClusterId::from_wire(&set.cluster_id)
+}
+
+/// The first voters of `__cluster`. Their replica ids are their ranks in the founding set (S9).
+#[must_use]
+pub fn founding_voters(set: &FoundingSet) -> BTreeMap<ReplicaId, BrokerId> {
+    let voters = cluster_voters(set.brokers.len());
+    (1..)
+        .zip(&set.brokers)
+        .take(voters)
+        .map(|(rank, broker)| (ReplicaId(rank), BrokerId(broker.broker_id)))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+
+    use qute_proto::internal::BrokerAddress;
+
+    use super::*;
+
+    #[test]
+    fn founding_voters_are_the_first_odd_number_of_ranks() {
+        let set = |n: u64| FoundingSet {
+            brokers: (1..=n)
+                .map(|id| BrokerAddress {
+                    broker_id: id * 10,
+                    ..BrokerAddress::default()
+                })
+                .collect(),
+            ..FoundingSet::default()
+        };
+        let voters = founding_voters(&set(4));
+        let ids: Vec<_> = voters
+            .iter()
+            .map(|(replica, broker)| (replica.0, broker.0))
+            .collect();
+        assert_eq!(ids, [(1, 10), (2, 20), (3, 30)]);
+        assert_eq!(founding_voters(&set(2)).len(), 1);
+        assert_eq!(founding_voters(&set(7)).len(), 5);
     }
 }

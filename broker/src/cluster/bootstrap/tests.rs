@@ -1,11 +1,15 @@
 //! The bootstrap over real sockets: a gRPC server per broker that answers as the peer service does.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
+use futures::future::BoxFuture;
 use parking_lot::Mutex as SyncMutex;
 use qute_proto::internal::peer_server::{Peer, PeerServer};
 use qute_proto::internal::{
-    JoinResponse, PeerMessage, ProposeRequest, ProposeResponse, ReportRequest, ReportResponse,
+    FoundRequest, FoundResponse, JoinResponse, PeerMessage, ProbeRequest, ProbeResponse,
+    PromiseRequest, PromiseResponse, ProposeRequest, ProposeResponse, ReportRequest,
+    ReportResponse,
 };
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Response, Status, Streaming};

@@ -12,7 +12,7 @@ use tonic::transport::Channel;
 use crate::api::cluster::*;
 use crate::api::peer::PeerApi;
 use crate::api::server::{accept_all, serve};
-use crate::cluster::{ClusterConfig, Foundation};
+use crate::cluster::{ClusterConfig, Dependencies};
 use crate::records::replica::Replica;
 use crate::replicas::Replicas;
 use crate::wait::{LONG, found, until};
@@ -73,7 +73,7 @@ pub(super) async fn start_over(
         groups.clone(),
         usize::MAX,
         Box::new(move |partition, settings| match partition.topic {
-            TopicId::CLUSTER => crate::cluster::prepare(&views),
+            TopicId::CLUSTER => crate::cluster::metadata::prepare(&views),
             _ => Replica::prepare(settings, &state_clock),
         }),
     );
@@ -91,7 +91,7 @@ pub(super) async fn start_over(
         lost_after: std::time::Duration::from_secs(900),
         insecure: false,
     };
-    let base = Foundation {
+    let base = Dependencies {
         store: store.clone(),
         peers: peers.clone(),
         groups,
@@ -132,9 +132,16 @@ pub(super) async fn start_over(
 
 impl Node {
     pub(super) async fn ready(&self) {
-        let is_ready = until("the broker to be ready", || self.cluster.waits().is_empty());
+        let is_ready = until("the broker to be ready", || {
+            self.cluster.readiness().waits().is_empty()
+        });
         let ended = tokio::time::timeout(LONG / 2, is_ready).await;
-        ended.unwrap_or_else(|_| panic!("the broker waits for: {:?}", self.cluster.waits()));
+        ended.unwrap_or_else(|_| {
+            panic!(
+                "the broker waits for: {:?}",
+                self.cluster.readiness().waits()
+            )
+        });
     }
 
     pub(super) async fn stop(self) {

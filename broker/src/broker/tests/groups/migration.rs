@@ -70,6 +70,7 @@ async fn start_with_groups<const N: usize>() -> (TestCluster, [String; N]) {
     cluster
         .broker(0)
         .cluster
+        .admin()
         .ensure_groups_topic(LONG)
         .await
         .unwrap();

@@ -1,0 +1,247 @@
+//! Creates, alters and deletes topics. This runs on the controller.
+//!
+//! Every broker refuses invalid names, numbers and settings. All other refusals come from the controller after
+//! a ReadIndex round, so they are final.
+
+use std::sync::Arc;
+
+use qute_proto::ids::TopicId;
+use qute_proto::internal::cluster_command::Command;
+use qute_proto::internal::{
+    AddPartitionsCommand, AlterTopicCommand, CreateTopicCommand, DeleteTopicCommand,
+};
+use qute_proto::topic;
+use qute_proto::v1::{self, ErrorCode};
+
+use super::Admin;
+use crate::cluster::controller::placement;
+use crate::cluster::metadata::proposer::encode;
+use crate::cluster::metadata::settings::{self, SettingsError, TopicSettings};
+use crate::cluster::metadata::view::{ClusterView, Topic};
+use crate::cluster::metadata::{features, limits};
+
+/// The number of partitions if the request does not name one.
+const PARTITIONS_DEFAULT: u32 = 6;
+
+impl Admin {
+    /// Creates a topic. On return, this broker's view contains it.
+    pub async fn create_topic(
+        &self,
+        request: v1::CreateTopicRequest,
+    ) -> Result<(Arc<Topic>, u64), v1::Error> {
+        check_name(&request.name)?;
+        let mut config = settings::normalize(&request.config)
+            .map_err(|problem| v1::Error::new(ErrorCode::InvalidArgument, problem.to_string()))?;
+        if request.replicas != 0 {
+            config.insert(settings::REPLICAS.to_owned(), request.replicas.to_string());
+        }
+        let wanted = TopicSettings::from_config(&config).replicas;
+        let partitions = match request.partitions {
+            0 => PARTITIONS_DEFAULT,
+            n => n,
+        };
+        limits::check(partitions, wanted.unwrap_or(1))?;
+        let admission = self.admission.admit().await?;
+        let now = Arc::clone(&admission.view);
+        if now.topics.contains_key(&request.name) {
+            return Err(v1::Error::new(
+                ErrorCode::TopicExists,
+                format!("topic `{}` exists", request.name),
+            ));
+        }
+        let automatic = placement::automatic_replicas(placement::members(&now));
+        let replicas = wanted.unwrap_or(automatic);
+        let placed = admission.place(&request.name, partitions, replicas, self.alive())?;
+        let id = TopicId::random();
+        let command = encode(Command::CreateTopic(CreateTopicCommand {
+            name: request.name.clone(),
+            topic_id: id.to_wire(),
+            config,
+            placement: placement::lists(placed),
+        }));
+        let decided = self.decide(command).await?;
+        let topic = self.metadata.view().topics_by_id.get(&id).cloned();
+        match topic {
+            Some(topic) => {
+                tracing::info!(topic = topic.name, %id, partitions, replicas, "topic created");
+                Ok((topic, decided.index))
+            }
+            None => Err(v1::Error::new(
+                ErrorCode::UnknownTopic,
+                format!(
+                    "topic `{}` was created and then deleted by another request",
+                    request.name
+                ),
+            )),
+        }
+    }
+
+    /// Raises the number of a topic's partitions. On return, this broker's view contains them. Does nothing if the
+    /// topic has that number already.
+    pub async fn add_partitions(
+        &self,
+        request: v1::AddPartitionsRequest,
+    ) -> Result<(Arc<Topic>, u64), v1::Error> {
+        refuse_internal(&request.name, "enlarged")?;
+        check_name(&request.name)?;
+        let wanted_id = wanted_incarnation(&request.topic_id)?;
+        limits::check(request.partitions, 1)?;
+        let admission = self.admission.admit().await?;
+        let now = Arc::clone(&admission.view);
+        let topic = &incarnation(&now, &request.name, wanted_id)?;
+        let present = topic.key_ranges.partitions();
+        limits::check_growth(&topic.name, present, request.partitions)
+            .map_err(|text| v1::Error::new(ErrorCode::InvalidArgument, text))?;
+        if request.partitions == present {
+            return Ok((Arc::clone(topic), now.index));
+        }
+        // The new partitions get as many replicas as the present ones have.
+        let replicas = topic.partitions.iter().map(|one| one.replicas.len()).max();
+        let replicas = replicas
+            .and_then(|it| u32::try_from(it).ok())
+            .ok_or_else(|| {
+                let text = format!("topic `{}` has no valid placement", topic.name);
+                v1::Error::new(ErrorCode::Internal, text)
+            })?;
+        let added = request.partitions - present;
+        let placed = admission.place(&topic.name, added, replicas, self.alive())?;
+        let command = encode(Command::AddPartitions(AddPartitionsCommand {
+            topic_id: topic.id.to_wire(),
+            partitions: request.partitions,
+            placement: placement::lists(placed),
+            halve_key_ranges: true,
+        }));
+        let decided = self.decide(command).await?;
+        let grown = self.metadata.view().topics_by_id.get(&topic.id).cloned();
+        let Some(grown) = grown else {
+            let text = format!(
+                "topic `{}` has been deleted by another request",
+                request.name
+            );
+            return Err(unknown(text));
+        };
+        tracing::info!(
+            topic = topic.name, id = %topic.id, partitions = grown.partitions.len(), "partitions added"
+        );
+        Ok((grown, decided.index))
+    }
+
+    /// Changes a topic's settings. On return, this broker's view contains them. Does nothing if the topic has these
+    /// settings already.
+    pub async fn alter_topic(
+        &self,
+        request: v1::AlterTopicRequest,
+    ) -> Result<(Arc<Topic>, u64), v1::Error> {
+        refuse_internal(&request.name, "altered")?;
+        check_name(&request.name)?;
+        let wanted_id = wanted_incarnation(&request.topic_id)?;
+        let bad = |problem: SettingsError| {
+            v1::Error::new(ErrorCode::InvalidArgument, problem.to_string())
+        };
+        let set = settings::normalize(&request.set).map_err(bad)?;
+        for key in &request.unset {
+            settings::check_key(key).map_err(bad)?;
+            if set.contains_key(key) {
+                let text = format!("topic setting `{key}`: either give it a value or unset it");
+                return Err(v1::Error::new(ErrorCode::InvalidArgument, text));
+            }
+        }
+        let now = self.confirm().await?;
+        let topic = incarnation(&now, &request.name, wanted_id)?;
+        let present = topic.partitions.first().map(|it| it.replicas.len());
+        let wanted = set.get(settings::REPLICAS).map(|it| it.parse().ok());
+        // The present number can be kept before replicas can be moved.
+        if wanted.is_some_and(|wanted: Option<usize>| wanted != present) {
+            features::check_moves(&now)?;
+        }
+        let has = |(key, value): (&String, &String)| topic.config.get(key) == Some(value);
+        let lacks = |key: &String| !topic.config.contains_key(key);
+        if set.iter().all(has) && request.unset.iter().all(lacks) {
+            return Ok((topic, now.index));
+        }
+        let command = encode(Command::AlterTopic(AlterTopicCommand {
+            topic_id: topic.id.to_wire(),
+            set,
+            unset: request.unset,
+        }));
+        let decided = self.decide(command).await?;
+        let altered = self.metadata.view().topics_by_id.get(&topic.id).cloned();
+        let Some(altered) = altered else {
+            let text = format!(
+                "topic `{}` has been deleted by another request",
+                request.name
+            );
+            return Err(unknown(text));
+        };
+        tracing::info!(topic = topic.name, id = %topic.id, config = ?altered.config, "topic altered");
+        Ok((altered, decided.index))
+    }
+
+    /// Deletes a topic. On return, the deletion is committed, and the brokers delete the files soon after. S28: if
+    /// the request names an incarnation, a repeated call cannot delete the next one.
+    pub async fn delete_topic(&self, request: v1::DeleteTopicRequest) -> Result<u64, v1::Error> {
+        refuse_internal(&request.name, "deleted")?;
+        check_name(&request.name)?;
+        let wanted = wanted_incarnation(&request.topic_id)?;
+        let now = self.confirm().await?;
+        let topic = incarnation(&now, &request.name, wanted)?;
+        let command = encode(Command::DeleteTopic(DeleteTopicCommand {
+            name: topic.name.clone(),
+            topic_id: topic.id.to_wire(),
+        }));
+        let decided = self.decide(command).await?;
+        tracing::info!(topic = topic.name, id = %topic.id, "topic deleted");
+        Ok(decided.index)
+    }
+}
+
+/// Programs may not change the topics of the cluster itself.
+fn refuse_internal(name: &str, action: &str) -> Result<(), v1::Error> {
+    if name != topic::GROUPS_NAME {
+        return Ok(());
+    }
+    let text = format!("`{name}` belongs to the cluster itself and cannot be {action}");
+    Err(v1::Error::new(ErrorCode::InvalidArgument, text))
+}
+
+/// This answer is final, because the controller has confirmed that it leads.
+fn unknown(message: String) -> v1::Error {
+    v1::Error {
+        authoritative: true,
+        ..v1::Error::new(ErrorCode::UnknownTopic, message)
+    }
+}
+
+/// The incarnation that a request names. `None`: the present one.
+fn wanted_incarnation(wire: &[u8]) -> Result<Option<TopicId>, v1::Error> {
+    if wire.is_empty() {
+        return Ok(None);
+    }
+    let id = TopicId::from_wire(wire).ok_or_else(|| {
+        let text = format!("a topic id has 16 bytes, not {}", wire.len());
+        v1::Error::new(ErrorCode::InvalidArgument, text)
+    })?;
+    Ok(Some(id))
+}
+
+/// Finds a topic by its name, and checks its incarnation (S28).
+fn incarnation(
+    view: &ClusterView,
+    name: &str,
+    wanted: Option<TopicId>,
+) -> Result<Arc<Topic>, v1::Error> {
+    let Some(topic) = view.topics.get(name) else {
+        return Err(unknown(format!("topic `{name}` does not exist")));
+    };
+    if wanted.is_some_and(|id| id != topic.id) {
+        return Err(unknown(format!(
+            "topic `{name}` was deleted and created again, and has another id now"
+        )));
+    }
+    Ok(Arc::clone(topic))
+}
+
+fn check_name(name: &str) -> Result<(), v1::Error> {
+    topic::check_name(name)
+        .map_err(|problem| v1::Error::new(ErrorCode::InvalidTopicName, problem.to_string()))
+}

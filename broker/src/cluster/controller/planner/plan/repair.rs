@@ -1,0 +1,216 @@
+//! Moves that are needed: for replicas that are lost or have failed, for the number of replicas, and for drained brokers.
+
+use qute_proto::ids::{BrokerId, PartitionId};
+use qute_proto::v1::Drain;
+
+use super::{Planning, wanted_replicas};
+use crate::cluster::metadata::placement::{PlacedReplica, Placement};
+use crate::cluster::metadata::settings::TopicSettings;
+
+/// Why a partition needs other replicas. The first ones come first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Reason {
+    /// A replica is lost or has failed. The number of those that are left.
+    Replace(usize),
+    Resize,
+    Drain,
+}
+
+impl Reason {
+    fn text(self) -> &'static str {
+        match self {
+            Self::Replace(_) => "a replica that is lost or has failed",
+            Self::Resize => "too few or too many replicas",
+            Self::Drain => "a replica on a broker that shall have none",
+        }
+    }
+}
+
+const NO_BROKER: &str = "no other broker can take one now: start another broker, or free space (new replicas fill a disk \
+     up to 80%)";
+
+impl Planning<'_> {
+    pub(super) fn repair(&mut self) {
+        let view = self.situation.view;
+        let needed = view
+            .placements()
+            .filter_map(|(partition, settings, placement)| {
+                let reason = self.reason(partition, settings, placement)?;
+                Some((reason, partition, settings, placement))
+            });
+        let mut needed: Vec<_> = needed.collect();
+        needed.sort_by_key(|(reason, partition, ..)| (*reason, *partition));
+        for (reason, partition, settings, placement) in needed {
+            if let Some(obstacle) = self.obstacle(partition, placement, reason) {
+                self.wait(partition, &format!("{}, and {obstacle}", reason.text()));
+                continue;
+            }
+            if !self.has_room() {
+                qute_env::reached("cluster.moves_at_limit");
+                continue;
+            }
+            let present = placement.wanted().len();
+            let wanted = wanted_replicas(view, settings, present);
+            let mut chosen = self.choose_or_renew(partition, placement, wanted);
+            if chosen.is_none() && reason != Reason::Resize {
+                // There are too few brokers for a larger number.
+                chosen = self.choose_or_renew(partition, placement, present);
+            }
+            let Some((brokers, renewed)) = chosen else {
+                self.wait(partition, &format!("{}, and {NO_BROKER}", reason.text()));
+                continue;
+            };
+            let new = brokers
+                .iter()
+                .filter(|it| placement.replica_on(**it).is_none());
+            if !new.chain(&renewed).any(|it| self.is_busy(*it)) {
+                match reason {
+                    Reason::Replace(_) => qute_env::reached("cluster.replica_replaced"),
+                    Reason::Resize => qute_env::reached("cluster.partition_resized"),
+                    Reason::Drain => qute_env::reached("cluster.replica_drained"),
+                }
+                self.decide(partition, placement, brokers, renewed);
+            }
+        }
+    }
+
+    fn is_good(&self, replica: &PlacedReplica) -> bool {
+        let is_lost = self.condition(replica.broker).is_lost;
+        !is_lost && !self.situation.faults.failed.contains(&replica.replica)
+    }
+
+    /// Why a partition needs other replicas than those that it has, or that its stuck move would give it.
+    fn reason(
+        &self,
+        partition: PartitionId,
+        settings: &TopicSettings,
+        placement: &Placement,
+    ) -> Option<Reason> {
+        let has_target = !placement.target.is_empty();
+        // A new target cannot keep a renewed replica: by its broker, it would name the failed one.
+        let keeps_target =
+            has_target && (!self.stuck.contains(&partition) || placement.is_renewing());
+        // S10: the first placement is changed only after it has had a leader.
+        if keeps_target || !placement.initialized {
+            return None;
+        }
+        let (view, replicas) = (self.situation.view, placement.wanted());
+        let good = replicas.iter().filter(|it| self.is_good(it)).count();
+        if good < replicas.len() {
+            return Some(Reason::Replace(good));
+        }
+        if !has_target && wanted_replicas(view, settings, replicas.len()) != replicas.len() {
+            return Some(Reason::Resize);
+        }
+        let is_drained = |it: &PlacedReplica| view.drain(it.broker) == Drain::Replicas;
+        replicas.iter().any(is_drained).then_some(Reason::Drain)
+    }
+
+    /// Why the partition cannot get other replicas now, whatever brokers there are.
+    fn obstacle(
+        &self,
+        partition: PartitionId,
+        placement: &Placement,
+        reason: Reason,
+    ) -> Option<&'static str> {
+        if self.situation.leaderless.contains(&partition) {
+            return Some("no leader that could change that: most of the replicas have to run");
+        }
+        if !placement.all().iter().any(|it| self.is_whole(it)) {
+            return Some("no undamaged replica to copy from: all files are kept");
+        }
+        let can_wait = !matches!(reason, Reason::Replace(_));
+        (can_wait && self.situation.postponed.contains(&partition))
+            .then_some("the last move was cancelled: it is tried again later")
+    }
+
+    /// `width` brokers, and those of them whose failed replica is replaced where it is.
+    fn choose_or_renew(
+        &self,
+        partition: PartitionId,
+        placement: &Placement,
+        width: usize,
+    ) -> Option<(Vec<BrokerId>, Vec<BrokerId>)> {
+        let mut brokers = self.choose(partition, placement, width);
+        let mut renewed = self.renewable(partition, placement);
+        renewed.truncate(width.saturating_sub(brokers.len()));
+        let present = placement.wanted();
+        let is_new = |broker: &BrokerId| present.iter().all(|it| it.broker != *broker);
+        if !renewed.is_empty() || brokers.iter().any(is_new) {
+            brokers.extend(&renewed);
+            // Others that have to go, but still vote, stay until it is their turn.
+            let later = present
+                .iter()
+                .filter(|it| self.runs(it) && !brokers.contains(&it.broker));
+            let later: Vec<BrokerId> = later.map(|it| it.broker).collect();
+            brokers.extend(later);
+            brokers.truncate(width);
+        }
+        (brokers.len() == width).then_some((brokers, renewed))
+    }
+
+    /// Keeps what is good, and adds brokers with few replicas, in as many racks as possible.
+    fn choose(&self, partition: PartitionId, placement: &Placement, width: usize) -> Vec<BrokerId> {
+        let view = self.situation.view;
+        let stays =
+            |it: &&PlacedReplica| self.is_good(it) && view.drain(it.broker) != Drain::Replicas;
+        let staying = placement.wanted().iter().filter(stays);
+        let mut brokers: Vec<BrokerId> = staying.map(|it| it.broker).collect();
+        while brokers.len() > width {
+            // Those stay that can vote and have every record.
+            let needless = brokers.iter().copied().max_by_key(|it| {
+                let is_whole = placement
+                    .replica_on(*it)
+                    .is_some_and(|it| self.is_whole(&it));
+                (
+                    !is_whole,
+                    self.neighbours(*it, &brokers),
+                    self.load(*it).replicas,
+                )
+            });
+            brokers.retain(|it| Some(*it) != needless);
+        }
+        while brokers.len() < width {
+            let others = self.situation.brokers.keys().copied();
+            let others = others.filter(|it| !brokers.contains(it));
+            let able = others.filter(|it| match placement.replica_on(*it) {
+                Some(replica) => self.is_good(&replica) && self.is_used(*it),
+                None => self.can_take(*it, partition),
+            });
+            // A busy broker in the right rack is waited for, so that the replica is copied only once.
+            let best = able.min_by_key(|it| {
+                let load = self.load(*it);
+                (
+                    self.neighbours(*it, &brokers),
+                    placement.replica_on(*it).is_none(),
+                    self.is_busy(*it),
+                    load.replicas,
+                    load.bytes,
+                )
+            });
+            match best {
+                Some(best) => brokers.push(best),
+                None => break,
+            }
+        }
+        brokers
+    }
+
+    /// Brokers that can get a new replica in place of a failed one.
+    fn renewable(&self, partition: PartitionId, placement: &Placement) -> Vec<BrokerId> {
+        // The old replica is deleted afterwards, so the disk gets no fuller.
+        let fits = |broker| {
+            let needed = self.load(broker).expected_bytes + self.bytes(partition);
+            self.is_used(broker) && needed <= self.condition(broker).available_bytes
+        };
+        let failed = &self.situation.faults.failed;
+        let replicas = placement.wanted().iter();
+        let failed = replicas.filter(|it| failed.contains(&it.replica) && fits(it.broker));
+        let (mut running, closed): (Vec<&PlacedReplica>, Vec<_>) =
+            failed.partition(|it| self.runs(it));
+        // One that runs is closed for its successor, and the others have to remain a quorum.
+        let voting = placement.replicas.iter().filter(|it| self.runs(it)).count();
+        running.truncate(voting.saturating_sub(placement.replicas.len() / 2 + 1));
+        closed.iter().chain(&running).map(|it| it.broker).collect()
+    }
+}

@@ -1,0 +1,76 @@
+//! Passes the view on to the lower layers: brokers and topics to the directory, members to the peer connections.
+
+use std::sync::Arc;
+
+use qute_proto::ids::BrokerId;
+use qute_proto::internal::BrokerAddress;
+use qute_raft::Peers;
+use tokio::sync::watch;
+
+use crate::cluster::metadata::view::ClusterView;
+use crate::directory::Directory;
+use crate::directory::topics::TopicEntry;
+
+/// Keeps the directory and the addresses of peers up to date with the view.
+pub(super) async fn run(
+    me: BrokerAddress,
+    directory: Arc<Directory>,
+    peers: Peers,
+    mut view: watch::Receiver<Arc<ClusterView>>,
+) {
+    let mut changes = directory.addresses.changes();
+    loop {
+        let now = Arc::clone(&view.borrow_and_update());
+        changes.borrow_and_update();
+        update_directory(&directory, &now);
+        for broker in now
+            .brokers
+            .values()
+            .filter(|broker| broker.id.0 != me.broker_id)
+        {
+            // S23: the cluster's own record of starts.
+            peers.learn_registered(broker.id, broker.boot, broker.process_id);
+        }
+        peers.set_removed(now.removed_brokers.clone());
+        // S24: a survivor may have missed that others have joined.
+        let is_recovering = !peers.lost_brokers().is_empty() && !now.lists_process(&me);
+        let is_incomplete = now.cluster_id.is_none() || is_recovering;
+        // Other brokers that were heard of during the bootstrap are not connected to.
+        let is_member = |id: &BrokerId| is_incomplete || now.brokers.contains_key(id);
+        let addresses = directory
+            .addresses
+            .all()
+            .into_iter()
+            .map(|broker| (BrokerId(broker.broker_id), broker.peer_address))
+            .filter(|(id, _)| is_member(id))
+            .collect();
+        peers.set_addresses(addresses);
+        tokio::select! {
+            changed = view.changed() => {
+                if changed.is_err() {
+                    return;
+                }
+            }
+            Ok(()) = changes.changed() => {}
+        }
+    }
+}
+
+fn update_directory(directory: &Directory, view: &ClusterView) {
+    let members = view.brokers.values();
+    directory
+        .addresses
+        .learn_members(members.map(|broker| broker.as_ref().into()));
+    if view.cluster_id.is_none() {
+        return;
+    }
+    let topics = view.topics_by_id.iter().map(|(id, topic)| {
+        let entry = TopicEntry {
+            name: topic.name.clone(),
+            partitions: topic.partitions.len(),
+        };
+        (*id, entry)
+    });
+    let deleted = view.tombstones.values().map(|it| it.partition.topic);
+    directory.set_topics(topics.collect(), deleted);
+}

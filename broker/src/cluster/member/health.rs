@@ -1,0 +1,214 @@
+//! What this broker tells people who operate it: what is wrong with its
+//! replicas, its clock and its disk. `/readyz`, `/healthz`, `/metrics` and `DescribeCluster`
+//! (`qute doctor`) all read it here. It is computed when somebody asks; nothing runs here.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use qute_log::{ReplicaKey, Store};
+use qute_proto::ids::PartitionId;
+use qute_proto::v1::{ReplicaStatus, StorageStatus};
+use qute_raft::{RaftReplica, SyncState};
+use tokio::sync::watch;
+
+use crate::clock::Clock;
+use crate::cluster::config::Dependencies;
+use crate::cluster::metadata::view::ClusterView;
+use crate::replicas::{Impairment, ReplicaState, Replicas};
+
+/// Replicas that are described one by one; of the others only the number is given.
+pub(super) const FAULTS_MAX: usize = 5;
+
+/// How many replicas this broker has in which state. `__cluster` is not counted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ReplicaCounts {
+    /// The cluster has placed them here.
+    pub desired: usize,
+    /// Of those, the ones that run.
+    pub open: usize,
+    /// Their files are damaged, wholly or in part.
+    pub damaged: usize,
+    /// They are on the disk, and the cluster does not know them.
+    pub unknown: usize,
+}
+
+/// Describes the replicas, the clock and the disk of this broker.
+pub struct Health {
+    view: watch::Receiver<Arc<ClusterView>>,
+    store: Store,
+    replicas: Replicas,
+    clock: Arc<dyn Clock>,
+    /// S22: replicas on the disk that the cluster does not know.
+    unknown: watch::Receiver<BTreeSet<ReplicaKey>>,
+    insecure: bool,
+}
+
+impl Health {
+    pub(super) fn new(
+        base: &Dependencies,
+        unknown: watch::Receiver<BTreeSet<ReplicaKey>>,
+        insecure: bool,
+    ) -> Self {
+        Self {
+            view: base.view.clone(),
+            store: base.store.clone(),
+            replicas: base.replicas.clone(),
+            clock: Arc::clone(&base.clock),
+            unknown,
+            insecure,
+        }
+    }
+
+    /// What is wrong with this broker, and what an operator can do about it.
+    #[must_use]
+    pub fn faults(&self) -> Vec<String> {
+        let mut faults = self.replica_faults();
+        // It goes on serving by the time of the others.
+        faults.extend(self.clock.fault());
+        if self.insecure {
+            faults.push(
+                "it runs with --insecure: whoever reaches it without encryption may do everything"
+                    .to_owned(),
+            );
+        }
+        faults
+    }
+
+    pub(super) fn replica_faults(&self) -> Vec<String> {
+        let view = Arc::clone(&self.view.borrow());
+        let states = self.replicas.states();
+        let mut faults: Vec<String> = states
+            .iter()
+            .flat_map(|(key, state)| {
+                let placement = view.placement(key.partition);
+                let is_only_one = placement.is_some_and(|it| it.replicas.len() == 1);
+                describe(&view.name_of(key.partition), *key, state, is_only_one)
+            })
+            .collect();
+        if faults.len() > FAULTS_MAX {
+            let others = faults.len() - FAULTS_MAX;
+            faults.truncate(FAULTS_MAX);
+            faults.push(format!(
+                "{others} more faults of replicas; the log names them"
+            ));
+        }
+        faults
+    }
+
+    /// How far the replicas of this broker are.
+    #[must_use]
+    pub fn progress(&self) -> ReplicaCounts {
+        let desired = self.replicas.desired();
+        let states = self.replicas.states();
+        let mut progress = ReplicaCounts {
+            unknown: self.unknown.borrow().len(),
+            ..ReplicaCounts::default()
+        };
+        let of_topics = |key: &&ReplicaKey| key.partition != PartitionId::CLUSTER;
+        for key in desired.replicas.keys().filter(of_topics) {
+            progress.desired += 1;
+            let is_damaged = match states.get(key) {
+                Some(ReplicaState::Running { impairments }) => {
+                    progress.open += 1;
+                    impairments.contains_key(&Impairment::Damaged)
+                }
+                Some(ReplicaState::Failed { is_damaged, .. }) => *is_damaged,
+                _ => false,
+            };
+            progress.damaged += usize::from(is_damaged);
+        }
+        progress
+    }
+
+    /// The space of the data directory's file system.
+    #[must_use]
+    pub fn storage_status(&self) -> StorageStatus {
+        let space = self.store.free_space();
+        StorageStatus {
+            total_bytes: space.total_bytes,
+            available_bytes: space.available_bytes,
+            reserve_bytes: space.reserve_bytes,
+        }
+    }
+
+    /// The replicas of this broker, in numbers.
+    #[must_use]
+    pub fn replica_status(&self) -> ReplicaStatus {
+        let progress = self.progress();
+        let all = self.replicas.rafts();
+        let led: Vec<&RaftReplica> = all
+            .iter()
+            .filter(|handle| handle.id().partition != PartitionId::CLUSTER)
+            .filter(|handle| handle.sync_state() == SyncState::Leading)
+            .collect();
+        let lacking = led
+            .iter()
+            .filter(|handle| !handle.missing_voters().is_empty());
+        ReplicaStatus {
+            desired: count(progress.desired),
+            open: count(progress.open),
+            damaged: count(progress.damaged),
+            unknown: count(progress.unknown),
+            under_replicated: count(lacking.count()),
+            leading: count(led.len()),
+            repaired_segments: count(self.store.repaired_segments()),
+        }
+    }
+}
+
+/// Clamps a figure to the width that the API has for it.
+fn count(n: impl TryInto<u32>) -> u32 {
+    n.try_into().unwrap_or(u32::MAX)
+}
+
+/// What an operator should know about a replica. Empty for a healthy one.
+fn describe(
+    partition: &str,
+    key: ReplicaKey,
+    state: &ReplicaState,
+    is_only_one: bool,
+) -> Vec<String> {
+    let replica = key.replica;
+    let advice_if_damaged = if is_only_one {
+        "keep its directory, it has the only copy of these records"
+    } else {
+        "keep its directory, the other replicas have the data"
+    };
+    match state {
+        ReplicaState::Obstructed { reason } => vec![format!(
+            "{partition}: replica {replica} cannot be opened yet: {reason}; it is tried again by itself"
+        )],
+        ReplicaState::Failed {
+            reason,
+            is_damaged: true,
+        } => vec![format!(
+            "{partition}: replica {replica} is damaged and does not serve: {reason}; \
+             {advice_if_damaged}"
+        )],
+        ReplicaState::Failed {
+            reason,
+            is_damaged: false,
+        } => vec![format!(
+            "{partition}: replica {replica} has failed: {reason}; it will be opened again by \
+             itself. If it fails again, check the disk"
+        )],
+        ReplicaState::Running { impairments } => impairments
+            .iter()
+            .map(|(impairment, reason)| {
+                let (what, advice) = match impairment {
+                    Impairment::Damaged => ("is damaged", advice_if_damaged),
+                    Impairment::Full => ("cannot write", "free space on its disk"),
+                    Impairment::Paused => ("cannot write", "it tries again by itself"),
+                    Impairment::Slow => ("waits for its disk", "check the disk"),
+                    Impairment::Unreachable => ("cannot be reached", "check the network"),
+                    Impairment::Stalled => ("could not commit", "see the log"),
+                };
+                format!(
+                    "{partition}: replica {replica} {what}: {reason}; it leads only if no other \
+                     replica can; {advice}"
+                )
+            })
+            .collect(),
+        ReplicaState::Opening | ReplicaState::Removing | ReplicaState::Removed => Vec::new(),
+    }
+}

@@ -1,0 +1,176 @@
+//! Which replicas this broker shall have, and which it may remove. Pure functions.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use qute_env::Threshold;
+use qute_log::ReplicaKey;
+use qute_proto::ids::{BrokerId, PartitionId};
+use qute_proto::v1::Drain;
+
+use crate::cluster::bootstrap::record::{ClusterMembership, founding_voters};
+use crate::cluster::member::survivors::lacks_majority;
+use crate::cluster::metadata::settings::{SEGMENT_BYTES_MIN, TopicSettings};
+use crate::cluster::metadata::view::ClusterView;
+use crate::replicas::{
+    DesiredReplicas, FirstPlacement, ReplicaSettings, ReplicaSpec, ReplicaState,
+};
+
+/// How much later each further replica of a first placement initializes the group.
+pub(super) const INITIALIZE_DELAY: Duration = Duration::from_secs(2);
+/// How much later each further founder initializes `__cluster`.
+const FOUNDER_DELAY: Duration = Duration::from_secs(1);
+const CLUSTER_SEGMENT_BYTES: Threshold<u64> = Threshold::new(
+    "cluster.metadata_segment_bytes",
+    16 << 20,
+    &[4 << 10, 16 << 10],
+);
+
+/// `segment_bytes` is this broker's setting for topics without their own. Only whole segments are deleted, so they are
+/// smaller where little is kept.
+pub(super) fn replica_settings(settings: &TopicSettings, segment_bytes: u64) -> ReplicaSettings {
+    let segment_bytes = match settings.retention_bytes {
+        Some(kept) => segment_bytes.min((kept / 4).max(SEGMENT_BYTES_MIN.get())),
+        None => segment_bytes,
+    };
+    ReplicaSettings {
+        segment_bytes: settings.segment_bytes.unwrap_or(segment_bytes),
+        record_bytes_max: settings.record_bytes_max,
+    }
+}
+
+/// The replicas of topics that `own` shall have, and those that it may remove.
+pub(super) fn desired_replicas(
+    own: BrokerId,
+    view: &ClusterView,
+    segment_bytes: u64,
+) -> DesiredReplicas {
+    let mut replicas = BTreeMap::new();
+    let has_leaders = |broker| view.drain(broker) == Drain::Unspecified;
+    for (partition, settings, placement) in view.placements() {
+        for (rank, assignment) in (0u32..).zip(placement.all()) {
+            if assignment.broker != own {
+                continue;
+            }
+            let replica = assignment.replica;
+            let is_first = placement.first.iter().any(|it| it.replica == replica);
+            // S10: the first placement, whole, and only from within it.
+            let first = (!placement.initialized && is_first).then(|| FirstPlacement {
+                voters: placement
+                    .first
+                    .iter()
+                    .map(|it| (it.replica, it.broker))
+                    .collect(),
+                delay: INITIALIZE_DELAY * rank,
+            });
+            let wanted = placement.wanted().iter().find(|it| it.broker == own);
+            let spec = ReplicaSpec {
+                settings: replica_settings(settings, segment_bytes),
+                first,
+                preferred_leader: placement.preferred_leader(has_leaders),
+                is_superseded: wanted.is_some_and(|it| it.replica != replica),
+            };
+            replicas.insert(ReplicaKey { partition, replica }, spec);
+        }
+    }
+    let tombstones = view.tombstones.values().filter(|it| it.broker == own);
+    DesiredReplicas {
+        replicas,
+        tombstones: tombstones
+            .map(|it| ReplicaKey {
+                partition: it.partition,
+                replica: it.replica,
+            })
+            .collect(),
+    }
+}
+
+/// S24: keeps former replicas open that can have the longest log of all survivors, until their partitions have a majority again.
+pub(super) fn keep_survivors(
+    all: &mut DesiredReplicas,
+    view: &ClusterView,
+    lost: &BTreeSet<BrokerId>,
+    stored: &BTreeSet<ReplicaKey>,
+    segment_bytes: u64,
+) {
+    for key in &all.tombstones & stored {
+        let placement = view.placement(key.partition);
+        if let Some(placement) = placement.filter(|it| lacks_majority(it, lost))
+            && let Some(topic) = view.topics_by_id.get(&key.partition.topic)
+        {
+            let spec = ReplicaSpec {
+                settings: replica_settings(&topic.settings, segment_bytes),
+                first: None,
+                preferred_leader: placement.preferred_leader(|it| !lost.contains(&it)),
+                is_superseded: false,
+            };
+            all.tombstones.remove(&key);
+            all.replicas.insert(key, spec);
+        }
+    }
+}
+
+/// S24: of two replicas on this broker, the `surviving` one is open while their partition lacks a majority.
+pub(super) fn open_survivors(
+    all: &mut DesiredReplicas,
+    view: &ClusterView,
+    lost: &BTreeSet<BrokerId>,
+    surviving: impl Fn(PartitionId) -> Option<ReplicaKey>,
+) {
+    for (key, spec) in &mut all.replicas {
+        let placement = view.placement(key.partition);
+        if placement.is_some_and(|it| lacks_majority(it, lost))
+            && let Some(surviving) = surviving(key.partition)
+        {
+            spec.is_superseded = *key != surviving;
+        }
+    }
+}
+
+/// The replica of `__cluster` that the broker's record names.
+pub fn cluster_replica(membership: &ClusterMembership) -> (ReplicaKey, ReplicaSpec) {
+    let key = ReplicaKey {
+        partition: PartitionId::CLUSTER,
+        replica: membership.replica,
+    };
+    // S10: the founders that vote make the group, with exactly the founding voters.
+    let first = membership.founding.as_ref().and_then(|set| {
+        let voters = founding_voters(set);
+        let (rank, _) = (0u32..)
+            .zip(voters.keys())
+            .find(|(_, id)| **id == key.replica)?;
+        Some(FirstPlacement {
+            voters,
+            delay: FOUNDER_DELAY * rank,
+        })
+    });
+    let spec = ReplicaSpec {
+        settings: ReplicaSettings {
+            segment_bytes: CLUSTER_SEGMENT_BYTES.get(),
+            ..ReplicaSettings::default()
+        },
+        first,
+        ..ReplicaSpec::default()
+    };
+    (key, spec)
+}
+
+/// Adds this broker's replica of `__cluster` once those that it replaces are gone: they share a directory and a Raft group.
+pub(super) fn add_cluster_replica(
+    all: &mut DesiredReplicas,
+    (own, spec): (ReplicaKey, ReplicaSpec),
+    stored: &BTreeSet<ReplicaKey>,
+    states: &BTreeMap<ReplicaKey, ReplicaState>,
+) {
+    let managed = states
+        .iter()
+        .filter(|(_, it)| **it != ReplicaState::Removed);
+    let present = managed.map(|(key, _)| key).chain(stored);
+    let replaced = present.filter(|it| it.partition == own.partition && it.replica < own.replica);
+    let replaced: Vec<ReplicaKey> = replaced.copied().collect();
+    all.replicas.retain(|key, _| key.partition != own.partition);
+    if replaced.is_empty() {
+        all.replicas.insert(own, spec);
+    }
+    all.tombstones.extend(replaced);
+}

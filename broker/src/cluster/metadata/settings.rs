@@ -1,0 +1,370 @@
+//! Topic settings: the keys, their values and their defaults.
+//!
+//! Pure code. The broker that receives a request checks the settings and converts them to their normal form
+//! (plain integers), in which they are stored.
+//!
+//! | key | values | has an effect |
+//! | --- | --- | --- |
+//! | `segment_bytes` | 64 KiB to 1 GiB | yes |
+//! | `record_bytes_max` | 1 byte to 1 MiB | yes |
+//! | `durability` | `disk` | yes; `memory` is refused until replicas can be rebuilt (S9) |
+//! | `timestamp` | `create` | yes: records keep the time of their producer |
+//! | `cleanup` | `delete` | yes; `compact` is refused until compaction exists |
+//! | `retention_ms`, `retention_bytes` | a duration or size, -1 for no limit | yes |
+//! | `segment_ms` | a duration | yes |
+//! | `replicas` | `auto` or an odd number | yes: the controller adds and removes replicas |
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use qute_env::Threshold;
+
+use super::limits;
+
+const AUTOMATIC: &str = "auto";
+const KIB: u64 = 1024;
+const MIB: u64 = 1024 * KIB;
+const GIB: u64 = 1024 * MIB;
+const DAY_MS: u64 = 24 * 60 * 60 * 1000;
+/// The smallest segment.
+pub const SEGMENT_BYTES_MIN: Threshold<u64> =
+    Threshold::new("cluster.segment_bytes_min", 64 * KIB, &[4 * KIB]);
+
+/// How many replicas each partition has.
+pub const REPLICAS: &str = "replicas";
+
+const KEYS: [&str; 9] = [
+    "cleanup",
+    "durability",
+    "record_bytes_max",
+    REPLICAS,
+    "retention_bytes",
+    "retention_ms",
+    "segment_bytes",
+    "segment_ms",
+    "timestamp",
+];
+
+/// All settings of a topic.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TopicSettings {
+    /// The size at which a segment is closed. `None`: each broker's own setting decides.
+    pub segment_bytes: Option<u64>,
+    /// The age at which a segment is closed.
+    pub segment_ms: u64,
+    /// The largest size of a record with its key, value and headers.
+    pub record_bytes_max: u64,
+    /// How long records are kept. `None`: for ever.
+    pub retention_ms: Option<u64>,
+    /// How many bytes of each partition are kept. `None`: all.
+    pub retention_bytes: Option<u64>,
+    /// How many replicas each partition has. `None`: one, or three once there are three brokers.
+    pub replicas: Option<u32>,
+}
+
+impl Default for TopicSettings {
+    fn default() -> Self {
+        Self {
+            segment_bytes: None,
+            segment_ms: 7 * DAY_MS,
+            record_bytes_max: MIB,
+            retention_ms: Some(7 * DAY_MS),
+            retention_bytes: None,
+            replicas: None,
+        }
+    }
+}
+
+impl TopicSettings {
+    /// Reads settings in their normal form. An unknown key or value does not change the default, because
+    /// committed settings must not cause an error (S13).
+    #[must_use]
+    pub fn from_config(config: &BTreeMap<String, String>) -> Self {
+        let mut settings = Self::default();
+        for (key, value) in config {
+            let number = value.parse::<u64>().ok();
+            match (key.as_str(), number) {
+                ("segment_bytes", Some(bytes)) => settings.segment_bytes = Some(bytes),
+                ("segment_ms", Some(ms)) => settings.segment_ms = ms,
+                ("record_bytes_max", Some(bytes)) => settings.record_bytes_max = bytes,
+                ("retention_ms", _) => settings.retention_ms = number,
+                ("retention_bytes", _) => settings.retention_bytes = number,
+                (REPLICAS, _) => settings.replicas = value.parse().ok(),
+                _ => {}
+            }
+        }
+        settings
+    }
+}
+
+/// The default of each setting, in its normal form. `segment_bytes` is this broker's own setting.
+#[must_use]
+pub fn defaults(segment_bytes: u64) -> BTreeMap<&'static str, String> {
+    let TopicSettings {
+        segment_bytes: _,
+        segment_ms,
+        record_bytes_max,
+        retention_ms,
+        retention_bytes,
+        replicas: _,
+    } = TopicSettings::default();
+    let limit = |limit: Option<u64>| limit.map_or_else(|| "-1".to_owned(), |max| max.to_string());
+    BTreeMap::from([
+        ("cleanup", "delete".to_owned()),
+        ("durability", "disk".to_owned()),
+        ("record_bytes_max", record_bytes_max.to_string()),
+        (REPLICAS, AUTOMATIC.to_owned()),
+        ("retention_bytes", limit(retention_bytes)),
+        ("retention_ms", limit(retention_ms)),
+        ("segment_bytes", segment_bytes.to_string()),
+        ("segment_ms", segment_ms.to_string()),
+        ("timestamp", "create".to_owned()),
+    ])
+}
+
+/// Why a setting was refused.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum SettingsError {
+    /// The key does not exist.
+    #[error("unknown topic setting `{key}`{}", suggestion(.nearest))]
+    UnknownKey {
+        /// The key in the request.
+        key: String,
+        /// The most similar existing key.
+        nearest: Option<&'static str>,
+    },
+    /// The key does not accept this value.
+    #[error("topic setting `{key}`: `{value}` is not accepted; {accepts}")]
+    BadValue {
+        /// The key.
+        key: String,
+        /// The value in the request.
+        value: String,
+        /// The values that the key accepts.
+        accepts: &'static str,
+    },
+}
+
+fn suggestion(nearest: &Option<&'static str>) -> String {
+    match nearest {
+        Some(key) => format!("; did you mean `{key}`?"),
+        None => format!("; the settings are {}", KEYS.join(", ")),
+    }
+}
+
+/// Checks settings and converts them to their normal form.
+///
+/// # Errors
+/// For the first key that does not exist or does not accept its value.
+pub fn normalize<'a>(
+    config: impl IntoIterator<Item = (&'a String, &'a String)>,
+) -> Result<BTreeMap<String, String>, SettingsError> {
+    let mut normal = BTreeMap::new();
+    // Sorted, so that the error does not depend on the order of a hash map.
+    for (key, value) in BTreeMap::from_iter(config) {
+        normal.insert(key.clone(), normal_value(key, value)?);
+    }
+    Ok(normal)
+}
+
+/// Checks that there is such a setting.
+///
+/// # Errors
+/// [`SettingsError::UnknownKey`].
+pub fn check_key(key: &str) -> Result<(), SettingsError> {
+    if KEYS.contains(&key) {
+        return Ok(());
+    }
+    Err(SettingsError::UnknownKey {
+        key: shortened(key),
+        nearest: nearest(key),
+    })
+}
+
+fn normal_value(key: &str, value: &str) -> Result<String, SettingsError> {
+    let bad = |accepts| SettingsError::BadValue {
+        key: shortened(key),
+        value: shortened(value),
+        accepts,
+    };
+    let within = |number: Option<u64>, min: u64, max: u64, accepts| match number {
+        Some(number) if (min..=max).contains(&number) => Ok(number.to_string()),
+        _ => Err(bad(accepts)),
+    };
+    match key {
+        "segment_bytes" => within(size(value), SEGMENT_BYTES_MIN.get(), GIB, "64KiB to 1GiB"),
+        "record_bytes_max" => within(size(value), 1, MIB, "1 byte to 1MiB"),
+        "segment_ms" => within(
+            duration_ms(value),
+            1000,
+            u64::MAX,
+            "a duration of 1s or more",
+        ),
+        "retention_ms" if value == "-1" => Ok(value.to_owned()),
+        "retention_ms" => within(
+            duration_ms(value),
+            1,
+            u64::MAX,
+            "a duration (7d, 12h, milliseconds) or -1 for no limit",
+        ),
+        "retention_bytes" if value == "-1" => Ok(value.to_owned()),
+        "retention_bytes" => within(size(value), 1, u64::MAX, "a size or -1 for no limit"),
+        REPLICAS if value == AUTOMATIC => Ok(value.to_owned()),
+        REPLICAS => match value.parse::<u32>() {
+            Ok(number) if limits::check(1, number).is_ok() => Ok(number.to_string()),
+            _ => Err(bad("auto, 1, 3, 5 or 7")),
+        },
+        "durability" if value == "disk" => Ok(value.to_owned()),
+        "durability" if value == "memory" => Err(bad(
+            "this version has only `disk` (`memory` needs the rebuilding of replicas, which comes later)",
+        )),
+        "durability" => Err(bad("only `disk` for now")),
+        "timestamp" if value == "create" => Ok(value.to_owned()),
+        "timestamp" => Err(bad("only `create` (the producer's time) for now")),
+        "cleanup" if value == "delete" => Ok(value.to_owned()),
+        "cleanup" => Err(bad("only `delete` for now (`compact` comes later)")),
+        _ => check_key(key).and(Err(bad("this version does not know what to do with it"))),
+    }
+}
+
+/// A count of bytes: `65536`, `64KiB`, `1MiB`, `1GiB`.
+fn size(value: &str) -> Option<u64> {
+    let (digits, unit) = match value.find(|c: char| !c.is_ascii_digit()) {
+        Some(end) => value.split_at(end),
+        None => (value, ""),
+    };
+    let unit = match unit {
+        "" | "B" => 1,
+        "KiB" => KIB,
+        "MiB" => MIB,
+        "GiB" => GIB,
+        _ => return None,
+    };
+    digits.parse::<u64>().ok()?.checked_mul(unit)
+}
+
+/// Milliseconds: `5000`, `5s`, `7d`.
+fn duration_ms(value: &str) -> Option<u64> {
+    if let Ok(ms) = value.parse::<u64>() {
+        return Some(ms);
+    }
+    let duration: Duration = humantime::parse_duration(value).ok()?;
+    u64::try_from(duration.as_millis()).ok()
+}
+
+/// The first 64 characters of a text from the network.
+fn shortened(text: &str) -> String {
+    text.chars().take(64).collect()
+}
+
+/// The existing key with the smallest edit distance, if that is small enough.
+fn nearest(key: &str) -> Option<&'static str> {
+    let key = shortened(key).to_ascii_lowercase().replace(['.', '-'], "_");
+    KEYS.iter()
+        .map(|candidate| (strsim::levenshtein(&key, candidate), *candidate))
+        .filter(|(edits, candidate)| *edits <= candidate.len() / 3)
+        .min()
+        .map(|(_, candidate)| candidate)
+}
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+
+    fn one(key: &str, value: &str) -> Result<String, SettingsError> {
+        normal_value(key, value)
+    }
+
+    #[test]
+    fn defaults_name_every_setting_and_are_in_their_normal_form() {
+        let defaults = defaults(1 << 20);
+        assert!(defaults.keys().copied().eq(KEYS));
+        for (key, value) in &defaults {
+            assert_eq!(one(key, value).as_ref(), Ok(value), "{key}");
+        }
+        let named = defaults
+            .into_iter()
+            .map(|(key, value)| (key.to_owned(), value));
+        let read = TopicSettings::from_config(&named.collect());
+        let expected = TopicSettings {
+            segment_bytes: Some(1 << 20),
+            ..TopicSettings::default()
+        };
+        assert_eq!(read, expected);
+    }
+
+    #[test]
+    fn values_with_units_become_plain_numbers() {
+        assert_eq!(one("segment_bytes", "1MiB").unwrap(), "1048576");
+        assert_eq!(one("segment_bytes", "65536").unwrap(), "65536");
+        assert_eq!(one("retention_ms", "7d").unwrap(), "604800000");
+        assert_eq!(one("retention_ms", "-1").unwrap(), "-1");
+        assert_eq!(one("retention_bytes", "10GiB").unwrap(), "10737418240");
+        assert_eq!(one("segment_ms", "5000").unwrap(), "5000");
+    }
+
+    #[test]
+    fn unknown_key_is_refused_with_a_suggestion() {
+        let error = one("retention.ms", "1").unwrap_err();
+        assert_eq!(
+            error.to_string(),
+            "unknown topic setting `retention.ms`; did you mean `retention_ms`?"
+        );
+        let error = one("segment_byte", "1").unwrap_err();
+        assert!(error.to_string().contains("`segment_bytes`"), "{error}");
+        let error = one("zzz", "1").unwrap_err();
+        assert!(error.to_string().contains("the settings are"), "{error}");
+    }
+
+    #[test]
+    fn values_out_of_range_are_refused() {
+        for (key, value) in [
+            ("segment_bytes", "1"),
+            ("segment_bytes", "2GiB"),
+            ("segment_bytes", "99999999999999999999GiB"),
+            ("segment_bytes", "1MB"),
+            ("record_bytes_max", "0"),
+            ("record_bytes_max", "2MiB"),
+            ("retention_ms", "soon"),
+            ("retention_ms", "-2"),
+            ("durability", "memory"),
+            ("durability", ""),
+            ("cleanup", "compact"),
+            ("timestamp", "append"),
+            ("segment_ms", "1"),
+        ] {
+            let error = one(key, value).unwrap_err();
+            assert!(
+                matches!(error, SettingsError::BadValue { .. }),
+                "{key}={value}: {error}"
+            );
+        }
+    }
+
+    #[test]
+    fn normal_form_round_trips_into_typed_settings() {
+        let config = BTreeMap::from([
+            ("segment_bytes".to_owned(), "1MiB".to_owned()),
+            ("retention_ms".to_owned(), "-1".to_owned()),
+            ("retention_bytes".to_owned(), "5".to_owned()),
+        ]);
+        let settings = TopicSettings::from_config(&normalize(&config).unwrap());
+        assert_eq!(settings.segment_bytes, Some(1 << 20));
+        assert_eq!(settings.retention_ms, None);
+        assert_eq!(settings.retention_bytes, Some(5));
+        assert_eq!(settings.record_bytes_max, 1 << 20);
+    }
+
+    #[test]
+    fn unknown_committed_settings_do_not_change_the_defaults() {
+        let config = BTreeMap::from([
+            ("from_the_future".to_owned(), "1".to_owned()),
+            ("segment_bytes".to_owned(), "many".to_owned()),
+        ]);
+        assert_eq!(
+            TopicSettings::from_config(&config),
+            TopicSettings::default()
+        );
+    }
+}

@@ -1,0 +1,182 @@
+//! The commands that create, enlarge, alter and delete topics.
+
+use std::sync::Arc;
+
+use qute_proto::ids::{BrokerId, PartitionId, ReplicaId, TopicId};
+use qute_proto::partition::{KeyRanges, PARTITIONS_MAX};
+use qute_proto::v1::{self, ErrorCode};
+use qute_proto::{internal, topic};
+
+use super::{ClusterState, invalid, refuse};
+use crate::cluster::metadata::limits;
+use crate::cluster::metadata::placement::{PlacedReplica, Placement};
+use crate::cluster::metadata::settings::TopicSettings;
+use crate::cluster::metadata::view::Topic;
+
+impl ClusterState {
+    pub(super) fn create_topic(
+        &mut self,
+        create: internal::CreateTopicCommand,
+    ) -> Result<(), v1::Error> {
+        let Some(id) = TopicId::from_wire(&create.topic_id) else {
+            return refuse(ErrorCode::InvalidArgument, "the topic id is not 16 bytes");
+        };
+        if self.view.topics.contains_key(&create.name) {
+            return refuse(
+                ErrorCode::TopicExists,
+                format!("topic `{}` exists", create.name),
+            );
+        }
+        if (id == TopicId::GROUPS) != (create.name == topic::GROUPS_NAME) {
+            return Err(invalid("the name and the id of `__groups` go together"));
+        }
+        if id == TopicId::CLUSTER || self.view.topics_by_id.contains_key(&id) {
+            return refuse(
+                ErrorCode::InvalidArgument,
+                format!("topic id {id} is taken"),
+            );
+        }
+        let count = u32::try_from(create.placement.len())
+            .map_err(|_| invalid("too many partitions are placed"))?;
+        if id == TopicId::GROUPS && count != self.view.groups_partitions {
+            let partitions = self.view.groups_partitions;
+            return Err(invalid(&format!("`__groups` has {partitions} partitions")));
+        }
+        if count == 0 || count > PARTITIONS_MAX {
+            return refuse(
+                ErrorCode::InvalidArgument,
+                format!("a topic has 1 to {PARTITIONS_MAX} partitions"),
+            );
+        }
+        let (partitions, next) = self.place(&create.placement)?;
+        self.next_replica = next;
+        self.put_topic(Topic {
+            settings: TopicSettings::from_config(&create.config),
+            name: create.name,
+            id,
+            config: create.config,
+            partitions,
+            key_ranges: KeyRanges::equal(count),
+        });
+        Ok(())
+    }
+
+    /// The command contains the new total number. A repeated command therefore has no effect.
+    pub(super) fn add_partitions(
+        &mut self,
+        add: &internal::AddPartitionsCommand,
+    ) -> Result<(), v1::Error> {
+        let topic = self.topic_of(&add.topic_id)?;
+        refuse_internal(&topic)?;
+        let present = topic.key_ranges.partitions();
+        limits::check_growth(&topic.name, present, add.partitions)
+            .map_err(|message| invalid(&message))?;
+        let added = add.partitions - present;
+        let passed_over = add.placement.len().checked_sub(added as usize);
+        let Some(lists) = passed_over.and_then(|n| add.placement.get(n..)) else {
+            return Err(invalid("too few partitions are placed"));
+        };
+        if lists.is_empty() {
+            return Ok(());
+        }
+        let (partitions, next) = self.place(lists)?;
+        self.next_replica = next;
+        let mut topic = Topic::clone(&topic);
+        topic.partitions.extend(partitions);
+        if add.halve_key_ranges {
+            topic.key_ranges.grow_to(add.partitions);
+        } else {
+            topic.key_ranges = KeyRanges::equal(add.partitions);
+        }
+        self.put_topic(topic);
+        Ok(())
+    }
+
+    /// The command names the topic's incarnation (S28). A repeated command has no effect.
+    pub(super) fn alter_topic(
+        &mut self,
+        alter: internal::AlterTopicCommand,
+    ) -> Result<(), v1::Error> {
+        let topic = self.topic_of(&alter.topic_id)?;
+        refuse_internal(&topic)?;
+        let mut config = topic.config.clone();
+        config.extend(alter.set);
+        for key in &alter.unset {
+            config.remove(key);
+        }
+        if config != topic.config {
+            self.put_topic(Topic {
+                settings: TopicSettings::from_config(&config),
+                config,
+                ..Topic::clone(&topic)
+            });
+        }
+        Ok(())
+    }
+
+    pub(super) fn delete_topic(
+        &mut self,
+        delete: &internal::DeleteTopicCommand,
+    ) -> Result<(), v1::Error> {
+        // The command names the incarnation, so a repeated one cannot delete the next topic with this name.
+        let topic = TopicId::from_wire(&delete.topic_id)
+            .and_then(|id| self.view.topics_by_id.get(&id))
+            .cloned();
+        let Some(topic) = topic else {
+            return refuse(
+                ErrorCode::UnknownTopic,
+                format!("topic `{}` does not exist", delete.name),
+            );
+        };
+        refuse_internal(&topic)?;
+        let view = self.edit();
+        view.topics.remove(&topic.name);
+        view.topics_by_id.remove(&topic.id);
+        for (number, placement) in (0..).zip(&topic.partitions) {
+            let partition = PartitionId {
+                topic: topic.id,
+                partition: number,
+            };
+            self.permit_deletion(partition, placement.all());
+        }
+        Ok(())
+    }
+
+    /// Finds a topic by its incarnation.
+    fn topic_of(&self, wire: &[u8]) -> Result<Arc<Topic>, v1::Error> {
+        let id = TopicId::from_wire(wire);
+        let topic = id.and_then(|id| self.view.topics_by_id.get(&id));
+        topic.map(Arc::clone).ok_or_else(|| {
+            let text = "the topic has been deleted, or created again with another id";
+            v1::Error::new(ErrorCode::UnknownTopic, text)
+        })
+    }
+
+    /// S9: gives each replica the next id. Returns the placements and the new value of the counter.
+    fn place(&self, lists: &[internal::BrokerList]) -> Result<(Vec<Placement>, u64), v1::Error> {
+        let mut next = self.next_replica;
+        let mut partitions = Vec::with_capacity(lists.len());
+        for list in lists {
+            let brokers: Vec<_> = list.broker_ids.iter().copied().map(BrokerId).collect();
+            self.check_brokers(&brokers)?;
+            let first: Vec<PlacedReplica> = brokers
+                .into_iter()
+                .map(|broker| {
+                    let replica = ReplicaId(next);
+                    next += 1;
+                    PlacedReplica { replica, broker }
+                })
+                .collect();
+            partitions.push(Placement::new(first));
+        }
+        Ok((partitions, next))
+    }
+}
+
+/// The partitions of `__groups` never change, because their number determines where a group is stored.
+fn refuse_internal(topic: &Topic) -> Result<(), v1::Error> {
+    if topic.id == TopicId::GROUPS {
+        return Err(invalid("`__groups` belongs to the cluster itself"));
+    }
+    Ok(())
+}
