@@ -5,12 +5,16 @@
 //! | --- | --- |
 //! | [`world`] | scheduler, hosts, processes and the network; knows nothing of brokers |
 //! | [`cluster`] | brokers on simulated machines, and their faults |
+//! | [`seed`] | one run whose cluster, work and faults follow from a seed |
+//! | [`batch`] | many seeds, each in a process of its own |
 //! | [`scale`] | what the loss of a rack costs in a large cluster |
 //! | [`scenario()`] | a written test in the simulation |
 
+pub mod batch;
 pub mod cluster;
 pub mod scale;
 mod scenario;
+pub mod seed;
 pub mod world;
 
 pub use cluster::Cluster;

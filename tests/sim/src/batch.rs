@@ -1,0 +1,142 @@
+//! Many seeds, each in a process of its own, and their totals.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::num::NonZero;
+use std::ops::Range;
+use std::path::PathBuf;
+use std::process::Command;
+
+use anyhow::{Context as _, Result};
+use parking_lot::Mutex;
+
+use crate::seed::{self, SeedReport};
+
+/// Violations of one seed that are printed. Later ones mostly follow from the first.
+const SHOWN_MAX: usize = 3;
+
+pub struct Batch {
+    /// The program `qute-sim`.
+    pub program: PathBuf,
+    pub seeds: Range<u64>,
+    pub jobs: NonZero<usize>,
+    /// Whether each seed runs twice, and fails if its traces differ.
+    pub is_repeated: bool,
+    /// No further seed begins after so many have failed.
+    pub failures_max: usize,
+}
+
+#[derive(Debug, Default)]
+pub struct Totals {
+    pub seeds: u64,
+    pub failed: Vec<u64>,
+    pub simulated_seconds: u64,
+    pub counts: BTreeMap<String, u64>,
+    pub reached: BTreeMap<String, u64>,
+}
+
+impl Batch {
+    /// Runs the seeds, and prints each failure when it is known.
+    #[must_use]
+    pub fn run(&self) -> Totals {
+        let seeds = Mutex::new(self.seeds.clone());
+        let totals = Mutex::new(Totals::default());
+        let next = || {
+            let goes_on = totals.lock().failed.len() < self.failures_max;
+            seeds.lock().next().filter(|_| goes_on)
+        };
+        std::thread::scope(|scope| {
+            for _ in 0..self.jobs.get() {
+                scope.spawn(|| {
+                    while let Some(seed) = next() {
+                        let report = self.check(seed).unwrap_or_else(|error| SeedReport {
+                            seed,
+                            violations: vec![format!("world: {error:#}")],
+                            ..SeedReport::default()
+                        });
+                        totals.lock().add(report);
+                    }
+                });
+            }
+        });
+        let mut totals = totals.into_inner();
+        totals.failed.sort_unstable();
+        totals
+    }
+
+    fn check(&self, seed: u64) -> Result<SeedReport> {
+        let mut report = self.run_once(seed)?;
+        if self.is_repeated && self.run_once(seed)?.trace != report.trace {
+            report
+                .violations
+                .insert(0, "determinism: a second run has another trace".into());
+        }
+        Ok(report)
+    }
+
+    fn run_once(&self, seed: u64) -> Result<SeedReport> {
+        let mut command = Command::new(&self.program);
+        command
+            .args(["seed", "--json", &seed.to_string()])
+            .env_remove("QUTE_LOG");
+        let output = command
+            .output()
+            .with_context(|| format!("cannot run {}", self.program.display()))?;
+        let report = serde_json::from_slice(&output.stdout).ok();
+        report.with_context(|| {
+            format!(
+                "{}: {}",
+                output.status,
+                String::from_utf8_lossy(&output.stderr).trim()
+            )
+        })
+    }
+}
+
+impl Totals {
+    /// Also prints the seed if it has failed.
+    pub fn add(&mut self, report: SeedReport) {
+        self.seeds += 1;
+        self.simulated_seconds += report.simulated_seconds;
+        for (sums, counts) in [
+            (&mut self.counts, report.counts),
+            (&mut self.reached, report.reached),
+        ] {
+            for (name, count) in counts {
+                *sums.entry(name).or_default() += count;
+            }
+        }
+        if !report.violations.is_empty() {
+            self.failed.push(report.seed);
+            for violation in report.violations.iter().take(SHOWN_MAX) {
+                println!("seed {}: {violation}", report.seed);
+            }
+            println!("  repeat it: {}", seed::command(report.seed));
+        }
+    }
+}
+
+impl fmt::Display for Totals {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (title, counts) in [
+            ("work and faults", &self.counts),
+            ("rare paths", &self.reached),
+        ] {
+            writeln!(f, "{title}")?;
+            for (name, count) in counts {
+                writeln!(f, "{count:>12}  {name}")?;
+            }
+        }
+        let hours = self.simulated_seconds as f64 / 3600.0;
+        write!(
+            f,
+            "seeds: {}, simulated hours: {hours:.2}, failed: {}",
+            self.seeds,
+            self.failed.len()
+        )?;
+        if !self.failed.is_empty() {
+            write!(f, " {:?}", self.failed)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,86 @@
+//! The program `qute-sim`: runs seeds, and measures large clusters.
+
+use std::num::NonZero;
+use std::process::ExitCode;
+
+use anyhow::{Context as _, Result};
+use clap::Parser;
+use qute_sim::batch::{Batch, Totals};
+use qute_sim::{scale, seed};
+
+/// Whole Qute clusters in a deterministic simulation. Exits with 1 on a violation.
+#[derive(Parser)]
+enum Args {
+    /// Run one seed; QUTE_LOG=info shows the logs of all its processes
+    Seed {
+        seed: u64,
+        /// Print the whole report as JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Run many seeds, and print their totals
+    Seeds {
+        /// How many
+        count: NonZero<u64>,
+        /// The first seed
+        #[arg(long, default_value_t = 0)]
+        from: u64,
+        /// Run each seed twice, and compare the traces
+        #[arg(long)]
+        twice: bool,
+        /// Seeds at a time [default: the number of cores]
+        #[arg(long)]
+        jobs: Option<NonZero<usize>>,
+        /// Stop after so many seeds have failed
+        #[arg(long, default_value = "20")]
+        failures: NonZero<usize>,
+    },
+    /// Measure how a cluster with five racks heals after it has lost one
+    Scale {
+        #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u16).range(5..=200))]
+        brokers: u16,
+        /// Each has three replicas
+        #[arg(long, default_value = "5000")]
+        partitions: NonZero<u32>,
+    },
+}
+
+fn main() -> Result<ExitCode> {
+    let totals = match Args::parse() {
+        Args::Seed { seed, json: true } => {
+            let report = seed::run(seed)?;
+            println!("{}", serde_json::to_string(&report)?);
+            return Ok(u8::from(!report.violations.is_empty()).into());
+        }
+        Args::Seed { seed, json: false } => {
+            let report = seed::run(seed)?;
+            println!("trace {:016x}", report.trace);
+            let mut totals = Totals::default();
+            totals.add(report);
+            totals
+        }
+        Args::Seeds {
+            count,
+            from,
+            twice,
+            jobs,
+            failures,
+        } => Batch {
+            program: std::env::current_exe()?,
+            seeds: from..from.checked_add(count.get()).context("seeds end at 2^64")?,
+            jobs: jobs.map_or_else(std::thread::available_parallelism, Ok)?,
+            is_repeated: twice,
+            failures_max: failures.get(),
+        }
+        .run(),
+        Args::Scale {
+            brokers,
+            partitions,
+        } => {
+            print!("{}", scale::lose_a_rack(brokers.into(), partitions.get())?);
+            return Ok(ExitCode::SUCCESS);
+        }
+    };
+    println!("{totals}");
+    Ok(u8::from(!totals.failed.is_empty()).into())
+}

@@ -1,0 +1,78 @@
+//! One run whose world, cluster, work and faults all follow from a seed.
+
+use std::collections::BTreeMap;
+
+use anyhow::Result;
+use qute_check::Plan;
+use serde::{Deserialize, Serialize};
+
+use crate::Cluster;
+use crate::world::{self, Options};
+
+/// What a seed has shown.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct SeedReport {
+    pub seed: u64,
+    pub trace: u64,
+    pub simulated_seconds: u64,
+    /// Each begins with the name of its checker.
+    pub violations: Vec<String>,
+    /// Records, operations and faults.
+    pub counts: BTreeMap<String, u64>,
+    /// Rare paths.
+    pub reached: BTreeMap<String, u64>,
+}
+
+/// Runs `seed` in this process, which must not have run another world.
+///
+/// # Errors
+/// The world could not be set up, or hangs.
+pub fn run(seed: u64) -> Result<SeedReport> {
+    let options = Options {
+        // The operator chooses the size of segments.
+        smallest_thresholds: vec!["cluster.segment_bytes_min"],
+        ..Options::from_seed(seed)
+    };
+    let outcome = world::run(options, move |world| async move {
+        let plan = Plan::from_seed(seed);
+        tracing::info!(options = ?world.options, "the world of seed {seed}");
+        let cluster = Cluster::new(&world, &plan.racks);
+        for (key, value) in &plan.settings {
+            cluster.set(key, value);
+        }
+        qute_check::run(cluster, plan).await
+    })?;
+    let (violations, counts) = match outcome.result {
+        Ok(report) => {
+            let violations = report.violations.iter();
+            (
+                violations
+                    .map(|it| format!("{}: {}", it.checker, it.message))
+                    .collect(),
+                report.counts,
+            )
+        }
+        Err(failure) => (
+            vec![format!("world: at {:?}: {failure}", outcome.elapsed)],
+            BTreeMap::new(),
+        ),
+    };
+    Ok(SeedReport {
+        seed,
+        trace: outcome.trace,
+        simulated_seconds: outcome.elapsed.as_secs(),
+        violations,
+        counts,
+        reached: outcome
+            .reached
+            .into_iter()
+            .map(|(path, count)| (path.to_owned(), count))
+            .collect(),
+    })
+}
+
+/// The command that repeats a seed, with its log.
+#[must_use]
+pub fn command(seed: u64) -> String {
+    format!("QUTE_LOG=info cargo run --profile sim --package qute-sim -- seed {seed}")
+}
