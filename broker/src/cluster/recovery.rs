@@ -1,7 +1,7 @@
 //! The last resort for groups that have lost most of their voters for good (S24).
 //!
 //! Finds out what a forced recovery means for the groups of a stopped broker, and orders it. The next start carries it out, see
-//! `broker/raft/src/recovery.rs`.
+//! `broker/raft/src/recovery/mod.rs`.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

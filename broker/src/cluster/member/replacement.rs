@@ -1,6 +1,6 @@
 //! Replaces this broker's replica of `__cluster` when it stays failed or damaged (S9).
 //!
-//! The broker asks the leader for a new replica id (`broker/raft/src/replacement.rs`), and gets it once the committed members
+//! The broker asks the leader for a new replica id (`broker/raft/src/replica/replacement.rs`), and gets it once the committed members
 //! exclude the old one. It stores the id in its record. That one fsync is the tombstone of all older replicas (S22): the
 //! reconciler deletes them and opens the new one.
 //!

@@ -8,72 +8,21 @@ use std::time::Duration;
 use bytes::Bytes;
 use qute_proto::batch::{BatchView, Codec, ProducerStamp};
 use qute_proto::ids::{BrokerId, ClusterId, Offset, ProducerId, ReplicaId};
-use qute_proto::internal::peer_server::{Peer, PeerServer};
-use qute_proto::internal::{
-    FoundRequest, FoundResponse, JoinRequest, JoinResponse, PeerMessage, ProbeRequest,
-    ProbeResponse, PromiseRequest, PromiseResponse, ProposeRequest, ProposeResponse, ReportRequest,
-    ReportResponse,
-};
+use qute_proto::internal::peer_server::PeerServer;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio_stream::wrappers::TcpListenerStream;
-use tonic::{Request, Response, Status, Streaming};
 
 use crate::records::error::Error;
 use crate::records::replica::Replica;
 use crate::records::testing::{TestBroker, TestReplica, WAIT_MAX, partition, records, spec};
 use crate::wait::found;
 use qute_raft::Refused;
-use qute_raft::{PeerAnswers, RaftGroups};
+use qute_raft::testing::StreamOnly;
 
 /// What a client waits before it sends a refused batch again.
 const RETRY_PAUSE: Duration = Duration::from_millis(5);
-
-/// Streams of the groups; nothing else of a broker.
-struct Streams(RaftGroups);
-
-#[tonic::async_trait]
-impl Peer for Streams {
-    type StreamStream = PeerAnswers;
-
-    async fn stream(
-        &self,
-        request: Request<Streaming<PeerMessage>>,
-    ) -> Result<Response<PeerAnswers>, Status> {
-        Ok(Response::new(self.0.serve_stream(request.into_inner())))
-    }
-
-    async fn probe(&self, _: Request<ProbeRequest>) -> Result<Response<ProbeResponse>, Status> {
-        Err(Status::unimplemented("probe"))
-    }
-
-    async fn promise(
-        &self,
-        _: Request<PromiseRequest>,
-    ) -> Result<Response<PromiseResponse>, Status> {
-        Err(Status::unimplemented("promise"))
-    }
-
-    async fn found(&self, _: Request<FoundRequest>) -> Result<Response<FoundResponse>, Status> {
-        Err(Status::unimplemented("found"))
-    }
-
-    async fn join(&self, _: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
-        Err(Status::unimplemented("join"))
-    }
-
-    async fn propose(
-        &self,
-        _: Request<ProposeRequest>,
-    ) -> Result<Response<ProposeResponse>, Status> {
-        Err(Status::unimplemented("propose"))
-    }
-
-    async fn report(&self, _: Request<ReportRequest>) -> Result<Response<ReportResponse>, Status> {
-        Err(Status::unimplemented("report"))
-    }
-}
 
 /// A TCP link that passes bytes while it is whole.
 async fn link(to: std::net::SocketAddr, whole: watch::Receiver<bool>) -> String {
@@ -129,7 +78,7 @@ impl LinkedCluster {
             broker.groups.peers().set_addresses(addresses);
         }
         for (broker, (_, listener)) in brokers.iter().zip(listeners) {
-            let service = PeerServer::new(Streams(broker.groups.clone()));
+            let service = PeerServer::new(StreamOnly::new(broker.groups.clone()));
             let serving = tonic::transport::Server::builder()
                 .add_service(service)
                 .serve_with_incoming(TcpListenerStream::new(listener));
