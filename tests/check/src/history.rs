@@ -64,8 +64,14 @@ impl History {
         state.last_time
     }
 
+    /// The entries so far, and [`Event::Present`]. For the checkers, take them after the final state is read.
     pub fn entries(&self) -> Vec<Entry> {
-        self.state.lock().entries.clone()
+        let mut state = self.state.lock();
+        let present = Entry {
+            at: self.tick(&mut state),
+            event: Event::Present,
+        };
+        state.entries.iter().cloned().chain([present]).collect()
     }
 
     pub(crate) fn record(&self, event: Event) {

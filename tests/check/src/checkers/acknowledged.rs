@@ -97,7 +97,9 @@ mod tests {
                 .set("retention_ms", 60_000, Done)
                 .wait(60)
                 .write(1);
-            run.set("retention_ms", -1, outcome).wait(600)
+            run.set("retention_ms", -1, outcome)
+                .wait(600)
+                .event(crate::history::Event::Present)
         };
         raised(Done).delete(1).passes(check);
         raised(Done).delete(2).fails(check, "offset 1");

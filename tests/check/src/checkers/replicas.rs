@@ -6,9 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::facts::Facts;
 use super::retention::allowed_start;
 
-/// Retention goes on after the history's last entry, until the brokers have stopped.
-const STOP_TIME_MAX: std::time::Duration = std::time::Duration::from_secs(600);
-
 pub(super) fn check(facts: &Facts<'_>) -> Vec<String> {
     if facts.state.replicas.is_empty() {
         return Vec::new();
@@ -62,7 +59,7 @@ fn on_majority(facts: &Facts<'_>) -> Vec<String> {
                 holders.entry(stored).or_default().insert(replica.machine);
             }
         }
-        let start = allowed_start(facts, place, facts.end + STOP_TIME_MAX);
+        let start = allowed_start(facts, place, facts.end);
         found.extend(log.records.range(start..).find_map(|(offset, record)| {
             let (machines, voters) = (holders.remove(&(*offset, record)).unwrap_or_default(), log.voters);
             (machines.len() <= voters / 2).then(|| format!("{place} offset {offset}: {record:?} is on machines {machines:?} only, with {voters} voters"))

@@ -73,6 +73,8 @@ pub enum Event {
     CatchUpBegan,
     /// The consumers have had their time to catch up.
     CatchUpEnded,
+    /// The last entry. Records age and deadlines pass until then, also while nothing else happens.
+    Present,
 }
 
 /// Pairs the end of a change with its beginning.
