@@ -220,6 +220,12 @@ impl Error {
         }
     }
 
+    /// Positions and lengths in a segment have 32 bits.
+    pub(super) fn frame_too_far(replica: ReplicaKey, index: u64) -> Self {
+        let reason = format!("the frame of index {index} ends behind the last possible position");
+        Self::Invariant { replica, reason }
+    }
+
     /// Whether a step that failed may be repeated: there was no file handle or no space, and nothing
     /// is in doubt. A failed sync is different (S4), whatever its reason: the kernel may have
     /// forgotten what it was to write.

@@ -5,16 +5,15 @@ use std::path::Path;
 
 use bytes::Bytes;
 
-use crate::checkpoint;
-use crate::data_dir::parse_identity;
-use crate::format::codec::usize_of;
-use crate::format::frame::{FRAME_ALIGN, FRAME_HEADER, FrameHeader};
+use crate::disk::data_dir::parse_identity;
+use crate::format::checkpoint;
+use crate::format::frame::{FRAME_HEADER, FrameHeader, padded};
 use crate::format::header::SegmentHeader;
 use crate::format::index::IndexHeader;
+use crate::format::meta_record::MetaRecord;
+use crate::format::openings::Openings;
 use crate::fs::{Fs as _, SimFs};
-use crate::meta_record::MetaRecord;
-use crate::openings::Openings;
-use crate::recovery::scan;
+use crate::segment::scan;
 
 /// The files beside segments. The first byte chooses one.
 pub fn files(data: &[u8]) {
@@ -31,7 +30,7 @@ pub fn files(data: &[u8]) {
             seal(&mut bytes, 128);
             if let Some(header) = IndexHeader::decode(&bytes) {
                 let rest = bytes.get(128..).unwrap_or_default();
-                let (terms, entries) = (header.terms_len(), header.entries_len());
+                let (terms, entries) = (header.terms_len, header.entries_len);
                 let _ = rest.get(..terms).map(|it| header.decode_terms(it));
                 let _ = rest
                     .get(terms..)
@@ -91,7 +90,7 @@ pub fn segment(data: &[u8]) {
                 link = frame.local_crc;
                 frame.encode_into(&mut bytes);
                 bytes.extend_from_slice(payload);
-                bytes.resize(bytes.len().next_multiple_of(usize_of(FRAME_ALIGN)), 0);
+                bytes.resize(padded(bytes.len()), 0);
             }
             None => bytes.extend_from_slice(part),
         }

@@ -1,30 +1,17 @@
 //! Segment files, index, recovery, flusher, tail cache. Knows no Raft.
 //!
-//! | file | holds |
+//! Each layer uses only those above it in this table.
+//!
+//! | layer | holds |
 //! | --- | --- |
-//! | `store`, `workers` | opens the data directory, hands out logs; the threads behind them |
-//! | `startup` | the order of a start: journal, space, meta log |
-//! | `data_dir`, `openings` | lock, version, identity; by whom it was opened |
-//! | `replica_dir` | making, removing, surveying directories of replicas |
-//! | `entry` | [`LogEntry`]: one position of a log |
-//! | `log` | the handle of one log |
-//! | `log_core`, `state` | what handle, flusher and readers share |
-//! | `read` | reading from cache and files |
-//! | `flusher` | the thread that writes and syncs |
-//! | `journal` | one file that is synced in place of many segments |
-//! | `background`, `preallocation` | preallocating blocks, sealing and removing segments |
-//! | `segment`, `files` | the segment files of a log, and which of them are open |
-//! | `format` | segment headers, frames and indexes as bytes |
-//! | `recovery` | opening a log: torn tail or damage |
-//! | `meta`, `meta_record` | the meta log: replicas, votes, marks, blobs |
-//! | `repair` | rebuilding a segment with entries of another replica |
-//! | `scrub` | reading closed segments, to find damage early |
-//! | `stopped`, `check` | reading and checking the directory of a stopped broker |
-//! | `checkpoint` | checkpoint files |
-//! | `space`, `cache` | reserved disk space, memory for the newest frames |
-//! | `ballast` | space for starting and deleting on a disk that others have filled |
-//! | `unsynced` | limits on entries that wait for the disk |
-//! | `events`, `watchdog` | reports about single replicas; a slow or hanging disk |
+//! | `fs`, `worker` | the file system; work in steps, on a thread or a task |
+//! | `types`, `entry`, `error` | what callers give and get |
+//! | `format` | all files as bytes |
+//! | `disk`, `segment` | the data directory with its space and meta log; single segment files |
+//! | `log` | one log: its state, reads, checkpoints, recovery and repair |
+//! | `write` | the write path: queue, flusher, journal |
+//! | `maintenance` | background jobs, scrubber, watchdog |
+//! | `store` | [`Store`], [`Log`], and the directories of stopped brokers |
 //!
 //! # Invariants
 //!
@@ -36,58 +23,34 @@
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types))]
 
-mod background;
-mod ballast;
-mod cache;
-mod check;
-mod checkpoint;
-mod data_dir;
+mod disk;
 mod entry;
 mod error;
-mod events;
-mod files;
-mod flusher;
 mod format;
 pub mod fs;
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]
 pub mod fuzz;
-mod journal;
 mod log;
-mod log_core;
-mod meta;
-mod meta_record;
-mod openings;
-mod preallocation;
-mod read;
-mod recovery;
-mod repair;
-mod replica_dir;
-mod scrub;
+mod maintenance;
 mod segment;
-mod shared;
-mod space;
-mod startup;
-mod state;
-mod stopped;
 mod store;
 #[cfg(test)]
 mod tests;
 mod types;
-mod unsynced;
-mod watchdog;
 mod worker;
-mod workers;
+mod write;
 
-pub use check::{CheckedReplica, check, check_on};
+pub use disk::space::{FreeSpace, Reservation};
 pub use entry::{EntryKind, LogEntry};
 pub use error::{Error, Full, NoRoom};
-pub use events::{Condition, StorageEvent};
-pub use log::Log;
-pub use repair::{MissingRange, Repair};
-pub use space::Reservation;
-pub use stopped::{StoppedLog, StoppedStore};
-pub use store::{FreeSpace, Store, StoreConfig};
+pub use log::events::{Condition, StorageEvent};
+pub use log::repair::{MissingRange, Repair};
+pub use store::Store;
+pub use store::check::{CheckedReplica, check, check_on};
+pub use store::config::StoreConfig;
+pub use store::log::Log;
+pub use store::stopped::{StoppedLog, StoppedStore};
 pub use types::{
     Durability, LogConfig, LogPosition, LogStats, ReplicaKey, SegmentInfo, VoteRecord,
 };

@@ -1,5 +1,9 @@
 //! Little-endian reading and writing of fixed fields, without panics.
 
+use std::io;
+
+use bytes::BufMut as _;
+
 /// Reads fields one after another; `None` once the bytes run out.
 pub(crate) struct Reader<'a>(&'a [u8]);
 
@@ -35,7 +39,7 @@ impl<'a> Reader<'a> {
     /// A u32 length, then so many bytes.
     pub(crate) fn sized(&mut self) -> Option<&'a [u8]> {
         let len = self.u32()?;
-        self.bytes(usize_of(u64::from(len)))
+        self.bytes(len as usize)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -47,39 +51,16 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Appends fields one after another.
-pub(crate) trait Put {
-    fn put_u8_le(&mut self, value: u8);
-    fn put_u32_le(&mut self, value: u32);
-    fn put_u64_le(&mut self, value: u64);
-    fn put_sized(&mut self, bytes: &[u8]);
+/// A length or a position, as the formats store it.
+pub(crate) fn u32_of(value: impl TryInto<u32>) -> io::Result<u32> {
+    value
+        .try_into()
+        .map_err(|_| io::Error::other("a length or position does not fit into 32 bits"))
 }
 
-impl Put for Vec<u8> {
-    fn put_u8_le(&mut self, value: u8) {
-        self.push(value);
-    }
-
-    fn put_u32_le(&mut self, value: u32) {
-        self.extend_from_slice(&value.to_le_bytes());
-    }
-
-    fn put_u64_le(&mut self, value: u64) {
-        self.extend_from_slice(&value.to_le_bytes());
-    }
-
-    fn put_sized(&mut self, bytes: &[u8]) {
-        self.put_u32_le(u32::try_from(bytes.len()).unwrap_or(u32::MAX));
-        self.extend_from_slice(bytes);
-    }
-}
-
-/// A length in memory; saturates where an address is narrower than 64 bits.
-pub(crate) fn usize_of(value: u64) -> usize {
-    usize::try_from(value).unwrap_or(usize::MAX)
-}
-
-/// `value` rounded up to a multiple of `to`, a power of two.
-pub(crate) const fn align_up(value: u64, to: u64) -> u64 {
-    (value + (to - 1)) & !(to - 1)
+/// Appends what [`Reader::sized`] reads.
+pub(crate) fn put_sized(out: &mut Vec<u8>, bytes: &[u8]) -> io::Result<()> {
+    out.put_u32_le(u32_of(bytes.len())?);
+    out.extend_from_slice(bytes);
+    Ok(())
 }

@@ -17,16 +17,17 @@
 //! 72 payload, then zeros up to a multiple of 8
 //! ```
 
-use bytes::Bytes;
+use bytes::{BufMut as _, Bytes};
 
-use super::codec::{Put, Reader, align_up};
+use super::codec::Reader;
 use crate::entry::{EntryKind, LogEntry};
 use crate::types::LogConfig;
 
 /// Bytes before the payload.
 pub(crate) const FRAME_HEADER: usize = 72;
 /// Frames begin at multiples of this.
-pub(crate) const FRAME_ALIGN: u64 = 8;
+pub(crate) const FRAME_ALIGN: u64 = ALIGN as u64;
+const ALIGN: usize = 8;
 /// Largest payload.
 pub(crate) const PAYLOAD_MAX: usize = 64 << 20;
 
@@ -48,40 +49,43 @@ pub(crate) struct FrameHeader {
 // Positions in a segment fit 32 bits, as formats and indexes have them.
 const _: () = assert!(LogConfig::SEGMENT_BYTES_MAX + stored_len(PAYLOAD_MAX as u64) < 1 << 32);
 
-/// The file position after a frame of `len` bytes. Only in a file that is no segment of ours it does
-/// not fit; no frame is looked for behind the largest position.
-pub(crate) fn position_after(pos: u32, len: u64) -> u32 {
-    u32::try_from(u64::from(pos) + len).unwrap_or(u32::MAX)
+/// `len` with the zeros up to the next frame.
+pub(crate) fn padded(len: usize) -> usize {
+    len.next_multiple_of(ALIGN)
 }
 
 /// Bytes that an entry with a payload of this length takes on disk.
 pub(crate) const fn stored_len(payload_len: u64) -> u64 {
-    align_up(FRAME_HEADER as u64 + payload_len, FRAME_ALIGN)
+    (FRAME_HEADER as u64 + payload_len).next_multiple_of(FRAME_ALIGN)
 }
 
 impl FrameHeader {
-    /// The header of `entry`; `local_crc` covers where it stands in its segment.
+    /// The header of `entry`; `local_crc` covers where it stands in its segment. `None`: the payload is too long.
     pub(crate) fn new(
         entry: &LogEntry,
         prev_link: u32,
         flush_batch: u64,
         flush_batch_start: u32,
         nonce: u64,
-    ) -> Self {
+    ) -> Option<Self> {
         let mut header = Self {
             entry: LogEntry {
                 payload: Bytes::new(),
                 ..*entry
             },
-            // The log refuses payloads above PAYLOAD_MAX; readers refuse such a length.
-            length: u32::try_from(entry.payload.len()).unwrap_or(u32::MAX),
+            length: u32::try_from(entry.payload.len()).ok()?,
             local_crc: 0,
             prev_link,
             flush_batch,
             flush_batch_start,
         };
         header.place(nonce);
-        header
+        Some(header)
+    }
+
+    /// Where the frame ends if it begins at `pos`. `None`: behind the last position of a segment.
+    pub(crate) fn end_pos(&self, pos: u32) -> Option<u32> {
+        u32::try_from(u64::from(pos) + self.stored_len()).ok()
     }
 
     /// Makes it a frame of the segment with this nonce.
@@ -194,7 +198,7 @@ mod tests {
             ..LogEntry::batch(Bytes::from_static(b"hello"), 2, 1_700_000_000_000)
         }
         .with_checksum();
-        let header = FrameHeader::new(&entry, 0x1122_3344, 9, 128, 0xdead_beef_cafe_f00d);
+        let header = FrameHeader::new(&entry, 0x1122_3344, 9, 128, 0xdead_beef_cafe_f00d).unwrap();
         (entry, header)
     }
 

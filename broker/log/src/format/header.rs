@@ -15,7 +15,9 @@
 //! 76 zeros
 //! ```
 
-use super::codec::{Put, Reader};
+use bytes::BufMut as _;
+
+use super::codec::Reader;
 
 /// Bytes of the header.
 pub(crate) const SEGMENT_HEADER: usize = 128;

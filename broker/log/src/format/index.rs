@@ -17,10 +17,13 @@
 //! An index is a hint: one that is absent, damaged or does not match its segment and the header of
 //! the segment after it is rebuilt by reading the segment.
 
+use std::io;
+
+use bytes::BufMut as _;
 use qute_env::Threshold;
 
-use super::codec::{Put, Reader, usize_of};
-use super::frame::{FrameHeader, position_after};
+use super::codec::{Reader, u32_of};
+use super::frame::FrameHeader;
 use super::header::{FIRST_FRAME, SegmentHeader};
 
 const INTERVAL_BYTES: Threshold<u32> =
@@ -75,16 +78,16 @@ impl SegmentEnd {
     }
 
     /// The end after one more frame at the present one.
-    pub(crate) fn after(&self, frame: &FrameHeader) -> Self {
-        Self {
+    pub(crate) fn after(&self, frame: &FrameHeader) -> Option<Self> {
+        Some(Self {
             index: frame.entry.index + 1,
             offset: frame.entry.end_offset(),
             time_ms: frame.entry.time_ms,
             term: frame.entry.term,
             flush_batch: frame.flush_batch,
-            pos: position_after(self.pos, frame.stored_len()),
+            pos: frame.end_pos(self.pos)?,
             link: frame.local_crc,
-        }
+        })
     }
 }
 
@@ -187,7 +190,7 @@ impl SparseIndex {
         self.floor(|entry| entry.time_ms < time_ms)
     }
 
-    pub(crate) fn encode(&self, header: &SegmentHeader, end: &SegmentEnd) -> Vec<u8> {
+    pub(crate) fn encode(&self, header: &SegmentHeader, end: &SegmentEnd) -> io::Result<Vec<u8>> {
         let mut terms = Vec::with_capacity(self.terms.0.len() * TERM_BYTES);
         for (first, term) in &self.terms.0 {
             terms.put_u64_le(*first);
@@ -217,8 +220,8 @@ impl SparseIndex {
         }
         rest.put_u32_le(end.pos);
         rest.put_u32_le(end.link);
-        rest.put_u32_le(u32::try_from(self.terms.0.len()).unwrap_or(u32::MAX));
-        rest.put_u32_le(u32::try_from(self.entries.len()).unwrap_or(u32::MAX));
+        rest.put_u32_le(u32_of(self.terms.0.len())?);
+        rest.put_u32_le(u32_of(self.entries.len())?);
         rest.put_u32_le(crc32c::crc32c(&terms));
         rest.put_u32_le(crc32c::crc32c(&entries));
         rest.resize(INDEX_HEADER - 16, 0);
@@ -228,7 +231,7 @@ impl SparseIndex {
         out.extend_from_slice(&rest);
         out.extend_from_slice(&terms);
         out.extend_from_slice(&entries);
-        out
+        Ok(out)
     }
 }
 
@@ -238,8 +241,9 @@ pub(crate) struct IndexHeader {
     pub nonce: u64,
     pub base_index: u64,
     pub end: SegmentEnd,
-    terms: u32,
-    entries: u32,
+    /// Bytes of the terms, and of the entries.
+    pub terms_len: usize,
+    pub entries_len: usize,
     terms_crc: u32,
     entries_crc: u32,
 }
@@ -269,19 +273,11 @@ impl IndexHeader {
                 pos: from.u32()?,
                 link: from.u32()?,
             },
-            terms: from.u32()?,
-            entries: from.u32()?,
+            terms_len: (from.u32()? as usize).checked_mul(TERM_BYTES)?,
+            entries_len: (from.u32()? as usize).checked_mul(ENTRY_BYTES)?,
             terms_crc: from.u32()?,
             entries_crc: from.u32()?,
         })
-    }
-
-    pub(crate) fn terms_len(&self) -> usize {
-        usize_of(u64::from(self.terms)).saturating_mul(TERM_BYTES)
-    }
-
-    pub(crate) fn entries_len(&self) -> usize {
-        usize_of(u64::from(self.entries)).saturating_mul(ENTRY_BYTES)
     }
 
     pub(crate) fn decode_terms(&self, bytes: &[u8]) -> Option<TermRuns> {
@@ -347,7 +343,7 @@ mod tests {
             time_ms: 8,
             pos: 128,
         });
-        let bytes = index.encode(&header, &end);
+        let bytes = index.encode(&header, &end).unwrap();
         assert_eq!(&bytes[..12], b"QUTEIDX1\x01\0\0\0");
         let words: Vec<u64> = bytes[16..72]
             .as_chunks::<8>()

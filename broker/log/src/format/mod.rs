@@ -1,6 +1,19 @@
-//! Segment files as bytes. Every format has a test with fixed bytes, and `docs/FORMATS.md` lists them.
+//! Files as bytes, without any file access. `docs/FORMATS.md` lists the formats.
+//!
+//! | module | holds |
+//! | --- | --- |
+//! | `codec` | little-endian fields |
+//! | `header`, `frame`, `index` | segments and their indexes |
+//! | `checkpoint` | checkpoint files |
+//! | `meta_log`, `meta_record`, `openings` | the meta log, its records, and the blob that counts starts |
+//! | `journal` | the journal |
 
+pub(crate) mod checkpoint;
 pub(crate) mod codec;
 pub(crate) mod frame;
 pub(crate) mod header;
 pub(crate) mod index;
+pub(crate) mod journal;
+pub(crate) mod meta_log;
+pub(crate) mod meta_record;
+pub(crate) mod openings;

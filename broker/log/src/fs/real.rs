@@ -9,7 +9,7 @@ use std::sync::Arc;
 use rustix::fs::{Advice, FallocateFlags, FlockOperation, fadvise, fallocate, flock, statvfs};
 use rustix::io::pwritev;
 
-use super::{DirEntry, File, Fs, LockGuard, Space};
+use super::interface::{DirEntry, File, Fs, LockGuard, Space};
 
 /// The real file system.
 #[derive(Debug, Clone, Copy, Default)]
@@ -67,7 +67,7 @@ impl File for RealFile {
 
     fn allocate(&self, len: u64) -> io::Result<()> {
         match fallocate(&self.0, FallocateFlags::empty(), 0, len) {
-            Err(rustix::io::Errno::OPNOTSUPP) => super::append_noise(self, len),
+            Err(rustix::io::Errno::OPNOTSUPP) => super::interface::append_noise(self, len),
             allocated => Ok(allocated?),
         }
     }

@@ -6,8 +6,7 @@ use std::ops::Range;
 
 use rustix::io::Errno;
 
-use super::File;
-use crate::format::codec::usize_of;
+use super::interface::{File, at_most, read_exact_at};
 
 const PAGE: u64 = 4096;
 
@@ -37,13 +36,13 @@ impl UnreadablePages {
             }
         }
         let end = end.min(file.len()?);
-        let (mut pos, mut rest) = (at, buf);
+        let (len, mut pos, mut rest) = (buf.len(), at, buf);
         while pos < end {
             let page = pos / PAGE;
             let next = ((page + 1) * PAGE).min(end);
-            let (part, behind) = rest.split_at_mut(usize_of(next - pos));
+            let (part, behind) = rest.split_at_mut(at_most(next - pos, rest.len()));
             if !self.0.contains(&page) {
-                match super::read_exact_at(file, part, pos) {
+                match read_exact_at(file, part, pos) {
                     Err(error) if is_unreadable(&error) => _ = self.0.insert(page),
                     read => read?,
                 }
@@ -53,7 +52,7 @@ impl UnreadablePages {
             }
             (pos, rest) = (next, behind);
         }
-        Ok(usize_of(pos - at))
+        Ok(len - rest.len())
     }
 
     /// Whether one of these bytes lies in a page that was found unreadable.

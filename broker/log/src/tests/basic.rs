@@ -305,7 +305,7 @@ fn tail_budget_forgets_appends_whose_frames_purges_took() {
         let at = busy.last().unwrap();
         busy.save_checkpoint(at.index, b"state").unwrap();
         block_on(busy.purge(at)).unwrap();
-        let kept = busy.core.shared.budget.len();
+        let kept = busy.core.budget.len();
         assert!(kept <= 1024, "round {round}: {kept}");
     }
     assert_eq!(content(&quiet).len(), 1);

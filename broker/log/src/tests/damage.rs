@@ -382,7 +382,7 @@ fn files_open_are_capped() {
     drop(log);
     let log = store.open_log(key(1), small()).unwrap();
     assert_eq!(content(&log).len(), 200);
-    assert!(log.core.shared.files.len() <= 3);
+    assert!(log.core.files.len() <= 3);
     assert_eq!(store.cached_bytes(), 0);
 }
 

@@ -255,7 +255,7 @@ fn read_without_file_handle_closes_cached_files() {
     // Opened again, all segments but the last are sealed.
     let log = store.open_log(key(1), small()).unwrap();
     log.read(0..20, usize::MAX).unwrap();
-    let files = &log.core.shared.files;
+    let files = &log.core.files;
     assert!(files.len() > 1);
     fs.inject(fault(FaultOp::Read, "3-1/", EMFILE, 1));
     let last_sealed = log.segment_bases().iter().rev().nth(1).copied().unwrap();
@@ -415,7 +415,7 @@ fn s4_reservations_of_appends_end_when_the_log_fails() {
         // Each begins a segment of its own.
         let frames = (1..20).map(|index| batch(1, index, vec![1; 3000]));
         assert!(append(&log, frames.collect()).is_err());
-        assert_eq!(log.core.shared.space.reserved(), 0, "{op:?}");
+        assert_eq!(log.core.disk.space.reserved(), 0, "{op:?}");
         assert!(log.core.unsynced.check_room(32 << 20).is_ok(), "{op:?}");
     }
 }

@@ -209,7 +209,7 @@ fn repair_of_a_purged_segment_leaves_the_spare_file_alone() {
     let (bases, entries) = written(&fs, small());
     let store = open(&fs);
     let log = store.open_log(key(1), small()).unwrap();
-    let plan = crate::repair::RepairPlan {
+    let plan = crate::log::repair::RepairPlan {
         path: segment_of(1, 0),
         header: log.core.state.lock().segments[0].header,
         end_index: bases[1],
@@ -222,7 +222,7 @@ fn repair_of_a_purged_segment_leaves_the_spare_file_alone() {
     block_on(log.purge(entries[bases[1] as usize - 1].position())).unwrap();
     // Held by the handle and the flusher, and by no background job.
     wait_until("the spare file", || Arc::strong_count(&log.core) == 2);
-    let repair = Repair::begin(store.shared(), key(1), plan, &|_, _| false).unwrap();
+    let repair = Repair::begin(&log.core.disk, key(1), plan, &|_, _| false).unwrap();
     log.roll();
     fill(&log, 5, 3, 300);
     let before = content(&log);

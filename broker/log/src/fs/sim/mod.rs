@@ -25,7 +25,7 @@ use rustix::io::Errno;
 use self::content::{Change, Content, PAGE};
 use self::disk::{Disk, Node};
 use self::fault::Gate;
-use super::{DirEntry, File, Fs, LockGuard, Space};
+use super::interface::{DirEntry, File, Fs, LockGuard, Space};
 
 pub use self::fault::{Fault, FaultOp, HeldSyncs};
 

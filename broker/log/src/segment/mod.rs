@@ -1,0 +1,15 @@
+//! Segment files, each by itself. Nothing here knows the log that they belong to.
+//!
+//! | module | holds |
+//! | --- | --- |
+//! | `scan` | reading frames in order: torn tail or damage |
+//! | `file_cache` | the open files of sealed segments |
+//! | `file` | one segment: its header, its end, its index |
+//! | `lifecycle` | making and removing the files |
+//! | `preallocation` | the blocks behind the end of the active segment |
+
+pub(crate) mod file;
+pub(crate) mod file_cache;
+pub(crate) mod lifecycle;
+pub(crate) mod preallocation;
+pub(crate) mod scan;

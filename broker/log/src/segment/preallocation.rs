@@ -1,0 +1,189 @@
+//! Preallocation: zeros written behind the end of the active segment, before frames need the blocks.
+//!
+//! A sync of blocks that exist costs a third of a sync that must also allocate them and grow the
+//! file (`docs/adr/0004-sync-strategy.md`). The background thread writes the zeros in pieces. The
+//! flusher waits only for a piece that it runs into, and otherwise overtakes.
+
+#![expect(
+    clippy::disallowed_types,
+    reason = "a piece is written within one step, so a simulation never waits for it"
+)]
+
+use std::ops::Range;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex};
+use qute_env::Threshold;
+use qute_env::time::monotonic;
+
+/// Zeros that are written and synced at once.
+pub(crate) const PIECE_BYTES: usize = 256 << 10;
+const PAGE: u64 = 4096;
+const STEP_BYTES_MIN: Threshold<u64> =
+    Threshold::new("log.preallocation_bytes", 64 << 10, &[4 << 10, 16 << 10]);
+const STEP_BYTES_MAX: u64 = 4 << 20;
+/// Zeros are written only while flush batches are smaller than this on average. Larger ones are
+/// limited by bandwidth, and zeros would take half of it.
+const FLUSH_BATCH_BYTES_MAX: u64 = 64 << 10;
+/// How long nothing is preallocated after a failure.
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+
+/// The preallocated blocks of one log.
+pub(crate) struct Preallocation {
+    inner: Mutex<Inner>,
+    piece_done: Condvar,
+}
+
+struct Inner {
+    segment: u64,
+    path: PathBuf,
+    /// Where the flusher writes next.
+    write_pos: u64,
+    /// Blocks exist up to here.
+    end: u64,
+    /// The piece that is being written.
+    piece: Option<Range<u64>>,
+    /// The background thread knows that there is something to do.
+    is_queued: bool,
+    /// The journal is synced in place of the segment, so syncs of the segment are few.
+    is_journaled: bool,
+    not_before: Option<Instant>,
+    /// The average size of the last flush batches.
+    flush_batch_bytes: u64,
+}
+
+impl Preallocation {
+    pub(crate) fn new(segment: u64, path: PathBuf, write_pos: u64, end: u64) -> Self {
+        Self {
+            inner: Mutex::new(Inner {
+                segment,
+                path,
+                write_pos,
+                end,
+                piece: None,
+                is_queued: false,
+                is_journaled: false,
+                not_before: None,
+                flush_batch_bytes: 0,
+            }),
+            piece_done: Condvar::new(),
+        }
+    }
+
+    /// The flusher goes on in another file, or elsewhere in this one, where blocks exist up to `end`.
+    pub(crate) fn moved(&self, segment: u64, path: PathBuf, write_pos: u64, end: u64) {
+        let mut inner = self.inner.lock();
+        while inner.piece.is_some() {
+            self.piece_done.wait(&mut inner);
+        }
+        inner.segment = segment;
+        inner.path = path;
+        inner.write_pos = write_pos;
+        inner.end = end.max(write_pos);
+    }
+
+    pub(crate) fn set_journaled(&self, is_journaled: bool) {
+        self.inner.lock().is_journaled = is_journaled;
+    }
+
+    /// The flusher is about to write up to `end`. Returns how many of those bytes need new blocks,
+    /// and whether the background thread should preallocate more.
+    pub(crate) fn claim(&self, end: u64) -> (u64, bool) {
+        let mut inner = self.inner.lock();
+        while inner.piece.as_ref().is_some_and(|piece| piece.start < end) {
+            self.piece_done.wait(&mut inner);
+        }
+        let bytes = end.saturating_sub(inner.write_pos);
+        inner.flush_batch_bytes = (inner.flush_batch_bytes * 7 + bytes) / 8;
+        let fresh = end.saturating_sub(inner.end.max(inner.write_pos));
+        inner.write_pos = end;
+        inner.end = inner.end.max(end);
+        let left = inner.end - end;
+        let wants_more = left < step(end) / 2
+            && !inner.is_queued
+            && !inner.is_journaled
+            && inner.flush_batch_bytes < FLUSH_BATCH_BYTES_MAX
+            && inner.not_before.is_none_or(|at| at <= monotonic());
+        inner.is_queued |= wants_more;
+        (fresh, wants_more)
+    }
+
+    /// The next piece: its segment, file and range. `None` when there are enough blocks.
+    pub(crate) fn next_piece(&self, segment_bytes: u64) -> Option<(u64, PathBuf, Range<u64>)> {
+        let mut inner = self.inner.lock();
+        let limit = segment_bytes.next_multiple_of(PAGE);
+        let target = (inner.write_pos + step(inner.write_pos)).min(limit);
+        let start = inner.end.max(inner.write_pos).next_multiple_of(PAGE);
+        if start >= target {
+            inner.is_queued = false;
+            return None;
+        }
+        let piece = start..(start + PIECE_BYTES as u64).min(target.next_multiple_of(PAGE));
+        inner.piece = Some(piece.clone());
+        Some((inner.segment, inner.path.clone(), piece))
+    }
+
+    /// The piece is written, or has failed.
+    pub(crate) fn piece_done(&self, is_written: bool) {
+        let mut inner = self.inner.lock();
+        if let Some(piece) = inner.piece.take()
+            && is_written
+        {
+            inner.end = inner.end.max(piece.end);
+        }
+        inner.not_before = None;
+        if !is_written {
+            inner.is_queued = false;
+            inner.not_before = Some(monotonic() + RETRY_AFTER);
+        }
+        self.piece_done.notify_all();
+    }
+
+    /// Preallocated bytes that no frame uses yet.
+    pub(crate) fn bytes(&self) -> u64 {
+        let inner = self.inner.lock();
+        inner.end.saturating_sub(inner.write_pos)
+    }
+}
+
+/// How much is preallocated at once. It grows with the segment, so that small partitions stay small.
+fn step(write_pos: u64) -> u64 {
+    write_pos.clamp(STEP_BYTES_MIN.get(), STEP_BYTES_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_piece_is_tried_again_later_not_with_the_next_flush_batch() {
+        let blocks = Preallocation::new(1, PathBuf::from("a"), 0, 0);
+        assert_eq!(blocks.claim(100), (100, true));
+        assert!(blocks.next_piece(1 << 20).is_some());
+        blocks.piece_done(false);
+        for end in 1..100 {
+            assert_eq!(blocks.claim(100 + end), (1, false), "{end}");
+        }
+        blocks.inner.lock().not_before = Some(monotonic());
+        assert_eq!(blocks.claim(300), (101, true));
+        assert!(blocks.next_piece(1 << 20).is_some());
+        blocks.piece_done(true);
+        assert!(blocks.next_piece(1 << 20).is_none());
+        assert_eq!(blocks.claim(60_000), (0, true));
+    }
+
+    #[test]
+    fn blocks_are_preallocated_for_small_flush_batches_only() {
+        let wants_more = |flush_batch_bytes: u64| {
+            let blocks = Preallocation::new(1, PathBuf::from("a"), 0, 0);
+            for flush_batch in 1..=100_u64 {
+                blocks.claim(flush_batch * flush_batch_bytes);
+                blocks.inner.lock().is_queued = false;
+            }
+            blocks.claim(101 * flush_batch_bytes).1
+        };
+        assert!(wants_more(48 << 10));
+        assert!(!wants_more(80 << 10));
+    }
+}

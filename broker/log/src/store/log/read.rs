@@ -1,0 +1,188 @@
+//! Reads entries by index, offset or time.
+
+use std::ops::Range;
+
+use super::Log;
+use crate::entry::{EntryKind, LogEntry};
+use crate::error::Error;
+use crate::log::read::{Query, Source, Take, collect};
+use crate::segment::file::Seek;
+
+impl Log {
+    /// Entries of the indexes in `range` as far as they exist, at least one, then up to `bytes_max`
+    /// of payload. Empty if the first one was purged. Blocks on files when they are not in memory.
+    ///
+    /// # Errors
+    /// [`Error::Damaged`] when what is read is not what was written (S7), and what the file system
+    /// reports.
+    pub fn read(&self, range: Range<u64>, bytes_max: usize) -> Result<Vec<LogEntry>, Error> {
+        let query = Query {
+            index_end: range.end,
+            bytes_max,
+            take: &|entry| {
+                if entry.index < range.start {
+                    Take::Skip
+                } else {
+                    Take::Yes
+                }
+            },
+        };
+        collect(&self.core, Seek::Index(range.start), &query)
+    }
+
+    /// Compares the entries in `range` that are in memory with their checksums. If one has changed
+    /// there, it is dropped from memory, so that the next read takes it from disk.
+    pub fn recheck_cached(&self, range: Range<u64>) {
+        let core = &self.core;
+        let cached: Vec<LogEntry> = {
+            let state = core.state.lock();
+            let in_range = range.filter_map(|index| state.cached(index));
+            in_range.map(|cached| cached.entry.clone()).collect()
+        };
+        if let Some(changed) = cached.iter().rfind(|entry| !entry.is_intact()) {
+            tracing::error!(
+                replica = %core.key, entry = %changed,
+                "a log entry has changed in memory: have this machine's memory tested"
+            );
+            core.budget.evict(&core.state, changed.index);
+        }
+    }
+
+    /// Batches with records at or after offset `from` and below `end` (the high watermark), at least
+    /// one if there is any, then up to `bytes_max` of payload. The first may begin below `from`.
+    /// Empty if the record at `from` was purged: there is never a gap.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub fn read_offsets(
+        &self,
+        from: u64,
+        end: u64,
+        bytes_max: usize,
+    ) -> Result<Vec<LogEntry>, Error> {
+        let query = Query {
+            index_end: u64::MAX,
+            bytes_max,
+            take: &|entry| {
+                if entry.base_offset >= end {
+                    Take::Stop
+                } else if entry.kind != EntryKind::Batch || entry.end_offset() <= from {
+                    Take::Skip
+                } else {
+                    Take::Yes
+                }
+            },
+        };
+        let found = collect(&self.core, Seek::Offset(from), &query)?;
+        // Batches have no gaps between them, so a first one behind `from` means that records in front of
+        // it were purged. The caller would skip them without noticing.
+        let has_gap = found.first().is_some_and(|first| first.base_offset > from);
+        Ok(if has_gap { Vec::new() } else { found })
+    }
+
+    /// Whether a read from this offset on begins in memory: it then does not block.
+    #[must_use]
+    pub fn is_cached(&self, offset: u64) -> bool {
+        let source = self
+            .core
+            .state
+            .lock()
+            .source(Seek::Offset(offset), u64::MAX);
+        matches!(source, Source::Cache)
+    }
+
+    /// The first offset below `end` of a batch whose broker time is at or after `time_ms`.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub fn offset_at_time(&self, time_ms: u64, end: u64) -> Result<Option<u64>, Error> {
+        let query = Query {
+            index_end: u64::MAX,
+            bytes_max: 1,
+            take: &|entry| {
+                if entry.base_offset >= end {
+                    Take::Stop
+                } else if entry.kind != EntryKind::Batch || entry.time_ms < time_ms {
+                    Take::Skip
+                } else {
+                    Take::Yes
+                }
+            },
+        };
+        let found = collect(&self.core, Seek::TimeMs(time_ms), &query)?;
+        Ok(found.first().map(|entry| entry.base_offset))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use futures::executor::block_on;
+    use qute_proto::ids::{PartitionId, ReplicaId, TopicId};
+
+    use super::*;
+    use crate::fs::SimFs;
+    use crate::{LogConfig, LogPosition, ReplicaKey, Store, StoreConfig};
+
+    #[test]
+    fn read_that_a_purge_overtakes_ends_in_front_of_the_gap() {
+        let fs = SimFs::new(1);
+        let open = || {
+            Store::open(StoreConfig {
+                fs: Arc::new(fs.clone()),
+                preallocate: false,
+                ..StoreConfig::new("/data")
+            })
+            .unwrap()
+        };
+        let key = ReplicaKey {
+            partition: PartitionId {
+                topic: TopicId::random(),
+                partition: 0,
+            },
+            replica: ReplicaId(1),
+        };
+        let config = LogConfig {
+            segment_bytes: LogConfig::SEGMENT_BYTES_MIN,
+            ..LogConfig::default()
+        };
+        let store = open();
+        let log = store.create_log(key, config).unwrap();
+        let entries = (0..40).map(|index| LogEntry {
+            term: 1,
+            index,
+            ..LogEntry::batch(vec![0; 500].into(), 1, 0)
+        });
+        log.append(entries.collect(), |appended| appended.unwrap())
+            .unwrap();
+        block_on(log.sync()).unwrap();
+        log.save_checkpoint(39, b"state").unwrap();
+        drop(log);
+        block_on(store.shutdown());
+
+        // Opened again, so that nothing is in memory.
+        let store = open();
+        let log = store.open_log(key, config).unwrap();
+        let bases = log.segment_bases();
+        let upto = LogPosition {
+            term: 1,
+            index: bases[3],
+        };
+        let query = Query {
+            index_end: 40,
+            bytes_max: usize::MAX,
+            take: &|entry| {
+                if entry.index + 1 == bases[1] {
+                    block_on(log.purge(upto)).unwrap();
+                }
+                Take::Yes
+            },
+        };
+        let found = collect(&log.core, Seek::Index(0), &query).unwrap();
+        let indexes: Vec<u64> = found.iter().map(|entry| entry.index).collect();
+        assert_eq!(indexes, (0..bases[1]).collect::<Vec<_>>());
+        drop(log);
+        block_on(store.shutdown());
+    }
+}

@@ -1,0 +1,398 @@
+//! The flusher: the one thread that writes segments and the meta log, for all logs of a data
+//! directory. It owns their writers.
+//!
+//! ```text
+//!  take what is queued -> each log: write its next frames -> meta log: votes of logs whose data are synced
+//!     -> sync the files, several at once, or the journal -> answer appends -> meta log: the other votes and marks
+//! ```
+//!
+//! Invariants:
+//! - Operations of a log complete in the order in which they were submitted.
+//! - A vote or mark is written after the log's data before it is synced (S5, S1).
+//! - A flush batch is written after the one before it is synced (S2).
+//! - **A step that fails is repeated only if nothing is in doubt**: no file handle or no space was
+//!   left, and nothing of the step was synced or answered. After any other failure the log answers
+//!   everything with an error until it is opened again (S4).
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use qute_env::collections::HashMap;
+use qute_env::time::monotonic;
+
+use super::journal::writer::{JOURNALED_BYTES_MAX, Journal};
+use super::meta_writer::MetaWriter;
+use super::open_log::{OpenLog, Pause};
+use super::progress::Progress;
+use super::queue::{MetaWrite, Op, Queue};
+use super::sync_pool::SyncPool;
+use super::write_buffers::WriteBuffers;
+use crate::error::Error;
+use crate::worker::{Next, Worker};
+
+/// Commit marks are written this often, unless other records take them along.
+const COMMIT_MARK_INTERVAL: Duration = Duration::from_millis(500);
+
+pub(crate) struct Flusher {
+    queue: Arc<Queue>,
+    progress: Arc<Progress>,
+    meta: MetaWriter,
+    /// Records of no log that are not written yet.
+    records: Vec<MetaWrite>,
+    /// `records` wait until then.
+    records_pause: Option<Pause>,
+    logs: HashMap<u64, OpenLog>,
+    /// Logs with something to do.
+    busy: BTreeSet<u64>,
+    /// The pass that has begun, and its next phase.
+    pass: Option<(Pass, Phase)>,
+    commits_written: Instant,
+    sync_pool: SyncPool,
+    journal: Journal,
+    buffers: WriteBuffers,
+}
+
+/// Lets every log do what it can, with one sync for all of them.
+struct Pass {
+    began: Instant,
+    /// The logs that take part.
+    ready: Vec<u64>,
+    /// Those whose syncs have begun while others wrote.
+    syncing: BTreeSet<u64>,
+    has_synced: bool,
+    are_commits_due: bool,
+    is_closed: bool,
+    is_last: bool,
+}
+
+/// The steps of a pass. Those with nothing to do are skipped.
+enum Phase {
+    Write,
+    Sync,
+    Marks,
+}
+
+impl Worker for Flusher {
+    fn step(&mut self) -> Next {
+        let Some((mut pass, phase)) = self.pass.take() else {
+            return self.begin_pass();
+        };
+        match phase {
+            Phase::Write => self.write(&mut pass),
+            Phase::Sync => pass.has_synced = self.sync(&pass),
+            Phase::Marks => return self.end_pass(&pass),
+        }
+        let logs = || pass.ready.iter().filter_map(|slot| self.logs.get(slot));
+        let next = match phase {
+            Phase::Write if !pass.syncing.is_empty() || logs().any(OpenLog::needs_sync) => {
+                Phase::Sync
+            }
+            _ if logs().any(|log| !log.due_marks().is_empty()) => Phase::Marks,
+            _ => return self.end_pass(&pass),
+        };
+        self.pass = Some((pass, next));
+        Next::Io
+    }
+}
+
+impl Drop for Flusher {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.progress
+                .stop_for("the thread that writes the data directory has ended".into());
+        }
+        self.queue.close();
+        // Whoever waits for one of these gets an error as soon as it is dropped.
+        drop(self.queue.take());
+    }
+}
+
+impl Flusher {
+    pub(crate) fn new(
+        queue: Arc<Queue>,
+        progress: Arc<Progress>,
+        meta: MetaWriter,
+        journal: Journal,
+        sync_threads: usize,
+    ) -> Self {
+        Self {
+            queue,
+            progress,
+            meta,
+            records: Vec::new(),
+            records_pause: None,
+            logs: HashMap::default(),
+            busy: BTreeSet::new(),
+            pass: None,
+            commits_written: monotonic(),
+            sync_pool: SyncPool::new(sync_threads),
+            journal,
+            buffers: WriteBuffers::default(),
+        }
+    }
+
+    /// Takes what is queued. The last pass is that which finds the queue closed and empty.
+    fn begin_pass(&mut self) -> Next {
+        let (ops, is_closed) = self.queue.take();
+        let now = monotonic();
+        if ops.is_empty() && !is_closed {
+            let due = self.next_pass(now);
+            if due.is_none_or(|due| due > now) {
+                return Next::Idle(due);
+            }
+        }
+        let is_last = is_closed && ops.is_empty() && self.busy.is_empty();
+        for op in ops {
+            self.accept(op);
+        }
+        if is_closed {
+            // From now on, what cannot be written is given up instead of repeated.
+            self.logs.values_mut().for_each(OpenLog::begin_close);
+            self.records_pause = None;
+        }
+        let are_commits_due = is_last || now >= self.commits_written + COMMIT_MARK_INTERVAL;
+        if are_commits_due {
+            self.commits_written = now;
+        }
+        self.progress.begin();
+        self.journal.begin_pass();
+        let is_ready = |log: &OpenLog| log.paused_until().is_none_or(|until| until <= now);
+        let mut ready: Vec<u64> = self.busy.iter().copied().collect();
+        ready.retain(|slot| self.logs.get(slot).is_some_and(is_ready));
+        let pass = Pass {
+            began: now,
+            ready,
+            syncing: BTreeSet::new(),
+            has_synced: false,
+            are_commits_due,
+            is_closed,
+            is_last,
+        };
+        self.pass = Some((pass, Phase::Write));
+        Next::Io
+    }
+
+    /// When there is something to do, if nothing is submitted before.
+    fn next_pass(&self, now: Instant) -> Option<Instant> {
+        let records = match self.records_pause {
+            Some(pause) => Some(pause.until),
+            None => (!self.records.is_empty()).then_some(now),
+        };
+        let has_commits = self.queue.has_commits();
+        let logs = self.busy.iter().filter_map(|slot| self.logs.get(slot));
+        logs.map(|log| log.paused_until().unwrap_or(now))
+            .chain(records)
+            .chain(has_commits.then(|| self.commits_written + COMMIT_MARK_INTERVAL))
+            .min()
+    }
+
+    fn accept(&mut self, op: Op) {
+        match op {
+            Op::Open(core, writer) => {
+                self.logs.insert(core.slot, OpenLog::new(core, *writer));
+            }
+            Op::Log(slot, op) => match self.logs.get_mut(&slot) {
+                Some(log) => {
+                    log.push(op);
+                    self.busy.insert(slot);
+                }
+                None => op.refuse(&Error::Closed),
+            },
+            Op::Meta(records) => self.records.push(records),
+        }
+    }
+
+    fn write(&mut self, pass: &mut Pass) {
+        for slot in &pass.ready {
+            if self.advance(*slot) {
+                pass.syncing.insert(*slot);
+            }
+            self.progress.step();
+        }
+        // A vote waits for the data of its own log only. After the loss of a broker, many logs vote while others write.
+        self.write_records(&pass.ready, false, pass.is_closed);
+    }
+
+    /// Writes the marks that have waited for the sync, and goes on with the next pass.
+    fn end_pass(&mut self, pass: &Pass) -> Next {
+        for slot in &pass.ready {
+            if let Some(log) = self.logs.get_mut(slot) {
+                match log.core.check() {
+                    Ok(()) => log.answer_written(),
+                    Err(_) => log.give_up(),
+                }
+            }
+        }
+        self.write_records(&pass.ready, pass.are_commits_due, pass.is_closed);
+        for slot in &pass.ready {
+            let Some(log) = self.logs.get_mut(slot) else {
+                continue;
+            };
+            if log.paused_until().is_some_and(|until| until <= pass.began) {
+                log.resume();
+            }
+            if log.is_idle() {
+                self.busy.remove(slot);
+            }
+            if log.is_closed {
+                self.logs.remove(slot);
+            }
+        }
+        self.progress.end(pass.has_synced);
+        if pass.is_last {
+            self.journal.close();
+            return Next::Done;
+        }
+        self.begin_pass()
+    }
+
+    /// Lets a log write. What is too much for the journal is synced while others write: returns whether that has begun.
+    fn advance(&mut self, slot: u64) -> bool {
+        let Some(log) = self.logs.get_mut(&slot) else {
+            return false;
+        };
+        if let Err(error) = log.advance(&mut self.meta, &mut self.buffers) {
+            log.step_failed(&error);
+        }
+        let (_, bytes) = log.writer.unsynced();
+        // A log that loses its end with the journal has to know whether there are other members.
+        let skips_journal = bytes > JOURNALED_BYTES_MAX.get() || log.writer.has_membership;
+        let begins = skips_journal && log.needs_sync();
+        if begins {
+            let file = Arc::clone(&log.writer.file);
+            self.sync_pool.start(slot, file, true);
+        }
+        begins
+    }
+
+    /// Syncs what the pass has written, and answers these appends. Returns whether there were any.
+    fn sync(&mut self, pass: &Pass) -> bool {
+        let mut slots = BTreeSet::from_iter(pass.ready.iter().copied());
+        slots.retain(|slot| {
+            !pass.syncing.contains(slot) && self.logs.get(slot).is_some_and(OpenLog::needs_sync)
+        });
+        let started = monotonic();
+        let mut syncs = pass.syncing.len();
+        if !slots.is_empty() && !self.sync_journal(&slots) {
+            syncs += slots.len();
+            for slot in &slots {
+                if let Some(log) = self.logs.get(slot) {
+                    let file = Arc::clone(&log.writer.file);
+                    self.sync_pool.start(*slot, file, false);
+                }
+            }
+        }
+        let (logs, progress, journal) = (&mut self.logs, &self.progress, &self.journal);
+        self.sync_pool.finish(|slot, result| {
+            progress.step();
+            let Some(log) = logs.get_mut(&slot) else {
+                return;
+            };
+            match result {
+                Ok(()) => {
+                    journal.segment_synced(log.writer.segment.id);
+                    log.synced();
+                    log.answer_written();
+                }
+                // S4: never repeated, because the kernel has forgotten the pages.
+                Err(error) => log
+                    .core
+                    .fail(format!("sync of the active segment: {error}")),
+            }
+        });
+        if syncs == 0 && slots.is_empty() {
+            return false;
+        }
+        metrics::histogram!("qute_storage_sync_seconds").record(monotonic() - started);
+        metrics::counter!("qute_storage_syncs_total").increment(syncs as u64);
+        true
+    }
+
+    /// Syncs the journal in place of the segments of these logs, if that is quicker. Returns whether it did.
+    fn sync_journal(&mut self, slots: &BTreeSet<u64>) -> bool {
+        let logs = || slots.iter().filter_map(|slot| self.logs.get(slot));
+        let bytes = logs().map(|log| u64::from(log.writer.unsynced().1)).sum();
+        if !self.journal.is_useful(slots.len(), bytes) {
+            return false;
+        }
+        let added = logs().try_for_each(|log| self.journal.add(&log.core, &log.writer));
+        match added.and_then(|()| self.journal.commit()) {
+            Ok(true) => {}
+            Ok(false) => return false,
+            Err(error) => {
+                self.journal.abandon();
+                tracing::warn!(%error, "the journal cannot be written: every segment is synced until the next start");
+                return false;
+            }
+        }
+        for slot in slots {
+            if let Some(log) = self.logs.get_mut(slot) {
+                log.journaled();
+                log.answer_written();
+            }
+        }
+        true
+    }
+
+    /// Writes and syncs votes and other marks of logs whose data are synced, then answers them.
+    fn write_records(&mut self, ready: &[u64], is_due: bool, is_closed: bool) {
+        let mut waiting: Vec<u64> = Vec::new();
+        let mut records = Vec::new();
+        for slot in ready {
+            let marks = self.logs.get(slot).map_or(&[][..], OpenLog::due_marks);
+            if !marks.is_empty() {
+                waiting.push(*slot);
+                records.extend(marks.iter().flat_map(|mark| mark.records.iter().cloned()));
+            }
+        }
+        let is_ready = self
+            .records_pause
+            .is_none_or(|pause| pause.until <= monotonic());
+        if is_ready {
+            let of_no_log = self
+                .records
+                .iter()
+                .flat_map(|it| it.records.iter().cloned());
+            records.extend(of_no_log);
+        }
+        if records.is_empty() {
+            if is_ready {
+                // The log whose records had to wait may have been closed.
+                self.records_pause = None;
+            }
+            if is_due {
+                let commits = self.queue.take_commits();
+                if !commits.is_empty() {
+                    self.meta.note(&commits);
+                }
+            }
+            return;
+        }
+        let mut all = self.queue.take_commits();
+        all.append(&mut records);
+        let outcome = self.meta.commit(&all);
+        for slot in waiting {
+            if let Some(log) = self.logs.get_mut(&slot) {
+                match &outcome {
+                    Ok(()) => log.answer_marks(),
+                    Err(error) => log.step_failed(error),
+                }
+            }
+        }
+        // The callers block. In a simulation no time would pass meanwhile, so they get the error.
+        let may_pause = !is_closed && !qute_env::simulation::is_active();
+        match &outcome {
+            Err(error) if is_ready && error.can_wait() && may_pause => {
+                self.records_pause = Some(Pause::after(self.records_pause));
+            }
+            _ if is_ready => {
+                self.records_pause = None;
+                for waiting in self.records.drain(..) {
+                    (waiting.done)(outcome.clone());
+                }
+            }
+            _ => {}
+        }
+    }
+}

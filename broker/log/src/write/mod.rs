@@ -1,0 +1,26 @@
+//! The write path: from the queue of all logs to synced segments, journal and meta log.
+//!
+//! | module | holds |
+//! | --- | --- |
+//! | `progress` | how far the flusher is, and whether it can go on |
+//! | `journaled_segments` | segments that were synced only with the journal |
+//! | `jobs` | the work that is left to the background thread |
+//! | `write_buffers`, `writer` | writing into the active segment, and starting the next one |
+//! | `meta_writer` | writing the meta log |
+//! | `queue` | the operations that other threads submit |
+//! | `open_log` | what waits for one log |
+//! | `sync_pool` | threads that sync several files at once |
+//! | `journal` | one file that is synced in place of many segments |
+//! | `flusher` | the worker that does all of this, in passes |
+
+pub(crate) mod flusher;
+pub(crate) mod jobs;
+pub(crate) mod journal;
+pub(crate) mod journaled_segments;
+pub(crate) mod meta_writer;
+mod open_log;
+pub(crate) mod progress;
+pub(crate) mod queue;
+mod sync_pool;
+mod write_buffers;
+pub(crate) mod writer;

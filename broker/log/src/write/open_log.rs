@@ -1,0 +1,367 @@
+//! One open log, as the flusher sees it.
+//!
+//! ```text
+//!  ops --take_next--> next --write--> written --sync--> answered
+//!      '-----------------------> marks --sync, meta log--> answered
+//! ```
+//!
+//! Every step can be repeated: whatever it was to do stays where it is until the step has succeeded.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use qute_env::Threshold;
+use qute_env::time::monotonic;
+
+use super::meta_writer::MetaWriter;
+use super::queue::{Done, ExclusiveOp, LogOp, MetaWrite};
+use super::write_buffers::WriteBuffers;
+use super::writer::{PendingFrame, Writer};
+use crate::entry::EntryKind;
+use crate::error::Error;
+use crate::format::meta_record::{MetaRecord, TruncationMark};
+use crate::log::checkpoint;
+use crate::log::core::LogCore;
+use crate::log::state::Plan;
+
+/// Payload bytes that one log writes before the others have their turn.
+const WRITE_BYTES_MAX: Threshold<usize> =
+    Threshold::new("log.flush_batch_bytes_max", 8 << 20, &[4 << 10]);
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+
+pub(super) struct OpenLog {
+    pub core: Arc<LogCore>,
+    pub writer: Writer,
+    ops: VecDeque<LogOp>,
+    next: NextFrames,
+    /// Appends whose frames are written.
+    written: Vec<Done>,
+    /// Bytes of frames that are written and not synced.
+    written_bytes: u64,
+    /// They follow `next`, and nothing behind them begins before they are in the meta log.
+    marks: Vec<MetaWrite>,
+    pause: Option<Pause>,
+    /// The last handle is gone. What cannot be written now is given up.
+    is_closing: bool,
+    pub is_closed: bool,
+}
+
+/// Frames for the active segment, or for the one that they start.
+#[derive(Default)]
+struct NextFrames {
+    starts: Option<Plan>,
+    frames: Vec<PendingFrame>,
+    /// Appends that end with these frames.
+    done: Vec<Done>,
+}
+
+impl NextFrames {
+    fn has_records(&self) -> bool {
+        self.frames
+            .iter()
+            .any(|it| it.entry.kind == EntryKind::Batch)
+    }
+}
+
+/// A step failed and is repeated later.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Pause {
+    pub until: Instant,
+    delay: Duration,
+}
+
+impl Pause {
+    /// Each pause in a row is twice as long as the one before.
+    pub fn after(previous: Option<Self>) -> Self {
+        let delay = previous.map_or(PAUSE_MIN, |pause| (pause.delay * 2).min(PAUSE_MAX));
+        Self {
+            until: monotonic() + delay,
+            delay,
+        }
+    }
+}
+
+impl OpenLog {
+    pub fn new(core: Arc<LogCore>, writer: Writer) -> Self {
+        Self {
+            core,
+            writer,
+            ops: VecDeque::new(),
+            next: NextFrames::default(),
+            written: Vec::new(),
+            written_bytes: 0,
+            marks: Vec::new(),
+            pause: None,
+            is_closing: false,
+            is_closed: false,
+        }
+    }
+
+    pub fn push(&mut self, op: LogOp) {
+        if matches!(op, LogOp::Close) {
+            self.begin_close();
+        }
+        self.ops.push_back(op);
+    }
+
+    /// From now on, what cannot be written is given up instead of repeated.
+    pub fn begin_close(&mut self) {
+        self.is_closing = true;
+        self.pause = None;
+    }
+
+    /// Whether nothing waits.
+    pub fn is_idle(&self) -> bool {
+        self.ops.is_empty()
+            && self.next.frames.is_empty()
+            && self.written.is_empty()
+            && self.marks.is_empty()
+    }
+
+    /// When the next step may be tried; `None`: at once.
+    pub fn paused_until(&self) -> Option<Instant> {
+        self.pause.map(|pause| pause.until)
+    }
+
+    /// Does what comes before the next sync.
+    pub fn advance(
+        &mut self,
+        meta: &mut MetaWriter,
+        buffers: &mut WriteBuffers,
+    ) -> Result<(), Error> {
+        self.core.check()?;
+        if self.next.frames.is_empty() {
+            if !self.marks.is_empty() {
+                return Ok(());
+            }
+            self.run_exclusive(meta)?;
+            self.take_next();
+        }
+        match self.write_next(buffers) {
+            // Without its blank entries and commands, a partition serves no reads and deletes nothing.
+            Err(error) if error.is_no_space() && error.can_wait() && !self.next.has_records() => {
+                let disk = Arc::clone(&self.core.disk);
+                disk.ballast.spend_on(|| self.write_next(buffers))
+            }
+            written => written,
+        }
+    }
+
+    fn run_exclusive(&mut self, meta: &mut MetaWriter) -> Result<(), Error> {
+        loop {
+            match self.ops.front() {
+                Some(LogOp::Exclusive(op, _)) => {
+                    let run = || run_exclusive_op(&self.core, &mut self.writer, meta, op);
+                    self.core.disk.ballast.spend_on(run)?;
+                    if let Some(LogOp::Exclusive(_, done)) = self.ops.pop_front() {
+                        done(Ok(()));
+                    }
+                }
+                Some(LogOp::Close) => {
+                    self.writer.sync()?;
+                    self.ops.pop_front();
+                    self.is_closed = true;
+                }
+                _ => return Ok(()),
+            }
+        }
+    }
+
+    /// Takes frames that go into one segment, and the marks behind them.
+    fn take_next(&mut self) {
+        let mut bytes = 0;
+        loop {
+            match self.ops.front_mut() {
+                Some(LogOp::Append { frames, .. }) if self.marks.is_empty() => {
+                    while let Some(first) = frames.front() {
+                        if bytes >= WRITE_BYTES_MAX.get() {
+                            return;
+                        }
+                        if let Some(starts) = first.starts {
+                            if !self.next.frames.is_empty() {
+                                return;
+                            }
+                            self.next.starts = Some(starts);
+                        }
+                        bytes += first.entry.payload.len();
+                        self.next.frames.extend(frames.pop_front());
+                    }
+                    if let Some(LogOp::Append { done, .. }) = self.ops.pop_front() {
+                        self.next.done.push(done);
+                    }
+                }
+                Some(LogOp::Mark(_)) => {
+                    if let Some(LogOp::Mark(mark)) = self.ops.pop_front() {
+                        self.marks.push(mark);
+                    }
+                }
+                _ => return,
+            }
+        }
+    }
+
+    fn write_next(&mut self, buffers: &mut WriteBuffers) -> Result<(), Error> {
+        if self.next.frames.is_empty() {
+            return Ok(());
+        }
+        if let Some(plan) = &self.next.starts {
+            self.writer.roll(&self.core, plan)?;
+            self.next.starts = None;
+        }
+        let bytes = self.writer.write(&self.core, &self.next.frames, buffers)?;
+        metrics::counter!("qute_storage_written_bytes_total").increment(bytes);
+        self.written_bytes += bytes;
+        self.next.frames.clear();
+        self.written.append(&mut self.next.done);
+        Ok(())
+    }
+
+    pub fn needs_sync(&self) -> bool {
+        self.writer.has_unsynced && self.core.check().is_ok()
+    }
+
+    /// Everything written is synced.
+    pub fn synced(&mut self) {
+        if self.writer.is_journaled {
+            self.core.preallocation.set_journaled(false);
+        }
+        self.writer.synced();
+        synced_to(&self.core, self.writer.end.index);
+    }
+
+    /// The journal has everything written, synced.
+    pub fn journaled(&mut self) {
+        if !self.writer.is_journaled {
+            self.core.preallocation.set_journaled(true);
+        }
+        self.writer.journaled();
+        synced_to(&self.core, self.writer.end.index);
+    }
+
+    /// Answers the appends that are synced.
+    pub fn answer_written(&mut self) {
+        self.core
+            .unsynced
+            .remove(std::mem::take(&mut self.written_bytes));
+        for done in self.written.drain(..) {
+            done(Ok(()));
+        }
+    }
+
+    /// Marks that can be written, because everything before them is synced (S5).
+    pub fn due_marks(&self) -> &[MetaWrite] {
+        if self.next.frames.is_empty() && !self.writer.has_unsynced {
+            &self.marks
+        } else {
+            &[]
+        }
+    }
+
+    /// The due marks are in the meta log.
+    pub fn answer_marks(&mut self) {
+        for mark in self.marks.drain(..) {
+            (mark.done)(Ok(()));
+        }
+    }
+
+    /// A step has failed. It is repeated if nothing is in doubt; otherwise the log has failed (S4).
+    pub fn step_failed(&mut self, error: &Error) {
+        if !error.can_wait() {
+            self.core.fail(error.to_string());
+        } else if !self.is_closing {
+            if self.pause.is_none() {
+                qute_env::reached("log.paused");
+                self.core.set_paused(Some(error.to_string()));
+            }
+            self.pause = Some(Pause::after(self.pause));
+            return;
+        }
+        self.give_up();
+    }
+
+    /// The last step has succeeded, or there was none.
+    pub fn resume(&mut self) {
+        if self.pause.take().is_some() {
+            self.core.set_paused(None);
+        }
+    }
+
+    /// Answers everything with the failure of the log, or as closed.
+    pub fn give_up(&mut self) {
+        let outcome = Err(self.core.failure().unwrap_or(Error::Closed));
+        let mut bytes: u64 = self.next.frames.drain(..).map(|it| it.stored_len()).sum();
+        let mut done: Vec<Done> = std::mem::take(&mut self.written);
+        done.append(&mut self.next.done);
+        done.extend(self.marks.drain(..).map(|mark| mark.done));
+        for op in self.ops.drain(..) {
+            match op {
+                LogOp::Append { frames, done: last } => {
+                    bytes += frames.iter().map(PendingFrame::stored_len).sum::<u64>();
+                    done.push(last);
+                }
+                LogOp::Mark(MetaWrite { done: last, .. }) | LogOp::Exclusive(_, last) => {
+                    done.push(last)
+                }
+                LogOp::Close => self.is_closed = true,
+            }
+        }
+        // These frames are never written: the space reserved for them is free again.
+        self.core.disk.space.written(bytes, 0);
+        let written = std::mem::take(&mut self.written_bytes);
+        self.core.unsynced.remove(bytes + written);
+        for done in done {
+            done(outcome.clone());
+        }
+    }
+}
+
+fn synced_to(core: &LogCore, end_index: u64) {
+    core.synced_end.store(end_index, Ordering::Release);
+}
+
+fn run_exclusive_op(
+    core: &Arc<LogCore>,
+    writer: &mut Writer,
+    meta: &mut MetaWriter,
+    op: &ExclusiveOp,
+) -> Result<(), Error> {
+    // S2: what is written belongs to one flush batch, and later frames to later ones.
+    writer.sync()?;
+    match op {
+        ExclusiveOp::Sync => {}
+        ExclusiveOp::Truncate(to) => {
+            let mark = TruncationMark {
+                from_index: to.from_index,
+                flush_batch: writer.flush_batch,
+            };
+            writer.flush_batch += 1;
+            // S3: what is truncated is void before it is written over.
+            meta.commit(&[MetaRecord::Truncated(core.key, mark)])?;
+            qute_env::reached("log.truncation");
+            writer.truncate(core, to)?;
+        }
+        ExclusiveOp::Reset {
+            mark,
+            plan,
+            checkpoint,
+        } => {
+            // S1: the interrupted install is on record before the checkpoint exists, and the
+            // checkpoint exists before the log is emptied.
+            meta.commit(&[MetaRecord::ResetBegun(core.key, *mark)])?;
+            checkpoint::write(
+                core.disk.fs.as_ref(),
+                &core.dir,
+                mark.position.index,
+                checkpoint,
+            )?;
+            qute_env::reached("log.reset");
+            writer.restart(core, plan)?;
+            meta.commit(&[MetaRecord::ResetDone(core.key)])?;
+        }
+    }
+    synced_to(core, writer.end.index);
+    Ok(())
+}
