@@ -148,6 +148,8 @@ impl Scrubber {
         let micros = u64::from(verified.pos - from) * 1_000_000 / self.bytes_per_second;
         let pause = Duration::from_micros(micros);
         match is_whole.at("read", &segment.path) {
+            // A truncation has made it active again: what was read may have been written over.
+            _ if segment.end() != *end => {}
             Ok(true) if verified.pos < end.pos => {
                 self.reading = Some(reading);
                 return pause;

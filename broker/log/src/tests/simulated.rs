@@ -193,3 +193,21 @@ fn stopped_store_has_the_acknowledged_entries_of_a_reused_journal() {
         }
     });
 }
+
+#[test]
+fn segment_truncated_while_it_is_scrubbed_is_not_damaged() {
+    simulate(async |_, fs| {
+        let store = open(&fs);
+        let log = store.create_log(key(1), LogConfig::default()).unwrap();
+        fill(&log, 1, 3, 600_000).await;
+        log.roll();
+        fill(&log, 1, 1, 10).await;
+        // The scrubber holds the segment in the pause after its first megabyte.
+        sleep_ms(5100).await;
+        assert_eq!(Arc::strong_count(&log.core.state.lock().segments[0]), 2);
+        log.truncate_after(Some(0)).await.unwrap();
+        fill(&log, 2, 1, 900_000).await;
+        sleep_ms(2000).await;
+        assert_eq!(store.events().unwrap().try_recv().ok(), None);
+    });
+}
