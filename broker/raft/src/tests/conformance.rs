@@ -16,6 +16,7 @@ use openraft::{OptionalSend, StorageError};
 use qute_proto::ids::{Offset, PartitionId, ReplicaId, TopicId};
 use tempfile::TempDir;
 
+use super::paused::with_paused_clock;
 use crate::storage::{
     Checkpoint, LogStore, LogUse, Machine, Recovery, RestoreError, StateMachine, UnknownCommand,
 };
@@ -199,11 +200,13 @@ type Conformance = Suite<TypeConfig, Checkpointed, Machine, Builder, Guard>;
 
 macro_rules! cases {
     ($($case:ident),+ $(,)?) => {$(
-        #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-        async fn $case() {
-            let (guard, store, machine) = Builder.build().await.unwrap();
-            Conformance::$case(store, machine).await.unwrap();
-            guard.1.shutdown().await;
+        #[test]
+        fn $case() {
+            with_paused_clock(async {
+                let (guard, store, machine) = Builder.build().await.unwrap();
+                Conformance::$case(store, machine).await.unwrap();
+                guard.1.shutdown().await;
+            });
         }
     )+};
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use qute_proto::internal::PeerFrame;
 
 use super::harness::{Cluster, WAIT_MAX, eventually, is_replication_by};
+use super::paused::with_paused_clock;
 use crate::types::decode_membership;
 use qute_log::EntryKind;
 
@@ -58,19 +59,23 @@ async fn move_ends(mut cluster: Cluster) {
     cluster.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn voter_whose_removal_is_not_committed_stands_for_election() {
-    let cluster = with_interrupted_move().await;
-    cluster.handle(2).stand_for_election(true);
-    move_ends(cluster).await;
+#[test]
+fn voter_whose_removal_is_not_committed_stands_for_election() {
+    with_paused_clock(async {
+        let cluster = with_interrupted_move().await;
+        cluster.handle(2).stand_for_election(true);
+        move_ends(cluster).await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn voter_whose_removal_is_not_committed_stands_after_a_restart() {
-    let mut cluster = with_interrupted_move().await;
-    cluster.stop(2).await;
-    cluster.restart(2).await;
-    move_ends(cluster).await;
+#[test]
+fn voter_whose_removal_is_not_committed_stands_after_a_restart() {
+    with_paused_clock(async {
+        let mut cluster = with_interrupted_move().await;
+        cluster.stop(2).await;
+        cluster.restart(2).await;
+        move_ends(cluster).await;
+    });
 }
 
 /// A paused clock advances only while no task has anything to do.

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use super::super::*;
 use super::harness::{Cluster, WAIT_MAX, batch, eventually};
+use super::paused::with_paused_clock;
 use crate::peer::{RequestError, Traffic, Urgency};
 use qute_log::fs::{Fault, FaultOp, Fs as _, SimFs};
 
@@ -161,91 +162,95 @@ async fn index_without_a_successor_is_refused() {
     cluster.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn follower_that_is_full_refuses_and_catches_up_once_there_is_room() {
-    // S4: running out of space is no failure; append never meets it.
-    let disk = Arc::new(SimFs::new(4));
-    disk.set_capacity(24 << 20);
-    let mut cluster = Cluster::start(2).await;
-    let small = cluster.add_broker_on(disk.clone()).await;
-    cluster.open(0).await;
-    cluster.open(1).await;
-    cluster.initialize(3).await;
-    let (_, leader) = cluster.leader().await;
-    let follower = cluster.open(small).await;
+#[test]
+fn follower_that_is_full_refuses_and_catches_up_once_there_is_room() {
+    with_paused_clock(async {
+        // S4: running out of space is no failure; append never meets it.
+        let disk = Arc::new(SimFs::new(4));
+        disk.set_capacity(24 << 20);
+        let mut cluster = Cluster::start(2).await;
+        let small = cluster.add_broker_on(disk.clone()).await;
+        cluster.open(0).await;
+        cluster.open(1).await;
+        cluster.initialize(3).await;
+        let (_, leader) = cluster.leader().await;
+        let follower = cluster.open(small).await;
 
-    let count = 400;
-    for from in (0..count).step_by(50) {
-        cluster.propose(&leader, from..from + 50, 64 << 10).await;
-    }
-    let lag = follower.applied().next_offset.0;
-    assert!(lag < count, "24 MiB hold {lag} batches of 64 KiB?");
-    assert!(!*follower.log().failed().borrow(), "full is not failed");
-    assert!(follower.metrics().running_state.is_ok());
+        let count = 400;
+        for from in (0..count).step_by(50) {
+            cluster.propose(&leader, from..from + 50, 64 << 10).await;
+        }
+        let lag = follower.applied().next_offset.0;
+        assert!(lag < count, "24 MiB hold {lag} batches of 64 KiB?");
+        assert!(!*follower.log().failed().borrow(), "full is not failed");
+        assert!(follower.metrics().running_state.is_ok());
 
-    disk.set_capacity(1 << 30);
-    let all: Vec<u64> = (0..count).collect();
-    cluster.converged(&all).await;
-    drop((leader, follower));
-    cluster.stop_all().await;
+        disk.set_capacity(1 << 30);
+        let all: Vec<u64> = (0..count).collect();
+        cluster.converged(&all).await;
+        drop((leader, follower));
+        cluster.stop_all().await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leader_elected_on_full_disks_commits_in_its_term_and_can_be_read() {
-    // S4: looking for where a follower's log ends takes no space, nor does a blank.
-    let disks = [5, 6, 7].map(|seed| Arc::new(SimFs::new(seed)));
-    let mut cluster = Cluster::start(0).await;
-    for disk in &disks {
-        disk.set_capacity(1 << 30);
-        cluster.add_broker_on(disk.clone()).await;
-    }
-    cluster.open_all().await;
-    cluster.initialize(3).await;
-    let (first, leader) = cluster.leader().await;
-    let count = 200;
-    for from in (0..count).step_by(10) {
-        // S15: on a busy machine the lease runs out between two rounds, or within a longer one.
-        eventually("a quorum", async || leader.confirm(WAIT_MAX).await.ok()).await;
-        cluster.propose(&leader, from..from + 10, 64 << 10).await;
-    }
-    let all: Vec<u64> = (0..count).collect();
-    cluster.converged(&all).await;
-    let used = |disk: &SimFs| {
-        let space = disk.space(Path::new("/data")).unwrap();
-        space.total_bytes - space.available_bytes
-    };
-    // Blocks are written ahead by a thread that looks at the space four times a second: what it is
-    // still about to write must not come out of the little that is left.
-    let mut seen = (Instant::now(), Vec::new());
-    eventually("nothing written ahead", async || {
-        let now: Vec<u64> = disks.iter().map(|disk| used(disk)).collect();
-        if now != seen.1 {
-            seen = (Instant::now(), now);
+#[test]
+fn leader_elected_on_full_disks_commits_in_its_term_and_can_be_read() {
+    with_paused_clock(async {
+        // S4: looking for where a follower's log ends takes no space, nor does a blank.
+        let disks = [5, 6, 7].map(|seed| Arc::new(SimFs::new(seed)));
+        let mut cluster = Cluster::start(0).await;
+        for disk in &disks {
+            disk.set_capacity(1 << 30);
+            cluster.add_broker_on(disk.clone()).await;
         }
-        (seen.0.elapsed() > Duration::from_millis(500)).then_some(())
-    })
-    .await;
-    // Another program takes the space: a quarter of the disk reserve is left.
-    for disk in &disks {
-        let used = used(disk);
-        disk.set_capacity(used + used / 200);
-    }
-    eventually("no space", async || {
-        leader.admit(1000).await.err().map(|_| ())
-    })
-    .await;
-    drop(leader);
-    cluster.stop(first).await;
+        cluster.open_all().await;
+        cluster.initialize(3).await;
+        let (first, leader) = cluster.leader().await;
+        let count = 200;
+        for from in (0..count).step_by(10) {
+            // S15: on a busy machine the lease runs out between two rounds, or within a longer one.
+            eventually("a quorum", async || leader.confirm(WAIT_MAX).await.ok()).await;
+            cluster.propose(&leader, from..from + 10, 64 << 10).await;
+        }
+        let all: Vec<u64> = (0..count).collect();
+        cluster.converged(&all).await;
+        let used = |disk: &SimFs| {
+            let space = disk.space(Path::new("/data")).unwrap();
+            space.total_bytes - space.available_bytes
+        };
+        // Blocks are written ahead by a thread that looks at the space four times a second: what it is
+        // still about to write must not come out of the little that is left.
+        let mut seen = (Instant::now(), Vec::new());
+        eventually("nothing written ahead", async || {
+            let now: Vec<u64> = disks.iter().map(|disk| used(disk)).collect();
+            if now != seen.1 {
+                seen = (Instant::now(), now);
+            }
+            (seen.0.elapsed() > Duration::from_millis(500)).then_some(())
+        })
+        .await;
+        // Another program takes the space: a quarter of the disk reserve is left.
+        for disk in &disks {
+            let used = used(disk);
+            disk.set_capacity(used + used / 200);
+        }
+        eventually("no space", async || {
+            leader.admit(1000).await.err().map(|_| ())
+        })
+        .await;
+        drop(leader);
+        cluster.stop(first).await;
 
-    let (second, leader) = cluster.leader().await;
-    assert_ne!(second, first);
-    assert_eq!(leader.applied().next_offset.0, count);
-    assert_eq!(cluster.numbers[second].all(), all);
-    // Data is still refused.
-    let refused = leader.admit(1000).await.err();
-    assert!(matches!(refused, Some(Refused::StorageFull)));
-    drop(leader);
-    cluster.stop_all().await;
+        let (second, leader) = cluster.leader().await;
+        assert_ne!(second, first);
+        assert_eq!(leader.applied().next_offset.0, count);
+        assert_eq!(cluster.numbers[second].all(), all);
+        // Data is still refused.
+        let refused = leader.admit(1000).await.err();
+        assert!(matches!(refused, Some(Refused::StorageFull)));
+        drop(leader);
+        cluster.stop_all().await;
+    });
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,4 +1,4 @@
-//! Brokers in one process, over real streams on loopback: everything of the raft layer, and a
+//! Brokers in one process, over real streams on loopback or in memory: everything of the raft layer, and a
 //! state machine that keeps the numbers it is given.
 
 use std::collections::{BTreeMap, HashMap};
@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::FutureExt;
 use parking_lot::Mutex;
 use qute_proto::ids::{BrokerId, ClusterId, Offset, PartitionId, ReplicaId, TopicId};
 use qute_proto::internal::PeerFrame;
@@ -19,6 +20,7 @@ use tokio::time::Instant;
 use tonic::transport::server::TcpIncoming;
 
 use super::super::*;
+use super::paused;
 use crate::peer::{CONNECTION_WINDOW_BYTES, HTTP2_FRAME_BYTES, STREAM_WINDOW_BYTES};
 use crate::testing::StreamOnly;
 use qute_log::fs::Fs;
@@ -29,13 +31,14 @@ pub const WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Waits until `condition` holds.
 pub async fn eventually<T>(what: &str, mut condition: impl AsyncFnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + WAIT_MAX;
+    let began = Instant::now();
     loop {
         if let Some(value) = condition().await {
             return value;
         }
-        assert!(Instant::now() < deadline, "in vain: {what}");
-        tokio::time::sleep(Duration::from_millis(2)).await;
+        assert!(began.elapsed() < WAIT_MAX, "in vain: {what}");
+        // Long waits look less often: a look can cost a ReadIndex round.
+        tokio::time::sleep(Duration::from_millis(2) + began.elapsed() / 32).await;
     }
 }
 
@@ -140,7 +143,7 @@ impl Broker {
     }
 
     pub async fn start_over(config: StoreConfig, cluster: ClusterId) -> Self {
-        let store = tokio::task::spawn_blocking(move || Store::open(config).unwrap())
+        let store = qute_env::task::spawn_blocking(move || Store::open(config).unwrap())
             .await
             .unwrap();
         let identity = Identity {
@@ -152,11 +155,15 @@ impl Broker {
     }
 
     pub async fn start_as(identity: Identity, store: Store, cluster: ClusterId) -> Self {
-        let peers = Peers::new(identity, store.earlier_processes(), dial_unencrypted());
+        let is_paused = qute_env::simulation::is_active();
+        let dial = if is_paused {
+            paused::dial()
+        } else {
+            dial_unencrypted()
+        };
+        let peers = Peers::new(identity, store.earlier_processes(), dial);
         peers.set_cluster(cluster);
         let groups = RaftGroups::new(store.clone(), peers.clone());
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap();
         let streams = StreamOnly::new(groups.clone());
         let service = PeerServer::new(streams.clone())
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
@@ -165,8 +172,16 @@ impl Broker {
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .max_frame_size(HTTP2_FRAME_BYTES)
-            .add_service(service)
-            .serve_with_incoming(TcpIncoming::from(listener).with_nodelay(Some(true)));
+            .add_service(service);
+        let (address, server) = if is_paused {
+            let (address, incoming) = paused::listen();
+            (address, server.serve_with_incoming(incoming).boxed())
+        } else {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let address = listener.local_addr().unwrap();
+            let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
+            (address, server.serve_with_incoming(incoming).boxed())
+        };
         Self {
             id: identity.broker,
             address,

@@ -1,5 +1,5 @@
 //! Tests of the layer as a whole: the library's conformance suite over the real store, and groups
-//! of three replicas over real streams on loopback.
+//! of three replicas over real streams on loopback. Those that wait for timers have a paused clock.
 
 mod cluster;
 mod commands;
@@ -9,6 +9,7 @@ mod failures;
 mod harness;
 mod identity;
 mod machine;
+mod paused;
 mod purges;
 mod recovery;
 mod reversions;

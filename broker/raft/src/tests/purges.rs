@@ -2,6 +2,7 @@
 
 use super::super::*;
 use super::harness::{Cluster, WAIT_MAX, batch, eventually, is_replication_by};
+use super::paused::with_paused_clock;
 
 const RECORDS: u64 = 40;
 const LOG_START: u64 = 32;
@@ -64,68 +65,82 @@ async fn writes_reach_all(mut cluster: Cluster) {
     cluster.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn snapshot_far_behind_the_log_start_stops_no_new_leader() {
-    let mut cluster = with_snapshot_far_behind().await;
-    cluster.stop(0).await;
-    writes_reach_all(cluster).await;
+#[test]
+fn snapshot_far_behind_the_log_start_stops_no_new_leader() {
+    with_paused_clock(async {
+        let mut cluster = with_snapshot_far_behind().await;
+        cluster.stop(0).await;
+        writes_reach_all(cluster).await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn snapshot_far_behind_the_log_start_stops_no_new_replica() {
-    let mut cluster = with_snapshot_far_behind().await;
-    cluster.add_learner().await;
-    writes_reach_all(cluster).await;
+#[test]
+fn snapshot_far_behind_the_log_start_stops_no_new_replica() {
+    with_paused_clock(async {
+        let mut cluster = with_snapshot_far_behind().await;
+        cluster.add_learner().await;
+        writes_reach_all(cluster).await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn restart_before_the_purge_only_delays_it() {
-    let cluster = with_restart_before_the_purge().await;
-    purge(&cluster.handle(1)).await;
-    writes_reach_all(cluster).await;
+#[test]
+fn restart_before_the_purge_only_delays_it() {
+    with_paused_clock(async {
+        let cluster = with_restart_before_the_purge().await;
+        purge(&cluster.handle(1)).await;
+        writes_reach_all(cluster).await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn restart_before_the_purge_stops_no_new_leader() {
-    let cluster = with_restart_before_the_purge().await;
-    cluster.handle(1).stop_sending_before(LOG_START);
-    cluster.handle(1).purge_log().await.unwrap();
-    cluster.lead_on(1).await;
-    writes_reach_all(cluster).await;
+#[test]
+fn restart_before_the_purge_stops_no_new_leader() {
+    with_paused_clock(async {
+        let cluster = with_restart_before_the_purge().await;
+        cluster.handle(1).stop_sending_before(LOG_START);
+        cluster.handle(1).purge_log().await.unwrap();
+        cluster.lead_on(1).await;
+        writes_reach_all(cluster).await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn restart_before_the_purge_stops_no_new_replica() {
-    let mut cluster = with_restart_before_the_purge().await;
-    cluster.lead_on(1).await.stop_sending_before(LOG_START);
-    cluster.add_learner().await;
-    writes_reach_all(cluster).await;
+#[test]
+fn restart_before_the_purge_stops_no_new_replica() {
+    with_paused_clock(async {
+        let mut cluster = with_restart_before_the_purge().await;
+        cluster.lead_on(1).await.stop_sending_before(LOG_START);
+        cluster.add_learner().await;
+        writes_reach_all(cluster).await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn entries_that_no_snapshot_covers_are_sent_whatever_was_asked_for() {
-    let mut cluster = formed().await;
-    for at in 0..3 {
-        cluster.handle(at).stop_sending_before(u64::MAX);
-        cluster.handle(at).purge_log().await.unwrap();
-    }
-    fill(&cluster, LOG_START).await;
-    cluster.add_learner().await;
-    writes_reach_all(cluster).await;
+#[test]
+fn entries_that_no_snapshot_covers_are_sent_whatever_was_asked_for() {
+    with_paused_clock(async {
+        let mut cluster = formed().await;
+        for at in 0..3 {
+            cluster.handle(at).stop_sending_before(u64::MAX);
+            cluster.handle(at).purge_log().await.unwrap();
+        }
+        fill(&cluster, LOG_START).await;
+        cluster.add_learner().await;
+        writes_reach_all(cluster).await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn follower_that_holds_up_the_purge_gets_the_snapshot() {
-    let cluster = formed().await;
-    cluster
-        .broker(2)
-        .lose_frames(|frame| is_replication_by(frame, 0) || is_replication_by(frame, 1));
-    fill(&cluster, LOG_START).await;
-    for at in 0..2 {
-        cluster.handle(at).stop_sending_before(u64::MAX);
-        purge(&cluster.handle(at)).await;
-    }
-    cluster.broker(2).lose_frames(|_| false);
-    eventually("the snapshot", async || cluster.handle(2).log().purged()).await;
-    writes_reach_all(cluster).await;
+#[test]
+fn follower_that_holds_up_the_purge_gets_the_snapshot() {
+    with_paused_clock(async {
+        let cluster = formed().await;
+        cluster
+            .broker(2)
+            .lose_frames(|frame| is_replication_by(frame, 0) || is_replication_by(frame, 1));
+        fill(&cluster, LOG_START).await;
+        for at in 0..2 {
+            cluster.handle(at).stop_sending_before(u64::MAX);
+            purge(&cluster.handle(at)).await;
+        }
+        cluster.broker(2).lose_frames(|_| false);
+        eventually("the snapshot", async || cluster.handle(2).log().purged()).await;
+        writes_reach_all(cluster).await;
+    });
 }

@@ -7,6 +7,7 @@ use qute_log::fs::{Fs as _, SimFs};
 
 use super::super::*;
 use super::harness::{Cluster, WAIT_MAX, batch, eventually, is_replication_by};
+use super::paused::with_paused_clock;
 
 /// Replica 0 leads, and all have five records.
 async fn filled(cluster: Cluster) -> Cluster {
@@ -61,44 +62,50 @@ async fn gives_way(mut cluster: Cluster) {
     cluster.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leader_whose_replication_is_stuck_gives_way() {
-    let cluster = filled(Cluster::form(3).await).await;
-    break_replication(&cluster, 1);
-    break_replication(&cluster, 2);
-    gives_way(cluster).await;
+#[test]
+fn leader_whose_replication_is_stuck_gives_way() {
+    with_paused_clock(async {
+        let cluster = filled(Cluster::form(3).await).await;
+        break_replication(&cluster, 1);
+        break_replication(&cluster, 2);
+        gives_way(cluster).await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stalled_leader_votes_for_a_follower_that_lacks_only_its_uncommitted_entries() {
-    let mut cluster = filled(Cluster::form(3).await).await;
-    cluster.stop(1).await;
-    break_replication(&cluster, 2);
-    gives_way(cluster).await;
+#[test]
+fn stalled_leader_votes_for_a_follower_that_lacks_only_its_uncommitted_entries() {
+    with_paused_clock(async {
+        let mut cluster = filled(Cluster::form(3).await).await;
+        cluster.stop(1).await;
+        break_replication(&cluster, 2);
+        gives_way(cluster).await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn s14_stalled_leader_never_votes_for_a_follower_that_lacks_committed_entries() {
-    let mut cluster = filled(Cluster::form(3).await).await;
-    break_replication(&cluster, 2);
-    cluster.write(5..10, 100).await;
-    cluster.stop(1).await;
-    drop(append(&cluster, 10, 100).await);
-    let leader = cluster.handle(0);
-    let term = leader.leadership().term;
-    eventually("the stall", async || leader.stalled()).await;
-    eventually("the same leader in a new term", async || {
-        assert!(!cluster.handle(2).leadership().is_local);
-        let now = leader.leadership();
-        (now.is_local && now.term > term).then_some(())
-    })
-    .await;
-    cluster.broker(2).lose_frames(|_| false);
-    cluster.converged(&Vec::from_iter(0..=10)).await;
-    cluster.lead_on(0).await;
-    assert_eq!(leader.stalled(), None);
-    drop(leader);
-    cluster.stop_all().await;
+#[test]
+fn s14_stalled_leader_never_votes_for_a_follower_that_lacks_committed_entries() {
+    with_paused_clock(async {
+        let mut cluster = filled(Cluster::form(3).await).await;
+        break_replication(&cluster, 2);
+        cluster.write(5..10, 100).await;
+        cluster.stop(1).await;
+        drop(append(&cluster, 10, 100).await);
+        let leader = cluster.handle(0);
+        let term = leader.leadership().term;
+        eventually("the stall", async || leader.stalled()).await;
+        eventually("the same leader in a new term", async || {
+            assert!(!cluster.handle(2).leadership().is_local);
+            let now = leader.leadership();
+            (now.is_local && now.term > term).then_some(())
+        })
+        .await;
+        cluster.broker(2).lose_frames(|_| false);
+        cluster.converged(&Vec::from_iter(0..=10)).await;
+        cluster.lead_on(0).await;
+        assert_eq!(leader.stalled(), None);
+        drop(leader);
+        cluster.stop_all().await;
+    });
 }
 
 async fn on_simulated_disks() -> (Cluster, [Arc<SimFs>; 3]) {
