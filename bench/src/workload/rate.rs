@@ -3,45 +3,31 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use qute_env::rate::RateLimiter;
 use tokio::time::Instant;
 
 /// Hands out due times at a rate that can change.
 #[derive(Debug)]
-pub struct Pace(Mutex<Due>);
-
-#[derive(Debug)]
-struct Due {
-    next: Instant,
-    interval: Duration,
-}
+pub struct Pace(Mutex<(RateLimiter, f64)>);
 
 impl Pace {
     /// Begins now.
     #[must_use]
     pub fn new(records_per_s: f64) -> Self {
-        Self(Mutex::new(Due::from_now(records_per_s)))
+        let limiter = RateLimiter::new(Instant::now(), Duration::MAX);
+        Self(Mutex::new((limiter, records_per_s)))
     }
 
     /// When the next record is due. It may be over: then the record is late.
     pub fn next(&self) -> Instant {
-        let mut due = self.0.lock();
-        let (next, interval) = (due.next, due.interval);
-        due.next += interval;
-        next
+        let now = Instant::now();
+        let (limiter, records_per_s) = &mut *self.0.lock();
+        limiter.reserve(1, *records_per_s, now).start
     }
 
     /// Goes on at another rate. What was late is forgotten.
     pub fn change(&self, records_per_s: f64) {
-        *self.0.lock() = Due::from_now(records_per_s);
-    }
-}
-
-impl Due {
-    fn from_now(records_per_s: f64) -> Self {
-        Self {
-            next: Instant::now(),
-            interval: Duration::from_secs_f64(1.0 / records_per_s),
-        }
+        *self.0.lock() = Self::new(records_per_s).0.into_inner();
     }
 }
 
