@@ -1,12 +1,48 @@
-//! Keeps the layers of the broker and of the client: each module may use only those of lower layers.
+//! Keeps the layers of the log, Raft, the broker and the client: each module may use only those of lower layers.
 //!
-//! Reads the sources as text: `crate::name` and `crate::{a, b}` outside comments and tests. Facts travel up
-//! by channels and traits that the lower layer defines, so the text shows every dependency.
+//! Facts travel up by channels and traits that the lower layer defines, so the imports show every dependency.
 
+mod imports;
+
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use imports::Imports;
+
 /// The lowest layer first. Modules of one layer do not know each other.
-const BROKER: &[&[&str]] = &[
+type Layers = &'static [&'static [&'static str]];
+
+const LOG: Layers = &[
+    &["fs", "types", "worker"],
+    &["entry", "error"],
+    &["format"],
+    &["disk", "segment"],
+    &["log"],
+    &["write"],
+    &["maintenance"],
+    &["store"],
+    &["fuzz"],
+];
+
+const RAFT: Layers = &[
+    &["types"],
+    &["codec"],
+    &["peer", "storage"],
+    &["network", "recovery", "repair"],
+    &["replica"],
+    &["groups"],
+    &["fuzz", "testing"],
+];
+
+const CLUSTER: Layers = &[
+    &["calls", "tasks"],
+    &["metadata"],
+    &["bootstrap", "config", "reconfiguration", "recovery"],
+    &["controller", "member"],
+    &["facade"],
+];
+
+const BROKER: Layers = &[
     &["clock", "net", "wait"],
     &["directory", "replicas"],
     &["gossip", "records"],
@@ -16,10 +52,9 @@ const BROKER: &[&[&str]] = &[
     &["config"],
     &["broker"],
     &["fuzz"],
-    &["lib"],
 ];
 
-const CLIENT: &[&[&str]] = &[
+const CLIENT: Layers = &[
     &["env"],
     &["retry", "trace"],
     &["record"],
@@ -35,59 +70,7 @@ const CLIENT: &[&[&str]] = &[
     &["group"],
     &["testing"],
     &["fuzz"],
-    &["lib"],
 ];
-
-/// Delete an entry when its file keeps the layers or goes.
-const KNOWN_FAULTS: &[&str] = &[];
-
-/// The first path segments after each `crate::` of a source text.
-fn crate_uses(source: &str) -> Vec<String> {
-    let code: String = source
-        .lines()
-        .map(|line| line.split("//").next().unwrap_or(line))
-        .collect::<Vec<_>>()
-        .join("\n");
-    let mut uses = Vec::new();
-    for (at, found) in code.match_indices("crate::") {
-        let before = code[..at].chars().next_back();
-        if before.is_some_and(|c| c.is_alphanumeric() || c == '_') {
-            continue;
-        }
-        let rest = &code[at + found.len()..];
-        match rest.strip_prefix('{') {
-            Some(list) => uses.extend(top_names(list)),
-            None => uses.push(identifier(rest)),
-        }
-    }
-    uses
-}
-
-/// The first segments of the items of a brace list that has been opened.
-fn top_names(list: &str) -> Vec<String> {
-    let (mut depth, mut names, mut item) = (0_usize, Vec::new(), String::new());
-    for c in list.chars() {
-        match c {
-            '}' if depth == 0 => break,
-            '{' => depth += 1,
-            '}' => depth -= 1,
-            ',' if depth == 0 => names.push(identifier(std::mem::take(&mut item).trim())),
-            _ => {}
-        }
-        if !(c == ',' && depth == 0) {
-            item.push(c);
-        }
-    }
-    names.push(identifier(item.trim()));
-    names.retain(|name| !name.is_empty());
-    names
-}
-
-fn identifier(text: &str) -> String {
-    text.chars()
-        .take_while(|c| c.is_alphanumeric() || *c == '_')
-        .collect()
-}
 
 pub(crate) fn rust_files(dir: &Path) -> Vec<PathBuf> {
     let mut files = Vec::new();
@@ -109,49 +92,126 @@ pub(crate) fn root() -> &'static Path {
 /// Tests and models are compiled for tests alone, and may use every layer.
 fn is_test(file: &Path) -> bool {
     let stem = file.file_stem().unwrap_or_default().to_string_lossy();
-    stem.ends_with("model") || file.with_extension("").iter().any(|part| part == "tests")
+    stem.ends_with("model") || stem.ends_with("tests") || file.iter().any(|part| part == "tests")
 }
 
-/// What each file of a package uses beside lower layers.
-fn faults(package: &str, layers: &[&[&str]]) -> Vec<String> {
-    let rank = |module: &str| layers.iter().position(|layer| layer.contains(&module));
+fn imports_of(package: &str) -> Imports {
     let src = root().join(package).join("src");
-    let mut faults = Vec::new();
-    for file in rust_files(&src) {
+    let files = rust_files(&src).into_iter().filter_map(|file| {
         let relative = file.strip_prefix(&src).unwrap();
-        if is_test(relative) {
-            continue;
-        }
-        let first = relative.iter().next().unwrap().to_string_lossy();
-        let module = first.trim_end_matches(".rs");
-        let Some(own) = rank(module) else {
-            faults.push(format!("{} belongs to no layer", relative.display()));
-            continue;
-        };
-        let source = std::fs::read_to_string(&file).unwrap();
-        let shipped = source.split("#[cfg(test)]\nmod tests {").next();
-        for used in crate_uses(shipped.unwrap_or_default()) {
-            let allowed = used == module || rank(&used).is_some_and(|rank| rank < own);
-            if !allowed {
-                faults.push(format!("{} uses crate::{used}", relative.display()));
-            }
+        (!is_test(relative)).then(|| {
+            (
+                relative.display().to_string(),
+                std::fs::read_to_string(&file).unwrap(),
+            )
+        })
+    });
+    Imports::read(&files.collect::<Vec<_>>())
+}
+
+/// The part of `module` below `parent`.
+fn below<'a>(module: &'a [String], parent: &[&str]) -> Option<&'a [String]> {
+    let (start, rest) = module.split_at_checked(parent.len())?;
+    (start == parent).then_some(rest)
+}
+
+/// What the children of `parent` use beside lower layers. The parent's own items are above all layers.
+fn upward_uses(imports: &Imports, parent: &[&str], layers: Layers) -> Vec<String> {
+    let rank = |child: &String| {
+        layers
+            .iter()
+            .position(|layer| layer.contains(&child.as_str()))
+    };
+    let mut faults = Vec::new();
+    for module in imports.modules() {
+        if matches!(below(module, parent), Some([child]) if rank(child).is_none()) {
+            faults.push(format!("{} belongs to no layer", module.join("::")));
         }
     }
-    faults.sort();
+    for (user, used) in imports.uses() {
+        if let (Some([own, ..]), Some(other)) = (below(user, parent), below(&used, parent))
+            && !other
+                .first()
+                .is_some_and(|other| other == own || rank(other) < rank(own))
+        {
+            faults.push(format!(
+                "{} uses crate::{}",
+                user.join("::"),
+                used.join("::")
+            ));
+        }
+    }
     faults
+}
+
+/// The uses between sibling modules, at any depth below `parent`, that lie on or between cycles.
+fn cycles(imports: &Imports, parent: &[&str]) -> Vec<String> {
+    let uses = imports.uses().into_iter().filter_map(|(user, used)| {
+        below(user, parent).and(below(&used, parent))?;
+        let fork = user
+            .iter()
+            .zip(&used)
+            .position(|(one, other)| one != other)?;
+        Some((user[..=fork].join("::"), used[..=fork].join("::")))
+    });
+    let mut uses: BTreeSet<_> = uses.collect();
+    loop {
+        let before = uses.len();
+        let (users, used): (BTreeSet<_>, BTreeSet<_>) = uses.iter().cloned().unzip();
+        uses.retain(|(from, to)| used.contains(from) && users.contains(to));
+        if uses.len() == before {
+            return uses
+                .iter()
+                .map(|(from, to)| format!("cycle: {from} uses {to}"))
+                .collect();
+        }
+    }
 }
 
 #[test]
 fn module_uses_only_layers_below() {
-    let faults = [faults("broker", BROKER), faults("client", CLIENT)].concat();
-    assert_eq!(faults, KNOWN_FAULTS);
+    let [log, raft, broker, client] =
+        ["broker/log", "broker/raft", "broker", "client"].map(imports_of);
+    let faults = [
+        upward_uses(&log, &[], LOG),
+        cycles(&log, &[]),
+        upward_uses(&raft, &[], RAFT),
+        cycles(&raft, &[]),
+        upward_uses(&broker, &[], BROKER),
+        upward_uses(&broker, &["cluster"], CLUSTER),
+        cycles(&broker, &["cluster"]),
+        upward_uses(&client, &[], CLIENT),
+    ];
+    assert!(faults.concat().is_empty(), "{faults:#?}");
 }
 
 #[test]
 fn layer_scan_finds_uses_in_every_form() {
-    let source =
-        "use crate::{storage::{Log, Store}, raft};\n// crate::api\nfn f(x: crate::http::X) {}";
-    assert_eq!(crate_uses(source), ["storage", "raft", "http"]);
+    let scan = |source: &str| {
+        let files = [
+            ("lib.rs", "pub use high::Store;"),
+            ("high.rs", "use crate::low::file::File;"),
+            ("low/mod.rs", ""),
+            ("low/file.rs", source),
+        ];
+        let imports = Imports::read(&files.map(|(file, text)| (file.to_owned(), text.to_owned())));
+        (
+            upward_uses(&imports, &[], &[&["low"], &["high"]]),
+            cycles(&imports, &[]).len(),
+        )
+    };
+    for source in [
+        "use crate::{low::{A, B as C}, high,\n};",
+        "use super::super::high::Store;",
+        "fn f(store: crate::Store) {}",
+    ] {
+        assert_eq!(
+            scan(source),
+            (vec!["low::file uses crate::high".to_owned()], 2),
+            "{source}"
+        );
+    }
+    assert_eq!(scan("use super::A; // crate::high"), (vec![], 0));
 }
 
 #[test]
