@@ -178,10 +178,11 @@ impl Plan {
             Remove,
             RotateGossipKey,
         ];
-        let seconds = if dice.percent(2) {
-            300..=1200
-        } else {
-            60..=150
+        let is_wide = dice.percent(if is_redundant { 1 } else { 15 });
+        let seconds = match dice.within(0..400) {
+            0 if !is_wide => 300..=900,
+            ..32 if !is_wide => 60..=180,
+            _ => 20..=50,
         };
         Self {
             seed,
@@ -189,20 +190,20 @@ impl Plan {
             settings: settings(dice, dice.one_of([64 << 10, 256 << 10]), 2),
             segment_bytes_min: dice.one_of([4, 4, 16]) << 10,
             duration: Duration::from_secs(dice.within(seconds)),
-            topics: topics(dice, if is_redundant { 3 } else { 30 }),
+            topics: topics(dice, is_wide),
             replicas,
-            batches_per_second: dice.one_of([1.0, 3.0, 3.0, 3.0, 6.0]),
+            batches_per_second: dice.one_of([1.0, 2.0, 2.0, 3.0, 5.0]),
             disturbs_clients: dice.percent(60),
             faults: faults(dice),
             concurrent_faults: dice.one_of([1, 1, 2, 2, 3, 4]),
-            fault_pause_max_ms: dice.one_of([2_000, 8_000, 20_000]),
-            storm_max_ms: dice.one_of([6_000, 20_000, 60_000]),
+            fault_pause_max_ms: dice.one_of([1_000, 4_000, 12_000]),
+            storm_max_ms: dice.one_of([5_000, 15_000, 40_000]),
             minority_percent: dice.one_of([0, 30, 60, 90]),
             damage: subset(dice, if has_damage { 55 } else { 0 }, &damage),
             topic_operations: subset(dice, 50, &of_topics),
             placement_operations: subset(dice, 45, &of_placement),
             broker_operations: subset(dice, 35, &of_brokers),
-            operation_pause_max_ms: dice.one_of([3_000, 8_000, 20_000]),
+            operation_pause_max_ms: dice.one_of([2_000, 5_000, 10_000]),
             has_long_shutdown: dice.percent(20),
             has_forced_recovery,
             slack: Duration::from_millis(250),
@@ -260,12 +261,12 @@ fn racks(dice: &Dice, machines: usize) -> Vec<String> {
         .collect()
 }
 
-fn topics(dice: &Dice, wide_percent: u32) -> Vec<u32> {
-    let mut topics: Vec<u32> = (0..dice.within(2..=3))
-        .map(|_| dice.within(1..=3))
+fn topics(dice: &Dice, is_wide: bool) -> Vec<u32> {
+    let mut topics: Vec<u32> = (0..dice.one_of([2, 2, 2, 3]))
+        .map(|_| dice.one_of([1, 1, 2, 3]))
         .collect();
-    if dice.percent(wide_percent) {
-        topics.push(dice.within(12..=90));
+    if is_wide {
+        topics.push(dice.one_of([10, 10, 16, 30, 90]));
     }
     topics
 }

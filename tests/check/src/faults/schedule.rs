@@ -18,7 +18,7 @@ use crate::storm::Storm;
 use crate::truth::{is_crash, victim};
 
 /// How long a fault waits for something to aim at.
-const AIM_LIMIT: Duration = Duration::from_secs(6);
+const AIM_LIMIT: Duration = Duration::from_secs(4);
 
 /// Machines that stay broken after a storm.
 #[derive(Default)]

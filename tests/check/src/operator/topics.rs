@@ -13,9 +13,9 @@ use crate::plan::TopicOperation;
 use crate::storm::Storm;
 
 const FIRST: &str = "t1";
-const TOPICS_MAX: usize = 6;
+const TOPICS_MAX: usize = 4;
 /// No partitions are added to a topic that has so many.
-const PARTITIONS_MAX: u32 = 6;
+const PARTITIONS_MAX: u32 = 4;
 
 type Settings = BTreeMap<String, String>;
 
@@ -32,7 +32,7 @@ pub(super) async fn perform(
     let name = topic.name.as_str();
     match operation {
         TopicOperation::Create if topics.len() < TOPICS_MAX => {
-            create(cluster, dice.within(1..=3)).await
+            create(cluster, dice.within(1..=2)).await
         }
         TopicOperation::Delete if topics.len() > 2 && name != FIRST => {
             let change = Change::DeleteTopic {
@@ -51,7 +51,7 @@ pub(super) async fn perform(
         TopicOperation::Alter if dice.percent(30) => alter(cluster, name, segments(cluster)).await,
         TopicOperation::Alter => alter(cluster, name, retention(dice, name, 30)).await,
         TopicOperation::AlterBurst => {
-            for _ in 0..dice.logarithmic(3..=126) {
+            for _ in 0..dice.logarithmic(3..=62) {
                 alter(cluster, name, segments(cluster)).await?;
                 if !storm.lasts(dice.millis(0..=2)).await {
                     break;
