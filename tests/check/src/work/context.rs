@@ -153,6 +153,11 @@ impl Context {
         let addresses: Vec<_> = machines.iter().map(|it| it.address.as_str()).collect();
         let config = ClientConfig::new(&addresses.join(","))?
             .client_name(&*self.name)
+            .keep_alive(
+                choices.millis(&[3_000, 12_000, 12_000]),
+                Duration::from_secs(2),
+            )
+            .backoff(choices.millis(&[20, 200, 200]), Duration::from_secs(1))
             .call_timeout(choices.millis(&[2_000, 10_000, 10_000]));
         Client::lazy(match choices.pick(machines).rack {
             rack if rack.is_empty() => config,

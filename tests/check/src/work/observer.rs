@@ -13,7 +13,7 @@ pub(super) async fn run(context: &Context, client: &Client, mut choices: Choices
     let (admin, limit) = (client.groups(), client.config().call_timeout);
     let mut known = BTreeMap::new();
     for group in groups.iter().cycle() {
-        let pause_max = Duration::from_secs(if context.is_catching_up() { 1 } else { 5 });
+        let pause_max = Duration::from_secs(if context.is_catching_up() { 1 } else { 12 });
         tokio::time::sleep(choices.up_to(pause_max)).await;
         let asked = Some(context.now());
         let answer = context.timed("offsets", limit, admin.offsets(group)).await;

@@ -70,6 +70,7 @@ struct Program<'a> {
     choices: Choices,
     habits: Habits,
     producer: Producer,
+    batch_bytes: usize,
     delivery_timeout: Duration,
     last: RecordId,
     tickets: TaskTracker,
@@ -116,6 +117,7 @@ pub(super) async fn run(
         context,
         choices,
         habits,
+        batch_bytes: config.batch_bytes,
         delivery_timeout: config.delivery_timeout,
         producer: client.producer(config)?,
         last: RecordId {
@@ -180,11 +182,9 @@ impl Program<'_> {
             self.send(&topic, partition, key).await;
             self.context.dawdle(gap).await;
         }
-        if gap.is_zero() {
-            1
-        } else {
-            records.div_ceil(2)
-        }
+        let is_one_batch =
+            gap.is_zero() && usize::from(self.habits.filler_bytes_max) < self.batch_bytes;
+        if is_one_batch { 1 } else { records }
     }
 
     async fn rest(&mut self, mean: Duration) {

@@ -92,7 +92,7 @@ impl Supervisor {
         mut choices: Choices,
     ) -> Self {
         let (uptimes, downtimes): (&[u64], &[u64]) = match role {
-            Role::Producer { .. } => (&[30_000, 90_000, 600_000], &[1_000]),
+            Role::Producer { .. } => (&[40_000, 150_000, 600_000], &[1_000]),
             Role::Reader => (&[60_000, 600_000], &[20_000]),
             Role::Member(..) => (&[15_000, 40_000, 90_000, 600_000], &[500, 5_000, 40_000]),
             Role::Observer(_) => (&[600_000], &[1_000]),
