@@ -79,12 +79,18 @@ pub(crate) fn collect(
         bytes: 0,
         is_done: false,
     };
+    let mut truncations_seen = None;
     while !found.is_done {
         core.check()?;
         let source = {
             let state = core.state.lock();
             // Purged since the last file was read: what was found in front of the gap stands.
             if matches!(seek, Seek::Index(index) if index < state.first_index()) {
+                break;
+            }
+            // What was appended after a truncation need not follow what was found before it.
+            let before = truncations_seen.replace(state.truncations);
+            if !found.entries.is_empty() && before != Some(state.truncations) {
                 break;
             }
             let source = state.source(seek, query.index_end);
@@ -101,6 +107,11 @@ pub(crate) fn collect(
                 first_index,
                 truncations,
             } => (segment, index_end, first_index, truncations),
+        };
+        // After an eviction the same segment is walked again, and its sparse index points in front of `seek`.
+        let first_index = match seek {
+            Seek::Index(index) => index,
+            Seek::Offset(_) | Seek::TimeMs(_) => first_index,
         };
         let walked = segment
             .seek(core.disk.fs.as_ref(), &core.files, seek)

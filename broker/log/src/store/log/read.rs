@@ -125,17 +125,25 @@ mod tests {
     use crate::fs::SimFs;
     use crate::{LogConfig, LogPosition, ReplicaKey, Store, StoreConfig};
 
-    #[test]
-    fn read_that_a_purge_overtakes_ends_in_front_of_the_gap() {
-        let fs = SimFs::new(1);
-        let open = || {
-            Store::open(StoreConfig {
-                fs: Arc::new(fs.clone()),
-                preallocate: false,
-                ..StoreConfig::new("/data")
-            })
-            .unwrap()
-        };
+    fn append(log: &Log, term: u64, indexes: Range<u64>) {
+        let entries = indexes.map(|index| LogEntry {
+            term,
+            index,
+            ..LogEntry::batch(vec![0; 500].into(), 1, 0)
+        });
+        log.append(entries.collect(), |appended| appended.unwrap())
+            .unwrap();
+        block_on(log.sync()).unwrap();
+    }
+
+    /// Reads 40 entries of term 1, of which those behind `evicted` are cached. `meanwhile` runs at the first one.
+    fn read_during(evicted: u64, meanwhile: impl Fn(&Log)) -> Vec<(u64, u64)> {
+        let store = Store::open(StoreConfig {
+            fs: Arc::new(SimFs::new(1)),
+            preallocate: false,
+            ..StoreConfig::new("/data")
+        })
+        .unwrap();
         let key = ReplicaKey {
             partition: PartitionId {
                 topic: TopicId::random(),
@@ -147,42 +155,60 @@ mod tests {
             segment_bytes: LogConfig::SEGMENT_BYTES_MIN,
             ..LogConfig::default()
         };
-        let store = open();
         let log = store.create_log(key, config).unwrap();
-        let entries = (0..40).map(|index| LogEntry {
-            term: 1,
-            index,
-            ..LogEntry::batch(vec![0; 500].into(), 1, 0)
-        });
-        log.append(entries.collect(), |appended| appended.unwrap())
-            .unwrap();
-        block_on(log.sync()).unwrap();
-        log.save_checkpoint(39, b"state").unwrap();
-        drop(log);
-        block_on(store.shutdown());
-
-        // Opened again, so that nothing is in memory.
-        let store = open();
-        let log = store.open_log(key, config).unwrap();
-        let bases = log.segment_bases();
-        let upto = LogPosition {
-            term: 1,
-            index: bases[3],
-        };
+        append(&log, 1, 0..40);
+        assert!(log.core.budget.evict(&log.core.state, evicted));
         let query = Query {
             index_end: 40,
             bytes_max: usize::MAX,
             take: &|entry| {
-                if entry.index + 1 == bases[1] {
-                    block_on(log.purge(upto)).unwrap();
+                if entry.index == 0 {
+                    meanwhile(&log);
                 }
                 Take::Yes
             },
         };
         let found = collect(&log.core, Seek::Index(0), &query).unwrap();
-        let indexes: Vec<u64> = found.iter().map(|entry| entry.index).collect();
-        assert_eq!(indexes, (0..bases[1]).collect::<Vec<_>>());
         drop(log);
         block_on(store.shutdown());
+        found
+            .iter()
+            .map(|entry| (entry.term, entry.index))
+            .collect()
+    }
+
+    fn of_term_1(indexes: Range<u64>) -> Vec<(u64, u64)> {
+        indexes.map(|index| (1, index)).collect()
+    }
+
+    #[test]
+    fn read_that_a_purge_overtakes_ends_in_front_of_the_gap() {
+        let first_end = std::cell::Cell::new(0);
+        let found = read_during(39, |log| {
+            let bases = log.segment_bases();
+            first_end.set(bases[1]);
+            log.save_checkpoint(39, b"state").unwrap();
+            block_on(log.purge(LogPosition {
+                term: 1,
+                index: bases[3],
+            }))
+            .unwrap();
+        });
+        assert_eq!(found, of_term_1(0..first_end.get()));
+    }
+
+    #[test]
+    fn read_that_an_eviction_overtakes_repeats_no_entry() {
+        let found = read_during(2, |log| assert!(log.core.budget.evict(&log.core.state, 20)));
+        assert_eq!(found, of_term_1(0..40));
+    }
+
+    #[test]
+    fn read_that_a_truncation_overtakes_does_not_join_two_histories() {
+        let found = read_during(2, |log| {
+            block_on(log.truncate_after(Some(0))).unwrap();
+            append(log, 2, 1..40);
+        });
+        assert_eq!(found, of_term_1(0..3));
     }
 }
