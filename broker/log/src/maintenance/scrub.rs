@@ -26,6 +26,8 @@ const BYTES_PER_SECOND_MIN: u64 = 1 << 20;
 const BYTES_PER_SECOND_MAX: u64 = 8 << 20;
 /// A pass of the flusher that takes longer has to wait for the disk.
 const BUSY_PASS: Duration = Duration::from_millis(20);
+/// The logs are opened after the start, and their replicas have to catch up.
+const FIRST_ROUND_AFTER: Duration = Duration::from_hours(1);
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// A segment that nobody writes to any more, and its log.
@@ -52,6 +54,7 @@ pub(crate) struct Scrubber {
     is_stopped: Arc<AtomicBool>,
     /// The time of one round.
     interval: Duration,
+    first_round: Instant,
     round_began: Option<Instant>,
     bytes_per_second: u64,
     waiting: VecDeque<Closed>,
@@ -62,6 +65,9 @@ impl Worker for Scrubber {
     fn step(&mut self) -> Next {
         if self.is_stopped.load(Ordering::Acquire) {
             return Next::Done;
+        }
+        if monotonic() < self.first_round {
+            return Next::Idle(Some(self.first_round));
         }
         let began = self.round_began.unwrap_or_else(|| self.begin_round());
         let pause = match self.reading.take().or_else(|| self.open_next()) {
@@ -94,6 +100,7 @@ impl Scrubber {
             progress,
             is_stopped,
             interval,
+            first_round: monotonic() + interval.min(FIRST_ROUND_AFTER),
             round_began: None,
             bytes_per_second: BYTES_PER_SECOND_MIN,
             waiting: VecDeque::new(),
@@ -192,4 +199,24 @@ fn closed_segments(log: &Arc<LogCore>) -> Vec<Closed> {
         segment: Arc::downgrade(&segment),
     });
     closed.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fs::SimFs;
+
+    #[test]
+    fn start_without_open_logs_does_not_count_as_a_round() {
+        let (fs, progress) = (
+            Arc::new(SimFs::new(1)),
+            Arc::new(Progress::new("/data".into())),
+        );
+        let week = Duration::from_hours(7 * 24);
+        let mut scrubber = Scrubber::new(fs, Arc::default(), progress, week, Arc::default());
+        let next = scrubber.step();
+        assert!(
+            matches!(next, Next::Idle(Some(at)) if at <= monotonic() + Duration::from_hours(1))
+        );
+    }
 }

@@ -13,7 +13,7 @@ const JOURNAL_SEGMENTS_MIN: Threshold<usize> =
 const SCRUB_INTERVAL: Threshold<Duration> = Threshold::new(
     "log.scrub_interval",
     Duration::from_secs(7 * 24 * 3600),
-    &[Duration::from_secs(5), Duration::from_secs(20)],
+    &[Duration::from_secs(15), Duration::from_secs(45)],
 );
 
 /// How to open a store.
