@@ -95,7 +95,10 @@ fn begun(cluster: &Cluster, step: &str) -> Result<Vec<usize>> {
 fn target_is_reached_whoever_is_killed_at_any_step() -> Result<()> {
     let mut cluster = Cluster::prepare(&bins(), 4)?;
     for node in &mut cluster.nodes {
-        node.set_wrap(&["env", "QUTE_LOG=info,qute_broker::cluster::member::moves=debug"]);
+        node.set_wrap(&[
+            "env",
+            "QUTE_LOG=info,qute_broker::cluster::member::moves=debug",
+        ]);
     }
     cluster.start_all()?;
     cluster.create_topic(TOPIC, 1, 3)?;

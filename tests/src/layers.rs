@@ -224,3 +224,14 @@ fn client_and_proto_never_depend_on_the_broker() {
         );
     }
 }
+
+#[test]
+fn client_forbids_all_ways_past_the_environment_that_the_broker_does() {
+    let read = |package| std::fs::read_to_string(root().join(package).join("clippy.toml")).unwrap();
+    let [broker, client] = ["broker", "client"].map(read);
+    let missing: Vec<_> = broker
+        .lines()
+        .filter(|line| !client.contains(line))
+        .collect();
+    assert!(missing.is_empty(), "{missing:#?}");
+}
