@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 pub use event::{
@@ -32,6 +33,7 @@ pub struct Entry {
 pub struct History {
     began: Instant,
     state: Arc<Mutex<State>>,
+    growth: Arc<Notify>,
 }
 
 #[derive(Debug, Default)]
@@ -48,6 +50,7 @@ impl Default for History {
         Self {
             began: Instant::now(),
             state: Arc::default(),
+            growth: Arc::default(),
         }
     }
 }
@@ -98,6 +101,12 @@ impl History {
             state.changes.push(change.clone());
             ChangeId(state.changes.len() - 1)
         };
+        if matches!(
+            change,
+            Change::CreateTopic { .. } | Change::AddPartitions { .. }
+        ) {
+            self.growth.notify_waiters();
+        }
         self.record(Event::ChangeBegan(id, change));
         id
     }
@@ -124,6 +133,11 @@ impl History {
     /// The topics that probably exist, with their numbers of partitions.
     pub(crate) fn topics(&self) -> Vec<(Name, u32)> {
         self.state.lock().topics.clone().into_iter().collect()
+    }
+
+    /// Waits until somebody begins to create a topic or to add partitions.
+    pub(crate) async fn next_growth(&self) {
+        self.growth.notified().await;
     }
 
     /// A number that is unique in this run.

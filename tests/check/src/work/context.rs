@@ -19,9 +19,9 @@ use crate::history::{Claim, Event, History, Name, Selection, Subscription};
 /// The phases of a run, in their order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Phase {
-    /// Programs are killed and frozen.
+    /// Programs are stopped, killed and frozen.
     Disturbed,
-    /// Programs still come and leave.
+    /// Programs are left alone, so that no restart hides one that hangs.
     Calm,
     /// Producers end. Consumers stay, and neither dawdle nor seek.
     CatchingUp,
@@ -34,6 +34,8 @@ pub(super) struct Shared {
     pub machines: Vec<Machine>,
     /// The mean time between two batches of any producers.
     pub batch_interval: Duration,
+    /// Otherwise programs are only stopped.
+    pub kills_and_freezes: bool,
     pub phase: watch::Sender<Phase>,
 }
 

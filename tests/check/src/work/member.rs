@@ -56,7 +56,7 @@ pub(super) async fn run(
         orders_keys: order.is_some_and(|order| order != OrderBy::None),
     };
     let habits = Habits {
-        delay_max: context.shared.batch_interval / 10 * choices.pick(&[0, 1, 10, 40]),
+        delay_max: context.shared.batch_interval / 10 * choices.pick(&[0, 1, 10, 10, 40]),
         concurrency: choices.pick(&[1, 4, 32]),
         fail_percent: choices.pick(&[0, 3, 25]),
     };

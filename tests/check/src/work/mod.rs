@@ -59,16 +59,12 @@ impl Work {
     pub fn start(deployment: Arc<dyn Deployment>, history: History, config: Config) -> Self {
         let mut choices = Choices::new(config.seed);
         let (roles, groups) = choose_roles(&mut choices, &history);
-        let phase = if config.disturbs {
-            Phase::Disturbed
-        } else {
-            Phase::Calm
-        };
         let shared = Arc::new(Shared {
             history,
             machines: deployment.machines(),
             batch_interval: Duration::from_secs(1).div_f64(config.batches_per_second),
-            phase: watch::Sender::new(phase),
+            kills_and_freezes: config.disturbs,
+            phase: watch::Sender::new(Phase::Disturbed),
         });
         let (mut producers, mut consumers) = (JoinSet::new(), JoinSet::new());
         for role in roles {
@@ -91,7 +87,7 @@ impl Work {
         self.groups.iter().map(Name::to_string).collect()
     }
 
-    /// Thaws all programs, and kills and freezes none any more.
+    /// Thaws all programs, and stops, kills and freezes none any more.
     pub fn calm(&self) {
         self.enter(Phase::Calm);
     }
@@ -132,11 +128,11 @@ fn choose_roles(choices: &mut Choices, history: &History) -> (Vec<Role>, Vec<Nam
             // The name decides which partition of `__groups` stores it.
             name: format!("group-{}", choices.below(1_000_000_000)).into(),
             topics: choices.selection(history),
-            start: choices.pick(&[Position::Start, Position::Start, Position::End]),
+            start: choices.pick(&[Position::Start, Position::End]),
             bounded_percent: choices.pick(&[0, 0, 30, 100]),
         };
         let stable_percent = choices.pick(&[0, 50, 100]);
-        for number in 0..choices.pick(&[1, 1, 2, 3]) {
+        for number in 0..choices.pick(&[1, 1, 1, 2, 3]) {
             let instance = choices
                 .percent(stable_percent)
                 .then(|| format!("instance-{number}"));

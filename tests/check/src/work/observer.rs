@@ -12,8 +12,13 @@ use crate::history::{Event, Name};
 pub(super) async fn run(context: &Context, client: &Client, mut choices: Choices, groups: &[Name]) {
     let (admin, limit) = (client.groups(), client.config().call_timeout);
     let mut known = BTreeMap::new();
-    for group in groups.iter().cycle() {
-        let pause_max = Duration::from_secs(if context.is_catching_up() { 1 } else { 12 });
+    for (round, group) in (1_u64..).zip(groups.iter().cycle()) {
+        // The first commits show where a group has begun.
+        let pause_max = Duration::from_secs(if context.is_catching_up() {
+            1
+        } else {
+            round.min(12)
+        });
         tokio::time::sleep(choices.up_to(pause_max)).await;
         let asked = Some(context.now());
         let answer = context.timed("offsets", limit, admin.offsets(group)).await;

@@ -80,6 +80,8 @@ pub(super) struct Supervisor {
     uptime_max: Duration,
     /// The longest time between two programs.
     downtime_max: Duration,
+    /// How often an uptime or a downtime ends when partitions are created.
+    aimed_percent: u32,
     freeze_percent: u32,
     kill_percent: u32,
 }
@@ -94,16 +96,20 @@ impl Supervisor {
         let (uptimes, downtimes): (&[u64], &[u64]) = match role {
             Role::Producer { .. } => (&[40_000, 150_000, 600_000], &[1_000]),
             Role::Reader => (&[60_000, 600_000], &[20_000]),
-            Role::Member(..) => (&[15_000, 40_000, 90_000, 600_000], &[500, 5_000, 40_000]),
+            Role::Member(..) => (&[10_000, 25_000, 60_000, 600_000], &[0, 3_000, 30_000]),
             Role::Observer(_) => (&[600_000], &[1_000]),
         };
         Self {
             shared: Arc::clone(shared),
             deployment: Arc::clone(deployment),
+            aimed_percent: match role {
+                Role::Member(..) | Role::Reader => choices.pick(&[0, 30, 70]),
+                _ => 0,
+            },
             role,
             uptime_max: choices.millis(uptimes),
             downtime_max: choices.millis(downtimes),
-            freeze_percent: choices.pick(&[0, 30, 70]),
+            freeze_percent: choices.pick(&[0, 40, 80]),
             kill_percent: choices.pick(&[0, 50, 100]),
             choices,
         }
@@ -115,6 +121,11 @@ impl Supervisor {
             Role::Reader => (Phase::CatchingUp, Phase::Over),
             Role::Member(..) | Role::Observer(_) => (Phase::Over, Phase::Over),
         };
+        if matches!(self.role, Role::Member(..) | Role::Reader) && self.choices.percent(40) {
+            // It finds a backlog.
+            let delay = self.choices.up_to(Duration::from_secs(25));
+            self.shared.sleep_before(Phase::Calm, delay).await;
+        }
         while self.shared.is_before(starts_before) {
             let running = self.start();
             let has_ended_by_itself = self.supervise(running, stops_at).await;
@@ -125,6 +136,12 @@ impl Supervisor {
                     .sleep_before(starts_before, Duration::from_secs(1))
                     .await;
                 downtime += self.choices.up_to(Duration::from_secs(15));
+            }
+            if self.choices.percent(self.aimed_percent / 2) {
+                tokio::select! {
+                    () = self.shared.history.next_growth() => {}
+                    () = self.shared.reached(Phase::Calm) => {}
+                }
             }
             self.shared.sleep_before(Phase::CatchingUp, downtime).await;
         }
@@ -158,7 +175,12 @@ impl Supervisor {
 
     /// Returns whether the program has ended by itself.
     async fn supervise(&mut self, mut running: Running, stops_at: Phase) -> bool {
+        // Often short, to hit a program that opens, joins or reads its backlog.
+        let mut uptime_max =
+            self.choices
+                .pick(&[Duration::from_secs(2), self.uptime_max, self.uptime_max]);
         loop {
+            let is_aimed = self.choices.percent(self.aimed_percent);
             tokio::select! {
                 biased;
                 ended = &mut running.ended => {
@@ -173,14 +195,19 @@ impl Supervisor {
                     return true;
                 }
                 () = self.shared.reached(stops_at) => break,
-                () = sleep(self.choices.up_to(self.uptime_max)) => {}
+                () = self.shared.history.next_growth(), if is_aimed => {}
+                () = sleep(self.choices.up_to(uptime_max)) => {}
             }
-            let disturbs = self.shared.is_before(Phase::Calm);
+            uptime_max = self.uptime_max;
+            if !self.shared.is_before(Phase::Calm) {
+                continue;
+            }
+            let disturbs = self.shared.kills_and_freezes;
             if disturbs && self.choices.percent(self.freeze_percent) {
                 self.freeze(&running).await;
             } else if disturbs && self.choices.percent(self.kill_percent) {
                 return false;
-            } else if self.shared.is_before(Phase::CatchingUp) {
+            } else {
                 break;
             }
         }
