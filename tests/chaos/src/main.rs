@@ -113,7 +113,7 @@ fn run(args: &Args) -> Result<ExitCode> {
     }
     let seconds = start.elapsed().as_secs();
     println!(
-        "rounds: {rounds}, seconds: {seconds}, violations: {}",
+        "seeds: {rounds}, seconds: {seconds}, violations: {}",
         violations.len()
     );
     if violations.is_empty() {
