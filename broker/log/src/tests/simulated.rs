@@ -203,7 +203,7 @@ fn segment_truncated_while_it_is_scrubbed_is_not_damaged() {
         log.roll();
         fill(&log, 1, 1, 10).await;
         // The scrubber holds the segment in the pause after its first megabyte.
-        sleep_ms(5100).await;
+        sleep_ms(15_100).await;
         assert_eq!(Arc::strong_count(&log.core.state.lock().segments[0]), 2);
         log.truncate_after(Some(0)).await.unwrap();
         fill(&log, 2, 1, 900_000).await;
