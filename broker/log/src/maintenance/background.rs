@@ -117,7 +117,7 @@ impl BackgroundWorker {
                 ),
             },
             Job::SyncSegments(segments) => {
-                sync_segments(self.disk.fs.as_ref(), &self.failures, &segments);
+                sync_segments(self.disk.fs.as_ref(), &self.failures, &segments, || {});
             }
             Job::FillBallast => {
                 // It must not take back what a step has just been given.

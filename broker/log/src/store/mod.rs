@@ -269,6 +269,11 @@ impl Store {
         self.handle.workers.wait_done(submit)
     }
 
+    #[cfg(test)]
+    pub(crate) fn pass_age(&self) -> std::time::Duration {
+        self.handle.workers.progress.age()
+    }
+
     fn replica_dir(&self, key: &ReplicaKey) -> PathBuf {
         replica_dir::path(&DataDir::topics(&self.handle.disk.dir), key)
     }

@@ -39,6 +39,7 @@ pub(crate) struct Workers {
     scrubber: Runner,
     /// Ends the last two.
     is_stopped: Arc<AtomicBool>,
+    is_shutting_down: AtomicBool,
     /// The lock of the data directory, until the workers have ended.
     lock: Mutex<Option<Box<dyn LockGuard>>>,
 }
@@ -102,6 +103,7 @@ impl Workers {
                 jobs,
                 progress,
                 is_stopped,
+                is_shutting_down: AtomicBool::new(false),
                 lock: Mutex::new(Some(lock)),
             }))
         };
@@ -142,23 +144,32 @@ impl Workers {
 
     /// Lets them finish what is queued, waits for them and unlocks the directory.
     pub(crate) async fn shutdown(self: &Arc<Self>) {
-        let (shutdown, ended) = Shutdown::new(self);
-        match Runner::start("storage-shutdown", &Arc::default(), shutdown) {
-            Ok(_) => _ = ended.await,
-            Err(_) => self.stop(),
+        match self.begin_shutdown() {
+            Some(ended) => _ = ended.await,
+            None => self.stop(),
         }
+    }
+
+    /// `None` if there is no thread for it.
+    fn begin_shutdown(self: &Arc<Self>) -> Option<oneshot::Receiver<()>> {
+        let (shutdown, ended) = Shutdown::new(self);
+        Runner::start("storage-shutdown", &Arc::default(), shutdown).ok()?;
+        self.is_shutting_down.store(true, Ordering::Release);
+        Some(ended)
     }
 
     /// Ends them for a store that is dropped. Tasks write nothing more, because their process may have been killed.
     pub(crate) fn stop(self: &Arc<Self>) {
-        // A callback can hold the last store, and the flusher must not wait for itself.
-        if self.flusher.is_task() || self.flusher.is_current_thread() {
+        if self.flusher.is_task() {
             self.queue.close();
             self.close_maintenance();
             self.flusher.abort();
             self.background.abort();
             *self.lock.lock() = None;
-        } else {
+        } else if self.flusher.is_current_thread() {
+            // A callback can hold the last store, and the flusher must not wait for itself.
+            self.begin_shutdown();
+        } else if !self.is_shutting_down.load(Ordering::Acquire) {
             run_blocking(Shutdown::new(self).0, &Wakeup::default());
         }
     }

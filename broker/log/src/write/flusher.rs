@@ -239,9 +239,11 @@ impl Flusher {
                 self.logs.remove(slot);
             }
         }
+        if pass.is_last {
+            self.journal.close(|| self.progress.step());
+        }
         self.progress.end(pass.has_synced);
         if pass.is_last {
-            self.journal.close();
             return Next::Done;
         }
         self.begin_pass()

@@ -19,6 +19,7 @@ pub(crate) fn sync_segments(
     fs: &dyn Fs,
     failures: &Failures,
     segments: &Mutex<JournaledSegments>,
+    on_progress: impl Fn(),
 ) -> bool {
     loop {
         let next = segments
@@ -44,5 +45,6 @@ pub(crate) fn sync_segments(
             }
         }
         segments.lock().remove(&id);
+        on_progress();
     }
 }

@@ -227,10 +227,16 @@ impl Journal {
     }
 
     /// Syncs all segments and removes the journal. It stays if something has failed.
-    pub(crate) fn close(&self) {
+    pub(crate) fn close(&self, on_progress: impl Fn()) {
         let mut files = [&self.previous, &self.current].into_iter().flatten();
-        let are_synced =
-            files.all(|file| sync_segments(self.disk.fs.as_ref(), &self.failures, &file.segments));
+        let are_synced = files.all(|file| {
+            sync_segments(
+                self.disk.fs.as_ref(),
+                &self.failures,
+                &file.segments,
+                &on_progress,
+            )
+        });
         if self.current.is_none() || !are_synced || self.is_kept() {
             return;
         }
