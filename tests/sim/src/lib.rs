@@ -7,11 +7,13 @@
 //! | [`cluster`] | brokers on simulated machines, and their faults |
 //! | [`seed`] | one run whose cluster, work and faults follow from a seed |
 //! | [`batch`] | many seeds, each in a process of its own |
+//! | [`rare_paths`] | which paths the seeds should take |
 //! | [`scale`] | what the loss of a rack costs in a large cluster |
 //! | [`scenario()`] | a written test in the simulation |
 
 pub mod batch;
 pub mod cluster;
+pub mod rare_paths;
 pub mod scale;
 mod scenario;
 pub mod seed;

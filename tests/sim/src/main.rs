@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use anyhow::{Context as _, Result};
 use clap::Parser;
 use qute_sim::batch::{Batch, Totals};
-use qute_sim::{scale, seed};
+use qute_sim::{rare_paths, scale, seed};
 
 /// Whole Qute clusters in a deterministic simulation. Exits with 1 on a violation.
 #[derive(Parser)]
@@ -65,14 +65,21 @@ fn main() -> Result<ExitCode> {
             twice,
             jobs,
             failures,
-        } => Batch {
-            program: std::env::current_exe()?,
-            seeds: from..from.checked_add(count.get()).context("seeds end at 2^64")?,
-            jobs: jobs.map_or_else(std::thread::available_parallelism, Ok)?,
-            is_repeated: twice,
-            failures_max: failures.get(),
+        } => {
+            let paths = rare_paths::all()?;
+            let mut totals = Batch {
+                program: std::env::current_exe()?,
+                seeds: from..from.checked_add(count.get()).context("seeds end at 2^64")?,
+                jobs: jobs.map_or_else(std::thread::available_parallelism, Ok)?,
+                is_repeated: twice,
+                failures_max: failures.get(),
+            }
+            .run();
+            for path in paths {
+                totals.reached.entry(path).or_default();
+            }
+            totals
         }
-        .run(),
         Args::Scale {
             brokers,
             partitions,

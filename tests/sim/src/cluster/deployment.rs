@@ -57,6 +57,7 @@ impl Deployment for Cluster {
     fn replace_disk(&self, machine: usize) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             self.machines[machine].replace_disk();
+            self.fill_new_disk(machine);
             Ok(())
         })
     }

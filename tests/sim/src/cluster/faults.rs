@@ -62,7 +62,9 @@ impl Cluster {
         match *fault {
             Fault::Kill { machine, .. } | Fault::PowerCut { machine, .. } => {
                 self.machines[machine].crash_now_if_armed();
-                self.machines[machine].power_on();
+                if matches!(fault, Fault::PowerCut { .. }) {
+                    self.machines[machine].power_on();
+                }
             }
             Fault::Reset { .. } | Fault::FlippedBit { .. } | Fault::BadSector { .. } => {}
             Fault::ClockStep { machine, by_ms } => self.machines[machine].host.step_clock(-by_ms),
@@ -80,6 +82,20 @@ impl Cluster {
     pub fn heal_all(&self) {
         let faults = self.faults.lock().clone();
         faults.iter().for_each(|fault| self.heal(fault));
+    }
+
+    /// Whatever has filled the old disk fills the new one, too.
+    pub(super) fn fill_new_disk(&self, number: usize) {
+        for fault in self.faults.lock().iter() {
+            if let Fault::FullDisk {
+                machine,
+                free_bytes,
+            } = *fault
+                && machine == number
+            {
+                self.machines[machine].disk().set_capacity(free_bytes);
+            }
+        }
     }
 
     fn ip(&self, node: Node) -> IpAddr {
@@ -193,7 +209,9 @@ fn stored_byte(disk: &SimFs) -> Option<(PathBuf, usize)> {
     let files = disk.file_sizes();
     let (path, size) = files.choose_weighted(&mut rng(), weight).ok()?;
     let mut bytes = vec![0; usize::try_from(*size).ok()?];
-    disk.open(path).ok()?.read_at(&mut bytes, 0).ok()?;
-    let last = bytes.iter().rposition(|byte| *byte != 0)?;
+    let last = match disk.open(path).ok()?.read_at(&mut bytes, 0) {
+        Ok(_) => bytes.iter().rposition(|byte| *byte != 0)?,
+        Err(_) => bytes.len() - 1,
+    };
     Some((path.clone(), rng().random_range(0..=last)))
 }

@@ -32,7 +32,7 @@ pub struct Machine {
     daemon: Mutex<Option<Arc<Daemon>>>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Crash {
     Kill,
     PowerCut,
@@ -55,6 +55,10 @@ impl Daemon {
         let broker = Arc::new(started?);
         *self.broker.lock() = Arc::downgrade(&broker);
         let fatal = self.sigterm.run_until_cancelled(broker.fatal()).await;
+        if self.process.is_alive() {
+            // A kill during the shutdown must not hide it.
+            self.error.lock().clone_from(&fatal);
+        }
         let Some(broker) = Arc::into_inner(broker) else {
             bail!("the broker is still borrowed");
         };
@@ -165,8 +169,8 @@ impl Machine {
 
     /// The machine stays silent until [`power_on`](Self::power_on) or [`start`](Self::start).
     pub fn cut_power(&self) {
-        self.kill();
         self.host.world.network.set_power(self.host.ip, false);
+        self.kill();
         *self.disk.lock() = self.disk().crash();
     }
 
@@ -177,7 +181,8 @@ impl Machine {
     /// Kills the broker or cuts the power in the middle of its work, after so many changes of files.
     pub fn crash_after(&self, changes: u64, crash: Crash) {
         self.disk().power_off_after(changes);
-        *self.armed.lock() = Some(crash);
+        let mut armed = self.armed.lock();
+        *armed = (*armed).max(Some(crash));
     }
 
     /// Does not wait any longer for the changes of [`crash_after`](Self::crash_after).

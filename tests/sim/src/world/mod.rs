@@ -23,6 +23,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt as _, SeedableRng as _};
+use tokio::runtime::Handle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -144,6 +145,14 @@ impl World {
     fn fail(&self, reason: String) {
         self.failure.lock().get_or_insert(reason);
         self.failed.cancel();
+    }
+
+    fn check_tasks(&self, unspawned: usize) {
+        if Handle::current().metrics().num_alive_tasks() + unspawned
+            > self.tasks_alive.load(Relaxed)
+        {
+            self.fail("a task belongs to no process: it was not spawned by qute_env::task".into());
+        }
     }
 
     fn next_id(&self) -> u64 {

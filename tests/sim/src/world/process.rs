@@ -29,6 +29,8 @@ pub struct Process {
     pub host: Arc<Host>,
     is_frozen: AtomicBool,
     is_killed: AtomicBool,
+    /// Its host had no power when it ended, so its sockets are not closed.
+    pub(super) has_vanished: AtomicBool,
     ended: CancellationToken,
     ends_when: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
     metrics: Metrics,
@@ -43,6 +45,7 @@ impl Process {
             host: Arc::clone(host),
             is_frozen: AtomicBool::new(false),
             is_killed: AtomicBool::new(false),
+            has_vanished: AtomicBool::new(false),
             ended: CancellationToken::new(),
             ends_when: OnceLock::new(),
             metrics: Metrics::default(),
@@ -92,6 +95,8 @@ impl Process {
     /// No task is polled again. Their futures are dropped before the clock advances.
     pub fn kill(&self) {
         if !self.is_killed.swap(true, Relaxed) {
+            self.has_vanished
+                .store(!self.world().network.has_power(self.host.ip), Relaxed);
             self.wake_all();
             self.ended.cancel();
         }

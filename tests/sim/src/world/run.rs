@@ -8,7 +8,7 @@ use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use tokio::runtime::{Builder, Handle};
+use tokio::runtime::Builder;
 
 use super::logs::Logs;
 use super::task::PROGRESS;
@@ -80,16 +80,21 @@ async fn supervise<F: Future>(
         &Host::new(&world, Ipv4Addr::new(127, 3, 0, 1).into()),
         "main",
     );
+    let watched = Arc::clone(&world);
+    process.spawn(async move {
+        loop {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            // The main task is not one of tokio's.
+            watched.check_tasks(1);
+        }
+    });
     let main = process.enter(|| qute_env::task::bind(Box::pin(main(Arc::clone(&world)))));
     let time_max = world.options.time_max;
     let ended = world
         .failed
         .run_until_cancelled(tokio::time::timeout(time_max, main))
         .await;
-    let spawned = Handle::current().metrics().num_alive_tasks();
-    if spawned > world.tasks_alive.load(Relaxed) {
-        world.fail("a task belongs to no process: it was not spawned by qute_env::task".into());
-    }
+    world.check_tasks(0);
     let result = match (world.failure.lock().take(), ended) {
         (Some(failure), _) => Err(failure),
         (None, Some(Ok(output))) => Ok(output),

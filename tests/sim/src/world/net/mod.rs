@@ -92,7 +92,7 @@ impl Network {
             .unwrap_or_default()
     }
 
-    fn has_power(&self, host: IpAddr) -> bool {
+    pub(super) fn has_power(&self, host: IpAddr) -> bool {
         !self.links.lock().without_power.contains(&host)
     }
 

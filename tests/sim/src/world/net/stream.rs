@@ -14,6 +14,7 @@ use std::io::{self, IoSlice};
 use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -300,7 +301,7 @@ impl Drop for Stream {
         let mut input = self.input.state.lock();
         input.is_reader_gone = true;
         input.writer.wake();
-        let has_power = self.process.world().network.has_power(self.output.from);
+        let has_power = !self.process.has_vanished.load(Relaxed);
         if !has_power {
             self.output.lose_in_flight();
         }

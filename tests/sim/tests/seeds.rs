@@ -1,0 +1,53 @@
+//! A fixed set of seeds. `docs/RELIABILITY.md` has the commands for many more.
+
+use std::num::NonZero;
+use std::process::Command;
+
+use qute_sim::batch::Batch;
+use qute_sim::seed::SeedReport;
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_qute-sim");
+
+#[test]
+fn fixed_seeds_violate_nothing() {
+    let totals = Batch {
+        program: PROGRAM.into(),
+        seeds: 1..5,
+        jobs: NonZero::new(2).unwrap(),
+        is_repeated: false,
+        failures_max: 1,
+    }
+    .run();
+    assert!(totals.failed.is_empty() && totals.seeds == 4, "{totals}");
+    assert!(totals.counts["records.acknowledged"] > 0, "{totals}");
+}
+
+#[test]
+fn seed_has_the_same_trace_with_and_without_its_log() {
+    let [quiet, logged] = ["off", "info"].map(|filter| {
+        let mut command = Command::new(PROGRAM);
+        let output = command
+            .args(["seed", "--json", "5"])
+            .env("QUTE_LOG", filter)
+            .output()
+            .unwrap();
+        assert_eq!(output.stderr.is_empty(), filter == "off");
+        serde_json::from_slice::<SeedReport>(&output.stdout).unwrap()
+    });
+    assert!(
+        quiet.violations.is_empty(),
+        "{:?}\n{}",
+        quiet.violations,
+        qute_sim::seed::command(5)
+    );
+    assert_eq!(quiet.trace, logged.trace);
+}
+
+#[test]
+fn small_cluster_heals_after_the_loss_of_a_rack() {
+    let output = Command::new(PROGRAM)
+        .args(["scale", "--brokers", "5", "--partitions", "5"])
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{output:?}");
+}
