@@ -14,9 +14,10 @@ use qute_proto::ids::BrokerId;
 use tokio::sync::{Notify, broadcast};
 use tokio::time::{Instant, timeout};
 
-use crate::deployment::{Deployment, Fault, Machine};
+use crate::deployment::{Deployment, Fault, Machine, Status};
 use crate::dice::Dice;
 use crate::history::{Change, ChangeId, History, Outcome};
+use crate::liveness::exits::{self, Remedy};
 use crate::plan::Plan;
 use crate::report::Violation;
 use crate::truth::{Truth, is_crash, victim};
@@ -40,6 +41,7 @@ pub(crate) struct Cluster {
     /// For each machine, locked while the supervisor acts on it.
     pub(crate) supervision: Vec<tokio::sync::Mutex<()>>,
     connection: Mutex<(Client, Producer)>,
+    paths_seen: Mutex<BTreeMap<&'static str, u64>>,
     clock_step: Mutex<Option<ChangeId>>,
 }
 
@@ -61,6 +63,7 @@ impl Cluster {
             released: machines.iter().map(|_| Notify::new()).collect(),
             supervision: machines.iter().map(|_| Default::default()).collect(),
             connection: Mutex::new(connect(&machines)?),
+            paths_seen: Mutex::default(),
             clock_step: Mutex::default(),
             deployment,
             machines,
@@ -100,6 +103,16 @@ impl Cluster {
         let count = counts.entry(name.into()).or_default();
         *count += 1;
         *count
+    }
+
+    /// Returns how often a fault could have aimed at this rare path.
+    pub(crate) fn note_path(&self, path: &'static str) -> u64 {
+        *self
+            .paths_seen
+            .lock()
+            .entry(path)
+            .and_modify(|it| *it += 1)
+            .or_insert(1)
     }
 
     /// Logs and counts an operation that begins, and lets faults aim at it.
@@ -189,13 +202,31 @@ impl Cluster {
         holds
     }
 
+    /// Checks the cause if the broker has ended by itself.
+    async fn judge_exit(&self, machine: usize) -> Result<Remedy, Violation> {
+        let status = self.deployment.status(machine).await;
+        let state = &mut self.truth.lock().machines[machine];
+        match status {
+            Status::Exited(message) if !std::mem::replace(&mut state.is_exit_judged, true) => {
+                tracing::info!(machine, "a broker has exited: {message}");
+                self.count("exits");
+                exits::check(machine, &message, state)
+            }
+            _ => Ok(Remedy::Restart),
+        }
+    }
+
     pub(crate) async fn start(&self, machine: usize) -> Result<()> {
+        if self.judge_exit(machine).await? == Remedy::ReplaceDisk {
+            self.replace_disk(machine).await?;
+        }
         self.truth.lock().note_start(machine);
         self.announce("start", Some(machine), ());
         self.deployment.start(machine).await
     }
 
     pub(crate) async fn replace_disk(&self, machine: usize) -> Result<()> {
+        self.judge_exit(machine).await?;
         self.announce("replace_disk", Some(machine), self.id(machine));
         self.truth.lock().note_new_disk(machine);
         self.deployment.replace_disk(machine).await
@@ -208,7 +239,9 @@ impl Hold<'_> {
         cluster.announce("stop", Some(machine), ());
         let stopped = timeout(STOP_LIMIT, cluster.deployment.stop(machine)).await;
         let message = format!("machine {machine} still runs {STOP_LIMIT:?} after SIGTERM");
-        stopped.map_err(|_| Violation::new("exits", message))?
+        stopped.map_err(|_| Violation::new("exits", message))??;
+        cluster.judge_exit(machine).await?;
+        Ok(())
     }
 
     /// Ends the broker at once.

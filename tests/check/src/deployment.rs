@@ -87,7 +87,7 @@ pub enum Fault {
     },
     /// A bit of a stored file flips. Healing does not undo it.
     FlippedBit { machine: usize },
-    /// A page of a stored file gives EIO until it is written. Healing does not undo it.
+    /// A page of a stored file gives EIO for as long as it belongs to that file. Healing does not undo it.
     BadSector { machine: usize },
     /// The time of day steps. Steps add up, and healing steps it back.
     ClockStep { machine: usize, by_ms: i64 },

@@ -151,12 +151,12 @@ impl Plan {
         use {BrokerOperation::*, Damage::*, PlacementOperation::*, TopicOperation::*};
         let replicas = match machines {
             ..3 => vec![1],
-            _ if dice.percent(15) => vec![3, 1, 1, 1],
+            _ if dice.percent(if machines > 3 { 22 } else { 10 }) => vec![3, 1, 1, 1],
             5.. if dice.percent(25) => vec![3, 5],
             _ => vec![3],
         };
         let is_redundant = !replicas.contains(&1);
-        let has_forced_recovery = is_redundant && dice.percent(12);
+        let has_forced_recovery = is_redundant && dice.percent(if machines > 3 { 22 } else { 7 });
         let has_damage = is_redundant && !has_forced_recovery && dice.percent(35);
         let damage = [FlippedBit, BadSector, LostFile, LostDirectory];
         let of_topics = [
@@ -178,7 +178,10 @@ impl Plan {
             Remove,
             RotateGossipKey,
         ];
-        let is_wide = dice.percent(if is_redundant { 1 } else { 15 });
+        let mut placement_operations = subset(dice, 45, &of_placement);
+        // Survivors differ most when some of them have missed moves.
+        placement_operations.extend(has_forced_recovery.then_some(MoveReplicas));
+        let is_wide = dice.percent(if is_redundant || machines < 4 { 1 } else { 60 });
         let seconds = match dice.within(0..400) {
             0 if !is_wide => 300..=900,
             ..32 if !is_wide => 60..=180,
@@ -201,10 +204,10 @@ impl Plan {
             minority_percent: dice.one_of([0, 30, 60, 90]),
             damage: subset(dice, if has_damage { 55 } else { 0 }, &damage),
             topic_operations: subset(dice, 50, &of_topics),
-            placement_operations: subset(dice, 45, &of_placement),
+            placement_operations,
             broker_operations: subset(dice, 35, &of_brokers),
             operation_pause_max_ms: dice.one_of([2_000, 5_000, 10_000]),
-            has_long_shutdown: dice.percent(20),
+            has_long_shutdown: dice.percent(if has_damage { 40 } else { 6 }),
             has_forced_recovery,
             slack: Duration::from_millis(250),
         }
@@ -266,7 +269,7 @@ fn topics(dice: &Dice, is_wide: bool) -> Vec<u32> {
         .map(|_| dice.one_of([1, 1, 2, 3]))
         .collect();
     if is_wide {
-        topics.push(dice.one_of([10, 10, 16, 30, 90]));
+        topics.push(dice.one_of([6, 6, 6, 8, 8, 12, 12, 16, 24, 90]));
     }
     topics
 }
@@ -278,7 +281,11 @@ fn settings(dice: &Dice, bytes_min: u64, files_min: u64) -> Vec<(String, String)
         // Committed offsets outlast every step of a clock.
         (100, "group_offsets_retention_ms", YEAR_MS),
         (70, LOST_AFTER, dice.one_of([10_000, 10_000, 25_000])),
-        (60, "tail_cache_bytes", dice.one_of([4 << 10, 64 << 10])),
+        (
+            75,
+            "tail_cache_bytes",
+            dice.one_of([2 << 10, 4 << 10, 64 << 10]),
+        ),
         (100, "segment_bytes", bytes_min),
         (25, "open_files_max", files_min * dice.one_of([1, 4])),
         (25, "copy_bytes_per_second", bytes_min),

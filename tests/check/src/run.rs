@@ -20,8 +20,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::cluster::{Cluster, Hold};
 use crate::deployment::Deployment;
-use crate::faults::damage;
 use crate::faults::schedule::{self, Minority};
+use crate::faults::{aim, damage};
 use crate::history::FinalState;
 use crate::operator::{self, brokers, recovery, topics};
 use crate::plan::Plan;
@@ -32,6 +32,8 @@ use crate::{checkers, observer, supervisor};
 
 /// For the work to finish, and again for reading all topics.
 const FINISH_LIMIT: Duration = Duration::from_secs(120);
+/// Time for retention to act on the old records.
+const AFTER_SHUTDOWN: Duration = Duration::from_secs(20);
 /// Each one lasts as long as a call may.
 const UNDRAIN_ATTEMPTS: usize = 45;
 
@@ -104,24 +106,28 @@ async fn phases(cluster: &Cluster) -> Result<Vec<Violation>> {
 async fn rounds(cluster: &Cluster) -> Result<()> {
     let Cluster { dice, plan, .. } = cluster;
     let began = Instant::now();
-    let moment = || plan.duration * dice.within(5..70) / 100;
-    let mut shutdown_at = plan.has_long_shutdown.then(moment);
-    let mut recovery_at = plan.has_forced_recovery.then(moment);
-    while let Some(left) = plan.duration.checked_sub(began.elapsed()) {
-        round(cluster, storm_length(cluster).min(left))
-            .boxed()
-            .await?;
-        if shutdown_at.take_if(|at| *at <= began.elapsed()).is_some() {
-            damage::long_shutdown(cluster).await?;
-        }
-        if recovery_at.take_if(|at| *at <= began.elapsed()).is_some() {
+    let moment = |percent| began + plan.duration * dice.within(5..percent) / 100;
+    let mut shutdown_at = plan.has_long_shutdown.then(|| moment(40));
+    let mut recovery_at = plan.has_forced_recovery.then(|| moment(70));
+    let is_due = |at: &mut Instant| *at <= Instant::now();
+    let mut end = began + plan.duration;
+    while Instant::now() < end {
+        let length = storm_length(cluster).min(end - Instant::now());
+        round(cluster, length).boxed().await?;
+        if recovery_at.take_if(is_due).is_some() {
             disaster(cluster).boxed().await?;
         }
-        if !plan.damage.is_empty() && dice.percent(60) {
+        let damages = !plan.damage.is_empty() && dice.percent(70);
+        if damages || dice.percent(10) {
             settle(cluster).await?;
-            damage::damage_disk(cluster).await?;
-        } else if dice.percent(15) {
-            settle(cluster).await?;
+        }
+        let damaged = match damages {
+            true => damage::damage_disk(cluster).await?,
+            false => None,
+        };
+        if shutdown_at.take_if(is_due).is_some() {
+            damage::long_shutdown(cluster, damaged).await?;
+            end = end.max(Instant::now() + AFTER_SHUTDOWN);
         }
     }
     Ok(())
@@ -164,13 +170,18 @@ async fn cause_faults<'a>(
     storm: &Storm,
     length: Duration,
 ) -> Result<Minority<'a>> {
-    let incidents =
-        (0..cluster.plan.concurrent_faults).map(|_| schedule::cause_incidents(cluster, storm));
+    let Cluster { dice, plan, .. } = cluster;
+    let incidents = (0..plan.concurrent_faults).map(|_| schedule::cause_incidents(cluster, storm));
     let end = async {
-        sleep(length).await;
-        let minority = match cluster.dice.percent(cluster.plan.minority_percent) {
-            true => schedule::break_minority(cluster).await,
-            false => Ok(Minority::default()),
+        let minority = if !dice.percent(plan.minority_percent) {
+            sleep(length).await;
+            Ok(Minority::default())
+        } else if dice.percent(50) {
+            sleep(length).await;
+            schedule::break_minority(cluster, aim::soon(cluster).await).await
+        } else {
+            sleep(length / 8).await;
+            schedule::break_minority(cluster, aim::at_rare_path(cluster, length).await).await
         };
         storm.end();
         minority
@@ -190,20 +201,39 @@ async fn check_majority(cluster: &Cluster, minority: &Minority<'_>) -> Result<()
     }
     cluster.count("check.writes_with_broken_minority");
     observer::expect_writes(cluster).await?;
-    if minority.impaired.is_empty() && unreliable.is_empty() && cluster.dice.percent(35) {
+    if !minority.impaired.is_empty() || !unreliable.is_empty() {
+        return Ok(());
+    }
+    let Cluster { dice, plan, .. } = cluster;
+    if dice.percent(40) {
+        operate(cluster, dice.millis(2000..=8000)).boxed().await?;
+    }
+    // Partitions without a leader must not hold up the others.
+    if dice.percent(if plan.is_redundant() { 25 } else { 80 }) {
         cluster.count("check.settled_with_dead_minority");
         settle(cluster).await?;
     }
     Ok(())
 }
 
+/// Changes that the dead brokers miss.
+async fn operate(cluster: &Cluster, length: Duration) -> Result<()> {
+    let storm = Storm::default();
+    try_join!(
+        sleep(length).map(|()| storm.end()).map(Ok),
+        operator::change_topics(cluster, &storm),
+        operator::change_placements(cluster, &storm),
+    )?;
+    Ok(())
+}
+
 /// A round that ends with a forced recovery. That can undo its changes of `__cluster`, so topics stay as they are.
 async fn disaster(cluster: &Cluster) -> Result<()> {
     settle(cluster).await?;
-    let absent = schedule::break_minority(cluster).await?;
+    let absent = schedule::break_minority(cluster, cluster.dice.within(cluster.all())).await?;
     let storm = Storm::default();
     let (last, ()) = try_join!(
-        cause_faults(cluster, &storm, storm_length(cluster)).boxed(),
+        cause_faults(cluster, &storm, cluster.dice.millis(6000..=16_000)).boxed(),
         operator::change_placements(cluster, &storm).boxed(),
     )?;
     let down = last.dead.into_iter().chain(absent.dead).collect();

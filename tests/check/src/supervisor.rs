@@ -4,12 +4,11 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use anyhow::Result;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::cluster::Cluster;
 use crate::deployment::Status;
 use crate::liveness::causes;
-use crate::liveness::exits::{self, Remedy};
 use crate::truth::hinders;
 
 /// A failed replica is reported for at least 5 s.
@@ -23,10 +22,15 @@ pub(crate) async fn supervise(cluster: &Cluster, machine: usize) -> Result<Infal
         let status = cluster.deployment.status(machine).await;
         let shall_run = cluster.truth.lock().shall_run(machine);
         match status {
-            Status::Down if shall_run => cluster.start(machine).await?,
-            Status::Exited(message) if shall_run => restart(cluster, machine, &message).await?,
+            Status::Down | Status::Exited(_) if shall_run => cluster.start(machine).await?,
             Status::Running { waits } => {
                 causes::check(machine, &earlier_waits, &waits, causes(cluster, machine))?;
+                if waits.is_empty() {
+                    cluster
+                        .truth
+                        .lock()
+                        .note_broker_ready(machine, Instant::now());
+                }
                 earlier_waits = waits;
             }
             _ => {}
@@ -36,23 +40,14 @@ pub(crate) async fn supervise(cluster: &Cluster, machine: usize) -> Result<Infal
     }
 }
 
-async fn restart(cluster: &Cluster, machine: usize, message: &str) -> Result<()> {
-    tracing::info!(machine, "a broker has exited: {message}");
-    cluster.count("exits");
-    let state = cluster.truth.lock().machines[machine].clone();
-    if exits::check(machine, message, &state)? == Remedy::ReplaceDisk {
-        cluster.replace_disk(machine).await?;
-    }
-    cluster.start(machine).await
-}
-
 fn causes(cluster: &Cluster, machine: usize) -> causes::Causes {
     let truth = cluster.truth.lock();
     let is_hindered = truth.faults.iter().any(hinders)
         || truth.may_have_failed_replicas
         || !truth.unreliable().is_empty();
+    let state = &truth.machines[machine];
     causes::Causes {
-        disk: truth.machines[machine].disk,
+        is_disk_bad: state.disk.is_damaged || state.had_eio,
         unhindered_for: match truth.hindered_until {
             _ if is_hindered => Duration::ZERO,
             Some(until) => until.elapsed(),

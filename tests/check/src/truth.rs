@@ -2,19 +2,21 @@
 
 use std::collections::BTreeSet;
 use std::mem::discriminant;
+use std::time::Duration;
 
 use qute_proto::ids::BrokerId;
 use tokio::time::Instant;
 
 use crate::deployment::{Fault, Node};
 
+/// By then a broker has noticed what a fault has done to it.
+const AFTERMATH: Duration = Duration::from_secs(5);
+
 /// What a disk has gone through since it was empty.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Disk {
     /// Damage can stay unnoticed for any time, so only a new disk ends this.
     pub(crate) is_damaged: bool,
-    pub(crate) had_eio: bool,
-    pub(crate) was_slow: bool,
     pub(crate) times_full: u32,
     /// It has replaced another one.
     pub(crate) is_replacement: bool,
@@ -29,7 +31,14 @@ pub(crate) struct MachineState {
     pub(crate) is_held: bool,
     /// Its disk is replaced, and the cluster has not been ready since.
     pub(crate) is_refilling: bool,
-    /// File operations were made to fail since its broker was last started.
+    /// File operations were made to fail since its broker was last well.
+    pub(crate) had_eio: bool,
+    /// It was frozen, or its disk was slow, since its broker was last started or well.
+    pub(crate) was_delayed: bool,
+    /// When its last fault was healed.
+    pub(crate) healed_at: Option<Instant>,
+    pub(crate) is_exit_judged: bool,
+    /// File operations were made to fail since its broker was last started or well.
     pub(crate) had_eio_since_start: bool,
 }
 
@@ -75,18 +84,23 @@ impl Truth {
     fn mark(&mut self, fault: &Fault) {
         match *fault {
             Fault::Eio { machine, .. } => {
-                self.machines[machine].disk.had_eio = true;
+                self.machines[machine].had_eio = true;
                 self.machines[machine].had_eio_since_start = true;
                 self.may_have_failed_replicas = true;
             }
             Fault::FullDisk { machine, .. } => self.machines[machine].disk.times_full += 1,
-            Fault::SlowDisk { machine, .. } => self.machines[machine].disk.was_slow = true,
+            Fault::SlowDisk { machine, .. } | Fault::Freeze { machine } => {
+                self.machines[machine].was_delayed = true
+            }
             _ => {}
         }
     }
 
     pub(crate) fn remove(&mut self, fault: &Fault, now: Instant) {
         self.faults.retain(|it| it != fault);
+        if let Some(machine) = victim(fault) {
+            self.machines[machine].healed_at = Some(now);
+        }
         if hinders(fault) {
             self.hindered_until = Some(now);
         }
@@ -102,7 +116,21 @@ impl Truth {
         let has_eio = self
             .faults_of(machine)
             .any(|it| matches!(it, Fault::Eio { .. }));
-        self.machines[machine].had_eio_since_start = has_eio;
+        let is_delayed = self
+            .faults_of(machine)
+            .any(|it| matches!(it, Fault::SlowDisk { .. } | Fault::Freeze { .. }));
+        let state = &mut self.machines[machine];
+        (state.had_eio_since_start, state.was_delayed) = (has_eio, is_delayed);
+        state.is_exit_judged = false;
+    }
+
+    /// A broker that is ready a while after its last fault is well: those faults excuse nothing more.
+    pub(crate) fn note_broker_ready(&mut self, machine: usize, now: Instant) {
+        let has_fault = self.faults_of(machine).next().is_some();
+        let state = &mut self.machines[machine];
+        if !has_fault && state.healed_at.is_some_and(|at| now >= at + AFTERMATH) {
+            (state.had_eio, state.had_eio_since_start, state.was_delayed) = (false, false, false);
+        }
     }
 
     pub(crate) fn note_new_disk(&mut self, machine: usize) {

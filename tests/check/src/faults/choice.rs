@@ -61,7 +61,7 @@ pub(super) fn incident(
 
 fn blackout(dice: &Dice, racks: &[String], first: usize) -> Vec<Fault> {
     let hits_all = dice.percent(70);
-    let changes_max = dice.one_of([0, 2, 12]);
+    let changes_max = dice.one_of([0, 0, 2, 12]);
     let hit = (0..racks.len()).filter(|it| hits_all || racks[*it] == racks[first]);
     let faults = hit.map(|machine| Fault::PowerCut {
         machine,

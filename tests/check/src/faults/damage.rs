@@ -21,8 +21,8 @@ const REPLICATION: Duration = Duration::from_secs(2);
 /// A day more than the default retention.
 const SHUTDOWN_MS: i64 = 8 * 24 * 3_600_000;
 
-/// Damages a disk of a cluster that is ready and has no faults.
-pub(crate) async fn damage_disk(cluster: &Cluster) -> Result<()> {
+/// Damages a disk of a cluster that is ready and has no faults. Its broker may be down until it is released.
+pub(crate) async fn damage_disk(cluster: &Cluster) -> Result<Option<Hold<'_>>> {
     let dice = &cluster.dice;
     let machine = dice.pick(
         cluster
@@ -30,10 +30,10 @@ pub(crate) async fn damage_disk(cluster: &Cluster) -> Result<()> {
             .filter(|it| cluster.truth.lock().can_lose(*it)),
     );
     let (Some(machine), Some(&damage)) = (machine, dice.pick(&cluster.plan.damage)) else {
-        return Ok(());
+        return Ok(None);
     };
     let Some(hold) = cluster.hold(machine).await else {
-        return Ok(());
+        return Ok(None);
     };
     cluster.truth.lock().machines[machine].disk.is_damaged = true;
     let fault = match damage {
@@ -44,7 +44,7 @@ pub(crate) async fn damage_disk(cluster: &Cluster) -> Result<()> {
     if fault.is_none() || dice.percent(30) {
         switch_off(cluster, &hold).await?;
     }
-    for _ in 0..dice.logarithmic(1..=6) {
+    for _ in 0..dice.logarithmic(1..=if fault.is_some() { 20 } else { 4 }) {
         if let Some(fault) = &fault {
             cluster.strike(fault).await?;
         } else {
@@ -56,7 +56,7 @@ pub(crate) async fn damage_disk(cluster: &Cluster) -> Result<()> {
         }
     }
     sleep(REPLICATION).await;
-    Ok(())
+    Ok(Some(hold))
 }
 
 async fn switch_off(cluster: &Cluster, hold: &Hold<'_>) -> Result<()> {
@@ -90,9 +90,10 @@ fn remove(dice: &Dice, fs: &dyn Fs, data_dir: &Path, damage: Damage) -> Result<O
 }
 
 /// Switches all machines off, and on again with their clocks days ahead, so that all records are old.
-pub(crate) async fn long_shutdown(cluster: &Cluster) -> Result<()> {
+pub(crate) async fn long_shutdown<'a>(cluster: &'a Cluster, held: Option<Hold<'a>>) -> Result<()> {
     cluster.announce("long_shutdown", None, ());
-    let holds = cluster.hold_all().await;
+    let mut holds = cluster.hold_all().await;
+    holds.extend(held);
     let stops: Vec<_> = holds.iter().map(|hold| switch_off(cluster, hold)).collect();
     try_join_all(stops).await?;
     let by = Duration::from_millis(SHUTDOWN_MS.unsigned_abs());

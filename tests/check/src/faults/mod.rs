@@ -3,9 +3,11 @@
 //! | file | holds |
 //! | --- | --- |
 //! | `choice.rs` | the faults of one incident (pure) |
-//! | `schedule.rs` | their moments and durations, and the minority that stays broken |
+//! | `aim.rs` | their moment and their machine |
+//! | `schedule.rs` | their durations, and the minority that stays broken |
 //! | `damage.rs` | what cannot be healed: destroyed data, and time that has passed |
 
+pub(crate) mod aim;
 mod choice;
 pub(crate) mod damage;
 pub(crate) mod schedule;

@@ -1,24 +1,18 @@
-//! The moments and durations of faults.
-//!
-//! The windows in which a fault does harm are often a few milliseconds wide. So most faults follow closely on an
-//! operation, a start, another fault or a rare path, and mostly hit the machine concerned.
+//! Begins and ends faults, and breaks the minority that stays broken after a storm.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::Result;
-use tokio::sync::broadcast::error::RecvError;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
+use super::aim;
 use super::choice::incident;
 use crate::cluster::{Cluster, Hold};
-use crate::deployment::Fault;
+use crate::deployment::{Fault, Node, Status};
 use crate::plan::FaultKind;
 use crate::storm::Storm;
 use crate::truth::{is_crash, victim};
-
-/// How long a fault waits for something to aim at.
-const AIM_LIMIT: Duration = Duration::from_secs(4);
 
 /// Machines that stay broken after a storm.
 #[derive(Default)]
@@ -38,10 +32,10 @@ pub(crate) async fn cause_incidents(cluster: &Cluster, storm: &Storm) -> Result<
                 dice.within(0..plan.fault_pause_max_ms),
             ))
             .await
-        && let Some(machine) = storm.during(aim(cluster)).await
+        && let Some(machine) = storm.during(aim::soon(cluster)).await
     {
         let faults = begin(cluster, kind, machine).await?;
-        if !storm.lasts(dice.millis(128..=32_000)).await {
+        if !storm.lasts(dice.millis(128..=16_000)).await {
             break;
         }
         match faults.as_slice() {
@@ -56,12 +50,30 @@ pub(crate) async fn cause_incidents(cluster: &Cluster, storm: &Storm) -> Result<
 
 async fn begin(cluster: &Cluster, kind: FaultKind, machine: usize) -> Result<Vec<Fault>> {
     let mut injected = Vec::new();
+    // Half of all blackouts come at the moment of a write.
+    let first = Fault::PowerCut {
+        machine,
+        after_changes: cluster.dice.within(1..=12),
+    };
+    if kind == FaultKind::Blackout && cluster.dice.percent(50) && cluster.inject(&first).await? {
+        injected.push(first);
+        until_down(cluster, machine).await;
+    }
     for fault in incident(&cluster.dice, &cluster.plan.racks, kind, machine) {
         if cluster.inject(&fault).await? {
             injected.push(fault);
         }
     }
     Ok(injected)
+}
+
+async fn until_down(cluster: &Cluster, machine: usize) {
+    for _ in 0..500 {
+        if cluster.deployment.status(machine).await == Status::Down {
+            return;
+        }
+        sleep(Duration::from_millis(2)).await;
+    }
 }
 
 /// Ends a crash, and lets the recovery from it crash, too.
@@ -80,75 +92,49 @@ async fn crash_again(cluster: &Cluster, crash: &Fault, machine: usize) -> Result
     Ok(())
 }
 
-/// Waits for the moment of a fault, and returns its machine.
-async fn aim(cluster: &Cluster) -> usize {
-    let dice = &cluster.dice;
-    let concerned = match dice.within(0..5) {
-        0 => Ok(None),
-        1 | 2 => timeout(AIM_LIMIT, after_event(cluster)).await,
-        _ => timeout(AIM_LIMIT, after_rare_path(cluster)).await,
-    };
-    let concerned = concerned.ok().flatten().filter(|_| dice.percent(75));
-    concerned.unwrap_or_else(|| dice.within(cluster.all()))
-}
-
-async fn after_event(cluster: &Cluster) -> Option<usize> {
-    let machine = cluster.events.subscribe().recv().await.ok()?;
-    sleep(cluster.dice.millis(0..=1000)).await;
-    machine
-}
-
-async fn after_rare_path(cluster: &Cluster) -> Option<usize> {
-    let Some(mut paths) = cluster.deployment.rare_paths() else {
-        return after_event(cluster).await;
-    };
-    // Each path has one chance, so that the frequent ones do not draw all faults.
-    let mut seen = BTreeSet::new();
-    loop {
-        match paths.recv().await {
-            Ok((machine, path)) if seen.insert(path) && cluster.dice.percent(25) => {
-                tracing::info!(machine, "a fault aims at {path}");
-                if cluster.dice.percent(70) {
-                    sleep(cluster.dice.millis(0..=62)).await;
-                }
-                return Some(machine);
-            }
-            Err(RecvError::Closed) => return None,
-            _ => {}
-        }
-    }
-}
-
-/// Breaks no more machines than `__cluster` can do without.
-pub(crate) async fn break_minority(cluster: &Cluster) -> Result<Minority<'_>> {
+/// Breaks `first` at once, and sometimes a second machine if `__cluster` can do without both.
+pub(crate) async fn break_minority(cluster: &Cluster, first: usize) -> Result<Minority<'_>> {
+    use FaultKind::*;
     let Cluster { dice, plan, .. } = cluster;
+    let is_local = |kind: &FaultKind| {
+        matches!(
+            kind,
+            Freeze | Isolation | PartialCut | FullDisk | SlowDisk | Eio | ClockStep
+        )
+    };
     let mut minority = Minority::default();
-    for _ in 0..plan.minority_max().min(dice.one_of([1, 1, 2])) {
-        let machine = aim(cluster).await;
-        let is_local = |kind: &FaultKind| {
-            use FaultKind::*;
-            matches!(
-                kind,
-                Freeze | Isolation | PartialCut | FullDisk | SlowDisk | Eio | ClockStep
-            )
+    for rank in 0..plan.minority_max().min(dice.one_of([1, 1, 1, 2])) {
+        let machine = if rank == 0 {
+            first
+        } else {
+            aim::soon(cluster).await
         };
         if let Some(kind) = dice.pick(plan.faults.iter().copied()).filter(is_local) {
             begin(cluster, kind, machine).await?;
             minority.impaired.insert(machine);
         } else if let Some(hold) = cluster.hold(machine).await {
-            // The last messages of a dying machine reach only some of the others.
-            if dice.percent(60) {
-                begin(cluster, FaultKind::PartialCut, machine).await?;
-                sleep(dice.millis(8..=500)).await;
-            }
-            // A machine without power does not even refuse connections.
-            if dice.percent(60) || !cluster.inject(&power_cut(machine)).await? {
-                hold.crash().await?;
-            }
+            die(cluster, &hold).await?;
             minority.dead.push(hold);
         }
     }
     Ok(minority)
+}
+
+async fn die(cluster: &Cluster, hold: &Hold<'_>) -> Result<()> {
+    let (dice, machine) = (&cluster.dice, hold.machine);
+    // The last messages of a dying machine reach only one of the others.
+    if dice.percent(70) {
+        let mut to = dice.shuffled(cluster.all().filter(|it| *it != machine).map(Node::Broker));
+        to.pop();
+        let from = vec![Node::Broker(machine)];
+        cluster.inject(&Fault::Cut { from, to }).await?;
+        sleep(dice.millis(16..=500)).await;
+    }
+    // A machine without power neither repeats lost packets nor refuses connections.
+    if dice.percent(40) || !cluster.inject(&power_cut(machine)).await? {
+        hold.crash().await?;
+    }
+    Ok(())
 }
 
 /// Heals all but the minority. A machine that the operator works on is healed, so that the operation can end.

@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use super::observation::{DAMAGED, FAILED, STALLED};
 use crate::report::Violation;
-use crate::truth::Disk;
 
 /// A leader notices a stall after about 9 s (S15), and connections need a while to recover.
 const STALL_DELAY: Duration = Duration::from_secs(25);
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Causes {
-    pub(crate) disk: Disk,
+    /// It is damaged, or has given EIO lately.
+    pub(crate) is_disk_bad: bool,
     /// For how long the cluster has had no faults but crashes and wrong clocks.
     pub(crate) unhindered_for: Duration,
 }
@@ -26,7 +26,6 @@ pub(crate) fn check(
     waits: &[String],
     causes: Causes,
 ) -> Result<(), Violation> {
-    let is_disk_bad = causes.disk.is_damaged || causes.disk.had_eio;
     // A stall is reported for minutes, and only the first few faults are named.
     let may_stall = causes.unhindered_for < STALL_DELAY
         || earlier
@@ -34,7 +33,7 @@ pub(crate) fn check(
             .any(|it| it.contains(STALLED) || it.contains("more faults"));
     let is_unexplained = |wait: &&String| {
         wait.contains("broken invariant")
-            || (!is_disk_bad && (wait.contains(DAMAGED) || wait.contains(FAILED)))
+            || (!causes.is_disk_bad && (wait.contains(DAMAGED) || wait.contains(FAILED)))
             || (!may_stall && wait.contains(STALLED))
     };
     match waits.iter().find(is_unexplained) {
@@ -54,7 +53,7 @@ mod tests {
 
     fn none() -> Causes {
         Causes {
-            disk: Disk::default(),
+            is_disk_bad: false,
             unhindered_for: Duration::MAX,
         }
     }
@@ -62,7 +61,7 @@ mod tests {
     #[test]
     fn failure_needs_a_bad_disk_and_nothing_excuses_a_broken_invariant() {
         let mut eio = none();
-        eio.disk.had_eio = true;
+        eio.is_disk_bad = true;
         for wait in [
             "replica 4 has failed: fsync",
             "replica 4 is damaged: a hole",

@@ -21,7 +21,7 @@ pub(crate) fn check(
     // A new directory has no ballast yet, and a second filling can take what the ballast has given back.
     let may_lack_ballast = disk.times_full > u32::from(!disk.is_replacement);
     let is_passing = (state.had_eio_since_start && !says(&["panicked"]))
-        || (disk.was_slow && says(&["has not ended for"]))
+        || (state.was_delayed && says(&["has not ended for", "without waiting for the disk"]))
         || (may_lack_ballast && says(&["is full", "No space"]));
     if is_passing {
         Ok(Remedy::Restart)
@@ -38,7 +38,7 @@ pub(crate) fn check(
         Ok(Remedy::ReplaceDisk)
     } else {
         let message =
-            format!("machine {machine} has exited without a cause: {message}\n  {disk:?}");
+            format!("machine {machine} has exited without a cause: {message}\n  {state:?}");
         Err(Violation::new("exits", message))
     }
 }
@@ -62,8 +62,10 @@ mod tests {
 
     #[test]
     fn eio_excuses_neither_a_later_process_nor_a_panic() {
-        let mut state = MachineState::default();
-        state.disk.had_eio = true;
+        let mut state = MachineState {
+            had_eio: true,
+            ..MachineState::default()
+        };
         assert_found(check(0, "fsync has failed", &state), "fsync");
         state.had_eio_since_start = true;
         assert_eq!(check(0, "fsync has failed", &state), Ok(Remedy::Restart));

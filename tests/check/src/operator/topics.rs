@@ -30,6 +30,12 @@ pub(super) async fn perform(
         return Ok(());
     };
     let name = topic.name.as_str();
+    let keeps_all = |setting| topic.config.get(setting).is_none_or(|it| it == "-1");
+    let short_percent = if keeps_all("retention_ms") && keeps_all("retention_bytes") {
+        35
+    } else {
+        10
+    };
     match operation {
         TopicOperation::Create if topics.len() < TOPICS_MAX => {
             create(cluster, dice.within(1..=2)).await
@@ -49,7 +55,7 @@ pub(super) async fn perform(
         }
         TopicOperation::Create | TopicOperation::Delete => Ok(()),
         TopicOperation::Alter if dice.percent(30) => alter(cluster, name, segments(cluster)).await,
-        TopicOperation::Alter => alter(cluster, name, retention(dice, name, 30)).await,
+        TopicOperation::Alter => alter(cluster, name, retention(dice, name, short_percent)).await,
         TopicOperation::AlterBurst => {
             for _ in 0..dice.logarithmic(3..=62) {
                 alter(cluster, name, segments(cluster)).await?;
@@ -57,7 +63,7 @@ pub(super) async fn perform(
                     break;
                 }
             }
-            alter(cluster, name, retention(dice, name, 15)).await
+            alter(cluster, name, retention(dice, name, short_percent)).await
         }
         TopicOperation::Trim => trim(cluster, topic).await,
         TopicOperation::AddPartitions => add_partitions(cluster, topic).await,

@@ -1,0 +1,77 @@
+//! The moment of a fault, and its machine.
+//!
+//! The windows in which a fault does harm are often a few milliseconds wide. So most faults follow closely on an
+//! operation, a start, another fault or a rare path, and mostly hit the machine concerned.
+
+use std::time::Duration;
+
+use tokio::sync::broadcast::error::RecvError;
+use tokio::time::{sleep, timeout};
+
+use crate::cluster::Cluster;
+use crate::dice::Dice;
+
+/// How long a fault waits for something to aim at.
+const AIM_LIMIT: Duration = Duration::from_secs(4);
+
+/// Waits a few seconds at most.
+pub(crate) async fn soon(cluster: &Cluster) -> usize {
+    match cluster.dice.within(0..5) {
+        0 => mostly(cluster, None),
+        1 | 2 => mostly(
+            cluster,
+            timeout(AIM_LIMIT, event(cluster)).await.ok().flatten(),
+        ),
+        _ => at_rare_path(cluster, AIM_LIMIT).await,
+    }
+}
+
+/// Waits until a broker takes one of a few rare paths, or for `limit`.
+pub(crate) async fn at_rare_path(cluster: &Cluster, limit: Duration) -> usize {
+    mostly(
+        cluster,
+        timeout(limit, rare_path(cluster)).await.ok().flatten(),
+    )
+}
+
+fn mostly(cluster: &Cluster, concerned: Option<usize>) -> usize {
+    let concerned = concerned.filter(|_| cluster.dice.percent(80));
+    concerned.unwrap_or_else(|| cluster.dice.within(cluster.all()))
+}
+
+async fn event(cluster: &Cluster) -> Option<usize> {
+    let machine = cluster.events.subscribe().recv().await.ok()?;
+    sleep(cluster.dice.millis(0..=1000)).await;
+    machine
+}
+
+async fn rare_path(cluster: &Cluster) -> Option<usize> {
+    let Some(mut paths) = cluster.deployment.rare_paths() else {
+        return event(cluster).await;
+    };
+    loop {
+        match paths.recv().await {
+            Ok((machine, path)) if is_favoured(cluster.plan.seed, path) => {
+                // A path draws fewer faults the more often it is taken.
+                if cluster.dice.within(0..cluster.note_path(path)) > 1 {
+                    continue;
+                }
+                tracing::info!(machine, "a fault aims at {path}");
+                if cluster.dice.percent(50) {
+                    sleep(cluster.dice.millis(0..=30)).await;
+                }
+                return Some(machine);
+            }
+            Err(RecvError::Closed) => return None,
+            _ => {}
+        }
+    }
+}
+
+/// Each seed aims at a third of the paths, and half of the seeds leave out the storage's, which are the most frequent.
+fn is_favoured(seed: u64, path: &str) -> bool {
+    let mixed = path
+        .bytes()
+        .fold(seed, |sum, byte| sum.wrapping_mul(31) ^ u64::from(byte));
+    Dice::new(mixed).percent(33) && !(seed.is_multiple_of(2) && path.starts_with("log."))
+}
