@@ -47,10 +47,12 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::CommandFactory as _;
+use futures::future::LocalBoxFuture;
 
 use args::{Cli, Command, Global};
 use exit::{CommandError, Exit};
 use interrupt::Interrupt;
+use output::capture::{Captured, capture};
 
 /// Runs `qute` with these arguments, the program's name first.
 pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
@@ -62,13 +64,22 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
             return u8::try_from(error.exit_code()).map_or(ExitCode::FAILURE, ExitCode::from);
         }
     };
-    match run(cli) {
-        Ok(exit) => exit.into(),
-        Err(failure) => {
-            output::say(failure.told(terminal::Painter::stderr()));
-            failure.exit.into()
-        }
-    }
+    run(cli).unwrap_or_else(report).into()
+}
+
+/// Runs an administrative command in the caller's task, and returns what it has printed. The simulation uses it.
+#[doc(hidden)]
+#[must_use]
+pub fn run_captured(cli: Cli) -> LocalBoxFuture<'static, (Exit, Captured)> {
+    Box::pin(capture(async move {
+        let result = connected(cli.command, &cli.global).await;
+        result.unwrap_or_else(report)
+    }))
+}
+
+fn report(failure: CommandError) -> Exit {
+    output::say(failure.told(terminal::Painter::stderr()));
+    failure.exit
 }
 
 fn run(cli: Cli) -> Result<Exit, CommandError> {

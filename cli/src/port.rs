@@ -4,8 +4,8 @@
 use std::fmt;
 use std::time::Duration;
 
+use qute_env::net::TcpStream;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
 
 /// How long a look takes at most.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(1);
@@ -49,7 +49,7 @@ impl PortOwner {
     /// # Cancel safety
     /// Nothing is left behind.
     pub async fn look(address: &str) -> Option<Self> {
-        let connected = tokio::time::timeout(LOOK_TIMEOUT, TcpStream::connect(address));
+        let connected = tokio::time::timeout(LOOK_TIMEOUT, TcpStream::connect_to_host(address));
         let mut stream = connected.await.ok()?.ok()?;
         let mut answer = Vec::new();
         let talk = async {

@@ -1,6 +1,7 @@
 //! Results of the short commands, in the four forms of `--output`. Scripts depend on the JSON
 //! shapes; ids are strings there, as 64 bits are more than a JSON number keeps.
 
+pub(crate) mod capture;
 mod cluster;
 mod topic;
 
@@ -162,6 +163,9 @@ pub fn print(report: &impl Report, output: Output) -> Result<Exit, CommandError>
 /// # Errors
 /// Standard output can't be written. A reader who left is no error.
 pub fn print_text(text: &str) -> Result<Exit, CommandError> {
+    if capture::try_append(|it| it.stdout += text) {
+        return Ok(Exit::Done);
+    }
     let mut out = io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
         Ok(()) => Ok(Exit::Done),
@@ -171,6 +175,9 @@ pub fn print_text(text: &str) -> Result<Exit, CommandError> {
 
 /// Says something to the person at the terminal, on standard error.
 pub fn say(message: impl std::fmt::Display) {
+    if capture::try_append(|it| it.stderr += &format!("{message}\n")) {
+        return;
+    }
     // Nobody to tell if standard error is gone.
     let _ = crate::progress::aside(|| writeln!(io::stderr().lock(), "{message}"));
 }
