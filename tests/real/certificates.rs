@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
 use hyper_util::rt::TokioIo;
@@ -11,6 +11,7 @@ use qute_client::{Client, ClientConfig, Tls};
 use qute_e2e::cluster::{Cluster, Node};
 use qute_e2e::command::Qute;
 use qute_e2e::wait;
+use qute_e2e::writing::Writing;
 use qute_proto::internal::peer_client::PeerClient;
 use qute_proto::internal::{
     BrokerAddress, ClusterCommand, FoundRequest, JoinRequest, PeerHello, ProbeRequest,
@@ -28,7 +29,7 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::access::with_certificate;
 use crate::bins;
-use crate::writing::Writing;
+use crate::writing::PACE;
 
 const TOPIC: &str = "t";
 
@@ -302,7 +303,7 @@ async fn write_encrypted(cluster: &Cluster) -> Result<Writing> {
 
 async fn write_with(cluster: &Cluster, tls: Tls) -> Result<Writing> {
     let config = ClientConfig::new(&cluster.bootstrap())?.tls(tls);
-    Writing::start(Client::connect_with(config).await?, TOPIC).await
+    Writing::start(Client::connect_with(config).await?, TOPIC, PACE).await
 }
 
 fn count(cluster: &Cluster) -> Result<u64> {
@@ -408,41 +409,5 @@ fn open_cluster_is_encrypted_broker_by_broker_and_no_record_fails() -> Result<()
     ensure!(count(&cluster)? == written);
     let plain = cluster.qute_at(&cluster.nodes[0].address(), ["topic", "list"]);
     plain.run()?.says("use qutes://")?;
-    cluster.stop()
-}
-
-#[test]
-fn gossip_goes_on_with_a_new_key_and_ignores_strangers() -> Result<()> {
-    let mut cluster = Cluster::start(&bins(), 3)?;
-    let alive = |cluster: &Cluster| -> Result<bool> {
-        let brokers = cluster.brokers()?;
-        Ok(brokers.len() == 3 && brokers.iter().all(|it| it["state"] == "alive"))
-    };
-    wait::until_true("all brokers to be alive", wait::LONG, || alive(&cluster))?;
-    let socket = std::net::UdpSocket::bind("127.0.0.1:0")?;
-    for length in [0, 4, 20, 60, 1340, 1500] {
-        let noise = [&b"QGo2"[..], &vec![0; length]].concat();
-        socket.send_to(&noise, cluster.nodes[0].address())?;
-    }
-    for _ in 0..2 {
-        cluster.qute(["cluster", "rotate-keys"]).run()?.ok()?;
-        // Longer than the old key is used, and than a silent broker counts as alive.
-        let end = Instant::now() + Duration::from_secs(10);
-        while Instant::now() < end {
-            ensure!(alive(&cluster)?, "{:?}", cluster.brokers()?);
-            wait::rest_until(Instant::now() + Duration::from_millis(200));
-        }
-    }
-    let metrics = cluster.nodes[0].metrics()?;
-    let dropped = metrics
-        .0
-        .iter()
-        .find(|(name, _)| name.starts_with("qute_gossip_datagrams_dropped"));
-    ensure!(
-        dropped.is_some_and(|(_, count)| *count >= 6.0),
-        "{dropped:?}"
-    );
-    let node = cluster.node(1)?;
-    ensure!(!node.log()?.contains("gossip: dead"), "{}", node.log()?);
     cluster.stop()
 }

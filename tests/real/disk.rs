@@ -13,10 +13,10 @@ use qute_e2e::wait;
 
 use crate::bins;
 
-/// Brokers of which the first lives on a tmpfs of this size, with `fill_kib` taken; `None` where the
+/// A broker on a tmpfs of this size, with `fill_kib` taken; `None` where the
 /// system has no user namespaces.
-fn on_small_disk(brokers: usize, size: &str, fill_kib: u32) -> Result<Option<Cluster>> {
-    let mut cluster = Cluster::prepare(&bins(), brokers)?;
+fn on_small_disk(size: &str, fill_kib: u32) -> Result<Option<Cluster>> {
+    let mut cluster = Cluster::prepare(&bins(), 1)?;
     let probe = std::process::Command::new("unshare")
         .args(["-rm", "true"])
         .status();
@@ -41,7 +41,7 @@ fn on_small_disk(brokers: usize, size: &str, fill_kib: u32) -> Result<Option<Clu
 
 #[test]
 fn disk_full_at_first_start_is_fatal_and_named() -> Result<()> {
-    let Some(mut cluster) = on_small_disk(1, "64k", 1000)? else {
+    let Some(mut cluster) = on_small_disk("64k", 1000)? else {
         return Ok(());
     };
     cluster.start_one(0)?;
@@ -58,7 +58,7 @@ fn disk_full_at_first_start_is_fatal_and_named() -> Result<()> {
 
 #[test]
 fn disk_full_refuses_records_and_keeps_serving() -> Result<()> {
-    let Some(mut cluster) = on_small_disk(1, "96m", 0)? else {
+    let Some(mut cluster) = on_small_disk("96m", 0)? else {
         return Ok(());
     };
     cluster.start_all()?;
@@ -113,7 +113,7 @@ fn other_file(cluster: &mut Cluster) -> Result<PathBuf> {
 
 #[test]
 fn s4_disk_that_another_program_fills_and_frees_only_delays_writing() -> Result<()> {
-    let Some(mut cluster) = on_small_disk(1, "96m", 0)? else {
+    let Some(mut cluster) = on_small_disk("96m", 0)? else {
         return Ok(());
     };
     cluster.start_all()?;
@@ -157,85 +157,6 @@ fn fill_and_free(cluster: &Cluster, other: &Path) -> Result<()> {
     })
 }
 
-#[test]
-fn full_disk_of_one_broker_moves_its_partitions_while_producing_goes_on() -> Result<()> {
-    let Some(mut cluster) = on_small_disk(3, "96m", 0)? else {
-        return Ok(());
-    };
-    cluster.start_all()?;
-    cluster.create_topic("t", 6, 3)?;
-    let other = other_file(&mut cluster)?;
-    let mut produced = 0;
-    let mut produce = |cluster: &Cluster| {
-        let lines: String = (produced..produced + 60)
-            .map(|i| format!("{i}\n"))
-            .collect();
-        produced += 60;
-        let words = ["produce", "t", "--timeout", "50s"];
-        let command = cluster.qute(words).limit(wait::LONG);
-        command.run_with(lines.as_bytes())?.ok()
-    };
-    produce(&cluster)?;
-    let mut file = std::fs::File::create(&other)?;
-    while file.write(&[0; 4096]).is_ok() {}
-
-    wait::until_true("the full broker not to be ready", wait::LONG, || {
-        produce(&cluster)?;
-        Ok(!cluster.node(0)?.is_ready()?)
-    })?;
-    wait::until_true("leaders with space", wait::LONG, || {
-        produce(&cluster)?;
-        let leaders = cluster.leaders("t")?.into_values();
-        let places = leaders.map(|leader| leader.map(|id| cluster.place_of(&id)).transpose());
-        let places = places.collect::<Result<Vec<_>>>()?;
-        Ok(places
-            .iter()
-            .all(|place| place.is_some_and(|place| place != 0)))
-    })?;
-    produce(&cluster)?;
-    let doctor = cluster.qute(["doctor"]).run()?.text();
-    ensure!(doctor.contains("free space on its disk"), "{doctor}");
-
-    drop(file);
-    std::fs::remove_file(&other)?;
-    cluster.node(0)?.wait_ready()?;
-    let read = cluster.qute(["consume", "t", "-e"]).run()?.ok()?.text();
-    let mut numbers: Vec<u32> = read.lines().map(str::parse).collect::<Result<_, _>>()?;
-    numbers.sort_unstable();
-    ensure!(numbers == (0..produced).collect::<Vec<_>>(), "{numbers:?}");
-    cluster.stop()
-}
-
-#[test]
-fn full_disk_is_freed_by_retention_alone() -> Result<()> {
-    let Some(mut cluster) = on_small_disk(1, "96m", 0)? else {
-        return Ok(());
-    };
-    cluster.start_all()?;
-    let words = ["topic", "create", "t", "--partitions", "1"];
-    let settings = [
-        "--config",
-        "retention_ms=20s",
-        "--config",
-        "segment_bytes=1MiB",
-    ];
-    cluster.qute(words).args(settings).run()?.ok()?;
-    let input = [vec![b'x'; 100_000], b"\n".to_vec()].concat().repeat(2000);
-    let produce = cluster.qute(["produce", "t", "--timeout", "3s", "--compression", "none"]);
-    let refused = produce.run_with(&input)?;
-    ensure!(refused.code != Some(0), "200 MB went to a disk of 96");
-    wait::until_true("records to be taken again", wait::LONG * 2, || {
-        let produce = cluster.qute(["produce", "t", "--timeout", "3s"]);
-        Ok(produce.run_with(b"after\n")?.code == Some(0))
-    })?;
-    let read = cluster
-        .qute(["consume", "t", "-o", "start", "-e"])
-        .run()?
-        .ok()?;
-    ensure!(read.text().ends_with("after\n"));
-    cluster.stop()
-}
-
 /// Kills the broker, and starts it on a tmpfs that has its files and not one free byte.
 fn restart_without_space(cluster: &mut Cluster, keeps_ballast: bool) -> Result<()> {
     let dir = cluster.nodes[0].dir().to_path_buf();
@@ -269,7 +190,7 @@ fn restart_without_space(cluster: &mut Cluster, keeps_ballast: bool) -> Result<(
 
 #[test]
 fn broker_starts_on_a_full_disk_and_serves_reads_and_deletions() -> Result<()> {
-    let Some(mut cluster) = on_small_disk(1, "96m", 0)? else {
+    let Some(mut cluster) = on_small_disk("96m", 0)? else {
         return Ok(());
     };
     cluster.start_all()?;

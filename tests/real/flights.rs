@@ -17,20 +17,20 @@ const LINES_PER_SECOND: usize = 10_000;
 const PRODUCE_LIMIT: Duration = Duration::from_secs(240);
 const CONSUME_LIMIT: Duration = Duration::from_secs(120);
 
-/// Writes all lines at the wanted rate; counts what has been fed.
-fn feed(mut stdin: ChildStdin, fed: &AtomicUsize) -> Result<()> {
+/// Writes all lines: at once up to `wanted`, and beyond that at the fixed rate. Counts what has been fed.
+fn feed(mut stdin: ChildStdin, fed: &AtomicUsize, wanted: &AtomicUsize) -> Result<()> {
     const TICK: Duration = Duration::from_millis(10);
     const LINES_PER_TICK: usize = LINES_PER_SECOND / 100;
-    let (start, mut ticks) = (Instant::now(), 0);
+
     for chunk in flights::lines()?.chunks(LINES_PER_TICK) {
         let mut bytes = chunk.join(&b'\n');
         bytes.push(b'\n');
         stdin
             .write_all(&bytes)
             .context("qute produce stopped reading")?;
-        fed.fetch_add(chunk.len(), Ordering::Relaxed);
-        ticks += 1;
-        wait::rest_until(start + TICK * ticks);
+        if fed.fetch_add(chunk.len(), Ordering::Relaxed) >= wanted.load(Ordering::Relaxed) {
+            wait::rest_until(Instant::now() + TICK);
+        }
     }
     Ok(())
 }
@@ -49,18 +49,21 @@ fn produce_while(
     producer: &mut Running,
     disturb: impl FnOnce(&dyn Fn(usize) -> Result<()>) -> Result<()>,
 ) -> Result<()> {
-    let fed = AtomicUsize::new(0);
+    let (fed, wanted) = (AtomicUsize::new(0), AtomicUsize::new(0));
     let stdin = producer.stdin().context("no standard input")?;
     std::thread::scope(|scope| {
-        let feeder = scope.spawn(|| feed(stdin, &fed));
+        let feeder = scope.spawn(|| feed(stdin, &fed, &wanted));
         let wait_percent = |percent: usize| {
+            let lines = flights::LINES * percent / 100;
+            wanted.store(lines, Ordering::Relaxed);
             let what = format!("{percent}% of the lines to be fed");
             wait::until_true(&what, PRODUCE_LIMIT, || {
                 ensure!(!feeder.is_finished(), "the feeder has ended");
-                Ok(fed.load(Ordering::Relaxed) >= flights::LINES * percent / 100)
+                Ok(fed.load(Ordering::Relaxed) >= lines)
             })
         };
         let disturbed = disturb(&wait_percent);
+        wanted.store(flights::LINES, Ordering::Relaxed);
         let fed = feeder.join().ok().context("the feeder panicked")?;
         disturbed.and(fed)
     })?;
@@ -75,16 +78,22 @@ fn produce_while(
 
 /// Consumes everything and holds it against the input.
 fn verify(cluster: &Cluster) -> Result<()> {
-    let words = ["consume", TOPIC, "-o", "start", "-e", "-f", r"%k\t%v\n"];
+    let words = [
+        "consume",
+        TOPIC,
+        "-o",
+        "start",
+        "-e",
+        "-f",
+        r"%p %o %k\t%v\n",
+    ];
     let output = cluster.qute(words).limit(CONSUME_LIMIT).run()?.ok()?;
-    flights::verify(&output.stdout)?;
-
-    // Elections and restarts leave no hole in the offsets.
-    let words = ["consume", TOPIC, "-o", "start", "-e", "-f", r"%p %o\n"];
-    let output = cluster.qute(words).limit(CONSUME_LIMIT).run()?.ok()?;
-    let mut next = [0_u64; 6];
-    for line in output.text().lines() {
-        let (partition, offset) = line.split_once(' ').with_context(|| line.to_owned())?;
+    let (mut next, mut records) = ([0_u64; 6], String::new());
+    for line in output.text().split_inclusive('\n') {
+        let (partition, rest) = line.split_once(' ').with_context(|| line.to_owned())?;
+        let (offset, record) = rest.split_once(' ').with_context(|| line.to_owned())?;
+        records += record;
+        // Elections and restarts leave no hole in the offsets.
         let expected = next
             .get_mut(partition.parse::<usize>()?)
             .context("a seventh partition")?;
@@ -98,7 +107,7 @@ fn verify(cluster: &Cluster) -> Result<()> {
         next.iter().sum::<u64>() == flights::LINES as u64,
         "end offsets {next:?}"
     );
-    Ok(())
+    flights::verify(records.as_bytes())
 }
 
 #[test]

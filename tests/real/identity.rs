@@ -1,4 +1,4 @@
-//! Wiped, copied, foreign and newer data directories.
+//! Copied, foreign and newer data directories.
 
 use std::path::Path;
 
@@ -46,35 +46,6 @@ fn refused(make: impl FnOnce(&Path) -> Result<()>, text: &str) -> Result<()> {
         log.to_lowercase().contains(text),
         "doesn't say {text:?}: {log}"
     );
-    cluster.stop()
-}
-
-#[test]
-fn wiped_data_directory_is_a_new_broker() -> Result<()> {
-    let mut cluster = Cluster::start(&bins(), 3)?;
-    cluster.create_topic("t", 3, 3)?;
-    cluster
-        .qute(["produce", "t"])
-        .run_with(b"a\nb\nc\n")?
-        .ok()?;
-    let before = id_of(&cluster, "b2")?;
-    cluster.node(2)?.kill()?;
-    std::fs::remove_dir_all(cluster.nodes[2].dir())?;
-    cluster.start_one(2)?;
-    cluster.node(2)?.wait_ready()?;
-    // For a moment the lost one is believed alive as well.
-    wait::until("another broker of the name", wait::LONG, || {
-        let new = |b: &Value| b["name"] == "b2" && b["state"] == "alive" && b["id"] != before;
-        Ok(cluster.brokers()?.iter().any(new).then_some(()))
-    })?;
-    // It is ready once it has all replicas of the lost one, which is then removed.
-    wait::until_true("the lost broker to be removed", wait::LONG, || {
-        Ok(cluster.brokers()?.iter().all(|b| b["id"] != before))
-    })?;
-
-    // What was acknowledged is still there.
-    let output = cluster.qute(["consume", "t", "-e"]).run()?.ok()?;
-    ensure!(output.text().lines().count() == 3, "{}", output.text());
     cluster.stop()
 }
 

@@ -7,8 +7,7 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use qute_e2e::cluster::Cluster;
-use qute_e2e::peernet::PeerNet;
-use qute_e2e::{http, procfs, wait};
+use qute_e2e::{procfs, wait};
 
 use crate::bins;
 use crate::wire::{self, Raw};
@@ -71,21 +70,6 @@ pub(crate) fn verify(cluster: &Cluster, numbers: std::ops::Range<usize>) -> Resu
 /// The place of the broker that leads the partition.
 pub(crate) fn leader(cluster: &Cluster) -> Result<usize> {
     cluster.place_of(&cluster.busiest_leader(TOPIC)?)
-}
-
-/// Restarts whoever leads until the damaged broker at `place` leads, or has led and met the damage.
-fn make_leader(cluster: &mut Cluster, place: usize) -> Result<()> {
-    wait::until_true("the broker to lead", wait::LONG * 2, || {
-        let leader = leader(cluster)?;
-        if leader == place || condition(cluster, place, "damaged")? > 0.5 {
-            return Ok(true);
-        }
-        cluster.node(leader)?.terminate()?;
-        cluster.start_one(leader)?;
-        // Only this one: a broker that has met damage is not ready.
-        cluster.node(leader)?.wait_ready()?;
-        Ok(false)
-    })
 }
 
 /// The value of `qute_replica_condition` for the partition.
@@ -268,24 +252,6 @@ fn broker_with_slow_syncs_hands_over_all_its_partitions() -> Result<()> {
 }
 
 #[test]
-fn s4_replica_whose_sync_failed_once_is_opened_again_and_catches_up() -> Result<()> {
-    let mut cluster = three()?;
-    produce(&cluster, 0..3)?;
-    let failing = leader(&cluster)?;
-    let Some(injection) = Injection::start(&mut cluster, failing, "error=EIO:when=1")? else {
-        return cluster.stop();
-    };
-    produce(&cluster, 3..6)?;
-    cluster.node(failing)?.wait_says("a replica has failed")?;
-    drop(injection);
-    cluster.node(failing)?.wait_ready()?;
-    // The others are gone: what it serves is its own.
-    make_leader(&mut cluster, failing)?;
-    verify(&cluster, 0..6)?;
-    cluster.stop()
-}
-
-#[test]
 fn broker_whose_replica_of_the_cluster_log_has_failed_goes_on_serving() -> Result<()> {
     let mut cluster = Cluster::start(&bins(), 1)?;
     cluster.create_topic(TOPIC, 1, 1)?;
@@ -339,50 +305,5 @@ fn producer_faster_than_the_disk_takes_little_memory() -> Result<()> {
     let grown = procfs::peak_resident_bytes(pid)?.saturating_sub(before);
     // 64 MiB of newest entries are kept for readers in any case.
     ensure!(grown < 160 * MIB, "memory grew by {} MiB", grown / MIB);
-    cluster.stop()
-}
-
-/// Its heartbeats arrive, but its followers refuse its entries.
-#[test]
-fn s15_leader_that_cannot_commit_gives_way_and_is_reported() -> Result<()> {
-    let runtime = tokio::runtime::Runtime::new()?;
-    let mut cluster = Cluster::prepare(&bins(), 3)?;
-    let addresses: Vec<String> = cluster.nodes.iter().map(|node| node.address()).collect();
-    let net = runtime.block_on(PeerNet::before(&mut cluster, &addresses))?;
-    cluster.start_all()?;
-    net.brokers_run(&mut cluster)?;
-    create_topic(&cluster)?;
-    produce(&cluster, 0..1)?;
-    let place = leader(&cluster)?;
-
-    net.corrupt_from(place, b"lorem ipsum");
-    let record = "lorem ipsum ".repeat(100) + "\n";
-    let words = [
-        "produce",
-        TOPIC,
-        "--compression",
-        "none",
-        "--timeout",
-        "50s",
-    ];
-    let produced = cluster.qute(words).limit(wait::LONG);
-    produced.run_with(record.as_bytes())?.ok()?;
-    wait_condition(&cluster, place, "stalled", true)?;
-    wait::until_true("the stall in /readyz and /healthz", wait::LONG, || {
-        let ready = http::get(&cluster.nodes[place].http(), "/readyz")?;
-        let health = http::get(&cluster.nodes[place].http(), "/healthz")?;
-        Ok(ready.status == 503 && health.body.contains("could not commit"))
-    })?;
-    let doctor = cluster.qute(["doctor"]).run()?;
-    ensure!(
-        doctor.text().contains("could not commit"),
-        "{}",
-        doctor.text()
-    );
-    let read = cluster.qute(["consume", TOPIC, "-o", "start", "-e"]);
-    ensure!(
-        read.run()?.ok()?.text() == line(0) + &record,
-        "other records came back"
-    );
     cluster.stop()
 }

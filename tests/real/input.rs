@@ -381,7 +381,7 @@ fn garbage_on_every_port_disturbs_nobody() -> Result<()> {
         for address in [node.address(), node.http()] {
             for message in messages {
                 let mut stream = TcpStream::connect(&address)?;
-                stream.set_read_timeout(Some(Duration::from_secs(1)))?;
+                stream.set_read_timeout(Some(Duration::from_millis(100)))?;
                 stream.set_write_timeout(Some(Duration::from_secs(1)))?;
                 // The broker may hang up at any point; that is its good right.
                 let _ = stream.write_all(message);

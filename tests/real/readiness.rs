@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use qute_e2e::cluster::{Cluster, Node};
-use qute_e2e::{http, wait};
+use qute_e2e::wait;
 use tokio::runtime::Runtime;
 use tonic::transport::{Channel, Endpoint};
 use tonic_health::pb::HealthCheckRequest;
@@ -30,89 +30,6 @@ fn produce(cluster: &Cluster, records: usize, bytes: usize) -> Result<()> {
     let produce = cluster.qute(["produce", "t", "--compression", "none"]);
     produce.run_with(lines.as_bytes())?.ok()?;
     Ok(())
-}
-
-fn wipe(cluster: &mut Cluster, place: usize) -> Result<()> {
-    cluster.node(place)?.terminate()?;
-    Ok(std::fs::remove_dir_all(cluster.nodes[place].dir())?)
-}
-
-#[test]
-fn s30_broker_with_a_new_disk_is_ready_only_when_the_next_disk_can_go() -> Result<()> {
-    let mut cluster = Cluster::start(&bins(), 3)?;
-    cluster.create_topic("t", 3, 3)?;
-    cluster.create_topic("single", 3, 1)?;
-    produce(&cluster, 300, 10)?;
-    wipe(&mut cluster, 0)?;
-    cluster.start_one(0)?;
-    cluster.node(0)?.wait_ready()?;
-    let stored = cluster.nodes[0]
-        .metrics()?
-        .sum("qute_partition_high_watermark");
-    ensure!(stored == 300.0, "it is ready with {stored} records");
-    wait::until_true("the lost partition to be named", wait::LONG, || {
-        let info = cluster.qute(["cluster", "info", "--output", "json"]);
-        Ok(info
-            .run()?
-            .ok()?
-            .text()
-            .contains("no replica is left of single/"))
-    })?;
-    wipe(&mut cluster, 1)?;
-    cluster.qute(["topic", "delete", "single"]).run()?.ok()?;
-    produce(&cluster, 1, 10)?;
-    let read = cluster.qute(["consume", "t", "-o", "start", "-e"]);
-    ensure!(read.run()?.ok()?.text().lines().count() == 301);
-    cluster.stop()
-}
-
-#[test]
-fn s30_new_broker_at_another_address_is_not_ready_until_it_has_taken_over() -> Result<()> {
-    let mut cluster = Cluster::start(&bins(), 3)?;
-    cluster.create_topic("t", 1, 3)?;
-    produce(&cluster, 10, 10)?;
-    wipe(&mut cluster, 0)?;
-    let new = cluster.add(None)?;
-    cluster.start_one(new)?;
-    // It has a replica and is restarted, as in the middle of a takeover.
-    wait::until_true("the new broker in place of b0", wait::LONG, || {
-        let brokers = cluster.brokers()?;
-        let is = |name: &str, state: &str| {
-            brokers
-                .iter()
-                .any(|it| it["name"] == name && it["state"] == state)
-        };
-        Ok(is("b0", "dead") && is("b3", "alive"))
-    })?;
-    cluster.create_topic("other", 1, 3)?;
-    cluster.node(new)?.terminate()?;
-    cluster.start_one(new)?;
-    let answer = wait::until("the new broker to join", wait::LONG, || {
-        let answer = http::get(&cluster.nodes[new].http(), "/readyz")?;
-        Ok((answer.status == 200 || answer.body.contains("b0")).then_some(answer))
-    })?;
-    ensure!(
-        answer.status == 503,
-        "it is ready without the replica of b0"
-    );
-    ensure!(grpc_health(&cluster.nodes[new], "")? == ServingStatus::NotServing);
-    for command in [&["cluster", "info"][..], &["doctor"]] {
-        let output = cluster.qute(command).run()?;
-        let text = output.text();
-        ensure!(output.code == Some(1), "{text}");
-        ensure!(
-            text.contains("not ready") && !text.contains("all in step"),
-            "{text}"
-        );
-    }
-    cluster.qute(["cluster", "drain", "b0"]).run()?.ok()?;
-    cluster.node(new)?.wait_ready()?;
-    wait::until_true("the other signals to agree", wait::LONG, || {
-        // b0 is still registered, but nothing depends on it.
-        cluster.qute(["cluster", "info"]).run()?.ok()?;
-        Ok(grpc_health(&cluster.nodes[new], "")? == ServingStatus::Serving)
-    })?;
-    cluster.stop()
 }
 
 #[test]

@@ -1,14 +1,11 @@
-//! Partitions that have lost most of their replicas for good, and go on with what is left (S24). Replicas of `__cluster`
-//! that are replaced (S9).
+//! Partitions that have lost most of their replicas for good, and go on with what is left (S24).
 
-use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use qute_client::Client;
 use qute_e2e::cluster::Cluster;
 use qute_e2e::wait;
-use qute_proto::ids::TopicId;
 use tokio::runtime::Runtime;
 
 use crate::bins;
@@ -19,15 +16,11 @@ const PARTITIONS: usize = 3;
 
 /// What `qute-broker recover` does to the first broker, and what it says.
 fn recover(cluster: &Cluster, words: &[&str]) -> Result<(Option<i32>, String)> {
-    recover_at(cluster, 0, words)
-}
-
-fn recover_at(cluster: &Cluster, place: usize, words: &[&str]) -> Result<(Option<i32>, String)> {
     let mut command = Command::new(bins().broker);
     command
         .arg("recover")
         .args(words)
-        .arg(cluster.nodes[place].dir());
+        .arg(cluster.nodes[0].dir());
     let done = command.output()?;
     let said = [done.stdout, done.stderr].concat();
     Ok((done.status.code(), String::from_utf8(said)?))
@@ -136,7 +129,10 @@ fn s24_lost_broker_that_returns_is_refused() -> Result<()> {
     cluster.create_topic(TOPIC, 3, 3)?;
     produce(&cluster, 0..1000)?;
     cluster.stop_all()?;
-    let (code, said) = recover(&cluster, &["--unsafe", "--lost", "b1,b2", "--execute"])?;
+    let (code, said) = recover(
+        &cluster,
+        &["--unsafe", "--lost", "b1,b2", "--survivors=1", "--execute"],
+    )?;
     ensure!(code == Some(0), "{said}");
     start(&mut cluster, 0..1)?;
     cluster.start_one(1)?;
@@ -150,172 +146,5 @@ fn s24_lost_broker_that_returns_is_refused() -> Result<()> {
         "{brokers:?}"
     );
     cluster.node(1)?.kill()?;
-    cluster.stop()
-}
-
-fn move_to(cluster: &Cluster, brokers: &str) -> Result<()> {
-    let words = ["partition", "move", TOPIC, "0", "--to", brokers];
-    cluster.qute(words).limit(wait::LONG).run()?.ok()?;
-    Ok(())
-}
-
-/// Waits until a broker has applied so many records.
-fn wait_records(cluster: &Cluster, place: usize, records: u32) -> Result<()> {
-    wait::until_true("all records", wait::LONG, || {
-        let metrics = cluster.nodes[place].metrics()?;
-        Ok(metrics.sum("qute_partition_high_watermark") >= f64::from(records))
-    })
-}
-
-/// Kills the brokers that run, and recovers b0 and b3 without b1 and b2.
-fn lose_b1_and_b2(cluster: &mut Cluster) -> Result<()> {
-    for node in &mut cluster.nodes {
-        if node.process().is_ok() {
-            node.kill()?;
-        }
-    }
-    let words = ["--unsafe", "--lost=b1,b2", "--survivors=2", "--execute"];
-    for place in [0, 3] {
-        let (code, said) = recover_at(cluster, place, &words)?;
-        ensure!(code == Some(0), "{said}");
-    }
-    Ok(())
-}
-
-/// b0 knows neither b3, nor that the partition has moved there, nor the second topic.
-#[test]
-fn s24_survivor_that_missed_a_new_broker_and_a_move_waits_for_the_other_one() -> Result<()> {
-    let mut cluster = Cluster::start(&bins(), 3)?;
-    cluster.create_topic(TOPIC, 1, 3)?;
-    produce(&cluster, 0..100)?;
-    wait_records(&cluster, 0, 100)?;
-    cluster.node(0)?.terminate()?;
-    cluster.add(None)?;
-    // It is not ready while b0 is down.
-    cluster.start_one(3)?;
-    cluster.node(3)?.wait_says("gossip: alive")?;
-    cluster.create_topic("later", 1, 3)?;
-    move_to(&cluster, "b1,b0,b3")?;
-    produce(&cluster, 100..1100)?;
-    lose_b1_and_b2(&mut cluster)?;
-
-    cluster.start_one(0)?;
-    wait::until_true("b0 to wait or to go on", wait::LONG, || {
-        let node = cluster.node(0)?;
-        Ok(node.log()?.contains("1 of 2 survivors") || node.is_ready()?)
-    })?;
-    cluster.start_one(3)?;
-    produce(&cluster, 1100..1200)?;
-    let read = consume(&cluster)?;
-    ensure!(read == Vec::from_iter(0..1200), "{} records", read.len());
-    wait_records(&cluster, 0, 1200)?;
-    cluster.wait_led("later", None)?;
-    cluster.stop()
-}
-
-/// b0 takes b3 for a voter, whose replica was moved away and deleted meanwhile.
-#[test]
-fn s24_last_replica_goes_on_without_a_voter_that_was_deleted() -> Result<()> {
-    let mut cluster = Cluster::start(&bins(), 3)?;
-    cluster.create_topic(TOPIC, 1, 3)?;
-    cluster.add(None)?;
-    start(&mut cluster, 3..4)?;
-    move_to(&cluster, "b1,b0,b3")?;
-    produce(&cluster, 0..100)?;
-    wait_records(&cluster, 0, 100)?;
-    cluster.node(0)?.terminate()?;
-    move_to(&cluster, "b1,b0,b2")?;
-    wait::until_true("b3 to delete its replica", wait::LONG, || {
-        let topics = std::fs::read_dir(cluster.nodes[3].dir().join("topics"))?;
-        Ok(topics.count() == 1)
-    })?;
-    lose_b1_and_b2(&mut cluster)?;
-
-    for place in [3, 0] {
-        cluster.start_one(place)?;
-    }
-    produce(&cluster, 100..200)?;
-    ensure!(consume(&cluster)? == Vec::from_iter(0..200));
-    cluster.stop()
-}
-
-/// The directories of the replicas of `__cluster` on a broker.
-fn cluster_replicas(cluster: &Cluster, place: usize) -> Vec<PathBuf> {
-    let topics = cluster.nodes[place].dir().join("topics");
-    let listed = std::fs::read_dir(topics.join(TopicId::CLUSTER.to_string()));
-    let entries = listed.into_iter().flatten().flatten();
-    entries.map(|entry| entry.path()).collect()
-}
-
-/// Waits until the controllers have made so many changes after which three brokers vote.
-fn wait_three_voters(cluster: &Cluster, changes: usize) -> Result<()> {
-    wait::until_true("three voters", wait::LONG, || {
-        let logs: Result<String> = cluster.nodes.iter().map(|node| node.log()).collect();
-        let is_meant =
-            |line: &&str| line.contains("SetVoters") && line.matches("ReplicaId").count() == 3;
-        Ok(logs?.lines().filter(is_meant).count() >= changes)
-    })
-}
-
-#[test]
-fn s9_failed_replicas_of_the_cluster_log_are_replaced_and_vote() -> Result<()> {
-    let mut cluster = Cluster::prepare(&bins(), 3)?;
-    cluster
-        .node(0)?
-        .set_wrap(&["env", "TEST_QUTE_FEATURE_LEVEL=2"]);
-    cluster.start_all()?;
-    cluster.node(0)?.set_wrap(&[]);
-    cluster.create_topic(TOPIC, 1, 3)?;
-    produce(&cluster, 0..100)?;
-
-    // Its directory is missing.
-    cluster.node(0)?.terminate()?;
-    let first = cluster_replicas(&cluster, 0);
-    std::fs::remove_dir_all(&first[0])?;
-    cluster.start_one(0)?;
-    // S25
-    cluster
-        .node(0)?
-        .wait_says("`qute cluster finalize` first")?;
-    let finalize = cluster.qute_at(&cluster.nodes[1].address(), ["cluster", "finalize"]);
-    finalize.run()?.ok()?;
-    cluster.node(0)?.wait_ready()?;
-    let second = cluster_replicas(&cluster, 0);
-    ensure!(second.len() == 1 && second != first, "{second:?}");
-    wait_three_voters(&cluster, 1)?;
-
-    // The next one is damaged. S22: without a majority, its files stay.
-    cluster.node(1)?.terminate()?;
-    cluster.node(2)?.terminate()?;
-    let damaged = cluster_replicas(&cluster, 1);
-    let segment = crate::impaired::segments(cluster.nodes[1].dir(), true)?.remove(0);
-    let hidden = segment.with_file_name("1.idx");
-    let whole = std::fs::read(&segment)?;
-    std::fs::rename(&segment, &hidden)?;
-    cluster.start_one(1)?;
-    cluster.node(1)?.wait_says("is not replaced yet")?;
-    ensure!(cluster_replicas(&cluster, 1) == damaged);
-
-    // The broker crashes in the middle of the replacement, and then the old replica opens after all.
-    cluster.start_one(2)?;
-    cluster.node(1)?.wait_says("is still a member")?;
-    cluster.node(1)?.kill()?;
-    if damaged[0].exists() {
-        std::fs::write(&segment, whole)?;
-    }
-    cluster.start_one(1)?;
-    wait_three_voters(&cluster, 2)?;
-    cluster.node(1)?.wait_ready()?;
-    let new = cluster_replicas(&cluster, 1);
-    ensure!(new.len() == 1 && new != damaged, "{new:?}");
-
-    // The two new replicas are a majority, also after a restart.
-    cluster.node(2)?.kill()?;
-    cluster.node(0)?.kill()?;
-    start(&mut cluster, 0..1)?;
-    let alter = cluster.qute(["topic", "alter", TOPIC, "--set", "retention_ms=-1"]);
-    alter.run()?.ok()?;
-    ensure!(cluster_replicas(&cluster, 0) == second);
-    ensure!(consume(&cluster)? == Vec::from_iter(0..100));
     cluster.stop()
 }

@@ -63,7 +63,7 @@ fn check(dir: &Path) -> Result<(Option<i32>, String)> {
 }
 
 /// The digests of the largest partition on each stopped broker.
-pub(crate) fn digests(cluster: &Cluster) -> Result<Vec<(std::ops::Range<u64>, u32)>> {
+fn digests(cluster: &Cluster) -> Result<Vec<(std::ops::Range<u64>, u32)>> {
     let mut digests = Vec::new();
     for node in &cluster.nodes {
         let replicas = qute_log::check(node.dir())?;
@@ -182,54 +182,5 @@ fn s6_only_replica_goes_on_without_its_journal_and_a_proven_loss_takes_a_command
     cluster.start_all()?;
     produce(&cluster, 1..4)?;
     verify(&cluster, 0..4)?;
-    cluster.stop()
-}
-
-#[test]
-fn s6_replicas_that_may_have_lost_entries_with_the_journal_wait_and_are_replaced() -> Result<()> {
-    let mut cluster = three()?;
-    produce(&cluster, 0..3)?;
-    cluster.node(1)?.terminate()?;
-    cluster.node(0)?.terminate()?;
-    let dir = cluster.nodes[0].dir().to_path_buf();
-    ruin_journal(&dir)?;
-    let damaged = qute_log::check(&dir)?;
-    cluster.start_one(0)?;
-    cluster.node(0)?.wait_says("a replica has failed")?;
-    cluster.node(0)?.kill()?;
-    ensure!(damaged.iter().all(|it| it.damage.is_some()), "{damaged:?}");
-    ensure!(qute_log::check(&dir)? == damaged);
-
-    cluster.start_one(0)?;
-    cluster.start_one(1)?;
-    wait::until_true("new replicas", wait::LONG * 3, || {
-        cluster.node(0)?.is_ready()
-    })?;
-    // Nothing is acknowledged without the new replica.
-    cluster.node(2)?.kill()?;
-    produce(&cluster, 3..5)?;
-    verify(&cluster, 0..5)?;
-    cluster.node(0)?.terminate()?;
-    for checked in qute_log::check(&dir)? {
-        let is_new = damaged.iter().all(|it| it.replica != checked.replica);
-        ensure!(is_new == checked.damage.is_none(), "{checked:?}");
-    }
-    cluster.stop()
-}
-
-#[test]
-fn s6_only_voter_goes_on_without_its_journal_once_its_learner_has_answered() -> Result<()> {
-    let mut cluster = Cluster::start(&crate::bins(), 1)?;
-    // The second broker is a learner of `__cluster`.
-    let second = cluster.add(None)?;
-    cluster.start_one(second)?;
-    cluster.node(second)?.wait_ready()?;
-    cluster.stop_all()?;
-    ruin_journal(cluster.nodes[0].dir())?;
-    cluster.start_one(0)?;
-    cluster.node(0)?.wait_says("the only voter stays closed")?;
-    cluster.start_one(second)?;
-    cluster.node(0)?.wait_ready()?;
-    cluster.create_topic(TOPIC, 1, 1)?;
     cluster.stop()
 }

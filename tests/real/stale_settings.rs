@@ -4,7 +4,6 @@ use anyhow::{Result, ensure};
 use qute_client::{Client, ProducerConfig, Record, TopicSpec};
 use qute_e2e::cluster::Cluster;
 use qute_e2e::wait;
-use qute_proto::ids::TopicId;
 use tokio::runtime::Runtime;
 
 use crate::bins;
@@ -68,38 +67,5 @@ fn s29_settings_that_a_restart_replays_delete_nothing() -> Result<()> {
         let lost = deleted(&runtime, &client, "kept")?;
         ensure!(lost == 0, "{lost} records were deleted");
     }
-    cluster.stop()
-}
-
-#[test]
-fn s29_broker_without_its_cluster_replica_deletes_nothing_by_default_settings() -> Result<()> {
-    let runtime = Runtime::new()?;
-    let mut cluster = Cluster::prepare(&bins(), 3)?;
-    let eight_days_ago = format!("TEST_QUTE_CLOCK_AHEAD_MS=-{}", 8 * 24 * 3_600_000);
-    for node in &mut cluster.nodes {
-        node.set_wrap(&["env", &eight_days_ago]);
-    }
-    cluster.start_all()?;
-    let client = runtime.block_on(Client::connect(&cluster.bootstrap()))?;
-    for topic in ["kept", "control"] {
-        // Each broker leads one partition.
-        cluster.create_topic(topic, 3, 1)?;
-        runtime.block_on(fill(&client, topic, 3, 1))?;
-    }
-    alter(&cluster, "kept", "retention_ms=-1")?;
-    for node in &mut cluster.nodes {
-        node.terminate()?;
-        node.set_wrap(&[]);
-    }
-    let topics = cluster.nodes[0].dir().join("topics");
-    std::fs::remove_dir_all(topics.join(TopicId::CLUSTER.to_string()))?;
-    for place in 0..3 {
-        cluster.start_one(place)?;
-    }
-    wait::until_true("retention to run on all brokers", 2 * wait::LONG, || {
-        Ok(deleted(&runtime, &client, "control")? == 3)
-    })?;
-    let lost = deleted(&runtime, &client, "kept")?;
-    ensure!(lost == 0, "{lost} records were deleted");
     cluster.stop()
 }

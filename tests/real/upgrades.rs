@@ -11,19 +11,17 @@ use qute_client::Position;
 use qute_e2e::binaries::Binaries;
 use qute_e2e::cluster::Cluster;
 use qute_e2e::command::Qute;
-use qute_e2e::wait;
+use qute_e2e::groups::{Crew, Member, Plan, Writer};
+use qute_e2e::poll::{self, LONG};
 use qute_proto::partition::partition_of;
 use serde_json::Value;
 
 use crate::bins;
-use crate::groups::crew::{Crew, Member, Plan};
-use crate::groups::writer::Writer;
-use crate::moves::controller;
 
 const TOPIC: &str = "t";
 const PARTITIONS: u32 = 3;
 const GROUP: &str = "g";
-const PACE: Duration = Duration::from_millis(5);
+const PACE: Duration = Duration::from_millis(200);
 /// Rounds of records and commits that each leader has to manage.
 const ROUNDS: u64 = 20;
 
@@ -37,8 +35,8 @@ struct Release {
 }
 
 /// The programs of the previous release, if the script has built them.
-pub(crate) fn previous_programs() -> Option<Binaries> {
-    crate::programs_in("TEST_QUTE_PREVIOUS_RELEASE")
+fn previous_programs() -> Option<Binaries> {
+    Binaries::from_env("TEST_QUTE_PREVIOUS_RELEASE")
 }
 
 fn older() -> Release {
@@ -64,6 +62,12 @@ fn newer() -> Release {
     }
 }
 
+fn controller(cluster: &Cluster) -> Result<usize> {
+    let info = cluster.qute(["cluster", "info", "--output", "json"]);
+    let info = info.run()?.json()?;
+    cluster.place_of(info["controller"].as_str().context("no controller")?)
+}
+
 /// The feature level of the cluster, and the highest one that all brokers know.
 fn levels(cluster: &Cluster) -> Result<[Value; 2]> {
     let info = cluster.qute(["cluster", "info", "--output", "json"]);
@@ -79,14 +83,13 @@ struct Load {
 }
 
 impl Load {
-    fn start(cluster: &Cluster) -> Result<Self> {
-        let crew = Crew::new(&cluster.bootstrap(), GROUP)?;
+    async fn start(cluster: &Cluster) -> Result<Self> {
+        let crew = Crew::new(&cluster.bootstrap(), GROUP).await?;
         // Longer than the election of a coordinator takes on a busy machine.
         let plan = Plan::reads(TOPIC).commits_by_hand();
-        let plan = plan.with(|builder| builder.session_timeout(wait::LONG));
-        let member = crew.join("m", plan)?;
-        let runtime = &crew.runtime;
-        let writer = Writer::start(runtime, &cluster.bootstrap(), TOPIC, PARTITIONS, PACE);
+        let plan = plan.with(|builder| builder.session_timeout(LONG));
+        let member = crew.join("m", plan).await?;
+        let writer = Writer::start(&cluster.bootstrap(), TOPIC, PARTITIONS, PACE);
         Ok(Self {
             crew,
             member,
@@ -96,58 +99,55 @@ impl Load {
 
     /// Lets one broker lead the partitions of the topic and the one that stores the group, until records were written and
     /// offsets were committed.
-    fn lead_on(&self, name: &str) -> Result<()> {
+    async fn lead_on(&self, name: &str) -> Result<()> {
         let client = &self.crew.client;
-        let lead = async {
-            let brokers = client.brokers().await?;
-            let broker = brokers.iter().find(|broker| broker.name == name);
-            let broker = broker.context("no such broker")?.id;
-            let groups = client.describe_topic("__groups").await?;
-            let stores_group = partition_of(GROUP.as_bytes(), groups.partitions.len().try_into()?);
-            client
-                .prefer_leader("__groups", stores_group, broker)
-                .await?;
-            for partition in 0..PARTITIONS {
-                client.prefer_leader(TOPIC, partition, broker).await?;
-            }
-            anyhow::Ok(broker)
-        };
-        let broker = self.crew.runtime.block_on(lead)?;
-        ensure!(self.crew.describe()?.coordinator == broker);
+
+        let brokers = client.brokers().await?;
+        let broker = brokers.iter().find(|broker| broker.name == name);
+        let broker = broker.context("no such broker")?.id;
+        let groups = client.describe_topic("__groups").await?;
+        let stores_group = partition_of(GROUP.as_bytes(), groups.partitions.len().try_into()?);
+        client
+            .prefer_leader("__groups", stores_group, broker)
+            .await?;
+        for partition in 0..PARTITIONS {
+            client.prefer_leader(TOPIC, partition, broker).await?;
+        }
+
+        ensure!(self.crew.describe().await?.coordinator == broker);
         let commits = self.member.seen(|seen| seen.commits);
-        self.writer.wait_more(ROUNDS)?;
+        self.writer.wait_more(ROUNDS).await?;
         self.member
             .wait_seen("commits", |seen| seen.commits > commits + ROUNDS)
+            .await
     }
 
     /// Ends, and returns the number of records. Each partition has exactly those that were acknowledged, in their order, and
     /// the group has read them all.
-    fn end(mut self) -> Result<u64> {
-        self.writer.stop(&self.crew.runtime)?;
-        let written = self.crew.ends(TOPIC, PARTITIONS)?;
-        self.crew.wait_handled(&written)?;
-        self.member.leave(&self.crew.runtime)?;
-        let story = self.crew.check(&written)?;
+    async fn end(mut self) -> Result<u64> {
+        self.writer.stop().await?;
+        let written = self.crew.ends(TOPIC, PARTITIONS).await?;
+        self.crew.wait_handled(&written).await?;
+        self.member.leave().await?;
+        let story = self.crew.check(&written).await?;
         ensure!(story.redelivered == 0, "{story:?}");
         let records = written.values().map(|it| it.end).sum();
         let client = &self.crew.client;
-        let read = async {
-            let consumer = client.consumer(TOPIC).start(Position::Start);
-            let mut consumer = consumer.open().await?;
-            for _ in 0..records {
-                let record = consumer.next().await.context("it has ended")??;
-                // Each partition got one record of each round.
-                ensure!(record.value.as_deref() == Some(record.offset.to_string().as_bytes()));
-                record.ack();
-            }
-            Ok(records)
-        };
-        self.crew.runtime.block_on(read)
+
+        let consumer = client.consumer(TOPIC).start(Position::Start);
+        let mut consumer = consumer.open().await?;
+        for _ in 0..records {
+            let record = consumer.next().await.context("it has ended")??;
+            // Each partition got one record of each round.
+            ensure!(record.value.as_deref() == Some(record.offset.to_string().as_bytes()));
+            record.ack();
+        }
+        Ok(records)
     }
 }
 
 /// Restarts the brokers one by one.
-fn restart_as(cluster: &mut Cluster, release: &Release, load: &Load) -> Result<()> {
+async fn restart_as(cluster: &mut Cluster, release: &Release, load: &Load) -> Result<()> {
     // So one of the others leads `__cluster` beside the first broker of this release.
     let first = controller(cluster)?;
     let order = [first, (first + 1) % 3, (first + 2) % 3];
@@ -160,7 +160,7 @@ fn restart_as(cluster: &mut Cluster, release: &Release, load: &Load) -> Result<(
         ensure!(restarted > 0 || controller(cluster)? != first);
         // Otherwise both releases are the same program.
         if previous_programs().is_some() {
-            work_together(cluster, load, &order[restarted..])?;
+            work_together(cluster, load, &order[restarted..]).await?;
         }
     }
     Ok(())
@@ -168,9 +168,9 @@ fn restart_as(cluster: &mut Cluster, release: &Release, load: &Load) -> Result<(
 
 /// Lets a broker of each release lead for a while, and uses the clients of both. `order`: the broker that was restarted last, and
 /// those that still have the other release.
-fn work_together(cluster: &Cluster, load: &Load, order: &[usize]) -> Result<()> {
+async fn work_together(cluster: &Cluster, load: &Load, order: &[usize]) -> Result<()> {
     for leader in order.iter().take(2) {
-        load.lead_on(cluster.nodes[*leader].name())?;
+        load.lead_on(cluster.nodes[*leader].name()).await?;
     }
     for client in [older(), newer()] {
         let program = client.programs.qute.display();
@@ -201,13 +201,14 @@ fn use_client(cluster: &Cluster, release: &Release) -> Result<()> {
 }
 
 /// Stops the brokers once each of them has all records, and compares their replicas.
-fn stop_and_compare(cluster: &mut Cluster, records: u64) -> Result<()> {
+async fn stop_and_compare(cluster: &mut Cluster, records: u64) -> Result<()> {
     let records = f64::from(u32::try_from(records)?);
     for node in &cluster.nodes {
         let what = format!("{} to have all records", node.name());
-        wait::until_true(&what, wait::LONG, || {
+        poll::until_true(&what, LONG, async || {
             Ok(node.metrics()?.sum("qute_partition_high_watermark") >= records)
-        })?;
+        })
+        .await?;
     }
     cluster.stop_all()?;
     let mut digests = BTreeMap::new();
@@ -244,15 +245,15 @@ fn finalize(cluster: &mut Cluster, older: &Release, newer: &Release) -> Result<(
     node.terminate()?;
     node.set_wrap(older.wrap);
     node.start(&older.programs)?;
-    node.wait_end(wait::LONG)?;
+    node.wait_end(LONG)?;
     let log = node.log()?;
     ensure!(log.contains("install the release"), "{log}");
     node.set_wrap(newer.wrap);
     cluster.start_all()
 }
 
-#[test]
-fn s25_upgrade_downgrade_upgrade_and_finalize() -> Result<()> {
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn s25_upgrade_downgrade_upgrade_and_finalize() -> Result<()> {
     let (older, newer) = (older(), newer());
     let mut cluster = Cluster::prepare(&newer.programs, 3)?;
     for node in &mut cluster.nodes {
@@ -261,16 +262,16 @@ fn s25_upgrade_downgrade_upgrade_and_finalize() -> Result<()> {
     }
     cluster.start_all()?;
     cluster.create_topic(TOPIC, PARTITIONS, 3)?;
-    let load = Load::start(&cluster)?;
-    restart_as(&mut cluster, &newer, &load)?;
-    restart_as(&mut cluster, &older, &load)?;
-    restart_as(&mut cluster, &newer, &load)?;
+    let load = Load::start(&cluster).await?;
+    restart_as(&mut cluster, &newer, &load).await?;
+    restart_as(&mut cluster, &older, &load).await?;
+    restart_as(&mut cluster, &newer, &load).await?;
 
     ensure!(levels(&cluster)? == [older.level, newer.level]);
     finalize(&mut cluster, &older, &newer)?;
 
-    let records = load.end()?;
-    stop_and_compare(&mut cluster, records)
+    let records = load.end().await?;
+    stop_and_compare(&mut cluster, records).await
 }
 
 #[test]

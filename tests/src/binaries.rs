@@ -26,3 +26,15 @@ macro_rules! binaries {
         }
     };
 }
+
+impl Binaries {
+    /// The programs in the folder that an environment variable names.
+    #[must_use]
+    pub fn from_env(variable: &str) -> Option<Self> {
+        let folder = PathBuf::from(std::env::var_os(variable)?);
+        Some(Self {
+            broker: folder.join("qute-broker"),
+            qute: folder.join("qute"),
+        })
+    }
+}

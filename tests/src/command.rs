@@ -186,7 +186,8 @@ impl Drop for Running {
 /// What a finished command left behind.
 #[derive(Debug)]
 pub struct Output {
-    line: String,
+    /// The command line.
+    pub line: String,
     /// Exit code; `None` if a signal ended it.
     pub code: Option<i32>,
     /// Standard output.

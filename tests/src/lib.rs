@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | [`binaries`] | where the programs under test are |
 //! | [`ports`] | ports that no other test holds |
-//! | [`wait`] | waiting for a condition, never for a time |
+//! | [`wait`], [`poll`] | waiting for a condition, never for a time |
 //! | [`process`] | one broker process: start, kill, pause, stop, its log |
 //! | [`cluster`] | several of them with their data directories |
 //! | [`command`] | running `qute` with a deadline |
@@ -12,7 +12,8 @@
 //! | [`fleet`] | many groups at once |
 //! | [`member`] | a member of a consumer group in raw gRPC |
 //! | [`oracle`] | what members of a group saw, held against what they were promised |
-//! | [`peernet`] | the network between brokers, with cuts |
+//! | [`groups`] | members of a group with the real client, and a writer |
+//! | [`writing`] | a producer and a consumer that run meanwhile |
 //! | [`flights`] | the flights data, its published table, and the checks against both |
 //! | `documents` | the test that files named in documents exist |
 //! | `layers` | the test that keeps the layers of `broker/src` |
@@ -33,6 +34,7 @@ pub mod command;
 mod documents;
 pub mod fleet;
 pub mod flights;
+pub mod groups;
 pub mod http;
 #[cfg(test)]
 mod layers;
@@ -40,11 +42,12 @@ pub mod member;
 pub mod oracle;
 #[cfg(test)]
 mod packaging;
-pub mod peernet;
+pub mod poll;
 pub mod process;
 pub mod procfs;
 #[cfg(test)]
 mod protocol;
 pub mod wait;
+pub mod writing;
 
 pub use qute_testkit::ports;

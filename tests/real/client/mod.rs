@@ -7,7 +7,7 @@
 //! | `leaders` | leaders that die mid-burst, lose their answers, or are missing |
 //! | `hints` | wrong hints: the same epoch, two brokers naming each other, a broker that nobody knows |
 //! | `topics` | partitions added, a topic made again |
-//! | `outages` | brokers frozen, silent, moved, all down; closing then |
+//! | `outages` | brokers frozen, silent or moved |
 //! | `cancel` | every public future dropped after each number of polls |
 //! | `memory` | a slow reader of what compresses well |
 

@@ -1,15 +1,12 @@
-//! Brokers that freeze, fall silent, move, or are all gone.
+//! Brokers that freeze, fall silent or move.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use futures::future::{join_all, try_join_all};
-use qute_client::{Client, ClientConfig, Position, Producer, ProducerConfig, Record, TopicSpec};
+use futures::future::try_join_all;
+use qute_client::{Client, ClientConfig, Position, Producer, ProducerConfig, Record};
 use qute_e2e::cluster::{Cluster, Node};
-use qute_e2e::wait;
 use qute_testkit::Proxy;
 use tokio::runtime::Runtime;
 
@@ -213,120 +210,4 @@ fn all_brokers_moved_are_found_through_the_bootstrap_address() -> Result<()> {
         Ok(())
     })?;
     cluster.stop()
-}
-
-/// Promises 1, 2 and 5: every ticket resolves by its deadline, no more than the buffer is taken in.
-#[test]
-fn all_brokers_down_fails_at_the_deadline_within_the_buffer() -> Result<()> {
-    const VALUE_BYTES: usize = 16 << 10;
-    const BUFFER_BYTES: usize = 8 << 20;
-    const DEADLINE: Duration = Duration::from_secs(2);
-    /// For a machine that is busy.
-    const SLACK: Duration = Duration::from_secs(10);
-    let mut rig = Rig::start(1)?;
-    rig.create_topic(TOPIC, 4)?;
-    let config = ClientConfig::new(&rig.bootstrap())?.call_timeout(DEADLINE);
-    let (client, producer) = rig.run(async {
-        let client = Client::connect_with(config.clone()).await?;
-        let settings = ProducerConfig::default()
-            .buffer_bytes(BUFFER_BYTES)
-            .delivery_timeout(DEADLINE);
-        let producer = client.producer(settings)?;
-        send_to(&producer, 0, "before").await?;
-        Ok((client, producer))
-    })?;
-    rig.cluster.node(0)?.kill()?;
-    rig.run(async {
-        let begun = Instant::now();
-        // Three times the buffer, from many tasks at once.
-        // Taken in before the first has its fate: then room is made, and more comes in.
-        let held = Arc::new(AtomicUsize::new(0));
-        let fated = Arc::new(AtomicBool::new(false));
-        let sends = (0..3 * BUFFER_BYTES / VALUE_BYTES).map(|number| {
-            let (producer, held, fated) = (producer.clone(), Arc::clone(&held), Arc::clone(&fated));
-            tokio::spawn(async move {
-                let record = Record::to(TOPIC).key(number.to_string());
-                let ticket = producer.enqueue(record.value(vec![0; VALUE_BYTES])).await?;
-                if !fated.load(Ordering::SeqCst) {
-                    held.fetch_add(VALUE_BYTES, Ordering::SeqCst);
-                }
-                let fate = ticket.await;
-                fated.store(true, Ordering::SeqCst);
-                fate
-            })
-        });
-        let sends: Vec<_> = sends.collect();
-        for sent in join_all(sends).await {
-            let Err(error) = sent? else {
-                bail!("written without a broker");
-            };
-            // What was on its way behind a batch that ran out of time falls with it, a little early.
-            let code = error.cause().code();
-            ensure!(matches!(code, "timeout" | "producer_reset"), "{error}");
-        }
-        let held = held.load(Ordering::SeqCst);
-        ensure!(held <= BUFFER_BYTES, "{held} bytes held");
-        ensure!(held >= BUFFER_BYTES / 8, "only {held} bytes held");
-        // Calls, too, and a client that has yet to begin: with each endpoint's cause.
-        let Err(error) = client.list_topics().await else {
-            bail!("a list without a broker");
-        };
-        ensure!(error.is_retriable(), "{error}");
-        let Err(error) = Client::connect_with(config).await else {
-            bail!("a connection without a broker");
-        };
-        ensure!(
-            error.code() == "unreachable" && error.endpoints().len() == 1,
-            "{error}"
-        );
-        let spec = TopicSpec::new("other");
-        ensure!(client.create_topic(spec).await.is_err());
-        // Twice for a record (room, then delivery), and three calls.
-        let took = begun.elapsed();
-        ensure!(took <= 5 * DEADLINE + SLACK, "{took:?}");
-        Ok(())
-    })?;
-    rig.stop()
-}
-
-/// Promise 7: `close` returns by its deadline and lists what is left.
-#[test]
-fn close_with_the_cluster_down_returns_in_time_and_lists_what_is_left() -> Result<()> {
-    const LIMIT: Duration = Duration::from_secs(1);
-    const SLACK: Duration = Duration::from_secs(10);
-    let mut rig = Rig::start(1)?;
-    rig.create_topic(TOPIC, 2)?;
-    let client = rig.client()?;
-    let producer = rig.run(async {
-        let producer = client.producer(ProducerConfig::default())?;
-        send_to(&producer, 0, "before").await?;
-        Ok(producer)
-    })?;
-    rig.cluster.node(0)?.kill()?;
-    rig.run(async {
-        for number in 0..30 {
-            let record = Record::to(TOPIC).partition(u32::from(number % 3 == 0));
-            drop(producer.enqueue(record.value("x")).await?);
-        }
-        let begun = Instant::now();
-        let Err(report) = producer.close(LIMIT).await else {
-            bail!("written without a broker");
-        };
-        let took = begun.elapsed();
-        ensure!(took <= LIMIT + SLACK, "{took:?}");
-        let left = |partition: u32| -> u64 {
-            let of = report.partitions.iter();
-            let of = of.filter(|left| left.partition == (TOPIC, partition).into());
-            of.map(|left| left.records).sum()
-        };
-        ensure!((left(0), left(1)) == (20, 10), "{report:?}");
-        Ok(())
-    })?;
-    // Nothing of it comes later.
-    rig.cluster.start_all()?;
-    wait::until_true("the topic to be served", wait::LONG, || {
-        let records = rig.run(read_all(&client, TOPIC))?;
-        Ok(records.len() == 1)
-    })?;
-    rig.stop()
 }

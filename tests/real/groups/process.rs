@@ -5,19 +5,18 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use qute_e2e::cluster::Cluster;
+use qute_e2e::groups::{Crew, Writer};
 use qute_e2e::oracle::Place;
+use qute_e2e::poll::{self, LONG};
 use qute_e2e::process::Process;
-use qute_e2e::wait;
 use rustix::process::Signal;
 
-use super::crew::Crew;
-use super::writer::Writer;
 use crate::bins;
 
 const TOPIC: &str = "t";
 const GROUP: &str = "g";
 const PARTITIONS: u32 = 4;
-const PACE: Duration = Duration::from_millis(5);
+const PACE: Duration = Duration::from_millis(20);
 const STOP: Duration = Duration::from_secs(30);
 
 /// A member and where it prints to.
@@ -85,9 +84,9 @@ fn times<'a>(all: impl IntoIterator<Item = &'a Printed>) -> BTreeMap<Place, BTre
 }
 
 /// Waits until every offset was printed by one of them.
-fn wait_printed(crew: &Crew, readers: &[&Reader]) -> Result<()> {
-    let written = crew.ends(TOPIC, PARTITIONS)?;
-    wait::until_true("every record to be printed", wait::LONG, || {
+async fn wait_printed(crew: &Crew, readers: &[&Reader]) -> Result<()> {
+    let written = crew.ends(TOPIC, PARTITIONS).await?;
+    poll::until_true("every record to be printed", LONG, async || {
         let printed = readers.iter().map(|reader| reader.printed());
         let printed = printed.collect::<Result<Vec<Printed>>>()?;
         let times = times(&printed);
@@ -97,19 +96,21 @@ fn wait_printed(crew: &Crew, readers: &[&Reader]) -> Result<()> {
         }
         Ok(true)
     })
+    .await
 }
 
 /// Waits until all that is written is committed.
-fn wait_committed(crew: &Crew) -> Result<()> {
-    let written = crew.ends(TOPIC, PARTITIONS)?;
-    wait::until_true("everything to be committed", wait::LONG, || {
-        let committed = crew.offsets()?;
+async fn wait_committed(crew: &Crew) -> Result<()> {
+    let written = crew.ends(TOPIC, PARTITIONS).await?;
+    poll::until_true("everything to be committed", LONG, async || {
+        let committed = crew.offsets().await?;
         let all = written
             .iter()
             .all(|(place, offsets)| committed.get(place) == Some(&offsets.end));
         ensure!(all, "{committed:?} of {written:?}");
         Ok(true)
     })
+    .await
 }
 
 struct Scene {
@@ -119,60 +120,55 @@ struct Scene {
 }
 
 /// Two processes that share the partitions, with something printed of each.
-fn two_readers() -> Result<Scene> {
+async fn two_readers() -> Result<Scene> {
     let cluster = Cluster::start(&bins(), 1)?;
     cluster.create_topic(TOPIC, PARTITIONS, 1)?;
-    let crew = Crew::new(&cluster.bootstrap(), GROUP)?;
+    let crew = Crew::new(&cluster.bootstrap(), GROUP).await?;
     let readers = vec![
         Reader::start(&cluster, "first")?,
         Reader::start(&cluster, "second")?,
     ];
-    crew.wait_stable(2, PARTITIONS as usize)?;
+    crew.wait_stable(2, PARTITIONS as usize).await?;
     let scene = Scene {
         cluster,
         crew,
         readers,
     };
-    scene.write(20)?;
+    scene.write(20).await?;
     for reader in &scene.readers {
-        wait::until_true("records of two partitions", wait::LONG, || {
+        poll::until_true("records of two partitions", LONG, async || {
             Ok(reader.partitions()?.len() == 2)
-        })?;
+        })
+        .await?;
     }
     Ok(scene)
 }
 
 impl Scene {
-    fn write(&self, rounds: u64) -> Result<()> {
+    async fn write(&self, rounds: u64) -> Result<()> {
         let writer = self.writer();
-        writer.wait_more(rounds)?;
-        writer.stop(&self.crew.runtime)
+        writer.wait_more(rounds).await?;
+        writer.stop().await
     }
 
     fn writer(&self) -> Writer {
-        Writer::start(
-            &self.crew.runtime,
-            &self.cluster.bootstrap(),
-            TOPIC,
-            PARTITIONS,
-            PACE,
-        )
+        Writer::start(&self.cluster.bootstrap(), TOPIC, PARTITIONS, PACE)
     }
 }
 
-#[test]
-fn consume_killed_hands_its_partitions_over_and_loses_nothing() -> Result<()> {
-    let mut scene = two_readers()?;
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn consume_killed_hands_its_partitions_over_and_loses_nothing() -> Result<()> {
+    let mut scene = two_readers().await?;
     let writer = scene.writer();
-    writer.wait_more(50)?;
+    writer.wait_more(50).await?;
     let mut victim = scene.readers.remove(0);
-    let committed = scene.crew.offsets()?;
+    let committed = scene.crew.offsets().await?;
     victim.0.kill()?;
-    writer.wait_more(50)?;
-    scene.crew.wait_stable(1, PARTITIONS as usize)?;
-    writer.stop(&scene.crew.runtime)?;
+    writer.wait_more(50).await?;
+    scene.crew.wait_stable(1, PARTITIONS as usize).await?;
+    writer.stop().await?;
     let heir = scene.readers.remove(0);
-    wait_printed(&scene.crew, &[&victim, &heir])?;
+    wait_printed(&scene.crew, &[&victim, &heir]).await?;
     let (of_victim, of_heir) = (victim.printed()?, heir.stop()?);
     for (place, times) in times([&of_victim, &of_heir]) {
         let committed = committed.get(&place).copied().unwrap_or(0);
@@ -188,66 +184,68 @@ fn consume_killed_hands_its_partitions_over_and_loses_nothing() -> Result<()> {
         own.iter().all(|(_, times)| *times == 1),
         "the heir repeats itself"
     );
-    wait_committed(&scene.crew)?;
+    wait_committed(&scene.crew).await?;
     scene.cluster.stop()
 }
 
 /// It has committed everything when it freezes, so nothing may be printed twice; what others handle
 /// meanwhile lies in its connections when it thaws.
-#[test]
-fn consume_frozen_past_its_session_prints_nothing_that_others_have_printed() -> Result<()> {
-    let mut scene = two_readers()?;
-    wait_printed(&scene.crew, &[&scene.readers[0], &scene.readers[1]])?;
-    wait_committed(&scene.crew)?;
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn consume_frozen_past_its_session_prints_nothing_that_others_have_printed() -> Result<()> {
+    let mut scene = two_readers().await?;
+    wait_printed(&scene.crew, &[&scene.readers[0], &scene.readers[1]]).await?;
+    wait_committed(&scene.crew).await?;
     let sleeper = scene.readers.remove(0);
     let awake = scene.readers.remove(0);
     sleeper.0.signal(Signal::STOP)?;
     // On their way to the one that sleeps, before others have its partitions.
-    scene.write(20)?;
-    scene.crew.wait_stable(1, PARTITIONS as usize)?;
-    scene.write(20)?;
-    wait_printed(&scene.crew, &[&sleeper, &awake])?;
+    scene.write(20).await?;
+    scene.crew.wait_stable(1, PARTITIONS as usize).await?;
+    scene.write(20).await?;
+    wait_printed(&scene.crew, &[&sleeper, &awake]).await?;
     let before = sleeper.printed()?.len();
     sleeper.0.signal(Signal::CONT)?;
-    scene.crew.wait_stable(2, PARTITIONS as usize)?;
-    scene.write(20)?;
-    wait::until_true("the thawed one to print again", wait::LONG, || {
+    scene.crew.wait_stable(2, PARTITIONS as usize).await?;
+    scene.write(20).await?;
+    poll::until_true("the thawed one to print again", LONG, async || {
         Ok(sleeper.printed()?.len() > before)
-    })?;
-    wait_printed(&scene.crew, &[&sleeper, &awake])?;
+    })
+    .await?;
+    wait_printed(&scene.crew, &[&sleeper, &awake]).await?;
     let printed = [sleeper.stop()?, awake.stop()?];
     for (place, times) in times(&printed) {
         let twice = times.iter().find(|(_, times)| **times != 1);
         ensure!(twice.is_none(), "{place}: {twice:?}");
     }
-    wait_committed(&scene.crew)?;
+    wait_committed(&scene.crew).await?;
     scene.cluster.stop()
 }
 
 /// SIGTERM: nothing is printed twice, however often members come and go.
-#[test]
-fn consume_stopped_in_order_commits_what_it_printed() -> Result<()> {
-    let mut scene = two_readers()?;
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn consume_stopped_in_order_commits_what_it_printed() -> Result<()> {
+    let mut scene = two_readers().await?;
     let writer = scene.writer();
     let mut printed = Vec::new();
     for i in 0..4 {
-        writer.wait_more(20)?;
+        writer.wait_more(20).await?;
         printed.push(scene.readers.remove(0).stop()?);
         scene
             .readers
             .push(Reader::start(&scene.cluster, &format!("next-{i}"))?);
-        scene.crew.wait_stable(2, PARTITIONS as usize)?;
+        scene.crew.wait_stable(2, PARTITIONS as usize).await?;
     }
-    writer.stop(&scene.crew.runtime)?;
-    wait::until_true("all to be printed", wait::LONG, || {
+    writer.stop().await?;
+    poll::until_true("all to be printed", LONG, async || {
         let lag = scene.crew.client.groups();
-        let lag = scene.crew.runtime.block_on(lag.lag(GROUP))?;
+        let lag = lag.lag(GROUP).await?;
         Ok(lag.iter().all(|it| it.lag == Some(0)))
-    })?;
+    })
+    .await?;
     for reader in scene.readers {
         printed.push(reader.stop()?);
     }
-    let written = scene.crew.ends(TOPIC, PARTITIONS)?;
+    let written = scene.crew.ends(TOPIC, PARTITIONS).await?;
     let times = times(&printed);
     for (place, offsets) in written {
         let of_place = times.get(&place).context("nothing printed")?;

@@ -6,8 +6,8 @@ use anyhow::{Context, Result, bail, ensure};
 use qute_client::group::OffsetCommit;
 use qute_client::{Error, ProducerConfig, Record};
 use qute_e2e::cluster::Cluster;
+use qute_e2e::groups::{Crew, Plan};
 
-use super::crew::{Crew, Plan};
 use crate::bins;
 
 const TOPIC: &str = "t";
@@ -33,43 +33,41 @@ fn ensure_out_of_range(result: qute_client::Result<()>, offset: u64) -> Result<(
     Ok(())
 }
 
-#[test]
-fn commit_beyond_the_end_is_a_typed_error_with_the_bounds() -> Result<()> {
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn commit_beyond_the_end_is_a_typed_error_with_the_bounds() -> Result<()> {
     let cluster = Cluster::start(&bins(), 1)?;
     cluster.create_topic(TOPIC, 1, 1)?;
-    let crew = Crew::new(&cluster.bootstrap(), "g")?;
-    crew.runtime.block_on(async {
-        let producer = crew.client.producer(ProducerConfig::default())?;
-        for _ in 0..RECORDS {
-            producer.send(Record::to(TOPIC).value("x")).await?;
-        }
-        anyhow::Ok(())
-    })?;
+    let crew = Crew::new(&cluster.bootstrap(), "g").await?;
+    let producer = crew.client.producer(ProducerConfig::default())?;
+    for _ in 0..RECORDS {
+        producer.send(Record::to(TOPIC).value("x")).await?;
+    }
 
-    let member = crew.join("m", Plan::reads(TOPIC))?;
-    member.wait_seen("all records", |seen| seen.records == RECORDS)?;
+    let member = crew.join("m", Plan::reads(TOPIC)).await?;
+    member
+        .wait_seen("all records", |seen| seen.records == RECORDS)
+        .await?;
 
     // By a program without membership: not while there are members, and never beyond the end.
-    let alone = |offset: u64| {
+    let alone = async |offset: u64| {
         let groups = crew.client.groups();
         let commit = [OffsetCommit::new(TOPIC, 0, offset)];
-        crew.runtime
-            .block_on(async move { groups.commit("g", commit).await })
+        groups.commit("g", commit).await
     };
-    let Err(error) = alone(3) else {
+    let Err(error) = alone(3).await else {
         bail!("committed behind the members' backs");
     };
     ensure!(error.code() == "group_not_empty", "{error}");
-    member.leave(&crew.runtime)?;
-    ensure_out_of_range(alone(RECORDS + 1), RECORDS + 1)?;
-    alone(RECORDS)?;
-    ensure!(crew.offsets()?.into_values().collect::<Vec<_>>() == [RECORDS]);
+    member.leave().await?;
+    ensure_out_of_range(alone(RECORDS + 1).await, RECORDS + 1)?;
+    alone(RECORDS).await?;
+    ensure!(crew.offsets().await?.into_values().collect::<Vec<_>>() == [RECORDS]);
     cluster.stop()
 }
 
 /// Quotas of the broker are typed errors, and what is there goes on.
-#[test]
-fn groups_and_members_beyond_their_limits_are_refused_by_name() -> Result<()> {
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn groups_and_members_beyond_their_limits_are_refused_by_name() -> Result<()> {
     let mut cluster = Cluster::prepare(&bins(), 1)?;
     let config = cluster.dir().join("limits.toml");
     std::fs::write(&config, "groups_max = 2\ngroup_members_max = 2\n")?;
@@ -79,22 +77,22 @@ fn groups_and_members_beyond_their_limits_are_refused_by_name() -> Result<()> {
     cluster.create_topic(TOPIC, 4, 1)?;
     let mut crews = BTreeMap::new();
     for group in ["a", "b", "c"] {
-        crews.insert(group, Crew::new(&cluster.bootstrap(), group)?);
+        crews.insert(group, Crew::new(&cluster.bootstrap(), group).await?);
     }
     let crew = |group: &str| crews.get(group).context("no crew");
-    let first = crew("a")?.join("a1", Plan::reads(TOPIC))?;
-    let second = crew("b")?.join("b1", Plan::reads(TOPIC))?;
-    let also = crew("a")?.join("a2", Plan::reads(TOPIC))?;
+    let first = crew("a")?.join("a1", Plan::reads(TOPIC)).await?;
+    let second = crew("b")?.join("b1", Plan::reads(TOPIC)).await?;
+    let also = crew("a")?.join("a2", Plan::reads(TOPIC)).await?;
     for (group, name) in [("c", "c1"), ("a", "a3")] {
-        let Err(error) = crew(group)?.join(name, Plan::reads(TOPIC)) else {
+        let Err(error) = crew(group)?.join(name, Plan::reads(TOPIC)).await else {
             bail!("{name} joined beyond the limit");
         };
         let refused: &Error = error.downcast_ref().context("another error")?;
         ensure!(refused.code() == "group_limit", "{refused}");
     }
-    crew("a")?.wait_stable(2, 4)?;
-    for (member, group) in [(first, "a"), (also, "a"), (second, "b")] {
-        member.leave(&crew(group)?.runtime)?;
+    crew("a")?.wait_stable(2, 4).await?;
+    for member in [first, also, second] {
+        member.leave().await?;
     }
     cluster.stop()
 }

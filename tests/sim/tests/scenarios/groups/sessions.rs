@@ -1,9 +1,8 @@
-//! Coordinators of consumer groups as real processes, over raw gRPC: frozen, and spoken to in riddles.
+//! Coordinators of consumer groups over raw gRPC: frozen, and spoken to in riddles.
 
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use qute_e2e::cluster::Cluster;
 use qute_proto::ids::{MemberId, TopicId};
 use qute_proto::v1::groups_client::GroupsClient;
 use qute_proto::v1::session_request::Request;
@@ -14,9 +13,9 @@ use tokio::time::timeout;
 use tonic::Streaming;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 
-use crate::bins;
+use crate::harness::*;
 
 const LIMIT: Duration = Duration::from_secs(30);
 const GROUP: &str = "billing";
@@ -88,8 +87,7 @@ impl RawMember {
 
 /// Connects to the only broker, once it coordinates.
 async fn connect(cluster: &Cluster) -> Result<Channel> {
-    let address = format!("http://{}", cluster.nodes[0].address());
-    let channel = Endpoint::from_shared(address)?.connect().await?;
+    let channel = channel(&cluster.machines[0]).await?;
     let mut client = GroupsClient::new(channel.clone());
     let group = GROUP.to_owned();
     let ready = async {
@@ -115,16 +113,12 @@ async fn connect(cluster: &Cluster) -> Result<Channel> {
     Ok(channel)
 }
 
-fn runtime() -> Result<tokio::runtime::Runtime> {
-    let mut builder = tokio::runtime::Builder::new_current_thread();
-    Ok(builder.enable_all().build()?)
-}
-
 #[test]
 fn coordinator_frozen_for_longer_than_sessions_last_expires_nobody_that_was_on_time() -> Result<()>
 {
-    let mut cluster = Cluster::start(&bins(), 1)?;
-    runtime()?.block_on(async {
+    scenario(async |world| {
+        let cluster = Cluster::start(&world, 1).await?;
+
         let channel = connect(&cluster).await?;
         let mut members = Vec::new();
         for _ in 0..3 {
@@ -134,7 +128,7 @@ fn coordinator_frozen_for_longer_than_sessions_last_expires_nobody_that_was_on_t
             member.beat(1).await?;
             member.acked(1).await?;
         }
-        cluster.node(0)?.pause()?;
+        cluster.machines[0].set_frozen(true);
         // On time, and heard only after the freeze.
         for sequence in 2..=6 {
             for member in &members {
@@ -142,7 +136,7 @@ fn coordinator_frozen_for_longer_than_sessions_last_expires_nobody_that_was_on_t
             }
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
-        cluster.node(0)?.resume()?;
+        cluster.machines[0].set_frozen(false);
         for member in &mut members {
             member.acked(6).await?;
             member.beat(7).await?;
@@ -151,15 +145,16 @@ fn coordinator_frozen_for_longer_than_sessions_last_expires_nobody_that_was_on_t
             member.acked(7).await?;
             ensure!(member.generation == 3, "somebody has expired");
         }
-        anyhow::Ok(())
-    })?;
-    cluster.stop()
+
+        cluster.stop().await
+    })
 }
 
 #[test]
 fn bytes_that_are_no_message_end_their_stream_and_no_other() -> Result<()> {
-    let cluster = Cluster::start(&bins(), 1)?;
-    runtime()?.block_on(async {
+    scenario(async |world| {
+        let cluster = Cluster::start(&world, 1).await?;
+
         let channel = connect(&cluster).await?;
         let mut member = RawMember::start(channel.clone(), 60_000).await?;
         // Its first field is a number, where a session has a join.
@@ -176,7 +171,7 @@ fn bytes_that_are_no_message_end_their_stream_and_no_other() -> Result<()> {
         };
         ensure!(refused.is_some(), "nonsense was taken");
         member.beat(1).await?;
-        member.acked(1).await
-    })?;
-    cluster.stop()
+        member.acked(1).await?;
+        cluster.stop().await
+    })
 }

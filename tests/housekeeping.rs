@@ -1,7 +1,8 @@
 //! The flights data through all housekeeping at once: an upgrade, changes of retention, trims, a rolling restart and three new
 //! disks, guided by `/readyz` alone (S29, S30).
 //!
-//! `tests/mixed-releases` begins with the programs of the previous release. Otherwise the upgrade is one more rolling restart.
+//! It takes minutes, so only `tests/mixed-releases` runs it, beginning with the programs of the previous release. `cargo test`
+//! runs the same steps in the simulation.
 
 use std::io::Write;
 use std::process::ChildStdin;
@@ -9,15 +10,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use qute_e2e::binaries::Binaries;
 use qute_e2e::cluster::Cluster;
 use qute_e2e::{flights, wait};
-
-use crate::bins;
-use crate::upgrades::previous_programs;
 
 /// Both get all flights. The first keeps them; of the second, retention and trims delete some.
 const TOPICS: [&str; 2] = ["kept", "cut"];
 const LIMIT: Duration = Duration::from_secs(900);
+
+fn bins() -> Binaries {
+    qute_e2e::binaries!()
+}
 
 fn qute(cluster: &Cluster, words: &str) -> Result<String> {
     let command = cluster.qute(words.split(' ')).limit(LIMIT);
@@ -108,7 +111,7 @@ fn records(cluster: &Cluster, topic: &str) -> Result<Vec<(usize, u64, String)>> 
 fn every_record_that_retention_keeps_is_there_once_and_in_key_order() -> Result<()> {
     let mut cluster = Cluster::prepare(&bins(), 3)?;
     for node in &mut cluster.nodes {
-        node.start(&previous_programs().unwrap_or_else(bins))?;
+        node.start(&Binaries::from_env("TEST_QUTE_PREVIOUS_RELEASE").unwrap_or_else(bins))?;
     }
     cluster.start_all()?;
     let mut producers = Vec::new();

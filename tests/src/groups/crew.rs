@@ -8,44 +8,35 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use qute_client::group::{GroupDescription, GroupState, MemberId};
 use qute_client::{Client, ClientConfig, OffsetSpec};
-use qute_e2e::oracle::{Place, Ranges, Step, Story, Trace};
-use qute_e2e::wait;
-use tokio::runtime::Runtime;
 use tokio::sync::oneshot;
 
-use super::member::{Joining, Spot, lock};
-pub(crate) use super::member::{Member, Plan};
+use super::member::{Joining, Member, Plan, Spot, lock};
+use crate::oracle::{Place, Ranges, Step, Story, Trace};
+use crate::poll::{self, LONG};
 
 /// How often somebody asks for the committed offsets.
-const LOOK: Duration = Duration::from_millis(50);
+const LOOK: Duration = Duration::from_millis(500);
 
 /// The members of one group.
-pub(crate) struct Crew {
-    pub(super) group: String,
-    pub(super) trace: Trace,
-    pub(crate) client: Client,
-    pub(crate) runtime: Runtime,
+pub struct Crew {
+    pub group: String,
+    pub trace: Trace,
+    pub client: Client,
     bootstrap: String,
     handled: Arc<Mutex<BTreeMap<Place, Ranges>>>,
     watch: Option<(oneshot::Sender<()>, tokio::task::JoinHandle<()>)>,
 }
 
 /// Who holds a partition: its member, and the epoch of its claim.
-pub(super) type Claims = BTreeMap<Place, (MemberId, u64)>;
+pub type Claims = BTreeMap<Place, (MemberId, u64)>;
 
 impl Crew {
-    pub(crate) fn new(bootstrap: &str, group: &str) -> Result<Self> {
-        // A second group of the same process finds it there.
-        let logged = tracing_subscriber::EnvFilter::from_default_env();
-        let log = tracing_subscriber::fmt().with_env_filter(logged);
-        let _ = log.with_test_writer().try_init();
-        let runtime = Runtime::new()?;
-        let client = runtime.block_on(connect(bootstrap, "crew"))?;
+    pub async fn new(bootstrap: &str, group: &str) -> Result<Self> {
+        let client = connect(bootstrap, "crew").await?;
         Ok(Self {
             group: group.to_owned(),
             trace: Trace::default(),
             client,
-            runtime,
             bootstrap: bootstrap.to_owned(),
             handled: Arc::default(),
             watch: None,
@@ -53,12 +44,12 @@ impl Crew {
     }
 
     /// A member begins to join.
-    pub(super) fn begin(&self, name: &str, plan: Plan) -> Joining {
+    pub fn begin(&self, name: &str, plan: Plan) -> Joining {
         self.begin_at(&self.bootstrap, name, plan)
     }
 
     /// A member that knows brokers by other addresses.
-    pub(super) fn begin_at(&self, bootstrap: &str, name: &str, plan: Plan) -> Joining {
+    pub fn begin_at(&self, bootstrap: &str, name: &str, plan: Plan) -> Joining {
         let spot = Spot {
             name: name.into(),
             trace: self.trace.clone(),
@@ -68,29 +59,25 @@ impl Crew {
     }
 
     /// A member joins.
-    pub(crate) fn join(&self, name: &str, plan: Plan) -> Result<Member> {
-        self.begin(name, plan).wait(&self.runtime)
+    pub async fn join(&self, name: &str, plan: Plan) -> Result<Member> {
+        self.begin(name, plan).wait().await
     }
 
-    pub(crate) fn describe(&self) -> Result<GroupDescription> {
+    pub async fn describe(&self) -> Result<GroupDescription> {
         let described = self.client.groups();
-        Ok(self.runtime.block_on(described.describe(&self.group))?)
+        Ok(described.describe(&self.group).await?)
     }
 
     /// Who holds what.
-    pub(super) fn claims(&self) -> Result<Claims> {
-        Ok(claims_of(&self.describe()?))
+    pub async fn claims(&self) -> Result<Claims> {
+        Ok(claims_of(&self.describe().await?))
     }
 
     /// Waits until these many members have shared these many partitions out and nothing moves.
-    pub(super) fn wait_stable(
-        &self,
-        members: usize,
-        partitions: usize,
-    ) -> Result<GroupDescription> {
+    pub async fn wait_stable(&self, members: usize, partitions: usize) -> Result<GroupDescription> {
         let what = format!("{members} members to share {partitions} partitions");
-        wait::until(&what, wait::LONG, || {
-            let seen = self.describe()?;
+        poll::until(&what, LONG, async || {
+            let seen = self.describe().await?;
             let stable = seen.listing.state == GroupState::Stable
                 && seen.members.len() == members
                 && seen.claims.len() == partitions;
@@ -103,18 +90,19 @@ impl Crew {
             );
             Ok(Some(seen))
         })
+        .await
     }
 
     /// What the group has committed.
-    pub(super) fn offsets(&self) -> Result<BTreeMap<Place, u64>> {
-        self.runtime.block_on(offsets(&self.client, &self.group))
+    pub async fn offsets(&self) -> Result<BTreeMap<Place, u64>> {
+        offsets(&self.client, &self.group).await
     }
 
     /// Where the partitions of a topic end.
-    pub(crate) fn ends(&self, topic: &str, partitions: u32) -> Result<BTreeMap<Place, Range<u64>>> {
+    pub async fn ends(&self, topic: &str, partitions: u32) -> Result<BTreeMap<Place, Range<u64>>> {
         let queries: Vec<_> = (0..partitions).map(|p| (p, OffsetSpec::End)).collect();
         let listed = self.client.list_offsets(topic, &queries);
-        let listed = self.runtime.block_on(listed)?;
+        let listed = listed.await?;
         let end = |(partition, listed): (u32, qute_client::ListedOffset)| {
             (Place::new(topic, partition), 0..listed.offset)
         };
@@ -122,8 +110,8 @@ impl Crew {
     }
 
     /// Waits until all of it is acknowledged.
-    pub(crate) fn wait_handled(&self, written: &BTreeMap<Place, Range<u64>>) -> Result<()> {
-        wait::until_true("every record to be handled", wait::LONG, || {
+    pub async fn wait_handled(&self, written: &BTreeMap<Place, Range<u64>>) -> Result<()> {
+        poll::until_true("every record to be handled", LONG, async || {
             let handled = lock(&self.handled);
             for (place, offsets) in written {
                 let done = handled.get(place);
@@ -135,13 +123,14 @@ impl Crew {
             }
             Ok(true)
         })
+        .await
     }
 
     /// Somebody asks for the committed offsets from now on, again and again.
-    pub(super) fn watch_offsets(&mut self) {
+    pub fn watch_offsets(&mut self) {
         let (stop, mut stopped) = oneshot::channel();
         let (client, group, trace) = (self.client.clone(), self.group.clone(), self.trace.clone());
-        let task = self.runtime.spawn(async move {
+        let task = qute_env::task::spawn(async move {
             while stopped.try_recv().is_err() {
                 let asked = trace.len();
                 if let Ok(offsets) = offsets(&client, &group).await {
@@ -161,18 +150,18 @@ impl Crew {
     }
 
     /// Holds everything that happened against the rules.
-    pub(crate) fn check(&mut self, written: &BTreeMap<Place, Range<u64>>) -> Result<Story> {
+    pub async fn check(&mut self, written: &BTreeMap<Place, Range<u64>>) -> Result<Story> {
         if let Some((stop, task)) = self.watch.take() {
             let _ = stop.send(());
-            self.runtime.block_on(task)?;
+            task.await?;
         }
         self.trace.check(written)
     }
 }
 
-pub(super) async fn connect(bootstrap: &str, name: &str) -> Result<Client> {
+pub async fn connect(bootstrap: &str, name: &str) -> Result<Client> {
     let config = ClientConfig::new(bootstrap)?.client_name(name);
-    let config = config.call_timeout(wait::LONG);
+    let config = config.call_timeout(LONG);
     Ok(Client::connect_with(config).await?)
 }
 
@@ -185,7 +174,7 @@ async fn offsets(client: &Client, group: &str) -> Result<BTreeMap<Place, u64>> {
     Ok(known.collect())
 }
 
-pub(super) fn claims_of(seen: &GroupDescription) -> Claims {
+pub fn claims_of(seen: &GroupDescription) -> Claims {
     let claims = seen.claims.iter().filter_map(|claim| {
         let topic = claim.partition.topic.clone()?;
         let place = Place::new(topic, claim.partition.partition);

@@ -7,14 +7,13 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use futures::future::try_join_all;
 use qute_client::{ProducerConfig, Record};
-use qute_e2e::wait;
-use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
 use super::crew::connect;
+use crate::poll::{self, LONG};
 
 /// Rounds of one record to each partition.
-pub(crate) struct Writer {
+pub struct Writer {
     stop: Arc<AtomicBool>,
     rounds: Arc<AtomicU64>,
     task: JoinHandle<Result<()>>,
@@ -22,20 +21,14 @@ pub(crate) struct Writer {
 
 impl Writer {
     /// Begins; each round begins `pace` after the last has been acknowledged.
-    pub(crate) fn start(
-        runtime: &Runtime,
-        bootstrap: &str,
-        topic: &str,
-        partitions: u32,
-        pace: Duration,
-    ) -> Self {
+    pub fn start(bootstrap: &str, topic: &str, partitions: u32, pace: Duration) -> Self {
         let (stop, rounds) = (
             Arc::new(AtomicBool::new(false)),
             Arc::new(AtomicU64::new(0)),
         );
         let (bootstrap, topic) = (bootstrap.to_owned(), topic.to_owned());
         let (stopping, counted) = (Arc::clone(&stop), Arc::clone(&rounds));
-        let task = runtime.spawn(async move {
+        let task = qute_env::task::spawn(async move {
             let client = connect(&bootstrap, "writer").await?;
             let producer = client.producer(ProducerConfig::default())?;
             while !stopping.load(Ordering::Acquire) {
@@ -54,17 +47,18 @@ impl Writer {
     }
 
     /// Waits until as many more rounds have been written.
-    pub(crate) fn wait_more(&self, rounds: u64) -> Result<()> {
+    pub async fn wait_more(&self, rounds: u64) -> Result<()> {
         let wanted = self.rounds.load(Ordering::Acquire) + rounds;
-        wait::until_true("records to be written", wait::LONG, || {
+        poll::until_true("records to be written", LONG, async || {
             Ok(self.rounds.load(Ordering::Acquire) >= wanted)
         })
+        .await
     }
 
     /// Ends, with everything acknowledged.
-    pub(crate) fn stop(self, runtime: &Runtime) -> Result<()> {
+    pub async fn stop(self) -> Result<()> {
         self.stop.store(true, Ordering::Release);
-        let limited = async { tokio::time::timeout(wait::LONG, self.task).await };
-        runtime.block_on(limited).context("a write is stuck")??
+        let ended = tokio::time::timeout(LONG, self.task).await;
+        ended.context("a write is stuck")??
     }
 }

@@ -1,8 +1,6 @@
-//! The life of a member under test: a thread with a runtime and a client of its own.
+//! The life of a member under test: a task with a client of its own.
 //!
-//! So it can go as a process goes: killed (its connections close, nothing is said), frozen (its
-//! connections stay, nothing moves), or in order. What it receives is noted under the trace's lock, so the order of the
-//! trace is the order of the deliveries.
+//! What it receives is noted under the trace's lock, so the order of the trace is the order of the deliveries.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -14,14 +12,15 @@ use std::time::Duration;
 use anyhow::Result;
 use futures::future::poll_fn;
 use qute_client::{Batch, Consumer, ConsumerControl, ErrorKind, Event, ReadError, TopicPartition};
-use qute_e2e::oracle::{Place, Step, Trace};
 use tokio::sync::{mpsc, oneshot};
 
 use super::crew::connect;
 use super::member::{Order, Plan, Shared, lock};
+use crate::oracle::{Place, Step, Trace};
 
 /// How often it looks at what is confirmed to be committed.
 const LOOK: Duration = Duration::from_millis(50);
+const COMMIT_PAUSE: Duration = Duration::from_millis(10);
 const LEAVE: Duration = Duration::from_secs(30);
 
 fn place(partition: &TopicPartition) -> Place {
@@ -29,7 +28,7 @@ fn place(partition: &TopicPartition) -> Place {
 }
 
 /// A member's life.
-pub(super) async fn work(
+pub async fn work(
     bootstrap: String,
     group: String,
     plan: Plan,
@@ -48,7 +47,7 @@ pub(super) async fn work(
         held_back: None,
     };
     if plan.by_hand {
-        tokio::spawn(worker.committer());
+        qute_env::task::spawn(worker.committer());
     }
     let mut consumer = Some(consumer);
     let mut look = tokio::time::interval(LOOK);
@@ -64,18 +63,10 @@ pub(super) async fn work(
                         worker.handle(received);
                     }
                 }
-                Some(Order::Freeze(ice)) => ice.freeze(),
-                Some(Order::Leave(told)) => {
-                    let left = match consumer.take() {
-                        Some(consumer) => consumer.close(LEAVE).await.map_err(Into::into),
-                        None => Ok(()),
-                    };
-                    let _ = told.send(left);
-                    return Ok(());
-                }
-                Some(Order::Die) | None => {
-                    // Dropped, it would leave in order.
-                    std::mem::forget(consumer);
+                Some(Order::Leave) | None => {
+                    if let Some(consumer) = consumer {
+                        consumer.close(LEAVE).await?;
+                    }
                     return Ok(());
                 }
             },
@@ -287,7 +278,7 @@ impl Worker {
                     Err(error) if error.kind() == ErrorKind::Closed => return,
                     Err(error) => lock(&shared.seen).commit_errors.push(error),
                 }
-                tokio::time::sleep(Duration::from_millis(1)).await;
+                tokio::time::sleep(COMMIT_PAUSE).await;
             }
         }
     }

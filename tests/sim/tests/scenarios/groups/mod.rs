@@ -1,0 +1,22 @@
+//! Consumer groups on bad days: members that are killed, frozen, cut off or restarted, and
+//! an oracle (`qute_e2e::oracle`) that holds what they saw against at-least-once.
+//!
+//! | module | shows |
+//! | --- | --- |
+//! | `crew` | (members as simulated processes) |
+//! | `sessions` | raw gRPC to a coordinator that is frozen, or is sent nonsense |
+//! | `moves` | members that join, die and come back: who has to move, and who never pauses |
+//! | `freeze` | members and coordinators that stand still and wake up |
+//! | `coordinator` | coordinators killed in the midst of commits, whole clusters, and whatever comes at random |
+//! | `deposed` | two coordinators believed |
+//! | `topics` | topics made anew, partitions added |
+//! | `offsets` | offsets that expire, are reset and deleted |
+
+mod coordinator;
+mod crew;
+mod deposed;
+mod freeze;
+mod moves;
+mod offsets;
+mod sessions;
+mod topics;

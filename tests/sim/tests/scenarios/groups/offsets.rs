@@ -1,0 +1,176 @@
+//! Offsets that expire, are reset and deleted, as people do it.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context, Result, ensure};
+use qute_client::group::OffsetCommit;
+use qute_e2e::oracle::Place;
+
+use super::crew::{Crew, Plan, Writer};
+use crate::harness::*;
+
+const TOPIC: &str = "t";
+const PARTITIONS: u32 = 3;
+const PACE: std::time::Duration = std::time::Duration::from_millis(2);
+
+async fn write(cluster: &Cluster, rounds: u64) -> Result<()> {
+    let writer = Writer::start(&cluster.bootstrap(), TOPIC, PARTITIONS, PACE);
+    writer.wait_more(rounds).await?;
+    writer.stop().await
+}
+
+fn all_at(offset: u64) -> BTreeMap<Place, u64> {
+    (0..PARTITIONS)
+        .map(|p| (Place::new(TOPIC, p), offset))
+        .collect()
+}
+
+/// Commits without membership.
+async fn commit(crew: &Crew, offset: u64) -> Result<()> {
+    let offsets = (0..PARTITIONS).map(|p| OffsetCommit::new(TOPIC, p, offset));
+    let offsets: Vec<_> = offsets.collect();
+    let groups = crew.client.groups();
+    Ok(groups.commit(&crew.group, offsets).await?)
+}
+
+#[test]
+fn offsets_of_a_group_without_members_expire_and_those_of_a_living_one_stay() -> Result<()> {
+    scenario(async |world| {
+        let cluster = Cluster::prepare(&world, 1);
+        cluster.set("group_offsets_retention_ms", "2000");
+        cluster.start_all().await?;
+        cluster.create_topic(TOPIC, PARTITIONS, 1).await?;
+        let (idle, living) = (
+            Crew::new(&cluster, "idle").await?,
+            Crew::new(&cluster, "living").await?,
+        );
+        write(&cluster, 10).await?;
+        let member = living
+            .join("m", Plan::reads(TOPIC).commits_by_hand())
+            .await?;
+        let written = living.ends(TOPIC, PARTITIONS).await?;
+        living.wait_handled(&written).await?;
+        let offsets: BTreeMap<_, _> = written
+            .into_iter()
+            .map(|(place, it)| (place, it.end))
+            .collect();
+        poll::until_true("commits", LONG, async || {
+            Ok(living.offsets().await? == offsets)
+        })
+        .await?;
+
+        commit(&idle, 5).await?;
+        ensure!(idle.offsets().await? == all_at(5));
+        poll::until_true("the offsets to expire", LONG, async || {
+            Ok(idle.offsets().await?.is_empty())
+        })
+        .await?;
+        // Those of the living one are older.
+        ensure!(living.offsets().await? == offsets);
+        member.leave().await?;
+        poll::until_true("the group to expire", LONG, async || {
+            let listed = living.client.groups().list().await?;
+            Ok(listed.is_empty())
+        })
+        .await?;
+        cluster.stop().await
+    })
+}
+
+#[test]
+fn reset_by_command_line_moves_offsets_only_when_told_to_and_only_without_members() -> Result<()> {
+    scenario(async |world| {
+        const RECORDS: u64 = 20;
+        let cluster = Cluster::start(&world, 1).await?;
+        cluster.create_topic(TOPIC, PARTITIONS, 1).await?;
+        let crew = Crew::new(&cluster, "g").await?;
+        write(&cluster, RECORDS).await?;
+        let ends = crew.ends(TOPIC, PARTITIONS).await?;
+        let ends: BTreeMap<_, _> = ends
+            .into_iter()
+            .map(|(place, it)| (place, it.end))
+            .collect();
+        commit(&crew, 10).await?;
+        let reset = async |words: &[&str]| {
+            cluster
+                .qute([&["group", "reset", "g"], words].concat())
+                .await
+        };
+        // Shown, not done.
+        reset(&["--to", "start"]).await?.ok()?;
+        ensure!(crew.offsets().await? == all_at(10));
+        reset(&["--to", "start", "--execute"]).await?.ok()?;
+        ensure!(crew.offsets().await? == all_at(0));
+        reset(&["--to", "end", "--execute"]).await?.ok()?;
+        ensure!(crew.offsets().await? == ends);
+        reset(&["--to", "7", "--execute"]).await?.ok()?;
+        ensure!(crew.offsets().await? == all_at(7));
+
+        // From there a member goes on; while it is there, offsets are its own.
+        let member = crew.join("m", Plan::reads(TOPIC).commits_by_hand()).await?;
+        member
+            .wait_seen("records", |seen| seen.began.len() == PARTITIONS as usize)
+            .await?;
+        member.seen(|seen| {
+            let right = seen.began.values().all(|(_, start)| *start == 7);
+            ensure!(right, "{:?}", seen.began);
+            Ok(())
+        })?;
+        let written = ends
+            .iter()
+            .map(|(place, end)| (place.clone(), 7..*end))
+            .collect();
+        crew.wait_handled(&written).await?;
+        poll::until_true("commits", LONG, async || Ok(crew.offsets().await? == ends)).await?;
+        reset(&["--to", "start", "--execute"]).await?.expect(1)?;
+        ensure!(crew.offsets().await? == ends);
+        // By force: its claims get new epochs, and it reads everything again.
+        let records = member.seen(|seen| seen.records);
+        let claims = crew.claims().await?;
+        reset(&["--to", "start", "--execute", "--force"])
+            .await?
+            .ok()?;
+        let all: u64 = ends.values().sum();
+        member
+            .wait_seen("everything again", |seen| seen.records == records + all)
+            .await?;
+        for (place, (holder, epoch)) in crew.claims().await? {
+            let before = claims.get(&place).context("not held before")?;
+            ensure!(holder == before.0 && epoch > before.1, "{place}: {epoch}");
+        }
+        member.leave().await?;
+        cluster.stop().await
+    })
+}
+
+#[test]
+fn delete_by_command_line_forgets_a_group_without_members_and_no_other() -> Result<()> {
+    scenario(async |world| {
+        let cluster = Cluster::start(&world, 1).await?;
+        cluster.create_topic(TOPIC, PARTITIONS, 1).await?;
+        let crew = Crew::new(&cluster, "g").await?;
+        write(&cluster, 10).await?;
+        let member = crew.join("m", Plan::reads(TOPIC)).await?;
+        crew.wait_stable(1, PARTITIONS as usize).await?;
+        cluster.qute(["group", "delete", "g"]).await?.expect(1)?;
+        member.leave().await?;
+        ensure!(!crew.offsets().await?.is_empty());
+        cluster.qute(["group", "delete", "g"]).await?.ok()?;
+        ensure!(crew.offsets().await?.is_empty());
+        let groups = crew.client.groups();
+        let gone = groups.describe("g").await;
+        ensure!(gone.is_err_and(|error| error.code() == "unknown_group"));
+        // It begins anew.
+        let member = crew.join("again", Plan::reads(TOPIC)).await?;
+        member
+            .wait_seen("records", |seen| seen.began.len() == PARTITIONS as usize)
+            .await?;
+        member.seen(|seen| {
+            let right = seen.began.values().all(|(_, start)| *start == 0);
+            ensure!(right, "{:?}", seen.began);
+            Ok(())
+        })?;
+        member.leave().await?;
+        cluster.stop().await
+    })
+}

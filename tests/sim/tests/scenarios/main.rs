@@ -1,0 +1,38 @@
+//! Written scenarios in the simulation: those that wait for timers. `tests/real` has one with real processes for
+//! each feature.
+//!
+//! They run with the thresholds of production. `TEST_QUTE_SEED` chooses other latencies and ids, and
+//! `QUTE_LOG=info` shows the logs of all processes.
+//!
+//! | module | shows |
+//! | --- | --- |
+//! | `bootstrap` | which brokers become a cluster, and which never do (S21) |
+//! | `peers` | what the answers of other brokers cannot bring about (S23) |
+//! | `gossip` | the rotation of its key |
+//! | `elections` | who leads after failures, cuts and restarts (S14) |
+//! | `corruption` | bytes that change between brokers (S3, S15) |
+//! | `disk` | full disks, failed syncs, lost journals (S4, S6) |
+//! | `recovery` | lost majorities (S24), and failed replicas of `__cluster` (S9) |
+//! | `retention` | old records are deleted, and nothing else (S17, S19, S29) |
+//! | `housekeeping` | retention, trims, restarts and new disks together |
+//! | `readiness` | when it is safe to go on to the next broker (S30) |
+//! | `moves` | kills at each step of a move |
+//! | `placement` | the cluster places its replicas by itself |
+//! | `outages` | the deadlines of a client without brokers |
+//! | `groups` | consumer groups on bad days, against an oracle |
+
+mod bootstrap;
+mod corruption;
+mod disk;
+mod elections;
+mod gossip;
+mod groups;
+mod harness;
+mod housekeeping;
+mod moves;
+mod outages;
+mod peers;
+mod placement;
+mod readiness;
+mod recovery;
+mod retention;
