@@ -1,4 +1,5 @@
-//! What the loss of a rack costs: one of five racks loses its power for good, and the cluster heals by itself.
+//! What the loss of a rack costs: one of five racks loses its power for good. The cluster waits for a whole rack
+//! to return, so the operator drains its brokers.
 //!
 //! All thresholds are those of production. Each partition has three replicas and one record, so the figures are
 //! those of coordination and not of copying.
@@ -10,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Result, anyhow};
 use futures::future::try_join_all;
 use qute_broker::Broker;
-use qute_client::{Client, PartitionDescription, ProducerConfig, Record, TopicSpec};
+use qute_client::{Client, Drained, PartitionDescription, ProducerConfig, Record, TopicSpec};
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::Machine;
@@ -19,7 +20,6 @@ use crate::{Cluster, until};
 
 const RACKS: usize = 5;
 const PARTITIONS_OF_A_TOPIC: u32 = 100;
-const LOST_AFTER: Duration = Duration::from_secs(60);
 const IDLE: Duration = Duration::from_secs(30);
 const PHASE_MAX: Duration = Duration::from_hours(2);
 
@@ -40,7 +40,6 @@ async fn measure(world: Arc<World>, brokers: usize, partitions: u32) -> Result<S
         .collect();
     let cluster = Cluster::new(&world, &racks);
     cluster.set_founders(RACKS);
-    cluster.set("broker_lost_after_ms", &LOST_AFTER.as_millis().to_string());
     cluster.start_all().await?;
     let client = cluster.client().await?;
     for first in (0..partitions).step_by(PARTITIONS_OF_A_TOPIC as usize) {
@@ -71,15 +70,17 @@ async fn measure(world: Arc<World>, brokers: usize, partitions: u32) -> Result<S
     sleep(IDLE).await;
     table.end_phase("idle")?;
 
-    let lost_at = Instant::now();
     lost.into_iter().for_each(Machine::cut_power);
     until_all(&client, "have a leader", |it| {
         it.leader.is_some_and(|id| !lost_ids.contains(&id))
     })
     .await?;
     table.end_phase("until all partitions have a leader")?;
-    tokio::time::sleep_until(lost_at + LOST_AFTER).await;
-    table.end_phase("until the brokers count as lost")?;
+    sleep(IDLE).await;
+    table.end_phase("idle without the rack")?;
+    for id in &lost_ids {
+        client.drain_broker(*id, Drained::Replicas).await?;
+    }
     until_all(&client, "have three replicas", |it| {
         it.replicas.len() == 3
             && it
