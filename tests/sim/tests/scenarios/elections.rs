@@ -118,6 +118,7 @@ fn writing_goes_on_after_a_host_was_cut_off() -> Result<()> {
         let since = Instant::now();
         futures::future::try_join_all((0..PARTITIONS).map(write)).await?;
         let took = since.elapsed();
+        eprintln!("all partitions take records after {took:?}");
         ensure!(took < Duration::from_secs(20), "{took:?}");
         world.network.set_power(host, true);
         cluster.machines[place].wait_ready().await?;
@@ -157,6 +158,7 @@ fn broker_that_cannot_be_reached_leads_nothing_within_seconds() -> Result<()> {
             Ok(last.0 == f64::from(PARTITIONS) && changed.elapsed() >= WATCHED)
         })
         .await?;
+        eprintln!("the last leader has changed after {:?}", changed - since);
 
         write_everywhere(&cluster).await?;
         net.heal();
@@ -229,11 +231,12 @@ async fn start_and_restart_a_leader(world: &Arc<World>) -> Result<(Cluster, Lead
 fn leaders_go_back_to_a_broker_that_has_restarted() -> Result<()> {
     scenario(async |world| {
         let (cluster, before) = start_and_restart_a_leader(&world).await?;
-        let limit = Duration::from_secs(120);
+        let (since, limit) = (Instant::now(), Duration::from_secs(120));
         poll::until_true("the leaders from before", limit, async || {
             Ok(cluster.leaders(TOPIC).await? == before)
         })
         .await?;
+        eprintln!("the leaders are back after {:?}", since.elapsed());
         cluster.stop().await
     })
 }
