@@ -45,17 +45,12 @@ impl Crew {
 
     /// A member begins to join.
     pub fn begin(&self, name: &str, plan: Plan) -> Joining {
-        self.begin_at(&self.bootstrap, name, plan)
-    }
-
-    /// A member that knows brokers by other addresses.
-    pub fn begin_at(&self, bootstrap: &str, name: &str, plan: Plan) -> Joining {
         let spot = Spot {
             name: name.into(),
             trace: self.trace.clone(),
             handled: Arc::clone(&self.handled),
         };
-        Joining::begin(spot, bootstrap, &self.client, &self.group, plan)
+        Joining::begin(spot, &self.bootstrap, &self.client, &self.group, plan)
     }
 
     /// A member joins.
