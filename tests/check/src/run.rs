@@ -73,6 +73,7 @@ fn counts(cluster: &Cluster) -> std::collections::BTreeMap<String, u64> {
 
 async fn phases(cluster: &Cluster) -> Result<Vec<Violation>> {
     let plan = &cluster.plan;
+    tracing::info!("the plan: {plan}");
     settle(cluster).await?;
     for partitions in &plan.topics {
         topics::create(cluster, *partitions)
