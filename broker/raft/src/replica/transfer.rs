@@ -133,6 +133,11 @@ impl RaftReplica {
         self.inner.preferred.lock().set(replica.0);
     }
 
+    /// This replica does not give leadership back to the preferred one for so long. Other transfers go on.
+    pub fn defer_preferred_leader(&self, time: Duration) {
+        self.inner.preferred.lock().defer(time);
+    }
+
     /// The replica that should lead in place of this one, if its broker `is_stable`, it has all but the last entries, and it
     /// was not asked lately.
     pub(crate) fn preferred_leader(&self, is_stable: impl Fn(BrokerId) -> bool) -> Option<u64> {

@@ -22,6 +22,7 @@
 //! | `groups` | consumer groups on bad days, against an oracle |
 
 mod bootstrap;
+mod controller;
 mod corruption;
 mod disk;
 mod elections;

@@ -21,6 +21,8 @@ pub(crate) struct PreferredLeader {
     replica: Option<u64>,
     /// When it was asked last to take over.
     asked: Option<Instant>,
+    /// It is not asked before then.
+    deferred_until: Option<Instant>,
 }
 
 impl PreferredLeader {
@@ -28,13 +30,20 @@ impl PreferredLeader {
         if self.replica != Some(replica) {
             *self = Self {
                 replica: Some(replica),
-                asked: None,
+                ..Self::default()
             };
         }
     }
 
-    /// Notes that it is asked to take over. `false`: it was asked lately.
+    pub(crate) fn defer(&mut self, time: Duration) {
+        self.deferred_until = Some(Instant::now() + time);
+    }
+
+    /// Notes that it is asked to take over. `false`: it was asked lately, or that is deferred.
     pub(crate) fn try_ask(&mut self) -> bool {
+        if self.deferred_until.is_some_and(|at| Instant::now() < at) {
+            return false;
+        }
         let is_due = self
             .asked
             .is_none_or(|at| at.elapsed() >= PREFERRED_RETRY.get());

@@ -56,6 +56,9 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 const REPORT_DEADLINE: Duration = Duration::from_secs(2);
 /// A new controller waits so long for brokers that do not report.
 const FIRST_REPORTS: Duration = Duration::from_secs(15);
+/// The preferred leader of `__cluster` may have handed over in order to lose its vote. A new controller has to watch the
+/// brokers for some seconds before it changes the voters, and does not hand back meanwhile.
+const TENURE_MIN: Duration = Duration::from_secs(20);
 const DECIDE_DEADLINE: Duration = Duration::from_secs(5);
 
 pub(super) struct Planner {
@@ -77,6 +80,7 @@ impl Planner {
         let mut leadership = raft.watch_leadership();
         loop {
             if leadership.current().is_local {
+                raft.defer_preferred_leader(TENURE_MIN);
                 let mut active = ActivePlanner::new(self, raft.clone());
                 while leadership.current().is_local {
                     active.round().await;
