@@ -195,7 +195,7 @@ impl Plan {
             duration: Duration::from_secs(dice.within(seconds)),
             topics: topics(dice, is_wide),
             replicas,
-            batches_per_second: dice.one_of([1.0, 2.0, 2.0, 3.0, 5.0]),
+            batches_per_second: dice.one_of([1.0, 1.0, 2.0, 2.0, 2.0, 3.0, 3.0, 10.0]),
             disturbs_clients: dice.percent(60),
             faults: faults(dice),
             concurrent_faults: dice.one_of([1, 1, 2, 2, 3, 4]),

@@ -5,7 +5,8 @@
 //! rounds:  storm of faults and operations
 //!          heal all but a minority -> writes?  sometimes: settled?
 //!          heal all                -> writes?  sometimes: settled?  damage a disk
-//! settled?  writes?  finish the work, read all topics and disks, check the history
+//! settled?  writes?  also under other leaders?
+//! finish the work, read all topics and disks, check the history
 //! ```
 //!
 //! Healing restarts no broker that runs, because a restart would hide a broker that hangs.
@@ -23,7 +24,7 @@ use crate::deployment::Deployment;
 use crate::faults::schedule::{self, Minority};
 use crate::faults::{aim, damage};
 use crate::history::FinalState;
-use crate::operator::{self, brokers, recovery, topics};
+use crate::operator::{self, brokers, placement, recovery, topics};
 use crate::plan::Plan;
 use crate::report::{Report, Violation};
 use crate::storm::Storm;
@@ -94,6 +95,7 @@ async fn phases(cluster: &Cluster) -> Result<Vec<Violation>> {
     work.calm();
     settle(cluster).await?;
     observer::expect_writes(cluster).await?;
+    try_other_leaders(cluster).boxed().await?;
     tracing::info!("the work finishes");
     work.finish(FINISH_LIMIT).await;
     let (state, _stopped) = final_state(cluster).boxed().await?;
@@ -255,6 +257,19 @@ async fn settle(cluster: &Cluster) -> Result<(), Violation> {
         "writes",
         "`__cluster` does not take the end of a drain",
     ))
+}
+
+/// What is wrong with a follower often shows only when it leads. A damaged disk comes last, so that the final read
+/// goes to it.
+async fn try_other_leaders(cluster: &Cluster) -> Result<()> {
+    let mut machines = cluster.dice.shuffled(cluster.all());
+    machines.truncate(cluster.dice.one_of([0, 1, usize::MAX]));
+    machines.extend(cluster.truth.lock().unreliable());
+    for machine in machines {
+        placement::lead_all(cluster, machine).await?;
+        observer::expect_writes(cluster).await?;
+    }
+    Ok(())
 }
 
 /// Leaves all brokers stopped.

@@ -4,7 +4,7 @@
 //! logged and is no violation.
 
 pub(crate) mod brokers;
-mod placement;
+pub(crate) mod placement;
 pub(crate) mod recovery;
 pub(crate) mod topics;
 

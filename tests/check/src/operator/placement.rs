@@ -1,5 +1,6 @@
 //! Moves replicas and leaders. No partition with three replicas or more gets fewer than three.
 
+use futures::future::join_all;
 use qute_client::{PartitionDescription, ReplicaRole, Result};
 use qute_proto::ids::BrokerId;
 
@@ -57,6 +58,29 @@ pub(super) async fn perform(cluster: &Cluster, operation: PlacementOperation) ->
                 topics::alter(cluster, &topic.name, settings).await?;
             }
         }
+    }
+    Ok(())
+}
+
+/// Asks a machine to lead all partitions that it has a vote in. It may be unable to, as a damaged replica is.
+pub(crate) async fn lead_all(cluster: &Cluster, machine: usize) -> Result<()> {
+    let is_undrained = |id: &BrokerId| cluster.truth.lock().drained != Some(*id);
+    let Some(broker) = cluster.id(machine).filter(is_undrained) else {
+        return Ok(());
+    };
+    cluster.announce("lead_all", Some(machine), ());
+    let client = cluster.client();
+    let topics = client.list_topics().await?;
+    let mut calls = Vec::new();
+    for topic in &topics {
+        for it in &topic.partitions {
+            if voters(it).contains(&broker) {
+                calls.push(client.prefer_leader(&topic.name, it.partition, broker));
+            }
+        }
+    }
+    for error in join_all(calls).await.into_iter().filter_map(Result::err) {
+        tracing::info!(%error, "a leader has not moved");
     }
     Ok(())
 }
