@@ -214,12 +214,17 @@ impl Deployment for Cluster {
         self.on_host(machine, Host::wipe)
     }
 
-    fn force_recovery(&self, machine: usize, lost: Vec<BrokerId>) -> BoxFuture<'_, Result<()>> {
+    fn force_recovery(
+        &self,
+        machine: usize,
+        lost: Vec<BrokerId>,
+        survivors: usize,
+    ) -> BoxFuture<'_, Result<()>> {
         self.blocking(move |state| {
             let host = state.hosts[machine].lock();
             let lost: Vec<_> = lost.iter().map(BrokerId::to_string).collect();
             let mut command = broker_command(&state.program, None);
-            let survivors = (state.hosts.len() - lost.len()).to_string();
+            let survivors = survivors.to_string();
             command.args(["recover", "--unsafe", "--execute"]);
             command.args(["--survivors", &survivors, "--lost"]);
             let output = linux::output(command.arg(lost.join(",")).arg(host.data_dir()))?;

@@ -115,12 +115,12 @@ pub trait Deployment: Send + Sync + 'static {
     /// Gives a machine whose broker does not run an empty disk.
     fn replace_disk(&self, machine: usize) -> BoxFuture<'_, anyhow::Result<()>>;
 
-    /// `qute-broker recover --unsafe --execute` on a machine whose broker does not run. `--survivors` is the
-    /// number of machines less the lost ones.
+    /// `qute-broker recover --unsafe --execute` on a machine whose broker does not run.
     fn force_recovery(
         &self,
         machine: usize,
         lost: Vec<BrokerId>,
+        survivors: usize,
     ) -> BoxFuture<'_, anyhow::Result<()>>;
 
     fn status(&self, machine: usize) -> BoxFuture<'_, Status>;

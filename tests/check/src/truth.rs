@@ -45,6 +45,8 @@ pub(crate) struct MachineState {
 #[derive(Debug, Default)]
 pub(crate) struct Truth {
     pub(crate) machines: Vec<MachineState>,
+    /// The brokers whose disks were replaced.
+    pub(crate) former: Vec<BrokerId>,
     /// Injected and not healed.
     pub(crate) faults: Vec<Fault>,
     /// When the last fault ended that can keep a live quorum from committing.
@@ -141,6 +143,7 @@ impl Truth {
             ..Disk::default()
         };
         if let Some(id) = state.id.take() {
+            self.former.push(id);
             self.drained.take_if(|it| *it == id);
             self.maybe_drained.remove(&id);
         }

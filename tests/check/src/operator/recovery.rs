@@ -18,7 +18,9 @@ pub(crate) async fn lose_majority<'a>(cluster: &'a Cluster, absent: Vec<Hold<'a>
     lost.extend(absent);
     let survivors = cluster.dice.shuffled(lost.split_off(LOST));
     let ids: Option<Vec<_>> = lost.iter().map(|it| cluster.id(it.machine)).collect();
-    let ids = ids.context("a broker of a ready cluster has no id")?;
+    let mut ids = ids.context("a broker of a ready cluster has no id")?;
+    // Every broker that will not return is named: a survivor may not have applied its removal.
+    ids.extend(&cluster.truth.lock().former);
     cluster.announce("forced_recovery", None, &ids);
     for hold in &lost {
         hold.crash().await?;
@@ -35,7 +37,7 @@ pub(crate) async fn lose_majority<'a>(cluster: &'a Cluster, absent: Vec<Hold<'a>
     for machine in machines {
         let forced = cluster
             .deployment
-            .force_recovery(machine, ids.clone())
+            .force_recovery(machine, ids.clone(), survivors.len())
             .await;
         forced.map_err(|error| {
             Violation::new(

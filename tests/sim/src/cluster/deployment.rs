@@ -62,12 +62,16 @@ impl Deployment for Cluster {
         })
     }
 
-    fn force_recovery(&self, machine: usize, lost: Vec<BrokerId>) -> BoxFuture<'_, Result<()>> {
+    fn force_recovery(
+        &self,
+        machine: usize,
+        lost: Vec<BrokerId>,
+        survivors: usize,
+    ) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let lost: Vec<_> = lost.iter().map(ToString::to_string).collect();
             let disk = Arc::new(self.machines[machine].disk());
             let plan = RecoveryPlan::new_on(disk, Path::new(DATA_DIR), &lost)?;
-            let survivors = self.machines.len() - lost.len();
             Ok(plan.with_survivor_count(survivors.try_into()?).execute()?)
         })
     }
