@@ -224,6 +224,9 @@ impl Fetcher {
             && let Some(allowed) = self.shared.connections.refused_until(address)
         {
             if is_follower {
+                if let Some(source) = self.sources.get_mut(&id) {
+                    source.pass_over(broker);
+                }
                 return self.leave_follower(id, "the broker has failed again and again");
             }
             self.wait_unasked(id, leader, "the leader has failed again and again");

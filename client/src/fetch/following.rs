@@ -139,6 +139,11 @@ impl Fetcher {
     pub(super) fn leave_follower(&mut self, id: AssignmentId, cause: &str) {
         qute_env::reached("client.follower_left");
         let until = env::now() + self.patience() * AGAIN_PATIENCE;
+        if let Some(source) = self.sources.get_mut(&id)
+            && let Some(subscription) = source.subscription()
+        {
+            source.pass_over(subscription.stream.broker);
+        }
         self.leave(id);
         let Some(source) = self.sources.get_mut(&id) else {
             return;

@@ -56,7 +56,7 @@ pub(super) struct Source {
     /// Since when no replica serves the partition, not counting the time before the last subscription.
     pub(super) unserved_since: Option<Instant>,
     pub(super) unserved_before: Duration,
-    /// Replicas that could not read the next records.
+    /// Replicas that could not read the next records, and those that have failed in their place.
     pub(super) damaged: Vec<BrokerId>,
     /// No follower is asked until then.
     pub(super) leader_until: Option<Instant>,
@@ -109,6 +109,13 @@ impl Source {
             SourceRoute::Subscribed(subscription) => subscription.leader,
             SourceRoute::Waiting { leader, .. } => *leader,
             SourceRoute::Idle => None,
+        }
+    }
+
+    /// A follower has failed. In place of a damaged leader it would be chosen again at once, so it is avoided, too.
+    pub(super) fn pass_over(&mut self, follower: BrokerId) {
+        if !self.damaged.is_empty() && !self.damaged.contains(&follower) {
+            self.damaged.push(follower);
         }
     }
 

@@ -155,6 +155,29 @@ async fn damaged_leader_costs_a_walk_to_a_follower() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn damaged_leader_and_a_follower_that_fails_leave_the_third_replica() {
+    for is_reachable in [false, true] {
+        let fake = racks(1).await;
+        fake.change(|state| {
+            if !is_reachable {
+                state.addresses.insert(2, super::fake::refused_address());
+            }
+            let refuse = Follower::Refuse(error(ErrorCode::NotReady));
+            state.fetch.followers.insert(2, refuse);
+        });
+        let client = fake.client_by(1).await;
+        fill(&client, 0..100).await;
+        fake.change(|state| state.fetch.damaged.insert(1));
+        // The later readers find the breaker of an unreachable broker open.
+        for _ in 0..8 {
+            let consumer = client.consumer(TOPIC).until(Position::End);
+            let values = read_all(consumer.open().await.unwrap()).await;
+            assert_eq!(all(&values), (0..100).collect::<Vec<_>>());
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn partition_that_no_replica_can_read_is_reported_and_tried_again() {
     let fake = racks(1).await;
     let config = ClientConfig::new(&fake.bootstrap()).unwrap();
