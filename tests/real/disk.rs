@@ -134,10 +134,12 @@ fn fill_and_free(cluster: &Cluster, other: &Path) -> Result<()> {
     produce(b"before\n")?;
     let mut file = std::fs::File::create(other)?;
     while file.write(&[0; 4096]).is_ok() {}
-    // Until it looks at the disk again, the broker accepts records.
+    // Until it looks at the disk again, the broker accepts records. Replicas count as full earlier, some MiB above the reserve.
     wait::until_true("the broker to notice the full disk", wait::LONG, || {
         let metrics = cluster.nodes[0].metrics()?;
-        Ok(metrics.sum("qute_replica_condition") > 0.0)
+        let reserve = metrics.sum("qute_storage_reserve_bytes");
+        Ok(metrics.sum("qute_replica_condition") > 0.0
+            && metrics.sum("qute_storage_available_bytes") < reserve)
     })?;
     std::thread::scope(|scope| {
         let produced = scope.spawn(|| produce(b"after\n"));
