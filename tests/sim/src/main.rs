@@ -8,6 +8,10 @@ use clap::Parser;
 use qute_sim::batch::{Batch, Totals};
 use qute_sim::{rare_paths, scale, seed};
 
+/// A seed takes a third less time than with the system's allocator, and less than with jemalloc.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Whole Qute clusters in a deterministic simulation. Exits with 1 on a violation.
 #[derive(Parser)]
 enum Args {
