@@ -204,7 +204,7 @@ impl TestBroker {
         }
     }
 
-    fn change(&self, change: impl FnOnce(&mut DesiredReplicas)) {
+    pub(crate) fn change(&self, change: impl FnOnce(&mut DesiredReplicas)) {
         let mut desired = self.desired.lock();
         change(&mut desired);
         self.replicas.set_desired(desired.clone());

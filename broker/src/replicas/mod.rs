@@ -16,12 +16,16 @@
 //! | module | holds |
 //! | --- | --- |
 //! | [`lifecycle`] | the states of one replica, and what follows from each event |
-//! | `worker` | the one task that owns all lifecycles and carries out their actions |
+//! | `worker` | the one task that owns all lifecycles and starts their actions |
+//! | `work` | the actions that block or wait |
 //!
 //! S22: a replica is removed because of a tombstone, and for no other reason. One that is no longer
-//! assigned stays open.
+//! assigned stays open, unless a newer one of its partition is.
 
 pub mod lifecycle;
+#[cfg(test)]
+mod tests;
+mod work;
 mod worker;
 
 use std::any::Any;
@@ -69,6 +73,8 @@ pub struct ReplicaSpec {
     pub settings: ReplicaSettings,
     /// Set until the partition has had a leader.
     pub first: Option<FirstPlacement>,
+    /// S24: the first placement, if this replica is part of it and a forced recovery has left its partition without a majority.
+    pub recovered_voters: Option<BTreeMap<ReplicaId, BrokerId>>,
     /// The replica that shall lead while all are well. `None`: the oldest one.
     pub preferred_leader: Option<ReplicaId>,
     /// Another replica on this broker shall take its place. Only one replica of a partition can be open, so this one is
@@ -83,6 +89,15 @@ pub struct DesiredReplicas {
     pub replicas: BTreeMap<ReplicaKey, ReplicaSpec>,
     /// S22: the replicas that it may delete.
     pub tombstones: BTreeSet<ReplicaKey>,
+}
+
+impl DesiredReplicas {
+    /// Whether `key` is unknown here, while a newer replica of its partition is wanted.
+    fn has_only_successor_of(&self, key: &ReplicaKey) -> bool {
+        let next = self.replicas.range(key..).next();
+        next.is_some_and(|(next, _)| next != key && next.partition == key.partition)
+            && !self.tombstones.contains(key)
+    }
 }
 
 /// What serves clients from a replica, for instance records or consumer groups.

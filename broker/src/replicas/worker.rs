@@ -10,18 +10,16 @@ use std::time::Duration;
 use futures::future::{BoxFuture, join_all};
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use qute_env::Threshold;
-use qute_log::{Condition, Durability, LogConfig, ReplicaKey, StorageEvent};
+use qute_log::{Condition, ReplicaKey, StorageEvent};
 use qute_proto::ids::PartitionId;
-use qute_raft::{GroupId, GroupSpec, OpenError, RaftReplica, RepairError};
+use qute_raft::RaftReplica;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::lifecycle::{Action, Impairment, LeaderLocation, Lifecycle, ReplicaEvent, ReplicaState};
-use super::{
-    DesiredReplicas, FirstPlacement, OpenReplica, Prepare, Registered, Registry, ReplicaSettings,
-    ReplicaSpec,
-};
+use super::work::{Outcome, Work, close, start};
+use super::{DesiredReplicas, OpenReplica, Prepare, Registered, Registry, ReplicaSpec};
 
 /// Actions that are carried out at the same time.
 const WORKING_MAX: Threshold<usize> = Threshold::new("replicas.working_max", 16, &[5]);
@@ -37,35 +35,15 @@ const OBSERVE_ALL_AFTER: u64 = 5;
 const INITIALIZE_RETRY: Duration = Duration::from_millis(500);
 /// Less space than this above the reserve is too little for the largest batch.
 const SPACE_MIN: u64 = 8 << 20;
-/// How long one voter has to take over leadership.
-const TRANSFER_WAIT_MAX: Duration = Duration::from_millis(500);
 /// Why a replica with [`ReplicaSpec::is_superseded`] is closed.
 const SUPERSEDED: &str = "another replica on this broker is taking its place";
-
-/// Work on a replica.
-enum Work {
-    Open(ReplicaSettings),
-    Close(Option<OpenReplica>),
-    Remove(Option<OpenReplica>),
-    Transfer(RaftReplica),
-    Repair(RaftReplica),
-    Initialize(RaftReplica, FirstPlacement),
-}
-
-/// How it ended.
-enum Outcome {
-    Opened(OpenReplica),
-    Event(ReplicaEvent),
-    Initialized,
-    NotInitialized(String),
-    Transferred,
-    NotRepaired,
-}
 
 struct Managed {
     lifecycle: Lifecycle,
     spec: ReplicaSpec,
     initialize_at: Option<Instant>,
+    /// Only a former view had it, and the present one has a newer replica of its partition on this broker.
+    is_former: bool,
 }
 
 /// See the module.
@@ -156,43 +134,8 @@ impl Worker {
             && let Some((key, work)) = self.next_work()
         {
             let (registry, prepare) = (Arc::clone(&self.registry), Arc::clone(&self.prepare));
-            let opened = self.opened.clone();
-            let if_panicked: fn(String) -> Outcome = match &work {
-                Work::Open(_) => |reason| {
-                    Outcome::Event(ReplicaEvent::NotOpened {
-                        reason,
-                        is_damaged: false,
-                    })
-                },
-                Work::Close(_) => |_| Outcome::Event(ReplicaEvent::Closed),
-                Work::Remove(_) => |_| Outcome::Event(ReplicaEvent::NotRemoved),
-                Work::Transfer(_) => |_| Outcome::Event(ReplicaEvent::NotTransferred),
-                Work::Repair(_) => |_| Outcome::NotRepaired,
-                Work::Initialize(..) => Outcome::NotInitialized,
-            };
-            // In a task of its own: nothing of it is left half done if the worker ends.
-            let task = qute_env::task::spawn(async move {
-                match work {
-                    Work::Open(settings) => open(&registry, &prepare, key, settings, opened).await,
-                    Work::Close(open) => {
-                        if let Some(open) = open {
-                            close(&registry, open).await;
-                        }
-                        Outcome::Event(ReplicaEvent::Closed)
-                    }
-                    Work::Remove(open) => Outcome::Event(remove(&registry, key, open).await),
-                    Work::Transfer(raft) => transfer(&raft).await,
-                    Work::Repair(raft) => repair(&registry, &raft).await,
-                    Work::Initialize(raft, first) => initialize(&raft, first).await,
-                }
-            });
-            self.working.push(Box::pin(async move {
-                let outcome = task.await;
-                (
-                    key,
-                    outcome.unwrap_or_else(|panic| if_panicked(panic.to_string())),
-                )
-            }));
+            let started = start(key, work, registry, prepare, self.opened.clone());
+            self.working.push(started);
         }
     }
 
@@ -207,6 +150,9 @@ impl Worker {
     }
 
     fn on_desired(&mut self, desired: &DesiredReplicas) {
+        for (key, managed) in &mut self.replicas {
+            managed.is_former = desired.has_only_successor_of(key);
+        }
         for (key, spec) in &desired.replicas {
             match self.replicas.get_mut(key) {
                 Some(managed) => {
@@ -233,7 +179,9 @@ impl Worker {
         }
         // The cluster has noted these removals.
         let is_noted = |key: &ReplicaKey, managed: &Managed| {
-            managed.lifecycle.state() == ReplicaState::Removed && !desired.tombstones.contains(key)
+            managed.lifecycle.state() == ReplicaState::Removed
+                && !desired.tombstones.contains(key)
+                && !desired.replicas.contains_key(key)
         };
         let noted = self.replicas.iter().filter(|(key, it)| is_noted(key, it));
         let noted: Vec<ReplicaKey> = noted.map(|(key, _)| *key).collect();
@@ -248,6 +196,7 @@ impl Worker {
             lifecycle: Lifecycle::new(),
             spec,
             initialize_at: None,
+            is_former: false,
         };
         let registered = Registered {
             state: managed.lifecycle.state(),
@@ -327,6 +276,11 @@ impl Worker {
     fn observe_one(&mut self, key: ReplicaKey) {
         let open = self.open_replica(key);
         let raft = open.as_ref().map(|open| &open.raft);
+        if let (Some(raft), Some(managed)) = (raft, self.replicas.get(&key))
+            && let Some(voters) = &managed.spec.recovered_voters
+        {
+            raft.initialize_after_recovery(voters);
+        }
         let stalled = raft.and_then(RaftReplica::stalled);
         let is_healthy = self
             .replicas
@@ -353,10 +307,13 @@ impl Worker {
             return;
         };
         let actions = managed.lifecycle.on(event, Instant::now());
-        let settings = managed.spec.settings;
+        let (settings, is_former) = (managed.spec.settings, managed.is_former);
         self.publish(key);
         for action in actions {
             let work = match action {
+                Action::Open if is_former || self.registry.groups.store().is_removed(&key) => {
+                    return self.on_event(key, ReplicaEvent::AlreadyRemoved);
+                }
                 Action::Open if self.is_superseded(key) => {
                     return self.on_event(key, ReplicaEvent::Obstructed(SUPERSEDED.to_owned()));
                 }
@@ -431,6 +388,7 @@ impl Worker {
         }
         managed.initialize_at = None;
         let first = managed.spec.first.clone();
+        let first = first.filter(|_| managed.spec.recovered_voters.is_none());
         if let (Some(first), Some(open)) = (first, self.open_replica(key)) {
             let work = Work::Initialize(open.raft, first);
             self.waiting.push_back((key, work));
@@ -439,7 +397,7 @@ impl Worker {
 
     fn is_superseded(&self, key: ReplicaKey) -> bool {
         let managed = self.replicas.get(&key);
-        managed.is_some_and(|it| it.spec.is_superseded)
+        managed.is_some_and(|it| it.spec.is_superseded || it.is_former)
     }
 
     /// Whether more replicas are open or being opened than this broker may have.
@@ -505,20 +463,6 @@ impl Worker {
     }
 }
 
-async fn repair(registry: &Registry, raft: &RaftReplica) -> Outcome {
-    match registry.groups.repair(raft).await {
-        Ok(()) => Outcome::Event(ReplicaEvent::Recovered(Impairment::Damaged)),
-        // The next opening mends it.
-        Err(RepairError::InUse) => {
-            Outcome::Event(ReplicaEvent::Stopped(RepairError::InUse.to_string()))
-        }
-        Err(error) => {
-            tracing::warn!(group = %raft.id(), %error, "a damaged replica is not mended yet");
-            Outcome::NotRepaired
-        }
-    }
-}
-
 fn prefer_leader(open: &OpenReplica, spec: &ReplicaSpec) {
     if let Some(replica) = spec.preferred_leader {
         open.raft.prefer_leader(replica);
@@ -545,102 +489,5 @@ fn leader_location(raft: Option<&RaftReplica>) -> LeaderLocation {
         // A follower remembers a leader that has died.
         Some(_) if raft.hears_leader() => LeaderLocation::Elsewhere,
         Some(_) | None => LeaderLocation::Unknown,
-    }
-}
-
-async fn open(
-    registry: &Registry,
-    prepare: &Prepare,
-    key: ReplicaKey,
-    settings: ReplicaSettings,
-    opened: mpsc::Sender<RaftReplica>,
-) -> Outcome {
-    let prepared = prepare(key.partition, settings);
-    let spec = GroupSpec {
-        id: GroupId::new(key.partition),
-        replica: key.replica,
-        log: LogConfig {
-            segment_bytes: settings.segment_bytes,
-            durability: Durability::Disk,
-        },
-        log_use: prepared.log_use,
-    };
-    let raft = match registry.groups.open(spec, prepared.state_machine).await {
-        Ok(raft) => raft,
-        Err(error) => return Outcome::Event(not_opened(error)),
-    };
-    let service = (prepared.serve)(raft.clone());
-    // The receiver is dropped when the broker stops.
-    let _ = opened.send(raft.clone()).await;
-    Outcome::Opened(OpenReplica { raft, service })
-}
-
-fn not_opened(error: OpenError) -> ReplicaEvent {
-    use qute_log::Error as Storage;
-    let reason = error.to_string();
-    match error {
-        OpenError::Damaged { reason, .. } | OpenError::Storage(Storage::Damaged { reason, .. }) => {
-            ReplicaEvent::NotOpened {
-                reason,
-                is_damaged: true,
-            }
-        }
-        OpenError::Storage(Storage::Removed(_)) => ReplicaEvent::AlreadyRemoved,
-        // The former handles of the log are dropped within moments.
-        OpenError::AlreadyOpen { .. } | OpenError::Storage(Storage::Conflict { .. }) => {
-            ReplicaEvent::Obstructed(reason)
-        }
-        OpenError::Storage(Storage::Full(_)) => ReplicaEvent::Obstructed(reason),
-        OpenError::Storage(error) if error.can_wait() => ReplicaEvent::Obstructed(reason),
-        OpenError::Storage(_) | OpenError::Raft { .. } | OpenError::Config(_) => {
-            ReplicaEvent::NotOpened {
-                reason,
-                is_damaged: false,
-            }
-        }
-    }
-}
-
-async fn close(registry: &Registry, open: OpenReplica) {
-    open.service.shutdown().await;
-    let group = open.raft.id();
-    // The log can be opened again once its last handle is dropped.
-    drop(open);
-    registry.groups.close(group).await;
-}
-
-async fn remove(registry: &Registry, key: ReplicaKey, open: Option<OpenReplica>) -> ReplicaEvent {
-    if let Some(open) = open {
-        close(registry, open).await;
-    }
-    let store = registry.groups.store().clone();
-    if !store.replicas().contains(&key) {
-        return ReplicaEvent::Removed;
-    }
-    qute_env::reached("replicas.removed");
-    let deleted = qute_env::task::spawn_blocking(move || store.delete_log(key)).await;
-    let reason = match deleted {
-        Ok(Ok(())) => return ReplicaEvent::Removed,
-        Ok(Err(error)) => error.to_string(),
-        Err(panic) => panic.to_string(),
-    };
-    tracing::warn!(replica = %key, reason, "the files of a replica could not be deleted; it will be tried again");
-    ReplicaEvent::NotRemoved
-}
-
-async fn transfer(raft: &RaftReplica) -> Outcome {
-    if raft.transfer_leadership(TRANSFER_WAIT_MAX).await {
-        qute_env::reached("replicas.impaired_leader_transferred");
-        tracing::info!(group = %raft.id(), "leadership has been transferred");
-        Outcome::Transferred
-    } else {
-        Outcome::Event(ReplicaEvent::NotTransferred)
-    }
-}
-
-async fn initialize(raft: &RaftReplica, first: FirstPlacement) -> Outcome {
-    match raft.initialize(first.voters).await {
-        Ok(_) => Outcome::Initialized,
-        Err(error) => Outcome::NotInitialized(error.to_string()),
     }
 }

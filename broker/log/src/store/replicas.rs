@@ -181,6 +181,15 @@ impl Store {
         if !handle.meta.lock().replicas.contains_key(&key) {
             return Err(Error::UnknownReplica { replica: key });
         }
+        self.remove_replica(key)
+    }
+
+    /// As [`delete_log`](Self::delete_log), but idempotent. It also spends the id of a replica that never had a log here.
+    ///
+    /// # Errors
+    /// What the file system reports.
+    pub fn remove_replica(&self, key: ReplicaKey) -> Result<(), Error> {
+        let handle = &self.handle;
         if let Some(core) = handle.logs.remove(&key) {
             core.retire();
             // The answer is that the log has stopped. Afterwards, the flusher does not write to it.
@@ -193,6 +202,12 @@ impl Store {
         }
         self.meta(vec![MetaRecord::ReplicaRemoved(key)])?;
         replica_dir::remove(handle.disk.fs.as_ref(), &self.replica_dir(&key))
+    }
+
+    /// Whether the replica was removed here, so that its id is spent (S9).
+    #[must_use]
+    pub fn is_removed(&self, key: &ReplicaKey) -> bool {
+        self.handle.meta.lock().removed.contains(key)
     }
 }
 

@@ -20,7 +20,7 @@ use super::passed_over::surviving_replica;
 use super::verdict::{KnownReplicas, LogEnd, LogEnds, SurveyResult, Survivor};
 use crate::peer::Peers;
 use crate::storage::{GroupSpec, Recovery, is_forced};
-use crate::types::GroupId;
+use crate::types::{GroupId, Membership};
 
 /// In place of a replica id: all replicas of the group on that broker are passed over.
 const PASSED_OVER: u64 = u64::MAX;
@@ -33,6 +33,8 @@ pub(crate) struct Surveys {
     locate: OnceLock<Locate>,
     /// Members whose brokers have answered that they do not have them.
     deleted: Mutex<BTreeMap<GroupId, BTreeSet<u64>>>,
+    /// What empty replicas begin with when they open again.
+    first_members: Mutex<BTreeMap<GroupId, Membership>>,
 }
 
 impl Surveys {
@@ -41,6 +43,7 @@ impl Surveys {
             store: store.clone(),
             locate: OnceLock::new(),
             deleted: Mutex::default(),
+            first_members: Mutex::default(),
         })
     }
 
@@ -99,6 +102,19 @@ pub(crate) struct Survey {
 }
 
 impl Survey {
+    /// Stops an empty replica, so that it opens again with these members.
+    pub(crate) fn reopen_with(&self, first: Membership) {
+        self.shared.first_members.lock().insert(self.group, first);
+        let reason =
+            "after the forced recovery, it is empty and needs the first members of its group";
+        self.stopped.get_or_init(|| reason.to_owned());
+    }
+
+    /// The members of [`reopen_with`](Self::reopen_with), once.
+    pub(crate) fn take_first_members(&self) -> Option<Membership> {
+        self.shared.first_members.lock().remove(&self.group)
+    }
+
     /// Why the replica has to be opened again: only then openraft can be shown other members.
     pub(crate) fn stopped(&self) -> Option<String> {
         self.stopped.get().cloned()

@@ -25,6 +25,13 @@ pub struct GroupMembers {
     pub is_committed: bool,
 }
 
+fn nodes(members: &BTreeMap<ReplicaId, BrokerId>) -> BTreeMap<u64, ReplicaNode> {
+    let members = members.iter();
+    members
+        .map(|(replica, &broker)| (replica.0, ReplicaNode { broker }))
+        .collect()
+}
+
 impl RaftReplica {
     /// Makes `members` the voters of an empty group. `false`: it already has a log or a vote.
     ///
@@ -37,11 +44,7 @@ impl RaftReplica {
         members: BTreeMap<ReplicaId, BrokerId>,
     ) -> Result<bool, Refused> {
         check_membership(members.len())?;
-        let nodes: BTreeMap<u64, ReplicaNode> = members
-            .into_iter()
-            .map(|(replica, broker)| (replica.0, ReplicaNode { broker }))
-            .collect();
-        match self.inner.raft.initialize(nodes).await {
+        match self.inner.raft.initialize(nodes(&members)).await {
             Ok(()) => Ok(true),
             Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(false),
             Err(RaftError::APIError(error @ InitializeError::NotInMembers(_))) => {
@@ -49,6 +52,14 @@ impl RaftReplica {
                 Err(Refused::NotReady)
             }
             Err(RaftError::Fatal(_)) => Err(Refused::Stopped),
+        }
+    }
+
+    /// S24: if the log is empty, stops the replica. When it is opened again, its log begins with `first`, the partition's first
+    /// placement.
+    pub fn initialize_after_recovery(&self, first: &BTreeMap<ReplicaId, BrokerId>) {
+        if self.log().next_index() == 0 {
+            self.inner.survey.reopen_with(nodes(first).into());
         }
     }
 

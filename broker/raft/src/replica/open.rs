@@ -23,7 +23,7 @@ use super::reversion::load_reversions;
 use super::state::{Contact, RETIRED};
 use crate::network::{IsVoter, Network};
 use crate::peer::Peers;
-use crate::recovery::Surveys;
+use crate::recovery::{Surveys, write_first_entry};
 use crate::repair::Repairer;
 use crate::storage::{GroupSpec, LogStore, LogUse, Machine, OpenError, Raft, StateMachine};
 
@@ -90,6 +90,10 @@ impl BuiltReplica {
             recovery.clone(),
             hold(),
         );
+        if let Some(members) = survey.take_first_members() {
+            let written = write_first_entry(log_store.clone(), spec.replica.0, &members).await;
+            written.map_err(|error| not_started(spec, error))?;
+        }
         let (machine_log, held) = (Arc::clone(&log), hold());
         let recover = move || Machine::recover(state, machine_log, recovery, held);
         let (machine, watched) = qute_env::task::spawn_blocking(recover)

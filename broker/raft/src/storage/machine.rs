@@ -311,6 +311,10 @@ impl RaftStateMachine<TypeConfig> for Machine {
             if let Some(responder) = responder {
                 answers.push((responder, applied));
             }
+            // Other threads see each state of a log of commands. A simulation has only one thread.
+            if self.log_use == LogUse::Commands && qute_env::simulation::is_active() {
+                tokio::task::yield_now().await;
+            }
             unpublished += 1;
             if unpublished >= publish_every {
                 self.answer(&mut answers);

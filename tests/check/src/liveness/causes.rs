@@ -32,8 +32,10 @@ pub(crate) fn check(
             .iter()
             .any(|it| it.contains(STALLED) || it.contains("more faults"));
     let is_unexplained = |wait: &&String| {
+        // S24: it is opened again with other members.
+        let has_failed = wait.contains(FAILED) && !wait.contains("after the forced recovery");
         wait.contains("broken invariant")
-            || (!causes.is_disk_bad && (wait.contains(DAMAGED) || wait.contains(FAILED)))
+            || (!causes.is_disk_bad && (wait.contains(DAMAGED) || has_failed))
             || (!may_stall && wait.contains(STALLED))
     };
     match waits.iter().find(is_unexplained) {

@@ -119,6 +119,49 @@ fn s24_last_replica_goes_on_without_a_voter_that_was_deleted() -> Result<()> {
     })
 }
 
+/// b3 knows the topic and has no replica of it. b0 has the only surviving one, which never got an entry.
+#[test]
+fn s24_partition_whose_surviving_replica_is_empty_goes_on() -> Result<()> {
+    scenario(async |world| {
+        let cluster = Cluster::with_spares(&world, 3, 1).await?;
+        cluster.machines[0].terminate().await?;
+        cluster.create_topic(TOPIC, 1, 1).await?;
+        // `__groups` is the one topic that gets replicas on a broker that is down.
+        cluster.read(TOPIC, |it| it.group("g")).await?;
+        cluster.run("topic delete t").await?;
+        cluster.machines[3].start()?;
+        sleep(std::time::Duration::from_secs(5)).await;
+        lose_b1_and_b2(&cluster)?;
+
+        for place in [3, 0] {
+            cluster.machines[place].start()?;
+        }
+        expect_working_group(&cluster).await
+    })
+}
+
+#[test]
+fn s24_first_group_after_a_recovery_gets_a_coordinator() -> Result<()> {
+    scenario(async |world| {
+        let cluster = Cluster::start(&world, 3).await?;
+        cluster.machines.iter().for_each(Machine::kill);
+        let (disk, lost) = (cluster.machines[0].disk(), ["b1", "b2"].map(str::to_owned));
+        RecoveryPlan::new_on(Arc::new(disk), Path::new(DATA_DIR), &lost)?.execute()?;
+        cluster.machines[0].start()?;
+        expect_working_group(&cluster).await
+    })
+}
+
+async fn expect_working_group(cluster: &Cluster) -> Result<()> {
+    cluster.create_topic(TOPIC, 1, 1).await?;
+    produce(cluster, 0..10).await?;
+    for expected in [10, 0] {
+        let read = tokio::time::timeout(LONG, cluster.read(TOPIC, |it| it.group("g")));
+        ensure!(read.await??.len() == expected);
+    }
+    cluster.stop().await
+}
+
 /// The directories of the replicas of `__cluster` on a broker.
 fn cluster_replicas(cluster: &Cluster, place: usize) -> Vec<PathBuf> {
     cluster.machines[place].replica_dirs(TopicId::CLUSTER)

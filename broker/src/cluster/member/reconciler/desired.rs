@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use qute_env::Threshold;
 use qute_log::ReplicaKey;
-use qute_proto::ids::{BrokerId, PartitionId};
+use qute_proto::ids::{BrokerId, PartitionId, ReplicaId};
 use qute_proto::v1::Drain;
 
 use crate::cluster::bootstrap::record::{ClusterMembership, founding_voters};
 use crate::cluster::member::survivors::lacks_majority;
+use crate::cluster::metadata::placement::Placement;
 use crate::cluster::metadata::settings::{SEGMENT_BYTES_MIN, TopicSettings};
 use crate::cluster::metadata::view::ClusterView;
 use crate::replicas::{
@@ -56,17 +57,14 @@ pub(super) fn desired_replicas(
             let is_first = placement.first.iter().any(|it| it.replica == replica);
             // S10: the first placement, whole, and only from within it.
             let first = (!placement.initialized && is_first).then(|| FirstPlacement {
-                voters: placement
-                    .first
-                    .iter()
-                    .map(|it| (it.replica, it.broker))
-                    .collect(),
+                voters: first_voters(placement),
                 delay: INITIALIZE_DELAY * rank,
             });
             let wanted = placement.wanted().iter().find(|it| it.broker == own);
             let spec = ReplicaSpec {
                 settings: replica_settings(settings, segment_bytes),
                 first,
+                recovered_voters: None,
                 preferred_leader: placement.preferred_leader(has_leaders),
                 is_superseded: wanted.is_some_and(|it| it.replica != replica),
             };
@@ -85,6 +83,11 @@ pub(super) fn desired_replicas(
     }
 }
 
+fn first_voters(placement: &Placement) -> BTreeMap<ReplicaId, BrokerId> {
+    let first = placement.first.iter();
+    first.map(|it| (it.replica, it.broker)).collect()
+}
+
 /// S24: keeps former replicas open that can have the longest log of all survivors, until their partitions have a majority again.
 pub(super) fn keep_survivors(
     all: &mut DesiredReplicas,
@@ -101,6 +104,7 @@ pub(super) fn keep_survivors(
             let spec = ReplicaSpec {
                 settings: replica_settings(&topic.settings, segment_bytes),
                 first: None,
+                recovered_voters: None,
                 preferred_leader: placement.preferred_leader(|it| !lost.contains(&it)),
                 is_superseded: false,
             };
@@ -110,7 +114,8 @@ pub(super) fn keep_survivors(
     }
 }
 
-/// S24: of two replicas on this broker, the `surviving` one is open while their partition lacks a majority.
+/// S24: of two replicas on this broker, the `surviving` one is open while their partition lacks a majority. It may be
+/// empty.
 pub(super) fn open_survivors(
     all: &mut DesiredReplicas,
     view: &ClusterView,
@@ -119,9 +124,12 @@ pub(super) fn open_survivors(
 ) {
     for (key, spec) in &mut all.replicas {
         let placement = view.placement(key.partition);
-        if placement.is_some_and(|it| lacks_majority(it, lost))
-            && let Some(surviving) = surviving(key.partition)
-        {
+        let Some(placement) = placement.filter(|it| lacks_majority(it, lost)) else {
+            continue;
+        };
+        spec.recovered_voters =
+            Some(first_voters(placement)).filter(|it| it.contains_key(&key.replica));
+        if let Some(surviving) = surviving(key.partition) {
             spec.is_superseded = *key != surviving;
         }
     }

@@ -1,0 +1,48 @@
+//! A broker that starts, or refills its replica of `__cluster`, goes through former views with former replicas.
+
+use qute_proto::ids::ReplicaId;
+
+use super::ReplicaState;
+use crate::records::testing::{TestBroker, TestReplica, spec};
+
+fn successor() -> TestReplica {
+    TestReplica {
+        replica: ReplicaId(20),
+        ..spec(0)
+    }
+}
+
+#[tokio::test]
+async fn removed_replica_does_not_wait_for_its_successor_to_close() {
+    let broker = TestBroker::start().await;
+    broker.open_empty(spec(0)).await;
+    broker.delete(spec(0)).await;
+    broker.open_empty(successor()).await;
+    assert_eq!(broker.opened(spec(0)).await, ReplicaState::Removed);
+    broker.stop().await;
+}
+
+#[tokio::test]
+async fn s9_replica_that_was_removed_before_it_had_files_is_never_created() {
+    let broker = TestBroker::start().await;
+    broker.delete(spec(0)).await;
+    let broker = broker.restart().await;
+    assert_eq!(broker.opened(spec(0)).await, ReplicaState::Removed);
+    assert!(broker.store.replicas().is_empty());
+    broker.stop().await;
+}
+
+/// Older releases have not recorded the removal of a replica without files.
+#[tokio::test]
+async fn s22_replica_of_a_former_view_gives_way_to_its_successor_and_keeps_its_files() {
+    let broker = TestBroker::start().await;
+    broker.open_empty(spec(0)).await;
+    broker.change(|desired| desired.replicas.clear());
+    broker.opened(successor()).await;
+    let runs = |state: &ReplicaState| matches!(state, ReplicaState::Running { .. });
+    broker.until(successor().key(), runs).await;
+    let has_ended = |state: &ReplicaState| *state == ReplicaState::Removed;
+    broker.until(spec(0).key(), has_ended).await;
+    assert_eq!(broker.store.replicas(), [spec(0).key(), successor().key()]);
+    broker.stop().await;
+}
