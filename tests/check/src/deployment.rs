@@ -69,6 +69,8 @@ pub enum Fault {
         loss_percent: u32,
         delay_max: Duration,
     },
+    /// Its large packets to other brokers are lost, as with a wrong MTU. Heartbeats get through, and most appends do not.
+    MtuBlackHole { machine: usize },
     /// The connections of `node` are reset once.
     Reset { node: Node },
     /// Another program takes all space but `free_bytes`.

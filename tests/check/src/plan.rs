@@ -25,6 +25,7 @@ pub enum FaultKind {
     /// One machine loses some of its links, often in one direction only.
     PartialCut,
     BadLink,
+    MtuBlackHole,
     Reset,
     FullDisk,
     SlowDisk,
@@ -94,6 +95,8 @@ pub struct Plan {
     pub batches_per_second: f64,
     /// Whether the programs that use the client are killed and frozen, too.
     pub disturbs_clients: bool,
+    /// Whether brokers and leaders are left alone, while more groups come and go.
+    pub has_healthy_brokers: bool,
     pub faults: Vec<FaultKind>,
     /// How many faults can be present at once.
     pub concurrent_faults: usize,
@@ -120,7 +123,53 @@ impl Plan {
     pub fn from_seed(seed: u64) -> Self {
         let dice = Dice::new(seed);
         let machines = dice.one_of([1, 2, 3, 3, 3, 3, 3, 3, 3, 4, 4, 4, 4, 4, 5, 5, 5, 5, 6, 7]);
-        Self::choose(seed, &dice, machines)
+        match dice.within(0..100) {
+            ..12 => Self::with_healthy_brokers(seed, &dice),
+            ..24 => Self::with_many_moves(seed, &dice),
+            _ => Self::choose(seed, &dice, machines),
+        }
+    }
+
+    /// Only programs and topics come and go. A fault of a broker makes clients connect again, and that repairs their state.
+    fn with_healthy_brokers(seed: u64, dice: &Dice) -> Self {
+        use TopicOperation::*;
+        let plan = Self::choose(seed, dice, dice.one_of([1, 1, 3]));
+        Self {
+            duration: Duration::from_secs(dice.within(5..=30)),
+            batches_per_second: dice.one_of([2.0, 3.0, 10.0]),
+            disturbs_clients: true,
+            has_healthy_brokers: true,
+            faults: Vec::new(),
+            minority_percent: 0,
+            damage: Vec::new(),
+            topic_operations: subset(dice, 70, &[Create, Trim, AddPartitions, Delete]),
+            placement_operations: Vec::new(),
+            broker_operations: Vec::new(),
+            has_long_shutdown: false,
+            has_forced_recovery: false,
+            ..plan
+        }
+    }
+
+    /// Few partitions move all the time, and a broker dies in every round. A move takes milliseconds, so other plans seldom hit one.
+    fn with_many_moves(seed: u64, dice: &Dice) -> Self {
+        let plan = Self::choose(seed, dice, dice.within(4..=5));
+        Self {
+            duration: Duration::from_secs(dice.within(15..=30)),
+            topics: topics(dice, false),
+            replicas: vec![3],
+            faults: subset(dice, 20, &plan.faults),
+            storm_max_ms: 4_000,
+            minority_percent: 100,
+            damage: Vec::new(),
+            topic_operations: subset(dice, 15, &plan.topic_operations),
+            placement_operations: vec![PlacementOperation::MoveReplicas],
+            broker_operations: Vec::new(),
+            operation_pause_max_ms: 1_000,
+            has_long_shutdown: false,
+            has_forced_recovery: dice.percent(50),
+            ..plan
+        }
     }
 
     /// A plan for real processes that share one machine.
@@ -197,6 +246,7 @@ impl Plan {
             replicas,
             batches_per_second: dice.one_of([1.0, 1.0, 2.0, 2.0, 2.0, 3.0, 3.0, 10.0]),
             disturbs_clients: dice.percent(60),
+            has_healthy_brokers: false,
             faults: faults(dice),
             concurrent_faults: dice.one_of([1, 1, 2, 2, 3, 4]),
             fault_pause_max_ms: dice.one_of([1_000, 4_000, 12_000]),
@@ -249,7 +299,17 @@ fn subset<T: Copy>(dice: &Dice, percent: u32, kinds: &[T]) -> Vec<T> {
 fn faults(dice: &Dice) -> Vec<FaultKind> {
     use FaultKind::*;
     let others = [
-        Freeze, Isolation, Split, PartialCut, BadLink, Reset, FullDisk, SlowDisk, Eio, ClockStep,
+        Freeze,
+        Isolation,
+        Split,
+        PartialCut,
+        BadLink,
+        MtuBlackHole,
+        Reset,
+        FullDisk,
+        SlowDisk,
+        Eio,
+        ClockStep,
     ];
     let mut faults = subset(dice, 45, &[Kill, PowerCut, Blackout]);
     faults.extend(subset(dice, dice.one_of([5, 20, 35, 70]), &others));

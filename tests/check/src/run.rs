@@ -85,6 +85,7 @@ async fn phases(cluster: &Cluster) -> Result<Vec<Violation>> {
         seed: plan.seed,
         batches_per_second: plan.batches_per_second,
         disturbs: plan.disturbs_clients,
+        stresses_groups: plan.has_healthy_brokers,
     };
     let mut work = Work::start(
         Arc::clone(&cluster.deployment),
@@ -95,7 +96,9 @@ async fn phases(cluster: &Cluster) -> Result<Vec<Violation>> {
     work.calm();
     settle(cluster).await?;
     observer::expect_writes(cluster).await?;
-    try_other_leaders(cluster).boxed().await?;
+    if !plan.has_healthy_brokers {
+        try_other_leaders(cluster).boxed().await?;
+    }
     tracing::info!("the work finishes");
     work.finish(FINISH_LIMIT).await;
     let (state, _stopped) = final_state(cluster).boxed().await?;

@@ -191,6 +191,7 @@ pub(crate) fn victim(fault: &Fault) -> Option<usize> {
         | Fault::FullDisk { machine, .. }
         | Fault::SlowDisk { machine, .. }
         | Fault::Eio { machine, .. }
+        | Fault::MtuBlackHole { machine }
         | Fault::FlippedBit { machine }
         | Fault::BadSector { machine }
         | Fault::ClockStep { machine, .. } => Some(*machine),

@@ -36,6 +36,7 @@ pub(super) fn incident(
             loss_percent: dice.one_of([0, 0, 2, 10, 30]),
             delay_max: dice.millis(10..=1000),
         },
+        FaultKind::MtuBlackHole => Fault::MtuBlackHole { machine },
         FaultKind::Reset => Fault::Reset { node },
         FaultKind::FullDisk => Fault::FullDisk {
             machine,

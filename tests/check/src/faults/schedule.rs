@@ -144,7 +144,7 @@ pub(crate) async fn heal_majority(cluster: &Cluster, minority: &Minority<'_>) ->
     // Nothing detects a link that loses only some packets, so nothing is promised about it.
     let stays = |fault: &Fault| {
         victim(fault).is_some_and(|it| kept.contains(&it))
-            && !matches!(fault, Fault::BadLink { .. })
+            && !matches!(fault, Fault::BadLink { .. } | Fault::MtuBlackHole { .. })
     };
     let dead: Vec<Fault> = minority
         .dead

@@ -9,7 +9,7 @@ use qute_client::{
 };
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::payload;
@@ -36,6 +36,7 @@ pub(super) struct Shared {
     pub batch_interval: Duration,
     /// Otherwise programs are only stopped.
     pub kills_and_freezes: bool,
+    pub stresses_groups: bool,
     pub phase: watch::Sender<Phase>,
 }
 
@@ -117,6 +118,8 @@ pub(super) struct Context {
     pub shared: Arc<Shared>,
     /// Asks the program to close and to end.
     pub stop: CancellationToken,
+    /// Notified whenever the program receives a record.
+    pub receipt: Arc<Notify>,
 }
 
 impl Context {
@@ -194,6 +197,7 @@ impl Context {
     }
 
     pub fn received(&self, record: &ConsumedRecord, claim: Option<Claim>) {
+        self.receipt.notify_waiters();
         self.record(Event::Received {
             program: self.name.clone(),
             place: record.topic_partition(),

@@ -44,6 +44,8 @@ pub struct Config {
     pub batches_per_second: f64,
     /// Whether programs are killed and frozen.
     pub disturbs: bool,
+    /// Whether there are more groups, whose members live shorter.
+    pub stresses_groups: bool,
 }
 
 /// The running programs. Dropping it kills them.
@@ -58,12 +60,13 @@ impl Work {
     /// The programs use the topics whose creation is in `history`, now or later.
     pub fn start(deployment: Arc<dyn Deployment>, history: History, config: Config) -> Self {
         let mut choices = Choices::new(config.seed);
-        let (roles, groups) = choose_roles(&mut choices, &history);
+        let (roles, groups) = choose_roles(&mut choices, &history, config);
         let shared = Arc::new(Shared {
             history,
             machines: deployment.machines(),
             batch_interval: Duration::from_secs(1).div_f64(config.batches_per_second),
             kills_and_freezes: config.disturbs,
+            stresses_groups: config.stresses_groups,
             phase: watch::Sender::new(Phase::Disturbed),
         });
         let (mut producers, mut consumers) = (JoinSet::new(), JoinSet::new());
@@ -116,14 +119,19 @@ impl Work {
 }
 
 /// The roles of a run, and the names of its groups.
-fn choose_roles(choices: &mut Choices, history: &History) -> (Vec<Role>, Vec<Name>) {
+fn choose_roles(
+    choices: &mut Choices,
+    history: &History,
+    config: Config,
+) -> (Vec<Role>, Vec<Name>) {
     let producers = choices.pick(&[1, 2, 3]);
     let mut roles: Vec<_> = (0..producers)
         .map(|_| Role::Producer { producers })
         .collect();
     roles.extend((0..choices.pick(&[0, 1, 1, 2])).map(|_| Role::Reader));
     let mut groups = Vec::new();
-    for _ in 0..choices.pick(&[0, 1, 1, 2, 2]) {
+    let more = if config.stresses_groups { 5 } else { 0 };
+    for _ in 0..choices.pick(&[0, 1, 1, 2, 2]) + more {
         let group = Group {
             // The name decides which partition of `__groups` stores it.
             name: format!("group-{}", choices.below(1_000_000_000)).into(),

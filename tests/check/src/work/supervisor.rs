@@ -80,7 +80,7 @@ pub(super) struct Supervisor {
     uptime_max: Duration,
     /// The longest time between two programs.
     downtime_max: Duration,
-    /// How often an uptime or a downtime ends when partitions are created.
+    /// How often an uptime or a downtime ends when partitions are created. Half as many uptimes end at a record.
     aimed_percent: u32,
     freeze_percent: u32,
     kill_percent: u32,
@@ -96,6 +96,7 @@ impl Supervisor {
         let (uptimes, downtimes): (&[u64], &[u64]) = match role {
             Role::Producer { .. } => (&[40_000, 150_000, 600_000], &[1_000]),
             Role::Reader => (&[60_000, 600_000], &[20_000]),
+            Role::Member(..) if shared.stresses_groups => (&[5_000, 15_000], &[0, 0, 3_000]),
             Role::Member(..) => (&[10_000, 25_000, 60_000, 600_000], &[0, 3_000, 30_000]),
             Role::Observer(_) => (&[600_000], &[1_000]),
         };
@@ -152,6 +153,7 @@ impl Supervisor {
             name: format!("{}-{}", self.role.name(), self.shared.history.next_id()).into(),
             shared: Arc::clone(&self.shared),
             stop: CancellationToken::new(),
+            receipt: Arc::default(),
         };
         let (end, ended) = oneshot::channel();
         let (role, own, choices) = (self.role.clone(), context.clone(), self.choices.fork());
@@ -181,6 +183,7 @@ impl Supervisor {
                 .pick(&[Duration::from_secs(2), self.uptime_max, self.uptime_max]);
         loop {
             let is_aimed = self.choices.percent(self.aimed_percent);
+            let waits_for_record = self.choices.percent(self.aimed_percent / 2);
             tokio::select! {
                 biased;
                 ended = &mut running.ended => {
@@ -196,6 +199,7 @@ impl Supervisor {
                 }
                 () = self.shared.reached(stops_at) => break,
                 () = self.shared.history.next_growth(), if is_aimed => {}
+                () = running.context.receipt.notified(), if waits_for_record => {}
                 () = sleep(self.choices.up_to(uptime_max)) => {}
             }
             uptime_max = self.uptime_max;

@@ -46,7 +46,9 @@ impl Cluster {
                 let disk = self.machines[machine].disk();
                 disk.set_capacity(disk.used_bytes() + free_bytes);
             }
-            Fault::Cut { .. } | Fault::BadLink { .. } => self.update_network(),
+            Fault::Cut { .. } | Fault::BadLink { .. } | Fault::MtuBlackHole { .. } => {
+                self.update_network()
+            }
             Fault::Freeze { machine }
             | Fault::SlowDisk { machine, .. }
             | Fault::Eio { machine, .. } => self.update_machine(machine),
@@ -71,7 +73,9 @@ impl Cluster {
             Fault::FullDisk { machine, .. } => {
                 self.machines[machine].disk().set_capacity(DISK_BYTES)
             }
-            Fault::Cut { .. } | Fault::BadLink { .. } => self.update_network(),
+            Fault::Cut { .. } | Fault::BadLink { .. } | Fault::MtuBlackHole { .. } => {
+                self.update_network()
+            }
             Fault::Freeze { machine }
             | Fault::SlowDisk { machine, .. }
             | Fault::Eio { machine, .. } => self.update_machine(machine),
@@ -107,6 +111,7 @@ impl Cluster {
 
     fn update_network(&self) {
         let (mut cuts, mut bad) = (BTreeSet::new(), Vec::new());
+        let mut black_holes = BTreeSet::new();
         for fault in self.faults.lock().iter() {
             match *fault {
                 Fault::Cut { ref from, ref to } => {
@@ -128,10 +133,15 @@ impl Cluster {
                     loss_percent,
                     delay_max,
                 }),
+                Fault::MtuBlackHole { machine } => {
+                    let from = self.machines[machine].host.ip;
+                    black_holes.extend(self.machines.iter().map(|to| (from, to.host.ip)));
+                }
                 _ => {}
             }
         }
         self.world.network.set_faults(cuts, bad);
+        self.world.network.set_mtu_black_holes(black_holes);
     }
 
     /// Applies the lasting faults of a machine, also to a new process.

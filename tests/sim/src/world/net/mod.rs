@@ -24,6 +24,8 @@ pub(super) use udp::UdpSocket;
 /// Linux sends a segment again after this time at the earliest, and doubles it with each attempt.
 const RETRANSMISSION_MIN: Duration = Duration::from_millis(200);
 const RETRANSMISSION_MAX: Duration = Duration::from_millis(3200);
+/// The largest TCP segment that passes an MTU black hole.
+const BLACK_HOLE_BYTES_MAX: usize = 1200;
 
 /// What happens to the packets to and from a host.
 #[derive(Clone, Copy, Debug)]
@@ -54,6 +56,7 @@ pub struct Network {
 struct Links {
     cuts: BTreeSet<(IpAddr, IpAddr)>,
     bad: Vec<BadLink>,
+    mtu_black_holes: BTreeSet<(IpAddr, IpAddr)>,
     without_power: BTreeSet<IpAddr>,
 }
 
@@ -62,6 +65,11 @@ impl Network {
     pub fn set_faults(&self, cuts: BTreeSet<(IpAddr, IpAddr)>, bad: Vec<BadLink>) {
         let mut links = self.links.lock();
         (links.cuts, links.bad) = (cuts, bad);
+    }
+
+    /// Replaces the pairs of a sender and a receiver between which large TCP segments are lost.
+    pub fn set_mtu_black_holes(&self, links: BTreeSet<(IpAddr, IpAddr)>) {
+        self.links.lock().mtu_black_holes = links;
     }
 
     /// A host without power neither closes nor refuses connections.
@@ -94,6 +102,10 @@ impl Network {
 
     pub(super) fn has_power(&self, host: IpAddr) -> bool {
         !self.links.lock().without_power.contains(&host)
+    }
+
+    fn exceeds_mtu(&self, from: IpAddr, to: IpAddr, bytes: usize) -> bool {
+        bytes > BLACK_HOLE_BYTES_MAX && self.links.lock().mtu_black_holes.contains(&(from, to))
     }
 
     fn is_cut(&self, from: IpAddr, to: IpAddr) -> bool {

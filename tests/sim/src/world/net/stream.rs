@@ -73,8 +73,22 @@ impl Pipe {
     }
 
     /// The `due` and the `lost_for` of a segment that is sent at `now`.
-    fn transmit(&self, now: Instant, timeout: Duration) -> (Instant, Option<Duration>) {
-        match self.world.transit(self.from, self.to) {
+    fn transmit(
+        &self,
+        payload: &Payload,
+        now: Instant,
+        timeout: Duration,
+    ) -> (Instant, Option<Duration>) {
+        let fits = match payload {
+            Payload::Data(bytes) => {
+                !self
+                    .world
+                    .network
+                    .exceeds_mtu(self.from, self.to, bytes.len())
+            }
+            Payload::Fin | Payload::Reset => true,
+        };
+        match self.world.transit(self.from, self.to).filter(|_| fits) {
             Some(delay) => (now + delay, None),
             None => (now + timeout, Some(timeout)),
         }
@@ -90,7 +104,7 @@ impl Pipe {
             Payload::Fin => state.is_shut_down = true,
             Payload::Reset => state.has_reset = true,
         }
-        let (due, lost_for) = self.transmit(Instant::now(), RETRANSMISSION_MIN);
+        let (due, lost_for) = self.transmit(&payload, Instant::now(), RETRANSMISSION_MIN);
         state.segments.push_back(Segment {
             payload,
             due,
@@ -115,7 +129,7 @@ impl Pipe {
             .filter(|segment| segment.lost_for.is_some())
         {
             (segment.due, segment.lost_for) =
-                self.transmit(now, RETRANSMISSION_MAX.min(timeout * 2));
+                self.transmit(&segment.payload, now, RETRANSMISSION_MAX.min(timeout * 2));
         }
     }
 
@@ -158,7 +172,7 @@ impl Pipe {
         let reset = state.segments.back_mut().filter(|_| state.has_reset)?;
         let now = Instant::now();
         if reset.lost_for.is_some() && reset.due <= now {
-            (reset.due, reset.lost_for) = self.transmit(now, RETRANSMISSION_MAX);
+            (reset.due, reset.lost_for) = self.transmit(&reset.payload, now, RETRANSMISSION_MAX);
         }
         Some(reset.due)
     }
