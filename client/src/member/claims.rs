@@ -293,11 +293,24 @@ impl Member {
                 self.committed(&commits, &done.offsets)
             }
             (Some(PendingRequest::Release(claims)), None) => self.released(&claims, is_stored),
-            (Some(PendingRequest::Change | PendingRequest::Commit(_)), Some(refusal))
-                if matches!(
-                    refusal.code(),
-                    ErrorCode::StaleGeneration | ErrorCode::GroupLimit
-                ) =>
+            // The takeover of a stable name changes a member's id within a generation. The coordinator asks again.
+            (Some(PendingRequest::Publish), Some(refusal))
+                if refusal.code() == ErrorCode::InvalidArgument =>
+            {
+                warn!(target: trace::GROUP, group = %self.settings.group, cause = refusal.message, "the coordinator refused an assignment, and asks for another one");
+                if let Some(stream) = &mut self.stream {
+                    stream.computing = None;
+                }
+            }
+            (
+                Some(
+                    PendingRequest::Subscribe | PendingRequest::Publish | PendingRequest::Commit(_),
+                ),
+                Some(refusal),
+            ) if matches!(
+                refusal.code(),
+                ErrorCode::StaleGeneration | ErrorCode::GroupLimit
+            ) =>
             {
                 warn!(target: trace::GROUP, group = %self.settings.group, cause = refusal.message, "the coordinator refused a request");
             }

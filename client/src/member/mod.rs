@@ -115,8 +115,9 @@ enum PendingRequest {
     Commit(Vec<Commit>),
     /// The claims that end with it, each with its epoch and what the partitions call it.
     Release(Vec<(PartitionId, u64, Option<AssignmentId>)>),
-    /// An assignment, or other topics. The next update says what holds.
-    Change,
+    /// Other topics. The next update says what holds.
+    Subscribe,
+    Publish,
     Leave,
 }
 
@@ -461,7 +462,7 @@ impl Member {
 
     fn send_topics(&mut self) {
         let topics = self.topics_to_wire();
-        self.request(PendingRequest::Change, |correlation_id| {
+        self.request(PendingRequest::Subscribe, |correlation_id| {
             Request::Topics(Subscribed {
                 correlation_id,
                 topics,
@@ -479,7 +480,7 @@ impl Member {
 
     /// Publishes the assignment that [`Self::take_task`] has asked for.
     pub(crate) fn publish(&mut self, generation: u64, assignment: Vec<v1::MemberAssignment>) {
-        self.request(PendingRequest::Change, |correlation_id| {
+        self.request(PendingRequest::Publish, |correlation_id| {
             Request::Publish(v1::Publish {
                 correlation_id,
                 generation,

@@ -490,3 +490,34 @@ async fn release_without_an_answer_is_stored_unless_a_reset_has_replaced_its_cla
         assert_eq!(committed.is_ok(), is_stored);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn assignment_that_names_a_replaced_member_is_computed_again() {
+    let mut group = PlayedCoordinator::with_claims("", &[]);
+    let ask = Response::Update(v1::GroupUpdate {
+        revision: 2,
+        generation: 2,
+        assigned_generation: 1,
+        assign: Some(v1::AssignTask {
+            generation: 2,
+            ..v1::AssignTask::default()
+        }),
+        ..v1::GroupUpdate::default()
+    });
+    group.says(ask.clone());
+    assert!(group.member.take_task().is_some());
+    group.member.publish(2, Vec::new());
+    let correlation_id = match &group.requests()[..] {
+        [Request::Publish(publish)] => publish.correlation_id,
+        other => panic!("{other:?}"),
+    };
+    group.says(ask.clone());
+    assert!(group.member.take_task().is_none());
+    group.says(Response::Done(v1::Done {
+        correlation_id,
+        offsets: Vec::new(),
+        error: Some(v1::Error::new(ErrorCode::InvalidArgument, "not a member")),
+    }));
+    group.says(ask);
+    assert!(group.member.take_task().is_some());
+}
