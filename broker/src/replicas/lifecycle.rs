@@ -7,6 +7,7 @@
 //!              |                   |                              ^
 //!              '------------- could not be opened ----------------'
 //!   opening --no space, no file handle--> obstructed --retry is due--> opening
+//!   running --needs reopening--> opening
 //!
 //!   any state --tombstone--> removing --> removed
 //! ```
@@ -16,7 +17,7 @@
 //! while others can lead (S7).
 //!
 //! Invariants:
-//! - At most one of [`Action::Open`], [`Action::Close`] and [`Action::Remove`] is under way.
+//! - At most one of [`Action::Open`], [`Action::Reopen`], [`Action::Close`] and [`Action::Remove`] is under way.
 //! - Nothing is opened after a tombstone has arrived (S22).
 //! - A replica that failed is closed before it is opened again, because only an opening with full
 //!   recovery shows what of a failed write is on the disk (S4).
@@ -152,6 +153,8 @@ pub enum ReplicaEvent {
     AlreadyRemoved,
     /// A write or a sync failed, an invariant broke, or Raft stopped.
     Stopped(String),
+    /// It has not failed, but needs a new Raft instance.
+    NeedsReopening,
     /// The files of a stopped replica are closed.
     Closed,
     /// It should not lead.
@@ -175,6 +178,8 @@ pub enum ReplicaEvent {
 pub enum Action {
     /// Recover the log and start Raft. Ends with `Opened`, `Obstructed`, `NotOpened` or `AlreadyRemoved`.
     Open,
+    /// Close it and open it at once. Ends as `Open` does.
+    Reopen,
     /// Stop Raft and close the log. Ends with `Closed`.
     Close,
     /// Close it if it is open, and delete its files. Ends with `Removed` or `NotRemoved`.
@@ -327,6 +332,10 @@ impl Lifecycle {
                     is_damaged: false,
                 });
                 return vec![Action::Close];
+            }
+            (State::Running(_), ReplicaEvent::NeedsReopening) => {
+                self.state = State::Opening(Running::new(now));
+                return vec![Action::Reopen];
             }
             (State::Closing(failure), ReplicaEvent::Closed) => {
                 let failure = failure.clone();

@@ -238,6 +238,7 @@ fn event() -> impl Strategy<Value = ReplicaEvent> {
         Just(ReplicaEvent::Recovered(Impairment::Full)),
         Just(ReplicaEvent::Recovered(Impairment::Paused)),
         Just(ReplicaEvent::NotTransferred),
+        Just(ReplicaEvent::NeedsReopening),
         Just(ReplicaEvent::Observed(LeaderLocation::Here)),
         Just(ReplicaEvent::Observed(LeaderLocation::Elsewhere)),
         Just(ReplicaEvent::Observed(LeaderLocation::Unknown)),
@@ -248,8 +249,8 @@ fn event() -> impl Strategy<Value = ReplicaEvent> {
 fn outcome(action: Action, succeeds: bool) -> ReplicaEvent {
     let reason = "a reason".to_owned();
     match (action, succeeds) {
-        (Action::Open, true) => ReplicaEvent::Opened,
-        (Action::Open, false) => ReplicaEvent::NotOpened {
+        (Action::Open | Action::Reopen, true) => ReplicaEvent::Opened,
+        (Action::Open | Action::Reopen, false) => ReplicaEvent::NotOpened {
             reason,
             is_damaged: false,
         },
@@ -274,7 +275,7 @@ proptest! {
                 match action {
                     Action::StandForElection(should) => stands = should,
                     Action::TransferLeadership | Action::Repair => {}
-                    Action::Open | Action::Close | Action::Remove => {
+                    Action::Open | Action::Reopen | Action::Close | Action::Remove => {
                         assert_eq!(under_way.replace(action), None);
                         // A new Raft instance stands for election.
                         stands = true;

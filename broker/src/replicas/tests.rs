@@ -1,9 +1,14 @@
+//! Which replicas are opened and initialized.
+//!
 //! A broker that starts, or refills its replica of `__cluster`, goes through former views with former replicas.
 
-use qute_proto::ids::ReplicaId;
+use std::time::Duration;
 
-use super::ReplicaState;
-use crate::records::testing::{TestBroker, TestReplica, spec};
+use qute_log::VoteRecord;
+use qute_proto::ids::{BrokerId, ReplicaId};
+
+use super::{FirstPlacement, ReplicaSpec, ReplicaState};
+use crate::records::testing::{TestBroker, TestReplica, WAIT_MAX, spec};
 
 fn successor() -> TestReplica {
     TestReplica {
@@ -44,5 +49,40 @@ async fn s22_replica_of_a_former_view_gives_way_to_its_successor_and_keeps_its_f
     let has_ended = |state: &ReplicaState| *state == ReplicaState::Removed;
     broker.until(spec(0).key(), has_ended).await;
     assert_eq!(broker.store.replicas(), [spec(0).key(), successor().key()]);
+    broker.stop().await;
+}
+
+#[tokio::test]
+async fn s10_replica_that_has_voted_and_gets_no_entry_initializes_its_group() {
+    let broker = TestBroker::start().await;
+    let replica = broker.open_empty(spec(0)).await;
+    let vote = VoteRecord {
+        term: 7,
+        voted_for: Some(9),
+        committed: false,
+    };
+    replica.group().log().save_vote(vote).await.unwrap();
+    drop(replica);
+    let broker = broker.restart().await;
+    let wanted = ReplicaSpec {
+        settings: spec(0).settings,
+        first: Some(FirstPlacement {
+            voters: [(spec(0).replica, BrokerId(1))].into(),
+            delay: Duration::ZERO,
+        }),
+        ..ReplicaSpec::default()
+    };
+    broker.change(|desired| _ = desired.replicas.insert(spec(0).key(), wanted));
+    let elected = async {
+        loop {
+            let raft = broker.replicas.raft(spec(0).partition);
+            match raft.map(|raft| raft.leadership()) {
+                Some(leadership) if leadership.is_local => return leadership.term,
+                _ => tokio::time::sleep(Duration::from_millis(20)).await,
+            }
+        }
+    };
+    let term = tokio::time::timeout(WAIT_MAX, elected).await.unwrap();
+    assert!((8..100).contains(&term), "{term}");
     broker.stop().await;
 }

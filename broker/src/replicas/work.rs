@@ -17,6 +17,7 @@ const TRANSFER_WAIT_MAX: Duration = Duration::from_millis(500);
 /// Work on a replica.
 pub(super) enum Work {
     Open(ReplicaSettings),
+    Reopen(Option<OpenReplica>, ReplicaSettings),
     Close(Option<OpenReplica>),
     Remove(Option<OpenReplica>),
     Transfer(RaftReplica),
@@ -29,6 +30,8 @@ pub(super) enum Outcome {
     Opened(OpenReplica),
     Event(ReplicaEvent),
     Initialized,
+    /// It has a vote and no entry, so Raft refuses to initialize it.
+    VotedWhileEmpty,
     NotInitialized(String),
     Transferred,
     NotRepaired,
@@ -42,7 +45,7 @@ pub(super) fn start(
     opened: mpsc::Sender<RaftReplica>,
 ) -> BoxFuture<'static, (ReplicaKey, Outcome)> {
     let if_panicked: fn(String) -> Outcome = match &work {
-        Work::Open(_) => |reason| {
+        Work::Open(_) | Work::Reopen(..) => |reason| {
             Outcome::Event(ReplicaEvent::NotOpened {
                 reason,
                 is_damaged: false,
@@ -58,6 +61,12 @@ pub(super) fn start(
     let task = qute_env::task::spawn(async move {
         match work {
             Work::Open(settings) => open(&registry, &prepare, key, settings, opened).await,
+            Work::Reopen(before, settings) => {
+                if let Some(before) = before {
+                    close(&registry, before).await;
+                }
+                open(&registry, &prepare, key, settings, opened).await
+            }
             Work::Close(open) => {
                 if let Some(open) = open {
                     close(&registry, open).await;
@@ -185,6 +194,7 @@ async fn transfer(raft: &RaftReplica) -> Outcome {
 
 async fn initialize(raft: &RaftReplica, first: FirstPlacement) -> Outcome {
     match raft.initialize(first.voters).await {
+        Ok(false) if raft.log().next_index() == 0 => Outcome::VotedWhileEmpty,
         Ok(_) => Outcome::Initialized,
         Err(error) => Outcome::NotInitialized(error.to_string()),
     }

@@ -33,6 +33,8 @@ const OBSERVE_INTERVAL: Duration = Duration::from_secs(1);
 const OBSERVE_ALL_AFTER: u64 = 5;
 /// A group that could not be initialized is tried again after this time.
 const INITIALIZE_RETRY: Duration = Duration::from_millis(500);
+/// How long an empty replica that has voted waits for the first entry, before it writes that entry itself.
+const FIRST_ENTRY_WAIT: Duration = Duration::from_secs(2);
 /// Less space than this above the reserve is too little for the largest batch.
 const SPACE_MIN: u64 = 8 << 20;
 /// Why a replica with [`ReplicaSpec::is_superseded`] is closed.
@@ -42,6 +44,8 @@ struct Managed {
     lifecycle: Lifecycle,
     spec: ReplicaSpec,
     initialize_at: Option<Instant>,
+    /// The last attempt to initialize it has ended with [`Outcome::VotedWhileEmpty`].
+    has_voted_while_empty: bool,
     /// Only a former view had it, and the present one has a newer replica of its partition on this broker.
     is_former: bool,
 }
@@ -196,6 +200,7 @@ impl Worker {
             lifecycle: Lifecycle::new(),
             spec,
             initialize_at: None,
+            has_voted_while_empty: false,
             is_former: false,
         };
         let registered = Registered {
@@ -326,6 +331,7 @@ impl Worker {
                     return self.on_event(key, ReplicaEvent::Obstructed(reason));
                 }
                 Action::Open => Work::Open(settings),
+                Action::Reopen => Work::Reopen(self.set_open(key, None), settings),
                 Action::Close => Work::Close(self.set_open(key, None)),
                 Action::Remove => Work::Remove(self.set_open(key, None)),
                 Action::Repair => match self.open_replica(key) {
@@ -368,6 +374,12 @@ impl Worker {
                 self.on_event(key, event);
             }
             Outcome::Initialized | Outcome::Transferred | Outcome::NotRepaired => {}
+            Outcome::VotedWhileEmpty => {
+                if let Some(managed) = self.replicas.get_mut(&key) {
+                    managed.has_voted_while_empty = true;
+                    managed.initialize_at = Some(Instant::now() + FIRST_ENTRY_WAIT);
+                }
+            }
             Outcome::NotInitialized(error) => {
                 tracing::warn!(replica = %key, error, "the Raft group could not be initialized; it will be tried again");
                 if let Some(managed) = self.replicas.get_mut(&key) {
@@ -389,9 +401,17 @@ impl Worker {
         managed.initialize_at = None;
         let first = managed.spec.first.clone();
         let first = first.filter(|_| managed.spec.recovered_voters.is_none());
-        if let (Some(first), Some(open)) = (first, self.open_replica(key)) {
+        let has_voted = std::mem::take(&mut managed.has_voted_while_empty);
+        let (Some(first), Some(open)) = (first, self.open_replica(key)) else {
+            return;
+        };
+        if !has_voted {
             let work = Work::Initialize(open.raft, first);
             self.waiting.push_back((key, work));
+        } else if open.raft.initialize_on_reopen(&first.voters) {
+            qute_env::reached("replicas.initialized_after_vote");
+            tracing::info!(replica = %key, "the replica has voted and got no entry; it is opened again with the first members of its group");
+            self.on_event(key, ReplicaEvent::NeedsReopening);
         }
     }
 

@@ -1,4 +1,4 @@
-//! Gives an empty survivor the members without which it cannot stand for election (S24).
+//! Gives an empty replica the members without which it cannot stand for election (S10, S24).
 //!
 //! Every log of a group begins with the same entry: the first placement, in term 0 (S10). Writing it is therefore safe whatever
 //! the other replicas have. openraft would not write it after a vote, and would not be shown forced members for it.
@@ -18,13 +18,14 @@ pub(crate) async fn write_first_entry(
     mut log: LogStore,
     replica: u64,
     members: &Membership,
+    is_recovered: bool,
 ) -> io::Result<()> {
     if log.get_log_state().await?.last_log_id.is_some() {
         return Ok(());
     }
     // `qute-broker recover` has raised only the terms of the replicas that existed then.
     let term = log.read_vote().await?.map_or(0, |it| it.leader_id.term);
-    if term < UNKNOWN_TERMS {
+    if is_recovered && term < UNKNOWN_TERMS {
         log.save_vote(&vote(UNKNOWN_TERMS, replica, false)).await?;
     }
     let entry = Entry::new(

@@ -104,13 +104,18 @@ pub(crate) struct Survey {
 impl Survey {
     /// Stops an empty replica, so that it opens again with these members.
     pub(crate) fn reopen_with(&self, first: Membership) {
-        self.shared.first_members.lock().insert(self.group, first);
+        self.set_first_members(first);
         let reason =
             "after the forced recovery, it is empty and needs the first members of its group";
         self.stopped.get_or_init(|| reason.to_owned());
     }
 
-    /// The members of [`reopen_with`](Self::reopen_with), once.
+    /// Has the replica begin with these members if it is empty at its next opening.
+    pub(crate) fn set_first_members(&self, first: Membership) {
+        self.shared.first_members.lock().insert(self.group, first);
+    }
+
+    /// The members of [`set_first_members`](Self::set_first_members), once.
     pub(crate) fn take_first_members(&self) -> Option<Membership> {
         self.shared.first_members.lock().remove(&self.group)
     }

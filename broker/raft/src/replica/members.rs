@@ -55,6 +55,17 @@ impl RaftReplica {
         }
     }
 
+    /// As [`initialize`](Self::initialize), also after a vote, but the caller has to close the replica and open it again.
+    /// `false`: it already has a log.
+    #[must_use]
+    pub fn initialize_on_reopen(&self, members: &BTreeMap<ReplicaId, BrokerId>) -> bool {
+        let is_empty = self.log().next_index() == 0;
+        if is_empty {
+            self.inner.survey.set_first_members(nodes(members).into());
+        }
+        is_empty
+    }
+
     /// S24: if the log is empty, stops the replica. When it is opened again, its log begins with `first`, the partition's first
     /// placement.
     pub fn initialize_after_recovery(&self, first: &BTreeMap<ReplicaId, BrokerId>) {

@@ -91,7 +91,9 @@ impl BuiltReplica {
             hold(),
         );
         if let Some(members) = survey.take_first_members() {
-            let written = write_first_entry(log_store.clone(), spec.replica.0, &members).await;
+            let is_recovered = !peers.lost_brokers().is_empty();
+            let written =
+                write_first_entry(log_store.clone(), spec.replica.0, &members, is_recovered).await;
             written.map_err(|error| not_started(spec, error))?;
         }
         let (machine_log, held) = (Arc::clone(&log), hold());
