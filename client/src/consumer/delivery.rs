@@ -203,6 +203,14 @@ impl Batch {
         });
     }
 
+    /// Whether these records hold credit of a stream that has none left.
+    pub(super) fn blocks_fetching(&self, partitions: &Partitions) -> bool {
+        partitions.blocked_streams().into_iter().any(|stream| {
+            let mut held = self.origins.iter().filter_map(|(_, it)| it.held.as_ref());
+            held.any(|held| held.stream() == stream)
+        })
+    }
+
     pub(super) fn append(&mut self, mut other: Self) {
         self.records.append(&mut other.records);
         self.origins.append(&mut other.origins);

@@ -115,6 +115,7 @@ impl Consumer {
     }
 
     /// Returns up to so many records, of any partitions. Once it has the first, it waits for more no longer than this.
+    /// In a group, the wait ends early if the records leave a broker no space in the buffer.
     ///
     /// # Errors
     /// As [`Self::next`].
@@ -149,6 +150,9 @@ impl Consumer {
             // The last batch comes before the stream ends, so that the program can still return it.
             let event = poll_fn(|cx| match self.stream.poll_event(cx, missing, is_empty) {
                 Poll::Pending if !is_empty && self.partitions.is_at_end() => Poll::Ready(None),
+                Poll::Pending if !is_empty && self.collected.blocks_fetching(&self.partitions) => {
+                    Poll::Ready(None)
+                }
                 polled => polled,
             });
             tokio::select! {

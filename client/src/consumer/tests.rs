@@ -111,3 +111,23 @@ async fn collected_records_below_the_end_of_a_shortened_log_are_delivered() {
         assert!(batch.ack());
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn batch_that_fills_the_buffer_waits_for_no_more_records() {
+    let fake = Fake::start(1, 1).await;
+    let client = fake.client().await;
+    let producer = client.producer(ProducerConfig::default()).unwrap();
+    for _ in 0..64 {
+        let record = Record::to(TOPIC).value(vec![7; BATCH_BYTES]);
+        producer.send(record).await.unwrap();
+    }
+    let consumer = client.consumer(TOPIC).group("g");
+    let mut consumer = consumer.buffer_bytes(8 * BATCH_BYTES).open().await.unwrap();
+    let wait = Duration::from_secs(60);
+    for _ in 0..2 {
+        let batch = tokio::time::timeout(wait / 2, consumer.next_batch(64, wait)).await;
+        let batch = batch.expect("nothing more can come").unwrap().unwrap();
+        assert!((4..64).contains(&batch.len()), "{}", batch.len());
+        assert!(batch.ack());
+    }
+}

@@ -163,6 +163,10 @@ impl HeldCredit {
         fits
     }
 
+    pub(crate) fn stream(&self) -> u64 {
+        self.stream
+    }
+
     pub(crate) fn is_copy(&self) -> bool {
         self.stream == NO_STREAM
     }
@@ -214,6 +218,13 @@ impl FetchCredit {
         let state = self.state.lock();
         let mut streams = state.live.values();
         streams.any(|stream| stream.outstanding <= 0 && stream.held >= stream.share / 2)
+    }
+
+    /// The streams whose brokers may send nothing.
+    pub(crate) fn streams_without_credit(&self) -> Vec<u64> {
+        let state = self.state.lock();
+        let streams = state.live.iter().filter(|(_, it)| it.outstanding <= 0);
+        streams.map(|(id, _)| *id).collect()
     }
 
     /// Opens the account of a stream; what it may have comes as grants.

@@ -92,6 +92,15 @@ impl Partitions {
         self.mode.ends && self.state.lock().is_at_end()
     }
 
+    /// The streams that have no credit although the program has taken everything.
+    pub(crate) fn blocked_streams(&self) -> Vec<u64> {
+        if self.mode.acknowledges && self.state.lock().turns.is_empty() {
+            self.credit.streams_without_credit()
+        } else {
+            Vec::new()
+        }
+    }
+
     /// When the next returned record is delivered again. The stream has to poll then.
     pub(crate) fn next_retry(&self) -> Option<Instant> {
         let state = self.state.lock();
