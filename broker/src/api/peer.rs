@@ -243,7 +243,7 @@ fn check_initialized(
     Ok(())
 }
 
-/// Only leaders report about the members of their groups.
+/// Only leaders report about the members of their groups. S24: a replica with a tombstone can lead.
 fn check_has_replicas(
     view: &ClusterView,
     caller: BrokerId,
@@ -256,7 +256,15 @@ fn check_has_replicas(
             partition: target.partition,
         };
         let replicas = view.placement(partition)?.all();
-        replicas.iter().find(|it| it.broker == caller).map(|_| ())
+        let former = view
+            .tombstones
+            .values()
+            .filter(|it| it.partition == partition);
+        let mut brokers = replicas
+            .iter()
+            .map(|it| it.broker)
+            .chain(former.map(|it| it.broker));
+        brokers.find(|it| *it == caller)
     };
     match partitions.iter().all(|it| has_replica(it).is_some()) {
         true => Ok(()),
@@ -502,6 +510,15 @@ mod tests {
         assert_eq!(check_deleted(&view, OWNER, &deleted(replica)), Ok(()));
         assert!(check_deleted(&view, OTHER, &deleted(replica)).is_err());
         assert_eq!(check_deleted(&view, OTHER, &deleted(ReplicaId(8))), Ok(()));
+
+        let targets = [TargetVersion {
+            topic_id: partition.topic.to_wire(),
+            partition: 0,
+            version: 1,
+        }];
+        assert!(check_has_replicas(&view, OTHER, &targets).is_err());
+        view.tombstones.get_mut(&replica).unwrap().broker = OTHER;
+        assert_eq!(check_has_replicas(&view, OTHER, &targets), Ok(()), "S24");
     }
 
     #[test]

@@ -67,7 +67,16 @@ impl RaftReplica {
             .voter_ids()
             .chain(committed)
             .any(|voter| voter == metrics.id);
-        if !is_voter || metrics.state.is_leader() || self.log().failure().is_some() {
+        // S24: a learner can have the longest log, and only its own survey shows that the remaining voters are deleted.
+        let has_lost_voter = || {
+            let lost = self.inner.peers.lost_brokers();
+            let mut nodes = members.voter_ids().filter_map(|id| members.get_node(&id));
+            nodes.any(|node| lost.contains(&node.broker))
+        };
+        if !(is_voter || has_lost_voter())
+            || metrics.state.is_leader()
+            || self.log().failure().is_some()
+        {
             return false;
         }
         let leader = metrics

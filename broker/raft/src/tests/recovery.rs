@@ -274,6 +274,28 @@ fn s24_voter_that_is_passed_over_is_not_waited_for() {
 }
 
 #[test]
+fn s24_learner_with_the_longest_log_finds_out_that_its_voters_are_gone() {
+    with_paused_clock(async {
+        let mut cluster = with_stale_voter(5, &[0, 1, 3], LogUse::Records).await;
+        for at in [0, 3] {
+            let broker = Broker::start(cluster.dir(at), cluster.cluster).await;
+            pass_over_replicas(&broker.store, &broker.store.replicas()).unwrap();
+            cluster.brokers[at] = Some(broker);
+        }
+        cluster.restart(4).await;
+        eventually("the wish to open again", async || {
+            cluster.handle(4).stopped()
+        })
+        .await;
+        cluster.broker(4).groups.close(cluster.group).await;
+        cluster.open(4).await;
+        cluster.propose(&cluster.leader().await.1, 20..30, 8).await;
+        cluster.converged(&range(0..30)).await;
+        cluster.stop_all().await;
+    });
+}
+
+#[test]
 fn s24_new_replica_does_not_speak_for_a_longer_one_on_its_broker() {
     with_paused_clock(async {
         let mut cluster = with_stale_voter(3, &[0, 1, 2], LogUse::Records).await;

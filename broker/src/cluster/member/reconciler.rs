@@ -9,7 +9,7 @@
 //!   replica that the view does not know is kept and reported. The tombstone of a replica of
 //!   `__cluster` is a newer id in the broker's own record.
 //! - S24: a tombstone waits while its partition has lost its majority for good. Of two replicas on this broker, only the
-//!   surviving one opens then, and the cluster is told to keep it.
+//!   surviving one opens then, and the cluster is told to keep it. A view that is not current cannot rule that loss out.
 
 pub(super) mod desired;
 mod updates;
@@ -22,13 +22,15 @@ use futures::future::OptionFuture;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use qute_log::{ReplicaKey, Store};
 use qute_proto::ids::BrokerId;
+use qute_proto::internal::BrokerAddress;
 use qute_proto::internal::cluster_command::Command;
 use qute_raft::surviving_replica;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use self::desired::{
-    add_cluster_replica, desired_replicas, keep_survivors, open_survivors, replica_settings,
+    add_cluster_replica, defer_tombstones, desired_replicas, keep_survivors, open_survivors,
+    replica_settings,
 };
 use self::updates::{REPORT_AGAIN, is_due, pending_updates, survivors_to_keep};
 use crate::cluster::bootstrap::record::ClusterMembership;
@@ -48,7 +50,7 @@ const UNKNOWN_AFTER: Duration = Duration::from_secs(30);
 
 /// What the task works with.
 pub(super) struct Reconciler {
-    pub(super) own: BrokerId,
+    pub(super) me: BrokerAddress,
     /// The replica of `__cluster` on this broker.
     pub(super) cluster: (ReplicaKey, ReplicaSpec),
     /// Names another one when that is replaced.
@@ -144,7 +146,7 @@ impl Reconciler {
         let (cluster, spec) = self.cluster.clone();
         let states = self.replicas.states();
         let mut all = if view.cluster_id.is_some() {
-            desired_replicas(self.own, view, self.segment_bytes)
+            desired_replicas(BrokerId(self.me.broker_id), view, self.segment_bytes)
         } else if matches!(
             states.get(&cluster),
             Some(ReplicaState::Obstructed { .. } | ReplicaState::Failed { .. })
@@ -171,6 +173,9 @@ impl Reconciler {
             open_survivors(&mut all, view, &self.lost, |it| {
                 surviving_replica(&self.store, it)
             });
+            if !view.lists_process(&self.me) {
+                defer_tombstones(&mut all, view, &stored, self.segment_bytes);
+            }
         }
         add_cluster_replica(
             &mut all,

@@ -99,7 +99,7 @@ impl Startup {
         let (key, spec) = cluster_replica(membership);
         let (proposer, leaders) = (self.metadata.proposer(), &self.directory.leaders);
         let reconciler = Reconciler {
-            own: base.peers.identity().broker,
+            me: self.bootstrap.me().clone(),
             cluster: (key, spec),
             membership: self.bootstrap.membership(),
             store: base.store.clone(),

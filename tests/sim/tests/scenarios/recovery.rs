@@ -119,6 +119,40 @@ fn s24_last_replica_goes_on_without_a_voter_that_was_deleted() -> Result<()> {
     })
 }
 
+/// b3 has missed that its replica was moved away, and is needed for the third one.
+#[test]
+fn s24_former_replica_makes_way_for_a_new_one() -> Result<()> {
+    scenario(async |world| {
+        let cluster = Cluster::with_spares(&world, 3, 2).await?;
+        cluster.create_topic(TOPIC, 1, 3).await?;
+        cluster.start_some(3..4).await?;
+        let topic = cluster.describe_topic(TOPIC).await?.id;
+        move_to(&cluster, "b1,b2,b3").await?;
+        produce(&cluster, 0..100).await?;
+        wait_records(&cluster, 3, 100).await?;
+        cluster.machines[3].terminate().await?;
+        move_to(&cluster, "b1,b2,b0").await?;
+        // b0 stores the tombstone.
+        sleep(std::time::Duration::from_secs(1)).await;
+        let former = cluster.machines[3].replica_dirs(topic);
+        lose_b1_and_b2(&cluster)?;
+
+        for place in [3, 0] {
+            cluster.machines[place].start()?;
+        }
+        produce(&cluster, 100..200).await?;
+        cluster.machines[4].start()?;
+        poll::until_true("a new replica on b3", LONG, async || {
+            let present = cluster.machines[3].replica_dirs(topic);
+            Ok(present.len() == 1 && present != former)
+        })
+        .await?;
+        wait_records(&cluster, 3, 200).await?;
+        ensure!(consume(&cluster).await? == Vec::from_iter(0..200));
+        cluster.stop().await
+    })
+}
+
 /// b3 knows the topic and has no replica of it. b0 has the only surviving one, which never got an entry.
 #[test]
 fn s24_partition_whose_surviving_replica_is_empty_goes_on() -> Result<()> {

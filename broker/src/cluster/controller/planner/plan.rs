@@ -139,6 +139,8 @@ struct Planning<'a> {
     chosen: BTreeSet<PartitionId>,
     /// Those whose move cannot go on at present.
     stuck: BTreeSet<PartitionId>,
+    /// See [`repair::former_replicas`].
+    former: BTreeMap<PartitionId, BTreeSet<BrokerId>>,
     /// What partitions wait for: how many, and one of them.
     waits: BTreeMap<String, (usize, PartitionId)>,
     plan: PlacementPlan,
@@ -229,6 +231,7 @@ impl<'a> Planning<'a> {
             moving: 0,
             chosen: BTreeSet::new(),
             stuck: BTreeSet::new(),
+            former: repair::former_replicas(&situation),
             waits: BTreeMap::new(),
             plan: PlacementPlan::default(),
         };
@@ -252,9 +255,14 @@ impl<'a> Planning<'a> {
     fn count_move(&mut self, partition: PartitionId, placement: &Placement) {
         let mut new = placement.target.clone();
         new.retain(|it| !placement.replicas.contains(it));
+        // S24: a forced recovery drains the lost brokers, and makes learners of their voters.
+        let is_unreachable = |it: &PlacedReplica| {
+            !self.condition(it.broker).is_alive
+                && (new.contains(it) || self.situation.view.drain(it.broker) == Drain::Replicas)
+        };
         let obstacle = if self.situation.leaderless.contains(&partition) {
             Some("a move that waits for a leader: most of the replicas have to run")
-        } else if new.iter().any(|it| !self.condition(it.broker).is_alive) {
+        } else if placement.target.iter().any(is_unreachable) {
             Some("a move to a broker that cannot be reached")
         } else if self.situation.stalled.contains(&partition) {
             Some("a move that makes no progress: look at the faults of the brokers")

@@ -24,6 +24,8 @@ pub(super) struct Reports {
     pub(super) capacities: Capacities,
     /// When each broker was asked for its last report.
     pub(super) asked_at: BTreeMap<BrokerId, Instant>,
+    /// S24: the partitions that a replica with a tombstone leads, and its broker.
+    former_leaders: BTreeMap<PartitionId, BrokerId>,
 }
 
 impl Reports {
@@ -36,6 +38,11 @@ impl Reports {
     ) {
         for (broker, mut report) in reports {
             self.capacities.0.insert(broker, (&report).into());
+            let leading = report.replicas.iter().filter(|it| it.leads);
+            let former = leading.filter_map(|it| view.tombstones.get(&ReplicaId(it.replica_id)));
+            self.former_leaders.retain(|_, it| *it != broker);
+            self.former_leaders
+                .extend(former.map(|it| (it.partition, broker)));
             let replicas = std::mem::take(&mut report.replicas).into_iter();
             self.replicas
                 .extend(replicas.map(|it| (ReplicaId(it.replica_id), it)));
@@ -51,6 +58,7 @@ impl Reports {
 
     /// A dead broker leads nothing and has no room, whatever it reported last.
     pub(super) fn forget_dead(&mut self, view: &ClusterView, is_alive: impl Fn(BrokerId) -> bool) {
+        self.former_leaders.retain(|_, it| is_alive(*it));
         let dead: Vec<&BrokerId> = view.brokers.keys().filter(|id| !is_alive(**id)).collect();
         self.capacities
             .0
@@ -69,9 +77,9 @@ impl Reports {
     /// Partitions that no broker has reported to lead.
     pub(super) fn leaderless(&self, view: &ClusterView) -> BTreeSet<PartitionId> {
         let leads = |it: &PlacedReplica| self.replicas.get(&it.replica).is_some_and(|it| it.leads);
-        let leaderless = view
-            .placements()
-            .filter(|(_, _, it)| !it.all().iter().any(leads));
+        let leaderless = view.placements().filter(|(id, _, it)| {
+            !it.all().iter().any(leads) && !self.former_leaders.contains_key(id)
+        });
         leaderless.map(|(partition, ..)| partition).collect()
     }
 
@@ -138,7 +146,8 @@ impl UnhealthyPartitions {
                 partition: partition.partition,
                 since_ms: known.get(&partition).copied().unwrap_or(now_ms),
                 leaderless: !leader.is_some_and(is_alive)
-                    || reports.lacks_quorum(placement, is_alive),
+                    || (reports.lacks_quorum(placement, is_alive)
+                        && !reports.former_leaders.contains_key(&partition)),
                 behind: reports.behind(placement, is_alive),
                 copies: reports.copies(placement),
             };
@@ -163,7 +172,50 @@ impl UnhealthyPartitions {
 #[cfg(test)]
 mod tests {
 
+    use std::sync::Arc;
+
+    use qute_proto::ids::TopicId;
+    use qute_proto::partition::KeyRanges;
+
     use super::*;
+    use crate::cluster::metadata::settings::TopicSettings;
+    use crate::cluster::metadata::view::{Tombstone, Topic};
+
+    #[test]
+    fn s24_former_replica_counts_as_a_leader_while_it_lives_and_says_so() {
+        let topic = Topic {
+            name: "t".to_owned(),
+            id: TopicId::GROUPS,
+            config: BTreeMap::new(),
+            settings: TopicSettings::default(),
+            partitions: vec![Placement::new(Vec::new())],
+            key_ranges: KeyRanges::equal(1),
+        };
+        let former = Tombstone {
+            partition: PartitionId {
+                topic: topic.id,
+                partition: 0,
+            },
+            replica: ReplicaId(4),
+            broker: BrokerId(4),
+        };
+        let (mut view, mut reports) = (ClusterView::default(), Reports::default());
+        view.topics_by_id.insert(topic.id, Arc::new(topic));
+        view.tombstones.insert(former.replica, former);
+        for (leads, is_alive) in [(true, true), (false, true), (true, false)] {
+            let report = ReportResponse {
+                replicas: vec![ReplicaReport {
+                    replica_id: 4,
+                    leads,
+                    ..ReplicaReport::default()
+                }],
+                ..ReportResponse::default()
+            };
+            reports.update(&view, vec![(BrokerId(4), report)], Instant::now());
+            reports.forget_dead(&view, |_| is_alive);
+            assert_eq!(reports.leaderless(&view).is_empty(), leads && is_alive);
+        }
+    }
 
     #[test]
     fn partition_lacks_a_quorum_if_most_replicas_are_gone_and_none_reports_one() {

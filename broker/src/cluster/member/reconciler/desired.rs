@@ -135,6 +135,36 @@ pub(super) fn open_survivors(
     }
 }
 
+/// S24: keeps a former replica that is the only one of its partition on this broker, and opens no other one. For a view that is
+/// not current: a later move can have put most of the placement on the lost brokers.
+pub(super) fn defer_tombstones(
+    all: &mut DesiredReplicas,
+    view: &ClusterView,
+    stored: &BTreeSet<ReplicaKey>,
+    segment_bytes: u64,
+) {
+    for key in &all.tombstones & stored {
+        let with_id = |id| ReplicaKey {
+            replica: ReplicaId(id),
+            ..key
+        };
+        let of_partition = with_id(0)..=with_id(u64::MAX);
+        if stored.range(of_partition.clone()).count() == 1
+            && let Some(topic) = view.topics_by_id.get(&key.partition.topic)
+        {
+            for (_, other) in all.replicas.range_mut(of_partition) {
+                other.is_superseded = true;
+            }
+            let spec = ReplicaSpec {
+                settings: replica_settings(&topic.settings, segment_bytes),
+                ..ReplicaSpec::default()
+            };
+            all.tombstones.remove(&key);
+            all.replicas.insert(key, spec);
+        }
+    }
+}
+
 /// The replica of `__cluster` that the broker's record names.
 pub fn cluster_replica(membership: &ClusterMembership) -> (ReplicaKey, ReplicaSpec) {
     let key = ReplicaKey {

@@ -1,9 +1,11 @@
 //! Moves that are needed: for replicas that are lost or have failed, for the number of replicas, and for drained brokers.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use qute_proto::ids::{BrokerId, PartitionId};
 use qute_proto::v1::Drain;
 
-use super::{Planning, wanted_replicas};
+use super::{Planning, Situation, wanted_replicas};
 use crate::cluster::metadata::placement::{PlacedReplica, Placement};
 use crate::cluster::metadata::settings::TopicSettings;
 
@@ -28,6 +30,26 @@ impl Reason {
 
 const NO_BROKER: &str = "no other broker can take one now: start another broker, or free space (new replicas fill a disk \
      up to 80%)";
+
+/// S24: the live brokers with a tombstone of each partition whose placement lacks a majority. After a forced recovery, they keep
+/// that replica open until a move ends, so that move cannot give them another one.
+pub(super) fn former_replicas(
+    situation: &Situation<'_>,
+) -> BTreeMap<PartitionId, BTreeSet<BrokerId>> {
+    let is_alive = |id: BrokerId| situation.brokers.get(&id).is_some_and(|it| it.is_alive);
+    let lacks_majority = |placement: &Placement| {
+        let left = placement.replicas.iter().filter(|it| is_alive(it.broker));
+        left.count() * 2 <= placement.replicas.len()
+    };
+    let mut former: BTreeMap<PartitionId, BTreeSet<BrokerId>> = BTreeMap::new();
+    for it in situation.view.tombstones.values() {
+        let placement = situation.view.placement(it.partition);
+        if is_alive(it.broker) && placement.is_some_and(lacks_majority) {
+            former.entry(it.partition).or_default().insert(it.broker);
+        }
+    }
+    former
+}
 
 impl Planning<'_> {
     pub(super) fn repair(&mut self) {
@@ -54,7 +76,12 @@ impl Planning<'_> {
             let mut chosen = self.choose_or_renew(partition, placement, wanted);
             if chosen.is_none() && reason != Reason::Resize {
                 // There are too few brokers for a larger number.
-                chosen = self.choose_or_renew(partition, placement, present);
+                chosen = self
+                    .choose_or_renew(partition, placement, present)
+                    .or_else(|| {
+                        let fewer = self.choose_fewer(partition, placement, wanted.min(present))?;
+                        Some((fewer, Vec::new()))
+                    });
             }
             let Some((brokers, renewed)) = chosen else {
                 self.wait(partition, &format!("{}, and {NO_BROKER}", reason.text()));
@@ -74,9 +101,15 @@ impl Planning<'_> {
         }
     }
 
-    fn is_good(&self, replica: &PlacedReplica) -> bool {
+    fn has_former(&self, broker: BrokerId, partition: PartitionId) -> bool {
+        let brokers = self.former.get(&partition);
+        brokers.is_some_and(|it| it.contains(&broker))
+    }
+
+    fn is_good(&self, partition: PartitionId, replica: &PlacedReplica) -> bool {
+        let is_blocked = self.has_former(replica.broker, partition) && !self.runs(replica);
         let is_lost = self.condition(replica.broker).is_lost;
-        !is_lost && !self.situation.faults.failed.contains(&replica.replica)
+        !is_lost && !is_blocked && !self.situation.faults.failed.contains(&replica.replica)
     }
 
     /// Why a partition needs other replicas than those that it has, or that its stuck move would give it.
@@ -95,7 +128,10 @@ impl Planning<'_> {
             return None;
         }
         let (view, replicas) = (self.situation.view, placement.wanted());
-        let good = replicas.iter().filter(|it| self.is_good(it)).count();
+        let good = replicas
+            .iter()
+            .filter(|it| self.is_good(partition, it))
+            .count();
         if good < replicas.len() {
             return Some(Reason::Replace(good));
         }
@@ -116,7 +152,9 @@ impl Planning<'_> {
         if self.situation.leaderless.contains(&partition) {
             return Some("no leader that could change that: most of the replicas have to run");
         }
-        if !placement.all().iter().any(|it| self.is_whole(it)) {
+        if !placement.all().iter().any(|it| self.is_whole(it))
+            && !self.former.contains_key(&partition)
+        {
             return Some("no undamaged replica to copy from: all files are kept");
         }
         let can_wait = !matches!(reason, Reason::Replace(_));
@@ -149,11 +187,28 @@ impl Planning<'_> {
         (brokers.len() == width).then_some((brokers, renewed))
     }
 
+    /// S24: fewer than `width` brokers, if those with former replicas make up the rest. The end of this move deletes those
+    /// replicas, and the next move restores the number.
+    fn choose_fewer(
+        &self,
+        partition: PartitionId,
+        placement: &Placement,
+        width: usize,
+    ) -> Option<Vec<BrokerId>> {
+        let former = self.former.get(&partition)?.iter().copied();
+        let brokers = self.choose(partition, placement, width);
+        let later = former
+            .filter(|it| self.is_used(*it) && !brokers.contains(it))
+            .count();
+        (!brokers.is_empty() && brokers.len() + later >= width).then_some(brokers)
+    }
+
     /// Keeps what is good, and adds brokers with few replicas, in as many racks as possible.
     fn choose(&self, partition: PartitionId, placement: &Placement, width: usize) -> Vec<BrokerId> {
         let view = self.situation.view;
-        let stays =
-            |it: &&PlacedReplica| self.is_good(it) && view.drain(it.broker) != Drain::Replicas;
+        let stays = |it: &&PlacedReplica| {
+            self.is_good(partition, it) && view.drain(it.broker) != Drain::Replicas
+        };
         let staying = placement.wanted().iter().filter(stays);
         let mut brokers: Vec<BrokerId> = staying.map(|it| it.broker).collect();
         while brokers.len() > width {
@@ -174,8 +229,8 @@ impl Planning<'_> {
             let others = self.situation.brokers.keys().copied();
             let others = others.filter(|it| !brokers.contains(it));
             let able = others.filter(|it| match placement.replica_on(*it) {
-                Some(replica) => self.is_good(&replica) && self.is_used(*it),
-                None => self.can_take(*it, partition),
+                Some(replica) => self.is_good(partition, &replica) && self.is_used(*it),
+                None => self.can_take(*it, partition) && !self.has_former(*it, partition),
             });
             // A busy broker in the right rack is waited for, so that the replica is copied only once.
             let best = able.min_by_key(|it| {

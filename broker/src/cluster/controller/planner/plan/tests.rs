@@ -6,7 +6,7 @@ use qute_proto::ids::ReplicaId;
 use qute_proto::partition::KeyRanges;
 
 use super::*;
-use crate::cluster::metadata::view::{RegisteredBroker, Topic};
+use crate::cluster::metadata::view::{RegisteredBroker, Tombstone, Topic};
 
 const TOPIC: TopicId = TopicId::GROUPS;
 
@@ -438,6 +438,47 @@ fn cancelled_move_back_to_a_lost_broker_gets_a_target_that_can_be_reached() {
     example.stalled.insert(partition(0));
     example.settle();
     assert_eq!(example.sorted(), [[2, 3, 5]], "5 has a copy already");
+}
+
+/// A forced recovery has given up brokers 2 and 3, and broker 4 has a former replica.
+fn recovered(brokers: u64, placed: &[u64]) -> Example {
+    let mut example = Example::new(brokers);
+    example.topic(Some(3), &[placed]);
+    for broker in [2, 3] {
+        example.lose(broker);
+        example.drain(broker);
+    }
+    let former = Tombstone {
+        partition: partition(0),
+        replica: ReplicaId(1),
+        broker: BrokerId(4),
+    };
+    example.view.tombstones.insert(former.replica, former);
+    example.next_replica = 100;
+    example
+}
+
+#[test]
+fn s24_broker_with_a_former_replica_gets_a_new_one_only_after_another_move() {
+    assert_eq!(recovered(4, &[1, 2, 3]).settle(), 0);
+    for (brokers, moves, placed) in [(6, 1, [1, 5, 6]), (5, 2, [1, 4, 5])] {
+        for is_moving in [false, true] {
+            let mut example = recovered(brokers, &[1, 2, 3]);
+            if is_moving {
+                example.set_target(0, &[1, 2, 4]);
+                example.faults.closed.insert(ReplicaId(100));
+            }
+            assert_eq!(example.settle(), moves);
+            assert_eq!(example.sorted(), [placed]);
+        }
+    }
+}
+
+#[test]
+fn s24_former_replica_is_copied_if_no_other_one_is_left() {
+    let mut example = recovered(6, &[2, 3]);
+    example.settle();
+    assert_eq!(example.sorted(), [[1, 5, 6]]);
 }
 
 #[test]
