@@ -90,10 +90,17 @@ impl Moves {
         let mut working = FuturesUnordered::new();
         let mut busy: BTreeSet<PartitionId> = BTreeSet::new();
         let mut failed_at: BTreeMap<PartitionId, Instant> = BTreeMap::new();
+        // Targets that `__cluster` knows as reached. This broker's view can lag behind for long.
+        let mut reported: BTreeSet<(PartitionId, u64)> = BTreeSet::new();
         loop {
             leaders.borrow_and_update();
             let now = Arc::clone(&view.borrow_and_update());
             let mut moves = self.moves(&now);
+            reported.retain(|&(partition, version)| {
+                now.placement(partition)
+                    .is_some_and(|it| it.version == version && !it.target.is_empty())
+            });
+            moves.retain(|it| !reported.contains(&(it.partition(), it.version)));
             let is_moving = !moves.is_empty();
             if !is_moving {
                 failed_at.clear();
@@ -110,9 +117,12 @@ impl Moves {
                     .is_none_or(|at| at.elapsed() >= LOOK_INTERVAL);
                 if is_due && busy.len() < STEPS_MAX.get() && busy.insert(partition) {
                     let (proposer, replicas) = (Arc::clone(&self.proposer), self.replicas.clone());
-                    working.push(
-                        async move { (partition, carry_out(it, &proposer, &replicas).await) },
-                    );
+                    let finished =
+                        (it.step == MembershipStep::Finish).then_some((partition, it.version));
+                    working.push(async move {
+                        let outcome = carry_out(it, &proposer, &replicas).await;
+                        (partition, outcome.map(|()| finished))
+                    });
                 }
             }
             let pause = is_moving.then(|| tokio::time::sleep(LOOK_INTERVAL));
@@ -124,9 +134,12 @@ impl Moves {
                 Some((partition, outcome)) = working.next() => {
                     busy.remove(&partition);
                     failed_at.remove(&partition);
-                    if let Err(reason) = outcome {
-                        tracing::debug!(%partition, reason, "the replicas are not moved yet; trying again");
-                        failed_at.insert(partition, Instant::now());
+                    match outcome {
+                        Ok(finished) => reported.extend(finished),
+                        Err(reason) => {
+                            tracing::debug!(%partition, reason, "the replicas are not moved yet; trying again");
+                            failed_at.insert(partition, Instant::now());
+                        }
                     }
                 }
                 Some(()) = OptionFuture::from(pause) => {}
@@ -141,9 +154,11 @@ impl Moves {
             return steps;
         }
         let known = std::mem::take(&mut self.committed);
-        for (partition, _, placement) in view.placements() {
-            let raft = self.replicas.raft(partition);
-            let Some(raft) = raft.filter(|it| placement.initialized && it.leadership().is_local)
+        for raft in self.replicas.rafts() {
+            let partition = raft.id().partition;
+            let placement = view.placement(partition);
+            let Some(placement) =
+                placement.filter(|it| it.initialized && raft.leadership().is_local)
             else {
                 continue;
             };

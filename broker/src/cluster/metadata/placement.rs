@@ -63,6 +63,17 @@ impl Placement {
         all
     }
 
+    /// Whether one of [`all`](Self::all) is on this broker.
+    #[must_use]
+    pub fn includes(&self, broker: BrokerId) -> bool {
+        let mut all = self
+            .replicas
+            .iter()
+            .chain(&self.target)
+            .chain(&self.abandoned);
+        all.any(|it| it.broker == broker)
+    }
+
     /// The replica that a new target means if it names this broker.
     #[must_use]
     pub fn replica_on(&self, broker: BrokerId) -> Option<PlacedReplica> {

@@ -1,9 +1,11 @@
-//! Brokers that are killed in the middle of a move.
+//! Brokers that are killed or fail in the middle of a move.
 
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use qute_client::{BrokerId, Client, ReplicaRole};
+use qute_log::fs::{Fault, FaultOp};
+use qute_proto::ids::TopicId;
 use qute_sim::scenario_with;
 
 use crate::harness::*;
@@ -149,5 +151,49 @@ fn target_is_reached_whoever_is_killed_at_any_step() -> Result<()> {
         ensure!(digests.len() == 3, "{written} records, but {digests:?}");
         ensure!(digests.iter().all(|it| *it == digests[0]), "{digests:?}");
         Ok(())
+    })
+}
+
+#[test]
+fn leader_whose_view_lags_reports_a_reached_target_once() -> Result<()> {
+    let log_steps = |options: &mut qute_sim::world::Options| options.debug_target = Some("moves");
+    scenario_with(log_steps, async |world| {
+        let cluster = Cluster::start(&world, 4).await?;
+        cluster.create_topic(TOPIC, 1, 1).await?;
+        let client = cluster.client().await?;
+        let controller = client.cluster_info().await?.controller;
+        let source = placed(&client).await?[0];
+        let mut brokers = client.brokers().await?.into_iter().map(|it| it.id);
+        let target = brokers.find(|it| Some(*it) != controller && *it != source);
+        let target = target.context("no third broker")?;
+        let lagging = &cluster.machines[cluster.place_of(target)?];
+
+        let fail = async {
+            while lagging
+                .replica_dirs(client.describe_topic(TOPIC).await?.id)
+                .is_empty()
+            {}
+            lagging.disk().inject(Fault {
+                op: FaultOp::Write,
+                path_contains: TopicId::CLUSTER.to_string(),
+                skip: 0,
+                times: 1,
+                errno: libc::EIO,
+            });
+            anyhow::Ok(())
+        };
+        let wanted = [target];
+        let (moved, failed) = tokio::join!(client.move_replicas(TOPIC, 0, &wanted), fail);
+        moved?;
+        failed?;
+        sleep(Duration::from_secs(3)).await;
+        ensure!(
+            lagging.waits().contains("has failed"),
+            "{}",
+            lagging.waits()
+        );
+        let reports = lagging.host.log().matches("step=Finish").count();
+        ensure!(reports == 1, "{reports} reports");
+        cluster.stop().await
     })
 }

@@ -48,7 +48,7 @@ pub(super) fn desired_replicas(
 ) -> DesiredReplicas {
     let mut replicas = BTreeMap::new();
     let has_leaders = |broker| view.drain(broker) == Drain::Unspecified;
-    for (partition, settings, placement) in view.placements() {
+    for (partition, settings, placement) in view.placements().filter(|it| it.2.includes(own)) {
         for (rank, assignment) in (0u32..).zip(placement.all()) {
             if assignment.broker != own {
                 continue;
