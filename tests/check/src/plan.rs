@@ -98,6 +98,8 @@ pub struct Plan {
     /// Whether brokers and leaders are left alone, while more groups come and go.
     pub has_healthy_brokers: bool,
     pub faults: Vec<FaultKind>,
+    /// The rare paths that faults aim at. Empty: some of all.
+    pub aimed_paths: Vec<&'static str>,
     /// How many faults can be present at once.
     pub concurrent_faults: usize,
     pub fault_pause_max_ms: u64,
@@ -159,6 +161,15 @@ impl Plan {
             topics: topics(dice, false),
             replicas: vec![3],
             faults: subset(dice, 20, &plan.faults),
+            aimed_paths: subset(
+                dice,
+                70,
+                &[
+                    "raft.joint_membership",
+                    "cluster.move_finished",
+                    "cluster.tombstone",
+                ],
+            ),
             storm_max_ms: 4_000,
             minority_percent: 100,
             damage: Vec::new(),
@@ -248,6 +259,7 @@ impl Plan {
             disturbs_clients: dice.percent(60),
             has_healthy_brokers: false,
             faults: faults(dice),
+            aimed_paths: Vec::new(),
             concurrent_faults: dice.one_of([1, 1, 2, 2, 3, 4]),
             fault_pause_max_ms: dice.one_of([1_000, 4_000, 12_000]),
             storm_max_ms: dice.one_of([5_000, 15_000, 40_000]),

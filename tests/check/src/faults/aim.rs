@@ -10,6 +10,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::cluster::Cluster;
 use crate::dice::Dice;
+use crate::plan::Plan;
 
 /// How long a fault waits for something to aim at.
 const AIM_LIMIT: Duration = Duration::from_secs(4);
@@ -51,9 +52,11 @@ async fn rare_path(cluster: &Cluster) -> Option<usize> {
     };
     loop {
         match paths.recv().await {
-            Ok((machine, path)) if is_favoured(cluster.plan.seed, path) => {
+            Ok((machine, path)) if is_favoured(&cluster.plan, path) => {
                 // A path draws fewer faults the more often it is taken.
-                if cluster.dice.within(0..cluster.note_path(path)) > 1 {
+                if cluster.plan.aimed_paths.is_empty()
+                    && cluster.dice.within(0..cluster.note_path(path)) > 1
+                {
                     continue;
                 }
                 tracing::info!(machine, "a fault aims at {path}");
@@ -68,8 +71,13 @@ async fn rare_path(cluster: &Cluster) -> Option<usize> {
     }
 }
 
-/// Each seed aims at a third of the paths, and half of the seeds leave out the storage's, which are the most frequent.
-fn is_favoured(seed: u64, path: &str) -> bool {
+/// Unless its plan names them, a seed aims at a third of the paths. Half of those seeds leave out the storage's, which are
+/// the most frequent.
+fn is_favoured(plan: &Plan, path: &str) -> bool {
+    if !plan.aimed_paths.is_empty() {
+        return plan.aimed_paths.contains(&path);
+    }
+    let seed = plan.seed;
     let mixed = path
         .bytes()
         .fold(seed, |sum, byte| sum.wrapping_mul(31) ^ u64::from(byte));
