@@ -18,7 +18,7 @@ use std::num::{NonZeroU8, NonZeroUsize};
 use std::sync::Arc;
 use std::time::Duration;
 
-use foca::{AccumulatingRuntime, Foca, PeriodicParams, PostcardCodec, State, Timer};
+use foca::{AccumulatingRuntime, Foca, Member, PeriodicParams, PostcardCodec, State, Timer};
 use qute_env::net::UdpSocket;
 use qute_proto::ids::{BrokerId, ClusterId};
 use rand::SeedableRng as _;
@@ -104,23 +104,8 @@ impl Gossip {
     #[must_use]
     pub fn start(socket: UdpSocket, local: Local, keys: &[GossipKey]) -> Self {
         let (requests, inbox) = mpsc::channel(REQUESTS_MAX);
-        let (published, members) = watch::channel(Arc::default());
-        let identity = GossipIdentity::new(local.broker, local.boot, local.address);
-        let task = Task {
-            foca: Foca::new(
-                identity,
-                settings(),
-                StdRng::from_seed(qute_env::random::random()),
-                PostcardCodec,
-            ),
-            runtime: AccumulatingRuntime::new(),
-            timers: BinaryHeap::new(),
-            submitted: 0,
-            peers: Vec::new(),
-            socket,
-            cipher: GossipCipher::new(local.cluster, local.broker, local.boot, keys),
-            published,
-        };
+        let task = Task::new(socket, local, keys);
+        let members = task.published.subscribe();
         Self {
             requests,
             members,
@@ -244,6 +229,25 @@ struct Task {
 }
 
 impl Task {
+    fn new(socket: UdpSocket, local: Local, keys: &[GossipKey]) -> Self {
+        let identity = GossipIdentity::new(local.broker, local.boot, local.address);
+        Self {
+            foca: Foca::new(
+                identity,
+                settings(),
+                StdRng::from_seed(qute_env::random::random()),
+                PostcardCodec,
+            ),
+            runtime: AccumulatingRuntime::new(),
+            timers: BinaryHeap::new(),
+            submitted: 0,
+            peers: Vec::new(),
+            socket,
+            cipher: GossipCipher::new(local.cluster, local.broker, local.boot, keys),
+            published: watch::Sender::new(Arc::default()),
+        }
+    }
+
     async fn run(mut self, mut inbox: mpsc::Receiver<Request>) {
         let mut datagram = [0; DATAGRAM_BYTES_MAX + 1];
         let mut announce = tokio::time::interval(ANNOUNCE_PERIOD);
@@ -293,6 +297,14 @@ impl Task {
         if let Err(error) = self.foca.handle_data(packet, &mut self.runtime) {
             tracing::debug!(%error, "a gossip packet was not understood");
         }
+        // A packet can make foca renew its identity, which stops its probes until the next update. None may ever come,
+        // because it drops the packets for its old identity.
+        if let Err(error) = self
+            .foca
+            .apply_many(std::iter::empty(), false, &mut self.runtime)
+        {
+            tracing::debug!(%error, "could not resume the gossip probes");
+        }
     }
 
     async fn receive_failed(&self, error: &io::Error) {
@@ -307,19 +319,38 @@ impl Task {
         let now = Instant::now();
         while self.timers.peek().is_some_and(|due| due.at <= now) {
             let Some(due) = self.timers.pop() else { break };
+            if self.is_stale(&due.timer) {
+                continue;
+            }
             if let Err(error) = self.foca.handle_timer(due.timer, &mut self.runtime) {
                 tracing::debug!(%error, "a gossip timer was late");
             }
         }
     }
 
-    /// Announces this broker to those it should know as alive and doesn't.
+    /// Whether a timer belongs to a suspicion that has ended. foca would tell the member that it is down even if it has
+    /// refuted the suspicion.
+    fn is_stale(&self, timer: &Timer<GossipIdentity>) -> bool {
+        let Timer::ChangeSuspectToDown {
+            member_id,
+            incarnation,
+            ..
+        } = timer
+        else {
+            return false;
+        };
+        let suspect = Member::new(member_id.clone(), *incarnation, State::Suspect);
+        self.foca.iter_members().all(|member| *member != suspect)
+    }
+
+    /// Announces this broker to those it should know as alive and doesn't. A suspect may have renewed its identity, and
+    /// then only an announcement reaches it.
     fn announce(&mut self) {
         let known = Arc::clone(&self.published.borrow());
         let unknown = self.peers.iter().filter(|peer| {
             known
                 .get(&peer.broker)
-                .is_none_or(|member| member.liveness == Liveness::Dead)
+                .is_none_or(|member| member.liveness != Liveness::Alive)
         });
         for peer in unknown.take(ANNOUNCE_MAX) {
             let to = GossipIdentity::new(peer.broker, peer.boot, peer.address);
@@ -427,7 +458,7 @@ mod tests {
         }]
     }
 
-    async fn start(cluster: u128, broker: u64, boot: u64) -> (Gossip, Peer) {
+    async fn bind(cluster: u128, broker: u64, boot: u64) -> (UdpSocket, Local, Peer) {
         let socket = UdpSocket::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
         let address = socket.local_addr().unwrap();
         let local = Local {
@@ -441,7 +472,89 @@ mod tests {
             boot,
             address,
         };
+        (socket, local, peer)
+    }
+
+    async fn start(cluster: u128, broker: u64, boot: u64) -> (Gossip, Peer) {
+        let (socket, local, peer) = bind(cluster, broker, boot).await;
         (Gossip::start(socket, local, &keys()), peer)
+    }
+
+    /// Two tasks that know each other and do not run. Only [`exchange`] delivers their packets.
+    async fn pair() -> [Task; 2] {
+        let (socket, local, peer_a) = bind(1, 1, 1).await;
+        let mut a = Task::new(socket, local, &keys());
+        let (socket, local, peer_b) = bind(1, 2, 1).await;
+        let mut b = Task::new(socket, local, &keys());
+        (a.peers, b.peers) = (vec![peer_b], vec![peer_a]);
+        a.announce();
+        exchange(&mut a, &mut b);
+        [a, b]
+    }
+
+    fn exchange(a: &mut Task, b: &mut Task) {
+        let deliver = |from: &mut Task, to: &mut Task| {
+            let (_, packet) = from.runtime.to_send()?;
+            to.receive(&mut from.cipher.seal(&packet).unwrap());
+            Some(())
+        };
+        while deliver(a, b).is_some() || deliver(b, a).is_some() {}
+    }
+
+    fn liveness_of_peer(task: &Task) -> Liveness {
+        task.known_members()[&task.peers[0].broker].liveness
+    }
+
+    /// Runs the timers until a probe has failed.
+    async fn suspect_peer(task: &mut Task) {
+        let end = Instant::now() + 4 * PROBE_PERIOD;
+        while liveness_of_peer(task) != Liveness::Suspect {
+            assert!(Instant::now() < end, "it does not probe");
+            tokio::time::advance(PROBE_RTT / 2).await;
+            task.fire();
+            task.settle().await;
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn broker_that_refutes_a_suspicion_keeps_its_identity() {
+        let [mut a, mut b] = pair().await;
+        let identity = b.foca.identity().clone();
+        suspect_peer(&mut a).await;
+        a.foca.gossip(&mut a.runtime).unwrap();
+        exchange(&mut a, &mut b);
+        assert_eq!(liveness_of_peer(&a), Liveness::Alive);
+        tokio::time::advance(SUSPICION).await;
+        a.fire();
+        exchange(&mut a, &mut b);
+        assert_eq!(*b.foca.identity(), identity);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn brokers_that_renew_their_identities_at_once_probe_and_find_each_other() {
+        use foca::{Codec as _, Header, Message};
+
+        let [mut a, mut b] = pair().await;
+        let declare_down = |from: &mut Task, to: &Task| {
+            let header = Header {
+                src: from.foca.identity().clone(),
+                src_incarnation: 0,
+                dst: to.foca.identity().clone(),
+                message: Message::TurnUndead,
+            };
+            let mut packet: Vec<u8> = Vec::new();
+            PostcardCodec.encode_header(&header, &mut packet).unwrap();
+            from.cipher.seal(&packet).unwrap()
+        };
+        let mut for_a = declare_down(&mut b, &a);
+        let mut for_b = declare_down(&mut a, &b);
+        a.receive(&mut for_a);
+        b.receive(&mut for_b);
+        exchange(&mut a, &mut b);
+        suspect_peer(&mut a).await;
+        a.announce();
+        exchange(&mut a, &mut b);
+        assert_eq!(liveness_of_peer(&a), Liveness::Alive);
     }
 
     async fn sees(gossip: &Gossip, broker: u64, liveness: Liveness, boot: u64) {
