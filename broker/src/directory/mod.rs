@@ -128,6 +128,12 @@ impl Directory {
         self.broker_state(broker) != BrokerState::Dead
     }
 
+    /// Whether the control connection to a broker is open.
+    #[must_use]
+    pub fn is_connected(&self, broker: BrokerId) -> bool {
+        self.peers.is_connected(broker)
+    }
+
     /// The client address of a broker, or an empty string if it is unknown.
     #[must_use]
     pub fn client_address(&self, broker: BrokerId) -> String {

@@ -3,14 +3,14 @@
 //! Whoever gives brokers new replicas holds the one [`Admission`] until the command is applied, so no room is given away
 //! twice. The state machine cannot check that, because limits and free space are not in the log (S13).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use qute_proto::ids::{BrokerId, PartitionId};
 use qute_proto::internal::ReportRequest;
-use qute_proto::v1::{self, ErrorCode};
+use qute_proto::v1::{self, BrokerState, ErrorCode};
 use tokio::sync::MutexGuard;
 use tokio::time::{Instant, timeout};
 
@@ -37,6 +37,9 @@ pub(super) struct Admission<'a> {
     pub(super) capacities: Capacities,
     pub(super) sizes: BTreeMap<PartitionId, u64>,
     rooms: BTreeMap<BrokerId, Room>,
+    /// The brokers that have answered or are not suspected. A controller that has just started knows no broker as dead.
+    reachable: BTreeSet<BrokerId>,
+    given_up: &'a BTreeSet<BrokerId>,
     _turn: MutexGuard<'a, SilentBrokers>,
 }
 
@@ -47,6 +50,8 @@ pub(super) struct AdmissionControl {
     collector: Arc<ReportCollector>,
     /// The limit that is assumed for a broker without a report.
     replicas_max: u64,
+    /// S24: the brokers that a forced recovery has given up.
+    given_up: Arc<BTreeSet<BrokerId>>,
     // Held while new replicas are placed and proposed.
     turn: tokio::sync::Mutex<SilentBrokers>,
     // Held only to copy or replace it.
@@ -59,12 +64,14 @@ impl AdmissionControl {
         directory: Arc<Directory>,
         collector: Arc<ReportCollector>,
         replicas_max: u64,
+        given_up: Arc<BTreeSet<BrokerId>>,
     ) -> Self {
         Self {
             metadata,
             directory,
             collector,
             replicas_max,
+            given_up,
             turn: tokio::sync::Mutex::default(),
             last_known: Mutex::default(),
         }
@@ -101,6 +108,11 @@ impl AdmissionControl {
             .await;
         asked.retain(|id| reports.iter().all(|(answered, _)| answered != id));
         silent.extend(asked.into_iter().map(|id| (id, Instant::now())));
+        let mut reachable: BTreeSet<BrokerId> = view.brokers.keys().copied().collect();
+        reachable.retain(|id| self.directory.broker_state(*id) == BrokerState::Alive);
+        // A report comes from whoever has the address. Only the connection proves which broker that is.
+        let answered = reports.iter().map(|(id, _)| *id);
+        reachable.extend(answered.filter(|id| self.directory.is_connected(*id)));
 
         let (mut capacities, sizes) = self.last_known.lock().clone();
         let mut sizes = Arc::unwrap_or_clone(sizes);
@@ -115,6 +127,8 @@ impl AdmissionControl {
             view,
             capacities,
             sizes,
+            reachable,
+            given_up: &self.given_up,
             _turn: silent,
         })
     }
@@ -148,7 +162,16 @@ impl Admission<'_> {
             .filter(|it| it.room < u64::from(partitions));
         let short = short.filter_map(|it| Some((it.broker, *self.rooms.get(&it.broker)?)));
         let short: Vec<_> = short.collect();
-        placement::place(candidates, partitions, replicas).map_err(|problem| match problem {
+        let is_reachable = |id| self.reachable.contains(&id);
+        let placed = placement::place_reachable(
+            &self.view,
+            candidates,
+            is_reachable,
+            self.given_up,
+            partitions,
+            replicas,
+        );
+        placed.map_err(|problem| match problem {
             PlacementError::NoRoom if self.view.awaited() == 0 => {
                 let what = match partitions * replicas {
                     1 => format!("a replica of `{topic}`"),

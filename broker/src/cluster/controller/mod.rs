@@ -59,6 +59,7 @@ impl Controller {
             Arc::clone(&directory),
             Arc::clone(&collector),
             config.replicas_max,
+            Arc::clone(&given_up),
         ));
         let overview = watch::Sender::new(None);
         Self {

@@ -4,7 +4,7 @@
 //! of a partition initializes the Raft group and becomes its first leader, so that replica goes to the broker
 //! with the fewest leaders.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use qute_proto::ids::{BrokerId, PartitionId};
 use qute_proto::internal::BrokerList;
@@ -100,6 +100,45 @@ pub fn place(
     let left = (1..=u64::from(partitions)).rev();
     left.map(|left| place_one(&mut candidates, width, left).ok_or(PlacementError::NoRoom))
         .collect()
+}
+
+/// Like [`place`], with as few unreachable candidates as possible. They may be gone for good, and a partition that begins
+/// without a quorum cannot be moved. S24: a quorum does not need the brokers that a forced recovery has `given_up`.
+///
+/// # Errors
+/// Those of [`place`], or a partition would have no reachable quorum.
+pub fn place_reachable(
+    view: &ClusterView,
+    candidates: Vec<Candidate>,
+    is_reachable: impl Fn(BrokerId) -> bool,
+    given_up: &BTreeSet<BrokerId>,
+    partitions: u32,
+    replicas: u32,
+) -> Result<Vec<Vec<BrokerId>>, PlacementError> {
+    let (mut used, mut unreachable): (Vec<_>, Vec<_>) = candidates
+        .into_iter()
+        .partition(|it| is_reachable(it.broker));
+    // Replaced and given-up brokers come last, because they are the least likely to return.
+    unreachable.sort_by_key(|it| {
+        let broker = view.brokers.get(&it.broker);
+        given_up.contains(&it.broker)
+            || broker
+                .is_some_and(|broker| view.brokers.values().any(|other| other.replaces(broker)))
+    });
+    let mut unreachable = unreachable.into_iter();
+    let placed = loop {
+        match place(used.clone(), partitions, replicas) {
+            Ok(placed) => break placed,
+            Err(problem) => used.push(unreachable.next().ok_or(problem)?),
+        }
+    };
+    let have_quorums = placed.iter().all(|brokers| {
+        let voters = brokers.iter().filter(|it| !given_up.contains(*it)).count();
+        brokers.iter().filter(|it| is_reachable(**it)).count() * 2 > voters
+    });
+    have_quorums
+        .then_some(placed)
+        .ok_or(PlacementError::NoQuorum)
 }
 
 /// Places the first of `left` partitions so that the others still fit. `None`: they do not all fit.
@@ -237,7 +276,6 @@ pub(super) fn lists(placed: Vec<Vec<BrokerId>>) -> Vec<BrokerList> {
 #[cfg(test)]
 mod tests {
 
-    use std::collections::BTreeSet;
     use std::sync::Arc;
 
     use proptest::prelude::*;
@@ -269,6 +307,38 @@ mod tests {
             let leads = placed.iter().filter(|p| p[0] == BrokerId(broker)).count();
             assert_eq!(leads, 2, "{placed:?}");
         }
+    }
+
+    #[test]
+    fn unreachable_brokers_only_fill_up_a_minority() {
+        // Broker 5 has replaced broker 1.
+        let brokers = [1, 5].map(|id| {
+            let broker = RegisteredBroker {
+                id: BrokerId(id),
+                cluster_replica: ReplicaId(id),
+                ..RegisteredBroker::default()
+            };
+            (BrokerId(id), Arc::new(broker))
+        });
+        let view = ClusterView {
+            brokers: brokers.into_iter().collect(),
+            ..ClusterView::default()
+        };
+        let used = |reachable: &[u64]| {
+            let is_reachable = |id: BrokerId| reachable.contains(&id.0);
+            place_reachable(&view, fresh(&[""; 5]), is_reachable, &BTreeSet::new(), 6, 3).map(
+                |placed| {
+                    placed
+                        .into_iter()
+                        .flatten()
+                        .map(|it| it.0)
+                        .collect::<BTreeSet<_>>()
+                },
+            )
+        };
+        assert_eq!(used(&[3, 4, 5]), Ok(BTreeSet::from([3, 4, 5])));
+        assert_eq!(used(&[4, 5]), Ok(BTreeSet::from([2, 4, 5])));
+        assert_eq!(used(&[5]), Err(PlacementError::NoQuorum));
     }
 
     #[test]

@@ -32,6 +32,9 @@ pub enum PlacementError {
     /// The brokers cannot take so many replicas.
     #[error("the brokers have no room for the replicas")]
     NoRoom,
+    /// Most replicas of a partition would be on unreachable brokers.
+    #[error("too few brokers can be reached for a quorum of each new partition: try again")]
+    NoQuorum,
 }
 
 impl PlacementError {
@@ -43,7 +46,7 @@ impl PlacementError {
                 usize::try_from(wanted).is_ok_and(|wanted| wanted <= alive + awaited)
             }
             Self::NoRoom => awaited > 0,
-            Self::Replicas(_) | Self::Partitions(_) => false,
+            Self::Replicas(_) | Self::Partitions(_) | Self::NoQuorum => false,
         }
     }
 }
@@ -54,6 +57,7 @@ impl From<PlacementError> for v1::Error {
             PlacementError::NotEnoughBrokers { .. } | PlacementError::NoRoom => {
                 ErrorCode::NotEnoughBrokers
             }
+            PlacementError::NoQuorum => ErrorCode::NotReady,
             PlacementError::Replicas(_) | PlacementError::Partitions(_) => {
                 ErrorCode::InvalidArgument
             }

@@ -338,3 +338,19 @@ fn rebalance_spreads_topics_and_groups_over_new_racks() -> Result<()> {
         cluster.stop().await
     })
 }
+
+#[test]
+fn controller_that_has_just_started_places_nothing_on_dead_brokers() -> Result<()> {
+    scenario(async |world| {
+        let cluster = Cluster::start(&world, 5).await?;
+        cluster.machines.iter().for_each(Machine::kill);
+        cluster.start_some(0..3).await?;
+        cluster.create_topic(TOPIC, 2, 3).await?;
+        for partition in cluster.describe_topic(TOPIC).await?.partitions {
+            for replica in &partition.replicas {
+                ensure!(cluster.place_of(replica.broker)? < 3, "{partition:?}");
+            }
+        }
+        Ok(())
+    })
+}
