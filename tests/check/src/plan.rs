@@ -126,8 +126,8 @@ impl Plan {
         let dice = Dice::new(seed);
         let machines = dice.one_of([1, 2, 3, 3, 3, 3, 3, 3, 3, 4, 4, 4, 4, 4, 5, 5, 5, 5, 6, 7]);
         match dice.within(0..100) {
-            ..12 => Self::with_healthy_brokers(seed, &dice),
-            ..24 => Self::with_many_moves(seed, &dice),
+            0..12 => Self::with_healthy_brokers(seed, &dice),
+            12..24 => Self::with_many_moves(seed, &dice),
             _ => Self::choose(seed, &dice, machines),
         }
     }
