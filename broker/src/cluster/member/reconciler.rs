@@ -170,11 +170,10 @@ impl Reconciler {
         let stored = self.replicas.stored();
         if !self.lost.is_empty() {
             keep_survivors(&mut all, view, &self.lost, &stored, self.segment_bytes);
-            open_survivors(&mut all, view, &self.lost, |it| {
-                surviving_replica(&self.store, it)
-            });
+            let surviving = |it| surviving_replica(&self.store, it);
+            open_survivors(&mut all, view, &self.lost, surviving);
             if !view.lists_process(&self.me) {
-                defer_tombstones(&mut all, view, &stored, self.segment_bytes);
+                defer_tombstones(&mut all, view, &stored, surviving, self.segment_bytes);
             }
         }
         add_cluster_replica(

@@ -135,12 +135,13 @@ pub(super) fn open_survivors(
     }
 }
 
-/// S24: keeps a former replica that is the only one of its partition on this broker, and opens no other one. For a view that is
-/// not current: a later move can have put most of the placement on the lost brokers.
+/// S24: keeps a former replica that is the `surviving` one of its partition on this broker, and opens no other one. For a view
+/// that is not current: a later move can have put most of the placement on the lost brokers.
 pub(super) fn defer_tombstones(
     all: &mut DesiredReplicas,
     view: &ClusterView,
     stored: &BTreeSet<ReplicaKey>,
+    surviving: impl Fn(PartitionId) -> Option<ReplicaKey>,
     segment_bytes: u64,
 ) {
     for key in &all.tombstones & stored {
@@ -148,11 +149,10 @@ pub(super) fn defer_tombstones(
             replica: ReplicaId(id),
             ..key
         };
-        let of_partition = with_id(0)..=with_id(u64::MAX);
-        if stored.range(of_partition.clone()).count() == 1
+        if surviving(key.partition) == Some(key)
             && let Some(topic) = view.topics_by_id.get(&key.partition.topic)
         {
-            for (_, other) in all.replicas.range_mut(of_partition) {
+            for (_, other) in all.replicas.range_mut(with_id(0)..=with_id(u64::MAX)) {
                 other.is_superseded = true;
             }
             let spec = ReplicaSpec {

@@ -246,13 +246,14 @@ fn s24_running_survivor_of_a_renewal_is_reported_until_it_is_kept() {
 }
 
 #[test]
-fn s24_old_view_does_not_delete_the_only_stored_replica_of_a_partition() {
+fn s24_old_view_does_not_delete_the_surviving_replica_of_a_partition() {
     let (former, placed) = (key(0, 9), key(0, 1));
     let open = |view: ClusterView, stored: &[ReplicaKey]| {
         let mut all = desired_replicas(OWN, &view, SEGMENT_BYTES);
         all.tombstones.insert(former);
+        let surviving = stored[0];
         let stored = stored.iter().copied().collect();
-        defer_tombstones(&mut all, &view, &stored, SEGMENT_BYTES);
+        defer_tombstones(&mut all, &view, &stored, |_| Some(surviving), SEGMENT_BYTES);
         assert_ne!(
             all.tombstones.contains(&former),
             all.replicas.contains_key(&former)
@@ -261,6 +262,7 @@ fn s24_old_view_does_not_delete_the_only_stored_replica_of_a_partition() {
         Vec::from_iter(all.replicas.into_keys())
     };
     assert_eq!(open(view(1, true), &[former]), [former]);
-    assert_eq!(open(view(1, true), &[former, placed]), [placed]);
+    assert_eq!(open(view(1, true), &[former, placed]), [former]);
+    assert_eq!(open(view(1, true), &[placed, former]), [placed]);
     assert_eq!(open(deleted(1), &[former]), []);
 }
