@@ -94,9 +94,9 @@ impl Checkpoints {
         self.indexes.last().copied()
     }
 
-    /// Leaves only `index`. Returns what was there.
+    /// Leaves only `index`, as the snapshot. Returns what was there.
     pub(crate) fn replace(&mut self, index: u64) -> BTreeSet<u64> {
-        self.snapshot = None;
+        self.snapshot = Some(index);
         std::mem::replace(&mut self.indexes, BTreeSet::from([index]))
     }
 

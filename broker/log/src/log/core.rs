@@ -122,7 +122,7 @@ impl LogCore {
             replica = %self.key,
             dir = %self.dir.display(),
             reason,
-            "a write or sync has failed: the log has stopped until it is opened again"
+            "the log has failed, and has stopped until it is opened again"
         );
         qute_env::reached("log.failed");
         metrics::counter!("qute_storage_failed_replicas_total").increment(1);

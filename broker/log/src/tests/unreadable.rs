@@ -136,3 +136,22 @@ fn segment_without_a_file_handle_is_not_rebuilt() {
     fs.inject(fault(FaultOp::Read, "3-1/", 24, u64::MAX));
     assert!(store.begin_repair(key(1)).unwrap_err().can_wait());
 }
+
+#[test]
+fn s1_unreadable_snapshot_fails_the_log_before_it_is_purged() {
+    let fs = SimFs::new(1);
+    let (_, entries) = written(&fs, small());
+    let store = open(&fs);
+    let log = store.open_log(key(1), small()).unwrap();
+    for index in [4, 8] {
+        log.save_checkpoint(index, b"state").unwrap();
+    }
+    log.keep_checkpoint(4);
+    fs.inject(fault(FaultOp::Read, "4.ckpt", 5, 1));
+    log.copy_checkpoint(4).unwrap();
+    assert!(block_on(log.purge(entries[4].position())).is_err());
+    close(store);
+    let log = reopen(&fs, small()).unwrap();
+    assert_eq!(log.checkpoint(4).unwrap(), &b"state"[..]);
+    assert_eq!(log.read(0..ENTRIES, usize::MAX).unwrap(), entries);
+}

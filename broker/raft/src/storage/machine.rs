@@ -361,6 +361,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
             let saved =
                 qute_env::task::spawn_blocking(move || log.save_checkpoint(last.index, &data));
             saved.await?.map_err(io::Error::other)?;
+            self.log.keep_checkpoint(last.index);
         } else {
             self.log
                 .reset_to(

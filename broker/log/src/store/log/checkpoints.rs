@@ -45,8 +45,8 @@ impl Log {
         Ok(())
     }
 
-    /// The checkpoint as of `index`; `None` if it is damaged, cannot be read, or was removed. Blocks on
-    /// files.
+    /// The checkpoint as of `index`; `None` if it is damaged, cannot be read, or was removed. The log fails if it loses
+    /// the [snapshot](Self::keep_checkpoint) so. Blocks on files.
     #[must_use]
     pub fn checkpoint(&self, index: u64) -> Option<Bytes> {
         let core = &self.core;
@@ -67,7 +67,16 @@ impl Log {
         };
         // Unless it was removed while it was read. It counts as one no more: a purge must not rely
         // on it (S1).
-        if self.checkpoints.lock().indexes.remove(&index) {
+        let (was_listed, snapshot) = {
+            let mut checkpoints = self.checkpoints.lock();
+            (checkpoints.indexes.remove(&index), checkpoints.snapshot)
+        };
+        if was_listed && snapshot == Some(index) {
+            // Raft purges up to its snapshot and sends it to followers. It takes an older one only when it is opened.
+            core.fail(format!(
+                "its snapshot at index {index} cannot be read: {reason}"
+            ));
+        } else if was_listed {
             tracing::error!(
                 replica = %core.key, index, reason,
                 "a checkpoint is damaged: an older one is used"
