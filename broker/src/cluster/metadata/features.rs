@@ -9,7 +9,7 @@
 //! | --- | --- |
 //! | 1 | everything up to now |
 //! | 2 | moving replicas |
-//! | 3 | replacing a failed replica of `__cluster`; after a forced recovery, ending renewals and skipping replica ids |
+//! | 3 | replacing a failed replica of `__cluster`; after a forced recovery, ending renewals, skipping replica ids, and even targets |
 
 use qute_proto::v1::{Error, ErrorCode};
 
@@ -19,7 +19,7 @@ use super::view::ClusterView;
 pub const MOVES: u32 = 2;
 /// From this level on, a broker can get another replica of `__cluster`.
 pub const CLUSTER_REPLACEMENT: u32 = 3;
-/// From this level on, a forced recovery ends renewals and skips replica ids.
+/// From this level on, a forced recovery ends renewals and skips replica ids, and a target can have an even number of replicas.
 pub const RECOVERED_PLACEMENTS: u32 = 3;
 
 /// Refuses what needs replicas to be moved.

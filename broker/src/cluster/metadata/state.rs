@@ -31,7 +31,6 @@ use qute_raft::UnknownCommand;
 use tokio::sync::watch;
 
 use super::checkpoint::{self, ClusterCheckpointError, broker_from};
-use super::limits;
 use super::placement::PlacedReplica;
 use super::view::{ClusterView, Tombstone, Topic};
 use crate::gossip::GossipKey;
@@ -221,10 +220,14 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Whether these brokers can have the replicas of a partition.
-    fn check_brokers(&self, brokers: &[BrokerId]) -> Result<(), v1::Error> {
+    /// Refuses brokers that are unknown, or that `is_valid` does not accept for the replicas of a partition.
+    fn check_brokers(
+        &self,
+        brokers: &[BrokerId],
+        is_valid: impl Fn(&[BrokerId]) -> bool,
+    ) -> Result<(), v1::Error> {
         let known = brokers.iter().all(|id| self.view.brokers.contains_key(id));
-        if known && limits::is_valid_placement(brokers) {
+        if known && is_valid(brokers) {
             return Ok(());
         }
         Err(invalid(&format!(

@@ -158,7 +158,7 @@ impl ClusterState {
         let mut partitions = Vec::with_capacity(lists.len());
         for list in lists {
             let brokers: Vec<_> = list.broker_ids.iter().copied().map(BrokerId).collect();
-            self.check_brokers(&brokers)?;
+            self.check_brokers(&brokers, limits::is_valid_placement)?;
             let first: Vec<PlacedReplica> = brokers
                 .into_iter()
                 .map(|broker| {

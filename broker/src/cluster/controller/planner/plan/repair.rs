@@ -6,6 +6,7 @@ use qute_proto::ids::{BrokerId, PartitionId};
 use qute_proto::v1::Drain;
 
 use super::{Planning, Situation, wanted_replicas};
+use crate::cluster::metadata::limits::is_valid_target;
 use crate::cluster::metadata::placement::{PlacedReplica, Placement};
 use crate::cluster::metadata::settings::TopicSettings;
 
@@ -200,7 +201,8 @@ impl Planning<'_> {
         let later = former
             .filter(|it| self.is_used(*it) && !brokers.contains(it))
             .count();
-        (!brokers.is_empty() && brokers.len() + later >= width).then_some(brokers)
+        let is_valid = is_valid_target(&brokers, self.situation.view.feature_level);
+        (is_valid && brokers.len() + later >= width).then_some(brokers)
     }
 
     /// Keeps what is good, and adds brokers with few replicas, in as many racks as possible.

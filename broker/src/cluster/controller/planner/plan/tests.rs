@@ -6,6 +6,8 @@ use qute_proto::ids::ReplicaId;
 use qute_proto::partition::KeyRanges;
 
 use super::*;
+use crate::cluster::metadata::features;
+use crate::cluster::metadata::limits::is_valid_target;
 use crate::cluster::metadata::view::{RegisteredBroker, Tombstone, Topic};
 
 const TOPIC: TopicId = TopicId::GROUPS;
@@ -143,6 +145,10 @@ impl Example {
     }
 
     fn carry_out(&mut self, one: &PlannedMove) {
+        assert!(
+            is_valid_target(&one.brokers, self.view.feature_level),
+            "{one:?}"
+        );
         let number = usize::try_from(one.partition.partition).unwrap();
         let topic = self.view.topics_by_id.get_mut(&TOPIC).unwrap();
         let placement = &mut Arc::make_mut(topic).partitions[number];
@@ -443,6 +449,7 @@ fn cancelled_move_back_to_a_lost_broker_gets_a_target_that_can_be_reached() {
 /// A forced recovery has given up brokers 2 and 3, and broker 4 has a former replica.
 fn recovered(brokers: u64, placed: &[u64]) -> Example {
     let mut example = Example::new(brokers);
+    example.view.feature_level = features::RECOVERED_PLACEMENTS;
     example.topic(Some(3), &[placed]);
     for broker in [2, 3] {
         example.lose(broker);
@@ -472,6 +479,13 @@ fn s24_broker_with_a_former_replica_gets_a_new_one_only_after_another_move() {
             assert_eq!(example.sorted(), [placed]);
         }
     }
+}
+
+#[test]
+fn s25_no_even_target_is_planned_while_the_cluster_would_refuse_it() {
+    let mut example = recovered(5, &[1, 2, 3]);
+    example.view.feature_level = features::MOVES;
+    assert_eq!(example.settle(), 0);
 }
 
 #[test]
