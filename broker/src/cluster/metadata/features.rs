@@ -11,8 +11,10 @@
 //! | 2 | moving replicas |
 //! | 3 | replacing a failed replica of `__cluster`; after a forced recovery, ending renewals, skipping replica ids, and even targets |
 
+use qute_proto::ids::BrokerId;
 use qute_proto::v1::{Error, ErrorCode};
 
+use super::limits::{are_distinct_and_few, is_valid_placement};
 use super::view::ClusterView;
 
 /// From this level on, replicas can be moved.
@@ -32,6 +34,16 @@ pub fn check_moves(view: &ClusterView) -> Result<(), Error> {
     }
     let text = "replicas can be moved once all brokers run this release and `qute cluster finalize` was run";
     Err(Error::new(ErrorCode::InvalidArgument, text))
+}
+
+/// Whether a move can have these brokers as its target. S24: after a forced recovery, a partition can have an even number of
+/// replicas between two moves.
+#[must_use]
+pub fn is_valid_target(brokers: &[BrokerId], feature_level: u32) -> bool {
+    match feature_level >= RECOVERED_PLACEMENTS {
+        true => are_distinct_and_few(brokers),
+        false => is_valid_placement(brokers),
+    }
 }
 
 /// The highest level that this release knows.

@@ -6,8 +6,6 @@ use qute_proto::ids::BrokerId;
 use qute_proto::partition::PARTITIONS_MAX;
 use qute_proto::v1::{self, ErrorCode};
 
-use super::features;
-
 /// The most replicas of one partition.
 pub const REPLICAS_MAX: u32 = 7;
 
@@ -115,17 +113,8 @@ pub fn is_valid_placement(brokers: &[BrokerId]) -> bool {
     brokers.len() % 2 == 1 && are_distinct_and_few(brokers)
 }
 
-/// Whether a move can have these brokers as its target. S24: after a forced recovery, a partition can have an even number of
-/// replicas between two moves.
-#[must_use]
-pub fn is_valid_target(brokers: &[BrokerId], feature_level: u32) -> bool {
-    match feature_level >= features::RECOVERED_PLACEMENTS {
-        true => are_distinct_and_few(brokers),
-        false => is_valid_placement(brokers),
-    }
-}
-
-fn are_distinct_and_few(brokers: &[BrokerId]) -> bool {
+/// As [`is_valid_placement`], but their number may be even.
+pub(super) fn are_distinct_and_few(brokers: &[BrokerId]) -> bool {
     let distinct: BTreeSet<_> = brokers.iter().collect();
     distinct.len() == brokers.len()
         && u32::try_from(brokers.len()).is_ok_and(|n| (1..=REPLICAS_MAX).contains(&n))

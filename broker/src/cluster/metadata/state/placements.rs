@@ -6,7 +6,7 @@ use qute_proto::ids::{BrokerId, PartitionId, ReplicaId, TopicId};
 use qute_proto::{internal, v1};
 
 use super::{ClusterState, invalid, partition_of};
-use crate::cluster::metadata::limits;
+use crate::cluster::metadata::features;
 use crate::cluster::metadata::placement::Placement;
 use crate::cluster::metadata::view::Topic;
 
@@ -73,7 +73,7 @@ impl ClusterState {
         let brokers = |ids: &[u64]| ids.iter().copied().map(BrokerId).collect::<Vec<_>>();
         for target in targets {
             self.check_brokers(&brokers(&target.broker_ids), |it| {
-                limits::is_valid_target(it, self.view.feature_level)
+                features::is_valid_target(it, self.view.feature_level)
             })?;
         }
         let mut next = self.next_replica;

@@ -6,7 +6,7 @@ use qute_proto::ids::{BrokerId, PartitionId};
 use qute_proto::v1::Drain;
 
 use super::{Planning, Situation, wanted_replicas};
-use crate::cluster::metadata::limits::is_valid_target;
+use crate::cluster::metadata::features::is_valid_target;
 use crate::cluster::metadata::placement::{PlacedReplica, Placement};
 use crate::cluster::metadata::settings::TopicSettings;
 

@@ -6,8 +6,7 @@ use qute_proto::ids::ReplicaId;
 use qute_proto::partition::KeyRanges;
 
 use super::*;
-use crate::cluster::metadata::features;
-use crate::cluster::metadata::limits::is_valid_target;
+use crate::cluster::metadata::features::{self, is_valid_target};
 use crate::cluster::metadata::view::{RegisteredBroker, Tombstone, Topic};
 
 const TOPIC: TopicId = TopicId::GROUPS;
