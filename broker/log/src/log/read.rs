@@ -9,7 +9,7 @@ use qute_env::Threshold;
 
 use super::core::LogCore;
 use super::state::{Cached, State};
-use crate::entry::LogEntry;
+use crate::entry::{EntryKind, LogEntry};
 use crate::error::{At as _, Error};
 use crate::format::frame::{FRAME_HEADER, FrameHeader};
 use crate::format::index::SegmentEnd;
@@ -279,54 +279,78 @@ fn walk(
         at: 0,
     };
     let mut pos = from.pos;
+    // S7: only the content checksum covers index and offsets. A frame that is not read has to fit its neighbours, or a
+    // flipped bit could hide it.
+    let mut next = None;
     while pos < from.end.pos && !found.is_done {
         let bytes = chunks.bytes(pos, FRAME_HEADER).at("read", &segment.path)?;
         let header = FrameHeader::decode(&bytes)
             .filter(|header| header.is_placed(segment.header.nonce))
+            .filter(|header| follows(&header.entry, next))
             .ok_or_else(|| damaged(core, segment, pos, "no whole frame"))?;
-        if header.entry.index >= index_end {
-            break;
-        }
-        let length = header.length as usize;
-        let decision = if header.entry.index < first_index {
-            Take::Skip
-        } else {
-            (query.take)(&header.entry)
+        let is_beyond = header.entry.index >= index_end;
+        let decision = match header.entry.index {
+            _ if is_beyond => Take::Stop,
+            index if index < first_index => Take::Skip,
+            _ => (query.take)(&header.entry),
         };
         match decision {
             Take::Skip => {}
             Take::Stop => {
-                found.is_done = true;
-                break;
+                if next.is_none() {
+                    read_payload(core, segment, &mut chunks, pos, &header)?;
+                }
+                found.is_done = !is_beyond;
+                return Ok(());
             }
+            Take::Yes if !found.has_room(header.length as usize, query.bytes_max) => break,
             Take::Yes => {
-                if !found.has_room(length, query.bytes_max) {
-                    break;
-                }
-                let whole = chunks
-                    .bytes(pos, FRAME_HEADER + length)
-                    .at("read", &segment.path)?;
-                let payload = whole.slice(FRAME_HEADER.min(whole.len())..);
-                if payload.len() != length || !header.holds(&payload) {
-                    return Err(damaged(
-                        core,
-                        segment,
-                        pos,
-                        "the content is not what was written",
-                    ));
-                }
                 let entry = LogEntry {
-                    payload,
+                    payload: read_payload(core, segment, &mut chunks, pos, &header)?,
                     ..header.entry
                 };
                 found.push(entry, query.bytes_max);
             }
         }
+        next = Some((header.entry.index + 1, header.entry.end_offset()));
         pos = header
             .end_pos(pos)
             .ok_or_else(|| Error::frame_too_far(core.key, header.entry.index))?;
     }
+    if !found.is_done && next.is_some_and(|next| next != (from.end.index, from.end.offset)) {
+        return Err(damaged(core, segment, pos, "its frames end elsewhere"));
+    }
     Ok(())
+}
+
+/// Whether an entry has the index and base offset `next`, if they are known, and has records only as a batch.
+fn follows(entry: &LogEntry, next: Option<(u64, u64)>) -> bool {
+    next.is_none_or(|next| next == (entry.index, entry.base_offset))
+        && (entry.kind == EntryKind::Batch || entry.end_offset() == entry.base_offset)
+}
+
+/// The payload of the frame at `pos`, checked together with its header.
+fn read_payload(
+    core: &LogCore,
+    segment: &Segment,
+    chunks: &mut Chunks<'_>,
+    pos: u32,
+    header: &FrameHeader,
+) -> Result<Bytes, Error> {
+    let length = header.length as usize;
+    let whole = chunks
+        .bytes(pos, FRAME_HEADER + length)
+        .at("read", &segment.path)?;
+    let payload = whole.slice(FRAME_HEADER.min(whole.len())..);
+    if payload.len() != length || !header.holds(&payload) {
+        return Err(damaged(
+            core,
+            segment,
+            pos,
+            "the content is not what was written",
+        ));
+    }
+    Ok(payload)
 }
 
 /// Base of the segment, position there, and the end after it (without link and flush batch), of an

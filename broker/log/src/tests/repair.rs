@@ -240,3 +240,52 @@ fn repair_that_is_given_up_leaves_no_file() {
     drop(store.begin_repair(key(1)).unwrap().unwrap());
     assert_eq!(fs.files(), before);
 }
+
+#[test]
+fn s7_flipped_bit_in_the_header_of_a_frame_hides_no_entry() {
+    const INDEX: usize = 40;
+    const BASE_OFFSET: usize = 48;
+    const RECORDS: usize = 64;
+    const KIND: usize = 68;
+    let fs = SimFs::new(1);
+    let (bases, entries) = written(&fs, small());
+    let log = reopen(&fs, small()).unwrap();
+    let path = segment_of(1, bases[1]);
+    let fields = [
+        INDEX,
+        INDEX + 1,
+        BASE_OFFSET,
+        BASE_OFFSET + 1,
+        RECORDS,
+        KIND,
+    ];
+    for index in bases[1]..bases[2] {
+        let (_, pos, _) = crate::log::read::find_place(&log.core, index)
+            .unwrap()
+            .unwrap();
+        for (field, bit) in fields
+            .into_iter()
+            .flat_map(|it| (0..8).map(move |bit| (it, bit)))
+        {
+            let flip = || {
+                fs.damage(&path, |bytes| bytes[pos as usize + field] ^= 1 << bit)
+                    .unwrap()
+            };
+            flip();
+            for first in &entries[bases[1] as usize - 1..=index as usize] {
+                let end = entries.last().unwrap().end_offset();
+                for read in [
+                    log.read(first.index..ENTRIES, usize::MAX),
+                    log.read_offsets(first.base_offset, end, usize::MAX),
+                ] {
+                    assert!(
+                        read.is_err_and(|error| error.is_damage()),
+                        "bit {bit} of byte {field} of entry {index}, read from {}",
+                        first.index
+                    );
+                }
+            }
+            flip();
+        }
+    }
+}
