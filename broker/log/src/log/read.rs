@@ -23,6 +23,8 @@ const CHUNK_BYTES_MAX: usize = 4 << 20;
 pub(crate) enum Take {
     Yes,
     Skip,
+    /// Skipped for a field that its neighbours do not confirm, so a frame on disk is checked.
+    CheckAndSkip,
     Stop,
 }
 
@@ -194,7 +196,7 @@ impl State {
                 return;
             }
             match (query.take)(entry) {
-                Take::Skip => {}
+                Take::Skip | Take::CheckAndSkip => {}
                 Take::Stop => return,
                 Take::Yes => {
                     if !found.has_room(entry.payload.len(), query.bytes_max) {
@@ -296,6 +298,7 @@ fn walk(
         };
         match decision {
             Take::Skip => {}
+            Take::CheckAndSkip => _ = read_payload(core, segment, &mut chunks, pos, &header)?,
             Take::Stop => {
                 if next.is_none() {
                     read_payload(core, segment, &mut chunks, pos, &header)?;
@@ -385,6 +388,13 @@ pub(crate) fn find_place(
             None => return Ok(None),
         }
     };
+    let (pos, header) =
+        find_frame(core, &segment, index).inspect_err(|error| core.read_failed(&segment, error))?;
+    Ok(Some((segment.base_index(), pos, end_after(pos, &header)?)))
+}
+
+/// Position and header of a frame. S7: it is checked, because the log goes on from its index, offset and time.
+fn find_frame(core: &LogCore, segment: &Segment, index: u64) -> Result<(u32, FrameHeader), Error> {
     let from = segment.seek(core.disk.fs.as_ref(), &core.files, Seek::Index(index))?;
     let mut chunks = Chunks {
         from: &from,
@@ -397,13 +407,14 @@ pub(crate) fn find_place(
         let bytes = chunks.bytes(pos, FRAME_HEADER).at("read", &segment.path)?;
         let header = FrameHeader::decode(&bytes)
             .filter(|header| header.is_placed(segment.header.nonce))
-            .ok_or_else(|| damaged(core, &segment, pos, "no whole frame"))?;
+            .ok_or_else(|| damaged(core, segment, pos, "no whole frame"))?;
         if header.entry.index == index {
-            return Ok(Some((segment.base_index(), pos, end_after(pos, &header)?)));
+            read_payload(core, segment, &mut chunks, pos, &header)?;
+            return Ok((pos, header));
         }
         pos = header
             .end_pos(pos)
             .ok_or_else(|| Error::frame_too_far(core.key, index))?;
     }
-    Err(damaged(core, &segment, pos, "the frame is not there"))
+    Err(damaged(core, segment, pos, "the frame is not there"))
 }

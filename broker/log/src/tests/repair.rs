@@ -5,6 +5,13 @@ use crate::fs::Fs as _;
 
 pub(super) const ENTRIES: u64 = 60;
 
+// Fields of a frame's header.
+const INDEX: usize = 40;
+const BASE_OFFSET: usize = 48;
+const TIME: usize = 56;
+const RECORDS: usize = 64;
+const KIND: usize = 68;
+
 /// A closed log of entries that were synced one by one, and what it holds.
 pub(super) fn written(fs: &SimFs, config: LogConfig) -> (Vec<u64>, Vec<LogEntry>) {
     let store = open(fs);
@@ -243,10 +250,6 @@ fn repair_that_is_given_up_leaves_no_file() {
 
 #[test]
 fn s7_flipped_bit_in_the_header_of_a_frame_hides_no_entry() {
-    const INDEX: usize = 40;
-    const BASE_OFFSET: usize = 48;
-    const RECORDS: usize = 64;
-    const KIND: usize = 68;
     let fs = SimFs::new(1);
     let (bases, entries) = written(&fs, small());
     let log = reopen(&fs, small()).unwrap();
@@ -288,4 +291,44 @@ fn s7_flipped_bit_in_the_header_of_a_frame_hides_no_entry() {
             flip();
         }
     }
+}
+
+/// Changes the header of an entry that is not cached, and wants `check` to report damage.
+fn with_changed_header(
+    change: impl Fn(&mut [u8]),
+    check: impl Fn(&Log, &LogEntry) -> Result<(), Error>,
+) {
+    let fs = SimFs::new(1);
+    let (bases, entries) = written(&fs, small());
+    let log = reopen(&fs, small()).unwrap();
+    let entry = &entries[bases[1] as usize];
+    let place = crate::log::read::find_place(&log.core, entry.index);
+    let pos = place.unwrap().unwrap().1 as usize;
+    fs.damage(&segment_of(1, bases[1]), |bytes| change(&mut bytes[pos..]))
+        .unwrap();
+    assert!(check(&log, entry).is_err_and(|error| error.is_damage()));
+    assert_eq!(log.next_index(), ENTRIES);
+}
+
+#[test]
+fn s7_truncation_does_not_trust_a_changed_header() {
+    let truncate = |log: &Log, index| block_on(log.truncate_after(Some(index)));
+    with_changed_header(
+        |header| header[INDEX] += 1,
+        |log, entry| truncate(log, entry.index + 1),
+    );
+    for field in [BASE_OFFSET, TIME, RECORDS] {
+        with_changed_header(
+            |header| header[field + 1] ^= 1,
+            |log, entry| truncate(log, entry.index),
+        );
+    }
+}
+
+#[test]
+fn s7_seek_by_time_does_not_pass_over_a_changed_time() {
+    with_changed_header(
+        |header| header[TIME..TIME + 8].fill(0),
+        |log, entry| log.offset_at_time(entry.time_ms, u64::MAX).map(drop),
+    );
 }

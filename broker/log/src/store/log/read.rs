@@ -103,7 +103,7 @@ impl Log {
                 if entry.base_offset >= end {
                     Take::Stop
                 } else if entry.kind != EntryKind::Batch || entry.time_ms < time_ms {
-                    Take::Skip
+                    Take::CheckAndSkip
                 } else {
                     Take::Yes
                 }
