@@ -155,3 +155,18 @@ fn s1_unreadable_snapshot_fails_the_log_before_it_is_purged() {
     assert_eq!(log.checkpoint(4).unwrap(), &b"state"[..]);
     assert_eq!(log.read(0..ENTRIES, usize::MAX).unwrap(), entries);
 }
+
+#[test]
+fn s1_older_checkpoint_does_not_replace_the_snapshot() {
+    let fs = SimFs::new(1);
+    written(&fs, small());
+    let log = reopen(&fs, small()).unwrap();
+    for index in [2, 4, 8] {
+        log.save_checkpoint(index, b"state").unwrap();
+    }
+    log.keep_checkpoint(4);
+    log.keep_checkpoint(2);
+    fs.inject(fault(FaultOp::Read, "4.ckpt", 5, 1));
+    log.copy_checkpoint(4).unwrap();
+    assert!(log.failure().is_some());
+}

@@ -99,10 +99,11 @@ impl Log {
         Some(bytes)
     }
 
-    /// Keeps this checkpoint as the Raft snapshot, until another one is kept or the log is purged
-    /// beyond it.
+    /// Keeps this checkpoint as the Raft snapshot, until a newer one is kept or the log is purged
+    /// beyond it. Raft ignores an older one.
     pub fn keep_checkpoint(&self, index: u64) {
-        self.checkpoints.lock().snapshot = Some(index);
+        let mut checkpoints = self.checkpoints.lock();
+        checkpoints.snapshot = checkpoints.snapshot.max(Some(index));
     }
 
     /// Writes a second copy of a checkpoint, synced when this returns. A log that was purged up to it cannot be opened without
