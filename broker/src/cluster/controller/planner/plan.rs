@@ -176,13 +176,13 @@ pub fn plan_balance(situation: Situation<'_>) -> Vec<PlannedMove> {
     planning.plan.moves
 }
 
-/// How many replicas each partition of the topic shall have. An automatic number never falls.
+/// How many replicas each partition of the topic shall have. An automatic number is odd, and never falls.
 #[must_use]
 pub fn wanted_replicas(view: &ClusterView, settings: &TopicSettings, present: usize) -> usize {
     let is_used = |id: &BrokerId| view.is_registered(*id) && view.drain(*id) != Drain::Replicas;
     let automatic = || {
         let brokers = view.brokers.keys().filter(|id| is_used(id)).count();
-        present.max(placement::automatic_replicas(brokers) as usize)
+        (present | 1).max(placement::automatic_replicas(brokers) as usize)
     };
     settings.replicas.map_or_else(automatic, |it| it as usize)
 }

@@ -481,6 +481,14 @@ fn s24_broker_with_a_former_replica_gets_a_new_one_only_after_another_move() {
 }
 
 #[test]
+fn even_automatic_number_of_replicas_becomes_odd() {
+    let mut example = Example::new(5);
+    example.topic(None, &[&[1, 2, 3, 4]]);
+    example.settle();
+    assert_eq!(example.sorted(), [[1, 2, 3, 4, 5]]);
+}
+
+#[test]
 fn s25_no_even_target_is_planned_while_the_cluster_would_refuse_it() {
     let mut example = recovered(5, &[1, 2, 3]);
     example.view.feature_level = features::MOVES;
