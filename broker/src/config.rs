@@ -108,7 +108,7 @@ pub struct Config {
     pub replicas_max: u64,
     /// The replicas of a broker that is out of reach for so long are replaced.
     pub broker_lost_after_ms: u64,
-    /// Bytes that this broker sends a second to fill new replicas, all together.
+    /// Bytes that this broker sends a second to fill new replicas, all together, on top of their partitions' new records.
     pub copy_bytes_per_second: u64,
     /// Connections that clients and brokers may have open at once.
     pub connections_max: u64,

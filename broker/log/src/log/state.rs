@@ -72,6 +72,8 @@ pub(crate) struct State {
     pub synced_end: Arc<AtomicU64>,
     /// Rises with each truncation and reset, so that readers notice them.
     pub truncations: u64,
+    /// Of all frames since the opening.
+    pub appended_bytes: u64,
     pub committed: Option<LogPosition>,
     pub vote: Option<VoteRecord>,
 }
@@ -189,6 +191,7 @@ impl State {
     /// Appends an entry whose frame has `len` bytes.
     pub(crate) fn push(&mut self, entry: &LogEntry, len: u64) {
         self.terms.push(entry.index, entry.term);
+        self.appended_bytes += len;
         self.next_index = entry.index + 1;
         self.next_offset = entry.end_offset();
         self.last_time_ms = entry.time_ms;

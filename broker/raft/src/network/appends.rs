@@ -204,8 +204,8 @@ where
     ) -> Result<(), RequestError> {
         let frame = self.client.append_frame(request);
         if !request.entries.is_empty() && self.client.is_for_learner() {
-            let limit = self.client.network.peers.copy_limit();
-            limit.wait(frame.encoded_len()).await;
+            let bytes = frame.encoded_len() as u64;
+            self.client.wait_for_copy_limit(bytes).await;
         }
         let deadline = Instant::now() + APPEND_DEADLINE;
         // A heartbeat may wait a moment for those of other groups; entries and commits do not.

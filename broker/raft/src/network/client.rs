@@ -48,7 +48,12 @@ impl Network {
             node: *node,
             appends,
             acknowledged: None,
+            exempted_until: self.appended_bytes(),
         }
+    }
+
+    fn appended_bytes(&self) -> u64 {
+        self.log.upgrade().map_or(0, |log| log.appended_bytes())
     }
 }
 
@@ -61,6 +66,8 @@ pub struct ReplicaClient {
     pub(super) appends: Traffic,
     /// The last entry that the target has acknowledged to this leader.
     pub(crate) acknowledged: Option<(Vote, LogId)>,
+    /// How much of [`Log::appended_bytes`] has been used to exempt appends from the copy limit.
+    exempted_until: u64,
 }
 
 impl ReplicaClient {
@@ -78,6 +85,17 @@ impl ReplicaClient {
     pub(super) fn is_for_learner(&self) -> bool {
         let is_voter = self.network.is_voter.get();
         is_voter.is_some_and(|is_voter| !is_voter(self.target))
+    }
+
+    /// Waits until a learner may be sent so many bytes. As much as is appended to the log meanwhile is exempt from the
+    /// limit, or a partition that is written faster than that could never be copied.
+    pub(super) async fn wait_for_copy_limit(&mut self, bytes: u64) {
+        let appended = self.network.appended_bytes();
+        let exempt = appended.saturating_sub(self.exempted_until).min(bytes);
+        self.exempted_until += exempt;
+        if exempt < bytes {
+            self.network.peers.copy_limit().wait(bytes - exempt).await;
+        }
     }
 
     pub(crate) fn connection(&self, traffic: Traffic) -> Arc<PeerConnection> {

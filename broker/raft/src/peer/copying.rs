@@ -33,13 +33,13 @@ impl CopyLimit {
     ///
     /// # Cancel safety
     /// A dropped call counts as sent.
-    pub(crate) async fn wait(&self, bytes: usize) {
+    pub(crate) async fn wait(&self, bytes: u64) {
         tokio::time::sleep_until(self.next(bytes, Instant::now())).await;
     }
 
-    fn next(&self, bytes: usize, now: Instant) -> Instant {
+    fn next(&self, bytes: u64, now: Instant) -> Instant {
         let rate = self.bytes_per_second.load(Ordering::Relaxed) as f64;
-        self.limiter.lock().reserve(bytes as u64, rate, now).start
+        self.limiter.lock().reserve(bytes, rate, now).start
     }
 }
 

@@ -197,3 +197,34 @@ fn leader_whose_view_lags_reports_a_reached_target_once() -> Result<()> {
         cluster.stop().await
     })
 }
+
+#[test]
+fn partition_that_is_written_faster_than_the_copy_limit_is_moved() -> Result<()> {
+    const LINES_BEFORE: usize = 10;
+    scenario(async |world| {
+        let cluster = Cluster::prepare(&world, 3);
+        cluster.set("copy_bytes_per_second", &large_line(0).len().to_string());
+        cluster.start_some(0..3).await?;
+        cluster.create_topic(TOPIC, 1, 1).await?;
+        let before: String = (0..LINES_BEFORE).map(large_line).collect();
+        cluster.produce(TOPIC, &before).await?;
+        let client = cluster.client().await?;
+        let source = placed(&client).await?[0];
+        let mut brokers = client.brokers().await?.into_iter().map(|it| it.id);
+        let wanted = [brokers.find(|it| *it != source).context("one broker")?];
+
+        let began = Instant::now();
+        client.move_replicas(TOPIC, 0, &wanted).await?;
+        let mut lines = LINES_BEFORE;
+        while placed(&client).await? != wanted {
+            ensure!(began.elapsed().as_secs() < 20, "the move does not end");
+            cluster.produce(TOPIC, &large_line(lines)).await?;
+            lines += 1;
+            sleep(Duration::from_millis(400)).await;
+        }
+        let took = began.elapsed();
+        ensure!(took.as_secs() >= 5, "no limit: the move took {took:?}");
+        ensure!(cluster.consume(TOPIC).await? == (0..lines).map(large_line).collect::<String>());
+        cluster.stop().await
+    })
+}

@@ -138,6 +138,7 @@ pub(crate) fn recover(
         cache: VecDeque::new(),
         synced_end: Arc::new(AtomicU64::new(end.index)),
         truncations: 0,
+        appended_bytes: 0,
         committed: meta.committed,
         vote: meta.vote,
     };

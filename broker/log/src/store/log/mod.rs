@@ -213,6 +213,12 @@ impl Log {
         self.core.state.lock().tail_base
     }
 
+    /// The size of all frames that were appended since the log was opened. It never falls.
+    #[must_use]
+    pub fn appended_bytes(&self) -> u64 {
+        self.core.state.lock().appended_bytes
+    }
+
     /// Figures.
     #[must_use]
     pub fn stats(&self) -> LogStats {
