@@ -20,7 +20,7 @@ use qute_proto::ids::TopicId;
 use qute_proto::partition::partition_of;
 use qute_proto::v1;
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 use tracing::debug;
 
 use super::view::CLUSTER_TOPIC;
@@ -95,7 +95,8 @@ impl LeaderSearch {
                 }
                 NextRoute::TopicMissing => {
                     if let Destination::Leader(..) = &self.destination {
-                        let confirmed = self.routing.confirm(&topic).await;
+                        let confirmed = timeout_at(deadline, self.routing.confirm(&topic)).await;
+                        let confirmed = confirmed.ok().flatten();
                         if let Some(error) = confirmed.and_then(|it| it.error(&topic)) {
                             return Err(error.at(&topic.name, partition));
                         }

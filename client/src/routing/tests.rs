@@ -130,3 +130,18 @@ async fn topic_that_nobody_can_vouch_for_is_not_called_gone() {
     missing.name = "other".into();
     assert_eq!(routing(&client).confirm(&missing).await, None);
 }
+
+#[tokio::test(start_paused = true)]
+async fn call_for_a_missing_topic_ends_by_its_deadline_without_a_controller() {
+    let fake = Fake::start(1, 1).await;
+    let client = fake.client().await;
+    let deadline = env::deadline(Duration::from_secs(1));
+    let topic = routing(&client).topic(TOPIC, deadline).await.unwrap();
+    fake.state.lock().controller = 9;
+    let mut missing = Topic::clone(&topic);
+    missing.name = "other".into();
+    let mut search = LeaderSearch::new(routing(&client), Destination::Leader(missing.into(), 0));
+    let error = search.next(deadline).await.unwrap_err();
+    assert_eq!(error.exact(), Code::Timeout);
+    assert!(env::now() < deadline + Duration::from_millis(100));
+}
