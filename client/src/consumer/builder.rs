@@ -199,6 +199,9 @@ impl ConsumerBuilder {
     /// reading begins or ends at `End`, `Tail` or `Time`, this waits for the leaders; a partition without one is left to
     /// itself after the call timeout. In a group, it waits until the coordinator has accepted the member.
     ///
+    /// Unless it reads from the start and without an end, it asks the controller which topics and partitions exist. After 5 s
+    /// without an answer it logs a warning and goes by what any broker knows; the others then count as added later.
+    ///
     /// # Errors
     /// [`crate::ErrorKind::NotFound`] for a topic or a partition that does not exist; a group waits for its topics.
     /// [`crate::ErrorKind::Invalid`] for a wrong name or setting. [`crate::ErrorKind::Closed`] after [`Client::close`].
@@ -277,19 +280,15 @@ impl ConsumerBuilder {
             }
             Some(names) => {
                 in_use.set(names.clone());
-                let single = self.topics.single().into_iter().flatten();
-                let mut named: Vec<_> = single.chain(self.start_at.keys()).collect();
                 for name in names {
-                    let topic = find_topic(shared, &name).await?;
-                    named.retain(|place| {
-                        place.topic != name || place.partition >= topic.partitions()
-                    });
-                    if let Some(missing) = named.iter().find(|place| place.topic == name) {
-                        return Err(unknown_partition(&topic, missing.partition));
-                    }
+                    find_topic(shared, &name).await?;
                 }
             }
         }
+        if self.depends_on_partitions() || self.check_partitions().is_err() {
+            self.confirm_topics(in_use).await;
+        }
+        self.check_partitions()?;
         let mut reader = TopicReader {
             topics: self.topics.clone(),
             start: self.start,
@@ -306,6 +305,47 @@ impl ConsumerBuilder {
         Ok(Box::new(move |view, partitions| {
             reader.on_view(view, partitions);
         }))
+    }
+
+    /// Whether it matters which partitions exist at the opening. Later ones are read from their start, or not at all.
+    fn depends_on_partitions(&self) -> bool {
+        let is_plain = self.start == Position::Start && self.until.is_none();
+        (!is_plain || !self.start_at.is_empty()) && self.topics.single().is_none()
+    }
+
+    /// Refuses a named partition that its topic lacks.
+    fn check_partitions(&self) -> Result<()> {
+        let (view, names) = (self.shared.routing.view(), self.topics.names());
+        let single = self.topics.single().into_iter().flatten();
+        for place in single.chain(self.start_at.keys()) {
+            if names.as_ref().is_some_and(|it| it.contains(&place.topic))
+                && let Some(topic) = view.topic(&place.topic)
+                && place.partition >= topic.partitions()
+            {
+                return Err(unknown_partition(topic, place.partition));
+            }
+        }
+        Ok(())
+    }
+
+    /// S28: the view can be old, for example that of a broker that has just started. Reading does not depend on a quorum of
+    /// `__cluster`, so without an answer the view has to do.
+    async fn confirm_topics(&self, in_use: &TopicsInUse) {
+        let routing = &self.shared.routing;
+        let deadline = routing.confirmation_deadline();
+        let confirmed = async {
+            routing.confirm_view(deadline).await?;
+            let view = routing.view();
+            let names = self.topics.names_in(&view).unwrap_or_default();
+            if self.topics.names().is_none() && !names.is_empty() {
+                in_use.set(names);
+                routing.confirm_view(deadline).await?;
+            }
+            Ok::<_, Error>(())
+        };
+        if let Err(error) = confirmed.await {
+            warn!(target: trace::METADATA, %error, "the controller has not confirmed the topics: the newest topics and partitions may be missing");
+        }
     }
 
     /// Checks the settings of a member, and finds its topics.
@@ -348,6 +388,9 @@ impl ConsumerBuilder {
                     }
                 }
             }
+        }
+        if self.depends_on_partitions() {
+            self.confirm_topics(in_use).await;
         }
         let mut select_topics = member_topics(self.topics.clone(), Arc::clone(in_use));
         let mut views = in_use.changes();

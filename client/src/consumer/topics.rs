@@ -62,7 +62,7 @@ impl Topics {
     }
 
     /// The names that are selected in this view. `None` if it does not have the names of all topics yet.
-    fn names_in(&self, view: &View) -> Option<BTreeSet<Arc<str>>> {
+    pub(super) fn names_in(&self, view: &View) -> Option<BTreeSet<Arc<str>>> {
         let accepted = |all: &BTreeSet<Arc<str>>| {
             let accepted = all.iter().filter(|name| self.selects(name, 0));
             accepted.cloned().collect()

@@ -458,12 +458,40 @@ impl Routing {
             if let recreated @ Incarnation::Recreated(_) = self.incarnation(topic) {
                 return Some(recreated);
             }
-            let deadline = env::deadline(CONFIRM_TIMEOUT.min(self.config.call_timeout));
+            let deadline = self.confirmation_deadline();
             match self.topic_by_controller(&topic.name, deadline).await {
                 Err(error) if error.exact() != Code::UnknownTopic => None,
                 _ => Some(self.incarnation(topic)),
             }
         })
+    }
+
+    /// The time by which the leader of `__cluster` has to confirm something: in 5 s, or the call timeout.
+    pub(crate) fn confirmation_deadline(&self) -> Instant {
+        env::deadline(CONFIRM_TIMEOUT.min(self.config.call_timeout))
+    }
+
+    /// Renews the view from the leader of `__cluster`, so that it has every topic and partition that was made before (S28).
+    pub(crate) async fn confirm_view(self: &Arc<Self>, deadline: Instant) -> Result<()> {
+        let (topics, names) = self.wanted();
+        self.fetch_from_controller(&topics, names, deadline).await
+    }
+
+    async fn fetch_from_controller(
+        self: &Arc<Self>,
+        topics: &[Arc<str>],
+        names: bool,
+        deadline: Instant,
+    ) -> Result<()> {
+        for mut request in requests(topics, names, 0) {
+            request.authoritative = true;
+            let names = request.names;
+            let answer = self
+                .ask(&Destination::Controller, deadline, request)
+                .await?;
+            self.take(&answer, names)?;
+        }
+        Ok(())
     }
 
     /// Asks the leader of `__cluster` about all topics in question. One request is under way at most.
@@ -472,15 +500,7 @@ impl Routing {
             let asked = async {
                 let topics: Vec<_> = self.users.lock().in_question().cloned().collect();
                 let limit = env::deadline(CONFIRM_TIMEOUT);
-                for request in requests(&topics, false, 0) {
-                    let request = v1::MetadataRequest {
-                        authoritative: true,
-                        ..request
-                    };
-                    let answer = self.ask(&Destination::Controller, limit, request).await?;
-                    self.take(&answer, false)?;
-                }
-                Ok(())
+                self.fetch_from_controller(&topics, false, limit).await
             };
             let Ok(asked) = timeout_at(deadline, self.confirming.run(asked)).await else {
                 return Err(Error::new(

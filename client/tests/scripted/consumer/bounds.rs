@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures::{FutureExt, StreamExt};
-use qute_client::Position;
+use qute_client::{Client, Position, ProducerConfig, Record, Topics};
 
 use super::fake::{Fake, TOPIC};
 use super::{all, fill, next, read_all, write};
@@ -92,4 +92,54 @@ async fn bound_in_the_future_ends_an_idle_partition_once_it_has_passed() {
     let consumer = consumer.open().await.unwrap();
     let read = tokio::time::timeout(Duration::from_secs(20), consumer.collect::<Vec<_>>());
     assert_eq!(read.await.expect("an end").len(), 1);
+}
+
+/// A client with a view from before a second topic and a second partition were made, each with one record.
+async fn client_with_old_view(fake: &Fake) -> Client {
+    fake.change(|state| state.metadata.watch_is_dead = true);
+    let client = fake.client().await;
+    drop(client.consumer(Topics::all()).open().await.unwrap());
+    write(&client, 0, 0).await;
+    fake.add_topic("late", 1);
+    let other = fake.client().await;
+    other.add_partitions(TOPIC, 2).await.unwrap();
+    write(&other, 1, 1).await;
+    let producer = other.producer(ProducerConfig::default()).unwrap();
+    producer.send(Record::to("late").value("2")).await.unwrap();
+    client
+}
+
+#[tokio::test(start_paused = true)]
+async fn s28_read_to_the_end_includes_what_an_old_view_lacks() {
+    for (topics, records) in [
+        (Topics::all(), 3),
+        (Topics::from(TOPIC), 2),
+        (Topics::from((TOPIC, 1)), 1),
+    ] {
+        let fake = Fake::start(1, 1).await;
+        let client = client_with_old_view(&fake).await;
+        let consumer = client.consumer(topics.clone()).until(Position::End);
+        let read: Vec<_> = consumer.open().await.unwrap().collect().await;
+        assert_eq!(read.len(), records, "{topics:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn s28_start_at_the_end_applies_to_what_an_old_view_lacks() {
+    let fake = Fake::start(1, 1).await;
+    let client = client_with_old_view(&fake).await;
+    let consumer = client.consumer(Topics::all()).start(Position::End);
+    let mut consumer = consumer.open().await.unwrap();
+    write(&fake.client().await, 1, 3).await;
+    assert_eq!(super::value(&next(&mut consumer).await.unwrap()), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn read_to_the_end_goes_on_without_a_controller() {
+    let fake = Fake::start(1, 1).await;
+    let client = fake.client().await;
+    write(&client, 0, 7).await;
+    fake.change(|state| state.controller = 0);
+    let consumer = client.consumer(TOPIC).until(Position::End);
+    assert_eq!(all(&read_all(consumer.open().await.unwrap()).await), [7]);
 }

@@ -1,12 +1,12 @@
 //! A read until the end that ends without an error has got everything that was acknowledged before it began (S27).
 //!
-//! A member may leave records to another member that is alive. A partition that was just created can be missing in the
-//! client's view, so only those count that the program has shown to know.
+//! A member may leave records to another member that is alive. A new partition can be missing in the view of a group's
+//! coordinator, or of a reader that has waited in vain for the controller. Then only those count that the program has shown to know.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::facts::Facts;
+use super::facts::{CONFIRMATION_MIN, Facts};
 use super::progress::{Key, Progress};
 use super::retention::possible_start;
 use crate::history::{Entry, Event, Selection};
@@ -55,7 +55,9 @@ fn first_unread<'a>(
         consumer.subscription.group.as_deref(),
     );
     let is_named = matches!(topics, Selection::Names(_)) && topics.contains(&place.topic);
-    let is_known = progress.knows(key) || (is_named && place.partition == 0);
+    let is_confirmed =
+        group.is_none() && at < consumer.began + CONFIRMATION_MIN && topics.contains(&place.topic);
+    let is_known = is_confirmed || progress.knows(key) || (is_named && place.partition == 0);
     if !is_known || !facts.is_judged(group, &place.topic, at) {
         return None;
     }
@@ -91,6 +93,13 @@ mod tests {
         end(run.clone().receive("a", &[0, 1])).passes(check);
         end(run.receive("a", &[0])).fails(check, "t/0 offset 1");
         end(Run::with(0).reader("a", |_| {})).fails(check, "has no end");
+    }
+
+    #[test]
+    fn s28_reader_may_miss_a_partition_only_after_waiting_for_the_controller() {
+        let run = Run::with(2).reader("a", |it| it.is_bounded = true);
+        end(run.clone()).fails(check, "t/0 offset 0");
+        end(run.wait(2)).passes(check);
     }
 
     #[test]

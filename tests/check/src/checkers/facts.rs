@@ -12,6 +12,8 @@ use crate::history::{
 
 /// The time of what has not happened.
 pub(super) const NEVER: Duration = Duration::MAX;
+/// S28: a consumer that opens waits at least so long for the controller, before it goes by an old view.
+pub(super) const CONFIRMATION_MIN: Duration = Duration::from_secs(2);
 
 /// A change that was not refused.
 pub(super) struct Attempt<'a> {

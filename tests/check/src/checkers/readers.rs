@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use qute_client::{Position, TopicPartition};
 
-use super::facts::Facts;
+use super::facts::{CONFIRMATION_MIN, Facts};
 use super::progress::Progress;
 use super::retention::possible_start;
 use crate::history::Event;
@@ -19,7 +19,7 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<String> {
                 to,
                 offset,
                 asked,
-            } if !may_resolve(facts, place, *to, *offset, [*asked, at]) => {
+            } if !may_resolve(facts, (program, place), *to, *offset, [*asked, at]) => {
                 found.push(format!("{place} offset {offset}: {program} got it for {to:?} between {asked:.3?} and {at:.3?}"));
             }
             Event::Received {
@@ -45,7 +45,7 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<String> {
 
 fn may_resolve(
     facts: &Facts<'_>,
-    place: &TopicPartition,
+    (program, place): (&str, &TopicPartition),
     to: Position,
     offset: u64,
     [asked, answered]: [Duration; 2],
@@ -58,6 +58,11 @@ fn may_resolve(
         Position::Tail(records) => offset + records,
         _ => return true,
     };
+    // Without the controller's word, the partition can count as added later.
+    let is_opening = facts.consumers[program].began >= asked;
+    if is_opening && answered >= asked + CONFIRMATION_MIN && may_be_start() {
+        return true;
+    }
     let last = facts
         .log(place, end)
         .next_back()
