@@ -118,13 +118,13 @@ pub fn place_reachable(
     let (mut used, mut unreachable): (Vec<_>, Vec<_>) = candidates
         .into_iter()
         .partition(|it| is_reachable(it.broker));
-    // Replaced and given-up brokers come last, because they are the least likely to return.
-    unreachable.sort_by_key(|it| {
+    // A replaced broker has lost its disk. A new controller does not know yet that it is dead.
+    unreachable.retain(|it| {
         let broker = view.brokers.get(&it.broker);
-        given_up.contains(&it.broker)
-            || broker
-                .is_some_and(|broker| view.brokers.values().any(|other| other.replaces(broker)))
+        !broker.is_some_and(|broker| view.brokers.values().any(|other| other.replaces(broker)))
     });
+    // Given-up brokers come last, because they do not return.
+    unreachable.sort_by_key(|it| given_up.contains(&it.broker));
     let mut unreachable = unreachable.into_iter();
     let placed = loop {
         match place(used.clone(), partitions, replicas) {
@@ -339,6 +339,20 @@ mod tests {
         assert_eq!(used(&[3, 4, 5]), Ok(BTreeSet::from([3, 4, 5])));
         assert_eq!(used(&[4, 5]), Ok(BTreeSet::from([2, 4, 5])));
         assert_eq!(used(&[5]), Err(PlacementError::NoQuorum));
+
+        // Broker 5 is known to be down.
+        let placed = place_reachable(
+            &view,
+            fresh(&[""; 3]),
+            |id| id.0 > 1,
+            &BTreeSet::new(),
+            1,
+            3,
+        );
+        assert!(matches!(
+            placed,
+            Err(PlacementError::NotEnoughBrokers { .. })
+        ));
     }
 
     #[test]
