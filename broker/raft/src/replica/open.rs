@@ -112,7 +112,11 @@ impl BuiltReplica {
         } = network.clone();
         let raft = Raft::build(spec.replica.0, config, network, log_store, machine)
             .await
-            .map_err(|error| not_started(spec, error))?;
+            // S7: the start reads entries that the opening of the log has not checked.
+            .map_err(|error| match log.is_damaged() {
+                true => damaged(spec, error),
+                false => not_started(spec, error),
+            })?;
         publish_voters(&raft, &is_voter);
 
         let inbound = Inbound::new(raft.clone(), Arc::clone(&log), hold());

@@ -356,6 +356,43 @@ async fn log_that_ends_below_its_checkpoint_is_damage() {
     broker.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn s7_damage_that_the_start_of_raft_finds_is_reported_as_damage() {
+    let mut cluster = Cluster::start(1).await;
+    cluster.log.segment_bytes = 4 << 10;
+    cluster.open_all().await;
+    cluster.initialize(1).await;
+    let (_, leader) = cluster.leader().await;
+    cluster.propose(&leader, 0..40, 500).await;
+    eventually("a checkpoint for each closed segment", async || {
+        let log = leader.log();
+        (log.checkpoint_indexes().len() + 1 == log.segment_bases().len()).then_some(())
+    })
+    .await;
+    drop(leader);
+    cluster.stop(0).await;
+    // Without checkpoints, the start applies the log from its beginning.
+    let replica_dir = find_dir_with_checkpoints(&cluster.dir(0));
+    for entry in std::fs::read_dir(&replica_dir).unwrap() {
+        let path = entry.unwrap().path();
+        if path.to_string_lossy().contains(".ckpt") {
+            std::fs::remove_file(path).unwrap();
+        }
+    }
+    let first = replica_dir.join(format!("{:020}.log", 0));
+    let mut bytes = std::fs::read(&first).unwrap();
+    bytes[1000..1100].fill(0xff);
+    std::fs::write(&first, bytes).unwrap();
+    let broker = super::harness::Broker::start(cluster.dir(0), cluster.cluster).await;
+    let opened = broker
+        .groups
+        .open(cluster.spec(0), Box::new(cluster.numbers[0].clone()));
+    let error = opened.await.unwrap_err();
+    assert!(matches!(error, OpenError::Damaged { .. }), "{error}");
+    assert!(error.to_string().contains("Read Logs"), "{error}");
+    broker.stop().await;
+}
+
 fn find_dir_with_checkpoints(dir: &std::path::Path) -> std::path::PathBuf {
     let mut stack = vec![dir.to_path_buf()];
     while let Some(dir) = stack.pop() {

@@ -6,6 +6,12 @@ use crate::log::repair::{Repair, RepairPlan};
 use crate::types::LogPosition;
 
 impl Log {
+    /// Whether a read has found damage that is not repaired yet.
+    #[must_use]
+    pub fn is_damaged(&self) -> bool {
+        !self.core.damaged.lock().is_empty()
+    }
+
     /// Begins to rebuild a segment in which a read has found damage. `None`: there is none. Blocks on files.
     ///
     /// # Errors
