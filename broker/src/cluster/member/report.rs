@@ -99,14 +99,15 @@ fn is_damaged(state: &ReplicaState) -> bool {
     }
 }
 
-/// The followers that do not answer, or lack entries before `end`.
+/// The voters that do not answer, and the voters and learners that lack entries before `end`.
 fn behind(raft: &RaftReplica, end: u64) -> Vec<ReplicaId> {
     let mut behind = raft.missing_voters();
     let lacks = |it: &ReplicaId| {
         *it != raft.replica() && raft.replicated_to(*it).is_none_or(|has| has < end)
     };
-    let voters = raft.members().voters;
-    let slow = voters.into_iter().filter(lacks);
+    let members = raft.members();
+    let followers = members.voters.into_iter().chain(members.learners);
+    let slow = followers.filter(lacks);
     let slow: Vec<ReplicaId> = slow.filter(|it| !behind.contains(it)).collect();
     behind.extend(slow);
     behind

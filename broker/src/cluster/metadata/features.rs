@@ -9,7 +9,7 @@
 //! | --- | --- |
 //! | 1 | everything up to now |
 //! | 2 | moving replicas |
-//! | 3 | replacing a failed replica of `__cluster`; after a forced recovery, ending renewals, skipping replica ids, and even targets |
+//! | 3 | replacing a failed replica of `__cluster`; after a forced recovery, ending renewals, skipping replica ids, and even targets; judging copies by the leader's report |
 
 use qute_proto::ids::BrokerId;
 use qute_proto::v1::{Error, ErrorCode};
@@ -23,6 +23,8 @@ pub const MOVES: u32 = 2;
 pub const CLUSTER_REPLACEMENT: u32 = 3;
 /// From this level on, a forced recovery ends renewals and skips replica ids, and a target can have an even number of replicas.
 pub const RECOVERED_PLACEMENTS: u32 = 3;
+/// From this level on, every leader also reports the learners that are behind.
+pub const LEARNER_REPORTS: u32 = 3;
 
 /// Refuses what needs replicas to be moved.
 ///

@@ -90,8 +90,7 @@ impl Progress {
         let known = std::mem::take(&mut self.stages);
         self.postponed.retain(|_, it| now < it.until + it.next);
         for (partition, _, placement) in view.placements().filter(|it| !it.2.target.is_empty()) {
-            let mut copies = reports.copies(placement);
-            copies.retain(|it| it.copied_bytes < it.total_bytes);
+            let copies = reports.incomplete_copies(placement, view.feature_level);
             let stage = Stage {
                 version: placement.version,
                 has_leader: !leaderless.contains(&partition),
@@ -207,6 +206,7 @@ mod tests {
     use qute_proto::partition::KeyRanges;
 
     use super::*;
+    use crate::cluster::metadata::features;
     use crate::cluster::metadata::settings::TopicSettings;
     use crate::cluster::metadata::view::Topic;
 
@@ -232,7 +232,10 @@ mod tests {
             partitions: vec![placement],
             key_ranges: KeyRanges::equal(1),
         };
-        let mut view = ClusterView::default();
+        let mut view = ClusterView {
+            feature_level: features::LEARNER_REPORTS,
+            ..ClusterView::default()
+        };
         view.brokers
             .extend((1..=5).map(|id| (BrokerId(id), Arc::default())));
         view.topics_by_id.insert(topic.id, Arc::new(topic));
@@ -246,6 +249,7 @@ mod tests {
                     replica_id,
                     open: true,
                     leads: replica_id == 1,
+                    behind: vec![4, 5],
                     bytes: if replica_id <= 3 { 5000 + second } else { 0 },
                     ..ReplicaReport::default()
                 };
@@ -276,6 +280,15 @@ mod tests {
         assert_eq!(follow([1, 2, 4], &[], 0, one_grows), (None, None));
         assert_eq!(follow([1, 4, 5], &[], 0, one_grows), (Some(30), Some(600)));
         assert_eq!(follow([1, 4, 5], &[], 5, one_grows), (Some(30), Some(60)));
+    }
+
+    #[test]
+    fn copy_that_only_keeps_up_with_new_records_is_no_progress() {
+        let keeps_up = |second, it: &mut ReplicaReport| {
+            it.behind.clear();
+            it.bytes += if it.replica_id == 4 { 4990 + second } else { 0 };
+        };
+        assert_eq!(follow([2, 3, 4], &[], 3, keeps_up), (Some(30), Some(60)));
     }
 
     #[test]

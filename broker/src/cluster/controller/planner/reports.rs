@@ -8,6 +8,7 @@ use qute_proto::v1::{PartitionStatus, ReplicaCopy};
 use tokio::time::Instant;
 
 use crate::cluster::controller::capacity::Capacities;
+use crate::cluster::metadata::features;
 use crate::cluster::metadata::placement::{PlacedReplica, Placement};
 use crate::cluster::metadata::view::ClusterView;
 use crate::directory::Directory;
@@ -111,14 +112,33 @@ impl Reports {
         copies.collect()
     }
 
+    /// The copies that have not caught up. Their sizes alone do not tell: while records are written, every follower is a little smaller.
+    pub(super) fn incomplete_copies(
+        &self,
+        placement: &Placement,
+        feature_level: u32,
+    ) -> Vec<ReplicaCopy> {
+        let leading = self.leading(placement);
+        let leading = leading.filter(|_| feature_level >= features::LEARNER_REPORTS);
+        let is_behind = |broker| {
+            let mut on_broker = placement.target.iter().filter(|it| it.broker.0 == broker);
+            on_broker.any(|it| leading.is_none_or(|leader| leader.behind.contains(&it.replica.0)))
+        };
+        let mut copies = self.copies(placement);
+        copies.retain(|it| it.copied_bytes < it.total_bytes && is_behind(it.broker_id));
+        copies
+    }
+
+    fn leading(&self, placement: &Placement) -> Option<&ReplicaReport> {
+        let replicas = placement.replicas.iter();
+        let mut reports = replicas.filter_map(|it| self.replicas.get(&it.replica));
+        reports.rfind(|it| it.leads)
+    }
+
     /// The brokers whose replicas lack records, as the leader has reported it, or cannot be reached.
     fn behind(&self, placement: &Placement, is_alive: impl Fn(BrokerId) -> bool) -> Vec<u64> {
         let replicas = placement.replicas.iter();
-        let mut reports = replicas
-            .clone()
-            .filter_map(|it| self.replicas.get(&it.replica));
-        let leading = reports.rfind(|it| it.leads);
-        let reported = leading.map_or(&[][..], |it| &it.behind);
+        let reported = self.leading(placement).map_or(&[][..], |it| &it.behind);
         let behind = replicas.filter(|it| reported.contains(&it.replica.0) || !is_alive(it.broker));
         behind.map(|it| it.broker.0).collect()
     }
