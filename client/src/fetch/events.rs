@@ -209,6 +209,7 @@ impl Fetcher {
     /// The replica cannot read the next records. The others have the same ones.
     pub(super) fn on_damaged(&mut self, id: AssignmentId, error: &Error) {
         let view = self.shared.routing.view();
+        let plan = self.partitions.fetch_plan(id);
         let Some(source) = self.sources.get_mut(&id) else {
             return;
         };
@@ -219,7 +220,8 @@ impl Fetcher {
         source.damaged.extend(broker);
         let other = source.choose(&view, None);
         let is_intact = other.is_some_and(|other| !source.damaged.contains(&other.broker));
-        if !is_intact {
+        // S18: a follower would wait for an offset that does not exist.
+        if !is_intact || plan.is_some_and(|plan| plan.needs_leader) {
             // One of them may be repaired meanwhile.
             source.damaged.clear();
             let leader = self.leave(id);

@@ -5,7 +5,7 @@
 //! | metadata name a newer leader | it is asked at once | nothing changes |
 //! | the broker refuses, is silent, or its stream breaks | a newer leader at once, or a pause | the leader at once |
 //! | the broker seems dead | nothing changes | the leader at once |
-//! | the replica is damaged | a follower at once, in any rack | the leader at once |
+//! | the replica is damaged | a follower at once, in any rack, if the offset is known to exist | the leader at once |
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -38,6 +38,8 @@ pub struct Script {
     pub sent_bytes: HashMap<u64, usize>,
     /// Brokers that take subscriptions and cannot read a record.
     pub damaged: BTreeSet<u64>,
+    /// Brokers whose replicas are too damaged to open: they refuse every subscription.
+    pub unopened: BTreeSet<u64>,
     /// Every subscription ends with the word that the topic is gone for good.
     pub topic_gone: bool,
 }
@@ -168,6 +170,9 @@ impl Session {
                 authoritative: true,
                 ..error(ErrorCode::UnknownTopic)
             }));
+        }
+        if state.fetch.unopened.contains(&self.endpoint.broker) {
+            return Some(Err(error(ErrorCode::ReplicaDamaged)));
         }
         let follower = state.fetch.followers.get(&self.endpoint.broker).cloned();
         let Some(partition) = state.find(&subscribe.topic_id, subscribe.partition) else {

@@ -155,6 +155,29 @@ async fn damaged_leader_costs_a_walk_to_a_follower() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn s18_end_is_not_asked_of_a_follower_in_place_of_a_damaged_leader() {
+    for elected in [2, 3] {
+        let fake = racks(1).await;
+        let client = fake.client().await;
+        fill(&client, 0..100).await;
+        fake.change(|state| state.fetch.unopened.insert(1));
+        let read = async {
+            let consumer = client.consumer(TOPIC).until(Position::End);
+            read_all(consumer.open().await.unwrap()).await
+        };
+        let elect = async {
+            tokio::time::sleep(Duration::from_secs(2)).await;
+            fake.set_leader(0, elected, 6);
+        };
+        let both =
+            tokio::time::timeout(Duration::from_secs(20), async { tokio::join!(read, elect) });
+        let (values, ()) = both.await.expect("the read ends");
+        assert_eq!(all(&values), (0..100).collect::<Vec<_>>());
+        assert!(brokers(&fake, 0).len() < 30, "it backs off");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn damaged_leader_and_a_follower_that_fails_leave_the_third_replica() {
     for is_reachable in [false, true] {
         let fake = racks(1).await;
