@@ -144,7 +144,8 @@ fn storm_length(cluster: &Cluster) -> Duration {
 }
 
 async fn round(cluster: &Cluster, length: Duration) -> Result<()> {
-    tracing::info!("round {} begins", cluster.count("rounds"));
+    let number = cluster.count("rounds");
+    tracing::info!("round {number} begins");
     let storm = Storm::default();
     let faults = async {
         let minority = cause_faults(cluster, &storm, length).await?;

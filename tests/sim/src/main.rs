@@ -12,7 +12,7 @@ use qute_sim::{rare_paths, scale, seed};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Whole Qute clusters in a deterministic simulation. Exits with 1 on a violation.
+/// Whole Qute clusters in a deterministic simulation. Exits with 1 on a violation, and with 2 if it could not run.
 #[derive(Parser)]
 enum Args {
     /// Run one seed; QUTE_LOG=info shows the logs of all its processes
@@ -39,8 +39,9 @@ enum Args {
         #[arg(long, default_value = "20")]
         failures: NonZero<usize>,
     },
-    /// Measure how a cluster with five racks heals after it has lost one
+    /// Measure how a cluster with five racks heals after it has lost one; the default takes half an hour and 4.5 GB
     Scale {
+        /// From 5 to 200
         #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u16).range(5..=200))]
         brokers: u16,
         /// Each has three replicas
@@ -49,8 +50,15 @@ enum Args {
     },
 }
 
-fn main() -> Result<ExitCode> {
-    let totals = match Args::parse() {
+fn main() -> ExitCode {
+    run(&Args::parse()).unwrap_or_else(|error| {
+        eprintln!("error: {error:#}");
+        ExitCode::from(2)
+    })
+}
+
+fn run(args: &Args) -> Result<ExitCode> {
+    let totals = match *args {
         Args::Seed { seed, json: true } => {
             let report = seed::run(seed)?;
             println!("{}", serde_json::to_string(&report)?);
@@ -81,6 +89,9 @@ fn main() -> Result<ExitCode> {
             .run();
             for path in paths {
                 totals.reached.entry(path).or_default();
+            }
+            if twice && totals.failed.is_empty() {
+                println!("every seed has repeated its trace");
             }
             totals
         }
