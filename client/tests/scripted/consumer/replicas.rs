@@ -173,7 +173,11 @@ async fn s18_end_is_not_asked_of_a_follower_in_place_of_a_damaged_leader() {
             tokio::time::timeout(Duration::from_secs(20), async { tokio::join!(read, elect) });
         let (values, ()) = both.await.expect("the read ends");
         assert_eq!(all(&values), (0..100).collect::<Vec<_>>());
-        assert!(brokers(&fake, 0).len() < 30, "it backs off");
+        let asked = fake.state.lock().fetch.of_partition(0);
+        let for_the_end = asked.iter().filter(|(_, offset, _)| *offset == u64::MAX);
+        let of_followers: Vec<_> = for_the_end.map(|(.., follower)| *follower).collect();
+        assert!(!of_followers.contains(&true), "{asked:?}");
+        assert!((2..30).contains(&of_followers.len()), "it backs off");
     }
 }
 
