@@ -324,18 +324,7 @@ async fn listed_replica_without_its_files_is_damaged_and_not_made_anew() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn log_that_ends_below_its_checkpoint_is_damage() {
     // S1: openraft would purge everything and go on.
-    let mut cluster = Cluster::start(1).await;
-    cluster.log.segment_bytes = 4 << 10;
-    cluster.open_all().await;
-    cluster.initialize(1).await;
-    let (_, leader) = cluster.leader().await;
-    cluster.propose(&leader, 0..40, 500).await;
-    eventually("a checkpoint", async || {
-        leader.log().checkpoint_indexes().last().copied()
-    })
-    .await;
-    drop(leader);
-    cluster.stop(0).await;
+    let cluster = stopped_with_checkpoints().await;
     // A checkpoint from beyond the end, as an older log under a newer checkpoint has.
     let replica_dir = find_dir_with_checkpoints(&cluster.dir(0));
     let newest = newest_checkpoint(&replica_dir);
@@ -358,19 +347,7 @@ async fn log_that_ends_below_its_checkpoint_is_damage() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn s7_damage_that_the_start_of_raft_finds_is_reported_as_damage() {
-    let mut cluster = Cluster::start(1).await;
-    cluster.log.segment_bytes = 4 << 10;
-    cluster.open_all().await;
-    cluster.initialize(1).await;
-    let (_, leader) = cluster.leader().await;
-    cluster.propose(&leader, 0..40, 500).await;
-    eventually("a checkpoint for each closed segment", async || {
-        let log = leader.log();
-        (log.checkpoint_indexes().len() + 1 == log.segment_bases().len()).then_some(())
-    })
-    .await;
-    drop(leader);
-    cluster.stop(0).await;
+    let cluster = stopped_with_checkpoints().await;
     // Without checkpoints, the start applies the log from its beginning.
     let replica_dir = find_dir_with_checkpoints(&cluster.dir(0));
     for entry in std::fs::read_dir(&replica_dir).unwrap() {
@@ -391,6 +368,24 @@ async fn s7_damage_that_the_start_of_raft_finds_is_reported_as_damage() {
     assert!(matches!(error, OpenError::Damaged { .. }), "{error}");
     assert!(error.to_string().contains("Read Logs"), "{error}");
     broker.stop().await;
+}
+
+/// One stopped broker whose log has several segments.
+async fn stopped_with_checkpoints() -> Cluster {
+    let mut cluster = Cluster::start(1).await;
+    cluster.log.segment_bytes = 4 << 10;
+    cluster.open_all().await;
+    cluster.initialize(1).await;
+    let (_, leader) = cluster.leader().await;
+    cluster.propose(&leader, 0..40, 500).await;
+    eventually("a checkpoint for each closed segment", async || {
+        let log = leader.log();
+        (log.checkpoint_indexes().len() + 1 == log.segment_bases().len()).then_some(())
+    })
+    .await;
+    drop(leader);
+    cluster.stop(0).await;
+    cluster
 }
 
 fn find_dir_with_checkpoints(dir: &std::path::Path) -> std::path::PathBuf {
