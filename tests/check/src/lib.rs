@@ -6,7 +6,7 @@
 //! | --- | --- |
 //! | `plan`, `dice` | what a seed chooses |
 //! | `run`, `storm` | the phases and rounds of a run |
-//! | `cluster`, `truth` | the actions on machines, and what they have done to them |
+//! | `cluster`, `truth`, `targets` | the actions on machines and partitions, and what they have done to them |
 //! | `faults` | when and where faults strike |
 //! | `operator`, `supervisor` | administration by the manual; restarts |
 //! | [`work`], [`history`] | producers, consumers and groups, and what they have seen |
@@ -27,6 +27,7 @@ mod report;
 mod run;
 mod storm;
 mod supervisor;
+mod targets;
 mod truth;
 pub mod work;
 

@@ -12,6 +12,7 @@ use crate::deployment::Status;
 use crate::liveness::observation::{Broker, Condition, Observation, Partition};
 use crate::liveness::{health, moves, readiness, replacement, writes};
 use crate::report::Violation;
+use crate::targets::Targets;
 use crate::work;
 
 /// A follower gives up a silent leader after 45 s at the latest (S14).
@@ -109,8 +110,12 @@ async fn check_settled(cluster: &Cluster) -> Result<(), Violation> {
     let unready = cluster.client().unready_brokers(&seen.listed).await;
     let unready: BTreeSet<_> = unready.iter().map(|it| it.id).collect();
     readiness::check(&seen, &unready)?;
+    let mut truth = cluster.truth.lock();
     if seen.brokers.iter().all(Broker::is_ready) {
-        cluster.truth.lock().note_ready();
+        truth.note_ready();
+    }
+    if seen.is_healed() {
+        truth.targets = Targets::default();
     }
     Ok(())
 }
@@ -139,10 +144,13 @@ async fn observe(cluster: &Cluster) -> Result<Observation, Violation> {
         .await
         .map_err(silent)?;
     let topics = client.list_all_topics().await.map_err(silent)?;
+    let brokers = brokers(cluster).await;
+    let targets = &cluster.truth.lock().targets;
+    let partitions = topics.iter().flat_map(|topic| partitions(topic, targets));
     Ok(Observation {
-        brokers: brokers(cluster).await,
+        brokers,
         replaces_dead_brokers: cluster.plan.replaces_dead_brokers(),
-        partitions: topics.iter().flat_map(partitions).collect(),
+        partitions: partitions.collect(),
         listed: info.brokers,
         unsettled: info.unsettled,
         faults: info.faults,
@@ -150,18 +158,23 @@ async fn observe(cluster: &Cluster) -> Result<Observation, Violation> {
     })
 }
 
-fn partitions(topic: &TopicDescription) -> impl Iterator<Item = Partition> {
+fn partitions(topic: &TopicDescription, targets: &Targets) -> impl Iterator<Item = Partition> {
     topic.partitions.iter().map(|partition| {
-        let with_role = |role| {
+        let with_role = |role| -> Vec<_> {
             let replicas = partition.replicas.iter().filter(|it| it.role == role);
             replicas.map(|it| it.broker).collect()
         };
+        let (voters, learners) = (
+            with_role(ReplicaRole::Voter),
+            with_role(ReplicaRole::Learner),
+        );
         Partition {
             topic: topic.name.clone(),
             number: partition.partition,
             leader: partition.leader,
-            voters: with_role(ReplicaRole::Voter),
-            learners: with_role(ReplicaRole::Learner),
+            abandoned: targets.abandoned(&topic.name, partition.partition, &voters, &learners),
+            voters,
+            learners,
             replicas_wanted: topic.config.get("replicas").and_then(|it| it.parse().ok()),
         }
     })

@@ -8,6 +8,7 @@ use qute_proto::ids::BrokerId;
 use tokio::time::Instant;
 
 use crate::deployment::{Fault, Node};
+use crate::targets::Targets;
 
 /// By then a broker has noticed what a fault has done to it.
 const AFTERMATH: Duration = Duration::from_secs(5);
@@ -57,6 +58,8 @@ pub(crate) struct Truth {
     pub(crate) drained: Option<BrokerId>,
     /// Brokers for which a drain, or the end of one, has an unknown outcome.
     pub(crate) maybe_drained: BTreeSet<BrokerId>,
+    /// The moves that the operator has asked for since the cluster was last settled and healed.
+    pub(crate) targets: Targets,
 }
 
 impl Truth {

@@ -1,12 +1,13 @@
 //! Moves between healthy brokers end, a drained broker loses its replicas, and each partition gets the number of
 //! replicas that its topic asks for.
 
-use super::observation::Observation;
+use super::observation::{Observation, Partition};
 use crate::report::Violation;
 
 pub(crate) fn check(seen: &Observation) -> Result<(), Violation> {
     let is_drained = |id| seen.broker(id).is_some_and(|it| it.is_drained);
-    for partition in seen.partitions.iter().filter(|it| seen.missing(it) == 0) {
+    let can_move = |it: &&Partition| seen.missing(it) == 0 && seen.has_quorum(it);
+    for partition in seen.partitions.iter().filter(can_move) {
         let voters = partition.voters.len();
         let has_its_number = match partition.replicas_wanted {
             Some(wanted) => voters == wanted,

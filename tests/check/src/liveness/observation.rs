@@ -41,6 +41,8 @@ pub(crate) struct Partition {
     pub(crate) voters: Vec<BrokerId>,
     /// The new replicas of a move. They can have a vote already.
     pub(crate) learners: Vec<BrokerId>,
+    /// The replicas of former targets. They can still have a vote.
+    pub(crate) abandoned: Vec<BrokerId>,
     /// The topic's setting; `None` for `auto`.
     pub(crate) replicas_wanted: Option<usize>,
 }
@@ -83,6 +85,10 @@ impl Partition {
     pub(super) fn members(&self) -> impl Iterator<Item = BrokerId> {
         self.voters.iter().chain(&self.learners).copied()
     }
+
+    pub(super) fn possible_voters(&self) -> impl Iterator<Item = BrokerId> {
+        self.members().chain(self.abandoned.iter().copied())
+    }
 }
 
 impl Observation {
@@ -95,7 +101,7 @@ impl Observation {
         self.broker(id).is_some_and(Broker::is_healthy)
     }
 
-    pub(super) fn is_healed(&self) -> bool {
+    pub(crate) fn is_healed(&self) -> bool {
         self.brokers.iter().all(Broker::is_healthy)
     }
 
@@ -113,12 +119,17 @@ impl Observation {
             .voters
             .len()
             .min(partition.replicas_wanted.unwrap_or(3));
-        self.is_healed() || self.missing(partition) * 2 < voters
+        let missing = partition
+            .possible_voters()
+            .filter(|it| !self.is_healthy(*it));
+        self.is_healed() || missing.count() * 2 < voters
     }
 
     /// Whether no majority is healthy, however far a move has got.
     pub(super) fn lacks_quorum(&self, partition: &Partition) -> bool {
-        partition.learners.is_empty() && self.missing(partition) * 2 > partition.voters.len()
+        partition.learners.is_empty()
+            && partition.abandoned.is_empty()
+            && self.missing(partition) * 2 > partition.voters.len()
     }
 
     /// Whether the manual promises that this partition gets other replicas when it needs them.
@@ -188,6 +199,7 @@ impl Observation {
                 leader: Some(BrokerId(0)),
                 voters: ids().take(3).collect(),
                 learners: Vec::new(),
+                abandoned: Vec::new(),
                 replicas_wanted: None,
             }],
             listed: ids().map(listed).collect(),

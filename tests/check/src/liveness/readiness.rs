@@ -32,7 +32,7 @@ fn wrong_about(
     let own = || {
         seen.partitions
             .iter()
-            .filter(|it| it.members().any(|it| it == id))
+            .filter(|it| it.possible_voters().any(|it| it == id))
     };
     if !broker.is_healthy() {
         let votes = own().any(|it| it.voters.contains(&id) && seen.has_quorum(it));
@@ -72,6 +72,17 @@ mod tests {
             check(&seen.with_dead(2), &named([1, 2])),
             "ready without a quorum",
         );
+    }
+
+    #[test]
+    fn replica_of_an_abandoned_target_may_lack_its_quorum() {
+        let seen = Observation::example(4).with_dead(0);
+        let mut seen = seen.with_wait(2, "no quorum: t/0");
+        seen.partitions[0].voters = vec![BrokerId(0)];
+        seen.partitions[0].learners = vec![BrokerId(1)];
+        assert_found(check(&seen, &named([0, 2])), "is not ready");
+        seen.partitions[0].abandoned = vec![BrokerId(2)];
+        check(&seen, &named([0, 2])).unwrap();
     }
 
     #[test]

@@ -64,6 +64,15 @@ mod tests {
     }
 
     #[test]
+    fn dead_replica_of_an_abandoned_target_counts_against_the_quorum() {
+        let mut seen = Observation::example(3).with_dead(2);
+        seen.partitions[0].voters.truncate(1);
+        assert_found(check(&seen, &Probes::new()), "takes no write");
+        seen.partitions[0].abandoned.push(seen.listed[2].id);
+        check(&seen, &Probes::new()).unwrap();
+    }
+
+    #[test]
     fn internal_partition_with_a_dead_leader_is_found() {
         let mut seen = Observation::example(3);
         seen.partitions[0].topic = "__groups".to_owned();

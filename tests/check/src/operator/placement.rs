@@ -24,6 +24,7 @@ pub(super) async fn perform(cluster: &Cluster, operation: PlacementOperation) ->
                     leader,
                     (&topic.name, it.partition, &target),
                 );
+                note_move(cluster, &topic.name, it.partition, &voters(&it), &target);
                 client
                     .move_replicas(&topic.name, it.partition, &target)
                     .await?;
@@ -45,6 +46,7 @@ pub(super) async fn perform(cluster: &Cluster, operation: PlacementOperation) ->
             let moves = client.plan_moves().await?;
             cluster.announce("rebalance", None, &moves);
             for it in moves {
+                note_move(cluster, &it.topic, it.partition, &it.from, &it.to);
                 client
                     .move_replicas(&it.topic, it.partition, &it.to)
                     .await?;
@@ -83,6 +85,10 @@ pub(crate) async fn lead_all(cluster: &Cluster, machine: usize) -> Result<()> {
         tracing::info!(%error, "a leader has not moved");
     }
     Ok(())
+}
+
+fn note_move(cluster: &Cluster, topic: &str, number: u32, from: &[BrokerId], to: &[BrokerId]) {
+    cluster.truth.lock().targets.note(topic, number, from, to);
 }
 
 fn voters(partition: &PartitionDescription) -> Vec<BrokerId> {
