@@ -288,6 +288,10 @@ impl ConsumerBuilder {
         if self.depends_on_partitions() || self.check_partitions().is_err() {
             self.confirm_topics(in_use).await;
         }
+        // A newer view can lack a topic that an older one had.
+        for name in self.topics.names().into_iter().flatten() {
+            find_topic(shared, &name).await?;
+        }
         self.check_partitions()?;
         let mut reader = TopicReader {
             topics: self.topics.clone(),

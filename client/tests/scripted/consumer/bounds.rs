@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures::{FutureExt, StreamExt};
-use qute_client::{Client, Position, ProducerConfig, Record, Topics};
+use qute_client::{Client, ErrorKind, Position, ProducerConfig, Record, Topics};
 
 use super::fake::{Fake, TOPIC};
 use super::{all, fill, next, read_all, write};
@@ -142,4 +142,19 @@ async fn read_to_the_end_goes_on_without_a_controller() {
     fake.change(|state| state.controller = 0);
     let consumer = client.consumer(TOPIC).until(Position::End);
     assert_eq!(all(&read_all(consumer.open().await.unwrap()).await), [7]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn s28_deleted_topic_that_an_old_view_has_is_not_found() {
+    for is_bounded in [false, true] {
+        let fake = Fake::start(1, 1).await;
+        let client = client_with_old_view(&fake).await;
+        fake.client().await.delete_topic(TOPIC).await.unwrap();
+        let consumer = match is_bounded {
+            true => client.consumer(TOPIC).until(Position::End),
+            false => client.consumer(TOPIC).start(Position::End),
+        };
+        let error = consumer.open().await.unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::NotFound, "{error}");
+    }
 }
