@@ -153,6 +153,8 @@ pub enum ReplicaEvent {
     AlreadyRemoved,
     /// A write or a sync failed, an invariant broke, or Raft stopped.
     Stopped(String),
+    /// The same while its log is damaged. An opening need not read the damaged entry, so it would not tell.
+    StoppedDamaged(String),
     /// It has not failed, but needs a new Raft instance.
     NeedsReopening,
     /// The files of a stopped replica are closed.
@@ -326,12 +328,9 @@ impl Lifecycle {
                 let failure = Failure { reason, is_damaged };
                 self.fail(failure, now);
             }
-            (State::Running(_), ReplicaEvent::Stopped(reason)) => {
-                self.state = State::Closing(Failure {
-                    reason,
-                    is_damaged: false,
-                });
-                return vec![Action::Close];
+            (State::Running(_), ReplicaEvent::Stopped(reason)) => return self.close(reason, false),
+            (State::Running(_), ReplicaEvent::StoppedDamaged(reason)) => {
+                return self.close(reason, true);
             }
             (State::Running(_), ReplicaEvent::NeedsReopening) => {
                 self.state = State::Opening(Running::new(now));
@@ -379,6 +378,11 @@ impl Lifecycle {
             }
             _ => Vec::new(),
         }
+    }
+
+    fn close(&mut self, reason: String, is_damaged: bool) -> Vec<Action> {
+        self.state = State::Closing(Failure { reason, is_damaged });
+        vec![Action::Close]
     }
 
     fn fail(&mut self, failure: Failure, now: Instant) {

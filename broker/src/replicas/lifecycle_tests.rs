@@ -231,6 +231,7 @@ fn event() -> impl Strategy<Value = ReplicaEvent> {
     let text = || "a reason".to_owned();
     prop_oneof![
         Just(ReplicaEvent::Stopped(text())),
+        Just(ReplicaEvent::StoppedDamaged(text())),
         Just(ReplicaEvent::Impaired(Impairment::Damaged, text())),
         Just(ReplicaEvent::Impaired(Impairment::Paused, text())),
         Just(ReplicaEvent::Impaired(Impairment::Slow, text())),

@@ -226,7 +226,7 @@ impl Worker {
                 self.on_event(key, ReplicaEvent::Recovered(Impairment::Paused));
                 ReplicaEvent::Recovered(Impairment::Slow)
             }
-            Condition::Failed(reason) => ReplicaEvent::Stopped(reason),
+            Condition::Failed(reason) => self.stopped(key, reason),
         };
         self.on_event(key, event);
         self.observe_one(key);
@@ -297,7 +297,7 @@ impl Worker {
             None => {}
         }
         let event = match raft.and_then(RaftReplica::stopped) {
-            Some(reason) => ReplicaEvent::Stopped(reason),
+            Some(reason) => self.stopped(key, reason),
             None if raft.is_some() && self.is_superseded(key) => {
                 ReplicaEvent::Stopped(SUPERSEDED.to_owned())
             }
@@ -305,6 +305,13 @@ impl Worker {
         };
         self.on_event(key, event);
         self.initialize_if_due(key, Instant::now());
+    }
+
+    fn stopped(&self, key: ReplicaKey, reason: String) -> ReplicaEvent {
+        match self.open_replica(key) {
+            Some(open) if open.raft.log().is_damaged() => ReplicaEvent::StoppedDamaged(reason),
+            _ => ReplicaEvent::Stopped(reason),
+        }
     }
 
     fn on_event(&mut self, key: ReplicaKey, event: ReplicaEvent) {

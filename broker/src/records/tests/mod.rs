@@ -3,6 +3,7 @@
 mod cuts;
 mod following;
 
+use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -395,6 +396,43 @@ async fn unknown_command_fails_the_replica() {
     assert!(decided.await.is_err());
     let failed = |state: &ReplicaState| matches!(state, ReplicaState::Failed { .. });
     broker.until(spec(0).key(), failed).await;
+    drop(replica);
+    broker.stop().await;
+}
+
+/// S7: the next opening does not read the damaged entry, so it would stop at it again and again.
+#[tokio::test]
+async fn replica_that_stops_with_a_damaged_log_is_shown_as_damaged() {
+    let broker = TestBroker::start().await;
+    let replica = broker.open(0).await;
+    for _ in 0..10 {
+        append(&replica, batch(0, 0, 2000)).await.unwrap();
+    }
+    drop(replica);
+    // After a restart, records are read from the disk.
+    let broker = broker.restart().await;
+    let replica = broker.open(0).await;
+    let topics = broker.dir.path().join("topics");
+    let mut path = topics.join(partition(0).topic.to_string());
+    while path.is_dir() {
+        let entries = std::fs::read_dir(path).unwrap();
+        let entries = entries.map(|it| it.unwrap().path());
+        let wanted = entries.filter(|it| it.is_dir() || it.extension() == Some("log".as_ref()));
+        path = wanted.min().unwrap();
+    }
+    let file = std::fs::File::options().write(true).open(path).unwrap();
+    file.write_all_at(b"damage", 5000).unwrap();
+    let epoch = replica.serving().unwrap();
+    let read = replica.read(Offset(0), 1 << 20, epoch).await;
+    assert_eq!(read, Err(Refused::Damaged.into()));
+
+    let unknown = bytes::Bytes::from_static(&[0xfa, 1, 0]);
+    let decided = replica.group().command(unknown, START_MS, None, WAIT_MAX);
+    assert!(decided.await.is_err());
+    let failed = |state: &ReplicaState| matches!(state, ReplicaState::Failed { .. });
+    broker.until(spec(0).key(), failed).await;
+    let found = broker.replicas.get::<Replica>(partition(0));
+    assert!(matches!(found, Err(Refused::Damaged)));
     drop(replica);
     broker.stop().await;
 }
