@@ -5,7 +5,7 @@
 //!  a leader has closed --> this group gives it up -----------+--> campaign: pre-vote, vote
 //!  every 1 to 5 s ---------> groups without a leader ----------'
 //!  a broker is back -----> two heartbeats for each group led here
-//!  every second ---------> leaders that make no progress are watched (`replica/stall.rs`)
+//!  every second ---------> leaders without progress or quorum are watched (`replica/stall.rs`, `replica/check_quorum.rs`)
 //!  every 20 s -----------> one heartbeat for each group led here
 //! ```
 //!
@@ -94,8 +94,10 @@ pub(super) async fn run(table: Weak<Table>, peers: Peers) {
             driver.prefer_leaders(&replicas);
         }
         if is_pass && passes.is_multiple_of(PASSES_PER_LOOK) {
-            let led = replicas.iter().filter(|replica| replica.is_leader());
-            led.for_each(RaftReplica::check_progress);
+            for led in replicas.iter().filter(|replica| replica.is_leader()) {
+                led.check_progress();
+                led.check_quorum(&driver.alive);
+            }
             driver.give_up_unconnected(&replicas);
             driver.send_heartbeats(&replicas);
         }

@@ -7,7 +7,7 @@ use openraft::async_runtime::WatchReceiver;
 
 use super::handle::RaftReplica;
 use super::refused::Refused;
-use crate::types::{Alive, ReplicaNode, is_quorum};
+use crate::types::{Alive, ReplicaNode, StoredMembership, is_quorum};
 
 /// A group that has a majority has a new leader by then.
 const ELECTION_MAX: Duration = Duration::from_secs(2);
@@ -118,12 +118,15 @@ impl RaftReplica {
         if leader != metrics.id {
             return self.follows(members.get_node(&leader), &alive);
         }
-        let is_reached = |node: &ReplicaNode| {
-            alive.contains_key(&node.broker) && self.peers().is_connected(node.broker)
-        };
-        let counts =
-            |voter| voter == metrics.id || members.get_node(&voter).is_some_and(is_reached);
+        let counts = |voter| voter == metrics.id || self.reaches(members, voter, &alive);
         metrics.state.is_leader() && is_quorum(members, counts)
+    }
+
+    /// Whether the broker of another member is alive, and this one is connected to it.
+    pub(super) fn reaches(&self, members: &StoredMembership, member: u64, alive: &Alive) -> bool {
+        members.get_node(&member).is_some_and(|node| {
+            alive.contains_key(&node.broker) && self.peers().is_connected(node.broker)
+        })
     }
 
     /// The voters that stand for election before this one. The order is that of the placement, whose first replica is the

@@ -5,7 +5,7 @@
 //! | `config`, `leadership`, `refused`, `state` | the parts of a replica |
 //! | `handle` | [`RaftReplica`], which owns them |
 //! | `read_index`, `proposal`, `members` | what a leader does: confirm itself, write, change the members |
-//! | `step_down`, `election`, `campaign`, `transfer`, `stall` | who leads |
+//! | `step_down`, `election`, `campaign`, `transfer`, `stall`, `check_quorum` | who leads |
 //! | `sync_state` | reports: quorum, in-sync |
 //! | `purge`, `retention` | purges of logs of commands, and of records |
 //! | `reversion`, `replacement` | replicas that have lost entries; new replicas of `__cluster` |
@@ -13,6 +13,7 @@
 //! | `open` | opening and closing |
 
 mod campaign;
+mod check_quorum;
 mod config;
 mod election;
 mod handle;

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use openraft::Instant as _;
 use qute_proto::internal::GroupLeader;
-use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::handle::RaftReplica;
 use super::proposal::IN_FLIGHT_BYTES_MAX;
@@ -118,16 +118,6 @@ impl RaftReplica {
             "the leader cannot commit although a quorum is alive: it gives way to another replica"
         );
         self.inner.progress.lock().note_stall(led.term);
-        // Followers are told even while Raft is blocked here. And they are told again, because an append that was still on
-        // its way makes them believe in this leader.
-        let tell_followers = async {
-            while self.inner.progress.lock().abstains() {
-                self.peers().broadcast_closed(vec![led.clone()]);
-                sleep(LOOK_INTERVAL).await;
-            }
-        };
-        // If Raft has stopped, it does not lead.
-        let _ = tokio::join!(self.step_down(led.term, *successor), tell_followers);
-        self.peers().request_review();
+        self.resign(led, *successor).await;
     }
 }

@@ -34,6 +34,8 @@ pub(crate) struct Progress {
     pub(crate) is_unconfirmed: bool,
     is_watched: bool,
     last_stall: Option<Stall>,
+    /// Its term, and at how many looks in a row it has reached only a minority.
+    minority: Option<(u64, u32)>,
 }
 
 impl Progress {
@@ -50,6 +52,17 @@ impl Progress {
 
     pub(crate) fn end_watch(&mut self) {
         self.is_watched = false;
+    }
+
+    /// Counts a look at which the leader of `term` reaches only a minority. Returns how many there were in a row.
+    pub(crate) fn note_minority(&mut self, term: u64) -> u32 {
+        let before = self.minority.filter(|it| it.0 == term).map_or(0, |it| it.1);
+        self.minority = Some((term, before + 1));
+        before + 1
+    }
+
+    pub(crate) fn end_minority(&mut self) {
+        self.minority = None;
     }
 
     pub(crate) fn note_stall(&mut self, term: u64) {
