@@ -1,12 +1,17 @@
-//! CheckQuorum: a leader that reaches only a minority steps down (S15).
+//! CheckQuorum: a leader without a quorum steps down if it may keep others from electing one (S15).
 //!
-//! The voters that still hear it refuse every candidate (S14), and a majority without the leader can depend on them. That takes
-//! more than three voters, or a change of the voters. A leader that reaches no voter hinders nobody, and goes on serving reads.
+//! A voter that still hears the leader refuses every candidate (S14). A voter that the leader cannot connect to lacks the
+//! newest entries, and so does not get its vote. A leader whose other voters are all down or silent hinders nobody: it stays,
+//! and serves reads.
 
+use std::time::Duration;
+
+use openraft::Instant as _;
 use openraft::async_runtime::WatchReceiver;
 
 use super::handle::RaftReplica;
-use crate::types::{Alive, is_quorum};
+use super::state::SILENCE_MAX;
+use crate::types::{Alive, StoredMembership, is_alive, is_quorum};
 
 /// Seconds in a row. Brokers connect again in less.
 const MINORITY_LOOKS_MAX: u32 = 4;
@@ -14,36 +19,48 @@ const MINORITY_LOOKS_MAX: u32 = 4;
 impl RaftReplica {
     /// Takes one look of the driver at a leader.
     pub(crate) fn check_quorum(&self, alive: &Alive) {
-        let (Some(follower), Some(led)) = (self.voter_in_minority(alive), self.led_group()) else {
-            return self.inner.progress.lock().end_minority();
-        };
-        if self.inner.progress.lock().note_minority(led.term) != MINORITY_LOOKS_MAX {
-            return;
+        let term = self.leadership().term;
+        let led_for = self.inner.progress.lock().led_for(term);
+        let hindered = self.hindered_voter(alive, led_for);
+        let looks = self
+            .inner
+            .progress
+            .lock()
+            .count_minority(hindered.is_some());
+        if looks == MINORITY_LOOKS_MAX
+            && let Some(successor) = hindered
+            && let Some(led) = self.led_group().filter(|it| it.term == term)
+        {
+            qute_env::reached("raft.leader_in_minority");
+            tracing::warn!(group = %self.id(), term, "the leader reaches only a minority of the voters: it steps down");
+            let replica = self.clone();
+            self.spawn_while_open(async move { replica.resign(led, successor).await });
         }
-        qute_env::reached("raft.leader_in_minority");
-        tracing::warn!(
-            group = %self.id(), term = led.term,
-            "the leader reaches only a minority of the voters: it steps down"
-        );
-        let replica = self.clone();
-        self.spawn_while_open(async move { replica.resign(led, follower).await });
     }
 
-    /// Another voter that this replica reaches, if it reaches no quorum.
-    fn voter_in_minority(&self, alive: &Alive) -> Option<u64> {
-        let metrics = self.raft().server_metrics();
+    /// If no quorum answers this leader: another voter that may be running.
+    fn hindered_voter(&self, alive: &Alive, led_for: Duration) -> Option<u64> {
+        let metrics = self.raft().metrics();
         let metrics = metrics.borrow_watched();
+        let heard = metrics.heartbeat.as_ref()?;
+        // Its replica can have failed, although its broker is alive.
+        let is_silent = |voter| {
+            let answered = heard.get(&voter).copied().flatten();
+            answered.map_or(led_for, |at| at.elapsed()) > SILENCE_MAX
+        };
         let members = &metrics.membership_config;
-        let counts = |voter| voter == metrics.id || self.reaches(members, voter, alive);
-        if is_quorum(members, counts) {
+        let answers = |voter| self.reaches(members, voter, alive) && !is_silent(voter);
+        if is_quorum(members, |voter| voter == metrics.id || answers(voter)) {
             return None;
         }
-        // The other voters may not know the newest membership.
-        [members, &metrics.committed_membership_config]
-            .into_iter()
-            .find_map(|members| {
-                let mut others = members.voter_ids().filter(|it| *it != metrics.id);
-                others.find(|it| self.reaches(members, *it, alive))
+        let running = |members: &StoredMembership| {
+            members.voter_ids().find(|&voter| {
+                voter != metrics.id
+                    && is_alive(members, voter, alive)
+                    && !(self.reaches(members, voter, alive) && is_silent(voter))
             })
+        };
+        // The other voters may not know the newest membership.
+        running(members).or_else(|| running(&metrics.committed_membership_config))
     }
 }

@@ -24,7 +24,10 @@ pub(super) async fn perform(cluster: &Cluster, operation: PlacementOperation) ->
                     leader,
                     (&topic.name, it.partition, &target),
                 );
-                note_move(cluster, &topic.name, it.partition, &voters(&it), &target);
+                // The present target may be the controller's.
+                let present = it.replicas.iter().map(|it| it.broker);
+                let targets = Vec::from_iter(present.chain(target.iter().copied()));
+                note_move(cluster, &topic.name, it.partition, &voters(&it), &targets);
                 client
                     .move_replicas(&topic.name, it.partition, &target)
                     .await?;

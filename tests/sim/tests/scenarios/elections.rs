@@ -97,36 +97,6 @@ fn s14_isolated_broker_loses_its_partitions_and_deposes_nobody_when_it_returns()
     })
 }
 
-/// The one follower that still hears the leader would refuse every candidate, and the others need its vote.
-#[test]
-fn s15_leader_that_reaches_only_a_minority_gives_way() -> Result<()> {
-    scenario(async |world| {
-        let cluster = Cluster::prepare(&world, 5);
-        let net = PeerNet::before(&cluster)?;
-        cluster.start_all().await?;
-        cluster.create_topic(TOPIC, 1, 5).await?;
-        let leader = cluster.place_of(cluster.busiest_leader(TOPIC).await?)?;
-        let [loyal, dead, one, other] = [1, 2, 3, 4].map(|step| (leader + step) % 5);
-        let client = Client::connect(&cluster.machines[loyal].address).await?;
-        let producer = client.producer(ProducerConfig::default())?;
-        let write = async || producer.send(Record::to(TOPIC).value("x")).await;
-        write().await?;
-
-        cluster.machines[dead].kill();
-        net.cut_between(leader, one);
-        net.cut_between(leader, other);
-        let written = tokio::time::timeout(Duration::from_secs(25), write()).await;
-        written.context("the partition takes no record")??;
-        watch_leaders(&cluster).await?;
-
-        net.heal();
-        cluster.machines[dead].start()?;
-        cluster.machines[leader].wait_ready().await?;
-        write().await?;
-        cluster.stop().await
-    })
-}
-
 /// Nobody is told that the host is gone: packets are lost, and connections stay open.
 #[test]
 fn writing_goes_on_after_a_host_was_cut_off() -> Result<()> {

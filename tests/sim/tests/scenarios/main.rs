@@ -10,6 +10,7 @@
 //! | `peers` | what the answers of other brokers cannot bring about (S23) |
 //! | `gossip` | the rotation of its key |
 //! | `elections` | who leads after failures, cuts and restarts (S14) |
+//! | `check_quorum` | leaders without a quorum (S15) |
 //! | `corruption` | bytes that change between brokers (S3, S15) |
 //! | `disk` | full disks, failed syncs, lost journals (S4, S6) |
 //! | `recovery` | lost majorities (S24), and failed replicas of `__cluster` (S9) |
@@ -22,6 +23,7 @@
 //! | `groups` | consumer groups on bad days, against an oracle |
 
 mod bootstrap;
+mod check_quorum;
 mod controller;
 mod corruption;
 mod disk;

@@ -34,8 +34,9 @@ pub(crate) struct Progress {
     pub(crate) is_unconfirmed: bool,
     is_watched: bool,
     last_stall: Option<Stall>,
-    /// Its term, and at how many looks in a row it has reached only a minority.
-    minority: Option<(u64, u32)>,
+    /// Its term, and the first look in it.
+    led_since: Option<(u64, Instant)>,
+    minority_looks: u32,
 }
 
 impl Progress {
@@ -54,15 +55,22 @@ impl Progress {
         self.is_watched = false;
     }
 
-    /// Counts a look at which the leader of `term` reaches only a minority. Returns how many there were in a row.
-    pub(crate) fn note_minority(&mut self, term: u64) -> u32 {
-        let before = self.minority.filter(|it| it.0 == term).map_or(0, |it| it.1);
-        self.minority = Some((term, before + 1));
-        before + 1
+    /// The time since the driver's first look at the leader of `term`.
+    pub(crate) fn led_for(&mut self, term: u64) -> Duration {
+        if let Some((_, since)) = self.led_since.filter(|it| it.0 == term) {
+            return since.elapsed();
+        }
+        (self.led_since, self.minority_looks) = (Some((term, Instant::now())), 0);
+        Duration::ZERO
     }
 
-    pub(crate) fn end_minority(&mut self) {
-        self.minority = None;
+    /// Takes one look of the driver. Returns at how many in a row the leader was in a minority.
+    pub(crate) fn count_minority(&mut self, is_in_minority: bool) -> u32 {
+        self.minority_looks = match is_in_minority {
+            true => self.minority_looks + 1,
+            false => 0,
+        };
+        self.minority_looks
     }
 
     pub(crate) fn note_stall(&mut self, term: u64) {
