@@ -485,11 +485,18 @@ impl Routing {
     ) -> Result<()> {
         for mut request in requests(topics, names, 0) {
             request.authoritative = true;
-            let names = request.names;
-            let answer = self
-                .ask(&Destination::Controller, deadline, request)
-                .await?;
-            self.take(&answer, names)?;
+            loop {
+                let asked_at = self.view().cluster_index;
+                let answer = self
+                    .ask(&Destination::Controller, deadline, request.clone())
+                    .await?;
+                self.take(&answer, request.names)?;
+                // Callers take a topic that the view lacks now for absent. Asking again helps only if the answer grew old on
+                // its way.
+                if answer.cluster_index < asked_at || !self.view().has_overtaken(&answer) {
+                    break;
+                }
+            }
         }
         Ok(())
     }

@@ -233,6 +233,12 @@ impl View {
         Ok(next)
     }
 
+    /// Whether a topic of this answer was left out, because the view had a higher index when the answer arrived (S28).
+    pub(crate) fn has_overtaken(&self, answer: &v1::MetadataResponse) -> bool {
+        let is_unknown = |it: &v1::TopicInfo| !self.known_at.topics.contains_key(it.name.as_str());
+        answer.cluster_index < self.cluster_index && answer.topics.iter().any(is_unknown)
+    }
+
     /// The index below which an answer says nothing new about a topic.
     fn known_at(&self, name: &str) -> u64 {
         let known_at = self.known_at.topics.get(name);

@@ -324,3 +324,20 @@ async fn leader_that_refuses_connections_is_waited_for_until_the_deadline() {
         assert_eq!(asked.unwrap_err().code(), "timeout");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn s28_topic_is_found_although_newer_metadata_overtakes_the_answer() {
+    let fake = Fake::start(1, 1).await;
+    let client = fake.client().await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    fake.change(|state| state.metadata.answer_delay = Duration::from_millis(100));
+    let overtake = async {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        fake.change(|state| {
+            state.cluster_index += 1;
+            state.racks.insert(1, "other".to_owned());
+        });
+    };
+    let (deleted, ()) = tokio::join!(client.delete_topic(TOPIC), overtake);
+    deleted.unwrap();
+}

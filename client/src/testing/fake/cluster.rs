@@ -36,20 +36,26 @@ impl Cluster for Endpoint {
             calls.delay
         };
         tokio::time::sleep(delay).await;
-        let mut state = self.fake.state.lock();
-        state.metadata.under_way -= 1;
-        let mut view = state.view_of(self.broker);
-        if view.cluster_index < request.min_cluster_index {
-            view.error = Some(error(ErrorCode::NotReady));
+        let (view, answer_delay) = {
+            let mut state = self.fake.state.lock();
+            state.metadata.under_way -= 1;
+            let mut view = state.view_of(self.broker);
+            if view.cluster_index < request.min_cluster_index {
+                view.error = Some(error(ErrorCode::NotReady));
+            }
+            if request.authoritative && state.controller != self.broker {
+                view.error = Some(not_leader(state.controller, state.controller));
+            }
+            view.authoritative = request.authoritative;
+            let selected = request.selected || !request.topics.is_empty();
+            let topics = selected.then_some(&request.topics[..]);
+            let view = select(view, topics, request.names);
+            state.tell(&view);
+            (view, state.metadata.answer_delay)
+        };
+        if !answer_delay.is_zero() {
+            tokio::time::sleep(answer_delay).await;
         }
-        if request.authoritative && state.controller != self.broker {
-            view.error = Some(not_leader(state.controller, state.controller));
-        }
-        view.authoritative = request.authoritative;
-        let selected = request.selected || !request.topics.is_empty();
-        let topics = selected.then_some(&request.topics[..]);
-        let view = select(view, topics, request.names);
-        state.tell(&view);
         Ok(Response::new(view))
     }
 

@@ -161,6 +161,8 @@ pub struct MetadataCalls {
     pub under_way_max: usize,
     /// How long each takes.
     pub delay: Duration,
+    /// How long its answer is on the way.
+    pub answer_delay: Duration,
     /// So many calls fail with this status first.
     pub fail: Option<(usize, tonic::Code)>,
     /// Nothing is pushed to those that watch.
