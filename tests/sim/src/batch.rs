@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::io::Write as _;
 use std::num::NonZero;
 use std::ops::Range;
 use std::path::PathBuf;
@@ -108,10 +109,12 @@ impl Totals {
         }
         if !report.violations.is_empty() {
             self.failed.push(report.seed);
+            // An unwritable output is reported when the totals are printed.
+            let mut out = std::io::stdout();
             for violation in report.violations.iter().take(SHOWN_MAX) {
-                println!("seed {}: {violation}", report.seed);
+                let _ = writeln!(out, "seed {}: {violation}", report.seed);
             }
-            println!("  repeat it: {}", seed::command(report.seed));
+            let _ = writeln!(out, "  repeat it: {}", seed::command(report.seed));
         }
     }
 }

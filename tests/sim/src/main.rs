@@ -1,5 +1,6 @@
 //! The program `qute-sim`: runs seeds, and measures large clusters.
 
+use std::io::Write as _;
 use std::num::NonZero;
 use std::process::ExitCode;
 
@@ -58,15 +59,16 @@ fn main() -> ExitCode {
 }
 
 fn run(args: &Args) -> Result<ExitCode> {
+    let mut out = std::io::stdout();
     let totals = match *args {
         Args::Seed { seed, json: true } => {
             let report = seed::run(seed)?;
-            println!("{}", serde_json::to_string(&report)?);
+            writeln!(out, "{}", serde_json::to_string(&report)?)?;
             return Ok(u8::from(!report.violations.is_empty()).into());
         }
         Args::Seed { seed, json: false } => {
             let report = seed::run(seed)?;
-            println!("trace {:016x}", report.trace);
+            writeln!(out, "trace {:016x}", report.trace)?;
             let mut totals = Totals::default();
             totals.add(report);
             totals
@@ -91,7 +93,7 @@ fn run(args: &Args) -> Result<ExitCode> {
                 totals.reached.entry(path).or_default();
             }
             if twice && totals.failed.is_empty() {
-                println!("every seed has repeated its trace");
+                writeln!(out, "every seed has repeated its trace")?;
             }
             totals
         }
@@ -99,10 +101,14 @@ fn run(args: &Args) -> Result<ExitCode> {
             brokers,
             partitions,
         } => {
-            print!("{}", scale::lose_a_rack(brokers.into(), partitions.get())?);
+            write!(
+                out,
+                "{}",
+                scale::lose_a_rack(brokers.into(), partitions.get())?
+            )?;
             return Ok(ExitCode::SUCCESS);
         }
     };
-    println!("{totals}");
+    writeln!(out, "{totals}")?;
     Ok(u8::from(!totals.failed.is_empty()).into())
 }

@@ -44,6 +44,17 @@ fn seed_has_the_same_trace_with_and_without_its_log() {
 }
 
 #[test]
+fn closed_standard_output_is_an_error_and_no_violation() {
+    let (_, closed) = std::io::pipe().unwrap();
+    let output = Command::new(PROGRAM)
+        .args(["scale", "--brokers", "5", "--partitions", "1"])
+        .stdout(closed)
+        .output()
+        .unwrap();
+    assert_eq!(output.status.code(), Some(2), "{output:?}");
+}
+
+#[test]
 fn small_cluster_heals_after_the_loss_of_a_rack() {
     let output = Command::new(PROGRAM)
         .args(["scale", "--brokers", "5", "--partitions", "5"])
