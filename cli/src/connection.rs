@@ -234,6 +234,9 @@ fn hint_of(error: &Error) -> Option<String> {
             "`qute doctor` says which broker is missing or cannot write; --timeout allows more time"
                 .to_owned()
         }
+        "unknown_topic" if qute_proto::topic::check_name(topic).is_err() => {
+            "`qute topic list --internal` shows what there is".to_owned()
+        }
         "unknown_topic" => {
             format!("`qute topic list` shows what there is, `qute topic create {topic}` makes it")
         }

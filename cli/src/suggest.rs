@@ -40,12 +40,13 @@ pub fn nearest<'a>(name: &str, candidates: impl IntoIterator<Item = &'a str>) ->
     }
 }
 
-/// `did you mean 'orders'?`, if there is something similar.
+/// `did you mean 'orders'?`, if there is something similar. The name itself can have been created since it was missed.
 pub fn did_you_mean<'a>(
     name: &str,
     candidates: impl IntoIterator<Item = &'a str>,
 ) -> Option<String> {
-    nearest(name, candidates).map(|meant| format!("did you mean '{meant}'?"))
+    let meant = nearest(name, candidates).filter(|&meant| meant != name)?;
+    Some(format!("did you mean '{meant}'?"))
 }
 
 fn folded(name: &str) -> String {
@@ -89,6 +90,11 @@ mod tests {
         assert_eq!(near(""), None);
         assert_eq!(nearest("or", ["orders"]), None, "too short to say");
         assert_eq!(nearest("x", ["y"]), Some("y"));
+    }
+
+    #[test]
+    fn name_that_has_appeared_meanwhile_gets_no_suggestion() {
+        assert_eq!(did_you_mean("orders", ["order", "orders"]), None);
     }
 
     #[test]

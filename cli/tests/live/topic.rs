@@ -25,7 +25,10 @@ async fn unknown_topic_is_answered_with_the_one_that_may_have_been_meant() {
         .await
         .expect(1);
     said.says("topic 'flights' does not exist")
-        .says("qute topic list");
+        .says("`qute topic create flights` makes it");
+    let reserved = run(&cluster, &["topic", "describe", "__cluster"]).await;
+    let reserved = reserved.expect(1).says("qute topic list");
+    assert!(!reserved.err.contains("create"), "{reserved:?}");
     cluster.stop().await;
 }
 
