@@ -1,5 +1,7 @@
 //! `qute consume`, for itself and as a member of a group.
 
+use std::time::Duration;
+
 use qute_testkit::Cluster;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
@@ -341,4 +343,43 @@ async fn group_member_fails_if_its_last_commit_is_not_stored() {
     let mut output = finish(member).await;
     output.out.clear();
     output.expect(1).says("the last commit");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn start_without_a_majority_fails_or_says_what_it_waits_for() {
+    let mut cluster = Cluster::start(3).await.unwrap();
+    cluster.create_topic("t", 1).await.unwrap();
+    cluster.kill(1).await.unwrap();
+    cluster.kill(2).await.unwrap();
+    let fails = async |args: &[&str]| {
+        let args = [&["consume", "--timeout", "5s"], args].concat();
+        run(&cluster, &args).await.expect(3)
+    };
+    let waits = async {
+        let args = ["consume", "t", "-g", "g", "--timeout", "5s"];
+        let mut member = qute(&cluster, &args).spawn().unwrap();
+        let mut told = BufReader::new(member.stderr.take().unwrap()).lines();
+        let note = told.next_line().await.unwrap().unwrap();
+        signal(&member, "TERM");
+        finish(member).await.expect(0);
+        note
+    };
+    let all = async {
+        tokio::join!(
+            fails(&["absent"]),
+            fails(&["absent", "-e"]),
+            fails(&["t", "-g", "g", "-e"]),
+            waits
+        )
+    };
+    let ended = tokio::time::timeout(Duration::from_secs(60), all).await;
+    let (endless, bounded, member, note) = ended.expect("a command waits without a word");
+    endless.says("__cluster");
+    bounded.says("__cluster");
+    member.says("the coordinator of group g does not answer");
+    assert_eq!(
+        note,
+        "note: the coordinator of group g does not answer; trying again"
+    );
+    cluster.stop().await;
 }

@@ -5,18 +5,21 @@ use std::fmt::Display;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures::FutureExt as _;
-use qute_client::{Consumer, ErrorKind, Event, Position as Start, TopicPartition, Topics};
+use qute_client::{Client, Consumer, ErrorKind, Event, Position as Start, TopicPartition, Topics};
 use regex_lite::RegexBuilder;
+use tokio::time::sleep;
 
 use super::session::{Item, moved};
 use crate::args::{Consume, Global};
-use crate::connection::{connect, explain};
+use crate::connection::{connect, explain, failure};
 use crate::exit::CommandError;
 use crate::output::say;
 use crate::text::position::StartPosition;
 
 /// How long the coordinator may take to confirm the last commit and the end of the membership.
 const LEAVE_LIMIT: Duration = Duration::from_secs(10);
+/// An opening that is faster needs no further call.
+const SLOW_OPENING: Duration = Duration::from_secs(1);
 /// What a regular expression is compiled to has at most this size.
 const REGEX_BYTES_MAX: usize = 1024 * 1024;
 
@@ -38,7 +41,7 @@ impl Source {
     /// Opens the consumer.
     ///
     /// # Errors
-    /// An unknown topic or partition, a name or an expression that makes no sense.
+    /// An unknown topic or partition, a name or an expression that makes no sense, a timeout.
     pub async fn open(args: &Consume, global: &Global) -> Result<Self, CommandError> {
         let topics = topics(args)?;
         let client = connect(global).await?;
@@ -58,7 +61,12 @@ impl Source {
         if let Some(instance) = &args.instance {
             consumer = consumer.instance(instance);
         }
-        let consumer = match consumer.open().await {
+        let opened = tokio::select! {
+            biased;
+            opened = consumer.open() => opened,
+            failed = watch_opening(&client, args, global) => return Err(failed),
+        };
+        let consumer = match opened {
             Ok(consumer) => consumer,
             Err(error) => return Err(explain(&client, &error).await),
         };
@@ -131,7 +139,7 @@ impl Source {
             }
             Event::Revoking(partitions, _) => self.talk("gives up", &partitions),
             Event::Lost(partitions) if self.group.is_some() => say(format_args!(
-                "note: lost {}; what was not committed is read again",
+                "note: lost {}; what was not committed is read again, unless its topic is deleted",
                 listed(&partitions)
             )),
             Event::Ended(partition) => self.strike(&partition),
@@ -183,6 +191,29 @@ impl Source {
         };
         CommandError::timeout(format!("nothing came for {patience}; {cause}"))
     }
+}
+
+/// Ends only if the command is to give up. A consumer waits without a limit for its coordinator, and for the controller
+/// to say whether an unknown topic exists.
+async fn watch_opening(client: &Client, args: &Consume, global: &Global) -> CommandError {
+    if let Some(group) = &args.group {
+        let cause = format!("the coordinator of group {group} does not answer");
+        if args.end {
+            sleep(global.delivery_timeout()).await;
+            return CommandError::timeout(cause)
+                .hint("`qute doctor` says which broker is missing; --timeout allows more time");
+        }
+        sleep(global.admin_timeout()).await;
+        say(format_args!("note: {cause}; trying again"));
+    } else if !args.regex {
+        sleep(SLOW_OPENING).await;
+        if let Err(error) = client.describe_topic(&args.topic).await
+            && error.is_retriable()
+        {
+            return failure(&error);
+        }
+    }
+    std::future::pending().await
 }
 
 fn topics(args: &Consume) -> Result<Topics, CommandError> {
