@@ -196,6 +196,9 @@ impl Exchange {
         refusals: mpsc::Receiver<Message>,
     ) -> Response<Body> {
         let (parts, incoming) = response.into_parts();
+        if hyper::body::Body::is_end_stream(&incoming) {
+            self.ledger.end();
+        }
         let (queue, queued) = mpsc::channel(QUEUE);
         let replies = Replies {
             exchange: self,
@@ -223,6 +226,7 @@ impl Replies {
         loop {
             tokio::select! {
                 () = cut.cancelled() => {
+                    self.exchange.ledger.end();
                     self.send(Err(Broken), Duration::ZERO).await;
                     return;
                 }
@@ -243,7 +247,10 @@ impl Replies {
     async fn frame(&mut self, frame: Frame<Bytes>, parser: &mut Parser) {
         let data = match frame.into_data() {
             Ok(data) => data,
-            Err(trailers) => return self.send(Ok(trailers), Duration::ZERO).await,
+            Err(trailers) => {
+                self.exchange.ledger.end();
+                return self.send(Ok(trailers), Duration::ZERO).await;
+            }
         };
         parser.push(&data);
         while let Ok(Some(message)) = parser.next() {

@@ -24,7 +24,7 @@ pub(crate) struct Ledger {
     /// By correlation id (produce) or subscription id (fetch).
     items: Mutex<HashMap<u64, (Place, UnderWay)>>,
     /// Of calls that count as a whole.
-    _whole: Option<UnderWay>,
+    whole: Mutex<Option<UnderWay>>,
 }
 
 /// What a request message is, for the script.
@@ -43,8 +43,13 @@ impl Ledger {
             call,
             meters: meters.clone(),
             items: Mutex::default(),
-            _whole: (!by_item).then(|| meters.begin(call)),
+            whole: Mutex::new((!by_item).then(|| meters.begin(call))),
         }
+    }
+
+    /// Enters the end of the call. This comes before the client can know it, so a call that has returned is not in flight.
+    pub(crate) fn end(&self) {
+        self.whole.lock().take();
     }
 
     /// Enters a request.
