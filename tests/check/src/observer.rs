@@ -173,6 +173,7 @@ fn partitions(topic: &TopicDescription, targets: &Targets) -> impl Iterator<Item
             number: partition.partition,
             leader: partition.leader,
             abandoned: targets.abandoned(&topic.name, partition.partition, &voters, &learners),
+            replicas_min: targets.replicas_min(&topic.name, partition.partition, &voters),
             voters,
             learners,
             replicas_wanted: topic.config.get("replicas").and_then(|it| it.parse().ok()),

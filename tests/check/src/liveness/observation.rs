@@ -45,6 +45,8 @@ pub(crate) struct Partition {
     pub(crate) abandoned: Vec<BrokerId>,
     /// The topic's setting; `None` for `auto`.
     pub(crate) replicas_wanted: Option<usize>,
+    /// The smallest former value of that setting. The group can have shrunk to it before the metadata says so.
+    pub(crate) replicas_min: Option<usize>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -118,7 +120,8 @@ impl Observation {
         let voters = partition
             .voters
             .len()
-            .min(partition.replicas_wanted.unwrap_or(3));
+            .min(partition.replicas_wanted.unwrap_or(3))
+            .min(partition.replicas_min.unwrap_or(usize::MAX));
         let missing = partition
             .possible_voters()
             .filter(|it| !self.is_healthy(*it));
@@ -201,6 +204,7 @@ impl Observation {
                 learners: Vec::new(),
                 abandoned: Vec::new(),
                 replicas_wanted: None,
+                replicas_min: None,
             }],
             listed: ids().map(listed).collect(),
             ..Self::default()
@@ -227,4 +231,19 @@ impl Observation {
 pub(super) fn assert_found<T: std::fmt::Debug>(result: Result<T, Violation>, text: &str) {
     let violation = result.unwrap_err();
     assert!(violation.message.contains(text), "{violation}");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn has_quorum_after_shrinking_was_taken_back_counts_the_smaller_group() {
+        let mut seen = Observation::example(5).with_dead(0).with_dead(1);
+        seen.partitions[0].voters = (0..5).map(BrokerId).collect();
+        seen.partitions[0].replicas_wanted = Some(5);
+        assert!(seen.has_quorum(&seen.partitions[0]));
+        seen.partitions[0].replicas_min = Some(3);
+        assert!(!seen.has_quorum(&seen.partitions[0]));
+    }
 }

@@ -1,7 +1,7 @@
 //! Moves replicas and leaders. No partition with three replicas or more gets fewer than three.
 
 use futures::future::join_all;
-use qute_client::{PartitionDescription, ReplicaRole, Result};
+use qute_client::{PartitionDescription, ReplicaRole, Result, TopicDescription};
 use qute_proto::ids::BrokerId;
 
 use super::topics;
@@ -13,7 +13,7 @@ pub(super) async fn perform(cluster: &Cluster, operation: PlacementOperation) ->
     let Some(topic) = dice.pick(client.list_topics().await?) else {
         return Ok(());
     };
-    let mut partitions = dice.shuffled(topic.partitions);
+    let mut partitions = dice.shuffled(topic.partitions.clone());
     partitions.truncate(dice.one_of([1, 3, 24]));
     match operation {
         PlacementOperation::MoveReplicas => {
@@ -59,6 +59,7 @@ pub(super) async fn perform(cluster: &Cluster, operation: PlacementOperation) ->
         PlacementOperation::Resize => {
             let replicas = dice.pick(cluster.plan.replicas.iter().copied());
             if let Some(replicas @ 3..) = replicas {
+                note_resize(cluster, &topic, replicas as usize);
                 let settings = topics::settings([("replicas", replicas.into())]);
                 topics::alter(cluster, &topic.name, settings).await?;
             }
@@ -92,6 +93,15 @@ pub(crate) async fn lead_all(cluster: &Cluster, machine: usize) -> Result<()> {
 
 fn note_move(cluster: &Cluster, topic: &str, number: u32, from: &[BrokerId], to: &[BrokerId]) {
     cluster.truth.lock().targets.note(topic, number, from, to);
+}
+
+fn note_resize(cluster: &Cluster, topic: &TopicDescription, replicas: usize) {
+    let present = topic.config.get("replicas").and_then(|it| it.parse().ok());
+    let smaller = replicas.min(present.unwrap_or(3));
+    let targets = &mut cluster.truth.lock().targets;
+    for it in &topic.partitions {
+        targets.note_replicas(&topic.name, it.partition, &voters(it), smaller);
+    }
 }
 
 fn voters(partition: &PartitionDescription) -> Vec<BrokerId> {
