@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::future::{BoxFuture, OptionFuture};
-use parking_lot::Mutex;
+use metrics_exporter_prometheus::PrometheusHandle;
 use qute_proto::ids::{BrokerId, TopicId};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
@@ -32,7 +32,7 @@ use crate::api::health::HealthApi;
 use crate::api::log::LogService;
 use crate::api::peer::PeerApi;
 use crate::api::rights::AccessControl;
-use crate::api::server;
+use crate::api::{self, server};
 use crate::clock::{Clock, ClusterClock};
 use crate::cluster::{self, Cluster, ClusterConfig, Dependencies};
 use crate::config::{self, Config};
@@ -188,6 +188,8 @@ impl Broker {
     async fn open(config: Config, fs: Arc<dyn Fs>) -> Result<Self, StartError> {
         config.check()?;
         let sockets = Sockets::bind(&config).await?;
+        // First, because opening the data directory counts damage.
+        let recorder = start_metrics(sockets.http.is_some());
         let tls = load_certificates(&config, &sockets).await?;
         let audit = open_audit_log(&config)?;
         let handles = FileHandles::divide(&config);
@@ -261,15 +263,17 @@ impl Broker {
             total: handles.connections,
             per_address: count(config.connections_per_address_max),
         };
+        let listener = net::Listener::new(sockets.grpc, limits, severed.clone())
+            .reserving(is_broker)
+            .encrypted(
+                tls.clone(),
+                Protocol::Grpc,
+                &config.broker_names,
+                config.insecure,
+            );
+        let connections = listener.connection_count();
         let grpc = serve_grpc(
-            net::Listener::new(sockets.grpc, limits, severed.clone())
-                .reserving(is_broker)
-                .encrypted(
-                    tls.clone(),
-                    Protocol::Grpc,
-                    &config.broker_names,
-                    config.insecure,
-                ),
+            listener,
             &cluster,
             &log_service,
             &groups_api,
@@ -282,7 +286,10 @@ impl Broker {
             replicas: replicas.clone(),
             coordinators,
             cluster: cluster.clone(),
-            shown: Mutex::default(),
+            log: log_service.clone(),
+            connections,
+            tls: tls.clone(),
+            rack: config.rack.clone(),
         });
         let http = sockets.http.map(|socket| {
             let listener = http::listen(socket);
@@ -290,7 +297,7 @@ impl Broker {
             let tls = tls.clone().filter(|_| !config::is_loopback(&config.http));
             let listener =
                 listener.encrypted(tls, Protocol::Http, &config.broker_names, config.insecure);
-            serve_http(listener, Arc::clone(&status))
+            serve_http(listener, Arc::clone(&status), recorder)
         });
         tracing::info!(
             broker = %identity.broker, boot = identity.boot, name = config.name,
@@ -360,10 +367,11 @@ impl Broker {
         self.cluster.readiness().waits()
     }
 
-    /// Sets the gauges in the current recorder, as a request for `/metrics` does.
+    /// The part of `/metrics` that is read off this broker, without the recorder and the process.
     #[doc(hidden)]
-    pub fn refresh_gauges(&self) {
-        self.status.refresh_gauges();
+    #[must_use]
+    pub fn samples(&self) -> String {
+        self.status.samples().to_string()
     }
 
     /// What `/healthz` answers: the notes for the operator.
@@ -608,14 +616,27 @@ async fn serve_grpc(
     Ok(ListenerTask { stop, task })
 }
 
-fn serve_http(listener: net::Listener, status: Arc<BrokerStatus>) -> ListenerTask {
-    let metrics = match http::recorder() {
-        Ok(handle) => Some(handle),
-        Err(error) => {
-            tracing::warn!(error, "/metrics is not served");
-            None
-        }
-    };
+/// Installs the recorder if `/metrics` is served, and makes all counters exist.
+fn start_metrics(is_served: bool) -> Option<PrometheusHandle> {
+    let recorder = is_served.then(http::recorder).and_then(|installed| {
+        installed
+            .inspect_err(|error| tracing::warn!(error, "/metrics is not served"))
+            .ok()
+    });
+    let declared = qute_metrics::broker::SECTIONS.iter();
+    declared
+        .flat_map(|(_, metrics)| *metrics)
+        .for_each(|it| it.register());
+    api::register_metrics();
+    Tls::register_metrics();
+    recorder
+}
+
+fn serve_http(
+    listener: net::Listener,
+    status: Arc<BrokerStatus>,
+    metrics: Option<PrometheusHandle>,
+) -> ListenerTask {
     let (stop, stopped) = oneshot::channel::<()>();
     let task = qute_env::task::spawn(http::serve(listener, status, metrics, async {
         // A dropped sender is an abrupt stop.

@@ -93,17 +93,14 @@ fn scan_of_a_document_finds_links_and_paths() {
 }
 
 #[test]
-fn metrics_page_lists_exactly_the_metrics_of_the_code() {
+fn metrics_page_lists_exactly_the_metrics_of_the_client() {
     let page = std::fs::read_to_string(root().join("docs/METRICS.md")).unwrap();
-    let listed: BTreeSet<String> = page.lines().filter_map(listed_metric).collect();
+    let (_, section) = page.split_once("## Client").unwrap();
+    let listed: BTreeSet<String> = section.lines().filter_map(listed_metric).collect();
     let mut used = BTreeSet::new();
-    for package in ["broker", "client"] {
-        let before = used.len();
-        for file in crate::layers::rust_files(&root().join(package)) {
-            let source = std::fs::read_to_string(file).unwrap();
-            used.extend(source.split("\"qute_").skip(1).filter_map(used_metric));
-        }
-        assert!(used.len() > before, "{package}");
+    for file in crate::layers::rust_files(&root().join("client")) {
+        let source = std::fs::read_to_string(file).unwrap();
+        used.extend(source.split("\"qute_").skip(1).filter_map(used_metric));
     }
     assert_eq!(listed, used);
 }

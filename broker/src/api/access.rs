@@ -5,6 +5,7 @@ use qute_proto::v1::access_server::{Access, AccessServer};
 use qute_proto::v1::{self, AddUserResponse, ChangeRulesResponse, RemoveUserResponse, UserInfo};
 use tonic::{Request, Response, Status};
 
+use super::outcome::respond;
 use super::server::MESSAGE_BYTES_MAX;
 use crate::cluster::Cluster;
 use crate::cluster::metadata::access::{hash, new_token};
@@ -40,19 +41,17 @@ impl Access for AccessApi {
             }],
             ..ChangeAccessCommand::default()
         };
-        Ok(Response::new(
-            match self.0.admin().change_access(change).await {
-                Ok(cluster_index) => AddUserResponse {
-                    token,
-                    cluster_index,
-                    error: None,
-                },
-                Err(error) => AddUserResponse {
-                    error: Some(error),
-                    ..AddUserResponse::default()
-                },
+        Ok(respond(match self.0.admin().change_access(change).await {
+            Ok(cluster_index) => AddUserResponse {
+                token,
+                cluster_index,
+                error: None,
             },
-        ))
+            Err(error) => AddUserResponse {
+                error: Some(error),
+                ..AddUserResponse::default()
+            },
+        }))
     }
 
     async fn remove_user(
@@ -64,7 +63,7 @@ impl Access for AccessApi {
             ..ChangeAccessCommand::default()
         };
         let changed = self.0.admin().change_access(change).await;
-        Ok(Response::new(RemoveUserResponse {
+        Ok(respond(RemoveUserResponse {
             error: changed.as_ref().err().cloned(),
             cluster_index: changed.unwrap_or_default(),
         }))
@@ -81,7 +80,7 @@ impl Access for AccessApi {
             ..ChangeAccessCommand::default()
         };
         let changed = self.0.admin().change_access(change).await;
-        Ok(Response::new(ChangeRulesResponse {
+        Ok(respond(ChangeRulesResponse {
             error: changed.as_ref().err().cloned(),
             cluster_index: changed.unwrap_or_default(),
         }))
@@ -96,7 +95,7 @@ impl Access for AccessApi {
             ..ChangeAccessCommand::default()
         };
         let changed = self.0.admin().change_access(change).await;
-        Ok(Response::new(v1::SetQuotaResponse {
+        Ok(respond(v1::SetQuotaResponse {
             error: changed.as_ref().err().cloned(),
             cluster_index: changed.unwrap_or_default(),
         }))

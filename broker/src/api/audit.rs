@@ -67,7 +67,7 @@ impl AuditLog {
         if let Some(sender) = &self.0
             && sender.try_send(event()).is_err()
         {
-            metrics::counter!("qute_audit_events_lost_total").increment(1);
+            qute_metrics::broker::AUDIT_EVENTS_LOST.increment(1);
         }
     }
 }
@@ -117,7 +117,7 @@ impl AuditWriter {
 
     fn report(&self, written: io::Result<()>) {
         if let Err(error) = written {
-            metrics::counter!("qute_audit_events_lost_total").increment(1);
+            qute_metrics::broker::AUDIT_EVENTS_LOST.increment(1);
             tracing::warn!(path = %self.path.display(), %error, "the audit log cannot be written");
         }
     }

@@ -4,6 +4,7 @@
 //! memory as its bytes on the wire.
 
 mod body;
+mod running;
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -17,7 +18,9 @@ use tonic::body::Body;
 use tonic::codegen::Service;
 
 use self::body::{AnswerBody, Messages};
+use self::running::RunningCall;
 use super::audit::AuditEvent;
+use super::call_metrics::CallMetrics;
 use super::rights::{AccessControl, Rights};
 use super::server::MESSAGE_BYTES_MAX;
 use crate::net::{Caller, ConnectionInfo};
@@ -270,9 +273,22 @@ where
         // Only the connections of unit tests come without it.
         let info = request.extensions_mut().remove::<ConnectionInfo>();
         let info = info.unwrap_or_default();
-        let (rights, limits) = match admit(request.uri().path(), &info, &self.control) {
-            Ok(admitted) => admitted,
-            Err(refused) => return Box::pin(async { Ok(refused.into_http()) }),
+        let found = CALLS
+            .iter()
+            .find(|(call, ..)| *call == request.uri().path());
+        let Some(&(call, needs, limits)) = found else {
+            return Box::pin(async {
+                Ok(Status::unimplemented("there is no such call").into_http())
+            });
+        };
+        let running = RunningCall::begin(call);
+        let rights = match admit(call, needs, &info, &self.control) {
+            Ok(rights) => rights,
+            Err(refused) => {
+                let response = refused.into_http();
+                running.end(&response);
+                return Box::pin(async { Ok(response) });
+            }
         };
         let usage = Arc::clone(&info.usage);
         let extensions = request.extensions_mut();
@@ -286,23 +302,28 @@ where
         let answered = self.service.call(request);
         Box::pin(async move {
             let response = answered.await?;
+            running.end(&response);
             Ok(response.map(|body| Body::new(AnswerBody::new(body, usage.unread.clone()))))
         })
     }
 }
 
-/// The rights of a caller who may make this call, and the size limits of the call.
+pub(super) fn register_metrics() {
+    for (call, ..) in CALLS {
+        CallMetrics::of(call).register();
+    }
+}
+
+/// The rights of a caller who may make this call.
 fn admit(
-    path: &str,
+    call: &'static str,
+    needs: Needs,
     info: &ConnectionInfo,
     control: &Arc<AccessControl>,
-) -> Result<(Option<Rights>, MessageLimits), Status> {
-    let found = CALLS.iter().find(|(call, ..)| *call == path);
-    let (call, needs, limits) =
-        found.ok_or_else(|| Status::unimplemented("there is no such call"))?;
+) -> Result<Option<Rights>, Status> {
     let rights = Rights::of_connection(info, call, control);
     let refuse = |who: &str, needed: &str| {
-        metrics::counter!("qute_calls_denied_total").increment(1);
+        qute_metrics::broker::CALLS_DENIED.increment(1);
         control.audit.write(|| AuditEvent {
             who: who.into(),
             address: info.address,
@@ -330,12 +351,12 @@ fn admit(
             ));
         }
         (Needs::Cluster(operation), Some(rights)) => {
-            let checked = rights.check(*operation, Resource::Cluster);
+            let checked = rights.check(operation, Resource::Cluster);
             checked.map_err(|denied| Status::permission_denied(denied.message))?;
         }
         (Needs::Caller | Needs::Broker, Some(_)) => {}
     }
-    Ok((rights, *limits))
+    Ok(rights)
 }
 
 /// Counts and limits the messages in these frames, as those of a call.

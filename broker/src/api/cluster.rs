@@ -31,6 +31,7 @@ use super::audit::{AuditEvent, AuditLog};
 use super::metadata::{
     MetadataCache, MetadataWatch, Selection, brokers, metadata, topic_info, visible,
 };
+use super::outcome::respond;
 use super::rights::Rights;
 use super::server::MESSAGE_BYTES_MAX;
 use crate::cluster::metadata::{access, settings};
@@ -220,7 +221,7 @@ impl cluster_server::Cluster for ClusterApi {
     ) -> Result<Response<MetadataResponse>, Status> {
         let rights = Rights::of(&request)?;
         let outcome = self.answer_metadata(request.into_inner(), &rights).await;
-        Ok(Response::new(
+        Ok(respond(
             outcome.unwrap_or_else(|error| self.refuse_metadata(error)),
         ))
     }
@@ -318,7 +319,7 @@ impl cluster_server::Cluster for ClusterApi {
             }
             Err(denied) => Err(denied),
         };
-        Ok(Response::new(match outcome {
+        Ok(respond(match outcome {
             Ok((topic, cluster_index)) => CreateTopicResponse {
                 topic: Some(topic_info(self.cluster.directory(), &topic)),
                 cluster_index,
@@ -352,7 +353,7 @@ impl cluster_server::Cluster for ClusterApi {
             }
             Err(denied) => Err(denied),
         };
-        Ok(Response::new(match outcome {
+        Ok(respond(match outcome {
             Ok((topic, cluster_index)) => AddPartitionsResponse {
                 topic: Some(topic_info(self.cluster.directory(), &topic)),
                 cluster_index,
@@ -376,7 +377,7 @@ impl cluster_server::Cluster for ClusterApi {
             Ok(()) => self.cluster.admin().alter_topic(request).await,
             Err(denied) => Err(denied),
         };
-        Ok(Response::new(match outcome {
+        Ok(respond(match outcome {
             Ok((topic, cluster_index)) => AlterTopicResponse {
                 topic: Some(topic_info(self.cluster.directory(), &topic)),
                 cluster_index,
@@ -398,7 +399,7 @@ impl cluster_server::Cluster for ClusterApi {
             .admin()
             .prefer_leaders(request.into_inner())
             .await;
-        Ok(Response::new(match outcome {
+        Ok(respond(match outcome {
             Ok(cluster_index) => PreferLeadersResponse {
                 cluster_index,
                 error: None,
@@ -416,7 +417,7 @@ impl cluster_server::Cluster for ClusterApi {
     ) -> Result<Response<TransferLeadersResponse>, Status> {
         let leaders = request.into_inner().leaders;
         let error = self.cluster.member().transfer_leaders(leaders).await;
-        Ok(Response::new(TransferLeadersResponse { error }))
+        Ok(respond(TransferLeadersResponse { error }))
     }
 
     async fn move_replicas(
@@ -428,7 +429,7 @@ impl cluster_server::Cluster for ClusterApi {
             .admin()
             .move_replicas(request.into_inner())
             .await;
-        Ok(Response::new(MoveReplicasResponse {
+        Ok(respond(MoveReplicasResponse {
             error: moved.as_ref().err().cloned(),
             cluster_index: moved.unwrap_or_default(),
         }))
@@ -443,7 +444,7 @@ impl cluster_server::Cluster for ClusterApi {
             .admin()
             .drain_broker(request.into_inner())
             .await;
-        Ok(Response::new(DrainBrokerResponse {
+        Ok(respond(DrainBrokerResponse {
             error: decided.as_ref().err().cloned(),
             cluster_index: decided.unwrap_or_default(),
         }))
@@ -458,7 +459,7 @@ impl cluster_server::Cluster for ClusterApi {
             .admin()
             .remove_broker(request.into_inner())
             .await;
-        Ok(Response::new(RemoveBrokerResponse {
+        Ok(respond(RemoveBrokerResponse {
             error: decided.as_ref().err().cloned(),
             cluster_index: decided.unwrap_or_default(),
         }))
@@ -469,7 +470,7 @@ impl cluster_server::Cluster for ClusterApi {
         _request: Request<PlanMovesRequest>,
     ) -> Result<Response<PlanMovesResponse>, Status> {
         let planned = self.cluster.admin().plan_moves().await;
-        Ok(Response::new(PlanMovesResponse {
+        Ok(respond(PlanMovesResponse {
             error: planned.as_ref().err().cloned(),
             moves: planned.unwrap_or_default(),
         }))
@@ -479,7 +480,7 @@ impl cluster_server::Cluster for ClusterApi {
         &self,
         _request: Request<FinalizeRequest>,
     ) -> Result<Response<FinalizeResponse>, Status> {
-        Ok(Response::new(match self.cluster.admin().finalize().await {
+        Ok(respond(match self.cluster.admin().finalize().await {
             Ok((feature_level, cluster_index)) => FinalizeResponse {
                 feature_level,
                 cluster_index,
@@ -497,7 +498,7 @@ impl cluster_server::Cluster for ClusterApi {
         _request: Request<RotateGossipKeyRequest>,
     ) -> Result<Response<RotateGossipKeyResponse>, Status> {
         let rotated = self.cluster.admin().rotate_gossip_key().await;
-        Ok(Response::new(RotateGossipKeyResponse {
+        Ok(respond(RotateGossipKeyResponse {
             error: rotated.as_ref().err().cloned(),
             cluster_index: rotated.unwrap_or_default(),
         }))
@@ -514,7 +515,7 @@ impl cluster_server::Cluster for ClusterApi {
             Ok(()) => self.cluster.admin().delete_topic(request).await,
             Err(denied) => Err(denied),
         };
-        Ok(Response::new(match outcome {
+        Ok(respond(match outcome {
             Ok(cluster_index) => DeleteTopicResponse {
                 cluster_index,
                 error: None,

@@ -27,6 +27,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::outcome::respond;
 use super::rights::Rights;
 use super::server::MESSAGE_BYTES_MAX;
 use crate::cluster::Cluster;
@@ -300,7 +301,7 @@ impl Groups for GroupsApi {
             Ok(()) => self.inner.find(request.get_ref()).await,
             Err(denied) => Err(denied),
         };
-        Ok(Response::new(found.unwrap_or_else(|error| {
+        Ok(respond(found.unwrap_or_else(|error| {
             v1::FindCoordinatorResponse {
                 error: Some(error),
                 ..v1::FindCoordinatorResponse::default()
@@ -333,7 +334,7 @@ impl Groups for GroupsApi {
             Err(denied) => Err(denied),
         };
         let (results, error) = split(committed);
-        Ok(Response::new(v1::CommitOffsetsResponse { results, error }))
+        Ok(respond(v1::CommitOffsetsResponse { results, error }))
     }
 
     async fn fetch_offsets(
@@ -346,7 +347,7 @@ impl Groups for GroupsApi {
             Ok(()) => self.inner.fetch(request.get_ref()).await,
             Err(denied) => Err(denied),
         });
-        Ok(Response::new(v1::FetchOffsetsResponse { offsets, error }))
+        Ok(respond(v1::FetchOffsetsResponse { offsets, error }))
     }
 
     async fn list_groups(
@@ -359,7 +360,7 @@ impl Groups for GroupsApi {
             .inner
             .list(request.get_ref(), &rights, wants_misplaced)
             .await;
-        Ok(Response::new(listed.unwrap_or_else(|error| {
+        Ok(respond(listed.unwrap_or_else(|error| {
             v1::ListGroupsResponse {
                 error: Some(error),
                 ..v1::ListGroupsResponse::default()
@@ -377,7 +378,7 @@ impl Groups for GroupsApi {
             Ok(()) => self.inner.describe(request.get_ref()).await,
             Err(denied) => Err(denied),
         };
-        Ok(Response::new(described.unwrap_or_else(|error| {
+        Ok(respond(described.unwrap_or_else(|error| {
             v1::DescribeGroupResponse {
                 error: Some(error),
                 ..v1::DescribeGroupResponse::default()
@@ -395,7 +396,7 @@ impl Groups for GroupsApi {
             Ok(()) => self.inner.reset(request).await.err(),
             Err(denied) => Some(denied),
         };
-        Ok(Response::new(v1::ResetOffsetsResponse { error }))
+        Ok(respond(v1::ResetOffsetsResponse { error }))
     }
 
     async fn delete_group(
@@ -408,7 +409,7 @@ impl Groups for GroupsApi {
             Ok(()) => self.inner.delete(request).await.err(),
             Err(denied) => Some(denied),
         };
-        Ok(Response::new(v1::DeleteGroupResponse { error }))
+        Ok(respond(v1::DeleteGroupResponse { error }))
     }
 }
 

@@ -5,6 +5,7 @@
 
 mod fetch;
 mod produce;
+mod traffic;
 mod wire;
 
 #[cfg(test)]
@@ -16,7 +17,7 @@ use std::time::Duration;
 
 use futures::stream::{self, Stream, StreamExt};
 use qute_env::Threshold;
-use qute_proto::ids::Offset;
+use qute_proto::ids::{Offset, TopicId};
 use qute_proto::v1;
 use qute_proto::v1::log_server::{Log, LogServer};
 use tokio::sync::{Semaphore, mpsc};
@@ -25,6 +26,8 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::{Request, Response, Status, Streaming};
 
+use self::traffic::{TopicTraffic, Traffic};
+use super::outcome::respond;
 use super::rights::Rights;
 use super::server::MESSAGE_BYTES_MAX;
 use crate::directory::Directory;
@@ -49,10 +52,15 @@ struct Shared {
     replicas: Replicas,
     directory: Arc<Directory>,
     produce_budget: Arc<Semaphore>,
+    traffic: Traffic,
     stop: CancellationToken,
 }
 
 impl Shared {
+    fn count(&self, topic: TopicId, add: impl FnOnce(&mut TopicTraffic)) {
+        self.traffic.count(topic, &self.directory.topics, add);
+    }
+
     /// Waits for room, unless the broker stops; `false`: nobody reads any more.
     async fn send<T>(&self, answers: &mpsc::Sender<T>, answer: T) -> bool {
         tokio::select! {
@@ -78,6 +86,7 @@ impl LogService {
                 replicas,
                 directory,
                 produce_budget: Arc::new(Semaphore::new(PRODUCE_BYTES_MAX.get())),
+                traffic: Traffic::default(),
                 stop: CancellationToken::new(),
             }),
             streams: TaskTracker::new(),
@@ -90,6 +99,12 @@ impl LogService {
         LogServer::new(self.clone())
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX)
+    }
+
+    /// What this broker has served of a topic; `None`: nothing.
+    #[must_use]
+    pub fn traffic(&self, topic: TopicId) -> Option<TopicTraffic> {
+        self.shared.traffic.of(topic)
     }
 
     /// Ends all streams and waits for their tasks.
@@ -150,6 +165,13 @@ impl LogService {
         let bounds = trimmed
             .map_err(|error| wire::refusal(&error, partition, self.shared.directory.as_ref()))?;
         Ok(wire::bounds(bounds))
+    }
+}
+
+pub(super) fn register_metrics() {
+    let codes = (1..).map_while(|number| v1::ErrorCode::try_from(number).ok());
+    for code in codes {
+        drop(qute_metrics::broker::PRODUCE_REFUSED.with([code.as_str_name()]));
     }
 }
 

@@ -2,13 +2,22 @@
 
 pub mod access;
 pub mod audit;
+mod call_metrics;
 pub(crate) mod calls;
 pub mod cluster;
 pub mod groups;
 pub mod health;
 pub mod log;
 mod metadata;
+mod outcome;
 pub mod peer;
 mod quotas;
 pub mod rights;
 pub mod server;
+
+/// Makes the labelled counters and histograms of the services exist.
+pub(crate) fn register_metrics() {
+    calls::register_metrics();
+    log::register_metrics();
+    quotas::register_metrics();
+}

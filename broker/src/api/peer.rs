@@ -21,6 +21,7 @@ use qute_proto::internal::{
 use qute_proto::v1::{self, ErrorCode};
 use tonic::{Request, Response, Status, Streaming};
 
+use super::outcome::respond;
 use crate::cluster::Cluster;
 use crate::cluster::bootstrap::machine::same_id_text;
 use crate::cluster::metadata::view::ClusterView;
@@ -423,7 +424,7 @@ impl Peer for PeerApi {
             },
         };
         response.brokers = self.known();
-        Ok(Response::new(response))
+        Ok(respond(response))
     }
 
     async fn propose(
@@ -431,11 +432,9 @@ impl Peer for PeerApi {
         request: Request<ProposeRequest>,
     ) -> Result<Response<ProposeResponse>, Status> {
         let outcome = self.answer_propose(request.into_inner()).await;
-        Ok(Response::new(outcome.unwrap_or_else(|error| {
-            ProposeResponse {
-                error: Some(error),
-                ..ProposeResponse::default()
-            }
+        Ok(respond(outcome.unwrap_or_else(|error| ProposeResponse {
+            error: Some(error),
+            ..ProposeResponse::default()
         })))
     }
 }

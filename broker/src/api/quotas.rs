@@ -9,6 +9,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use qute_env::collections::HashMap;
 use qute_env::rate::RateLimiter;
+use qute_metrics::broker::THROTTLED;
 use tokio::time::Instant;
 
 /// What was not used can be used later, up to so much time.
@@ -17,6 +18,14 @@ const BURST: Duration = Duration::from_secs(1);
 const HOUR: Duration = Duration::from_secs(3600);
 /// Principals that are remembered.
 const PRINCIPALS_MAX: usize = 10_000;
+/// The label of the quota that is not [`Used`].
+const PARTITIONS: &str = "partitions";
+
+pub(super) fn register_metrics() {
+    for quota in [Used::BytesIn.label(), Used::BytesOut.label(), PARTITIONS] {
+        drop(THROTTLED.with([quota]));
+    }
+}
 
 fn per_second(per_hour: u64) -> f64 {
     per_hour as f64 / HOUR.as_secs_f64()
@@ -44,6 +53,15 @@ pub struct Quotas(Arc<Mutex<HashMap<Arc<str>, Accounts>>>);
 pub(super) enum Used {
     BytesIn,
     BytesOut,
+}
+
+impl Used {
+    fn label(self) -> &'static str {
+        match self {
+            Self::BytesIn => "bytes_in",
+            Self::BytesOut => "bytes_out",
+        }
+    }
 }
 
 /// Why partitions may not be made.
@@ -75,10 +93,14 @@ impl Quotas {
         if limit == 0 {
             return Duration::ZERO;
         }
-        self.with(who, |accounts| match used {
+        let pause = self.with(who, |accounts| match used {
             Used::BytesIn => charge(&mut accounts.inbound, amount, limit as f64),
             Used::BytesOut => charge(&mut accounts.outbound, amount, limit as f64),
-        })
+        });
+        if !pause.is_zero() {
+            THROTTLED.with([used.label()]).increment(1);
+        }
+        pause
     }
 
     /// Takes partitions out of the quota of an hour; 0: there is none.
@@ -92,6 +114,7 @@ impl Quotas {
             return Ok(());
         }
         if count > limit {
+            THROTTLED.with([PARTITIONS]).increment(1);
             return Err(QuotaExceeded::Always);
         }
         self.with(who, |accounts| {
@@ -100,6 +123,7 @@ impl Quotas {
                 return Ok(());
             }
             accounts.partitions.refund(count, per_second(limit));
+            THROTTLED.with([PARTITIONS]).increment(1);
             Err(QuotaExceeded::For(wait))
         })
     }

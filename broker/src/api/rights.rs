@@ -212,7 +212,7 @@ impl Rights {
         if allowed {
             return Ok(());
         }
-        metrics::counter!("qute_calls_denied_total").increment(1);
+        qute_metrics::broker::CALLS_DENIED.increment(1);
         let text = if self.is_known() {
             format!(
                 "{name} may not {verb} {what}: `qute acl add {name} {verb} {text}` would allow it"

@@ -116,6 +116,12 @@ impl TopicDirectory {
         self.known.lock().deleted.contains_key(&topic)
     }
 
+    /// Whether this broker knows the topic as an existing one.
+    #[must_use]
+    pub fn exists(&self, topic: TopicId) -> bool {
+        self.known.lock().existing.contains_key(&topic)
+    }
+
     /// Whether a partition exists.
     #[must_use]
     pub fn presence(&self, partition: PartitionId) -> Presence {

@@ -291,7 +291,7 @@ impl Task {
 
     fn receive(&mut self, datagram: &mut [u8]) {
         let Some(packet) = self.cipher.open(datagram) else {
-            metrics::counter!("qute_gossip_datagrams_dropped_total").increment(1);
+            qute_metrics::broker::GOSSIP_DATAGRAMS_DROPPED.increment(1);
             return;
         };
         if let Err(error) = self.foca.handle_data(packet, &mut self.runtime) {

@@ -9,9 +9,11 @@
 //! One task accepts connections, and each connection has a task for its one request. Their number and
 //! their time are limited, so that nobody can fill the memory with answers that he does not read.
 
+mod recorder;
+
 use std::convert::Infallible;
 use std::future::Future;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,12 +23,14 @@ use hyper::body::Incoming;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
-use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
+use metrics_exporter_prometheus::PrometheusHandle;
 use qute_env::net::TcpListener;
+use qute_metrics::Scrape;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::net::{self, Caller};
+pub use recorder::recorder;
 
 /// A request has to be answered, and its answer read, within this time.
 const REQUEST_WITHIN: Duration = Duration::from_secs(10);
@@ -46,8 +50,8 @@ pub trait StatusSource: Send + Sync + 'static {
     fn notes(&self) -> Vec<String>;
     /// Why the broker isn't ready; empty: it is.
     fn waits(&self) -> Vec<String>;
-    /// Sets the gauges that are read off at the time of a scrape.
-    fn refresh_gauges(&self);
+    /// The metrics that are read off at the time of a scrape.
+    fn samples(&self) -> Scrape;
 
     /// The notes, or the faults if there are any.
     fn health(&self) -> Result<Vec<String>, Vec<String>> {
@@ -58,21 +62,6 @@ pub trait StatusSource: Send + Sync + 'static {
             Err(faults)
         }
     }
-}
-
-/// The process's metrics recorder. Brokers embedded in one process share it.
-///
-/// # Errors
-/// Another recorder has been installed by the program that embeds the broker.
-pub fn recorder() -> Result<PrometheusHandle, String> {
-    static HANDLE: OnceLock<Result<PrometheusHandle, String>> = OnceLock::new();
-    HANDLE
-        .get_or_init(|| {
-            PrometheusBuilder::new()
-                .install_recorder()
-                .map_err(|e| e.to_string())
-        })
-        .clone()
 }
 
 /// The connections to this socket.
@@ -174,8 +163,9 @@ fn respond<B>(
         "/readyz" => check(status.waits()),
         "/metrics" => match metrics {
             Some(handle) => {
-                status.refresh_gauges();
-                text(StatusCode::OK, handle.render())
+                let mut scrape = status.samples();
+                recorder::add_process(&mut scrape);
+                text(StatusCode::OK, format!("{}{scrape}", handle.render()))
             }
             None => text(
                 StatusCode::NOT_FOUND,
@@ -202,7 +192,7 @@ fn text(code: StatusCode, body: String) -> Response<Full<Bytes>> {
     *response.status_mut() = code;
     response.headers_mut().insert(
         CONTENT_TYPE,
-        HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8"),
+        HeaderValue::from_static(qute_metrics::CONTENT_TYPE),
     );
     response
 }
@@ -228,7 +218,9 @@ mod tests {
         fn waits(&self) -> Vec<String> {
             self.0.clone()
         }
-        fn refresh_gauges(&self) {}
+        fn samples(&self) -> Scrape {
+            Scrape::default()
+        }
     }
 
     fn get(path: &str, status: &Fixed) -> StatusCode {

@@ -41,6 +41,18 @@ struct OpenConnections {
     by_origin: HashMap<IpAddr, usize>,
 }
 
+/// How many connections a listener has.
+pub(crate) struct ConnectionCount {
+    open: Arc<Mutex<OpenConnections>>,
+    pub(crate) max: usize,
+}
+
+impl ConnectionCount {
+    pub(crate) fn open(&self) -> usize {
+        self.open.lock().total
+    }
+}
+
 /// The limit that a new connection would exceed.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum LimitReached {
@@ -54,6 +66,13 @@ impl ConnectionAdmission {
             limits,
             is_reserved_for: Box::new(|_| true),
             open: Arc::default(),
+        }
+    }
+
+    pub(super) fn count(&self) -> ConnectionCount {
+        ConnectionCount {
+            open: Arc::clone(&self.open),
+            max: self.limits.total,
         }
     }
 

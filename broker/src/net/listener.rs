@@ -17,7 +17,9 @@ use tokio_rustls::server::TlsStream;
 use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 
-use super::admission::{ConnectionAdmission, ConnectionLimits, LimitReached, Slot, origin};
+use super::admission::{
+    ConnectionAdmission, ConnectionCount, ConnectionLimits, LimitReached, Slot, origin,
+};
 use super::connection::{Caller, Connection, PREFACE_BYTES, Socket};
 use super::tls::{CertificateNames, Tls};
 
@@ -165,7 +167,7 @@ impl Silent {
                         ConnectionPhase::Open(Either::Right(Box::new(socket)), caller)
                     }
                     Poll::Ready(Err((error, socket))) => {
-                        metrics::counter!("qute_tls_handshakes_failed_total").increment(1);
+                        qute_metrics::broker::TLS_HANDSHAKES_FAILED.increment(1);
                         tracing::debug!(address = %self.slot.origin, %error, "a TLS handshake failed");
                         ConnectionPhase::Refused(socket)
                     }
@@ -249,6 +251,10 @@ impl Listener {
             silent: VecDeque::new(),
             pause: None,
         }
+    }
+
+    pub(crate) fn connection_count(&self) -> ConnectionCount {
+        self.admission.count()
     }
 
     /// Accepts only encrypted connections, if there are certificates and encryption is not optional. Brokers are those whose
@@ -365,7 +371,7 @@ impl Stream for Listener {
         loop {
             let (socket, address) = ready!(self.poll_accept(cx));
             let Some(slot) = self.admit(address) else {
-                metrics::counter!("qute_connections_refused_total").increment(1);
+                qute_metrics::broker::CONNECTIONS_REFUSED.increment(1);
                 tracing::warn!(
                     address = %address.ip(), limits = %self.admission.limits,
                     "too many connections: one is refused"

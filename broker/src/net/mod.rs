@@ -22,7 +22,7 @@ mod listener;
 mod tls;
 mod usage;
 
-pub(crate) use admission::ConnectionLimits;
+pub(crate) use admission::{ConnectionCount, ConnectionLimits};
 pub(crate) use connection::{Caller, Connection, ConnectionInfo};
 pub(crate) use dial::{dialer, host_name};
 pub(crate) use listener::{Listener, Protocol};

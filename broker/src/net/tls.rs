@@ -91,6 +91,7 @@ pub(super) struct Credentials {
     pub(super) http: Arc<ServerConfig>,
     /// For connections to other brokers.
     pub(super) client: Arc<ClientConfig>,
+    expires_ms: u64,
 }
 
 impl Credentials {
@@ -161,15 +162,12 @@ impl Credentials {
             .map_err(|error| unusable(&files.key, error))?;
         client.alpn_protocols = vec![b"h2".to_vec()];
         client.resumption = rustls::client::Resumption::disabled();
-        if let Ok((_, parsed)) = X509Certificate::from_der(own) {
-            let end = parsed.validity().not_after.timestamp();
-            #[allow(clippy::cast_precision_loss, reason = "seconds fit")]
-            metrics::gauge!("qute_certificate_expires_seconds").set(end as f64);
-        }
+        let ends = chain.iter().filter_map(CertificateNames::read);
         Ok(Self {
             server: Arc::new(server),
             http: Arc::new(http),
             client: Arc::new(client),
+            expires_ms: ends.map(|it| it.until_ms).min().unwrap_or_default(),
         })
     }
 }
@@ -204,6 +202,18 @@ impl Tls {
         Arc::clone(&self.0.credentials.read())
     }
 
+    /// When the first certificate of the chain in use ends, in Unix milliseconds.
+    pub(crate) fn expires_ms(&self) -> u64 {
+        self.credentials().expires_ms
+    }
+
+    /// Makes the labelled counters exist.
+    pub(crate) fn register_metrics() {
+        for result in ["used", "refused"] {
+            drop(qute_metrics::broker::CERTIFICATE_CHANGES.with([result]));
+        }
+    }
+
     /// Takes over files that have changed, if they can be used.
     pub(crate) fn reload(&self) {
         let files = &self.0.files;
@@ -224,7 +234,9 @@ impl Tls {
                 "refused"
             }
         };
-        metrics::counter!("qute_certificate_changes_total", "result" => result).increment(1);
+        qute_metrics::broker::CERTIFICATE_CHANGES
+            .with([result])
+            .increment(1);
     }
 
     /// Takes over changed files again and again.

@@ -108,6 +108,16 @@ pub enum Impairment {
 }
 
 impl Impairment {
+    /// All of them.
+    pub const ALL: [Self; 6] = [
+        Self::Damaged,
+        Self::Full,
+        Self::Paused,
+        Self::Slow,
+        Self::Unreachable,
+        Self::Stalled,
+    ];
+
     /// Its name in metrics.
     #[must_use]
     pub fn name(self) -> &'static str {

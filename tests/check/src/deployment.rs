@@ -127,6 +127,11 @@ pub trait Deployment: Send + Sync + 'static {
 
     fn status(&self, machine: usize) -> BoxFuture<'_, Status>;
 
+    /// The sampled metrics of a broker that runs, in the text format, if the deployment reads them.
+    fn scrape(&self, _machine: usize) -> Option<String> {
+        None
+    }
+
     /// The file system and the data directory of a machine whose broker does not run.
     fn disk(&self, machine: usize) -> (Arc<dyn Fs>, PathBuf);
 

@@ -11,7 +11,7 @@
 //! | `operator`, `supervisor` | administration by the manual; restarts |
 //! | [`work`], [`history`] | producers, consumers and groups, and what they have seen |
 //! | [`checkers`] | the properties of the history and of the final state |
-//! | `observer`, `liveness` | the properties of the running cluster |
+//! | `observer`, `samples`, `liveness` | the properties of the running cluster |
 
 pub mod checkers;
 mod cluster;
@@ -25,6 +25,7 @@ mod operator;
 pub mod plan;
 mod report;
 mod run;
+mod samples;
 mod storm;
 mod supervisor;
 mod targets;
@@ -34,3 +35,4 @@ pub mod work;
 pub use plan::Plan;
 pub use report::{Report, Violation};
 pub use run::run;
+pub use samples::Samples;

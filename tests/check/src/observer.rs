@@ -10,8 +10,9 @@ use tokio::time::{Instant, sleep};
 use crate::cluster::Cluster;
 use crate::deployment::Status;
 use crate::liveness::observation::{Broker, Condition, Observation, Partition};
-use crate::liveness::{health, moves, readiness, replacement, writes};
+use crate::liveness::{health, metrics, moves, readiness, replacement, writes};
 use crate::report::Violation;
+use crate::samples::Samples;
 use crate::targets::Targets;
 use crate::work;
 
@@ -110,6 +111,11 @@ async fn check_settled(cluster: &Cluster) -> Result<(), Violation> {
     let unready = cluster.client().unready_brokers(&seen.listed).await;
     let unready: BTreeSet<_> = unready.iter().map(|it| it.id).collect();
     readiness::check(&seen, &unready)?;
+    let scrapes = cluster.all().filter_map(|it| cluster.deployment.scrape(it));
+    metrics::check(
+        &seen,
+        &Vec::from_iter(scrapes.map(|it| Samples::parse(&it))),
+    )?;
     let mut truth = cluster.truth.lock();
     if seen.brokers.iter().all(Broker::is_ready) {
         truth.note_ready();

@@ -152,7 +152,7 @@ impl MetaFile {
         if !self.is_spent {
             match self.write(records).and_then(|()| self.sync()) {
                 Ok(()) => {
-                    metrics::counter!("qute_storage_meta_syncs_total").increment(1);
+                    qute_metrics::broker::STORAGE_META_SYNCS.increment(1);
                     state.lock().apply_all(records);
                     self.compact_if_due(state);
                     return Ok(());
@@ -191,7 +191,7 @@ impl MetaFile {
 
     fn give_up(&mut self, error: &Error) {
         tracing::warn!(%error, "the meta log cannot be written: a new file will take its place");
-        metrics::counter!("qute_storage_meta_failures_total").increment(1);
+        qute_metrics::broker::STORAGE_META_FAILURES.increment(1);
         self.is_spent = true;
     }
 

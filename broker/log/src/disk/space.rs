@@ -160,7 +160,7 @@ impl DiskSpace {
             left = self.left(&mut inner);
         }
         if left < reserve_bytes.saturating_add(bytes) {
-            metrics::counter!("qute_storage_full_refusals_total").increment(1);
+            qute_metrics::broker::STORAGE_FULL_REFUSALS.increment(1);
             return Err(Full {
                 wanted_bytes: bytes,
                 available_bytes: left,

@@ -45,8 +45,7 @@ impl File for RealFile {
             match pwritev(&self.0, bufs, at) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(written) => {
-                    metrics::counter!("qute_storage_file_written_bytes_total")
-                        .increment(written as u64);
+                    qute_metrics::broker::STORAGE_FILE_WRITTEN_BYTES.increment(written as u64);
                     at += written as u64;
                     IoSlice::advance_slices(&mut bufs, written);
                 }

@@ -125,7 +125,7 @@ impl LogCore {
             "the log has failed, and has stopped until it is opened again"
         );
         qute_env::reached("log.failed");
-        metrics::counter!("qute_storage_failed_replicas_total").increment(1);
+        qute_metrics::broker::STORAGE_FAILED_REPLICAS.increment(1);
         self.clear_cache();
         self.failed.send_replace(true);
         self.report(Condition::Failed(reason));
@@ -134,7 +134,7 @@ impl LogCore {
     /// S7: a read of a segment has failed. If entries cannot be read back, this is reported once.
     pub(crate) fn read_failed(&self, segment: &Segment, error: &Error) {
         tracing::error!(replica = %self.key, %error, "a read failed");
-        metrics::counter!("qute_storage_read_errors_total").increment(1);
+        qute_metrics::broker::STORAGE_READ_ERRORS.increment(1);
         if error.is_damage() && self.damaged.lock().insert(segment.base_index()) {
             self.report(Condition::Damaged(error.to_string()));
         }

@@ -237,7 +237,7 @@ impl Repair {
         fs.sync_dir(dir).at("sync", dir)?;
         self.disk.repaired_segments.fetch_add(1, Ordering::Relaxed);
         qute_env::reached("log.repair");
-        metrics::counter!("qute_storage_repaired_segments_total").increment(1);
+        qute_metrics::broker::STORAGE_REPAIRED_SEGMENTS.increment(1);
         tracing::warn!(
             replica = %self.key, segment = %path.display(),
             "a damaged segment was rebuilt with entries of another replica"

@@ -66,7 +66,7 @@ impl UnsyncedBytes {
         ] {
             let unsynced_bytes = count.load(Ordering::Relaxed);
             if unsynced_bytes > 0 && unsynced_bytes + bytes > bytes_max {
-                metrics::counter!("qute_storage_unsynced_refusals_total").increment(1);
+                qute_metrics::broker::STORAGE_UNSYNCED_REFUSALS.increment(1);
                 return Err(NoRoom::Unsynced {
                     unsynced_bytes,
                     bytes_max,

@@ -87,7 +87,7 @@ impl BackgroundWorker {
                 if let Some(core) = core.upgrade()
                     && let Err(error) = self.preallocate(&core)
                 {
-                    metrics::counter!("qute_storage_preallocation_failures_total").increment(1);
+                    qute_metrics::broker::STORAGE_PREALLOCATION_FAILURES.increment(1);
                     tracing::warn!(
                         replica = %core.key, %error,
                         "no blocks are preallocated: syncs are slower until this works again"
@@ -208,7 +208,7 @@ impl BackgroundWorker {
             core.preallocation.piece_done(written.is_ok());
             written?;
             self.disk.space.written(0, len);
-            metrics::counter!("qute_storage_preallocated_bytes_total").increment(len);
+            qute_metrics::broker::STORAGE_PREALLOCATED_BYTES.increment(len);
         }
         Ok(())
     }

@@ -77,7 +77,7 @@ impl Worker for Scrubber {
             }
             Some(reading) => self.read(reading),
             None => {
-                metrics::counter!("qute_storage_scrubs_total").increment(1);
+                qute_metrics::broker::STORAGE_SCRUBS.increment(1);
                 self.round_began = None;
                 self.interval.saturating_sub(monotonic() - began).max(PAUSE)
             }

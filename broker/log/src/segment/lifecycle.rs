@@ -53,7 +53,7 @@ pub(crate) fn create_segment(
     let blocks_end = match is_reused {
         true => {
             qute_env::reached("log.segment_reuse");
-            metrics::counter!("qute_storage_segments_reused_total").increment(1);
+            qute_metrics::broker::STORAGE_SEGMENTS_REUSED.increment(1);
             file.len().at("measure", &segment.path)?
         }
         false => u64::from(end.pos),

@@ -207,6 +207,12 @@ impl Store {
         self.handle.resources.budget.used()
     }
 
+    /// How long the flusher's present write and sync has lasted.
+    #[must_use]
+    pub fn pass_age(&self) -> std::time::Duration {
+        self.handle.workers.progress.age()
+    }
+
     /// S4: reserves space, or refuses.
     ///
     /// # Errors
@@ -267,11 +273,6 @@ impl Store {
         }
         let submit = |done| self.handle.workers.queue.meta(records, done);
         self.handle.workers.wait_done(submit)
-    }
-
-    #[cfg(test)]
-    pub(crate) fn pass_age(&self) -> std::time::Duration {
-        self.handle.workers.progress.age()
     }
 
     fn replica_dir(&self, key: &ReplicaKey) -> PathBuf {

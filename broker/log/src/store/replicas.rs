@@ -101,7 +101,7 @@ impl Store {
                 .map_err(|error| error.of_replica(key))
                 .inspect_err(|error| {
                     if matches!(error, Error::Damaged { .. }) {
-                        metrics::counter!("qute_storage_damaged_at_opening_total").increment(1);
+                        qute_metrics::broker::STORAGE_DAMAGED_AT_OPENING.increment(1);
                     }
                 })?;
         let preallocation = Preallocation::new(

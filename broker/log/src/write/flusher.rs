@@ -306,8 +306,10 @@ impl Flusher {
         if syncs == 0 && slots.is_empty() {
             return false;
         }
-        metrics::histogram!("qute_storage_sync_seconds").record(monotonic() - started);
-        metrics::counter!("qute_storage_syncs_total").increment(syncs as u64);
+        qute_metrics::broker::STORAGE_SYNC_SECONDS
+            .with([])
+            .record(monotonic() - started);
+        qute_metrics::broker::STORAGE_SYNCS.increment(syncs as u64);
         true
     }
 

@@ -212,7 +212,7 @@ impl OpenLog {
             self.next.starts = None;
         }
         let bytes = self.writer.write(&self.core, &self.next.frames, buffers)?;
-        metrics::counter!("qute_storage_written_bytes_total").increment(bytes);
+        qute_metrics::broker::STORAGE_WRITTEN_BYTES.increment(bytes);
         self.written_bytes += bytes;
         self.next.frames.clear();
         self.written.append(&mut self.next.done);

@@ -190,7 +190,7 @@ impl Writer {
         closed.close();
         self.begin(core, plan, made);
         self.jobs.seal(core, closed, self.flush_batch);
-        metrics::counter!("qute_storage_segments_created_total").increment(1);
+        qute_metrics::broker::STORAGE_SEGMENTS_CREATED.increment(1);
         Ok(())
     }
 

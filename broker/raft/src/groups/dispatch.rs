@@ -179,7 +179,7 @@ fn read_append(
     let append = wire.ok_or(DecodeError::Missing("append"));
     let append = append.and_then(codec::append_request_from_wire);
     if let Err(error @ DecodeError::Corrupt { .. }) = &append {
-        metrics::counter!("qute_raft_corrupt_entries_total").increment(1);
+        qute_metrics::broker::RAFT_CORRUPT_ENTRIES.increment(1);
         tracing::warn!(
             peer = %from, group = %replica.id(), %error,
             "a log entry changed on its way here: the leader sends it again"

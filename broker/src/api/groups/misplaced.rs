@@ -9,6 +9,7 @@ use qute_proto::v1::{self, ErrorCode};
 use tonic::{Request, Response, Status};
 
 use super::{GroupsApi, split};
+use crate::api::outcome::respond;
 use crate::consumer_groups::Coordinator;
 
 impl GroupsApi {
@@ -54,7 +55,7 @@ impl MisplacedGroups for GroupsApi {
             }
             Err(refused) => Err(refused),
         });
-        Ok(Response::new(v1::FetchOffsetsResponse { offsets, error }))
+        Ok(respond(v1::FetchOffsetsResponse { offsets, error }))
     }
 
     async fn remove(
@@ -66,6 +67,6 @@ impl MisplacedGroups for GroupsApi {
             Ok(source) => source.remove_misplaced(&request.group).await.err(),
             Err(refused) => Some(refused),
         };
-        Ok(Response::new(v1::DeleteGroupResponse { error }))
+        Ok(respond(v1::DeleteGroupResponse { error }))
     }
 }

@@ -33,6 +33,7 @@ use tokio::sync::mpsc;
 use tonic::{Status, Streaming};
 
 use super::{Inner, MESSAGE_BYTES_MAX, RESPONSE_BYTES_MAX, check};
+use crate::api::call_metrics::CallMetrics;
 use crate::api::rights::Rights;
 use crate::consumer_groups::coordinator::session_updates::SessionUpdates;
 use crate::consumer_groups::{CommandResult, MemberHandle, MemberSession};
@@ -81,6 +82,9 @@ pub(super) async fn run(
 }
 
 fn message(response: Response) -> v1::SessionResponse {
+    if let Response::Error(error) = &response {
+        CallMetrics::SESSION.count(error);
+    }
     v1::SessionResponse {
         response: Some(response),
     }

@@ -34,7 +34,9 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::{Status, Streaming};
 
+use super::traffic::Volume;
 use super::{Shared, wire};
+use crate::api::call_metrics::CallMetrics;
 use crate::api::quotas::Used;
 use crate::api::rights::Rights;
 use crate::net::{Held, Usage};
@@ -144,6 +146,7 @@ struct Fetcher {
     credit: i64,
     /// When subscriptions without credit may next be told their high watermark.
     report_at: Instant,
+    read_duration: metrics::Histogram,
 }
 
 /// Runs one stream until the client ends it or is gone, or the broker stops.
@@ -169,6 +172,7 @@ pub(super) async fn run(
         outbox: VecDeque::new(),
         credit: 0,
         report_at: Instant::now(),
+        read_duration: CallMetrics::FETCH.duration(),
     };
     loop {
         tokio::select! {
@@ -385,9 +389,13 @@ impl Fetcher {
             // What is left of the credit, or one batch that is larger.
             let room =
                 usize::try_from(self.credit).map_or(1, |credit| credit.min(MESSAGE_BYTES.get()));
+            let began = Instant::now();
             match live.read(subscription.next, room).await {
                 Ok(chunk) if chunk.batches.is_empty() => self.sleep(generation, live),
-                Ok(chunk) => return Some(self.batches(generation, live, chunk)),
+                Ok(chunk) => {
+                    self.read_duration.record(began.elapsed());
+                    return Some(self.batches(generation, live, chunk));
+                }
                 Err(error) => {
                     self.end(generation, &error);
                     return self.outbox.pop_front();
@@ -403,19 +411,21 @@ impl Fetcher {
         live: ServingReplica,
         chunk: Chunk,
     ) -> v1::FetchResponse {
+        let mut volume = Volume::default();
+        for batch in &chunk.batches {
+            volume += Volume::of_batch(&batch.bytes);
+        }
         let mut id = 0;
         if let Some(subscription) = self.subscriptions.get_mut(&generation) {
             subscription.next = chunk.next_offset;
             subscription.reported_high_watermark = chunk.bounds.high_watermark;
             id = subscription.id;
+            self.shared
+                .count(subscription.partition.topic, |it| it.fetched += volume);
         }
-        let bytes: usize = chunk.batches.iter().map(|one| one.bytes.len()).sum();
-        self.credit = self
-            .credit
-            .saturating_sub(i64::try_from(bytes).unwrap_or(i64::MAX));
-        metrics::counter!("qute_fetch_messages_total").increment(1);
-        metrics::counter!("qute_fetch_bytes_total")
-            .increment(u64::try_from(bytes).unwrap_or(u64::MAX));
+        self.credit = self.credit.saturating_sub_unsigned(volume.bytes);
+        qute_metrics::broker::FETCH_MESSAGES.increment(1);
+        qute_metrics::broker::FETCH_BYTES.increment(volume.bytes);
         if chunk.next_offset < chunk.bounds.high_watermark {
             self.ready.push_back(generation);
         } else {
@@ -475,6 +485,7 @@ impl Fetcher {
     }
 
     fn send_error(&mut self, subscription_id: u64, error: v1::Error) {
+        CallMetrics::FETCH.count(&error);
         self.outbox.push_back(v1::FetchResponse {
             subscription_id,
             response: Some(v1::fetch_response::Response::Error(error)),

@@ -26,9 +26,12 @@ use qute_env::collections::HashMap;
 use qute_proto::ids::PartitionId;
 use qute_proto::v1;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::time::Instant;
 use tonic::{Status, Streaming};
 
+use super::traffic::Volume;
 use super::{Shared, wire};
+use crate::api::call_metrics::CallMetrics;
 use crate::api::quotas::Used;
 use crate::api::rights::{Rights, TopicRights};
 use crate::net::{Held, Usage};
@@ -46,7 +49,8 @@ const WAIT_MAX: Duration = Duration::from_millis(250);
 /// An unanswered batch.
 struct UnansweredBatch {
     correlation_id: u64,
-    bytes: u64,
+    volume: Volume,
+    arrived: Instant,
     submitted: Submitted,
     _share: Option<BudgetShare>,
 }
@@ -80,7 +84,8 @@ impl Future for OldestBatch {
         Poll::Ready(Answered {
             partition: self.partition,
             correlation_id: self.entry.correlation_id,
-            bytes: self.entry.bytes,
+            volume: self.entry.volume,
+            arrived: self.entry.arrived,
             result,
         })
     }
@@ -89,7 +94,8 @@ impl Future for OldestBatch {
 struct Answered {
     partition: PartitionId,
     correlation_id: u64,
-    bytes: u64,
+    volume: Volume,
+    arrived: Instant,
     result: Result<Appended, Error>,
 }
 
@@ -148,6 +154,9 @@ pub(super) async fn run(
     // Results are taken even if the client reads no answers: batches that have one hold no budget.
     let mut unsent = VecDeque::new();
     let mut open = true;
+    let duration = CallMetrics::PRODUCE.duration();
+    // Of the batch that is being admitted.
+    let mut arrived = Instant::now();
     while open || unanswered.count > 0 || !unsent.is_empty() || !admitting.is_terminated() {
         let is_full = unanswered.count + unsent.len() >= UNANSWERED_MAX.get();
         let may_read = open && !is_full && admitting.is_terminated();
@@ -163,15 +172,21 @@ pub(super) async fn run(
                     slot.send(Ok(answer));
                 }
             }
-            Some(answered) = unanswered.next() => unsent.push_back(response(&shared, answered)),
+            Some(answered) = unanswered.next() => {
+                duration.record(answered.arrived.elapsed());
+                unsent.push_back(response(&shared, answered));
+            }
             (request, share) = &mut admitting, if !admitting.is_terminated() => {
-                match submit(&shared, &mut rights, request, share) {
+                match submit(&shared, &mut rights, request, share, arrived) {
                     Ok((partition, entry)) => unanswered.push(partition, entry),
                     Err(answer) => unsent.push_back(answer),
                 }
             }
             request = requests.next(), if may_read => match request {
-                Some(Ok(request)) => admitting.set(admit(&shared, &usage, &caller, request).fuse()),
+                Some(Ok(request)) => {
+                    arrived = Instant::now();
+                    admitting.set(admit(&shared, &usage, &caller, request).fuse());
+                }
                 // After a message that cannot be decoded, the stream cannot be read any further.
                 Some(Err(status)) => {
                     shared.send(&answers, Err(status)).await;
@@ -189,12 +204,13 @@ fn submit(
     rights: &mut TopicRights,
     request: v1::ProduceRequest,
     share: Option<BudgetShare>,
+    arrived: Instant,
 ) -> Result<(PartitionId, UnansweredBatch), v1::ProduceResponse> {
     let correlation_id = request.correlation_id;
     let partition = wire::partition_id(&request.topic_id, request.partition)
         .and_then(|partition| rights.check(partition.topic).map(|()| partition))
         .map_err(|error| refused(correlation_id, error))?;
-    let bytes = u64::try_from(request.batch.len()).unwrap_or(u64::MAX);
+    let volume = Volume::of_batch(&request.batch);
     let submitted = match &share {
         Some(_) => shared
             .replicas
@@ -205,7 +221,8 @@ fn submit(
     };
     let entry = UnansweredBatch {
         correlation_id,
-        bytes,
+        volume,
+        arrived,
         submitted: match submitted {
             Ok(pending) => Submitted::Pending(pending),
             Err(error) => Submitted::Refused(error),
@@ -247,8 +264,11 @@ fn response(shared: &Shared, answered: Answered) -> v1::ProduceResponse {
     match answered.result {
         Ok(ack) => {
             if !ack.duplicate {
-                metrics::counter!("qute_produce_batches_total").increment(1);
-                metrics::counter!("qute_produce_bytes_total").increment(answered.bytes);
+                qute_metrics::broker::PRODUCE_BATCHES.increment(1);
+                qute_metrics::broker::PRODUCE_BYTES.increment(answered.volume.bytes);
+                shared.count(answered.partition.topic, |it| {
+                    it.produced += answered.volume
+                });
             }
             v1::ProduceResponse {
                 correlation_id,
@@ -262,14 +282,17 @@ fn response(shared: &Shared, answered: Answered) -> v1::ProduceResponse {
         Err(error) => {
             let directory = shared.directory.as_ref();
             let error = wire::refusal(&error, answered.partition, directory);
-            let code = error.code().as_str_name();
-            metrics::counter!("qute_produce_refused_total", "code" => code).increment(1);
             refused(correlation_id, error)
         }
     }
 }
 
 fn refused(correlation_id: u64, error: v1::Error) -> v1::ProduceResponse {
+    let code = error.code().as_str_name();
+    qute_metrics::broker::PRODUCE_REFUSED
+        .with([code])
+        .increment(1);
+    CallMetrics::PRODUCE.count(&error);
     v1::ProduceResponse {
         correlation_id,
         result: Some(v1::produce_response::Result::Error(error)),

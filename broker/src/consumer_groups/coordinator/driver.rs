@@ -147,7 +147,7 @@ async fn run_round(
     coordinator: &Coordinator,
     pending: PendingRound,
 ) -> (PendingRound, Result<u64, Refused>) {
-    metrics::counter!("qute_group_confirm_rounds_total").increment(1);
+    qute_metrics::broker::GROUP_CONFIRM_ROUNDS.increment(1);
     let result = coordinator.replica.confirm(ROUND_TIMEOUT).await;
     (pending, result)
 }
@@ -204,7 +204,7 @@ async fn remove_members(coordinator: &Coordinator, removal: Removal) -> Removal 
         Ok(_) if is_expiry => {
             let count = u64::try_from(count).unwrap_or(u64::MAX);
             qute_env::reached("groups.member_expired");
-            metrics::counter!("qute_group_expiries_total").increment(count);
+            qute_metrics::broker::GROUP_EXPIRIES.increment(count);
             let ids = removal.members.iter().map(|(id, _)| id.to_string());
             tracing::info!(
                 group = &*removal.group,

@@ -162,7 +162,7 @@ impl Coordinator {
                     instance = &*member.instance, client = join.client, "member joined"
                 );
                 if replaces.is_some() {
-                    metrics::counter!("qute_group_takeovers_total").increment(1);
+                    qute_metrics::broker::GROUP_TAKEOVERS.increment(1);
                 }
                 Ok(self.start_session(member, join))
             }
@@ -233,7 +233,7 @@ impl MemberSession {
 
     /// Notes a heartbeat. The next ReadIndex round confirms it (S26).
     pub fn heartbeat(&self, sequence: u64) {
-        metrics::counter!("qute_group_heartbeats_total").increment(1);
+        qute_metrics::broker::GROUP_HEARTBEATS.increment(1);
         let MemberHandle {
             coordinator,
             session,

@@ -100,7 +100,7 @@ fn count_commits(result: &Result<Vec<v1::OffsetCommitted>, v1::Error>) {
         Err(refused) if is_fenced(refused.code()) => fenced = 1,
         Err(_) => {}
     }
-    metrics::counter!("qute_group_commits_total").increment(1);
-    metrics::counter!("qute_group_offsets_committed_total").increment(committed);
-    metrics::counter!("qute_group_commits_fenced_total").increment(fenced);
+    qute_metrics::broker::GROUP_COMMITS.increment(1);
+    qute_metrics::broker::GROUP_OFFSETS_COMMITTED.increment(committed);
+    qute_metrics::broker::GROUP_COMMITS_FENCED.increment(fenced);
 }

@@ -242,7 +242,7 @@ impl Coordinator {
     pub(super) fn update_group(&self, name: &SharedName) -> GroupChanges {
         let changes = self.update_sessions(name);
         if changes.is_new_generation {
-            metrics::counter!("qute_group_generations_total").increment(1);
+            qute_metrics::broker::GROUP_GENERATIONS.increment(1);
         }
         changes
     }

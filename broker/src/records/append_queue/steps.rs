@@ -45,7 +45,7 @@ impl AppendWorker {
         for mut batch in self.in_log.drain(..).chain(self.proposed.drain(..)) {
             // S11: the batch can be in a log. The producer finds out by sending it again.
             qute_env::reached("append.outcome_unknown");
-            metrics::counter!("qute_append_outcome_unknown_total").increment(1);
+            qute_metrics::broker::APPEND_OUTCOME_UNKNOWN.increment(1);
             batch.queued.answer(Err(Refused::OutcomeUnknown.into()));
         }
         let refused = std::mem::take(&mut self.refused).into_values();
@@ -156,7 +156,7 @@ impl AppendWorker {
             }
             Err(_) => {
                 qute_env::reached("append.queue_draining");
-                metrics::counter!("qute_append_proposed_again_total").increment(1);
+                qute_metrics::broker::APPEND_PROPOSED_AGAIN.increment(1);
                 self.needs_confirmation = true;
                 self.in_flight.refused(batch.id);
                 self.refused.insert(batch.id, batch.queued);

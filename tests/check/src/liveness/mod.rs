@@ -7,12 +7,14 @@
 //! | `replacement.rs` | lost, failed and damaged replicas are replaced or repaired | eventually |
 //! | `health.rs` | `cluster info` agrees with the truth | eventually |
 //! | `readiness.rs` | readiness agrees with the truth | eventually |
+//! | `metrics.rs` | metrics agree with the truth | eventually |
 //! | `exits.rs` | a broker exits only for a cause that the manual names | always |
 //! | `causes.rs` | a replica fails or stalls only after a fault that explains it | always |
 
 pub(crate) mod causes;
 pub(crate) mod exits;
 pub(crate) mod health;
+pub(crate) mod metrics;
 pub(crate) mod moves;
 pub(crate) mod observation;
 pub(crate) mod readiness;

@@ -80,6 +80,10 @@ impl Deployment for Cluster {
         Box::pin(async move { self.machines[machine].status() })
     }
 
+    fn scrape(&self, machine: usize) -> Option<String> {
+        self.machines[machine].with_broker(qute_broker::Broker::samples)
+    }
+
     fn disk(&self, machine: usize) -> (Arc<dyn Fs>, PathBuf) {
         (Arc::new(self.machines[machine].disk()), DATA_DIR.into())
     }

@@ -247,8 +247,9 @@ impl Machine {
 
     /// What a scrape would give: the sum of the series that have all `labels`, or `None` without any.
     pub fn metric(&self, name: &str, labels: &[(&str, &str)]) -> Option<f64> {
-        self.with_broker(Broker::refresh_gauges)?;
-        self.process()?.metric(name, labels)
+        let samples = self.with_broker(Broker::samples)?;
+        let counted = self.process()?.metric(name, labels);
+        counted.or_else(|| qute_check::Samples::parse(&samples).sum(name, labels))
     }
 
     /// The broker's process, while it is alive.

@@ -1,4 +1,4 @@
-//! The counters and gauges of one process.
+//! The counters of one process.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,22 +30,14 @@ impl Series {
 #[derive(Default)]
 pub(super) struct Metrics {
     counters: Series,
-    gauges: Series,
 }
 
 impl Metrics {
     pub(super) fn sum(&self, name: &str, labels: &[(&str, &str)]) -> Option<f64> {
-        let counters = self
-            .counters
-            .values(name, labels)
-            .into_iter()
-            .map(|count| count as f64);
-        let gauges = self
-            .gauges
-            .values(name, labels)
-            .into_iter()
-            .map(f64::from_bits);
-        counters.chain(gauges).reduce(|sum, value| sum + value)
+        let counts = self.counters.values(name, labels).into_iter();
+        counts
+            .map(|count| count as f64)
+            .reduce(|sum, value| sum + value)
     }
 }
 
@@ -54,8 +46,8 @@ impl Recorder for Metrics {
         Counter::from_arc(self.counters.register(key))
     }
 
-    fn register_gauge(&self, key: &Key, _: &Metadata<'_>) -> Gauge {
-        Gauge::from_arc(self.gauges.register(key))
+    fn register_gauge(&self, _: &Key, _: &Metadata<'_>) -> Gauge {
+        Gauge::noop()
     }
 
     fn register_histogram(&self, _: &Key, _: &Metadata<'_>) -> Histogram {

@@ -124,7 +124,7 @@ impl Process {
         self.is_frozen.load(Relaxed)
     }
 
-    /// The sum of the counters and gauges of this name that have all `labels`; `None` if there are none.
+    /// The sum of the counters of this name that have all `labels`; `None` if there are none.
     pub fn metric(&self, name: &str, labels: &[(&str, &str)]) -> Option<f64> {
         self.metrics.sum(name, labels)
     }

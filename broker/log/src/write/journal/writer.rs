@@ -168,7 +168,7 @@ impl Journal {
             .write_all_at(&mut [IoSlice::new(&self.record)], current.pos);
         written.at("write", &current.path)?;
         current.file.sync_data().at("sync", &current.path)?;
-        metrics::counter!("qute_storage_journal_syncs_total").increment(1);
+        qute_metrics::broker::STORAGE_JOURNAL_SYNCS.increment(1);
         current.pos += record_bytes;
         current.segments.lock().append(&mut self.segments);
         Ok(true)

@@ -1,0 +1,18 @@
+//! What `qute exporter` exports.
+
+declare! {
+    "Exporter: consumer lag" {
+        /// records that the group has not committed; a partition without a commit counts from its start. Absent while the partition's leader does not answer
+        LAG_RECORDS: Sampled Gauge = "qute_consumer_group_lag_records" [group, topic, partition];
+        /// how long ago the oldest of these records was stored, by cluster time; 0 without lag
+        LAG_SECONDS: Sampled Gauge = "qute_consumer_group_lag_seconds" [group, topic, partition];
+        /// the next offset that the group reads
+        COMMITTED_OFFSET: Sampled Gauge = "qute_consumer_group_committed_offset" [group, topic, partition];
+        /// members of the group
+        MEMBERS: Sampled Gauge = "qute_consumer_group_members" [group];
+        /// 1 if the last round has measured all groups and partitions; otherwise the exporter's log says why not
+        COMPLETE: Sampled Gauge = "qute_exporter_complete";
+        /// how long the last round took
+        ROUND_SECONDS: Sampled Gauge = "qute_exporter_round_seconds";
+    }
+}

@@ -1,0 +1,19 @@
+//! The metrics of brokers and of `qute exporter`. A declaration in [`broker`] or [`exporter`] gives the item that the code
+//! uses, the help text, and the row in `docs/METRICS.md`.
+//!
+//! | type | where its values are |
+//! | --- | --- |
+//! | [`Counter`], [`Histogram`] | in the recorder of the `metrics` crate, which forgets no series: their labels have few values |
+//! | [`Sampled`] | nowhere: each [`Scrape`] reads them off, so the series of a deleted topic or group go with it |
+
+#[macro_use]
+mod metric;
+
+pub mod broker;
+#[cfg(test)]
+mod document;
+pub mod exporter;
+mod scrape;
+
+pub use metric::{Counter, Declaration, Histogram, Kind, Sampled};
+pub use scrape::{CONTENT_TYPE, Scrape};
