@@ -3,11 +3,12 @@
 //! A line is what stands before a `\n` or `\r\n`, byte for byte: no text is assumed, any other `\r` stays, an
 //! empty line counts, and a last line without a newline counts if it has a byte. Lines are slices of
 //! the chunk they were read in: nothing is copied but the piece of a line that straddles two
-//! chunks. Memory is bounded by the longest line allowed plus one chunk.
+//! chunks. A byte order mark of UTF-8 at the start is no part of the first line. Memory is bounded by the longest line allowed plus one chunk.
 
 use std::io::{self, Read};
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf as _, Bytes, BytesMut};
+use qute_input::file::{BYTE_ORDER_MARK, is_utf16};
 
 /// How much is read at once.
 const CHUNK_BYTES: usize = 256 * 1024;
@@ -31,6 +32,10 @@ pub enum Error {
         /// What the system said.
         source: io::Error,
     },
+    /// The input begins as UTF-16 does.
+    Utf16,
+    /// The input has several lines that end with `\r`, and no `\n`.
+    CarriageReturns,
     /// A line is longer than any record may be.
     TooLong {
         /// The line.
@@ -51,6 +56,8 @@ pub struct Lines<R> {
     /// Number of the line that starts at the front of `buffer`.
     number: u64,
     ended: bool,
+    /// The first bytes have been looked at.
+    has_begun: bool,
 }
 
 impl<R: Read> Lines<R> {
@@ -63,6 +70,7 @@ impl<R: Read> Lines<R> {
             scanned: 0,
             number: 1,
             ended: false,
+            has_begun: false,
         }
     }
 
@@ -73,6 +81,7 @@ impl<R: Read> Lines<R> {
     /// calls. Nothing can be read afterwards.
     pub fn next_batch(&mut self) -> Result<Option<LineBatch>, Error> {
         loop {
+            self.check_start()?;
             let batch = self.split_complete();
             if !batch.lines.is_empty() {
                 return Ok(Some(batch));
@@ -90,9 +99,36 @@ impl<R: Read> Lines<R> {
                 if self.buffer.len() > self.bytes_max {
                     return Err(self.too_long());
                 }
+                if self.has_only_carriage_returns() {
+                    return Err(self.fail(Error::CarriageReturns));
+                }
                 return Ok(self.last_line());
             }
         }
+    }
+
+    /// Skips a byte order mark, once enough has arrived to tell.
+    fn check_start(&mut self) -> Result<(), Error> {
+        if self.has_begun || (self.buffer.len() < 4 && !self.buffer.contains(&b'\n')) {
+            return Ok(());
+        }
+        self.has_begun = true;
+        // Binary lines can begin with the same two bytes. In most text, one of the next two is 0.
+        let has_zero = self.buffer.iter().take(4).any(|byte| *byte == 0);
+        if has_zero && is_utf16(&self.buffer) {
+            return Err(self.fail(Error::Utf16));
+        }
+        if self.buffer.starts_with(BYTE_ORDER_MARK) {
+            self.buffer.advance(BYTE_ORDER_MARK.len());
+            self.scanned = 0;
+        }
+        Ok(())
+    }
+
+    /// Whether the first line, which has no end, is text with a `\r` inside.
+    fn has_only_carriage_returns(&self) -> bool {
+        let line = self.buffer.get(..content(&self.buffer)).unwrap_or_default();
+        self.number == 1 && line.contains(&b'\r') && !line.contains(&0)
     }
 
     fn fill(&mut self) -> Result<usize, Error> {
@@ -143,7 +179,7 @@ impl<R: Read> Lines<R> {
     }
 
     fn last_line(&mut self) -> Option<LineBatch> {
-        if self.buffer.is_empty() {
+        if self.buffer.is_empty() || (!self.has_begun && self.buffer == BYTE_ORDER_MARK) {
             return None;
         }
         let batch = LineBatch {
@@ -155,13 +191,20 @@ impl<R: Read> Lines<R> {
     }
 
     fn too_long(&mut self) -> Error {
+        if !self.buffer.contains(&b'\n') && self.has_only_carriage_returns() {
+            return self.fail(Error::CarriageReturns);
+        }
+        self.fail(Error::TooLong {
+            number: self.number,
+            bytes_max: self.bytes_max,
+        })
+    }
+
+    fn fail(&mut self, error: Error) -> Error {
         self.ended = true;
         self.buffer = BytesMut::new();
         self.scanned = 0;
-        Error::TooLong {
-            number: self.number,
-            bytes_max: self.bytes_max,
-        }
+        error
     }
 }
 
@@ -270,6 +313,24 @@ mod tests {
         }
         assert!(all(b"abc", 1, 3).1.is_none());
         assert!(all(b"abcd", 1, 3).1.is_some());
+    }
+
+    #[test]
+    fn byte_order_mark_is_skipped_and_utf16_and_lone_carriage_returns_are_named() {
+        for step in [1, 2, 100] {
+            let (lines, _) = all(b"\xef\xbb\xbfk\n\xef\xbb\xbf\n", step, 9);
+            assert_eq!(lines, [&b"k"[..], BYTE_ORDER_MARK]);
+            assert!(all(BYTE_ORDER_MARK, step, 9).0.is_empty());
+            for utf16 in [b"\xff\xfea\0\n\0", b"\xfe\xff\0a\0\n"] {
+                let (lines, error) = all(utf16, step, 9);
+                assert!(lines.is_empty() && matches!(error, Some(Error::Utf16)));
+            }
+            for bytes_max in [3, 9] {
+                let (lines, error) = all(b"a\rb\rc\r", step, bytes_max);
+                assert!(lines.is_empty() && matches!(error, Some(Error::CarriageReturns)));
+            }
+            assert_eq!(all(b"\xff\xfebinary\n", step, 9).0.len(), 1);
+        }
     }
 
     #[test]

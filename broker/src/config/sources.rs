@@ -1,5 +1,7 @@
 //! Reads the settings from the file, the environment and the flags.
 
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::Path;
 
@@ -17,6 +19,8 @@ const FOREIGN_VARIABLES: &[&str] = &[
 /// Programs that use the client read the variables with this prefix.
 const CLIENT_PREFIX: &str = "QUTE_CLIENT_";
 
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
 impl Config {
     /// Reads the settings from all sources. `flags` are pairs of a setting's name and its value.
     ///
@@ -28,17 +32,7 @@ impl Config {
         flags: impl IntoIterator<Item = (&'static str, String)>,
     ) -> Result<Self, Error> {
         let mut table = match file {
-            Some(path) => {
-                let text = std::fs::read_to_string(path).map_err(|source| Error::Read {
-                    path: path.to_owned(),
-                    source,
-                })?;
-                // Parsed into `Config` first, because only these errors name the line of the file.
-                toml::from_str::<Self>(&text)
-                    .map_err(|e| invalid(path.display().to_string(), e.to_string().trim_end()))?;
-                toml::from_str::<toml::Table>(&text)
-                    .map_err(|e| invalid(path.display().to_string(), e.to_string()))?
-            }
+            Some(path) => read_file(path)?,
             None => toml::Table::new(),
         };
         let kinds = toml::Table::try_from(Self::default())
@@ -80,6 +74,47 @@ impl Config {
     }
 }
 
+fn read_file(path: &Path) -> Result<toml::Table, Error> {
+    let text = qute_input::file::read_text(path, FILE_BYTES_MAX).map_err(|source| Error::Read {
+        path: path.to_owned(),
+        source,
+    })?;
+    let wrong =
+        |error: toml::de::Error| invalid(path.display().to_string(), error.to_string().trim_end());
+    let values: BTreeMap<String, toml::Spanned<toml::Value>> =
+        toml::from_str(&text).map_err(wrong)?;
+    // Values with units are replaced in the text, from the last one on, because only errors of a text name their line.
+    let mut values = Vec::from_iter(values);
+    values.sort_by_key(|(_, value)| Reverse(value.span().start));
+    let mut plain = text.clone();
+    for (key, value) in values {
+        if let (Some(read), Some(written)) = (unit_of(&key), value.get_ref().as_str()) {
+            let number = read(written).map_err(|error| {
+                invalid(
+                    format!("{}: {key}", path.display()),
+                    format!("`{written}`: {error}"),
+                )
+            })?;
+            plain.replace_range(value.span(), &number.to_string());
+        }
+    }
+    toml::from_str::<Config>(&plain).map_err(wrong)?;
+    toml::from_str(&plain).map_err(wrong)
+}
+
+type ReadNumber = fn(&str) -> Result<u64, String>;
+
+/// How a setting is read whose name says that it is a size or a duration.
+fn unit_of(key: &str) -> Option<ReadNumber> {
+    if key.split('_').any(|word| word == "bytes") {
+        Some(qute_input::size)
+    } else if key.ends_with("_ms") {
+        Some(qute_input::duration_ms)
+    } else {
+        None
+    }
+}
+
 /// Kubernetes gives every pod the addresses of a service: `QUTE_SERVICE_HOST`, `QUTE_PORT` and
 /// `QUTE_PORT_7700_TCP_ADDR` for a service called `qute`, `QUTE_HTTP_PORT` for `qute-http`.
 /// `key` is the variable without `QUTE_`.
@@ -110,12 +145,14 @@ fn set(
 ) -> Result<(), Error> {
     let value = match kinds.get(key) {
         Some(toml::Value::Integer(_)) => {
-            let number = text
-                .trim()
-                .parse::<i64>()
-                .ok()
-                .filter(|n| *n >= 0)
-                .ok_or_else(|| invalid(origin, format!("`{text}` is not a whole number")))?;
+            let whole: ReadNumber = |text| {
+                text.trim()
+                    .parse()
+                    .map_err(|_| "it is not a whole number".to_owned())
+            };
+            let number = unit_of(key).unwrap_or(whole)(text)
+                .and_then(|it| i64::try_from(it).map_err(|_| "it is too large".to_owned()))
+                .map_err(|error| invalid(origin, format!("`{text}`: {error}")))?;
             toml::Value::Integer(number)
         }
         Some(toml::Value::Boolean(_)) => match text.trim() {

@@ -141,3 +141,34 @@ fn check_refuses_to_advertise_all_addresses() {
     ];
     load(None, &[], &flags).unwrap();
 }
+
+#[test]
+fn sizes_and_durations_take_units_in_a_file_saved_on_windows_and_in_variables() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let load = |text: &str| {
+        let text = format!("\u{feff}{text}").replace('\n', "\r\n");
+        std::fs::write(
+            file.path(),
+            Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes)),
+        )
+        .unwrap();
+        let variables = [("QUTE_COPY_BYTES_PER_SECOND".into(), "1.5 GiB".into())];
+        Config::load(Some(file.path()), variables, [])
+    };
+    let config =
+        load("segment_bytes = \"64MiB\"\nrack = \"1g\"\nbroker_lost_after_ms = '5m'\n").unwrap();
+    assert_eq!(config.segment_bytes, 64 << 20);
+    assert_eq!(config.broker_lost_after_ms, 300_000);
+    assert_eq!(config.copy_bytes_per_second, 3 << 29);
+    assert_eq!(config.rack, "1g");
+    for (text, says) in [
+        (
+            "segment_bytes = \"big\"",
+            "segment_bytes: `big`: write a size",
+        ),
+        ("segment_bytes = \"1MiB\"\nexpect = true", "line 2"),
+    ] {
+        let error = load(text).unwrap_err().to_string();
+        assert!(error.contains(says), "{error}");
+    }
+}

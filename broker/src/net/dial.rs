@@ -29,10 +29,21 @@ pub(crate) fn dialer(tls: Option<Tls>, is_optional: bool) -> Dial {
                 Err(error) if is_optional && has_no_tls(&error) => {
                     qute_raft::dial_unencrypted()(address).await
                 }
-                Err(error) => Err(error),
+                Err(error) => Err(explained(error)),
             }
         })
     })
+}
+
+/// The error, in words if it is about the other broker's certificate.
+fn explained(error: io::Error) -> io::Error {
+    match error.get_ref().and_then(|it| it.downcast_ref()) {
+        Some(cause @ rustls::Error::InvalidCertificate(_)) => {
+            let reason = qute_input::tls::explain(cause);
+            io::Error::new(error.kind(), format!("its certificate {reason}"))
+        }
+        _ => error,
+    }
 }
 
 /// Whether a broker without certificates has answered: see `listener.rs`.

@@ -168,7 +168,7 @@ impl Silent {
                     }
                     Poll::Ready(Err((error, socket))) => {
                         qute_metrics::broker::TLS_HANDSHAKES_FAILED.increment(1);
-                        tracing::debug!(address = %self.slot.origin, %error, "a TLS handshake failed");
+                        log_failed_handshake(self.slot.origin, &error);
                         ConnectionPhase::Refused(socket)
                     }
                 },
@@ -234,6 +234,17 @@ fn refuse(socket: &TcpStream, encrypted: Option<Protocol>) {
     };
     // Whoever does not get it sees the connection end.
     let _ = socket.try_write(answer);
+}
+
+/// A refused certificate is a warning, because its owner only gets the number of an alert.
+fn log_failed_handshake(address: IpAddr, error: &std::io::Error) {
+    match error.get_ref().and_then(|it| it.downcast_ref()) {
+        Some(cause @ rustls::Error::InvalidCertificate(_)) => {
+            let reason = qute_input::tls::explain(cause);
+            tracing::warn!(%address, "a connection is refused: its certificate {reason}");
+        }
+        _ => tracing::debug!(%address, %error, "a TLS handshake failed"),
+    }
 }
 
 impl Listener {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
+use qute_input::tls as pem;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier as _;
 use rustls::crypto::CryptoProvider;
@@ -16,8 +17,7 @@ use rustls::crypto::CryptoProvider;
 use rustls::crypto::aws_lc_rs as crypto;
 #[cfg(not(feature = "aws-lc-rs"))]
 use rustls::crypto::ring as crypto;
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use x509_parser::extensions::GeneralName;
@@ -67,14 +67,14 @@ fn provider() -> Arc<CryptoProvider> {
 
 #[derive(PartialEq)]
 struct Contents {
-    certificate: Vec<u8>,
-    key: Vec<u8>,
-    ca: Vec<u8>,
+    certificate: String,
+    key: String,
+    ca: String,
 }
 
 impl Contents {
     fn read(files: &TlsFiles) -> Result<Self, CertificateError> {
-        let read = |path: &PathBuf| std::fs::read(path).map_err(|error| unusable(path, error));
+        let read = |path: &PathBuf| pem::read_pem(path).map_err(|error| unusable(path, error));
         Ok(Self {
             certificate: read(&files.certificate)?,
             key: read(&files.key)?,
@@ -96,21 +96,19 @@ pub(super) struct Credentials {
 
 impl Credentials {
     fn new(files: &TlsFiles, contents: &Contents) -> Result<Self, CertificateError> {
-        let certificates = |path, pem| {
-            let found: Result<Vec<CertificateDer<'static>>, _> =
-                CertificateDer::pem_slice_iter(pem).collect();
-            match found {
-                Ok(found) if found.is_empty() => Err(unusable(path, "holds no certificate in PEM")),
-                Ok(found) => Ok(found),
-                Err(error) => Err(unusable(path, error)),
-            }
-        };
+        let certificates =
+            |path, text| pem::certificates(text).map_err(|error| unusable(path, error));
         let chain = certificates(&files.certificate, &contents.certificate)?;
-        let key = PrivateKeyDer::from_pem_slice(&contents.key)
-            .map_err(|error| unusable(&files.key, error))?;
+        let key = pem::key(&contents.key).map_err(|error| unusable(&files.key, error))?;
+        let untrusted =
+            |path, error| unusable(path, format!("the certificate {}", pem::explain(&error)));
+        let no_pair = |error| {
+            let (path, reason) = pem::explain_pair(&error, &files.certificate, &files.key);
+            unusable(path, reason)
+        };
         let mut roots = RootCertStore::empty();
         for ca in certificates(&files.ca, &contents.ca)? {
-            roots.add(ca).map_err(|error| unusable(&files.ca, error))?;
+            roots.add(ca).map_err(|error| untrusted(&files.ca, error))?;
         }
         let roots = Arc::new(roots);
         let provider = provider();
@@ -133,22 +131,18 @@ impl Credentials {
                 .map_err(|_| in_certificate(format!("`{host}` is no name of a host")))?;
             brokers
                 .verify_server_cert(own, between, &name, &[], now)
-                .map_err(|error| {
-                    in_certificate(format!("nobody would trust it as {host}: {error}"))
-                })?;
+                .map_err(|error| untrusted(&files.certificate, error))?;
         }
         clients
             .verify_client_cert(own, between, now)
-            .map_err(|error| {
-                in_certificate(format!("other brokers would not trust it: {error}"))
-            })?;
+            .map_err(|error| untrusted(&files.certificate, error))?;
 
         let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()
             .map_err(|error| in_certificate(error.to_string()))?
             .with_client_cert_verifier(clients)
             .with_single_cert(chain.clone(), key.clone_key())
-            .map_err(|error| unusable(&files.key, error))?;
+            .map_err(no_pair)?;
         server.alpn_protocols = vec![b"h2".to_vec()];
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
@@ -159,7 +153,7 @@ impl Credentials {
             .map_err(|error| in_certificate(error.to_string()))?
             .with_root_certificates(roots)
             .with_client_auth_cert(chain.clone(), key)
-            .map_err(|error| unusable(&files.key, error))?;
+            .map_err(no_pair)?;
         client.alpn_protocols = vec![b"h2".to_vec()];
         client.resumption = rustls::client::Resumption::disabled();
         let ends = chain.iter().filter_map(CertificateNames::read);
@@ -308,6 +302,9 @@ fn matches(pattern: &str, name: &str) -> bool {
     // The `*` can end anywhere in the label, because more text of the pattern can follow in it.
     (1..=label).any(|end| rest.get(end..).is_some_and(|rest| matches(after, rest)))
 }
+
+#[cfg(test)]
+mod file_tests;
 
 #[cfg(test)]
 mod tests {

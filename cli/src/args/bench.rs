@@ -89,9 +89,7 @@ pub struct BenchLoad {
 }
 
 fn size(text: &str) -> Result<usize, String> {
-    let size: usize = text
-        .parse()
-        .map_err(|_| "write a number of bytes".to_owned())?;
+    let size = usize::try_from(qute_input::size(text)?).unwrap_or(usize::MAX);
     if size < qute_load::schedule::STAMP_BYTES {
         return Err("a value has 16 bytes at least: they say when it was due".to_owned());
     }

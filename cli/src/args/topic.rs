@@ -81,11 +81,14 @@ pub enum TopicCommand {
         /// Name of the topic
         name: String,
         /// Delete what lies before this position: an offset N, end, -N to keep the last N, or @TIME
-        #[arg(long, value_name = "POSITION", value_parser = position::parse, allow_hyphen_values = true)]
+        #[arg(long, value_name = "POSITION", value_parser = position::parse_likely, allow_hyphen_values = true)]
         before: StartPosition,
         /// Only in this partition; may be repeated
         #[arg(short, long = "partition", value_name = "N", value_delimiter = ',')]
         partitions: Vec<u32>,
+        /// Show what would be left, and delete nothing
+        #[arg(long)]
+        dry_run: bool,
     },
     /// Delete a topic with all its records
     Delete {

@@ -6,6 +6,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use jiff::{Timestamp, ToSpan as _, tz::TimeZone};
+use qute_input::tls::read_pem;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType,
@@ -63,8 +64,10 @@ fn make_ca(files: &CertificateFiles, days: u32) -> Result<Exit, CommandError> {
     let path = files.path("ca.pem");
     // Certificates of the old one are in use.
     let old = match files.replace {
-        true => fs::read_to_string(&path).unwrap_or_default(),
-        false => String::new(),
+        true if path.exists() => read_pem(&path).map_err(|error| {
+            CommandError::error(format!("can't read {}: {error}", path.display()))
+        })?,
+        _ => String::new(),
     };
     write(files, "ca", &format!("{}{old}", certificate.pem()), &key)?;
     say(format_args!(
@@ -87,14 +90,14 @@ fn make(
     files: &CertificateFiles,
     days: u32,
 ) -> Result<Exit, CommandError> {
-    if name.is_empty() || name.contains(['/', '\0']) || name == "ca" {
+    if name.is_empty() || name.contains(|c: char| c == '/' || c.is_control()) || name == "ca" {
         return Err(CommandError::usage(format!(
             "'{name}' cannot name a certificate"
         )));
     }
     let read = |file: &str| {
         let path = files.path(file);
-        fs::read_to_string(&path).map_err(|error| {
+        read_pem(&path).map_err(|error| {
             CommandError::error(format!("can't read {}: {error}", path.display()))
                 .hint("`qute cert ca` makes a CA, and --dir says where it is")
         })

@@ -7,8 +7,7 @@ use std::time::Duration;
 /// # Errors
 /// No unit, an unknown unit, or a value out of range.
 pub fn parse(text: &str) -> Result<Duration, String> {
-    humantime::parse_duration(text.trim())
-        .map_err(|error| format!("{error}; write it as 5s, 500ms or 7d"))
+    qute_input::duration(text)
 }
 
 /// As [`parse`], for limits, of which none is zero.

@@ -20,6 +20,13 @@ pub fn parse(text: &str) -> Result<Offsets, String> {
         }
         let wrong =
             || format!("line {number}: write topic, partition and offset, with blanks between");
+        // Between two tabs is an empty cell, and the next one must not take its place.
+        let mut cells = line.split('\t').take(3);
+        if cells.any(|cell| cell.trim().is_empty()) {
+            return Err(format!(
+                "line {number}: a cell is empty; write - for a partition without an offset"
+            ));
+        }
         let mut words = line.split_whitespace();
         let (Some(topic), Some(partition), Some(offset)) =
             (words.next(), words.next(), words.next())
@@ -65,6 +72,7 @@ mod tests {
             ("a 0 1\nb", "line 2"),
             ("a 0", "line 1"),
             ("a x 1", "line 1"),
+            ("a 0 1\norders\t1\t\t20\t15\t-", "line 2: a cell is empty"),
             ("a 0 -1", "line 1"),
             ("a 0 1\n\na 0 1", "line 3: a/0 comes a second time"),
             ("", "no offset"),

@@ -8,6 +8,9 @@ use super::duration;
 
 /// Unix seconds have so many digits from 2001 to 2286, and milliseconds had so many in 1970 only.
 const UNIX_SECONDS_DIGITS: usize = 10;
+/// September 2001, since when Unix times have their present number of digits.
+const LIKELY_MS_MIN: u64 = 1_000_000_000_000;
+const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// A starting point, the same for every partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,15 +29,15 @@ pub enum StartPosition {
     Ago(Duration),
 }
 
-/// Reads `start`, `end`, `N`, `-N` or `@TIME`: a date (its beginning in UTC), RFC 3339, Unix seconds (10 digits)
+/// Reads `start` (`earliest`), `end` (`latest`), `N`, `-N` or `@TIME`: a date (its beginning in UTC), RFC 3339, Unix seconds (10 digits)
 /// or milliseconds, or `@-1h`.
 ///
 /// # Errors
 /// Anything else, and times before 1970.
 pub fn parse(text: &str) -> Result<StartPosition, String> {
     match text {
-        "start" => return Ok(StartPosition::Start),
-        "end" => return Ok(StartPosition::End),
+        "start" | "earliest" | "beginning" => return Ok(StartPosition::Start),
+        "end" | "latest" => return Ok(StartPosition::End),
         _ => {}
     }
     if let Some(time) = text.strip_prefix('@') {
@@ -51,6 +54,28 @@ pub fn parse(text: &str) -> Result<StartPosition, String> {
         .parse()
         .map(position)
         .map_err(|_| format!("`{number}` is larger than any offset"))
+}
+
+/// As [`parse`], for commands that delete or skip records.
+///
+/// # Errors
+/// As [`parse`]; a time that is more than a day ahead or before 2001, except `@0`. That is a typo, or a compact date that was
+/// read as a Unix time.
+pub fn parse_likely(text: &str) -> Result<StartPosition, String> {
+    let position = parse(text)?;
+    let now_ms = u64::try_from(Timestamp::now().as_millisecond()).unwrap_or(0);
+    match position {
+        StartPosition::Time(ms) if ms > now_ms + DAY_MS || (1..LIKELY_MS_MIN).contains(&ms) => {
+            let time = i64::try_from(ms)
+                .ok()
+                .and_then(|ms| Timestamp::from_millisecond(ms).ok());
+            let time = time.map_or_else(|| "beyond the year 9999".to_owned(), |it| it.to_string());
+            Err(format!(
+                "that is {time}, which is unlikely; write a date as @2026-01-31 or @2026-01-31T12:00:00Z, or write start or end"
+            ))
+        }
+        _ => Ok(position),
+    }
 }
 
 fn parse_time(text: &str) -> Result<StartPosition, String> {
@@ -109,6 +134,9 @@ mod tests {
         for (text, position) in [
             ("start", StartPosition::Start),
             ("end", StartPosition::End),
+            ("earliest", StartPosition::Start),
+            ("latest", StartPosition::End),
+            ("@0", StartPosition::Time(0)),
             ("0", StartPosition::Offset(0)),
             ("18446744073709551615", StartPosition::Offset(u64::MAX)),
             ("-7", StartPosition::Last(7)),
@@ -151,6 +179,23 @@ mod tests {
             "@18446744073709551616",
         ] {
             assert!(parse(wrong).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn parse_likely_refuses_compact_dates_and_the_future() {
+        for (text, says) in [
+            ("@20260101000000", "2612-"),
+            ("@20261226", "1970-"),
+            ("@202601010000", "1976-"),
+            ("@2099-01-01", "2099-"),
+            ("@18446744073709551615", "beyond"),
+        ] {
+            assert!(parse(text).is_ok());
+            assert!(parse_likely(text).unwrap_err().contains(says), "{text}");
+        }
+        for text in ["@0", "@1700000000", "@2023-11-14", "@-1h", "end", "7"] {
+            assert_eq!(parse_likely(text), parse(text));
         }
     }
 

@@ -37,7 +37,7 @@ pub fn parse(text: &str) -> Result<ResetTarget, String> {
     };
     match text {
         "forget" => return Ok(ResetTarget::Forget),
-        _ if text.starts_with('@') => return position::parse(text).map(ResetTarget::Time),
+        _ if text.starts_with('@') => return position::parse_likely(text).map(ResetTarget::Time),
         _ => {}
     }
     if let Some(by) = text.strip_prefix('+').filter(|by| is_number(by)) {
@@ -67,6 +67,8 @@ mod tests {
         for (text, target) in [
             ("start", ResetTarget::Start),
             ("end", ResetTarget::End),
+            ("earliest", ResetTarget::Start),
+            ("latest", ResetTarget::End),
             ("0", ResetTarget::Offset(0)),
             ("42", ResetTarget::Offset(42)),
             ("+7", ResetTarget::Shift(7)),
@@ -97,6 +99,7 @@ mod tests {
             "1.5",
             "@",
             "@noon",
+            "@20261226",
             "+9223372036854775808",
             "18446744073709551616",
             "none",

@@ -6,7 +6,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::{ClientConfig, positive};
+use super::ClientConfig;
 use crate::error::{Error, Result};
 
 const BOOTSTRAP: &str = "QUTE_BOOTSTRAP";
@@ -64,7 +64,7 @@ impl ClientConfig {
     /// | `QUTE_RACK` | [`Self::rack`] |
     /// | `QUTE_CLIENT_NAME` | [`Self::client_name`] |
     /// | `QUTE_CLIENT_CA`, `QUTE_CLIENT_CERTIFICATE`, `QUTE_CLIENT_KEY`, `QUTE_CLIENT_TOKEN_FILE` | [`Self::tls`]: paths of files |
-    /// | `QUTE_CLIENT_CONNECT_TIMEOUT_MS` | [`Self::connect_timeout`], in milliseconds like all that follow |
+    /// | `QUTE_CLIENT_CONNECT_TIMEOUT_MS` | [`Self::connect_timeout`], in milliseconds or with a unit (`3s`), like all that follow |
     /// | `QUTE_CLIENT_CALL_TIMEOUT_MS` | [`Self::call_timeout`] |
     /// | `QUTE_CLIENT_KEEP_ALIVE_INTERVAL_MS` | [`Self::keep_alive_interval`] |
     /// | `QUTE_CLIENT_KEEP_ALIVE_TIMEOUT_MS` | [`Self::keep_alive_timeout`] |
@@ -132,10 +132,10 @@ impl ClientConfig {
 }
 
 fn milliseconds(name: &str, value: &str) -> Result<Duration> {
-    match positive(value) {
+    match qute_input::duration_ms(value).ok().filter(|ms| *ms > 0) {
         Some(ms) => Ok(Duration::from_millis(ms)),
         None => Err(Error::config(format!(
-            "{name} is {value:?}: it should be a number of milliseconds above 0"
+            "{name} is {value:?}: it should be a number of milliseconds above 0, or a duration such as 3s"
         ))),
     }
 }

@@ -40,6 +40,9 @@ const MAX_FRAME_BYTES: u32 = 256 * 1024;
 const STREAM_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 const CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 
+/// The largest file with a token.
+const TOKEN_BYTES_MAX: u64 = 4096;
+
 /// From a name and a port to addresses.
 pub(crate) type Resolver =
     dyn Fn(Address) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> + Send + Sync;
@@ -277,7 +280,7 @@ impl Dialer {
         let unusable = |reason: &dyn fmt::Display| {
             Error::new(Code::Tls, format!("{}: {reason}", path.display()))
         };
-        let token = match std::fs::read_to_string(path) {
+        let token = match qute_input::file::read_text(path, TOKEN_BYTES_MAX) {
             Ok(text) if text.trim().is_empty() => Err(unusable(&"holds no token")),
             Ok(text) => Ok(text.trim().to_owned()),
             Err(error) => Err(unusable(&error)),

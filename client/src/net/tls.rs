@@ -4,13 +4,12 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use qute_input::tls as pem;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature};
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{
-    AlertDescription, CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore,
-    SignatureScheme,
+    AlertDescription, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
 };
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -38,7 +37,7 @@ pub(super) async fn encrypt(
         Err(error) => {
             let cause = error.get_ref().and_then(|it| it.downcast_ref());
             Err(match cause {
-                Some(cause) => failed(explain(cause, host)),
+                Some(cause) => failed(explain(cause)),
                 None => Error::new(Code::Unreachable, error.to_string()),
             }
             .with_cause(&error))
@@ -50,7 +49,7 @@ pub(super) async fn encrypt(
 /// the client takes the connection for made.
 pub(super) fn refusal(error: &io::Error) -> Option<String> {
     let cause = error.get_ref()?.downcast_ref()?;
-    matches!(cause, rustls::Error::AlertReceived(_)).then(|| explain(cause, ""))
+    matches!(cause, rustls::Error::AlertReceived(_)).then(|| explain(cause))
 }
 
 fn failed(message: String) -> Error {
@@ -58,31 +57,33 @@ fn failed(message: String) -> Error {
 }
 
 /// What is wrong, and which side has to change it.
-fn explain(error: &rustls::Error, host: &str) -> String {
+fn explain(error: &rustls::Error) -> String {
     match error {
         rustls::Error::AlertReceived(AlertDescription::ProtocolVersion) => {
             "the broker has no TLS on this port: use qute:// instead of qutes://".to_owned()
         }
-        // CAs can have the same name.
-        rustls::Error::InvalidCertificate(
-            CertificateError::UnknownIssuer | CertificateError::BadSignature,
-        ) => "the broker's certificate comes from another CA than those that this client trusts"
-            .to_owned(),
-        rustls::Error::InvalidCertificate(
-            CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-        ) => format!(
-            "the broker's certificate does not name {host}: connect to a name that it has, or give the broker one that has this"
-        ),
-        rustls::Error::InvalidCertificate(
-            CertificateError::Expired | CertificateError::ExpiredContext { .. },
-        ) => "the broker's certificate has expired: renew it".to_owned(),
-        rustls::Error::AlertReceived(
-            AlertDescription::UnknownCA
-            | AlertDescription::BadCertificate
-            | AlertDescription::CertificateExpired
-            | AlertDescription::CertificateUnknown
-            | AlertDescription::DecryptError,
-        ) => format!("the broker does not accept this client's certificate: {error}"),
+        rustls::Error::InvalidCertificate(_) => {
+            format!("the broker's certificate {}", pem::explain(error))
+        }
+        rustls::Error::AlertReceived(alert) => {
+            let reason = match alert {
+                AlertDescription::UnknownCA | AlertDescription::DecryptError => {
+                    "it comes from another CA, its file lacks an intermediate certificate, or its signature algorithm is not \
+                     supported; the broker's log says which"
+                }
+                AlertDescription::CertificateExpired => {
+                    "it has expired or is not valid yet; renew it"
+                }
+                AlertDescription::UnsupportedCertificate => {
+                    "it lacks the extended key usage clientAuth"
+                }
+                AlertDescription::BadCertificate | AlertDescription::CertificateUnknown => {
+                    "it is that of a CA or otherwise invalid; the broker's log says why"
+                }
+                _ => return error.to_string(),
+            };
+            format!("the broker does not accept this client's certificate: {reason}")
+        }
         error => error.to_string(),
     }
 }
@@ -119,13 +120,15 @@ pub(super) fn config(tls: &Tls) -> Result<Arc<ClientConfig>> {
     };
     let mut config = match (&tls.certificate, &tls.key) {
         (Some(certificate), Some(key)) => {
-            let text = read(key)?;
-            let parsed = PrivateKeyDer::from_pem_slice(&text);
-            let parsed = parsed.map_err(|error| unusable(key, &error))?;
+            let parsed = pem::read_pem(key).and_then(|text| pem::key(&text));
+            let parsed = parsed.map_err(|reason| unusable(key, &reason))?;
             let chain = certificates(certificate)?;
             builder
                 .with_client_auth_cert(chain, parsed)
-                .map_err(|error| unusable(key, &error))?
+                .map_err(|error| {
+                    let (path, reason) = pem::explain_pair(&error, certificate, key);
+                    unusable(path, &reason)
+                })?
         }
         (None, None) => builder.with_no_client_auth(),
         _ => {
@@ -141,30 +144,21 @@ pub(super) fn config(tls: &Tls) -> Result<Arc<ClientConfig>> {
 fn roots(path: &Path) -> Result<RootCertStore> {
     let mut roots = RootCertStore::empty();
     for ca in certificates(path)? {
-        roots.add(ca).map_err(|error| unusable(path, &error))?;
+        let added = roots.add(ca);
+        added.map_err(|error| {
+            unusable(path, &format!("the certificate {}", pem::explain(&error)))
+        })?;
     }
     Ok(roots)
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
-    let text = read(path)?;
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text).collect();
-    match found {
-        Ok(found) if found.is_empty() => Err(failed(format!(
-            "{}: holds no certificate in PEM",
-            path.display()
-        ))),
-        Ok(found) => Ok(found),
-        Err(error) => Err(unusable(path, &error)),
-    }
+    let found = pem::read_pem(path).and_then(|text| pem::certificates(&text));
+    found.map_err(|reason| unusable(path, &reason))
 }
 
-fn read(path: &Path) -> Result<Vec<u8>> {
-    std::fs::read(path).map_err(|error| unusable(path, &error))
-}
-
-fn unusable(path: &Path, error: &dyn std::error::Error) -> Error {
-    failed(format!("{}: {error}", path.display())).with_cause(error)
+fn unusable(path: &Path, reason: &str) -> Error {
+    failed(format!("{}: {reason}", path.display()))
 }
 
 /// Trusts every certificate; see [`Tls::dangerously_accept_any_certificate`].
@@ -213,5 +207,37 @@ impl ServerCertVerifier for AcceptAny {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.0.signature_verification_algorithms.supported_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unusable_file_is_named_with_its_cause() {
+        let data = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/data/certificates");
+        let load = |certificate, key| {
+            config(
+                &Tls::new(data.join("ca.pem")).certificate(data.join(certificate), data.join(key)),
+            )
+        };
+        load("leaf.pem", "key.pem").unwrap();
+        for (certificate, key, says) in [
+            (
+                "version-1.pem",
+                "key.pem",
+                "version-1.pem: the certificate has X.509 version 1",
+            ),
+            (
+                "leaf.pem",
+                "encrypted-pkcs8-key.pem",
+                "pkcs8-key.pem: the key has a passphrase",
+            ),
+            ("/dev/zero", "key.pem", "/dev/zero: it is larger than 4 MiB"),
+        ] {
+            let error = load(certificate, key).unwrap_err();
+            assert!(error.message().contains(says), "{error}");
+        }
     }
 }

@@ -15,7 +15,6 @@
 //! | `replicas` | `auto` or an odd number | yes: the controller adds and removes replicas |
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use qute_env::Threshold;
 
@@ -43,6 +42,15 @@ const KEYS: [&str; 9] = [
     "segment_bytes",
     "segment_ms",
     "timestamp",
+];
+
+/// Kafka's names that are unlike ours, with `_` for `.`.
+const KAFKA_KEYS: [(&str, &str); 5] = [
+    ("cleanup_policy", "cleanup"),
+    ("max_message_bytes", "record_bytes_max"),
+    ("message_timestamp_type", "timestamp"),
+    ("min_insync_replicas", "durability"),
+    ("replication_factor", REPLICAS),
 ];
 
 /// All settings of a topic.
@@ -208,7 +216,12 @@ fn normal_value(key: &str, value: &str) -> Result<String, SettingsError> {
             "a duration (7d, 12h, milliseconds) or -1 for no limit",
         ),
         "retention_bytes" if value == "-1" => Ok(value.to_owned()),
-        "retention_bytes" => within(size(value), 1, u64::MAX, "a size or -1 for no limit"),
+        "retention_bytes" => within(
+            size(value),
+            1,
+            u64::MAX,
+            "a size (10GiB, 500MB, bytes) or -1 for no limit",
+        ),
         REPLICAS if value == AUTOMATIC => Ok(value.to_owned()),
         REPLICAS => match value.parse::<u32>() {
             Ok(number) if limits::check(1, number).is_ok() => Ok(number.to_string()),
@@ -227,29 +240,12 @@ fn normal_value(key: &str, value: &str) -> Result<String, SettingsError> {
     }
 }
 
-/// A count of bytes: `65536`, `64KiB`, `1MiB`, `1GiB`.
 fn size(value: &str) -> Option<u64> {
-    let (digits, unit) = match value.find(|c: char| !c.is_ascii_digit()) {
-        Some(end) => value.split_at(end),
-        None => (value, ""),
-    };
-    let unit = match unit {
-        "" | "B" => 1,
-        "KiB" => KIB,
-        "MiB" => MIB,
-        "GiB" => GIB,
-        _ => return None,
-    };
-    digits.parse::<u64>().ok()?.checked_mul(unit)
+    qute_input::size(value).ok()
 }
 
-/// Milliseconds: `5000`, `5s`, `7d`.
 fn duration_ms(value: &str) -> Option<u64> {
-    if let Ok(ms) = value.parse::<u64>() {
-        return Some(ms);
-    }
-    let duration: Duration = humantime::parse_duration(value).ok()?;
-    u64::try_from(duration.as_millis()).ok()
+    qute_input::duration_ms(value).ok()
 }
 
 /// The first 64 characters of a text from the network.
@@ -260,6 +256,9 @@ fn shortened(text: &str) -> String {
 /// The existing key with the smallest edit distance, if that is small enough.
 fn nearest(key: &str) -> Option<&'static str> {
     let key = shortened(key).to_ascii_lowercase().replace(['.', '-'], "_");
+    if let Some((_, ours)) = KAFKA_KEYS.iter().find(|(kafka, _)| *kafka == key) {
+        return Some(ours);
+    }
     KEYS.iter()
         .map(|candidate| (strsim::levenshtein(&key, candidate), *candidate))
         .filter(|(edits, candidate)| *edits <= candidate.len() / 3)
@@ -301,6 +300,8 @@ mod tests {
         assert_eq!(one("retention_ms", "7d").unwrap(), "604800000");
         assert_eq!(one("retention_ms", "-1").unwrap(), "-1");
         assert_eq!(one("retention_bytes", "10GiB").unwrap(), "10737418240");
+        assert_eq!(one("retention_bytes", "1GB").unwrap(), "1000000000");
+        assert_eq!(one("retention_bytes", "1.5 Gi").unwrap(), "1610612736");
         assert_eq!(one("segment_ms", "5000").unwrap(), "5000");
     }
 
@@ -313,6 +314,11 @@ mod tests {
         );
         let error = one("segment_byte", "1").unwrap_err();
         assert!(error.to_string().contains("`segment_bytes`"), "{error}");
+        let error = one("max.message.bytes", "1").unwrap_err();
+        assert!(
+            error.to_string().ends_with("`record_bytes_max`?"),
+            "{error}"
+        );
         let error = one("zzz", "1").unwrap_err();
         assert!(error.to_string().contains("the settings are"), "{error}");
     }
@@ -323,7 +329,7 @@ mod tests {
             ("segment_bytes", "1"),
             ("segment_bytes", "2GiB"),
             ("segment_bytes", "99999999999999999999GiB"),
-            ("segment_bytes", "1MB"),
+            ("segment_bytes", "1,5MB"),
             ("record_bytes_max", "0"),
             ("record_bytes_max", "2MiB"),
             ("retention_ms", "soon"),

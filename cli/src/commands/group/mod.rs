@@ -246,12 +246,9 @@ fn target(to: ResetTarget) -> ResetTo {
 }
 
 fn saved_offsets(path: &Path) -> Result<offsets_file::Offsets, CommandError> {
-    use std::io::Read as _;
     let shown = path.display();
-    let mut text = String::new();
-    let read = std::fs::File::open(path)
-        .and_then(|file| file.take(FILE_BYTES_MAX).read_to_string(&mut text));
-    read.map_err(|error| CommandError::error(format!("can't read {shown}: {error}")))?;
+    let text = qute_input::file::read_text(path, FILE_BYTES_MAX)
+        .map_err(|error| CommandError::error(format!("can't read {shown}: {error}")))?;
     offsets_file::parse(&text).map_err(|error| CommandError::error(format!("{shown}: {error}")))
 }
 

@@ -109,6 +109,16 @@ impl Ending {
                 stopped(&tally),
                 format!("can't read standard input in line {number}: {source}"),
             )),
+            Stop::Input(lines::Error::Utf16) => Err(CommandError::error(
+                "the input is UTF-16, and nothing was sent",
+            )
+            .hint(
+                "convert it with `iconv -f utf-16 -t utf-8`, or send it as one value with --file",
+            )),
+            Stop::Input(lines::Error::CarriageReturns) => Err(CommandError::error(
+                "the lines of the input end with CR alone, and nothing was sent",
+            )
+            .hint("convert them with `tr '\\r' '\\n'`, or send it as one value with --file")),
             Stop::NoKey { number } => Err(CommandError::new(
                 stopped(&tally),
                 format!("line {number} is blank: a tombstone needs a key"),

@@ -50,7 +50,8 @@ pub async fn run(command: args::TopicCommand, global: &Global) -> Result<Exit, C
             name,
             before,
             partitions,
-        } => trim::run(&name, before, partitions, global).await,
+            dry_run,
+        } => trim::run(&name, before, partitions, dry_run, global).await,
         args::TopicCommand::Delete { name } => delete(&name, global).await,
     }
 }

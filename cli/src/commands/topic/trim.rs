@@ -8,8 +8,9 @@ use super::described_topic;
 use crate::args::Global;
 use crate::connection::{connect, explain};
 use crate::exit::{CommandError, Exit};
-use crate::output::{self, Report};
+use crate::output::{self, Report, say};
 use crate::progress::waiting;
+use crate::text::counted;
 use crate::text::position::StartPosition;
 
 /// What is left of a partition.
@@ -18,6 +19,8 @@ struct Trimmed {
     partition: u32,
     log_start_offset: u64,
     high_watermark: u64,
+    /// How many records are deleted.
+    deleted: u64,
 }
 
 impl Report for Vec<Trimmed> {
@@ -42,6 +45,7 @@ pub(super) async fn run(
     name: &str,
     before: StartPosition,
     partitions: Vec<u32>,
+    dry_run: bool,
     global: &Global,
 ) -> Result<Exit, CommandError> {
     let client = connect(global).await?;
@@ -53,24 +57,48 @@ pub(super) async fn run(
     };
     let trims = partitions
         .into_iter()
-        .map(async |partition| (partition, trim(&client, name, partition, before).await));
+        .map(async |partition| trim(&client, name, partition, before, dry_run).await);
     let results = waiting(format!("trimming topic {name}"), join_all(trims)).await;
     let mut trimmed = Vec::new();
     let mut failed = None;
-    for (partition, result) in results {
+    for result in results {
         match result {
-            Ok(left) => trimmed.push(Trimmed {
-                partition,
-                log_start_offset: left.log_start_offset,
-                high_watermark: left.high_watermark,
-            }),
+            Ok(left) => trimmed.push(left),
             Err(error) => failed = Some(error),
         }
     }
+    if let Some(it) = trimmed
+        .iter()
+        .find(|it| it.log_start_offset > it.high_watermark)
+    {
+        return Err(CommandError::error(format!(
+            "partition {} ends at offset {}",
+            it.partition, it.high_watermark
+        )));
+    }
     output::print(&trimmed, global.output)?;
+    report(&trimmed, dry_run);
     match failed {
         None => Ok(Exit::Done),
         Some(error) => Err(explain(&client, &error).await),
+    }
+}
+
+fn report(trimmed: &[Trimmed], dry_run: bool) {
+    let deleted = counted(trimmed.iter().map(|it| it.deleted).sum::<u64>(), "record");
+    if dry_run {
+        return say(format_args!(
+            "nothing was deleted; without --dry-run, {deleted} would be"
+        ));
+    }
+    say(format_args!("deleted {deleted}"));
+    if trimmed
+        .iter()
+        .any(|it| it.deleted > 0 && it.log_start_offset < it.high_watermark)
+    {
+        say(
+            "note: a segment that still holds records keeps its space, up to `segment_bytes` for each partition",
+        );
     }
 }
 
@@ -79,7 +107,8 @@ async fn trim(
     topic: &str,
     partition: u32,
     before: StartPosition,
-) -> Result<OffsetBounds, Error> {
+    dry_run: bool,
+) -> Result<Trimmed, Error> {
     let now_ms = u64::try_from(jiff::Timestamp::now().as_millisecond()).unwrap_or(0);
     let spec = match (before, before.time_ms(now_ms)) {
         (_, Some(time_ms)) => OffsetSpec::TimeMs(time_ms),
@@ -87,11 +116,25 @@ async fn trim(
         _ => OffsetSpec::End,
     };
     let listed = client.list_offsets(topic, &[(partition, spec)]).await?;
-    let found = listed.first().map_or(0, |listed| listed.offset);
+    let (found, start, end) = listed.first().map_or((0, 0, 0), |it| {
+        (it.offset, it.log_start_offset, it.high_watermark)
+    });
     let offset = match before {
         StartPosition::Offset(offset) => offset,
         StartPosition::Last(kept) => found.saturating_sub(kept),
         _ => found,
     };
-    client.trim(topic, partition, offset).await
+    let left = match dry_run {
+        true => OffsetBounds {
+            log_start_offset: offset.max(start),
+            high_watermark: end,
+        },
+        false => client.trim(topic, partition, offset).await?,
+    };
+    Ok(Trimmed {
+        partition,
+        log_start_offset: left.log_start_offset,
+        high_watermark: left.high_watermark,
+        deleted: left.log_start_offset.saturating_sub(start),
+    })
 }

@@ -8,8 +8,6 @@ mod topics;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::fs::File;
-use std::io::Read as _;
 use std::path::Path;
 
 use qute_client::{Client, TopicDescription};
@@ -95,12 +93,9 @@ pub(super) async fn run(args: &Restore, global: &Global) -> Result<Exit, Command
 
 fn read(path: &Path) -> Result<ClusterBackup, CommandError> {
     let shown = path.display();
-    let mut text = String::new();
-    let read =
-        File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_string(&mut text));
-    let backup = match read {
+    let backup = match qute_input::file::read_text(path, FILE_BYTES_MAX) {
         Err(error) => Err(format!("can't read {shown}: {error}")),
-        Ok(_) => ClusterBackup::parse(&text).map_err(|error| format!("{shown}: {error}")),
+        Ok(text) => ClusterBackup::parse(&text).map_err(|error| format!("{shown}: {error}")),
     };
     backup.map_err(|error| {
         CommandError::error(error)

@@ -1,0 +1,11 @@
+//! How brokers, clients and the command line read what people type and save. Errors are sentences for people; the caller adds
+//! the setting or the file that they are about.
+
+#![warn(missing_docs)]
+
+pub mod file;
+#[cfg(feature = "tls")]
+pub mod tls;
+mod units;
+
+pub use units::{duration, duration_ms, size};
