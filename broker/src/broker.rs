@@ -279,6 +279,7 @@ impl Broker {
             &groups_api,
             watches.clone(),
             audit,
+            tls.clone(),
         )
         .await?;
         let status = Arc::new(BrokerStatus {
@@ -590,15 +591,16 @@ async fn serve_grpc(
     groups: &GroupsApi,
     watches: CancellationToken,
     audit: AuditLog,
+    tls: Option<Tls>,
 ) -> Result<ListenerTask, StartError> {
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(qute_proto::DESCRIPTORS)
         .build_v1()?;
-    let control = AccessControl::new(cluster.watch_view(), audit.clone());
+    let control = AccessControl::new(cluster.watch_view(), audit);
     let routes = Routes::default()
         .add_service(HealthApi::server(cluster.clone(), watches.clone()))
         .add_service(reflection)
-        .add_service(ClusterApi::new(cluster.clone(), audit, watches).server())
+        .add_service(ClusterApi::new(cluster.clone(), control.clone(), tls, watches).server())
         .add_service(AccessApi::server(cluster.clone()))
         .add_service(PeerApi::new(cluster.clone()).server())
         .add_service(log.server())

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
-use qute_client::{Client, ClientConfig, Error};
+use qute_client::{Client, ClientConfig, ClusterInfo, Error};
 
 use crate::args::Global;
 use crate::exit::{CommandError, Exit};
@@ -176,6 +176,21 @@ pub async fn nobody_answers(error: &Error, target: &Target) -> CommandError {
     let causes: Vec<String> = causes.collect();
     told.message = format!("no broker answers: {}", causes.join("; "));
     told.hint(advice)
+}
+
+/// The state of the cluster, for a command that can do without. A caller who has no right to it does not ask, which would be a
+/// refusal in the audit log.
+pub async fn optional_cluster_info(client: &Client) -> Option<ClusterInfo> {
+    match may_describe_cluster(client).await {
+        true => client.cluster_info().await.ok(),
+        false => None,
+    }
+}
+
+/// `false` only if a broker says so.
+pub async fn may_describe_cluster(client: &Client) -> bool {
+    let greeting = client.greeting(None).await;
+    greeting.map_or(true, |it| it.may_describe_cluster)
 }
 
 /// How a client's error ends a command.

@@ -167,6 +167,11 @@ impl Error {
         self.0.code
     }
 
+    /// A broker has refused the caller. All of them would say the same, so the error names no endpoint.
+    pub(crate) fn is_denial(&self) -> bool {
+        self.kind() == ErrorKind::Denied
+    }
+
     /// Whether doing the same again later can help.
     #[must_use]
     pub fn is_retriable(&self) -> bool {

@@ -327,7 +327,7 @@ mod trace_context;
 
 pub use admin::{
     AccessDescription, AccessRule, BrokerDescription, BrokerState, BrokerStatus, ClockReading,
-    ClusterInfo, CopyProgress, Drained, ListedOffset, OffsetQuery, OffsetSpec,
+    ClusterInfo, CopyProgress, Drained, Greeting, ListedOffset, OffsetQuery, OffsetSpec,
     PartitionDescription, ProposedMove, Quota, ReplicaCounts, ReplicaDescription, ReplicaRole,
     StorageSpace, TopicChanges, TopicDescription, TopicSpec, UnreadyBroker, UnsettledPartition,
     UserDescription,

@@ -1,5 +1,7 @@
 //! The rules of access: brokers decide by them, and tools show which one decides.
 
+use crate::group;
+use crate::topic::{self, GROUPS_NAME, TopicNameError};
 use crate::v1::{AccessRule, Operation, ResourceKind};
 
 /// What a caller wants to use.
@@ -49,6 +51,67 @@ pub fn decide<'a>(
     let denial = deciding().find(|rule| rule.deny);
     let decides = denial.or_else(|| deciding().next());
     (decides.is_some_and(|rule| !rule.deny), decides)
+}
+
+/// Checks that a new rule can ever decide anything. Stored rules are not checked.
+///
+/// # Errors
+/// Why it cannot.
+pub fn check_rule(rule: &AccessRule) -> Result<(), String> {
+    use Operation::{Alter, Create, Delete, Describe, Read, Reset, Write};
+    let (name, is_all) = (&rule.name, rule.is_prefix && rule.name.is_empty());
+    let (what, operations, wrong_name): (_, &[_], _) = match rule.kind() {
+        ResourceKind::Topic => {
+            let is_possible = |error: &TopicNameError| match error {
+                TopicNameError::Dots { .. } => rule.is_prefix,
+                TopicNameError::Reserved if rule.is_prefix => GROUPS_NAME.starts_with(name),
+                TopicNameError::Reserved => name == GROUPS_NAME,
+                _ => false,
+            };
+            let wrong = topic::check_name(name).err().filter(|it| !is_possible(it));
+            (
+                "topic",
+                &[Create, Delete, Alter, Describe, Read, Write],
+                wrong.map(|it| it.to_string()),
+            )
+        }
+        ResourceKind::Group => {
+            let wrong = group::check_name(name).err().map(|it| it.to_string());
+            ("group", &[Delete, Describe, Read, Reset], wrong)
+        }
+        ResourceKind::Cluster => {
+            let wrong = (!name.is_empty()).then(|| "the cluster has no name".to_owned());
+            ("cluster", &[Alter, Describe], wrong)
+        }
+        ResourceKind::Unspecified => {
+            return Err("a rule is for a topic, a group or the cluster".to_owned());
+        }
+    };
+    if let Some(wrong) = wrong_name.filter(|_| !is_all) {
+        return Err(format!(
+            "the rule can match no {what}: {wrong}. A rule has one name, and * stands only at its end"
+        ));
+    }
+    match Operation::try_from(rule.operation) {
+        Ok(operation) if operation == Operation::Unspecified || operations.contains(&operation) => {
+            Ok(())
+        }
+        _ => {
+            let names: Vec<_> = operations.iter().map(|it| text_of_operation(*it)).collect();
+            Err(format!(
+                "the rule can match no call: the operations on a {what} are {} and all",
+                names.join(", ")
+            ))
+        }
+    }
+}
+
+/// A rule in words, such as `allow alice read topic:orders`.
+#[must_use]
+pub fn text_of_rule(rule: &AccessRule) -> String {
+    let effect = if rule.deny { "deny" } else { "allow" };
+    let (operation, resource) = (text_of_operation(rule.operation()), text_of_resource(rule));
+    format!("{effect} {} {operation} {resource}", rule.principal)
 }
 
 /// All names of operations, as people write them.
@@ -168,5 +231,31 @@ mod tests {
         );
         let group = decide(&rules, "alice", Operation::Read, Resource::Group("orders"));
         assert_eq!(group, (false, None));
+    }
+
+    #[test]
+    fn rule_that_can_match_nothing_is_refused() {
+        let check = |operation, name| check_rule(&rule("shop", true, operation, name));
+        for name in ["*", "orders", "orders*", ".*", "__*", "__groups"] {
+            assert_eq!(check(Operation::Read, name), Ok(()), "{name}");
+        }
+        for name in ["*-vip", "a,b", "a b*", "", "..", "__mine*"] {
+            assert!(
+                check(Operation::Read, name)
+                    .unwrap_err()
+                    .contains("no topic"),
+                "{name}"
+            );
+        }
+        assert!(
+            check(Operation::Reset, "t")
+                .unwrap_err()
+                .contains("no call")
+        );
+        let unknown = AccessRule {
+            operation: 99,
+            ..rule("shop", false, Operation::Read, "t")
+        };
+        assert!(check_rule(&unknown).is_err(), "it would count as `all`");
     }
 }

@@ -3,6 +3,8 @@
 //! A thread writes the file, so no call waits for the disk. The same refusal is written once a minute, with the number of times
 //! that it was repeated: otherwise, whoever is refused could fill the disk.
 
+pub(super) mod objects;
+
 use std::fs::File;
 use std::io::{self, Write as _};
 use std::net::IpAddr;
@@ -37,8 +39,51 @@ pub struct AuditEvent {
     pub operation: String,
     /// Such as `topic:orders`.
     pub resource: String,
+    /// What is changed, such as `user:shop`; the resource if no more is known.
+    pub object: String,
     /// `false`: it was refused.
     pub allowed: bool,
+    pub result: AuditResult,
+    /// Why it has not worked.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+    /// The names in the caller's certificate, if that is a broker's.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub certificate: Option<String>,
+}
+
+/// How a call has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum AuditResult {
+    Ok,
+    Denied,
+    Failed,
+    /// It may have been carried out.
+    Unknown,
+}
+
+impl AuditEvent {
+    /// A call that was refused because its caller is not what it `needs`.
+    pub(super) fn wrong_caller(
+        who: &str,
+        address: Option<IpAddr>,
+        call: &'static str,
+        needs: &str,
+    ) -> Self {
+        Self {
+            who: who.to_owned(),
+            address,
+            call,
+            operation: "call".to_owned(),
+            resource: needs.to_owned(),
+            object: call.to_owned(),
+            allowed: false,
+            result: AuditResult::Denied,
+            error: Some(format!("the call needs {needs}")),
+            certificate: None,
+        }
+    }
 }
 
 /// Takes events. Cheap to clone; all clones are the same.
@@ -61,6 +106,10 @@ impl AuditLog {
             .name("audit".to_owned())
             .spawn(move || writer.run(&events))?;
         Ok(Self(Some(sender)))
+    }
+
+    pub(super) fn is_on(&self) -> bool {
+        self.0.is_some()
     }
 
     pub(super) fn write(&self, event: impl FnOnce() -> AuditEvent) {
@@ -186,12 +235,8 @@ mod tests {
 
     fn event(who: &str, allowed: bool) -> AuditEvent {
         AuditEvent {
-            who: who.into(),
-            address: None,
-            call: "/call",
-            operation: "delete".to_owned(),
-            resource: "topic:t".to_owned(),
             allowed,
+            ..AuditEvent::wrong_caller(who, None, "/call", "a broker")
         }
     }
 

@@ -23,7 +23,7 @@ use super::audit::AuditEvent;
 use super::call_metrics::CallMetrics;
 use super::rights::{AccessControl, Rights};
 use super::server::MESSAGE_BYTES_MAX;
-use crate::net::{Caller, ConnectionInfo};
+use crate::net::ConnectionInfo;
 
 const SMALL: MessageLimits = MessageLimits::bytes(64 << 10);
 
@@ -180,6 +180,16 @@ const CALLS: &[(&str, Needs, MessageLimits)] = &[
         SMALL,
     ),
     (
+        "/qute.v1.Access/RotateToken",
+        Needs::Cluster(Operation::Alter),
+        SMALL,
+    ),
+    (
+        "/qute.v1.Access/ImportUser",
+        Needs::Cluster(Operation::Alter),
+        SMALL,
+    ),
+    (
         "/qute.v1.Access/RemoveUser",
         Needs::Cluster(Operation::Alter),
         SMALL,
@@ -281,7 +291,7 @@ where
                 Ok(Status::unimplemented("there is no such call").into_http())
             });
         };
-        let running = RunningCall::begin(call);
+        let mut running = RunningCall::begin(call);
         let rights = match admit(call, needs, &info, &self.control) {
             Ok(rights) => rights,
             Err(refused) => {
@@ -295,6 +305,7 @@ where
         extensions.insert(Arc::clone(&usage));
         extensions.insert(info);
         if let Some(rights) = rights {
+            running.audit(rights.clone());
             extensions.insert(rights);
         }
         let arriving = limits.is_counted.then(|| usage.arriving.clone());
@@ -324,31 +335,30 @@ fn admit(
     let rights = Rights::of_connection(info, call, control);
     let refuse = |who: &str, needed: &str| {
         qute_metrics::broker::CALLS_DENIED.increment(1);
-        control.audit.write(|| AuditEvent {
-            who: who.into(),
-            address: info.address,
-            call,
-            operation: "call".to_owned(),
-            resource: needed.to_owned(),
-            allowed: false,
-        });
+        control
+            .audit
+            .write(|| AuditEvent::wrong_caller(who, info.address, call, needed));
     };
     match (needs, &rights) {
         (Needs::Nothing, _) => {}
         (_, None) => {
-            refuse("nobody", "a known caller");
-            return Err(Status::unauthenticated(
-                "this cluster needs to know who calls: show a certificate (`qute cert client NAME` makes one) or the token of a \
-                 user (`qute user add NAME` makes one)",
-            ));
+            let who = info.login.get().map(|(name, _)| name);
+            // Whoever has a new token connects again, and is not refused.
+            if !info.close.is_cancelled() {
+                refuse(who.map_or("nobody", |it| it), "a known caller");
+            }
+            return Err(Status::unauthenticated(match who {
+                Some(name) => format!("the user {name} was removed"),
+                None => "this cluster needs to know who calls: show a certificate (`qute cert client NAME` makes one) or the token of a \
+                 user (`qute user add NAME` makes one)".to_owned(),
+            }));
         }
-        (Needs::Broker, Some(rights))
-            if !matches!(info.caller, Caller::Broker { .. } | Caller::Unknown) =>
-        {
+        (Needs::Broker, Some(rights)) if !rights.allow_everything() => {
             refuse(rights.name(), "a broker");
-            return Err(Status::permission_denied(
-                "this call needs the certificate of a broker (setting broker_names)",
-            ));
+            return Err(Status::permission_denied(format!(
+                "{} is no broker: this call needs the certificate of one (setting broker_names), and no token",
+                rights.name()
+            )));
         }
         (Needs::Cluster(operation), Some(rights)) => {
             let checked = rights.check(operation, Resource::Cluster);

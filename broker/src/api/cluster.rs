@@ -27,34 +27,44 @@ use qute_proto::v1::{
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
-use super::audit::{AuditEvent, AuditLog};
+use super::audit::objects;
+use super::login::{self, HELLO};
 use super::metadata::{
     MetadataCache, MetadataWatch, Selection, brokers, metadata, topic_info, visible,
 };
 use super::outcome::respond;
-use super::rights::Rights;
+use super::rights::{AccessControl, Rights};
 use super::server::MESSAGE_BYTES_MAX;
-use crate::cluster::metadata::{access, settings};
+use crate::cluster::metadata::settings;
 use crate::cluster::{Cluster, Overview};
-use crate::net::{Caller, ConnectionInfo, Usage};
+use crate::net::{ConnectionInfo, Tls, Usage};
+
+const DENIAL_REASONS_MAX: usize = 100;
 
 /// The cluster service of one broker.
 #[derive(Clone)]
 pub struct ClusterApi {
     cluster: Cluster,
     metadata: Arc<MetadataCache>,
-    audit: AuditLog,
+    control: Arc<AccessControl>,
+    tls: Option<Tls>,
     stop: CancellationToken,
 }
 
 impl ClusterApi {
     /// Creates the service. `stop` ends all watches.
     #[must_use]
-    pub fn new(cluster: Cluster, audit: AuditLog, stop: CancellationToken) -> Self {
+    pub fn new(
+        cluster: Cluster,
+        control: AccessControl,
+        tls: Option<Tls>,
+        stop: CancellationToken,
+    ) -> Self {
         Self {
             cluster,
             metadata: Arc::default(),
-            audit,
+            control: Arc::new(control),
+            tls,
             stop,
         }
     }
@@ -89,40 +99,15 @@ impl ClusterApi {
         }
         let whole = metadata(&self.cluster, selection.as_ref());
         let mut response = visible(whole, selection.as_ref(), rights);
+        // Clients report a refusal only by this answer, so it is the one that counts as such.
+        if request.authoritative {
+            let denied = response.denied.iter().take(DENIAL_REASONS_MAX);
+            let refuse =
+                |name: &String| rights.refuse(v1::Operation::Describe, Resource::Topic(name));
+            response.denial_reasons = denied.map(refuse).collect();
+        }
         response.authoritative = request.authoritative;
         Ok(response)
-    }
-
-    /// From now on, the calls of this connection are those of the user whose token this is.
-    fn log_in(&self, info: &ConnectionInfo, token: &str) -> Result<(), Status> {
-        if info.caller == Caller::Unknown {
-            let text = "tokens are accepted over encrypted connections only: use qutes://";
-            return Err(Status::unauthenticated(text));
-        }
-        let view = self.cluster.view();
-        if view.cluster_id.is_none() {
-            return Err(Status::unavailable(
-                "this broker does not know the users yet",
-            ));
-        }
-        let hash = access::hash(token);
-        let user = view.access.user_of(&hash, qute_raft::wall_ms());
-        let user = user.ok_or_else(|| {
-            self.audit.write(|| AuditEvent {
-                who: "nobody".to_owned(),
-                address: info.address,
-                call: "/qute.v1.Cluster/Hello",
-                operation: "call".to_owned(),
-                resource: "a token that belongs to a user".to_owned(),
-                allowed: false,
-            });
-            Status::unauthenticated(
-                "the token belongs to no user, or has ended: `qute user add NAME` makes one",
-            )
-        })?;
-        // A second token on one connection changes nothing.
-        let _ = info.login.set((user.into(), hash));
-        Ok(())
     }
 
     /// S28: waits until this broker knows what the client has seen elsewhere.
@@ -191,10 +176,14 @@ impl cluster_server::Cluster for ClusterApi {
         request: Request<HelloRequest>,
     ) -> Result<Response<HelloResponse>, Status> {
         let info = request.extensions().get::<ConnectionInfo>().cloned();
-        let request = request.into_inner();
+        let (info, request) = (info.unwrap_or_default(), request.into_inner());
         if !request.token.is_empty() {
-            self.log_in(&info.unwrap_or_default(), &request.token)?;
+            login::with_token(&self.cluster, &self.control.audit, &info, &request.token).await?;
         }
+        let rights =
+            Rights::of_connection(&info, HELLO, &self.control).filter(|it| !it.allow_everything());
+        let (describe, cluster) = (v1::Operation::Describe, Resource::Cluster);
+        let denied = rights.as_ref().filter(|it| !it.allow(describe, cluster));
         tracing::debug!(client = request.client, "client connected");
         let me = self.cluster.me();
         // S28: a client that expects another cluster compares the id.
@@ -206,6 +195,14 @@ impl cluster_server::Cluster for ClusterApi {
             broker_id: me.broker_id,
             broker_name: me.name.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
+            principal: rights
+                .as_ref()
+                .map(|it| it.name().to_owned())
+                .unwrap_or_default(),
+            describe_cluster_denial: denied
+                .map(|it| it.denial(describe, cluster))
+                .unwrap_or_default(),
+            certificate_expires_ms: self.tls.as_ref().map_or(0, Tls::expires_ms),
             limits: Some(Limits {
                 record_bytes_max: wide(RECORD_BYTES_MAX),
                 batch_bytes_max: wide(BATCH_BYTES_MAX),
@@ -346,6 +343,7 @@ impl cluster_server::Cluster for ClusterApi {
             .partitions
             .saturating_sub(u32::try_from(present).unwrap_or(u32::MAX));
         let allowed = rights.check(v1::Operation::Alter, Resource::Topic(&request.name));
+        rights.name_object(|| format!("topic:{} partitions={}", request.name, request.partitions));
         let outcome = match allowed {
             Ok(()) => {
                 let made = self.cluster.admin().add_partitions(request);
@@ -373,6 +371,7 @@ impl cluster_server::Cluster for ClusterApi {
         let rights = Rights::of(&request)?;
         let request = request.into_inner();
         let allowed = rights.check(v1::Operation::Alter, Resource::Topic(&request.name));
+        rights.name_object(|| objects::settings(&request));
         let outcome = match allowed {
             Ok(()) => self.cluster.admin().alter_topic(request).await,
             Err(denied) => Err(denied),
@@ -394,6 +393,8 @@ impl cluster_server::Cluster for ClusterApi {
         &self,
         request: Request<PreferLeadersRequest>,
     ) -> Result<Response<PreferLeadersResponse>, Status> {
+        Rights::of(&request)?
+            .name_object(|| objects::leaders(&self.cluster.view(), &request.get_ref().leaders));
         let outcome = self
             .cluster
             .admin()
@@ -415,6 +416,8 @@ impl cluster_server::Cluster for ClusterApi {
         &self,
         request: Request<TransferLeadersRequest>,
     ) -> Result<Response<TransferLeadersResponse>, Status> {
+        Rights::of(&request)?
+            .name_object(|| objects::leaders(&self.cluster.view(), &request.get_ref().leaders));
         let leaders = request.into_inner().leaders;
         let error = self.cluster.member().transfer_leaders(leaders).await;
         Ok(respond(TransferLeadersResponse { error }))
@@ -424,6 +427,8 @@ impl cluster_server::Cluster for ClusterApi {
         &self,
         request: Request<MoveReplicasRequest>,
     ) -> Result<Response<MoveReplicasResponse>, Status> {
+        Rights::of(&request)?
+            .name_object(|| objects::moves(&self.cluster.view(), &request.get_ref().moves));
         let moved = self
             .cluster
             .admin()
@@ -439,6 +444,8 @@ impl cluster_server::Cluster for ClusterApi {
         &self,
         request: Request<DrainBrokerRequest>,
     ) -> Result<Response<DrainBrokerResponse>, Status> {
+        Rights::of(&request)?
+            .name_object(|| objects::drain(&self.cluster.view(), request.get_ref()));
         let decided = self
             .cluster
             .admin()
@@ -454,6 +461,8 @@ impl cluster_server::Cluster for ClusterApi {
         &self,
         request: Request<RemoveBrokerRequest>,
     ) -> Result<Response<RemoveBrokerResponse>, Status> {
+        Rights::of(&request)?
+            .name_object(|| objects::broker(&self.cluster.view(), request.get_ref().broker_id));
         let decided = self
             .cluster
             .admin()

@@ -132,6 +132,7 @@ impl LogService {
             Some(v1::offset_query::Position::Start(_)) => ListPosition::Start,
             Some(v1::offset_query::Position::End(_)) => ListPosition::End,
             Some(v1::offset_query::Position::TimeMs(time_ms)) => ListPosition::Time(time_ms),
+            Some(v1::offset_query::Position::AgeOf(offset)) => ListPosition::AgeOf(Offset(offset)),
             None => {
                 let code = v1::ErrorCode::InvalidArgument;
                 return refused(v1::Error::new(code, "a query needs start, end or a time"));
@@ -158,6 +159,7 @@ impl LogService {
     ) -> Result<v1::OffsetBounds, v1::Error> {
         let partition = wire::partition_id(&request.topic_id, request.partition)?;
         rights.check_topic(v1::Operation::Delete, partition.topic)?;
+        rights.add_to_object(|| format!("/{} before={}", partition.partition, request.before));
         let trimmed = match self.shared.replicas.get::<Replica>(partition) {
             Ok(replica) => replica.trim(Offset(request.before)).await,
             Err(refused) => Err(refused.into()),
@@ -181,6 +183,7 @@ fn answered(listed: FoundOffset) -> v1::OffsetAnswer {
         leader_epoch: listed.leader_epoch,
         error: None,
         bounds: Some(wire::bounds(listed.bounds)),
+        age_ms: listed.age_ms,
     }
 }
 

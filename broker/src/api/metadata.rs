@@ -79,6 +79,7 @@ pub(super) fn metadata(cluster: &Cluster, selection: Option<&Selection>) -> Meta
         error: None,
         absent,
         denied: Vec::new(),
+        denial_reasons: Vec::new(),
         names,
         changes: false,
     }

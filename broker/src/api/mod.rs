@@ -8,6 +8,7 @@ pub mod cluster;
 pub mod groups;
 pub mod health;
 pub mod log;
+mod login;
 mod metadata;
 mod outcome;
 pub mod peer;

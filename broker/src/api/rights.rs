@@ -1,17 +1,21 @@
 //! What the caller of a request may do.
 //!
-//! Where connections are not encrypted, and for brokers, everything is allowed. Whoever else calls is known by a certificate or
-//! by a token, and needs a rule for each topic and group. Changes count at once, for open streams too.
+//! Where connections are not encrypted, and for brokers, everything is allowed. Whoever else calls is known by a token or else by
+//! a certificate, and needs a rule for each topic and group. Changes count at once, for open streams too.
+
+mod report;
 
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use qute_env::collections::HashSet;
-use qute_proto::access::{Resource, text_of_operation};
+use qute_proto::access::Resource;
 use qute_proto::ids::TopicId;
 use qute_proto::v1::{self, ErrorCode, Operation};
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status};
 
 use super::audit::{AuditEvent, AuditLog};
@@ -19,9 +23,6 @@ use super::quotas::{QuotaExceeded, Quotas, Used};
 use crate::cluster::metadata::access::{AccessTable, TokenHash};
 use crate::cluster::metadata::view::ClusterView;
 use crate::net::{Caller, ConnectionInfo};
-
-/// The longest name that is written to the audit log. Nothing has a longer one, but callers may ask for it.
-const NAME_SHOWN_MAX: usize = 255;
 
 /// What decides about callers.
 #[derive(Clone)]
@@ -59,6 +60,8 @@ pub struct Rights {
     control: Arc<AccessControl>,
     /// By what the caller was last judged: a change between two calls of [`Self::changed`] must not be overlooked.
     seen: JudgedBy,
+    /// The change that this call was allowed, until its result is known.
+    change: Arc<Mutex<Option<AuditEvent>>>,
 }
 
 /// The rules, and whether the caller is still known.
@@ -66,8 +69,10 @@ type JudgedBy = (Arc<AccessTable>, bool);
 
 #[derive(Clone)]
 enum Who {
-    /// May do everything. The text is for the audit log.
-    Trusted(&'static str),
+    /// The connection is not encrypted.
+    Anybody,
+    /// With the names in its certificate.
+    Broker(Arc<str>),
     Named(Named),
 }
 
@@ -78,18 +83,27 @@ struct Named {
     token: Option<TokenHash>,
     /// When the certificate ends.
     until_ms: u64,
+    /// Of the connection.
+    close: CancellationToken,
 }
 
 impl Named {
     /// Whether the certificate or the token still counts.
+    ///
+    /// If the user has another token by now, this cuts the connection off before any refusal is sent. A client then connects again
+    /// with what its token file holds, so a rotation interrupts no program.
     fn is_known(&self, table: &AccessTable, now_ms: u64) -> bool {
-        match &self.token {
-            Some(token) => {
-                let user = table.users.get(&*self.name);
-                user.is_some_and(|user| user.accepts(token, now_ms))
-            }
-            None => now_ms < self.until_ms,
+        let Some(token) = &self.token else {
+            return now_ms < self.until_ms;
+        };
+        let is_accepted = table
+            .users
+            .get(&*self.name)
+            .map(|it| it.accepts(token, now_ms));
+        if is_accepted == Some(false) {
+            self.close.cancel();
         }
+        is_accepted == Some(true)
     }
 }
 
@@ -105,14 +119,15 @@ impl Rights {
                 name: Arc::clone(name),
                 token,
                 until_ms,
+                close: info.close.clone(),
             };
             let is_known = named.is_known(&control.table(), qute_raft::wall_ms());
             is_known.then_some(Who::Named(named))
         };
         let who = match (&info.caller, info.login.get()) {
-            (Caller::Unknown, _) => Who::Trusted("anybody"),
-            (Caller::Broker { .. }, _) => Who::Trusted("a broker"),
+            (Caller::Unknown, _) => Who::Anybody,
             (_, Some((name, token))) => named(name, Some(*token), 0)?,
+            (Caller::Broker { names, .. }, None) => Who::Broker(Arc::clone(names)),
             (Caller::Client { name, until_ms }, None) => named(name, None, *until_ms)?,
             (Caller::Anonymous, None) => return None,
         };
@@ -122,6 +137,7 @@ impl Rights {
             address: info.address,
             control: Arc::clone(control),
             seen: (control.table(), true),
+            change: Arc::default(),
         })
     }
 
@@ -139,7 +155,7 @@ impl Rights {
     /// Whether the caller may do this.
     pub(super) fn allow(&self, operation: Operation, resource: Resource<'_>) -> bool {
         match &self.who {
-            Who::Trusted(_) => true,
+            Who::Anybody | Who::Broker(_) => true,
             Who::Named(named) => {
                 let table = self.control.table();
                 // Clients find their coordinators in the cluster's own topics.
@@ -155,7 +171,7 @@ impl Rights {
     /// Whether the certificate or the token of the caller still counts.
     fn is_known(&self) -> bool {
         match &self.who {
-            Who::Trusted(_) => true,
+            Who::Anybody | Who::Broker(_) => true,
             Who::Named(named) => named.is_known(&self.control.table(), qute_raft::wall_ms()),
         }
     }
@@ -164,13 +180,14 @@ impl Rights {
     pub(super) fn name(&self) -> &str {
         match &self.who {
             Who::Named(named) => &named.name,
-            Who::Trusted(name) => name,
+            Who::Anybody => "anybody",
+            Who::Broker(_) => "a broker",
         }
     }
 
     /// The same for every topic and group.
     pub(super) fn allow_everything(&self) -> bool {
-        matches!(self.who, Who::Trusted(_))
+        !matches!(self.who, Who::Named(_))
     }
 
     /// # Errors
@@ -180,47 +197,19 @@ impl Rights {
         operation: Operation,
         resource: Resource<'_>,
     ) -> Result<(), v1::Error> {
-        let allowed = self.allow(operation, resource);
-        let name = self.name();
-        let verb = text_of_operation(operation);
-        let shown = |name: &str| name.chars().take(NAME_SHOWN_MAX).collect::<String>();
-        let (what, text) = match resource {
-            Resource::Topic(topic) => {
-                let topic = shown(topic);
-                (format!("topic `{topic}`"), format!("topic:{topic}"))
-            }
-            Resource::Group(group) => {
-                let group = shown(group);
-                (format!("group `{group}`"), format!("group:{group}"))
-            }
-            Resource::Cluster => ("the cluster".to_owned(), "cluster".to_owned()),
-        };
-        let is_change = matches!(
+        if !self.allow(operation, resource) {
+            return Err(v1::Error::new(
+                ErrorCode::Denied,
+                self.refuse(operation, resource),
+            ));
+        }
+        if matches!(
             operation,
             Operation::Create | Operation::Delete | Operation::Alter | Operation::Reset
-        );
-        if is_change || !allowed {
-            self.control.audit.write(|| AuditEvent {
-                who: name.into(),
-                address: self.address,
-                call: self.call,
-                operation: verb.clone(),
-                resource: text.clone(),
-                allowed,
-            });
+        ) {
+            self.note_change(operation, resource);
         }
-        if allowed {
-            return Ok(());
-        }
-        qute_metrics::broker::CALLS_DENIED.increment(1);
-        let text = if self.is_known() {
-            format!(
-                "{name} may not {verb} {what}: `qute acl add {name} {verb} {text}` would allow it"
-            )
-        } else {
-            format!("{name} may not {verb} {what}: the certificate or the token has ended")
-        };
-        Err(v1::Error::new(ErrorCode::Denied, text))
+        Ok(())
     }
 
     /// The same for a topic by its id. Ids that this broker does not know are left to the rest of the call: `false`.
@@ -254,11 +243,15 @@ impl Rights {
                 return;
             }
             let expires_ms = match &named.token {
-                Some(_) => table.users.get(&*named.name).map_or(0, |it| it.expires_ms),
+                Some(token) => table
+                    .users
+                    .get(&*named.name)
+                    .and_then(|it| it.end_of(token))
+                    .unwrap_or(0),
                 None => named.until_ms,
             };
             let left = match expires_ms.saturating_sub(now_ms) {
-                // It has ended already, or never does.
+                // It has ended already.
                 0 => Duration::MAX,
                 left => Duration::from_millis(left),
             };

@@ -40,6 +40,8 @@ pub(crate) enum Caller {
     },
     /// A broker, by its certificate.
     Broker {
+        /// All names in the certificate.
+        names: Arc<str>,
         /// As above.
         until_ms: u64,
     },
@@ -50,7 +52,7 @@ impl Caller {
     fn until_ms(&self) -> Option<u64> {
         match self {
             Self::Unknown | Self::Anonymous => None,
-            Self::Client { until_ms, .. } | Self::Broker { until_ms } => Some(*until_ms),
+            Self::Client { until_ms, .. } | Self::Broker { until_ms, .. } => Some(*until_ms),
         }
     }
 }
@@ -64,6 +66,8 @@ pub(crate) struct ConnectionInfo {
     /// Where the connection comes from.
     pub(crate) address: Option<IpAddr>,
     pub(crate) usage: Arc<Usage>,
+    /// Cuts the connection off. After a login, nothing is written any more once it is cancelled.
+    pub(crate) close: CancellationToken,
 }
 
 /// A connection that fails once its token is cancelled, or the certificate of the other side has ended.
@@ -91,6 +95,8 @@ impl Connection {
             .until_ms()
             .map(|until_ms| until_ms.saturating_sub(qute_raft::wall_ms()))
             .map_or(Duration::MAX, Duration::from_millis);
+        let close = closed.child_token();
+        let closed = close.clone();
         let closed = async move {
             // Either the token is cancelled, or the certificate ends.
             let _ = tokio::time::timeout(left, closed.cancelled()).await;
@@ -105,6 +111,7 @@ impl Connection {
                 login: Arc::default(),
                 address: Some(slot.origin),
                 usage: Arc::default(),
+                close,
             },
             _slot: slot,
         }
@@ -118,6 +125,13 @@ impl Connection {
     fn poll_closed(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
         ready!(self.closed.as_mut().poll(cx));
         Poll::Ready(io::ErrorKind::ConnectionAborted.into())
+    }
+
+    fn check_writable(&self) -> io::Result<()> {
+        match self.info.login.get().is_some() && self.info.close.is_cancelled() {
+            true => Err(io::ErrorKind::ConnectionAborted.into()),
+            false => Ok(()),
+        }
     }
 
     /// What the socket answers, unless it has to wait and the connection is closed.
@@ -158,6 +172,7 @@ impl AsyncWrite for Connection {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
+        self.check_writable()?;
         let polled = Pin::new(&mut self.socket).poll_write(cx, bytes);
         self.unless_closed(cx, polled)
     }
@@ -167,6 +182,7 @@ impl AsyncWrite for Connection {
         cx: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        self.check_writable()?;
         let polled = Pin::new(&mut self.socket).poll_write_vectored(cx, slices);
         self.unless_closed(cx, polled)
     }

@@ -68,6 +68,7 @@ impl Encryption {
         };
         match names.principal() {
             Some(_) if names.match_any(&self.broker_names) => Caller::Broker {
+                names: names.all().into(),
                 until_ms: names.until_ms,
             },
             Some(name) => Caller::Client {

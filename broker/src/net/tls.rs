@@ -280,6 +280,12 @@ impl CertificateNames {
         self.names.first().map(String::as_str)
     }
 
+    pub(super) fn all(&self) -> String {
+        let mut names = self.names.clone();
+        names.dedup();
+        names.join(", ")
+    }
+
     /// Whether one of the names matches one of the patterns. A `*` stands for one or more characters that are neither `.` nor
     /// `/`.
     pub(super) fn match_any(&self, patterns: &[String]) -> bool {

@@ -92,6 +92,8 @@ pub enum ListPosition {
     End,
     /// The first batch of at least this broker time, Unix milliseconds.
     Time(u64),
+    /// This offset or the nearest one within the bounds, with the age of its record.
+    AgeOf(Offset),
 }
 
 /// An offset that was looked up.
@@ -103,6 +105,8 @@ pub struct FoundOffset {
     pub leader_epoch: u64,
     /// Bounds at the time of the answer.
     pub bounds: Bounds,
+    /// For [`ListPosition::AgeOf`]: how long ago the record was stored; 0 at the high watermark.
+    pub age_ms: u64,
 }
 
 /// See the module.
@@ -372,8 +376,18 @@ impl Replica {
                 .blocking(move |log| log.offset_at_time(time_ms, end.0))
                 .await?
                 .map_or(end, |found| Offset(found).max(bounds.log_start)),
+            ListPosition::AgeOf(offset) => offset.max(bounds.log_start).min(end),
         };
+        let mut age_ms = 0;
+        if matches!(position, ListPosition::AgeOf(_)) && offset < end {
+            let chunk = self.read(offset, 1, confirmed.leader_epoch).await?;
+            // A former leader's clock can have been ahead.
+            age_ms = chunk.batches.first().map_or(0, |it| {
+                self.clock.now_ms().saturating_sub(it.broker_time_ms)
+            });
+        }
         Ok(FoundOffset {
+            age_ms,
             offset,
             leader_epoch: confirmed.leader_epoch,
             bounds,

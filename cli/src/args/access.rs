@@ -1,5 +1,6 @@
 //! `qute user ...` and `qute acl ...` as `clap` reads them.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -10,20 +11,39 @@ use crate::text::{duration, size};
 #[derive(Debug, Subcommand)]
 pub enum UserCommand {
     /// Add a user, and print the token that programs call with; it is shown this once
-    Add {
-        /// Name of the user
-        name: String,
-        /// How long the token is valid [default: for ever]
-        #[arg(long, value_name = "DURATION", value_parser = duration::parse_limit)]
-        valid: Option<Duration>,
-    },
+    Add(AddUser),
     /// List the users
     List,
     /// Remove a user: the token is refused within a second
     Remove {
         /// Name of the user
         name: String,
+        /// Also remove the rules and the quota of this name, which a new user would get otherwise
+        #[arg(long)]
+        with_rules: bool,
     },
+}
+
+/// `qute user add`
+#[derive(Debug, Args)]
+#[command(
+    after_help = "A user that exists gets a new token, and without --overlap the former one ends at once."
+)]
+pub struct AddUser {
+    /// Name of the user
+    pub name: String,
+    /// How long the token is valid [default: for ever]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse_limit)]
+    pub valid: Option<Duration>,
+    /// Rotate: the user's present token stays valid for so long
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse_limit)]
+    pub overlap: Option<Duration>,
+    /// Fail if the user exists
+    #[arg(long, conflicts_with = "overlap")]
+    pub no_replace: bool,
+    /// Write the token to this file, which only its owner can read, and not to standard output
+    #[arg(long, value_name = "FILE")]
+    pub save: Option<PathBuf>,
 }
 
 /// `qute acl ...`
@@ -33,7 +53,7 @@ pub enum UserCommand {
     OPERATION  create, delete, alter, describe, read, write, reset (offsets of a group), or all\n\
     RESOURCE   topic:NAME, group:NAME or cluster; NAME* stands for all names that begin so\n\
     Where connections are encrypted, nothing is allowed without a rule, except to brokers: a broker's certificate may do\n\
-    everything. Denials win over permissions.")]
+    everything, unless a token is given with it. Denials win over permissions.")]
 pub enum AclCommand {
     /// Allow something, or deny it
     Add {
@@ -93,6 +113,9 @@ pub enum QuotaCommand {
         /// Partitions created in an hour
         #[arg(long, value_name = "N")]
         partitions: Option<u64>,
+        /// Keep the limits that are not named; otherwise they are removed
+        #[arg(long)]
+        keep: bool,
     },
     /// List the quotas
     List,

@@ -46,6 +46,9 @@ pub enum ClusterCommand {
     Backup {
         /// The file to write, as a whole or not at all; without it, the backup goes to standard output
         file: Option<PathBuf>,
+        /// Also save users with the hashes of their tokens, rules and quotas
+        #[arg(long)]
+        with_access: bool,
     },
     /// Create the topics of a backup that are missing, and set the committed offsets of its groups
     Restore(Restore),
@@ -72,6 +75,10 @@ pub struct Restore {
     /// Set offsets also where a group has committed others
     #[arg(long)]
     pub replace_offsets: bool,
+
+    /// Also create the users, rules and quotas of the backup that are missing
+    #[arg(long)]
+    pub with_access: bool,
 }
 
 #[cfg(test)]

@@ -35,6 +35,57 @@ pub struct ClusterBackup {
     pub topics: BTreeMap<String, SavedTopic>,
     /// The committed offsets of each group.
     pub groups: BTreeMap<String, SavedOffsets>,
+    /// Only on request: release f1082da refuses a document that has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub access: Option<SavedAccess>,
+}
+
+/// Users, rules and quotas.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SavedAccess {
+    /// By name.
+    pub users: BTreeMap<String, SavedUser>,
+    /// In their order.
+    pub rules: Vec<SavedRule>,
+    /// By principal.
+    pub quotas: BTreeMap<String, SavedQuota>,
+}
+
+/// A user, with the newest token only.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SavedUser {
+    /// In base64.
+    pub token_sha256: String,
+    /// Unix milliseconds; null: never.
+    pub expires_ms: Option<u64>,
+}
+
+/// A rule, in the words of `qute acl add`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SavedRule {
+    /// Whom it is for.
+    pub principal: String,
+    /// Whether it denies.
+    pub deny: bool,
+    /// Such as `read`.
+    pub operation: String,
+    /// Such as `topic:orders`.
+    pub resource: String,
+}
+
+/// A quota. Null: there is no limit.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SavedQuota {
+    /// `--in`.
+    pub bytes_in_per_second: Option<u64>,
+    /// `--out`.
+    pub bytes_out_per_second: Option<u64>,
+    /// `--partitions`.
+    pub partitions_per_hour: Option<u64>,
 }
 
 /// The committed offsets of a group, by topic and partition.
@@ -63,6 +114,7 @@ impl ClusterBackup {
             time,
             topics: BTreeMap::new(),
             groups: BTreeMap::new(),
+            access: None,
         }
     }
 

@@ -13,6 +13,7 @@
 //! | [`rate`] | `--rate`: records a second |
 //! | [`record_json`] | a record as JSON |
 //! | [`reset_target`] | `group reset --to` |
+//! | [`time`] | Unix milliseconds and RFC 3339 |
 
 /// `1 record`, `2 records`.
 pub fn counted(number: impl TryInto<u64>, what: &str) -> String {
@@ -33,3 +34,4 @@ pub mod rate;
 pub mod record_json;
 pub mod reset_target;
 pub mod size;
+pub mod time;

@@ -9,7 +9,7 @@ use qute_proto::v1::{self, Operation};
 use crate::client::Client;
 use crate::env;
 use crate::error::{Error, Result};
-use crate::routing::{Destination, RoutedRequest};
+use crate::routing::Destination;
 
 /// A rule: who may do what, or may not.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -79,10 +79,15 @@ impl AccessRule {
 /// In the words of [`AccessRule::allow`], such as `allow alice read topic:orders`.
 impl fmt::Display for AccessRule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let effect = if self.0.deny { "deny" } else { "allow" };
-        let (operation, resource) = (self.operation(), self.resource());
-        write!(f, "{effect} {} {operation} {resource}", self.0.principal)
+        f.write_str(&access::text_of_rule(&self.0))
     }
+}
+
+/// At least 1, because 0 stands for "never".
+fn milliseconds(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis())
+        .unwrap_or(u64::MAX)
+        .max(1)
 }
 
 fn operation_of(text: &str) -> Result<Operation> {
@@ -101,6 +106,10 @@ pub struct UserDescription {
     pub name: String,
     /// When the token ends; `None`: never.
     pub expires: Option<SystemTime>,
+    /// Until when a rotated token is still valid.
+    pub overlap_until: Option<SystemTime>,
+    /// The SHA-256 of the token, for [`Client::import_user`]. Only callers who may alter the cluster get it.
+    pub token_hash: Option<[u8; 32]>,
 }
 
 /// What a principal may use on each broker.
@@ -175,10 +184,56 @@ impl Client {
     /// # Cancel safety
     /// A dropped call may have replaced the token.
     pub async fn add_user(&self, name: &str, valid: Option<Duration>) -> Result<String> {
-        let valid_ms = valid.map_or(0, |it| u64::try_from(it.as_millis()).unwrap_or(0).max(1));
-        let name = name.to_owned();
-        let request = v1::AddUserRequest { name, valid_ms };
-        Ok(self.ask_for_access(request).await?.token)
+        let (name, valid_ms) = (name.to_owned(), valid.map_or(0, milliseconds));
+        Ok(self
+            .ask_controller(v1::AddUserRequest { name, valid_ms })
+            .await?
+            .token)
+    }
+
+    /// As [`Self::add_user`], but the present tokens of the user stay valid for `overlap`. Programs whose token file has the new
+    /// token by then go on without an error.
+    ///
+    /// # Errors
+    /// As [`Self::add_user`]; [`crate::ErrorKind::Invalid`] below feature level 3.
+    ///
+    /// # Cancel safety
+    /// A dropped call may have begun the overlap; calling it again does not prolong that.
+    pub async fn rotate_token(
+        &self,
+        name: &str,
+        valid: Option<Duration>,
+        overlap: Duration,
+    ) -> Result<String> {
+        let request = v1::RotateTokenRequest {
+            name: name.to_owned(),
+            valid_ms: valid.map_or(0, milliseconds),
+            overlap_ms: milliseconds(overlap),
+        };
+        Ok(self.ask_controller(request).await?.token)
+    }
+
+    /// Adds or replaces a user so that the token with this [hash](UserDescription::token_hash) is valid, for restoring a backup.
+    ///
+    /// # Errors
+    /// As [`Self::add_user`].
+    ///
+    /// # Cancel safety
+    /// A dropped call may have had its effect; calling it again is safe.
+    pub async fn import_user(
+        &self,
+        name: &str,
+        token_hash: [u8; 32],
+        expires: Option<SystemTime>,
+    ) -> Result<()> {
+        let since_epoch = |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default();
+        let request = v1::UserInfo {
+            name: name.to_owned(),
+            expires_ms: expires.map(since_epoch).map_or(0, milliseconds),
+            token_hash: token_hash.to_vec().into(),
+            overlap_until_ms: 0,
+        };
+        self.ask_controller(request).await.map(drop)
     }
 
     /// Removes a user. The token is refused within a second, and open streams of the user end.
@@ -190,14 +245,14 @@ impl Client {
     /// A dropped call may have had its effect; calling it again is safe.
     pub async fn remove_user(&self, name: &str) -> Result<()> {
         let name = name.to_owned();
-        self.ask_for_access(v1::RemoveUserRequest { name }).await?;
+        self.ask_controller(v1::RemoveUserRequest { name }).await?;
         Ok(())
     }
 
     /// Adds and removes rules, all at once. They count within a second, for open streams too.
     ///
     /// # Errors
-    /// As [`Self::add_user`].
+    /// As [`Self::add_user`]; [`crate::ErrorKind::Invalid`] for a new rule that can match nothing.
     ///
     /// # Cancel safety
     /// A dropped call may have had its effect; calling it again is safe.
@@ -207,7 +262,7 @@ impl Client {
             add: rules(add),
             remove: rules(remove),
         };
-        self.ask_for_access(request).await?;
+        self.ask_controller(request).await?;
         Ok(())
     }
 
@@ -226,7 +281,7 @@ impl Client {
             partitions_per_hour: quota.partitions.unwrap_or(0),
         };
         let request = v1::SetQuotaRequest { quota: Some(quota) };
-        self.ask_for_access(request).await?;
+        self.ask_controller(request).await?;
         Ok(())
     }
 
@@ -238,11 +293,18 @@ impl Client {
     /// # Cancel safety
     /// Nothing is lost: it only reads.
     pub async fn describe_access(&self) -> Result<AccessDescription> {
-        let answer = self.ask_for_access(v1::DescribeAccessRequest {}).await?;
+        let deadline = env::deadline(self.shared.config.call_timeout);
+        let routing = &self.shared.routing;
+        routing.first_view(deadline).await?;
+        let answer = routing
+            .ask(&Destination::Any, deadline, v1::DescribeAccessRequest {})
+            .await?;
+        let time = |ms| (ms > 0).then(|| UNIX_EPOCH + Duration::from_millis(ms));
         let user = |user: v1::UserInfo| UserDescription {
             name: user.name,
-            expires: (user.expires_ms > 0)
-                .then(|| UNIX_EPOCH + Duration::from_millis(user.expires_ms)),
+            expires: time(user.expires_ms),
+            overlap_until: time(user.overlap_until_ms),
+            token_hash: user.token_hash.as_ref().try_into().ok(),
         };
         let limit = |limit: u64| (limit > 0).then_some(limit);
         let quota = |quota: v1::Quota| Quota {
@@ -256,12 +318,5 @@ impl Client {
             users: answer.users.into_iter().map(user).collect(),
             rules: answer.rules.into_iter().map(AccessRule).collect(),
         })
-    }
-
-    async fn ask_for_access<R: RoutedRequest>(&self, request: R) -> Result<R::Answer> {
-        let deadline = env::deadline(self.shared.config.call_timeout);
-        let routing = &self.shared.routing;
-        routing.first_view(deadline).await?;
-        Ok(routing.ask(&Destination::Any, deadline, request).await?)
     }
 }

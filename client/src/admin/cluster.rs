@@ -41,6 +41,7 @@ impl Client {
             .collect();
         let mut answers: Vec<(BrokerId, ClusterInfo)> = Vec::new();
         let mut failures = Vec::new();
+        let mut denial = None;
         let mut silent = asked.len();
         while let Ok(Some((address, answer))) = timeout_at(deadline, asked.next()).await {
             silent -= 1;
@@ -57,6 +58,10 @@ impl Client {
                         deadline = deadline.min(env::deadline(AFTER_COMPLETE));
                     }
                 }
+                Err(error) if error.is_denial() => {
+                    deadline = deadline.min(env::deadline(AFTER_COMPLETE));
+                    denial = Some(error);
+                }
                 Err(error) => failures.push(EndpointFailure {
                     endpoint: address.to_string(),
                     cause: error.message().to_owned(),
@@ -64,6 +69,9 @@ impl Client {
             }
         }
         best(&answers).ok_or_else(|| {
+            if let Some(denial) = denial {
+                return denial;
+            }
             let message = match silent {
                 0 => "no broker could be reached".to_owned(),
                 silent => format!("no broker could be reached, {silent} did not answer in time"),

@@ -1,6 +1,6 @@
 //! How one broker fares, in its own words: for tools that look after a cluster.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use qute_proto::ids::{BrokerId, ClusterId};
 use qute_proto::v1;
@@ -12,8 +12,63 @@ use crate::config::Bootstrap;
 use crate::env;
 use crate::error::{Error, Result};
 use crate::net::{Address, Lane, cluster_client};
+use crate::routing::Destination;
+
+/// What a broker says to every caller.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Greeting {
+    /// The name by which rules apply to this client; `None` if it may do everything, or the broker does not say.
+    pub principal: Option<String>,
+    /// Whether this client may call [`Client::cluster_info`].
+    pub may_describe_cluster: bool,
+    /// When the broker's certificate ends.
+    pub certificate_expires: Option<SystemTime>,
+}
+
+fn one_address(text: &str) -> Result<Address> {
+    match text.parse::<Bootstrap>()?.addresses() {
+        [one] => Ok(Address::from(one.as_str())),
+        _ => Err(Error::config(format!("{text:?} names several brokers"))),
+    }
+}
 
 impl Client {
+    /// Asks the broker at this address (`host:port`), or any broker, whom it takes this client for; 3 s at most. It needs no rule.
+    ///
+    /// # Errors
+    /// As [`Self::broker_status`].
+    ///
+    /// # Cancel safety
+    /// Nothing is lost: it only reads.
+    pub async fn greeting(&self, address: Option<&str>) -> Result<Greeting> {
+        let deadline = env::deadline(ROUND_TIMEOUT.min(self.shared.config.call_timeout));
+        let (routing, request) = (&self.shared.routing, self.hello_request());
+        let hello = match address {
+            Some(address) => {
+                routing
+                    .ask_broker(&one_address(address)?, deadline, request)
+                    .await?
+            }
+            None => routing.ask(&Destination::Any, deadline, request).await?,
+        };
+        let expires = Duration::from_millis(hello.certificate_expires_ms);
+        Ok(Greeting {
+            principal: Some(hello.principal).filter(|it| !it.is_empty()),
+            may_describe_cluster: hello.describe_cluster_denial.is_empty(),
+            certificate_expires: UNIX_EPOCH
+                .checked_add(expires)
+                .filter(|_| !expires.is_zero()),
+        })
+    }
+
+    fn hello_request(&self) -> v1::HelloRequest {
+        v1::HelloRequest {
+            client: self.shared.config.client_name.clone(),
+            ..v1::HelloRequest::default()
+        }
+    }
+
     /// Asks the broker at exactly this address (`host:port`, as in a bootstrap list) who it is and how it fares; 3 s at most.
     /// Works while the cluster is forming, too, and for addresses that the cluster doesn't know.
     ///
@@ -26,19 +81,17 @@ impl Client {
     /// Nothing is lost: it only reads.
     pub async fn broker_status(&self, address: &str) -> Result<BrokerStatus> {
         let deadline = env::deadline(ROUND_TIMEOUT.min(self.shared.config.call_timeout));
-        let address = match address.parse::<Bootstrap>()?.addresses() {
-            [one] => Address::from(one.as_str()),
-            _ => return Err(Error::config(format!("{address:?} names several brokers"))),
-        };
+        let address = one_address(address)?;
         let mut clock = (0, Duration::ZERO);
         let mut hello = v1::HelloResponse::default();
         let ask = async |channel| {
             let mut client = cluster_client(channel);
-            let request = v1::HelloRequest {
-                client: self.shared.config.client_name.clone(),
-                ..v1::HelloRequest::default()
-            };
-            hello = client.hello(request).await?.into_inner();
+            hello = client.hello(self.hello_request()).await?.into_inner();
+            if !hello.describe_cluster_denial.is_empty() {
+                return Err(tonic::Status::permission_denied(
+                    &hello.describe_cluster_denial,
+                ));
+            }
             // The connection is warm now: what is measured is one round trip and little more.
             let (sent_ms, sent) = (env::unix_ms(), env::now());
             let answer = client.describe_cluster(v1::DescribeClusterRequest {}).await;

@@ -32,6 +32,7 @@ use crate::env;
 use crate::error::Result;
 use crate::routing::{Destination, RoutedRequest};
 pub use access::{AccessDescription, AccessRule, Quota, UserDescription};
+pub use health::Greeting;
 pub(crate) use offsets::{list_each_offset, list_offsets, unknown_partition};
 pub use readiness::UnreadyBroker;
 

@@ -147,7 +147,7 @@ impl Dialer {
             .await
             .map_err(|error| DialError {
                 failure: match error.exact() {
-                    Code::WrongCluster => None,
+                    Code::WrongCluster | Code::Unauthenticated => None,
                     _ if silent.load(Ordering::Relaxed) => Some(CallFailure::Silence),
                     _ => Some(CallFailure::Told),
                 },

@@ -87,7 +87,11 @@ pub(crate) fn never_sent(status: &tonic::Status) -> bool {
 
 /// An error of a call to `address`.
 pub(crate) fn call_error(address: &Address, status: &tonic::Status) -> Error {
-    Error::status(status).with_endpoints(vec![EndpointFailure {
+    let error = Error::status(status);
+    if error.is_denial() {
+        return error;
+    }
+    error.with_endpoints(vec![EndpointFailure {
         endpoint: address.to_string(),
         cause: cause_of(status),
     }])

@@ -26,6 +26,7 @@ where
     E: Display + Clone,
     F: Future<Output = Result<T>>,
 {
+    let mut deadline = deadline;
     let mut failures = Failures::default();
     let mut waiting = endpoints.into_iter();
     let mut asked = FuturesUnordered::new();
@@ -49,6 +50,10 @@ where
             Ok(Some((name, Err(error)))) => {
                 silent.retain(|other| *other != name);
                 failures.add(name, &error);
+                if error.is_denial() {
+                    // Another broker may have newer rules, but one that is silent is not waited for.
+                    deadline = deadline.min(env::deadline(stagger));
+                }
             }
             Ok(None) => return Err(failures.into_error()),
             Err(_) if patience >= deadline => {
@@ -69,16 +74,20 @@ struct Failures {
     /// Of the failure that says most.
     kind: Option<Code>,
     list: Vec<EndpointFailure>,
+    denial: Option<Error>,
 }
 
 impl Failures {
     fn add(&mut self, endpoint: String, error: &Error) {
+        if error.is_denial() {
+            self.denial.get_or_insert_with(|| error.clone());
+        }
         let weight = |kind: Code| match kind {
             Code::Unreachable => 0,
             // A broker that is there but not ready says more than one that is not there.
             Code::NotReady => 2,
             // Only a person can mend it.
-            Code::Tls | Code::Unauthenticated => 3,
+            Code::Tls => 3,
             _ => 1,
         };
         if self
@@ -97,10 +106,12 @@ impl Failures {
     }
 
     fn into_error(self) -> Error {
+        if let Some(denial) = self.denial {
+            return denial;
+        }
         let kind = self.kind.unwrap_or(Code::Unreachable);
         let message = match kind {
             Code::NotReady => "no broker is ready",
-            Code::Unauthenticated => "the brokers do not know this client",
             Code::Tls => "no encrypted connection to any broker",
             Code::WrongCluster => "the brokers belong to another cluster",
             _ => "no broker could be reached",
@@ -133,6 +144,25 @@ mod tests {
         };
         let answer = race(vec!["refused", "silent", "good"], STAGGER, deadline(), ask).await;
         assert_eq!(answer.unwrap(), "good");
+        assert_eq!(began.elapsed(), STAGGER);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn race_that_is_denied_says_why_once_and_waits_for_no_silent_endpoint() {
+        let began = Instant::now();
+        let ask = |endpoint: &'static str| async move {
+            match endpoint {
+                "silent" => std::future::pending::<Result<()>>().await,
+                _ => Err(Error::new(Code::Denied, "shop may not")),
+            }
+        };
+        let error = race(vec!["a", "silent", "b"], STAGGER, deadline(), ask)
+            .await
+            .unwrap_err();
+        assert_eq!(
+            (error.code(), &*error.to_string()),
+            ("denied", "shop may not")
+        );
         assert_eq!(began.elapsed(), STAGGER);
     }
 

@@ -67,6 +67,8 @@ struct Pending {
     /// The broker has accepted the stream.
     accepted: bool,
     broken: bool,
+    /// The broker has refused the caller, and has read no request.
+    denied: bool,
 }
 
 /// Tells everybody who waits that the stream has ended, however that happens.
@@ -77,16 +79,30 @@ struct Ending {
 
 impl Drop for Ending {
     fn drop(&mut self) {
-        let (waiting, unsent) = {
+        let (waiting, unsent, denied) = {
             let mut pending = self.pending.lock();
             pending.broken = true;
-            (std::mem::take(&mut pending.waiting), !pending.begun)
+            (
+                std::mem::take(&mut pending.waiting),
+                !pending.begun,
+                pending.denied,
+            )
         };
         let cause: Arc<str> = self.cause.as_str().into();
         for WaitingBatch { key, events } in waiting.into_values() {
-            let cause = Arc::clone(&cause);
+            let event = match denied {
+                true => ProduceEvent::Refused {
+                    key,
+                    error: v1::Error::new(v1::ErrorCode::Denied, &*cause),
+                },
+                false => ProduceEvent::Broken {
+                    key,
+                    unsent,
+                    cause: Arc::clone(&cause),
+                },
+            };
             // The writer may be gone: then so are its tickets.
-            let _ = events.send(ProduceEvent::Broken { key, unsent, cause });
+            let _ = events.send(event);
         }
     }
 }
@@ -185,7 +201,10 @@ async fn run(
 ) -> String {
     let connection = match connections.ready(address, Lane::Produce).await {
         Ok(connection) => connection,
-        Err(error) => return error.to_string(),
+        Err(error) => {
+            pending.lock().denied = error.is_denial();
+            return error.to_string();
+        }
     };
     let mut client = log_client(connection.channel());
     pending.lock().begun = true;
@@ -195,6 +214,7 @@ async fn run(
         Ok(Err(status)) => {
             connections.broken(&connection, &status);
             pending.lock().begun = !never_sent(&status);
+            pending.lock().denied = crate::Error::status(&status).is_denial();
             return crate::error::cause_of(&status);
         }
         Err(_) => {

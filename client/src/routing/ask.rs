@@ -66,6 +66,7 @@ macro_rules! requests {
 }
 
 requests! {
+    cluster_client.hello: HelloRequest -> HelloResponse, |_| None;
     cluster_client.metadata: MetadataRequest -> MetadataResponse, |it| it.error.as_ref();
     cluster_client.create_topic: CreateTopicRequest -> CreateTopicResponse, |it| it.error.as_ref();
     cluster_client.delete_topic: DeleteTopicRequest -> DeleteTopicResponse, |it| it.error.as_ref();
@@ -80,6 +81,8 @@ requests! {
     cluster_client.finalize: FinalizeRequest -> FinalizeResponse, |it| it.error.as_ref();
     cluster_client.rotate_gossip_key: RotateGossipKeyRequest -> RotateGossipKeyResponse, |it| it.error.as_ref();
     access_client.add_user: AddUserRequest -> AddUserResponse, |it| it.error.as_ref();
+    access_client.rotate_token: RotateTokenRequest -> AddUserResponse, |it| it.error.as_ref();
+    access_client.import_user: UserInfo -> AddUserResponse, |it| it.error.as_ref();
     access_client.remove_user: RemoveUserRequest -> RemoveUserResponse, |it| it.error.as_ref();
     access_client.change_rules: ChangeRulesRequest -> ChangeRulesResponse, |it| it.error.as_ref();
     access_client.set_quota: SetQuotaRequest -> SetQuotaResponse, |it| it.error.as_ref();
@@ -168,8 +171,10 @@ impl Routing {
                         search.refused(refusal);
                     }
                 },
-                // A version without this call does not get it by being asked again.
-                Err(FailedCall { error, .. }) if error.exact() == Code::Protocol => {
+                // Neither a version without this call nor a rule changes by being asked again.
+                Err(FailedCall { error, .. })
+                    if error.exact() == Code::Protocol || error.is_denial() =>
+                {
                     return fail(error, may_be_done);
                 }
                 Err(FailedCall { error, unsent }) => {

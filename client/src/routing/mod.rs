@@ -27,7 +27,7 @@ mod tests;
 mod view;
 mod watch;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -88,8 +88,8 @@ pub(crate) struct Routing {
     confirmed_at: Mutex<Instant>,
     /// Brokers that the next refresh asks last.
     doubted: Mutex<BTreeSet<BrokerId>>,
-    /// Topics that this client may not look at.
-    denied: Mutex<BTreeSet<Arc<str>>>,
+    /// Topics that this client may not look at, with the reason if a broker has given it.
+    denied: Mutex<BTreeMap<Arc<str>, Option<String>>>,
 }
 
 /// What the view says about one incarnation of a topic.
@@ -173,7 +173,11 @@ impl Routing {
         for name in allowed.chain(&answer.absent) {
             denied.remove(name.as_str());
         }
-        denied.extend(answer.denied.iter().map(|name| Arc::from(name.as_str())));
+        let mut reasons = answer.denial_reasons.iter().cloned();
+        for name in &answer.denied {
+            let known = denied.entry(name.as_str().into()).or_default();
+            *known = reasons.next().or(known.take());
+        }
     }
 
     /// Takes the leader that a broker has named; true if its epoch is newer than the known one.
@@ -427,12 +431,13 @@ impl Routing {
         question.is_answered = true;
         asked?;
         self.known_topic(name).ok_or_else(|| {
-            let (code, message) = match self.denied.lock().contains(name) {
-                true => (
+            let (code, message) = match self.denied.lock().get(name).cloned() {
+                Some(Some(reason)) => (Code::Denied, reason),
+                Some(None) => (
                     Code::Denied,
-                    "this client may not use the topic, whether it exists or not",
+                    "this client may not use the topic, whether it exists or not".to_owned(),
                 ),
-                false => (Code::UnknownTopic, "the topic does not exist"),
+                None => (Code::UnknownTopic, "the topic does not exist".to_owned()),
             };
             Error::new(code, message).with_topic(&name.into())
         })

@@ -1719,7 +1719,7 @@ pub struct ChangeAccessCommand {
     #[prost(message, repeated, tag = "5")]
     pub set_quotas: ::prost::alloc::vec::Vec<super::super::v1::Quota>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct User {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
@@ -1728,6 +1728,20 @@ pub struct User {
     pub token_hash: ::prost::bytes::Bytes,
     /// Unix milliseconds; 0: never.
     #[prost(uint64, tag = "3")]
+    pub expires_ms: u64,
+    /// From feature level 3 on, in checkpoints: tokens that were rotated.
+    #[prost(message, repeated, tag = "4")]
+    pub former_tokens: ::prost::alloc::vec::Vec<FormerToken>,
+    /// From feature level 3 on, in commands: the user's present tokens stay valid until this time at most.
+    #[prost(uint64, tag = "5")]
+    pub overlap_until_ms: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FormerToken {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub token_hash: ::prost::bytes::Bytes,
+    /// Unix milliseconds.
+    #[prost(uint64, tag = "2")]
     pub expires_ms: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -227,6 +227,17 @@ pub struct AddUserRequest {
     pub valid_ms: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RotateTokenRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// How long the new token is valid; 0: for ever.
+    #[prost(uint64, tag = "2")]
+    pub valid_ms: u64,
+    /// How long the present tokens stay valid at most.
+    #[prost(uint64, tag = "3")]
+    pub overlap_ms: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AddUserResponse {
     /// It is shown once: the cluster keeps only its hash.
     #[prost(string, tag = "1")]
@@ -307,6 +318,12 @@ pub struct UserInfo {
     /// Unix milliseconds; 0: never.
     #[prost(uint64, tag = "2")]
     pub expires_ms: u64,
+    /// The SHA-256 of the newest token, for callers who may alter the cluster.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub token_hash: ::prost::bytes::Bytes,
+    /// Until when a former token is valid, in Unix milliseconds; 0: there is none.
+    #[prost(uint64, tag = "4")]
+    pub overlap_until_ms: u64,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -399,7 +416,7 @@ pub mod access_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Who may do what. Any broker serves these calls.
+    /// Who may do what. Any broker describes it; changes need the controller, and others answer NOT_LEADER.
     #[derive(Debug, Clone)]
     pub struct AccessClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -500,6 +517,55 @@ pub mod access_client {
             let path = http::uri::PathAndQuery::from_static("/qute.v1.Access/AddUser");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("qute.v1.Access", "AddUser"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Gives a user a new token, while the present ones stay valid for some time. Needs feature level 3.
+        pub async fn rotate_token(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RotateTokenRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AddUserResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/qute.v1.Access/RotateToken",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("qute.v1.Access", "RotateToken"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Adds a user as `DescribeAccess` has shown it, or replaces one: the token that has this hash is valid then.
+        pub async fn import_user(
+            &mut self,
+            request: impl tonic::IntoRequest<super::UserInfo>,
+        ) -> std::result::Result<
+            tonic::Response<super::AddUserResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/qute.v1.Access/ImportUser",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("qute.v1.Access", "ImportUser"));
             self.inner.unary(req, path, codec).await
         }
         /// Removes a user. The token is refused from then on.
@@ -618,6 +684,16 @@ pub mod access_server {
             &self,
             request: tonic::Request<super::AddUserRequest>,
         ) -> std::result::Result<tonic::Response<super::AddUserResponse>, tonic::Status>;
+        /// Gives a user a new token, while the present ones stay valid for some time. Needs feature level 3.
+        async fn rotate_token(
+            &self,
+            request: tonic::Request<super::RotateTokenRequest>,
+        ) -> std::result::Result<tonic::Response<super::AddUserResponse>, tonic::Status>;
+        /// Adds a user as `DescribeAccess` has shown it, or replaces one: the token that has this hash is valid then.
+        async fn import_user(
+            &self,
+            request: tonic::Request<super::UserInfo>,
+        ) -> std::result::Result<tonic::Response<super::AddUserResponse>, tonic::Status>;
         /// Removes a user. The token is refused from then on.
         async fn remove_user(
             &self,
@@ -651,7 +727,7 @@ pub mod access_server {
             tonic::Status,
         >;
     }
-    /// Who may do what. Any broker serves these calls.
+    /// Who may do what. Any broker describes it; changes need the controller, and others answer NOT_LEADER.
     #[derive(Debug)]
     pub struct AccessServer<T> {
         inner: Arc<T>,
@@ -756,6 +832,94 @@ pub mod access_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = AddUserSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/qute.v1.Access/RotateToken" => {
+                    #[allow(non_camel_case_types)]
+                    struct RotateTokenSvc<T: Access>(pub Arc<T>);
+                    impl<
+                        T: Access,
+                    > tonic::server::UnaryService<super::RotateTokenRequest>
+                    for RotateTokenSvc<T> {
+                        type Response = super::AddUserResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RotateTokenRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Access>::rotate_token(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RotateTokenSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/qute.v1.Access/ImportUser" => {
+                    #[allow(non_camel_case_types)]
+                    struct ImportUserSvc<T: Access>(pub Arc<T>);
+                    impl<T: Access> tonic::server::UnaryService<super::UserInfo>
+                    for ImportUserSvc<T> {
+                        type Response = super::AddUserResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::UserInfo>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Access>::import_user(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ImportUserSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -1012,6 +1176,15 @@ pub struct HelloResponse {
     pub version: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "5")]
     pub limits: ::core::option::Option<Limits>,
+    /// Whom the broker takes the caller for; empty if that is nobody, or somebody who may do everything.
+    #[prost(string, tag = "6")]
+    pub principal: ::prost::alloc::string::String,
+    /// Why the caller may not call `DescribeCluster`; empty if it may. Asking anyway would be a refusal in the audit log.
+    #[prost(string, tag = "7")]
+    pub describe_cluster_denial: ::prost::alloc::string::String,
+    /// When the broker's certificate ends, in Unix milliseconds; 0 without one.
+    #[prost(uint64, tag = "8")]
+    pub certificate_expires_ms: u64,
 }
 /// What the broker accepts, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1086,6 +1259,9 @@ pub struct MetadataResponse {
     /// Topics that the request names and that the caller may not look at, whether they exist or not.
     #[prost(string, repeated, tag = "11")]
     pub denied: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// In an authoritative answer: the reasons for the first ones of `denied`, for people.
+    #[prost(string, repeated, tag = "12")]
+    pub denial_reasons: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// If the request asked for them: the names of all topics except those of the cluster itself.
     #[prost(string, repeated, tag = "9")]
     pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
@@ -4619,7 +4795,7 @@ pub struct OffsetQuery {
     pub topic_id: ::prost::bytes::Bytes,
     #[prost(uint32, tag = "2")]
     pub partition: u32,
-    #[prost(oneof = "offset_query::Position", tags = "3, 4, 5")]
+    #[prost(oneof = "offset_query::Position", tags = "3, 4, 5, 6")]
     pub position: ::core::option::Option<offset_query::Position>,
 }
 /// Nested message and enum types in `OffsetQuery`.
@@ -4636,6 +4812,9 @@ pub mod offset_query {
         /// if there is none.
         #[prost(uint64, tag = "5")]
         TimeMs(u64),
+        /// This offset, or the nearest one within the bounds. The answer has its `age_ms`.
+        #[prost(uint64, tag = "6")]
+        AgeOf(u64),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4655,6 +4834,9 @@ pub struct OffsetAnswer {
     /// Bounds at the time of the answer.
     #[prost(message, optional, tag = "4")]
     pub bounds: ::core::option::Option<OffsetBounds>,
+    /// For `age_of`: how long ago the record was stored, by cluster time; 0 at the high watermark.
+    #[prost(uint64, tag = "5")]
+    pub age_ms: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TrimRequest {

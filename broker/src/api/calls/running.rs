@@ -4,11 +4,13 @@ use tokio::time::Instant;
 
 use crate::api::call_metrics::CallMetrics;
 use crate::api::outcome::{Cause, Failure};
+use crate::api::rights::Rights;
 
 /// Reports the call when it is dropped. Without a response, its caller has cancelled it or its timeout has passed.
 pub(super) struct RunningCall {
     metrics: CallMetrics,
     began: Instant,
+    rights: Option<Rights>,
     /// `None`: it has no response.
     result: Option<Result<(), Failure>>,
 }
@@ -18,8 +20,14 @@ impl RunningCall {
         Self {
             metrics: CallMetrics::of(path),
             began: Instant::now(),
+            rights: None,
             result: None,
         }
+    }
+
+    /// The change that is allowed by these rights goes to the audit log, with the result of the call.
+    pub(super) fn audit(&mut self, rights: Rights) {
+        self.rights = Some(rights);
     }
 
     pub(super) fn end<B>(mut self, response: &hyper::Response<B>) {
@@ -40,6 +48,9 @@ impl Drop for RunningCall {
         }
         if let Err(failure) = &result {
             self.metrics.errors(failure.cause).increment(1);
+        }
+        if let Some(rights) = &self.rights {
+            rights.audit_change(result);
         }
     }
 }

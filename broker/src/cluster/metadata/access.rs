@@ -1,10 +1,11 @@
 //! Users, rules and quotas, as `__cluster` keeps them: every broker decides by its own copy.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use qute_env::collections::HashSet;
 use qute_proto::access::{Resource, decide};
-use qute_proto::internal::ChangeAccessCommand;
+use qute_proto::internal::{self, ChangeAccessCommand};
 use qute_proto::v1::{self, AccessRule, ErrorCode, Operation, ResourceKind};
 use ring::digest::{SHA256, digest};
 
@@ -12,6 +13,8 @@ use ring::digest::{SHA256, digest};
 const ENTRIES_MAX: usize = 10_000;
 const NAME_BYTES_MAX: usize = 255;
 const TOKEN_BYTES: usize = 32;
+/// Rotated tokens of one user. Several are kept, because a call that is repeated rotates twice.
+const FORMER_TOKENS_MAX: usize = 8;
 
 /// The SHA-256 of a token. Tokens are random, so nobody finds one by trying.
 pub type TokenHash = [u8; 32];
@@ -23,13 +26,56 @@ pub struct User {
     pub token_hash: TokenHash,
     /// When the token ends, in Unix milliseconds. 0: never.
     pub expires_ms: u64,
+    /// Rotated tokens and their ends, the latest end first.
+    pub former_tokens: Vec<(TokenHash, u64)>,
 }
 
 impl User {
-    /// Whether this is the hash of the present token, and it has not ended.
+    /// When the token with this hash ends, which can be past; `None`: it is not this user's.
+    #[must_use]
+    pub fn end_of(&self, token: &TokenHash) -> Option<u64> {
+        self.tokens()
+            .find(|(it, _)| it == token)
+            .map(|(_, end_ms)| end_ms)
+    }
+
+    /// Whether this is the hash of a token that has not ended.
     #[must_use]
     pub fn accepts(&self, token: &TokenHash, now_ms: u64) -> bool {
-        self.token_hash == *token && (self.expires_ms == 0 || now_ms < self.expires_ms)
+        self.end_of(token).is_some_and(|end_ms| now_ms < end_ms)
+    }
+
+    fn tokens(&self) -> impl Iterator<Item = (TokenHash, u64)> {
+        let end_ms = if self.expires_ms == 0 {
+            u64::MAX
+        } else {
+            self.expires_ms
+        };
+        std::iter::once((self.token_hash, end_ms)).chain(self.former_tokens.iter().copied())
+    }
+
+    /// `present` is the user of this name until now.
+    fn from_wire(user: &internal::User, present: Option<&Self>) -> Result<Self, v1::Error> {
+        let hash =
+            |bytes: &[u8]| TokenHash::try_from(bytes).map_err(|_| invalid("a hash has 32 bytes"));
+        let stored = user
+            .former_tokens
+            .iter()
+            .map(|it| Ok((hash(&it.token_hash)?, it.expires_ms)));
+        let mut former_tokens: Vec<_> = stored.collect::<Result<_, v1::Error>>()?;
+        let rotated = present
+            .filter(|_| user.overlap_until_ms > 0)
+            .into_iter()
+            .flat_map(Self::tokens);
+        former_tokens
+            .extend(rotated.map(|(hash, end_ms)| (hash, end_ms.min(user.overlap_until_ms))));
+        former_tokens.sort_by_key(|(_, end_ms)| Reverse(*end_ms));
+        former_tokens.truncate(FORMER_TOKENS_MAX);
+        Ok(Self {
+            token_hash: hash(&user.token_hash)?,
+            expires_ms: user.expires_ms,
+            former_tokens,
+        })
     }
 }
 
@@ -77,12 +123,7 @@ impl AccessTable {
             next.users.remove(name);
         }
         for user in &change.add_users {
-            let token_hash = user.token_hash.as_ref().try_into();
-            let token_hash = token_hash.map_err(|_| invalid("a hash has 32 bytes"))?;
-            let user_of_name = User {
-                token_hash,
-                expires_ms: user.expires_ms,
-            };
+            let user_of_name = User::from_wire(user, next.users.get(&user.name))?;
             check_name("a user", &user.name)?;
             next.users.insert(user.name.clone(), user_of_name);
         }
@@ -174,6 +215,7 @@ mod tests {
                 name: name.to_owned(),
                 token_hash: hash(&token).to_vec().into(),
                 expires_ms,
+                ..Default::default()
             }],
             ..ChangeAccessCommand::default()
         };
@@ -188,6 +230,47 @@ mod tests {
         };
         table = table.changed(&remove).unwrap();
         assert_eq!(table.user_of(&hash(&token), 99), None);
+    }
+
+    #[test]
+    fn rotated_tokens_are_valid_until_their_overlap_ends() {
+        let rotate = |table: &AccessTable, token: &str, overlap_until_ms| {
+            let user = internal::User {
+                name: "alice".to_owned(),
+                token_hash: hash(token).to_vec().into(),
+                overlap_until_ms,
+                ..Default::default()
+            };
+            table
+                .changed(&ChangeAccessCommand {
+                    add_users: vec![user],
+                    ..Default::default()
+                })
+                .unwrap()
+        };
+        let valid = |table: &AccessTable, now_ms| {
+            ["a", "b", "c"].map(|it| table.user_of(&hash(it), now_ms).is_some())
+        };
+        let mut table = AccessTable::default();
+        for (token, until_ms) in [("a", 0), ("b", 100), ("c", 200)] {
+            table = rotate(&table, token, until_ms);
+        }
+        assert_eq!(valid(&table, 99), [true, true, true]);
+        assert_eq!(
+            valid(&table, 100),
+            [false, true, true],
+            "no overlap is prolonged"
+        );
+        assert_eq!(valid(&table, 200), [false, false, true]);
+        assert_eq!(
+            valid(&rotate(&table, "d", 0), 0),
+            [false; 3],
+            "a replacement ends all"
+        );
+        for number in 0..20 {
+            table = rotate(&table, &number.to_string(), 300 + number);
+        }
+        assert_eq!(table.users["alice"].former_tokens.len(), FORMER_TOKENS_MAX);
     }
 
     #[test]

@@ -215,6 +215,15 @@ fn user_to_wire((name, user): (&String, &User)) -> internal::User {
         name: name.clone(),
         token_hash: user.token_hash.to_vec().into(),
         expires_ms: user.expires_ms,
+        former_tokens: user
+            .former_tokens
+            .iter()
+            .map(|(hash, expires_ms)| internal::FormerToken {
+                token_hash: hash.to_vec().into(),
+                expires_ms: *expires_ms,
+            })
+            .collect(),
+        overlap_until_ms: 0,
     }
 }
 

@@ -1,8 +1,9 @@
 //! `qute cluster backup`: what [`super::restore`] needs to make the cluster's topics and groups anew.
 
-use std::fs;
 use std::path::Path;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use jiff::{Timestamp, Unit};
 use qute_client::{Client, TopicDescription};
 
@@ -11,14 +12,25 @@ use crate::connection::{connect, failure};
 use crate::exit::{CommandError, Exit};
 use crate::output::{self, say};
 use crate::progress::waiting;
-use crate::text::cluster_backup::{ClusterBackup, SavedOffsets, SavedTopic};
+use crate::text::cluster_backup::{
+    ClusterBackup, SavedAccess, SavedOffsets, SavedQuota, SavedRule, SavedTopic, SavedUser,
+};
 use crate::text::counted;
+use crate::text::time::unix_ms;
 use crate::whole_file;
 
-pub(super) async fn run(file: Option<&Path>, global: &Global) -> Result<Exit, CommandError> {
+pub(super) async fn run(
+    file: Option<&Path>,
+    with_access: bool,
+    global: &Global,
+) -> Result<Exit, CommandError> {
     let client = connect(global).await?;
     let backup = waiting("reading topics and groups", read_cluster(&client)).await;
-    let backup = backup.map_err(|error| failure(&error))?;
+    let mut backup = backup.map_err(|error| failure(&error))?;
+    if with_access {
+        backup.access = Some(read_access(&client).await?);
+    }
+    note_hidden(&client).await;
     let text = serde_json::to_string_pretty(&backup)
         .map_err(|error| CommandError::error(format!("can't write the backup as JSON: {error}")))?;
     let text = format!("{text}\n");
@@ -32,7 +44,85 @@ pub(super) async fn run(file: Option<&Path>, global: &Global) -> Result<Exit, Co
         counted(backup.groups.len(), "group"),
         file.display()
     ));
+    if let Some(SavedAccess {
+        users,
+        rules,
+        quotas,
+    }) = &backup.access
+    {
+        let (users, rules) = (counted(users.len(), "user"), counted(rules.len(), "rule"));
+        say(format_args!(
+            "saved {users}, {rules} and {}",
+            counted(quotas.len(), "quota")
+        ));
+    }
     Ok(Exit::Done)
+}
+
+async fn read_access(client: &Client) -> Result<SavedAccess, CommandError> {
+    let access = client
+        .describe_access()
+        .await
+        .map_err(|error| failure(&error))?;
+    let users = access.users.into_iter().map(|it| {
+        let user = SavedUser {
+            token_sha256: STANDARD.encode(it.token_hash?),
+            expires_ms: it.expires.map(unix_ms),
+        };
+        Some((it.name, user))
+    });
+    let users = users.collect::<Option<_>>().ok_or_else(|| {
+        CommandError::error("the broker does not show the hashes of tokens")
+            .hint("--with-access needs the right to alter the cluster, and brokers of this release")
+    })?;
+    let rules = access.rules.iter().map(|it| SavedRule {
+        principal: it.principal().to_owned(),
+        deny: it.is_denial(),
+        operation: it.operation(),
+        resource: it.resource(),
+    });
+    let quotas = access.quotas.into_iter().map(|it| {
+        let quota = SavedQuota {
+            bytes_in_per_second: it.bytes_in,
+            bytes_out_per_second: it.bytes_out,
+            partitions_per_hour: it.partitions,
+        };
+        (it.principal, quota)
+    });
+    Ok(SavedAccess {
+        users,
+        rules: rules.collect(),
+        quotas: quotas.collect(),
+    })
+}
+
+/// Warns unless the rules let the caller describe all topics and groups: the backup lacks the others.
+async fn note_hidden(client: &Client) {
+    let Some(name) = client.greeting(None).await.ok().and_then(|it| it.principal) else {
+        return;
+    };
+    let rules = client
+        .describe_access()
+        .await
+        .map(|it| it.rules)
+        .unwrap_or_default();
+    for kind in ["topic", "group"] {
+        let own = rules
+            .iter()
+            .filter(|it| [name.as_str(), "*"].contains(&it.principal()));
+        let own: Vec<_> = own.filter(|it| it.resource().starts_with(kind)).collect();
+        let sees_all = own
+            .iter()
+            .any(|it| !it.is_denial() && it.resource() == format!("{kind}:*"));
+        let hides = own
+            .iter()
+            .any(|it| it.is_denial() && ["all", "describe"].contains(&it.operation().as_str()));
+        if !sees_all || hides {
+            say(format_args!(
+                "warning: {name} may not describe every {kind}, and the backup has only those that it may"
+            ));
+        }
+    }
 }
 
 async fn read_cluster(client: &Client) -> qute_client::Result<ClusterBackup> {
@@ -82,15 +172,8 @@ pub(super) fn saved_topic(topic: &TopicDescription) -> SavedTopic {
 }
 
 fn write(file: &Path, text: &str) -> Result<(), CommandError> {
-    // A link stays a link: what it leads to is replaced.
-    let path = fs::canonicalize(file).unwrap_or_else(|_| file.to_owned());
     let shown = file.display();
-    // Replacing a device or a pipe would put a file in its place.
-    if fs::metadata(&path).is_ok_and(|found| !found.is_file()) {
-        let error = CommandError::error(format!("{shown} is not a file that can be replaced"));
-        return Err(error.hint("without FILE, the backup goes to standard output"));
-    }
-    whole_file::replace(&path, text).map_err(|error| {
+    whole_file::replace(file, text).map_err(|error| {
         CommandError::error(format!("can't write {shown}: {error}"))
             .hint("name another FILE, or none to have the backup on standard output")
     })

@@ -42,7 +42,9 @@ pub async fn run(command: args::ClusterCommand, global: &Global) -> Result<Exit,
         args::ClusterCommand::Remove { broker } => brokers::remove(&broker, global).await,
         args::ClusterCommand::Finalize => finalize(global).await,
         args::ClusterCommand::RotateKeys => rotate_keys(global).await,
-        args::ClusterCommand::Backup { file } => backup::run(file.as_deref(), global).await,
+        args::ClusterCommand::Backup { file, with_access } => {
+            backup::run(file.as_deref(), with_access, global).await
+        }
         args::ClusterCommand::Restore(args) => restore::run(&args, global).await,
     }
 }
@@ -131,7 +133,7 @@ async fn formed(client: &Client, limit: Duration) -> Result<ClusterInfo, Error> 
         let waited = began.elapsed();
         match &asked {
             Ok(info) if waited >= limit || (info.formed && registered(info)) => return asked,
-            Err(_) if waited >= STARTING.min(limit) => return asked,
+            Err(error) if !error.is_retriable() || waited >= STARTING.min(limit) => return asked,
             _ => tokio::time::sleep(ASK_AGAIN).await,
         }
     }

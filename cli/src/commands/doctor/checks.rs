@@ -8,6 +8,7 @@ use qute_client::{
     TopicDescription, UnreadyBroker,
 };
 
+use super::access::{certificate, hidden_topics};
 use super::gather::Findings;
 use super::reach::{bootstrap, one_broker};
 use super::report::{Check, Status};
@@ -41,9 +42,16 @@ pub(super) fn all(findings: &Findings, target: &Target) -> Vec<Check> {
     for status in &answered {
         checks.extend(disk(status));
         checks.extend(replicas(status));
+        checks.extend(certificate(findings, status));
     }
     if let Some(topics) = &findings.topics {
         checks.extend(partitions(topics, view, &answered));
+        checks.extend(
+            topics
+                .as_deref()
+                .ok()
+                .and_then(|topics| hidden_topics(topics, view)),
+        );
     }
     checks.extend(placement(&answered));
     let faults = answered.iter().flat_map(|status| {

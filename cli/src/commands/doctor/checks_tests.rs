@@ -133,6 +133,7 @@ fn healthy() -> Findings {
         bootstrap: vec![answer(status(1)), answer(status(2))],
         advertised: vec![],
         unready: vec![],
+        certificates: vec![],
         topics: Some(Ok(vec![topic(&[1, 2], Some(1))])),
     }
 }
@@ -187,6 +188,7 @@ async fn nobody_there_fails_with_what_to_do_and_nothing_else_is_said() {
         bootstrap: vec![no_answer("h1:1", None).await],
         advertised: vec![],
         unready: vec![],
+        certificates: vec![],
         topics: None,
     };
     assert_eq!(

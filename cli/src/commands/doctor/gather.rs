@@ -1,6 +1,7 @@
 //! Asking: everything that the checks go by, from one look at the cluster.
 
 use std::collections::BTreeSet;
+use std::time::SystemTime;
 
 use futures::future::join_all;
 use qute_client::{
@@ -27,6 +28,8 @@ pub(super) struct Findings {
     pub advertised: Vec<Answer>,
     /// Of the brokers that answered, those that are not ready.
     pub unready: Vec<UnreadyBroker>,
+    /// When the certificates of the brokers end.
+    pub certificates: Vec<(BrokerId, SystemTime)>,
     /// The topics, those of the cluster itself too; `None` while there is no cluster to ask.
     pub topics: Option<Result<Vec<TopicDescription>, Error>>,
 }
@@ -38,6 +41,7 @@ pub(super) async fn gather(client: &Client, bootstrap: &[String]) -> Findings {
         bootstrap: ask_all(client, bootstrap.iter().cloned()).await,
         advertised: Vec::new(),
         unready: Vec::new(),
+        certificates: Vec::new(),
         topics: None,
     };
     // Of two clusters nobody knows which is meant.
@@ -58,7 +62,14 @@ pub(super) async fn gather(client: &Client, bootstrap: &[String]) -> Findings {
             .statuses()
             .any(|it| it.id == broker.id && it.address == broker.address)
     });
-    findings.unready = client.unready_brokers(&answering).await;
+    let certificates = answering.iter().map(async |broker| {
+        let greeting = client.greeting(Some(&broker.address)).await.ok()?;
+        Some((broker.id, greeting.certificate_expires?))
+    });
+    let (unready, certificates) =
+        tokio::join!(client.unready_brokers(&answering), join_all(certificates));
+    findings.unready = unready;
+    findings.certificates = certificates.into_iter().flatten().collect();
     if formed {
         findings.topics = Some(client.list_all_topics().await);
     }

@@ -9,6 +9,7 @@
 //!
 //! It only reads. Exit 0 if nothing fails; warnings are allowed and said.
 
+mod access;
 mod checks;
 mod gather;
 mod reach;

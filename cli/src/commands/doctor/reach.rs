@@ -61,8 +61,7 @@ pub(super) fn bootstrap(findings: &Findings, target: &Target) -> Vec<Check> {
                 "bootstrap",
                 address,
                 cause(None, error),
-                "the doctor needs the right to describe the cluster; in an encrypted cluster, it can also use the certificate \
-                 of a broker",
+                "the doctor needs the right to describe the cluster and its topics",
             ),
             Err(error) => {
                 let found = cause(answer.listener, error);

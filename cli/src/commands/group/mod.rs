@@ -13,7 +13,7 @@ use qute_client::group::{PartitionLag, ResetPlan, ResetTo};
 use qute_client::{Client, Error};
 
 use crate::args::{self, Global, Output, Reset};
-use crate::connection::{connect, explain, failure};
+use crate::connection::{connect, explain, failure, optional_cluster_info};
 use crate::exit::{CommandError, Exit};
 use crate::output::{self, say};
 use crate::suggest;
@@ -57,7 +57,10 @@ async fn describe(group: &str, global: &Global) -> Result<Exit, CommandError> {
         Err(error) => return Err(refused(&client, group, &error).await),
     };
     // Where the coordinator is, is a courtesy.
-    let brokers = client.brokers().await.unwrap_or_default();
+    let brokers = optional_cluster_info(&client)
+        .await
+        .map(|it| it.brokers)
+        .unwrap_or_default();
     let coordinator = brokers
         .into_iter()
         .find(|broker| broker.id == described.coordinator);

@@ -10,7 +10,7 @@ use qute_proto::topic::check_name;
 use serde::Serialize;
 
 use crate::args::{self, Global, Output};
-use crate::connection::{connect, connect_to, explain, failure};
+use crate::connection::{connect, connect_to, explain, failure, optional_cluster_info};
 use crate::exit::{CommandError, Exit};
 use crate::output::{self, Partition, Replica, Report, Topic, TopicSummary, say};
 use crate::progress::waiting;
@@ -214,7 +214,7 @@ fn summary(topic: &TopicDescription) -> TopicSummary {
 /// The topic with the names of its brokers and how they fare.
 async fn described(client: &Client, topic: TopicDescription) -> Topic {
     // Without them ids and addresses have to do.
-    let info = client.cluster_info().await.ok();
+    let info = optional_cluster_info(client).await;
     let brokers = info.iter().flat_map(|info| &info.brokers);
     let known = |id: BrokerId| brokers.clone().find(|broker| broker.id == id);
     let name = topic.name.clone();

@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use super::{checked, described_topic};
 use crate::args::{Global, Output};
-use crate::connection::{connect, connect_to, explain};
+use crate::connection::{connect, connect_to, explain, may_describe_cluster};
 use crate::exit::{CommandError, Exit};
 use crate::output::{self, Report, Tone, say};
 use crate::progress::waiting;
@@ -142,8 +142,11 @@ fn chosen(all: Vec<Setting>, keys: &[String]) -> Result<Vec<Setting>, CommandErr
     Ok(all.into_iter().filter(wanted).collect())
 }
 
-/// What each setting is where a topic does not have it.
+/// What each setting is where a topic does not have it. A caller with rights on the topic alone gets none.
 async fn defaults(client: &Client) -> Result<BTreeMap<String, String>, CommandError> {
+    if !may_describe_cluster(client).await {
+        return Ok(BTreeMap::new());
+    }
     match waiting("asking for the default settings", client.cluster_info()).await {
         Ok(info) => Ok(info.topic_defaults),
         Err(error) => Err(explain(client, &error).await),

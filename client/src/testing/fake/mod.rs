@@ -691,6 +691,7 @@ impl Log for Endpoint {
                     _ => partition.next_offset,
                 },
                 leader_epoch: partition.leader.1,
+                age_ms: 0,
                 error: None,
                 bounds: Some(v1::OffsetBounds {
                     log_start_offset: partition.log_start,

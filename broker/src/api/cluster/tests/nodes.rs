@@ -104,7 +104,12 @@ pub(super) async fn start_over(
     let cluster = Cluster::start(config, base).unwrap();
     let stop = CancellationToken::new();
     let listener = tokio::net::TcpListener::from_std(seat.listener).unwrap();
-    let api = ClusterApi::new(cluster.clone(), Default::default(), stop.clone());
+    let api = ClusterApi::new(
+        cluster.clone(),
+        crate::api::rights::AccessControl::new(cluster.watch_view(), Default::default()),
+        None,
+        stop.clone(),
+    );
     let control = crate::api::rights::AccessControl::new(
         cluster.watch_view(),
         crate::api::audit::AuditLog::default(),

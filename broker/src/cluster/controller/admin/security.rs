@@ -2,15 +2,28 @@
 
 use qute_proto::internal::ChangeAccessCommand;
 use qute_proto::internal::cluster_command::Command;
-use qute_proto::v1;
+use qute_proto::{access, v1};
 
 use super::Admin;
 use crate::cluster::controller::gossip_keys;
+use crate::cluster::metadata::features;
 use crate::cluster::metadata::proposer::encode;
 
 impl Admin {
     /// Changes users and rules. Returns the `__cluster` index from which they count.
     pub async fn change_access(&self, change: ChangeAccessCommand) -> Result<u64, v1::Error> {
+        // Not in the state machine, which has to accept what earlier releases have committed.
+        let invalid = |text| v1::Error::new(v1::ErrorCode::InvalidArgument, text);
+        change
+            .add_rules
+            .iter()
+            .try_for_each(access::check_rule)
+            .map_err(invalid)?;
+        let overlaps = change.add_users.iter().any(|it| it.overlap_until_ms > 0);
+        if overlaps && self.confirm().await?.feature_level < features::TOKEN_OVERLAP {
+            let text = "tokens can overlap once all brokers run this release and `qute cluster finalize` was run";
+            return Err(invalid(text.to_owned()));
+        }
         let command = encode(Command::ChangeAccess(change));
         let decided = self.decide(command).await?;
         tracing::info!(index = decided.index, "users or rules have changed");

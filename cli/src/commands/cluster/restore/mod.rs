@@ -3,6 +3,7 @@
 //! Topics come first, because groups commit offsets of their partitions. What is refused for one topic or group does
 //! not hold up the others, and whatever is restored already stays as it is when the command is repeated.
 
+mod access;
 mod groups;
 mod topics;
 
@@ -50,7 +51,7 @@ type Outcome = (RestoreAction, Vec<String>);
 /// A topic or a group of the backup, as `cluster restore` shows it.
 #[derive(Clone, Debug, Serialize)]
 struct RestoredItem {
-    /// `topic` or `group`.
+    /// `topic`, `group`, `user`, `rule` or `quota`.
     kind: &'static str,
     name: String,
     action: RestoreAction,
@@ -73,9 +74,22 @@ impl RestoredItem {
 pub(super) async fn run(args: &Restore, global: &Global) -> Result<Exit, CommandError> {
     // Before anything connects: a file that is no backup needs no cluster.
     let backup = read(&args.file)?;
+    if args.with_access && backup.access.is_none() {
+        return Err(
+            CommandError::error("the backup has no users, rules and quotas")
+                .hint("nothing was changed; `qute cluster backup --with-access` saves them"),
+        );
+    }
     let client = connect(global).await?;
     let mut items = topics::restore(&client, &backup, args).await?;
     items.extend(groups::restore(&client, &backup, args).await?);
+    match &backup.access {
+        Some(saved) if args.with_access => {
+            items.extend(access::restore(&client, saved, args.dry_run).await?)
+        }
+        Some(_) => say("note: the backup has users, rules and quotas; --with-access restores them"),
+        None => {}
+    }
     output::print(&items, global.output)?;
     if args.dry_run {
         say("nothing was changed: this was a dry run");

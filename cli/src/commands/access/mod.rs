@@ -1,0 +1,32 @@
+//! `qute user`, `qute acl` and `qute quota`.
+
+mod acl;
+mod quota;
+mod user;
+
+use qute_client::{AccessDescription, Client, Error};
+
+pub use self::acl::acl;
+pub use self::quota::quota;
+pub use self::user::user;
+use crate::connection::explain;
+use crate::exit::CommandError;
+use crate::progress::waiting;
+
+/// So many rules fit into one call.
+const RULES_AT_ONCE: usize = 500;
+
+async fn describe(client: &Client) -> Result<AccessDescription, CommandError> {
+    explained(
+        client,
+        waiting("asking for users and rules", client.describe_access()).await,
+    )
+    .await
+}
+
+async fn explained<T>(client: &Client, result: Result<T, Error>) -> Result<T, CommandError> {
+    match result {
+        Ok(done) => Ok(done),
+        Err(error) => Err(explain(client, &error).await),
+    }
+}

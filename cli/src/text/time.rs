@@ -1,0 +1,19 @@
+//! Times as they are printed.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+/// Unix milliseconds; 0 before 1970.
+#[must_use]
+pub fn unix_ms(time: SystemTime) -> u64 {
+    let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// RFC 3339, or the number where that has no form.
+#[must_use]
+pub fn shown_time(unix_ms: u64) -> String {
+    let time = i64::try_from(unix_ms)
+        .ok()
+        .and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
+    time.map_or_else(|| unix_ms.to_string(), |time| time.to_string())
+}
