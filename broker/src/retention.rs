@@ -30,7 +30,7 @@ use crate::records::error::Error;
 use crate::records::replica::Replica;
 use crate::replicas::Replicas;
 
-/// How often the disk is looked at, and the replicas with a limit of bytes.
+/// How often the disk is looked at, and the replicas that have a limit of bytes or files to delete.
 const SPACE_INTERVAL: Threshold<Duration> = Threshold::new(
     "retention.space_interval",
     Duration::from_secs(5),
@@ -72,7 +72,7 @@ pub async fn run(cluster: Cluster, replicas: Replicas, clock: Arc<dyn Clock>) {
                 .map(|it| &it.settings);
             // Much can be written in a short time.
             let has_limit = settings.is_some_and(|it| it.retention_bytes.is_some());
-            (is_due || has_limit).then_some((replica, settings))
+            (is_due || has_limit || replica.awaits_purge()).then_some((replica, settings))
         });
         let due: Vec<_> = due.collect();
         let mut can_confirm = true;

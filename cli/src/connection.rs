@@ -230,6 +230,17 @@ pub async fn explain(client: &Client, error: &Error) -> CommandError {
     told
 }
 
+/// The result, with its error [explained](explain).
+///
+/// # Errors
+/// That of the result.
+pub async fn explained<T>(client: &Client, result: Result<T, Error>) -> Result<T, CommandError> {
+    match result {
+        Ok(done) => Ok(done),
+        Err(error) => Err(explain(client, &error).await),
+    }
+}
+
 /// The client retries until the deadline whatever a retry can help, so such an error means that
 /// the deadline has passed.
 fn exit_of(error: &Error) -> Exit {

@@ -96,7 +96,7 @@ impl fmt::Display for CommandError {
 impl std::error::Error for CommandError {}
 
 /// One line, whatever the text holds: a name from the network must not break the terminal.
-struct OneLine<'a>(&'a str);
+pub(crate) struct OneLine<'a>(pub(crate) &'a str);
 
 impl fmt::Display for OneLine<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -78,7 +78,7 @@ pub fn run_captured(cli: Cli) -> LocalBoxFuture<'static, (Exit, Captured)> {
 }
 
 fn report(failure: CommandError) -> Exit {
-    output::say(failure.told(terminal::Painter::stderr()));
+    output::say_styled(failure.told(terminal::Painter::stderr()));
     failure.exit
 }
 

@@ -36,6 +36,9 @@ pub enum Error {
         "the partition does not know the producer: continue with a new epoch and sequence number 0"
     )]
     UnknownProducer,
+    /// S12: a new producer would displace one that can still send a batch again.
+    #[error("{}", super::producers::table_is_full())]
+    TooManyProducers,
     /// An earlier batch of the producer is missing.
     #[error("expected sequence number {expected}, got {actual}: an earlier batch is missing")]
     OutOfOrder {

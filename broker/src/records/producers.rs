@@ -54,6 +54,17 @@ const LIMITS: Threshold<Limits> = Threshold::new(
     }],
 );
 
+/// What a producer and an operator are told about a table that takes no new producer.
+pub fn table_is_full() -> String {
+    let limits = LIMITS.get();
+    format!(
+        "{} producers have written to the partition within {} s, which is the limit: new ones have to wait. Keep a producer for many \
+         records instead of making one for each",
+        limits.producers_max,
+        limits.young_ms / 1000
+    )
+}
+
 const VERSION: u8 = 1;
 const PRODUCER_BYTES: usize = 8 + 4 + 8 + 8 + 1;
 const BATCH_BYTES: usize = 8 + 4 + 8;

@@ -28,13 +28,25 @@ fn first_needed(segments: &[SegmentInfo], log_start: Offset) -> Option<&SegmentI
 }
 
 impl Replica {
+    /// Whether the log start has risen, and [`purge`](Self::purge) has not finished with that.
+    #[must_use]
+    pub fn awaits_purge(&self) -> bool {
+        self.bounds().log_start > *self.purged_to.lock()
+    }
+
     /// Starts to purge the segments that lie below the log start.
     ///
     /// # Errors
     /// The replica has stopped.
     pub async fn purge(&self, is_disk_full: bool) -> Result<(), Error> {
-        let segments = self.log.segments();
-        let needed = first_needed(&segments, self.bounds().log_start);
+        let (segments, log_start) = (self.log.segments(), self.bounds().log_start);
+        let needed = first_needed(&segments, log_start);
+        // The leader has yet to close an active segment whose records are all deleted.
+        let is_deleted =
+            |it: &SegmentInfo| it.base_offset < it.end_offset && it.end_offset <= log_start.0;
+        if needed.is_none() && !segments.last().is_some_and(is_deleted) {
+            *self.purged_to.lock() = log_start;
+        }
         let is_overdue = {
             let mut since = self.unpurged_since.lock();
             *since = needed.and(since.or_else(|| Some(Instant::now())));

@@ -14,13 +14,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
-use qute_proto::ids::Offset;
+use qute_proto::ids::{Offset, ProducerId};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::append_queue::{AppendQueue, PendingAppend};
 use super::error::Error;
 use super::machine::{RecordsCommand, RecordsMachine, RecordsState};
+use super::producers::ProducerTable;
 use super::rounds::ReadIndexRounds;
 use crate::clock::Clock;
 use crate::replicas::{Prepared, ReplicaSettings, Service};
@@ -119,6 +120,8 @@ pub struct Replica {
     settings: RwLock<ReplicaSettings>,
     /// Since when there are old records to purge.
     pub(super) unpurged_since: Mutex<Option<Instant>>,
+    /// The log start below which nothing is left to purge.
+    pub(super) purged_to: Mutex<Offset>,
     /// What idle readers ask for.
     rounds: ReadIndexRounds,
     closed: CancellationToken,
@@ -165,6 +168,7 @@ impl Replica {
             clock,
             settings: RwLock::new(settings),
             unpurged_since: Mutex::default(),
+            purged_to: Mutex::new(Offset(0)),
             rounds: ReadIndexRounds::default(),
             closed: CancellationToken::new(),
         }
@@ -214,6 +218,15 @@ impl Replica {
     #[must_use]
     pub fn log_end(&self) -> Offset {
         Offset(self.log.next_offset())
+    }
+
+    /// Whether this replica leads and would refuse a new producer (S12).
+    #[must_use]
+    pub fn refuses_new_producers(&self) -> bool {
+        // No producer has this id.
+        let is_full =
+            |table: &ProducerTable| !table.has_room(ProducerId(0), 0, self.clock.now_ms());
+        self.serving().is_some() && self.state.with_producers(is_full)
     }
 
     /// Verifies a batch and adds it to the append queue. The order of the calls is the order in the

@@ -8,6 +8,7 @@ pub mod consume;
 pub mod context;
 pub mod dev;
 pub mod doctor;
+mod goal;
 pub mod group;
 pub mod man;
 pub mod partition;

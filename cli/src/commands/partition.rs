@@ -1,18 +1,14 @@
 //! `qute partition lead|move`.
 
-use std::time::Duration;
+use qute_client::{BrokerDescription, BrokerId, BrokerState, Client, ReplicaRole};
 
-use qute_client::{BrokerDescription, BrokerId, Client, ReplicaDescription, ReplicaRole};
-
+use super::goal::{ASK_INTERVAL, Patience};
 use crate::args::{Global, PartitionCommand};
-use crate::connection::{connect, explain};
+use crate::connection::{connect, explain, explained};
 use crate::exit::{CommandError, Exit};
 use crate::output::say;
 use crate::progress::waiting;
 use crate::suggest;
-
-/// How often `move` asks whether the replicas are there.
-const ASK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Runs the command.
 ///
@@ -24,16 +20,29 @@ pub async fn run(command: PartitionCommand, global: &Global) -> Result<Exit, Com
         Ok(brokers) => brokers,
         Err(error) => return Err(explain(&client, &error).await),
     };
-    let done = match command {
+    match command {
         PartitionCommand::Lead {
             topic,
             partition,
             on,
         } => {
             let broker = find(&brokers, &on)?;
+            let mut unfit = brokers
+                .iter()
+                .filter(|it| it.id == broker)
+                .map(|it| it.state);
+            if let Some(state) =
+                unfit.find(|it| matches!(it, BrokerState::Dead | BrokerState::Draining))
+            {
+                return Err(CommandError::error(format!(
+                    "{on} is {state} and cannot lead; nothing was changed"
+                ))
+                .hint("`qute cluster brokers` shows which ones are alive"));
+            }
             let moving = client.prefer_leader(&topic, partition, broker);
             let moved = waiting(format!("moving the leader of {topic}/{partition}"), moving).await;
-            moved.map(|()| format!("{on} leads {topic}/{partition}"))
+            explained(&client, moved).await?;
+            say(format_args!("{on} leads {topic}/{partition}"));
         }
         PartitionCommand::Move {
             topic,
@@ -44,43 +53,55 @@ pub async fn run(command: PartitionCommand, global: &Global) -> Result<Exit, Com
             let wanted: Vec<BrokerId> = wanted.collect::<Result<_, _>>()?;
             let moving = move_replicas(&client, &topic, partition, &wanted);
             let what = format!("moving {topic}/{partition}, which goes on if you do not wait");
-            let moved = waiting(what, moving).await;
-            moved.map(|()| {
-                format!(
-                    "the replicas of {topic}/{partition} are on {}",
-                    to.join(", ")
-                )
-            })
+            waiting(what, moving).await?;
+            say(format_args!(
+                "the replicas of {topic}/{partition} are on {}",
+                to.join(", ")
+            ));
         }
-    };
-    match done {
-        Ok(done) => {
-            say(format_args!("{done}"));
-            Ok(Exit::Done)
-        }
-        Err(error) => Err(explain(&client, &error).await),
     }
+    Ok(Exit::Done)
 }
 
 /// Returns when exactly these brokers have the replicas.
+///
+/// # Errors
+/// The move is refused, is cancelled or replaced by another one, or makes no progress.
 pub async fn move_replicas(
     client: &Client,
     topic: &str,
     partition: u32,
     wanted: &[BrokerId],
-) -> qute_client::Result<()> {
-    client.move_replicas(topic, partition, wanted).await?;
+) -> Result<(), CommandError> {
+    explained(client, client.move_replicas(topic, partition, wanted).await).await?;
+    let mut patience = Patience::new();
     loop {
-        let described = client.describe_topic(topic).await?;
-        let number = usize::try_from(partition).unwrap_or(usize::MAX);
-        let replicas = described.partitions.get(number).map(|it| &it.replicas);
-        let is_there = |replicas: &Vec<ReplicaDescription>| {
-            let mut replicas = replicas.iter();
-            replicas.len() == wanted.len()
-                && replicas.all(|it| it.role == ReplicaRole::Voter && wanted.contains(&it.broker))
-        };
-        if replicas.is_some_and(is_there) {
-            return Ok(());
+        let info = explained(client, client.cluster_info().await).await?;
+        // Otherwise a broker could answer that does not know of the move yet.
+        explained(client, client.wait_for_index(info.cluster_index).await).await?;
+        let described = explained(client, client.describe_topic(topic).await).await?;
+        let found = described
+            .partitions
+            .iter()
+            .find(|it| it.partition == partition);
+        let replicas = found.map_or(&[][..], |it| &it.replicas);
+        let left = replicas
+            .iter()
+            .filter(|it| it.role != ReplicaRole::Voter || !wanted.contains(&it.broker));
+        let is_target = wanted
+            .iter()
+            .all(|id| replicas.iter().any(|it| it.broker == *id));
+        match (is_target, left.count()) {
+            (true, 0) => return Ok(()),
+            (false, _) if info.controller.is_some() => {
+                return Err(CommandError::error(format!(
+                    "the move of {topic}/{partition} was cancelled, or replaced by another one"
+                ))
+                .hint(format!(
+                    "`qute topic describe {topic}` shows where its replicas are"
+                )));
+            }
+            (_, left) => patience.look(left, "replica", &info)?,
         }
         tokio::time::sleep(ASK_INTERVAL).await;
     }
@@ -109,8 +130,6 @@ pub fn find(brokers: &[BrokerDescription], named: &str) -> Result<BrokerId, Comm
 
 #[cfg(test)]
 mod tests {
-    use qute_client::BrokerState;
-
     use super::*;
 
     #[test]

@@ -11,7 +11,7 @@ use comfy_table::{Attribute, Cell, Color, Table, presets};
 use serde::Serialize;
 
 use crate::args::Output;
-use crate::exit::{CommandError, Exit};
+use crate::exit::{CommandError, Exit, OneLine};
 use crate::terminal::Painter;
 
 pub use cluster::{Broker, Cluster, Copying, NotReady, Unsettled};
@@ -173,8 +173,13 @@ pub fn print_text(text: &str) -> Result<Exit, CommandError> {
     }
 }
 
-/// Says something to the person at the terminal, on standard error.
+/// Says something to the person at the terminal, on standard error. It stays one line without control characters.
 pub fn say(message: impl std::fmt::Display) {
+    say_styled(OneLine(&message.to_string()));
+}
+
+/// The same for a text with colours, whose foreign parts are escaped already.
+pub(crate) fn say_styled(message: impl std::fmt::Display) {
     if capture::try_append(|it| it.stderr += &format!("{message}\n")) {
         return;
     }

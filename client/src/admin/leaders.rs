@@ -18,7 +18,8 @@ impl Client {
     ///
     /// # Errors
     /// [`ErrorKind::NotFound`]; [`ErrorKind::Invalid`] if the broker has no replica of the partition;
-    /// [`ErrorKind::Timeout`] if it does not lead by then, for instance because it lacks records. It still will.
+    /// [`ErrorKind::Timeout`] if it does not lead by then, for instance because it lacks records, and
+    /// [`crate::ErrorKind::Unavailable`] if it is dead or drained. It will lead once it can.
     ///
     /// # Cancel safety
     /// A dropped call may have had its effect; calling it again is safe.
@@ -38,9 +39,18 @@ impl Client {
         let cluster_index = self.prefer_leaders(vec![leader], deadline).await;
         let cluster_index = cluster_index.map_err(|error| error.at(&topic.name, partition))?;
         let is_meant = |one: &v1::PreferredLeader| one.topic_id == id && one.partition == partition;
-        self.transfer_leaders(is_meant, cluster_index, deadline)
+        let (_, view) = self
+            .transfer_leaders(is_meant, cluster_index, deadline)
             .await?;
-        Ok(())
+        let of_topic = view.topics.iter().filter(|it| it.topic_id == id);
+        let mut partitions = of_topic.flat_map(|it| &it.partitions);
+        if partitions.any(|it| it.partition == partition && it.leader == broker.0) {
+            return Ok(());
+        }
+        let message = format!(
+            "broker {broker} does not lead: it is not alive or is drained, or another leader was chosen meanwhile"
+        );
+        Err(Error::new(Code::NoLeader, message).at(&topic.name, partition))
     }
 
     /// Spreads the leaders of all partitions evenly over the brokers that are alive. Returns the number of partitions that
@@ -57,8 +67,10 @@ impl Client {
         let deadline = env::deadline(self.shared.config.call_timeout);
         self.shared.routing.first_view(deadline).await?;
         let cluster_index = self.prefer_leaders(Vec::new(), deadline).await?;
-        self.transfer_leaders(|_| true, cluster_index, deadline)
-            .await
+        Ok(self
+            .transfer_leaders(|_| true, cluster_index, deadline)
+            .await?
+            .0)
     }
 
     /// Moves the replicas of a partition to these brokers, of which the first one is its preferred leader from now on. Returns
@@ -138,13 +150,14 @@ impl Client {
         Ok(asked.await?.cluster_index)
     }
 
-    /// Has leadership of these partitions transferred to their preferred leaders, where others lead. Returns how many did.
+    /// Has leadership of these partitions transferred to their preferred leaders, where others lead. Returns how many did,
+    /// and the metadata afterwards.
     async fn transfer_leaders(
         &self,
         is_meant: impl Fn(&v1::PreferredLeader) -> bool,
         cluster_index: u64,
         deadline: Instant,
-    ) -> Result<usize> {
+    ) -> Result<(usize, v1::MetadataResponse)> {
         let routing = &self.shared.routing;
         let mut backoff = Backoff::new(&self.shared.config);
         let mut moved = None;
@@ -161,7 +174,7 @@ impl Client {
             let count = waiting.values().map(Vec::len).sum();
             let moved = *moved.get_or_insert(count);
             if count == 0 {
-                return Ok(moved);
+                return Ok((moved, view));
             }
             let transfers = waiting.into_iter().map(async |(leader, leaders)| {
                 let address = routing.view().address(leader).cloned()?;

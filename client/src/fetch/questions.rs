@@ -159,11 +159,11 @@ impl Fetcher {
         };
         source.is_looking_up = true;
         let (shared, topic) = (Arc::clone(&self.shared), Arc::clone(&source.topic));
-        let partition = source.partition();
+        let (partition, ends_now) = (source.partition(), self.partitions.ends_now(id));
         spawn_in(&mut self.questions, async move {
             // The end at a time to come is known once that has come.
             let time_ms = u64::try_from(unix_ms_of(time)).unwrap_or(0);
-            let now_ms = env::unix_ms();
+            let now_ms = if ends_now { time_ms } else { env::unix_ms() };
             let left = Duration::from_millis(time_ms.saturating_sub(now_ms));
             tokio::time::sleep_until(env::deadline(left.saturating_add(pause))).await;
             let deadline = env::deadline(shared.config.call_timeout);

@@ -50,6 +50,15 @@ impl Partitions {
         self.state.lock().partitions.get(&id)?.time_to_look_up()
     }
 
+    /// See [`Partition::ends_now`].
+    pub(crate) fn ends_now(&self, id: AssignmentId) -> bool {
+        self.state
+            .lock()
+            .partitions
+            .get(&id)
+            .is_some_and(Partition::ends_now)
+    }
+
     /// The leader's answer. See [`Partition::found_time`].
     pub(crate) fn found_time(
         &self,

@@ -328,13 +328,23 @@ impl Partition {
         })
     }
 
-    /// The leader's answer to [`Self::time_to_look_up`], given once that time has passed. The offset is the first one of
+    /// Whether reading ends at the present end, so that a start in the future is not waited for.
+    pub(crate) fn ends_now(&self) -> bool {
+        self.until == Some(Position::End)
+    }
+
+    /// The leader's answer to [`Self::time_to_look_up`], given once that time has passed or if reading [ends now](Self::ends_now).
+    /// The offset is the first one of
     /// that time or later, or the high watermark if there is none yet.
     pub(crate) fn found_time(&mut self, time: SystemTime, offset: u64, high_watermark: u64) {
         self.saw(high_watermark);
         let place = Some(Position::Time(time));
         if self.start == place {
             self.begin_at(offset);
+            // A later end would include records from before a start in the future.
+            if self.ends_now() {
+                (self.until, self.end) = (None, Some(high_watermark));
+            }
         }
         if self.until == place {
             self.until = None;

@@ -424,7 +424,10 @@ impl PartitionWriter {
         self.shared.stats.batches_refused.increment();
         self.asked = true;
         let told = Error::from_wire(error);
-        self.last_failure = Some(told.message().to_owned());
+        // Later batches of the round are only refused because the first one was.
+        if !self.window.is_draining() {
+            self.last_failure = Some(told.message().to_owned());
+        }
         if !self.window.refuse(key, refusal) {
             return;
         }
@@ -561,8 +564,10 @@ impl PartitionWriter {
         if expired == 0 && unsent.is_empty() {
             return;
         }
+        let view = self.shared.routing.view();
+        let lost = view.lost_majority(&self.topic, self.queue.partition.partition);
         let last = self.last_failure.as_ref();
-        let last = last.map(|cause| format!("; the last failure: {cause}"));
+        let last = lost.or(last.map(|cause| format!("; the last failure: {cause}")));
         let error = Error::new(
             Code::Timeout,
             format!(

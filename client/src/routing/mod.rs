@@ -10,6 +10,7 @@
 //! | --- | --- |
 //! | `view.rs` | [`View`]: the brokers and the topics in use, and what may replace what (S28; pure) |
 //! | `in_use.rs` | [`TopicsInUse`]: who uses which topics |
+//! | `majority.rs` | whether a partition has lost its majority, for errors |
 //! | `watch.rs` | the tasks that keep the view fresh |
 //! | `route.rs` | [`Route`]: the present way to a replica of one partition (pure) |
 //! | `ask.rs` | [`Routing::ask`]: one request to whoever serves it, until the deadline |
@@ -19,6 +20,7 @@
 
 mod ask;
 mod in_use;
+mod majority;
 mod route;
 mod search;
 mod single_flight;
@@ -515,9 +517,13 @@ impl Routing {
                 self.fetch_from_controller(&topics, false, limit).await
             };
             let Ok(asked) = timeout_at(deadline, self.confirming.run(asked)).await else {
+                let lost = self
+                    .view()
+                    .lost_majority(&Topic::cluster(), 0)
+                    .unwrap_or_default();
                 return Err(Error::new(
                     Code::Timeout,
-                    "the leader of __cluster did not answer in time",
+                    format!("the leader of __cluster did not answer in time{lost}"),
                 ));
             };
             match asked {

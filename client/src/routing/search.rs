@@ -151,6 +151,11 @@ impl LeaderSearch {
         // The endpoints say more than the message that they come with.
         let last = cause.filter(|failure| failure.endpoints().is_empty());
         let last = last.map(|failure| format!("; last: {failure}"));
+        let lost = self
+            .topic
+            .as_ref()
+            .and_then(|it| self.routing.view().lost_majority(it, self.partition_in(it)));
+        let last = lost.or(last);
         let (who, place) = match &self.destination {
             Destination::Coordinator(group) => (format!("the coordinator of group {group}"), None),
             Destination::Leader(topic, partition) => {

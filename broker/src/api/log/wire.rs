@@ -44,6 +44,7 @@ pub(super) fn refusal(error: &Error, partition: PartitionId, directory: &Directo
         Error::RecordTooLarge { .. } => v1::ErrorCode::RecordTooLarge,
         Error::BatchTooLarge { .. } => v1::ErrorCode::BatchTooLarge,
         Error::UnknownProducer => v1::ErrorCode::UnknownProducer,
+        Error::TooManyProducers => v1::ErrorCode::Overloaded,
         Error::OutOfOrder { .. } => v1::ErrorCode::OutOfOrderSequence,
         Error::Fenced { .. } => v1::ErrorCode::ProducerFenced,
         Error::DuplicateUnknownOffset => v1::ErrorCode::DuplicateSequence,

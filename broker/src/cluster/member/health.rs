@@ -14,6 +14,8 @@ use tokio::sync::watch;
 use crate::clock::Clock;
 use crate::cluster::config::Dependencies;
 use crate::cluster::metadata::view::ClusterView;
+use crate::records::producers;
+use crate::records::replica::Replica;
 use crate::replicas::{Impairment, ReplicaState, Replicas};
 
 /// Replicas that are described one by one; of the others only the number is given.
@@ -65,6 +67,14 @@ impl Health {
         let mut faults = self.replica_faults();
         // It goes on serving by the time of the others.
         faults.extend(self.clock.fault());
+        let mut replicas = self.replicas.all::<Replica>().into_iter();
+        if let Some((partition, _)) = replicas.find(|(_, it)| it.refuses_new_producers()) {
+            faults.push(format!(
+                "{}: {}",
+                self.view.borrow().name_of(partition),
+                producers::table_is_full()
+            ));
+        }
         if self.insecure {
             faults.push(
                 "it runs with --insecure: whoever reaches it without encryption may do everything"

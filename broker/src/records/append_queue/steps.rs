@@ -119,7 +119,7 @@ impl AppendWorker {
             !self.records.with_producers(has_room)
         });
         if is_table_full {
-            return next.answer(Err(Refused::Busy.into()));
+            return next.answer(Err(Error::TooManyProducers));
         }
         let bytes = next.batch.bytes.clone();
         let admission = match next.admission.take() {

@@ -4,12 +4,12 @@ mod acl;
 mod quota;
 mod user;
 
-use qute_client::{AccessDescription, Client, Error};
+use qute_client::{AccessDescription, Client};
 
 pub use self::acl::acl;
 pub use self::quota::quota;
 pub use self::user::user;
-use crate::connection::explain;
+use crate::connection::explained;
 use crate::exit::CommandError;
 use crate::progress::waiting;
 
@@ -22,11 +22,4 @@ async fn describe(client: &Client) -> Result<AccessDescription, CommandError> {
         waiting("asking for users and rules", client.describe_access()).await,
     )
     .await
-}
-
-async fn explained<T>(client: &Client, result: Result<T, Error>) -> Result<T, CommandError> {
-    match result {
-        Ok(done) => Ok(done),
-        Err(error) => Err(explain(client, &error).await),
-    }
 }

@@ -1,23 +1,24 @@
 //! `qute cluster rebalance|drain|undrain|remove`: what moves replicas between brokers.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::StreamExt as _;
-use qute_client::{BrokerDescription, BrokerId, Client, Drained, ProposedMove};
+use qute_client::{
+    BrokerDescription, BrokerId, BrokerState, Client, Drained, PartitionDescription, ProposedMove,
+    ReplicaRole,
+};
 use serde::Serialize;
+use tokio::time::Instant;
 
 use crate::args::Global;
+use crate::commands::goal::{ASK_INTERVAL, Patience};
 use crate::commands::partition::{find, move_replicas};
-use crate::connection::{connect, explain};
+use crate::connection::{connect, explain, explained};
 use crate::exit::{CommandError, Exit};
 use crate::output::{self, Report, say};
 use crate::progress::waiting;
 use crate::text::counted;
 
-/// How often `drain` looks how far it is.
-const ASK_INTERVAL: Duration = Duration::from_millis(500);
-/// `drain` gives up if nothing has moved for so long, and says why.
-const STUCK_AFTER: Duration = Duration::from_secs(60);
 /// How often `drain` says how far it is.
 const TOLD_EVERY: Duration = Duration::from_secs(5);
 /// Partitions that `rebalance` moves at the same time.
@@ -93,12 +94,10 @@ pub async fn rebalance(execute: bool, global: &Global) -> Result<Exit, CommandEr
         while let Some(moved) = moving.next().await {
             moved?;
         }
-        Ok(())
+        Ok::<_, CommandError>(())
     };
-    match waiting(format!("moving {number}"), all).await {
-        Ok(()) => say(format_args!("moved {number}")),
-        Err(error) => return Err(explain(&client, &error).await),
-    }
+    waiting(format!("moving {number}"), all).await?;
+    say(format_args!("moved {number}"));
     Ok(Exit::Done)
 }
 
@@ -117,7 +116,11 @@ pub async fn drain(broker: &str, for_restart: bool, global: &Global) -> Result<E
         return Err(explain(&client, &error).await);
     }
     let text = format!("moving the {what}s of {broker}, which goes on if you do not wait");
-    waiting(text, until_drained(&client, id, drained, what)).await?;
+    waiting(
+        text,
+        until_drained(&client, id, drained, what, global.admin_timeout()),
+    )
+    .await?;
     match for_restart {
         true => say(format_args!(
             "{broker} leads nothing until it restarts: restart it now"
@@ -129,47 +132,94 @@ pub async fn drain(broker: &str, for_restart: bool, global: &Global) -> Result<E
     Ok(Exit::Done)
 }
 
+/// `blocked_max` is the time that a broker has to join, if the drain cannot end without one.
 async fn until_drained(
     client: &Client,
     broker: BrokerId,
     drained: Drained,
     what: &str,
+    blocked_max: Duration,
 ) -> Result<(), CommandError> {
-    let mut fewest = usize::MAX;
-    let mut since = Instant::now();
-    let mut told = since;
+    const HINT: &str = "the drain stays in force, and goes on once it can; `undrain` takes it back";
+    let mut patience = Patience::new();
+    let (mut told, mut unblocked_at) = ((usize::MAX, Instant::now()), Instant::now());
     loop {
-        let left = match client.list_all_topics().await {
-            Ok(topics) => {
-                let partitions = topics.iter().flat_map(|topic| &topic.partitions);
-                let here = partitions.filter(|it| match drained {
-                    Drained::Replicas => it.replicas.iter().any(|it| it.broker == broker),
-                    _ => it.leader == Some(broker),
-                });
-                here.count()
-            }
-            Err(error) => return Err(explain(client, &error).await),
-        };
-        if left == 0 {
+        let info = explained(client, client.cluster_info().await).await?;
+        let topics = explained(client, client.list_all_topics().await).await?;
+        let partitions = topics
+            .iter()
+            .flat_map(|topic| topic.partitions.iter().map(|it| (&topic.name, it)));
+        let left = Vec::from_iter(partitions.filter(|(_, it)| match drained {
+            Drained::Replicas => it.replicas.iter().any(|it| it.broker == broker),
+            _ => it.leader == Some(broker),
+        }));
+        let is_undrained =
+            |it: &BrokerDescription| it.id == broker && it.state == BrokerState::Alive;
+        if info.controller.is_some() && info.brokers.iter().any(is_undrained) {
+            return Err(CommandError::error(
+                "the drain was taken back, or has ended with a restart",
+            ));
+        }
+        if left.is_empty() {
             return Ok(());
         }
-        if left < fewest {
-            (fewest, since) = (left, Instant::now());
-            if told.elapsed() > TOLD_EVERY {
-                told = Instant::now();
-                say(format_args!("{} left", counted(left, what)));
-            }
-        }
-        if since.elapsed() > STUCK_AFTER {
-            let info = client.cluster_info().await.ok();
-            let waits = info.map(|info| info.waits.join("; ")).unwrap_or_default();
-            let left = counted(left, what);
-            return Err(CommandError::error(format!(
-                "nothing has moved for a minute, and {left} are left. {waits}"
+        let mut obstacles = left.iter().filter_map(|(topic, it)| {
+            Some(format!(
+                "{topic}/{} {}",
+                it.partition,
+                obstacle(it, broker, drained, &info.brokers)?
             ))
-            .hint("the cluster goes on by itself once it can; `undrain` takes it back"));
+        });
+        match obstacles.next() {
+            // The other partitions still move meanwhile.
+            Some(obstacle)
+                if unblocked_at.elapsed() > blocked_max && obstacles.count() + 1 == left.len() =>
+            {
+                return Err(CommandError::error(format!(
+                    "{} cannot move: {obstacle}",
+                    counted(left.len(), what)
+                ))
+                .hint(HINT));
+            }
+            Some(obstacle) => patience.note(&obstacle),
+            None => unblocked_at = Instant::now(),
+        }
+        patience
+            .look(left.len(), what, &info)
+            .map_err(|error| error.hint(HINT))?;
+        if left.len() < told.0 && told.1.elapsed() > TOLD_EVERY {
+            told = (left.len(), Instant::now());
+            say(format_args!("{} left", counted(left.len(), what)));
         }
         tokio::time::sleep(ASK_INTERVAL).await;
+    }
+}
+
+/// Why a partition cannot leave the broker, as long as the other brokers stay as they are.
+fn obstacle(
+    partition: &PartitionDescription,
+    broker: BrokerId,
+    drained: Drained,
+    brokers: &[BrokerDescription],
+) -> Option<&'static str> {
+    let usable = brokers
+        .iter()
+        .filter(|it| !matches!(it.state, BrokerState::Dead | BrokerState::Draining));
+    let mut others = usable.map(|it| it.id).filter(|it| *it != broker);
+    let has_replica = |id| partition.replicas.iter().any(|it| it.broker == id);
+    match drained {
+        _ if partition
+            .replicas
+            .iter()
+            .any(|it| it.role != ReplicaRole::Voter) =>
+        {
+            None
+        }
+        Drained::Replicas => others
+            .all(has_replica)
+            .then_some("has a replica on every other broker that is alive: add a broker"),
+        _ => (!others.any(has_replica))
+            .then_some("has no other replica that could lead, and stops with this broker"),
     }
 }
 

@@ -72,6 +72,16 @@ pub(super) async fn alter(
         Err(error) => return Err(refused(&client, name, &error).await),
     };
     let settings = settings_of(&topic, &defaults);
+    if touched.contains("retention_bytes")
+        && topic
+            .config
+            .get("retention_bytes")
+            .is_some_and(|it| it != "-1")
+    {
+        say(
+            "note: records are deleted by whole segments, and those written until now can be larger than the limit; `qute topic trim --before end` frees all",
+        );
+    }
     match global.output {
         Output::Json | Output::Jsonl => output::print(&settings, global.output),
         Output::Table | Output::Raw => {
