@@ -6,6 +6,7 @@
 //! the flusher. [`Broker::abort`] is the other way to stop: like a crash, for test kits.
 
 mod file_handles;
+mod replica_log;
 mod sockets;
 mod status;
 
@@ -307,8 +308,14 @@ impl Broker {
         let readiness = announce_readiness(cluster.clone());
         let retention = retention::run(cluster.clone(), replicas.clone(), clock);
         let certificates = tls.clone().map(Tls::watch);
+        let replica_log = replica_log::run(cluster.clone(), replicas.clone());
         let upkeep = async move {
-            tokio::join!(readiness, retention, OptionFuture::from(certificates));
+            tokio::join!(
+                readiness,
+                retention,
+                replica_log,
+                OptionFuture::from(certificates)
+            );
         };
         Ok(Self {
             advertise: sockets.advertise,

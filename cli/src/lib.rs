@@ -90,7 +90,7 @@ fn run(cli: Cli) -> Result<Exit, CommandError> {
         Command::Man(args) => commands::man::run(&args),
         command => {
             let quiet = match &command {
-                Command::Dev(_) => "warn,openraft=error,foca=error",
+                Command::Dev(_) => "warn,openraft=off,foca=error",
                 // What the client has to say it says in its errors.
                 _ => "off",
             };

@@ -15,28 +15,69 @@ use tracing::callsite::Identifier;
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::layer::{Context, SubscriberExt as _};
+use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Layer};
 
-const DEFAULT_FILTER: &str = "info,openraft=error,foca=warn";
+/// What openraft has to say about a failed replica is in the broker's own line.
+const DEFAULT_FILTER: &str = "info,openraft=off,foca=warn";
 const REPEAT_AFTER: Duration = Duration::from_secs(60);
 const WARNINGS_MAX: usize = 50;
+/// The same for warnings about single replicas, of which one bad disk has thousands.
+const REPLICA_WARNINGS_MAX: usize = 3;
+
+/// How events are written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Format {
+    /// A line of text for each event
+    Text,
+    /// A JSON object on each line
+    Json,
+}
+
+impl Format {
+    /// Says why the process ends, whatever the filter selects.
+    pub(crate) fn last_words(self, message: impl std::fmt::Display) {
+        let message = message.to_string();
+        match self {
+            Self::Text => eprintln!("qute-broker: {message}"),
+            Self::Json => tracing::subscriber::with_default(
+                tracing_subscriber::registry().with(json()),
+                || tracing::error!("{message}"),
+            ),
+        }
+    }
+}
+
+fn json<S: Subscriber + for<'a> LookupSpan<'a>>() -> impl Layer<S> {
+    tracing_subscriber::fmt::layer()
+        .json()
+        .flatten_event(true)
+        .with_span_list(false)
+        .with_writer(io::stderr)
+}
 
 /// Begins to log what `filter` selects; `None` selects the default.
 ///
 /// # Errors
 /// The filter has a syntax error.
-pub(crate) fn start(filter: Option<&str>) -> Result<(), String> {
+pub(crate) fn start(filter: Option<&str>, format: Format) -> Result<(), String> {
     let filter = filter.unwrap_or(DEFAULT_FILTER);
     let filter = EnvFilter::try_new(filter).map_err(|error| format!("`{filter}`: {error}"))?;
-    let format = tracing_subscriber::fmt::layer()
+    let text = tracing_subscriber::fmt::layer()
         .with_ansi(io::stderr().is_terminal())
         .with_writer(|| OneLine(io::stderr()));
     tracing_subscriber::registry()
         .with(filter)
         .with(Repetitions::default())
-        .with(format)
+        .with(match format {
+            Format::Text => text.boxed(),
+            Format::Json => json().boxed(),
+        })
         .init();
+    if format == Format::Json {
+        std::panic::set_hook(Box::new(move |panic| format.last_words(panic)));
+    }
     Ok(())
 }
 
@@ -73,10 +114,10 @@ struct Repetitions {
 struct Recent(HashMap<u64, Instant>);
 
 impl Recent {
-    fn admit(&mut self, fields: u64, now: Instant) -> bool {
+    fn admit(&mut self, fields: u64, now: Instant, max: usize) -> bool {
         self.0
             .retain(|_, logged| now.duration_since(*logged) < REPEAT_AFTER);
-        if self.0.contains_key(&fields) || self.0.len() >= WARNINGS_MAX {
+        if self.0.contains_key(&fields) || self.0.len() >= max {
             return false;
         }
         self.0.insert(fields, now);
@@ -91,11 +132,19 @@ impl<S: Subscriber> Layer<S> for Repetitions {
         }
         let mut fields = FieldHasher(DefaultHasher::new());
         event.record(&mut fields);
+        let is_of_replica = ["replica", "group"]
+            .iter()
+            .any(|name| event.metadata().fields().field(name).is_some());
+        let max = if is_of_replica {
+            REPLICA_WARNINGS_MAX
+        } else {
+            WARNINGS_MAX
+        };
         let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
         recent
             .entry(event.metadata().callsite())
             .or_default()
-            .admit(fields.0.finish(), Instant::now())
+            .admit(fields.0.finish(), Instant::now(), max)
     }
 }
 
@@ -127,18 +176,18 @@ mod tests {
         let mut recent = Recent::default();
         let start = Instant::now();
         let after = |seconds| start + Duration::from_secs(seconds);
-        assert!(recent.admit(1, start));
-        assert!(!recent.admit(1, after(59)));
-        assert!(recent.admit(2, after(59)));
-        assert!(recent.admit(1, after(60)));
+        assert!(recent.admit(1, start, WARNINGS_MAX));
+        assert!(!recent.admit(1, after(59), WARNINGS_MAX));
+        assert!(recent.admit(2, after(59), WARNINGS_MAX));
+        assert!(recent.admit(1, after(60), WARNINGS_MAX));
     }
 
     #[test]
     fn recent_events_that_all_differ_are_bounded() {
         let mut recent = Recent::default();
         let start = Instant::now();
-        let admitted = (0..1000).filter(|event| recent.admit(*event, start));
+        let admitted = (0..1000).filter(|event| recent.admit(*event, start, WARNINGS_MAX));
         assert_eq!(admitted.count(), WARNINGS_MAX);
-        assert!(recent.admit(1000, start + REPEAT_AFTER));
+        assert!(recent.admit(1000, start + REPEAT_AFTER, WARNINGS_MAX));
     }
 }

@@ -73,6 +73,9 @@ struct Args {
     /// Let other hosts reach this broker although nothing is encrypted and everybody may do everything
     #[arg(long)]
     insecure: bool,
+    /// How the log is written to standard error
+    #[arg(long, value_name = "FORMAT", env = "QUTE_LOG_FORMAT", value_enum, ignore_case = true, default_value_t = log::Format::Text)]
+    log_format: log::Format,
 }
 
 #[derive(Subcommand)]
@@ -148,17 +151,18 @@ fn main() -> ExitCode {
         Some(Command::Truncate(truncate)) => return truncate.run(),
         None => {}
     }
+    let log = args.log_format;
     let filter = std::env::var_os("QUTE_LOG");
     let filter = filter.as_ref().map(|filter| filter.to_string_lossy());
-    if let Err(error) = log::start(filter.as_deref()) {
-        eprintln!("qute-broker: QUTE_LOG: {error}");
+    if let Err(error) = log::start(filter.as_deref(), log) {
+        log.last_words(format_args!("QUTE_LOG: {error}"));
         return ExitCode::from(2);
     }
     let file = args.config.take();
     let config = match Config::load(file.as_deref(), std::env::vars_os(), args.settings()) {
         Ok(config) => config,
         Err(error) => {
-            eprintln!("qute-broker: {error}");
+            log.last_words(error);
             return ExitCode::from(2);
         }
     };
@@ -168,11 +172,11 @@ fn main() -> ExitCode {
     {
         Ok(runtime) => runtime,
         Err(error) => {
-            eprintln!("qute-broker: cannot start the runtime: {error}");
+            log.last_words(format_args!("cannot start the runtime: {error}"));
             return ExitCode::FAILURE;
         }
     };
-    let code = runtime.block_on(run(config));
+    let code = runtime.block_on(run(config, log));
     // Whatever still blocks (a read of a slow disk) must not keep a stopped broker alive.
     runtime.shutdown_timeout(std::time::Duration::from_secs(1));
     code
@@ -181,7 +185,7 @@ fn main() -> ExitCode {
 /// How long a broker may take to stop in order.
 const STOP_DEADLINE: std::time::Duration = std::time::Duration::from_secs(25);
 
-async fn run(config: Config) -> ExitCode {
+async fn run(config: Config, log: log::Format) -> ExitCode {
     let (mut terminate, mut interrupt, mut hangup) = match (
         signal(SignalKind::terminate()),
         signal(SignalKind::interrupt()),
@@ -189,7 +193,7 @@ async fn run(config: Config) -> ExitCode {
     ) {
         (Ok(terminate), Ok(interrupt), Ok(hangup)) => (terminate, interrupt, hangup),
         (Err(error), _, _) | (_, Err(error), _) | (_, _, Err(error)) => {
-            eprintln!("qute-broker: cannot listen for signals: {error}");
+            log.last_words(format_args!("cannot listen for signals: {error}"));
             return ExitCode::FAILURE;
         }
     };
@@ -197,7 +201,7 @@ async fn run(config: Config) -> ExitCode {
         started = Broker::start(config) => match started {
             Ok(broker) => broker,
             Err(error) => {
-                eprintln!("qute-broker: {error}");
+                log.last_words(error);
                 return ExitCode::FAILURE;
             }
         },
@@ -216,11 +220,11 @@ async fn run(config: Config) -> ExitCode {
     // connections, which a process with a hanging thread would keep open.
     let stopped = tokio::time::timeout(STOP_DEADLINE, broker.shutdown()).await;
     if stopped.is_err() {
-        eprintln!("qute-broker: stopped without waiting for the disk");
+        log.last_words(format_args!("stopped without waiting for the disk"));
     }
     if let Some(fault) = &fatal {
         // It can contain a text from another broker.
-        eprintln!("qute-broker: {}", log::one_line(fault));
+        log.last_words(log::one_line(fault));
     }
     if fatal.is_none() && stopped.is_ok() {
         ExitCode::SUCCESS

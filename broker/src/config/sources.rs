@@ -15,6 +15,7 @@ const FOREIGN_VARIABLES: &[&str] = &[
     "QUTE_CONTEXT",
     "QUTE_CONTEXTS",
     "QUTE_LOG",
+    "QUTE_LOG_FORMAT",
 ];
 /// Programs that use the client read the variables with this prefix.
 const CLIENT_PREFIX: &str = "QUTE_CLIENT_";

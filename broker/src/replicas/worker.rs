@@ -450,7 +450,7 @@ impl Worker {
         before
     }
 
-    /// Shows a new state to everybody else, and logs what a person should know.
+    /// Shows a new state to everybody else.
     fn publish(&self, key: ReplicaKey) {
         let Some(managed) = self.replicas.get(&key) else {
             return;
@@ -462,26 +462,7 @@ impl Worker {
         if before.as_ref() == Some(&state) {
             return;
         }
-        match &state {
-            ReplicaState::Failed { reason, is_damaged } => tracing::error!(
-                replica = %key, reason, is_damaged,
-                "a replica has failed; its files are kept and it will be opened again"
-            ),
-            ReplicaState::Obstructed { reason } => {
-                tracing::warn!(replica = %key, reason, "a replica cannot be opened yet; it will be tried again");
-            }
-            ReplicaState::Running { impairments } if !impairments.is_empty() => tracing::warn!(
-                replica = %key, ?impairments,
-                "a replica is impaired: it follows, and leads only if no other replica can"
-            ),
-            ReplicaState::Running { .. } => match before {
-                Some(ReplicaState::Running { .. }) => {
-                    tracing::info!(replica = %key, "the replica has recovered");
-                }
-                _ => tracing::debug!(replica = %key, "the replica is open"),
-            },
-            ReplicaState::Opening | ReplicaState::Removing | ReplicaState::Removed => {}
-        }
+        tracing::debug!(replica = %key, ?state, "the state of a replica has changed");
         self.registry.update(|replicas| {
             if let Some(replica) = replicas.get_mut(&key) {
                 replica.state = state;

@@ -118,7 +118,8 @@ impl LogCore {
             return;
         }
         self.failures.record(self.key);
-        tracing::error!(
+        // Its owner gets the condition, and reports it.
+        tracing::debug!(
             replica = %self.key,
             dir = %self.dir.display(),
             reason,
