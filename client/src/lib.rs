@@ -314,6 +314,11 @@ pub mod group;
 mod interceptor;
 mod member;
 mod net;
+#[cfg(feature = "opentelemetry")]
+pub mod otel;
+#[cfg(not(feature = "opentelemetry"))]
+#[path = "otel/off.rs"]
+mod otel;
 mod partitions;
 mod producer;
 mod record;

@@ -61,7 +61,7 @@ const CLIENT: Layers = &[
     &["dead_letter", "error"],
     &["interceptor", "stats"],
     &["config", "partitions", "trace_context"],
-    &["net"],
+    &["net", "otel"],
     &["routing"],
     &["client"],
     &["admin"],

@@ -22,6 +22,7 @@ use tracing::warn;
 
 use crate::error::{Error, FailedWrites, SendError, Undelivered};
 use crate::interceptor::Hooks;
+use crate::otel::SendSpan;
 use crate::record::{Record, TopicPartition, Written, time_of};
 use crate::stats::Stats;
 use crate::trace::{self, WarningLimit};
@@ -320,6 +321,7 @@ pub struct Ticket {
     given: Given,
     /// It has returned the result.
     read: bool,
+    span: SendSpan,
 }
 
 impl Ticket {
@@ -329,7 +331,20 @@ impl Ticket {
             number,
             given,
             read: false,
+            span: SendSpan::default(),
         }
+    }
+
+    /// Gives a ticket the span of its record, or ends the span of a record that was not accepted.
+    pub(super) fn with_span(
+        mut accepted: Result<Self, SendError>,
+        mut span: SendSpan,
+    ) -> Result<Self, SendError> {
+        match &mut accepted {
+            Ok(ticket) => ticket.span = span,
+            Err(error) => span.end(Err(error)),
+        }
+        accepted
     }
 
     /// The partition that the record goes to.
@@ -352,12 +367,14 @@ impl Future for Ticket {
             None => Poll::Pending,
             Some(outcome) => {
                 this.read = true;
-                Poll::Ready(match outcome {
+                let result = match outcome {
                     Outcome::Written(base_offset) => Ok(batch.written(*base_offset, this.number)),
                     Outcome::Failed(failure) => {
                         Err(failure.error(&batch.partition, this.number, this.given))
                     }
-                })
+                };
+                this.span.end(result.as_ref());
+                Poll::Ready(result)
             }
         }
     }

@@ -1,0 +1,22 @@
+//! What stands for the module `otel` without the feature `opentelemetry`.
+
+use crate::error::SendError;
+use crate::record::{ConsumedRecord, Record, Written};
+
+pub(crate) fn handle<F>(
+    records: Vec<ConsumedRecord>,
+    handler: impl FnOnce(Vec<ConsumedRecord>) -> F,
+) -> F {
+    handler(records)
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct SendSpan(());
+
+impl SendSpan {
+    pub(crate) fn begin(_: &mut Record) -> Self {
+        Self(())
+    }
+
+    pub(crate) fn end(&mut self, _: Result<&Written, &SendError>) {}
+}
