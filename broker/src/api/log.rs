@@ -241,7 +241,7 @@ impl Log for LogService {
             .buffered(QUERIES_AT_ONCE.get())
             .collect()
             .await;
-        Ok(Response::new(v1::ListOffsetsResponse { answers }))
+        Ok(respond(v1::ListOffsetsResponse { answers }))
     }
 
     async fn trim(
@@ -251,7 +251,7 @@ impl Log for LogService {
         let trimmed = self
             .answer_trim(request.get_ref(), &Rights::of(&request)?)
             .await;
-        Ok(Response::new(v1::TrimResponse {
+        Ok(respond(v1::TrimResponse {
             error: trimmed.as_ref().err().cloned(),
             bounds: trimmed.ok(),
         }))

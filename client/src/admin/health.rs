@@ -18,6 +18,8 @@ use crate::routing::Destination;
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Greeting {
+    /// The broker's cluster; `None` until it has joined one.
+    pub cluster_id: Option<ClusterId>,
     /// The name by which rules apply to this client; `None` if it may do everything, or the broker does not say.
     pub principal: Option<String>,
     /// Whether this client may call [`Client::cluster_info`].
@@ -54,6 +56,7 @@ impl Client {
         };
         let expires = Duration::from_millis(hello.certificate_expires_ms);
         Ok(Greeting {
+            cluster_id: ClusterId::from_wire(&hello.cluster_id),
             principal: Some(hello.principal).filter(|it| !it.is_empty()),
             may_describe_cluster: hello.describe_cluster_denial.is_empty(),
             certificate_expires: UNIX_EPOCH

@@ -89,8 +89,24 @@ impl Client {
     /// # Cancel safety
     /// Nothing is lost: it only reads.
     pub async fn list_offsets_many(&self, queries: &[OffsetQuery]) -> Vec<Result<ListedOffset>> {
+        let positions = queries
+            .iter()
+            .map(|it| (it.topic.as_str(), it.partition, position_of(it.spec)));
+        let answers = self.ask_for_offsets(&Vec::from_iter(positions)).await;
+        let listed = queries
+            .iter()
+            .zip(answers)
+            .map(|(query, answer)| Ok(read(query.partition, &answer?)));
+        listed.collect()
+    }
+
+    /// The same for any position, by topic and partition.
+    pub(crate) async fn ask_for_offsets(
+        &self,
+        queries: &[(&str, u32, Position)],
+    ) -> Vec<Result<v1::OffsetAnswer>> {
         let deadline = env::deadline(self.shared.config.call_timeout);
-        let names: BTreeSet<&str> = queries.iter().map(|query| query.topic.as_str()).collect();
+        let names: BTreeSet<&str> = queries.iter().map(|(topic, ..)| *topic).collect();
         let found = names.into_iter().map(async |name| {
             let topic = match self.shared.routing.first_view(deadline).await {
                 Ok(()) => self.shared.routing.topic(name, deadline).await,
@@ -101,8 +117,8 @@ impl Client {
         let topics: HashMap<&str, Result<Arc<Topic>>> = join_all(found).await.into_iter().collect();
         let checked = queries
             .iter()
-            .map(|query| match topics.get(query.topic.as_str()) {
-                Some(Ok(topic)) => LeaderQuery::new(topic, query.partition, query.spec),
+            .map(|&(topic, partition, position)| match topics.get(topic) {
+                Some(Ok(topic)) => LeaderQuery::new(topic, partition, position),
                 Some(Err(error)) => Err(error.clone()),
                 // Every name was looked up.
                 None => Err(Error::new(Code::UnknownTopic, "the topic does not exist")),
@@ -119,7 +135,8 @@ pub(crate) async fn list_offsets(
     deadline: Instant,
 ) -> Result<Vec<ListedOffset>> {
     let queries = queries.iter();
-    let queries = queries.map(|&(partition, spec)| LeaderQuery::new(topic, partition, spec));
+    let queries =
+        queries.map(|&(partition, spec)| LeaderQuery::new(topic, partition, position_of(spec)));
     let queries: Vec<_> = queries.collect::<Result<_>>()?;
     let routing = &shared.routing;
     let answers = ask_leaders(routing, &queries, deadline).await;
@@ -127,8 +144,8 @@ pub(crate) async fn list_offsets(
         .iter()
         .zip(answers)
         .map(async |(query, answer)| match answer {
-            Some(answer) => Ok(answer),
-            None => query.ask(routing, deadline).await,
+            Some(answer) => Ok(read(query.partition, &answer)),
+            None => Ok(read(query.partition, &query.ask(routing, deadline).await?)),
         });
     try_join_all(complete).await
 }
@@ -140,16 +157,22 @@ pub(crate) async fn list_each_offset(
     queries: &[(u32, OffsetSpec)],
     deadline: Instant,
 ) -> Vec<Result<ListedOffset>> {
-    let queries = queries.iter();
-    let queries = queries.map(|&(partition, spec)| LeaderQuery::new(topic, partition, spec));
-    list(&shared.routing, queries, deadline).await
+    let checked = queries
+        .iter()
+        .map(|&(partition, spec)| LeaderQuery::new(topic, partition, position_of(spec)));
+    let answers = list(&shared.routing, checked, deadline).await;
+    let listed = queries
+        .iter()
+        .zip(answers)
+        .map(|((partition, _), answer)| Ok(read(*partition, &answer?)));
+    listed.collect()
 }
 
 async fn list(
     routing: &Arc<Routing>,
     queries: impl Iterator<Item = Result<LeaderQuery>>,
     deadline: Instant,
-) -> Vec<Result<ListedOffset>> {
+) -> Vec<Result<v1::OffsetAnswer>> {
     let queries: Vec<_> = queries.collect();
     let valid: Vec<_> = queries.iter().flatten().cloned().collect();
     let mut answers = ask_leaders(routing, &valid, deadline).await.into_iter();
@@ -170,7 +193,7 @@ async fn ask_leaders(
     routing: &Arc<Routing>,
     queries: &[LeaderQuery],
     deadline: Instant,
-) -> Vec<Option<ListedOffset>> {
+) -> Vec<Option<v1::OffsetAnswer>> {
     let view = routing.view();
     let mut by_leader: HashMap<&Address, Vec<(usize, &LeaderQuery)>> = HashMap::default();
     for (number, query) in queries.iter().enumerate() {
@@ -194,7 +217,7 @@ async fn ask_leaders(
             let hint = error.leader_hint.as_ref();
             routing.learn(&query.topic, query.partition, hint);
         } else if let Some(listed) = listed.get_mut(number) {
-            *listed = Some(query.read(&answer));
+            *listed = Some(answer);
         }
     }
     listed
@@ -205,59 +228,60 @@ async fn ask_leaders(
 struct LeaderQuery {
     topic: Arc<Topic>,
     partition: u32,
-    spec: OffsetSpec,
+    position: Position,
 }
 
 impl LeaderQuery {
-    fn new(topic: &Arc<Topic>, partition: u32, spec: OffsetSpec) -> Result<Self> {
+    fn new(topic: &Arc<Topic>, partition: u32, position: Position) -> Result<Self> {
         if partition >= topic.partitions() {
             return Err(unknown_partition(topic, partition));
         }
         Ok(Self {
             topic: Arc::clone(topic),
             partition,
-            spec,
+            position,
         })
     }
 
-    async fn ask(&self, routing: &Arc<Routing>, deadline: Instant) -> Result<ListedOffset> {
+    async fn ask(&self, routing: &Arc<Routing>, deadline: Instant) -> Result<v1::OffsetAnswer> {
         let leader = Destination::Leader(Arc::clone(&self.topic), self.partition);
         let request = v1::ListOffsetsRequest {
             queries: vec![self.to_wire()],
         };
         let response = routing.ask(&leader, deadline, request).await;
         let response = response.map_err(|it| it.error.at(&self.topic.name, self.partition))?;
-        let answer = response
-            .answers
-            .first()
-            .ok_or_else(|| Error::new(Code::Protocol, "the broker left queries unanswered"));
-        answer.map(|answer| self.read(answer))
+        let answer = response.answers.into_iter().next();
+        answer.ok_or_else(|| Error::new(Code::Protocol, "the broker left queries unanswered"))
     }
 
     fn to_wire(&self) -> v1::OffsetQuery {
         v1::OffsetQuery {
             topic_id: self.topic.id.to_wire(),
             partition: self.partition,
-            position: Some(match self.spec {
-                OffsetSpec::Start => Position::Start(true),
-                OffsetSpec::End => Position::End(true),
-                OffsetSpec::TimeMs(time_ms) => Position::TimeMs(time_ms),
-            }),
+            position: Some(self.position),
         }
     }
+}
 
-    fn read(&self, answer: &v1::OffsetAnswer) -> ListedOffset {
-        let bounds = answer.bounds.unwrap_or(v1::OffsetBounds {
-            log_start_offset: answer.offset,
-            high_watermark: answer.offset,
-        });
-        ListedOffset {
-            partition: self.partition,
-            offset: answer.offset,
-            log_start_offset: bounds.log_start_offset,
-            high_watermark: bounds.high_watermark,
-            leader_epoch: answer.leader_epoch,
-        }
+fn position_of(spec: OffsetSpec) -> Position {
+    match spec {
+        OffsetSpec::Start => Position::Start(true),
+        OffsetSpec::End => Position::End(true),
+        OffsetSpec::TimeMs(time_ms) => Position::TimeMs(time_ms),
+    }
+}
+
+fn read(partition: u32, answer: &v1::OffsetAnswer) -> ListedOffset {
+    let bounds = answer.bounds.unwrap_or(v1::OffsetBounds {
+        log_start_offset: answer.offset,
+        high_watermark: answer.offset,
+    });
+    ListedOffset {
+        partition,
+        offset: answer.offset,
+        log_start_offset: bounds.log_start_offset,
+        high_watermark: bounds.high_watermark,
+        leader_epoch: answer.leader_epoch,
     }
 }
 

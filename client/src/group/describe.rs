@@ -242,15 +242,22 @@ impl GroupAdmin {
         group: &str,
         deadline: Instant,
     ) -> Result<GroupDescription> {
+        let response = self.ask_for_description(group, deadline).await?;
+        GroupDescription::told(response, &self.topics_by_id(deadline).await?)
+    }
+
+    pub(super) async fn ask_for_description(
+        &self,
+        group: &str,
+        deadline: Instant,
+    ) -> Result<v1::DescribeGroupResponse> {
         self.known(group, deadline).await?;
         let request = v1::DescribeGroupRequest {
             group: group.to_owned(),
         };
         let coordinator = Destination::Coordinator(group.into());
         let asked = self.shared.routing.ask(&coordinator, deadline, request);
-        let response = asked.await?;
-        let topics = self.topics_by_id(deadline).await?;
-        GroupDescription::told(response, &topics)
+        Ok(asked.await?)
     }
 
     /// What the group has committed, by topic id and partition.
@@ -358,7 +365,7 @@ impl GroupMember {
 }
 
 impl GroupDescription {
-    fn told(told: v1::DescribeGroupResponse, topics: &TopicsById) -> Result<Self> {
+    pub(super) fn told(told: v1::DescribeGroupResponse, topics: &TopicsById) -> Result<Self> {
         let claim = |claim: v1::HeldClaim| {
             Ok(HeldClaim {
                 partition: topics.partition(topic_id(&claim.topic_id)?, claim.partition),

@@ -1,13 +1,19 @@
 //! How far a group is behind the ends of its partitions.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
 
+use futures::future::join_all;
 use qute_proto::ids::{MemberId, PartitionId, TopicId};
+use qute_proto::v1::{self, offset_query::Position};
 
 use super::{GroupAdmin, GroupDescription, GroupPartition, TopicsById};
-use crate::admin::{OffsetQuery, OffsetSpec};
 use crate::client::Client;
-use crate::error::{Error, OffsetBounds, Result};
+use crate::error::{Code, Error, OffsetBounds, Result};
+
+/// A broker takes 10,000 in one call.
+const QUERIES_AT_ONCE: usize = 5000;
 
 /// One partition of a group: where the group is, where the partition ends, who reads it.
 #[derive(Debug, Clone)]
@@ -22,10 +28,23 @@ pub struct PartitionLag {
     /// How many offsets the group has yet to read, of those that are still there: all of them if it has
     /// committed nothing. `None` if the bounds are not known.
     pub lag: Option<u64>,
+    /// How long ago the oldest of these records was stored; zero without any. Only [`GroupAdmin::lags`] asks for it, and
+    /// brokers of release f1082da do not tell.
+    pub age: Option<Duration>,
     /// Who holds the claim.
     pub member: Option<MemberId>,
     /// Why the bounds are not known.
     pub error: Option<Error>,
+}
+
+/// How far a group is behind.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct GroupLag {
+    /// How many members it has.
+    pub members: usize,
+    /// As [`GroupAdmin::lag`] gives them, with their ages.
+    pub partitions: Vec<PartitionLag>,
 }
 
 impl GroupAdmin {
@@ -40,32 +59,125 @@ impl GroupAdmin {
     /// Nothing is lost: it only reads.
     pub async fn lag(&self, group: &str) -> Result<Vec<PartitionLag>> {
         let described = self.describe(group).await?;
-        let client = Client {
-            shared: std::sync::Arc::clone(&self.shared),
-        };
         let topics = self.topics_by_id(self.deadline()).await?;
         let mut lags = unmeasured(&described, &topics);
-        let named = |lag: &PartitionLag| {
-            let topic = lag.partition.topic.as_ref()?;
-            Some(OffsetQuery::new(
-                topic.to_string(),
-                lag.partition.partition,
-                OffsetSpec::End,
-            ))
-        };
-        let queries: Vec<OffsetQuery> = lags.iter().filter_map(named).collect();
-        let answers = client.list_offsets_many(&queries).await;
-        let there = lags.iter_mut().filter(|lag| lag.partition.topic.is_some());
-        for (lag, answer) in there.zip(answers) {
+        self.measure_ends(lags.iter_mut().collect()).await;
+        Ok(lags)
+    }
+
+    /// The same for many groups, each with a result of its own, and with the [age](PartitionLag::age) of each lag. A leader is
+    /// asked once for what several groups have in common.
+    ///
+    /// # Errors
+    /// The topics cannot be listed.
+    ///
+    /// # Cancel safety
+    /// Nothing is lost: it only reads.
+    pub async fn lags(&self, groups: &[&str]) -> Result<Vec<Result<GroupLag>>> {
+        // One deadline for all, so that a coordinator that is down does not take its time once for each of its groups.
+        let deadline = self.deadline();
+        let described = join_all(
+            groups
+                .iter()
+                .map(|group| self.ask_for_description(group, deadline)),
+        )
+        .await;
+        let topics = self.topics_by_id(self.deadline()).await?;
+        let lags = described.into_iter().map(|response| {
+            let described = GroupDescription::told(response?, &topics)?;
+            Ok(GroupLag {
+                members: described.members.len(),
+                partitions: unmeasured(&described, &topics),
+            })
+        });
+        let mut lags: Vec<Result<GroupLag>> = lags.collect();
+        self.measure_ends(
+            lags.iter_mut()
+                .flatten()
+                .flat_map(|it| &mut it.partitions)
+                .collect(),
+        )
+        .await;
+        self.measure_ages(
+            lags.iter_mut()
+                .flatten()
+                .flat_map(|it| &mut it.partitions)
+                .collect(),
+        )
+        .await;
+        Ok(lags)
+    }
+
+    async fn measure_ends(&self, lags: Vec<&mut PartitionLag>) {
+        for (lag, answer) in self.ask_leaders(lags, |_| None).await {
             match answer {
-                Ok(told) => lag.measure(OffsetBounds {
-                    log_start_offset: told.log_start_offset,
-                    high_watermark: told.high_watermark,
-                }),
+                Ok(answer) => lag.measure(answer.bounds.map_or(
+                    OffsetBounds {
+                        log_start_offset: answer.offset,
+                        high_watermark: answer.offset,
+                    },
+                    OffsetBounds::from_wire,
+                )),
                 Err(error) => lag.error = Some(error),
             }
         }
-        Ok(lags)
+    }
+
+    async fn measure_ages(&self, mut lags: Vec<&mut PartitionLag>) {
+        for it in &mut lags {
+            it.age = (it.lag == Some(0)).then_some(Duration::ZERO);
+        }
+        lags.retain(|it| it.lag > Some(0));
+        for (lag, answer) in self
+            .ask_leaders(lags, |it| Some(it.committed.unwrap_or(0)))
+            .await
+        {
+            match answer {
+                Ok(answer) => lag.age = Some(Duration::from_millis(answer.age_ms)),
+                // The leader does not know this kind of query.
+                Err(error) if error.exact() == Code::InvalidArgument => {}
+                Err(error) => lag.error = Some(error),
+            }
+        }
+    }
+
+    /// Asks for the age of an offset, or else for the end, of the partitions whose topics exist.
+    async fn ask_leaders<'a>(
+        &self,
+        lags: Vec<&'a mut PartitionLag>,
+        age_of: impl Fn(&PartitionLag) -> Option<u64>,
+    ) -> Vec<(&'a mut PartitionLag, Result<v1::OffsetAnswer>)> {
+        let query = |it: &PartitionLag| {
+            Some((
+                it.partition.topic.clone()?,
+                it.partition.partition,
+                age_of(it),
+            ))
+        };
+        let distinct = Vec::from_iter(
+            lags.iter()
+                .filter_map(|it| query(it))
+                .collect::<BTreeSet<_>>(),
+        );
+        let client = Client {
+            shared: Arc::clone(&self.shared),
+        };
+        let mut answers = Vec::new();
+        for chunk in distinct.chunks(QUERIES_AT_ONCE) {
+            let queries = chunk.iter().map(|(topic, partition, age_of)| {
+                (
+                    &**topic,
+                    *partition,
+                    age_of.map_or(Position::End(true), Position::AgeOf),
+                )
+            });
+            answers.extend(client.ask_for_offsets(&Vec::from_iter(queries)).await);
+        }
+        let answered = lags.into_iter().filter_map(|lag| {
+            let place = distinct.binary_search(&query(lag)?).ok()?;
+            Some((lag, answers.get(place)?.clone()))
+        });
+        answered.collect()
     }
 }
 
@@ -116,6 +228,7 @@ fn unmeasured(described: &GroupDescription, topics: &TopicsById) -> Vec<Partitio
         partition,
         bounds: None,
         lag: None,
+        age: None,
         error: None,
     });
     unmeasured.collect()
@@ -137,6 +250,7 @@ mod tests {
                 committed,
                 bounds: None,
                 lag: None,
+                age: None,
                 member: None,
                 error: None,
             };

@@ -26,7 +26,7 @@ pub use describe::{
     AssignorName, CommittedOffset, GroupDescription, GroupListing, GroupMember, GroupPartition,
     GroupState, HeldClaim, SubscribedTopic,
 };
-pub use lag::PartitionLag;
+pub use lag::{GroupLag, PartitionLag};
 pub use qute_proto::ids::{MemberId, PartitionId};
 pub use reset::{OffsetMove, PlannedReset, ResetPlan, ResetTo};
 

@@ -524,7 +524,7 @@ async fn attempt(
 ) -> Result<(), HandlerError> {
     // The call itself can panic, too, before it returns a future.
     let called =
-        AssertUnwindSafe(async { crate::otel::handle(records, |records| handle(records)).await });
+        AssertUnwindSafe(async { crate::otel::handle(records, handle).await });
     match timeout_at(env::deadline(limit), called.catch_unwind()).await {
         Ok(Ok(result)) => result,
         Ok(Err(panic)) => Err(format!("the handler panicked: {}", text_of(&*panic)).into()),
