@@ -28,6 +28,12 @@ impl Interrupt {
         Ok(Self { seen })
     }
 
+    /// Whether a signal has come.
+    #[must_use]
+    pub fn has_come(&self) -> bool {
+        *self.seen.borrow()
+    }
+
     /// Resolves once a signal has come, at once if it came before.
     ///
     /// # Cancel safety

@@ -118,6 +118,8 @@ async fn connected(command: Command, global: &Global) -> Result<Exit, CommandErr
         Command::Partition(command) => commands::partition::run(command, global).await,
         Command::Produce(args) => commands::produce::run(args, global, &interrupt()?).await,
         Command::Consume(args) => commands::consume::run(args, global, &interrupt()?).await,
+        Command::Mirror(args) => commands::mirror::run(&args, global, &interrupt()?).await,
+        Command::Exporter(args) => commands::exporter::run(&args, global, &interrupt()?).await,
         Command::Cluster(command) => commands::cluster::run(command, global).await,
         Command::User(command) => commands::access::user(command, global).await,
         Command::Quota(command) => commands::access::quota(command, global).await,

@@ -9,8 +9,10 @@ mod cluster;
 mod consume;
 mod context;
 mod dev;
+mod exporter;
 mod group;
 mod man;
+mod mirror;
 mod partition;
 mod partition_of;
 mod produce;
@@ -33,11 +35,13 @@ pub use cluster::{ClusterCommand, Restore};
 pub use consume::Consume;
 pub use context::ContextCommand;
 pub use dev::Dev;
+pub use exporter::Exporter;
 pub use group::{GroupCommand, Reset};
 pub use man::Man;
+pub use mirror::Mirror;
 pub use partition::PartitionCommand;
 pub use partition_of::PartitionOf;
-pub use produce::{Compression, Delimiter, KeyPartitioner, Produce, RecordInput};
+pub use produce::{Compression, Delimiter, InputForm, KeyPartitioner, Produce, RecordInput};
 pub use top::Top;
 pub use topic::TopicCommand;
 
@@ -169,6 +173,8 @@ pub enum Command {
     Produce(Produce),
     /// Read a topic to standard output
     Consume(Consume),
+    /// Copy topics to another cluster, continuously
+    Mirror(Mirror),
     /// Ask about the cluster, spread its leaders, finish an upgrade, back up and restore
     #[command(subcommand)]
     Cluster(ClusterCommand),
@@ -177,6 +183,8 @@ pub enum Command {
     Group(GroupCommand),
     /// Watch brokers, topics and groups at the terminal
     Top(Top),
+    /// Serve the lag of consumer groups to Prometheus
+    Exporter(Exporter),
     /// Put load on the cluster and measure it
     #[command(subcommand)]
     Bench(BenchCommand),

@@ -28,6 +28,14 @@ pub struct Produce {
     /// The topic to write to
     pub topic: String,
 
+    /// What a line is: lines (a value), or jsonl (a whole record, as `consume --output jsonl` prints it)
+    #[arg(long = "input", value_name = "FORM", value_enum, hide_possible_values = true, default_value_t = InputForm::Lines)]
+    pub form: InputForm,
+
+    /// With --input jsonl: write each record to the partition that it names, not to that of its key
+    #[arg(long, conflicts_with_all = ["partition", "partitioner"])]
+    pub keep_partitions: bool,
+
     /// One key for all records
     #[arg(short, long, value_name = "KEY", allow_hyphen_values = true)]
     pub key: Option<OsString>,
@@ -91,6 +99,15 @@ pub struct Produce {
     pub compression: Compression,
 }
 
+/// What a line of the input is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum InputForm {
+    /// A value, or with `-K` a key and a value.
+    Lines,
+    /// A record in JSON.
+    Jsonl,
+}
+
 /// What the records are made of.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RecordInput {
@@ -103,6 +120,8 @@ pub enum RecordInput {
         /// A line without a value is its key's tombstone.
         tombstones: bool,
     },
+    /// Each line is a record in JSON.
+    JsonLines,
     /// This file is one value; `-`: standard input.
     File(PathBuf),
     /// Nothing: one record without a value.
@@ -113,8 +132,24 @@ impl Produce {
     /// What the records are made of.
     ///
     /// # Errors
-    /// A tombstone without a key, or a rate for a single record.
+    /// A tombstone without a key, a rate for a single record, or a flag of the other form of input.
     pub fn input(&self) -> Result<RecordInput, CommandError> {
+        let has_own = self.key.is_some()
+            || self.key_delimiter.is_some()
+            || self.file.is_some()
+            || self.tombstone;
+        match self.form {
+            InputForm::Jsonl if has_own => {
+                return Err(CommandError::usage(
+                    "--input jsonl reads whole records from standard input: it takes no -k, -K, --file or --tombstone",
+                ));
+            }
+            InputForm::Jsonl => return Ok(RecordInput::JsonLines),
+            InputForm::Lines if self.keep_partitions => {
+                return Err(CommandError::usage("--keep-partitions needs --input jsonl"));
+            }
+            InputForm::Lines => {}
+        }
         let source = match (&self.file, &self.key_delimiter, self.tombstone) {
             (Some(path), _, _) => RecordInput::File(path.clone()),
             (None, Some(delimiter), tombstones) => RecordInput::KeyedLines {

@@ -1,13 +1,19 @@
-//! A record as one JSON object (`--output jsonl` and `json`).
+//! A record as one JSON object (`--output jsonl` and `json`, `--input jsonl`).
 //!
 //! Keys and values are strings where they are UTF-8, `{"base64": "..."}` where they are not, and
 //! null where they are absent, so that every record can be told from every other.
 
+use std::time::SystemTime;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde::{Serialize, Serializer};
+use bytes::Bytes;
+use qute_proto::batch::RecordHeader;
+use serde::de::{Error as _, IgnoredAny};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::format::Fields;
+use super::time::from_unix_ms;
 
 #[derive(Serialize)]
 struct JsonRecord<'a> {
@@ -29,7 +35,8 @@ struct Header<'a> {
 /// Bytes: a string where they are UTF-8, `{"base64": "..."}` where they are not.
 pub(crate) struct Binary<'a>(pub(crate) &'a [u8]);
 
-#[derive(Serialize)]
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 struct Base64 {
     base64: String,
 }
@@ -68,10 +75,101 @@ pub fn render(record: &Fields<'_>, out: &mut Vec<u8>) {
     let _ = serde_json::to_writer(out, &line);
 }
 
+/// A record that was read.
+#[derive(Debug, PartialEq, Eq)]
+pub struct ParsedRecord {
+    /// Where it was.
+    pub partition: Option<u32>,
+    /// The time that its producer gave it.
+    pub timestamp: Option<SystemTime>,
+    /// Its key.
+    pub key: Option<Bytes>,
+    /// Its value.
+    pub value: Option<Bytes>,
+    /// Its headers, in order.
+    pub headers: Vec<RecordHeader>,
+}
+
+/// `value` is required and other fields are refused, so that JSON of another kind does not become empty records.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, expecting = "an object with `value`")]
+struct InputRecord {
+    #[serde(default, rename = "topic")]
+    _topic: IgnoredAny,
+    #[serde(default, rename = "offset")]
+    _offset: IgnoredAny,
+    partition: Option<u32>,
+    timestamp_ms: Option<i64>,
+    #[serde(default, deserialize_with = "binary")]
+    key: Option<Bytes>,
+    #[serde(deserialize_with = "binary")]
+    value: Option<Bytes>,
+    headers: Option<Vec<InputHeader>>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, expecting = "an object with `name` and `value`")]
+struct InputHeader {
+    name: String,
+    #[serde(default, deserialize_with = "binary")]
+    value: Option<Bytes>,
+}
+
+fn binary<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Bytes>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(
+        untagged,
+        expecting = r#"a key or a value is a string, {"base64": "..."} or null"#
+    )]
+    enum Form {
+        Text(String),
+        Encoded(Base64),
+    }
+    match Option::<Form>::deserialize(deserializer)? {
+        None => Ok(None),
+        Some(Form::Text(text)) => Ok(Some(text.into())),
+        Some(Form::Encoded(it)) => match STANDARD.decode(it.base64) {
+            Ok(bytes) => Ok(Some(bytes.into())),
+            Err(error) => Err(D::Error::custom(format!("no base64: {error}"))),
+        },
+    }
+}
+
+/// Reads what [`render`] writes. Only `value` is required; topic and offset are ignored.
+///
+/// # Errors
+/// What is wrong, and in which column.
+pub fn parse(line: &[u8]) -> Result<ParsedRecord, String> {
+    // serde would take the items of an array for the fields.
+    if !line.trim_ascii_start().starts_with(b"{") {
+        return Err("it is no JSON object".to_owned());
+    }
+    let read: InputRecord = serde_json::from_slice(line).map_err(|error| {
+        error
+            .to_string()
+            .replace(" at line 1 column ", " at column ")
+    })?;
+    let timestamp = read
+        .timestamp_ms
+        .map(|ms| from_unix_ms(ms).ok_or("`timestamp_ms` is no time"));
+    let headers = read.headers.into_iter().flatten();
+    Ok(ParsedRecord {
+        partition: read.partition,
+        timestamp: timestamp.transpose()?,
+        key: read.key,
+        value: read.value,
+        headers: headers
+            .map(|it| RecordHeader {
+                name: it.name,
+                value: it.value,
+            })
+            .collect(),
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use qute_proto::batch::RecordHeader;
 
     #[test]
     fn render_tells_absent_empty_text_and_binary_apart() {
@@ -100,5 +198,68 @@ mod tests {
             r#"{"topic":"t","partition":1,"offset":2,"timestamp_ms":-3,"key":"a\n\"","value":{"base64":"/wA="},"headers":[]}"#
         );
         assert_eq!(String::from_utf8(out).unwrap(), expected);
+    }
+
+    #[test]
+    fn parse_gives_what_was_rendered() {
+        let forms: [Option<&[u8]>; 4] = [
+            None,
+            Some(b""),
+            Some("a\n\"\0\u{1f600}".as_bytes()),
+            Some(b"\xff\0"),
+        ];
+        let owned = |it: Option<&[u8]>| it.map(Bytes::copy_from_slice);
+        let headers = forms.map(|it| RecordHeader {
+            name: "same".to_owned(),
+            value: owned(it),
+        });
+        for ((key, value), timestamp_ms) in
+            forms
+                .into_iter()
+                .zip(forms.into_iter().rev())
+                .zip([i64::MIN, -1, 0, i64::MAX])
+        {
+            let mut line = Vec::new();
+            render(
+                &Fields {
+                    topic: "t",
+                    partition: 7,
+                    offset: 2,
+                    key,
+                    value,
+                    timestamp_ms,
+                    headers: &headers,
+                },
+                &mut line,
+            );
+            let expected = ParsedRecord {
+                partition: Some(7),
+                timestamp: from_unix_ms(timestamp_ms),
+                key: owned(key),
+                value: owned(value),
+                headers: headers.to_vec(),
+            };
+            assert_eq!(parse(&line), Ok(expected));
+        }
+    }
+
+    #[test]
+    fn parse_refuses_other_json_with_the_reason() {
+        assert!(parse(br#"{"value": null}"#).is_ok());
+        for (line, says) in [
+            ("[", "no JSON object"),
+            ("{}", "missing field `value`"),
+            (r#"{"value": "v", "keys": "k"}"#, "unknown field `keys`"),
+            (r#"{"value": {"id": 1}}"#, "a key or a value is a string"),
+            (r#"{"value": {"base64": "?"}}"#, "no base64"),
+            (
+                r#"{"value": "v", "headers": {"a": "b"}}"#,
+                "expected a sequence",
+            ),
+            (r#"{"value": "v"} x"#, "at column 16"),
+        ] {
+            let error = parse(line.as_bytes()).unwrap_err();
+            assert!(error.contains(says), "{line}: {error}");
+        }
     }
 }

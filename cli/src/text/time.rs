@@ -1,6 +1,6 @@
 //! Times as they are printed.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// Unix milliseconds; 0 before 1970.
 #[must_use]
@@ -16,4 +16,14 @@ pub fn shown_time(unix_ms: u64) -> String {
         .ok()
         .and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
     time.map_or_else(|| unix_ms.to_string(), |time| time.to_string())
+}
+
+/// The time of a record; `None` if the system has no such time.
+#[must_use]
+pub fn from_unix_ms(ms: i64) -> Option<SystemTime> {
+    let distance = Duration::from_millis(ms.unsigned_abs());
+    match ms < 0 {
+        true => UNIX_EPOCH.checked_sub(distance),
+        false => UNIX_EPOCH.checked_add(distance),
+    }
 }

@@ -177,3 +177,49 @@ async fn rate_holds_lines_back_and_loses_none() {
     assert_eq!(read.text().lines().count(), 11);
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn exported_records_are_imported_as_they_were_and_other_lines_are_named() {
+    let cluster = one().await;
+    for topic in ["a", "b"] {
+        run(&cluster, &["topic", "create", topic, "--partitions", "3"])
+            .await
+            .expect(0);
+    }
+    let import = async |topic, input: &[u8]| {
+        run_with(
+            &cluster,
+            &["produce", topic, "--input", "jsonl", "--keep-partitions"],
+            input,
+        )
+        .await
+    };
+    let export = async |topic| {
+        run(&cluster, &["consume", topic, "-e", "--output", "jsonl"])
+            .await
+            .expect(0)
+    };
+    let record = r#"{"topic":"a","partition":2,"offset":0,"timestamp_ms":-5,"key":{"base64":"/wA="},"value":null,"headers":[{"name":"h","value":""}]}"#;
+    import("a", format!("\u{feff}{record}\r\n\r\n").as_bytes())
+        .await
+        .expect(0);
+    let exported = export("a").await;
+    assert_eq!(exported.text().trim_end(), record);
+    import("b", &exported.out).await.expect(0);
+    assert_eq!(
+        export("b").await.text().trim_end(),
+        record.replace("\"a\"", "\"b\"")
+    );
+
+    import("b", format!("{record}\nplain\n").as_bytes())
+        .await
+        .expect(4)
+        .says("line 2 is no record");
+    import("b", br#"{"value": "v"}"#)
+        .await
+        .expect(1)
+        .says("needs the field `partition`");
+    import("b", b"\xff\xfe{\0").await.expect(1).says("UTF-16");
+    let keyless = run_with(&cluster, &["produce", "b", "-K", ";"], b"k,v\n").await;
+    keyless.expect(0).says("no line has the delimiter");
+}

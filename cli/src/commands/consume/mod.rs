@@ -16,7 +16,7 @@
 mod outlet;
 mod printer;
 mod session;
-mod source;
+pub(super) mod source;
 
 use crate::args::{Consume, Global};
 use crate::exit::{CommandError, Exit};

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures::FutureExt as _;
 use qute_client::{Client, Consumer, ErrorKind, Event, Position as Start, TopicPartition, Topics};
-use regex_lite::RegexBuilder;
+use regex_lite::{Regex, RegexBuilder};
 use tokio::time::sleep;
 
 use super::session::{Item, moved};
@@ -216,16 +216,15 @@ async fn watch_opening(client: &Client, args: &Consume, global: &Global) -> Comm
     std::future::pending().await
 }
 
+pub(in crate::commands) fn regex(text: &str) -> Result<Regex, CommandError> {
+    let regex = RegexBuilder::new(text).size_limit(REGEX_BYTES_MAX).build();
+    regex
+        .map_err(|error| CommandError::usage(format!("'{text}' is no regular expression: {error}")))
+}
+
 fn topics(args: &Consume) -> Result<Topics, CommandError> {
     if args.regex {
-        let mut regex = RegexBuilder::new(&args.topic);
-        let regex = regex.size_limit(REGEX_BYTES_MAX).build();
-        let regex = regex.map_err(|error| {
-            CommandError::usage(format!(
-                "'{}' is no regular expression: {error}",
-                args.topic
-            ))
-        })?;
+        let regex = regex(&args.topic)?;
         return Ok(Topics::matching(move |name| regex.is_match(name)));
     }
     let partitions = args.partitions.iter().map(|number| (&args.topic, *number));
@@ -235,7 +234,7 @@ fn topics(args: &Consume) -> Result<Topics, CommandError> {
     })
 }
 
-fn start(position: StartPosition) -> Start {
+pub(in crate::commands) fn start(position: StartPosition) -> Start {
     match position {
         StartPosition::Start => Start::Start,
         StartPosition::End => Start::End,

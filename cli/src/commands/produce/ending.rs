@@ -33,6 +33,13 @@ pub enum Stop {
         /// The line.
         number: u64,
     },
+    /// A line is not a record in JSON.
+    NoRecord {
+        /// The line.
+        number: u64,
+        /// Why not.
+        reason: String,
+    },
     /// A signal came.
     Interrupted {
         /// Lines sent until then.
@@ -124,6 +131,8 @@ impl Ending {
                 format!("line {number} is blank: a tombstone needs a key"),
             )
             .hint("an empty key is a line with the delimiter alone")),
+            Stop::NoRecord { number, reason } => Err(CommandError::new(stopped(&tally), format!("line {number} is no record: {reason}"))
+                .hint("--input jsonl reads what `consume --output jsonl` prints; without it, each line is a value")),
             Stop::Interrupted { read } => Err(interrupted(read, &tally)),
             Stop::Failed => Err(CommandError::error("a record failed and its error is lost")),
             Stop::EndOfInput => match tally.output {

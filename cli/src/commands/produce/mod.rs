@@ -12,12 +12,14 @@
 //! | file | holds |
 //! | --- | --- |
 //! | `input.rs` | standard input and files |
+//! | `line_format.rs` | how a line becomes a record |
 //! | `pace.rs` | `--rate` |
 //! | `settle.rs` | the fate of every record, in input order |
 //! | `ending.rs` | exit code and last words |
 
 mod ending;
 mod input;
+mod line_format;
 mod pace;
 mod settle;
 
@@ -29,20 +31,20 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::FutureExt as _;
 use qute_client::{Client, Payload, Producer, ProducerConfig, Record};
-use qute_proto::batch::{BATCH_BYTES_MAX, RECORD_BYTES_MAX};
+use qute_proto::batch::RECORD_BYTES_MAX;
 use tokio::sync::mpsc;
 
 use crate::args::{Global, KeyPartitioner, Output, Produce, RecordInput};
 use crate::connection::{connect, explain, failure};
 use crate::exit::{CommandError, Exit};
 use crate::interrupt::Interrupt;
-use crate::lines::split_key;
 use crate::output::say;
 use crate::progress::RecordProgress;
 use crate::sink::{self, Sink};
 use crate::text::json_series::JsonSeries;
 use crate::text::rate::Rate;
 use ending::{Ending, Stop};
+use line_format::LineFormat;
 use pace::Pace;
 use settle::{Acks, Pending, Settle};
 
@@ -66,11 +68,14 @@ pub async fn run(
     // Before anything connects: a file that can't be sent needs no cluster.
     let prepared = async {
         let input = match source {
-            RecordInput::Lines => Input::Lines(Keys::None),
+            RecordInput::Lines => Input::Lines(LineFormat::Value),
+            RecordInput::JsonLines => Input::Lines(LineFormat::Json {
+                keeps_partitions: args.keep_partitions,
+            }),
             RecordInput::KeyedLines {
                 delimiter,
                 tombstones,
-            } => Input::Lines(Keys::Before {
+            } => Input::Lines(LineFormat::Keyed {
                 delimiter: delimiter.0,
                 tombstones,
             }),
@@ -120,15 +125,19 @@ pub async fn run(
     let sending = async {
         match input {
             Input::One(value) => pump.one(value, interrupt).await,
-            Input::Lines(keys) => {
+            Input::Lines(format) => {
                 let failed = first_failed.wait();
-                pump.lines(&keys, args.rate, interrupt, failed).await
+                pump.lines(&format, args.rate, interrupt, failed).await
             }
         }
     };
     let stop = sending.await?;
     let wait = match stop {
-        Stop::EndOfInput | Stop::Interrupted { .. } | Stop::Input(_) | Stop::NoKey { .. } => {
+        Stop::EndOfInput
+        | Stop::Interrupted { .. }
+        | Stop::Input(_)
+        | Stop::NoKey { .. }
+        | Stop::NoRecord { .. } => {
             // Each record's own deadline comes first.
             global
                 .delivery_timeout()
@@ -194,44 +203,7 @@ enum Input {
     /// This is the only one.
     One(Option<Bytes>),
     /// Standard input.
-    Lines(Keys),
-}
-
-/// What a line holds besides its value.
-enum Keys {
-    None,
-    Before {
-        delimiter: Vec<u8>,
-        /// Without a value the line is the tombstone of its key.
-        tombstones: bool,
-    },
-}
-
-impl Keys {
-    /// Key and value of a line; `None`: it has no key and needs one.
-    fn split(&self, line: Bytes) -> Option<(Option<Bytes>, Option<Bytes>)> {
-        let Self::Before {
-            delimiter,
-            tombstones,
-        } = self
-        else {
-            return Some((None, Some(line)));
-        };
-        let (key, value) = split_key(&line, delimiter);
-        match (tombstones, key) {
-            (false, key) => Some((key, Some(value))),
-            (true, Some(key)) => Some((Some(key), (!value.is_empty()).then_some(value))),
-            (true, None) if line.is_empty() => None,
-            (true, None) => Some((Some(line), None)),
-        }
-    }
-
-    fn delimiter_bytes(&self) -> usize {
-        match self {
-            Self::None => 0,
-            Self::Before { delimiter, .. } => delimiter.len(),
-        }
-    }
+    Lines(LineFormat),
 }
 
 /// Turns input into records and hands them to the client.
@@ -252,15 +224,15 @@ impl Pump<'_> {
     /// Until the end of input, a refusal, a failure told by `failed`, or a signal.
     async fn lines(
         self,
-        keys: &Keys,
+        format: &LineFormat,
         rate: Option<Rate>,
         interrupt: &Interrupt,
         failed: impl Future<Output = ()>,
     ) -> Result<Stop, CommandError> {
-        let mut input = input::stdin_lines(BATCH_BYTES_MAX + keys.delimiter_bytes())?;
+        let mut input = input::stdin_lines(format.line_bytes_max())?;
         let mut failed = pin!(failed.fuse());
         let mut pace = Pace::new(rate);
-        let mut read = 0;
+        let (mut read, mut has_key) = (0, false);
         loop {
             let batch = tokio::select! {
                 biased;
@@ -269,7 +241,12 @@ impl Pump<'_> {
                 batch = input.recv() => batch,
             };
             let batch = match batch {
-                None => return Ok(Stop::EndOfInput),
+                None => {
+                    if read > 0 && !has_key && matches!(format, LineFormat::Keyed { .. }) {
+                        say("warning: no line has the delimiter of -K, so no record has a key");
+                    }
+                    return Ok(Stop::EndOfInput);
+                }
                 Some(Err(error)) => return Ok(Stop::Input(error)),
                 Some(Ok(batch)) => batch,
             };
@@ -282,24 +259,18 @@ impl Pump<'_> {
                         () = pace.wait() => {}
                     }
                 }
-                let Some(record) = self.record(line, keys) else {
-                    return Ok(Stop::NoKey { number });
+                let record = match format.record(number, line, self.template.clone()) {
+                    Ok(Some(record)) => record,
+                    Ok(None) => continue,
+                    Err(stop) => return Ok(stop),
                 };
+                has_key |= record.key.is_some();
                 if let Err(stop) = self.send(number, record, interrupt).await {
                     return Ok(stop);
                 }
                 read = number;
             }
         }
-    }
-
-    /// The record of a line; `None`: it has no key and needs one.
-    fn record(&self, line: Bytes, keys: &Keys) -> Option<Record> {
-        let (key, value) = keys.split(line)?;
-        let mut record = self.template.clone();
-        record.key = key.or(record.key);
-        record.value = value;
-        Some(record)
     }
 
     async fn send(&self, number: u64, record: Record, interrupt: &Interrupt) -> Result<(), Stop> {
@@ -325,51 +296,5 @@ impl Pump<'_> {
         };
         // Settling ends only when this sender is gone.
         self.tickets.send(pending).await.map_err(|_| Stop::Failed)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn split(tombstones: bool, line: &'static str) -> Option<(Option<Bytes>, Option<Bytes>)> {
-        let keys = Keys::Before {
-            delimiter: b"::".to_vec(),
-            tombstones,
-        };
-        keys.split(Bytes::from_static(line.as_bytes()))
-    }
-
-    fn pair(
-        key: Option<&'static str>,
-        value: Option<&'static str>,
-    ) -> Option<(Option<Bytes>, Option<Bytes>)> {
-        Some((key.map(Bytes::from), value.map(Bytes::from)))
-    }
-
-    #[test]
-    fn line_without_delimiter_is_a_value_and_with_tombstones_a_key() {
-        assert_eq!(split(false, "plain"), pair(None, Some("plain")));
-        assert_eq!(split(true, "plain"), pair(Some("plain"), None));
-    }
-
-    #[test]
-    fn empty_value_stays_empty_and_with_tombstones_is_absent() {
-        assert_eq!(split(false, "k::"), pair(Some("k"), Some("")));
-        assert_eq!(split(true, "k::"), pair(Some("k"), None));
-        assert_eq!(split(true, "::"), pair(Some(""), None));
-    }
-
-    #[test]
-    fn line_with_a_value_is_written_as_ever() {
-        for tombstones in [false, true] {
-            assert_eq!(split(tombstones, "k::v"), pair(Some("k"), Some("v")));
-        }
-    }
-
-    #[test]
-    fn blank_line_is_a_value_but_no_tombstone() {
-        assert_eq!(split(false, ""), pair(None, Some("")));
-        assert_eq!(split(true, ""), None);
     }
 }

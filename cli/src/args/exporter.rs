@@ -1,0 +1,22 @@
+//! `qute exporter` as `clap` reads it.
+
+use std::time::Duration;
+
+use clap::Args;
+
+use crate::text::duration;
+
+/// `qute exporter`
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Where rules are in force, it needs `describe` for 'group:*' and 'topic:*'. Its port is not encrypted."
+)]
+pub struct Exporter {
+    /// Where /metrics is served
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7790")]
+    pub listen: String,
+
+    /// How often the lag is measured
+    #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = duration::parse_limit)]
+    pub interval: Duration,
+}

@@ -1,0 +1,77 @@
+//! `qute exporter`: the lag of all consumer groups, for Prometheus.
+//!
+//! Lag needs the commits of a coordinator and the ends of many leaders, so no broker has it. Rounds run at their own interval,
+//! and a scrape gets the last one at once, however the cluster fares.
+
+mod round;
+mod server;
+
+use std::time::Duration;
+
+use qute_client::{Client, ErrorKind};
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio::time::MissedTickBehavior;
+
+use crate::args::{Exporter, Global};
+use crate::connection::{config, failure};
+use crate::exit::{CommandError, Exit};
+use crate::interrupt::Interrupt;
+use crate::output::say;
+
+/// Runs until a signal comes.
+///
+/// # Errors
+/// The address is in use, or the first round is refused for the caller's credentials. An outage is none.
+pub async fn run(
+    args: &Exporter,
+    global: &Global,
+    interrupt: &Interrupt,
+) -> Result<Exit, CommandError> {
+    let client = Client::lazy(config(global)?).map_err(|error| failure(&error))?;
+    let cannot_listen = |error| {
+        CommandError::error(format!("can't listen on {}: {error}", args.listen))
+            .hint("--listen HOST:PORT chooses another address")
+    };
+    let listener = TcpListener::bind(&args.listen)
+        .await
+        .map_err(cannot_listen)?;
+    say(format_args!(
+        "serving http://{}/metrics",
+        listener.local_addr().map_err(cannot_listen)?
+    ));
+    let (publish, published) = watch::channel(round::before_the_first());
+    tokio::select! {
+        () = interrupt.wait() => Ok(Exit::Done),
+        never = server::serve(listener, published) => match never {},
+        error = measure(&client, args.interval, &publish) => Err(error),
+    }
+}
+
+async fn measure(
+    client: &Client,
+    interval: Duration,
+    publish: &watch::Sender<bytes::Bytes>,
+) -> CommandError {
+    let mut ticks = tokio::time::interval(interval);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let (mut is_first, mut said) = (true, None);
+    loop {
+        ticks.tick().await;
+        let (text, error) = round::measure(client).await;
+        publish.send_replace(text);
+        match &error {
+            Some(error)
+                if is_first && (error.kind() == ErrorKind::Denied || error.code() == "tls") =>
+            {
+                return failure(error);
+            }
+            Some(error) if said != Some(error.code()) => {
+                say(format_args!("warning: some lag is unknown: {error}"))
+            }
+            None if said.is_some() => say("all lag is known again"),
+            _ => {}
+        }
+        (is_first, said) = (false, error.map(|it| it.code()));
+    }
+}

@@ -1,0 +1,57 @@
+//! Serves the last round over HTTP, to a few connections at a time.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::Full;
+use hyper::header::{CONTENT_TYPE, HeaderValue};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Request, Response, StatusCode};
+use hyper_util::rt::TokioIo;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+const CONNECTIONS_MAX: usize = 64;
+/// A request has to arrive, and its answer be read, within this time.
+const REQUEST_WITHIN: Duration = Duration::from_secs(10);
+/// After a failed accept, which usually lacks a file descriptor.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+pub(super) async fn serve(listener: TcpListener, metrics: watch::Receiver<Bytes>) -> Infallible {
+    let mut connections = JoinSet::new();
+    loop {
+        let accepted = tokio::select! {
+            Some(_) = connections.join_next() => continue,
+            accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => accepted,
+        };
+        let Ok((socket, _)) = accepted else {
+            tokio::time::sleep(ACCEPT_PAUSE).await;
+            continue;
+        };
+        let text = metrics.borrow().clone();
+        let service = service_fn(move |request| {
+            std::future::ready(Ok::<_, Infallible>(respond(&request, &text)))
+        });
+        let served = http1::Builder::new()
+            .keep_alive(false)
+            .serve_connection(TokioIo::new(socket), service);
+        connections.spawn(tokio::time::timeout(REQUEST_WITHIN, served));
+    }
+}
+
+fn respond<B>(request: &Request<B>, metrics: &Bytes) -> Response<Full<Bytes>> {
+    let (status, body) = match request.uri().path() {
+        "/metrics" => (StatusCode::OK, metrics.clone()),
+        _ => (StatusCode::NOT_FOUND, "served here: /metrics\n".into()),
+    };
+    let mut response = Response::new(Full::new(body));
+    *response.status_mut() = status;
+    response.headers_mut().insert(
+        CONTENT_TYPE,
+        HeaderValue::from_static(qute_metrics::CONTENT_TYPE),
+    );
+    response
+}

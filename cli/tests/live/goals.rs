@@ -1,0 +1,158 @@
+//! Commands that set a goal succeed only if it is reached, and say what is in its way.
+
+use super::*;
+
+async fn broker_names(cluster: &Cluster) -> Vec<String> {
+    let brokers = run(cluster, &["cluster", "brokers", "--output", "json"])
+        .await
+        .expect(0)
+        .json();
+    let addresses = cluster.bootstrap();
+    let name = |address| {
+        brokers
+            .as_array()
+            .unwrap()
+            .iter()
+            .find(|it| it["address"] == address)
+            .unwrap()["name"]
+            .as_str()
+            .unwrap()
+            .to_owned()
+    };
+    addresses.split(',').map(name).collect()
+}
+
+async fn until_state(cluster: &Cluster, name: &str, state: &str) {
+    let has_state = |all: &serde_json::Value| {
+        all.as_array()
+            .unwrap()
+            .iter()
+            .any(|it| it["name"] == name && it["state"] == state)
+    };
+    until(cluster, &["cluster", "brokers"], has_state).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn blocked_and_withdrawn_goals_fail_with_their_reason() {
+    let mut cluster = Cluster::start(3).await.unwrap();
+    let names = broker_names(&cluster).await;
+    let [a, b, c] = [0, 1, 2].map(|place| names[place].as_str());
+    run(&cluster, &["topic", "create", "t", "--partitions", "1"])
+        .await
+        .expect(0);
+    run(
+        &cluster,
+        &[
+            "topic",
+            "create",
+            "single",
+            "--partitions",
+            "1",
+            "--replicas",
+            "1",
+        ],
+    )
+    .await
+    .expect(0);
+    run(&cluster, &["partition", "move", "single", "0", "--to", a])
+        .await
+        .expect(0);
+
+    let for_restart = run(
+        &cluster,
+        &["cluster", "drain", a, "--for-restart", "--timeout", "5s"],
+    )
+    .await;
+    for_restart
+        .expect(1)
+        .says("1 leader cannot move: single/0 has no other replica");
+    run(&cluster, &["cluster", "undrain", a]).await.expect(0);
+
+    let drain = qute(&cluster, &["cluster", "drain", b, "--timeout", "50s"])
+        .spawn()
+        .unwrap();
+    until_state(&cluster, b, "draining").await;
+    run(&cluster, &["cluster", "undrain", b]).await.expect(0);
+    finish(drain)
+        .await
+        .expect(1)
+        .says("the drain was taken back");
+    let blocked = run(&cluster, &["cluster", "drain", b, "--timeout", "5s"]).await;
+    blocked
+        .expect(1)
+        .says("t/0 has a replica on every other broker");
+    run(&cluster, &["cluster", "undrain", b]).await.expect(0);
+
+    cluster.kill(2).await.unwrap();
+    // First while it still counts as alive.
+    let lead = ["partition", "lead", "t", "0", "--on", c];
+    run(&cluster, &["partition", "lead", "t", "0", "--on", a])
+        .await
+        .expect(0);
+    assert_ne!(run(&cluster, &lead).await.code, 0);
+    until_state(&cluster, c, "dead").await;
+    run(&cluster, &lead).await.expect(1).says("is dead");
+
+    cluster.kill(1).await.unwrap();
+    let produce = run_with(&cluster, &["produce", "t", "--timeout", "15s"], b"x\n").await;
+    produce
+        .expect(3)
+        .says("no majority of its 3 brokers is alive");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn consume_to_the_end_from_a_future_time_ends_at_once() {
+    let cluster = one().await;
+    run(&cluster, &["topic", "create", "t"]).await.expect(0);
+    run_with(&cluster, &["produce", "t"], b"x\n")
+        .await
+        .expect(0);
+    for group in [&[][..], &["-g", "g"]] {
+        let words = [
+            &[
+                "consume",
+                "t",
+                "-e",
+                "-o",
+                "@2099-01-01",
+                "--timeout",
+                "20s",
+            ],
+            group,
+        ]
+        .concat();
+        assert_eq!(run(&cluster, &words).await.expect(0).text(), "");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn trim_deletes_nothing_in_a_dry_run_or_for_an_unlikely_time() {
+    let cluster = one().await;
+    run(&cluster, &["topic", "create", "t", "--partitions", "1"])
+        .await
+        .expect(0);
+    run_with(&cluster, &["produce", "t"], b"a\nb\nc\n")
+        .await
+        .expect(0);
+    let trim = async |flags: &[&str]| {
+        run(
+            &cluster,
+            &[&["topic", "trim", "t", "--before"], flags].concat(),
+        )
+        .await
+    };
+    trim(&["@20260101000000"]).await.expect(2).says("2612");
+    trim(&["latest", "--dry-run"])
+        .await
+        .expect(0)
+        .says("3 records would be");
+    trim(&["4", "--dry-run"])
+        .await
+        .expect(1)
+        .says("ends at offset 3");
+    trim(&["-1"])
+        .await
+        .expect(0)
+        .says("deleted 2 records")
+        .says("keeps its space");
+}
