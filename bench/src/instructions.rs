@@ -54,6 +54,8 @@ pub enum Case {
     BatchDecode,
     /// Broker: from a produce request to its acknowledgement
     BrokerProduce,
+    /// Broker: the same while it serves `/metrics`, which installs the recorder
+    BrokerProduceMetrics,
     /// Three brokers: the same with a leader and two followers
     BrokerReplicate,
     /// Broker: read batches for a consumer
@@ -84,8 +86,9 @@ pub fn run(case: Option<Case>) -> Result<Value> {
         Case::ClientConsume => (client_consume(1024)?, "record"),
         Case::BatchEncode => (batch_encode()?, "record"),
         Case::BatchDecode => (batch_decode()?, "record"),
-        Case::BrokerProduce => (broker_produce(1)?, "batch"),
-        Case::BrokerReplicate => (broker_produce(3)?, "batch"),
+        Case::BrokerProduce => (broker_produce(1, "")?, "batch"),
+        Case::BrokerProduceMetrics => (broker_produce(1, "127.0.0.1:0")?, "batch"),
+        Case::BrokerReplicate => (broker_produce(3, "")?, "batch"),
         Case::BrokerFetch => (broker_fetch()?, "batch"),
         Case::LogAppend => (log_append()?, "batch"),
         Case::LogRead => (log_read()?, "batch"),
@@ -207,14 +210,14 @@ struct Brokers {
 
 impl Brokers {
     /// Starts brokers with a topic of one partition, of which each has a replica.
-    fn start(count: u32) -> Result<Self> {
+    fn start(count: u32, http: &str) -> Result<Self> {
         let dir = tempfile::tempdir().context("make a temporary directory")?;
         let runtime = single_thread()?;
         let client_runtime = Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
             .build()?;
-        let brokers = runtime.block_on(start_brokers(count, dir.path()))?;
+        let brokers = runtime.block_on(start_brokers(count, http, dir.path()))?;
         let bootstrap = brokers.iter().map(Broker::address).collect::<Vec<_>>();
         let bootstrap = bootstrap.join(",");
         let connecting = client_runtime.spawn(async move {
@@ -253,7 +256,7 @@ impl Brokers {
     }
 }
 
-async fn start_brokers(count: u32, dir: &Path) -> Result<Vec<Broker>> {
+async fn start_brokers(count: u32, http: &str, dir: &Path) -> Result<Vec<Broker>> {
     let mut brokers: Vec<Broker> = Vec::new();
     for number in 0..count {
         let name = format!("broker-{number}");
@@ -263,7 +266,7 @@ async fn start_brokers(count: u32, dir: &Path) -> Result<Vec<Broker>> {
             data_dir: dir.join(&name),
             name,
             listen: "127.0.0.1:0".to_owned(),
-            http: String::new(),
+            http: http.to_owned(),
             seeds: first.into_iter().collect(),
             ..Config::default()
         });
@@ -275,8 +278,8 @@ async fn start_brokers(count: u32, dir: &Path) -> Result<Vec<Broker>> {
     Ok(brokers)
 }
 
-fn broker_produce(count: u32) -> Result<u32> {
-    let brokers = Brokers::start(count)?;
+fn broker_produce(count: u32, http: &str) -> Result<u32> {
+    let brokers = Brokers::start(count, http)?;
     let client = brokers.client.clone();
     let producer = brokers.serve(async move { producer(&client) })?;
     brokers.write(&producer, BATCHES / 10)?;
@@ -285,7 +288,7 @@ fn broker_produce(count: u32) -> Result<u32> {
 }
 
 fn broker_fetch() -> Result<u32> {
-    let brokers = Brokers::start(1)?;
+    let brokers = Brokers::start(1, "")?;
     let client = brokers.client.clone();
     let producer = brokers.serve(async move { producer(&client) })?;
     brokers.write(&producer, BATCHES)?;

@@ -13,6 +13,7 @@
 //! | [`frozen`] | what a frozen broker costs the others |
 //! | [`restart`] | how soon a broker with many records serves again |
 //! | [`idle`] | what replicas cost while nothing happens |
+//! | [`scrape`] | time and size of `/metrics` |
 //! | [`groups`] | what consumer groups cost their coordinators |
 //! | [`rebalance`] | how long a group takes to share its partitions out |
 //! | [`workload`] | workload files of the OpenMessaging Benchmark |
@@ -36,5 +37,6 @@ pub mod load;
 pub mod many_topics;
 pub mod rebalance;
 pub mod restart;
+pub mod scrape;
 pub mod target;
 pub mod workload;

@@ -18,7 +18,7 @@ use qute_bench::target::{Target, TargetArgs};
 use qute_bench::workload::WorkloadArgs;
 use qute_bench::{
     abuse, client, connections, disk, failing_key, failover, frozen, groups, idle, instructions,
-    load, many_topics, rebalance, restart, workload,
+    load, many_topics, rebalance, restart, scrape, workload,
 };
 use qute_client::ClientConfig;
 use serde_json::Value;
@@ -94,6 +94,12 @@ enum Command {
         /// How long to watch
         #[arg(long, value_parser = humantime::parse_duration, default_value = "30s")]
         watch: Duration,
+    },
+    /// Time and size of a scrape of three brokers and the exporter
+    Scrape {
+        /// Partitions, in rising order
+        #[arg(long, value_delimiter = ',', default_value = "100,1000,3000")]
+        partitions: Vec<u32>,
     },
     /// Many groups: memory and disk of their coordinators, restart after a kill, heartbeats
     Groups(GroupsArgs),
@@ -173,6 +179,7 @@ fn main() -> Result<()> {
             replicas,
             watch,
         } => idle::measure(brokers, partitions, replicas, watch),
+        Command::Scrape { partitions } => scrape::measure(&partitions),
         Command::Groups(args) => groups::measure(&args),
         Command::Commits(args) => groups::commits(&args),
         Command::Rebalance(args) => rebalance::measure(&args),
