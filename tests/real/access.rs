@@ -42,7 +42,7 @@ pub(crate) fn with_certificate(cluster: &Cluster, name: &str, words: &[&str]) ->
 }
 
 /// `qute` as the user whose token is in this file.
-fn with_token(cluster: &Cluster, token: &Path, words: &[&str]) -> Qute {
+pub(crate) fn with_token(cluster: &Cluster, token: &Path, words: &[&str]) -> Qute {
     let ca = cluster.certificates().join("ca.pem").display().to_string();
     let qute = Qute::new(&bins().qute).args(["-b", &cluster.bootstrap()]);
     let qute = qute.args(words).env("QUTE_CLIENT_CA", &ca);

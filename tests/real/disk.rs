@@ -1,10 +1,7 @@
 //! A disk that is full: at the start, while records arrive, and for a while.
-//!
-//! The data directory is a small tmpfs in a mount namespace of the broker's own, which any user
-//! may make where the system allows user namespaces.
 
 use std::io::Write as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
@@ -25,17 +22,7 @@ fn on_small_disk(size: &str, fill_kib: u32) -> Result<Option<Cluster>> {
         cluster.stop()?;
         return Ok(None);
     }
-    let node = cluster.node(0)?;
-    let (dir, disk) = (node.dir().to_path_buf(), node.dir().with_extension("disk"));
-    std::fs::create_dir_all(&disk)?;
-    let script = format!(
-        "mount -t tmpfs -o size={size} tmpfs '{disk}' && \
-         {{ dd if=/dev/zero of='{disk}/fill' bs=1k count={fill_kib} 2>/dev/null; true; }} && \
-         exec \"$@\"",
-        disk = disk.display(),
-    );
-    node.set_wrap(&["unshare", "-rm", "sh", "-c", &script, "sh"]);
-    node.set_dir(&disk.join(dir.file_name().unwrap_or_default()));
+    cluster.node(0)?.use_small_disk(size, fill_kib)?;
     Ok(Some(cluster))
 }
 
@@ -102,22 +89,13 @@ fn disk_full_refuses_records_and_keeps_serving() -> Result<()> {
     cluster.stop()
 }
 
-/// A file of another program on the disk of a broker, as this process sees it.
-fn other_file(cluster: &mut Cluster) -> Result<PathBuf> {
-    let pid = cluster.node(0)?.process()?.pid();
-    let dir = cluster.nodes[0].dir();
-    let disk = dir.parent().context("no parent")?.strip_prefix("/")?;
-    let root = Path::new("/proc").join(pid.to_string()).join("root");
-    Ok(root.join(disk).join("other"))
-}
-
 #[test]
 fn s4_disk_that_another_program_fills_and_frees_only_delays_writing() -> Result<()> {
     let Some(mut cluster) = on_small_disk("96m", 0)? else {
         return Ok(());
     };
     cluster.start_all()?;
-    let other = other_file(&mut cluster)?;
+    let other = cluster.node(0)?.file_beside_data("other")?;
     fill_and_free(&cluster, &other)?;
     let output = cluster.qute(["consume", "t", "-e"]).run()?.ok()?;
     ensure!(output.text() == "before\nafter\n", "{}", output.text());
@@ -162,7 +140,7 @@ fn fill_and_free(cluster: &Cluster, other: &Path) -> Result<()> {
 /// Kills the broker, and starts it on a tmpfs that has its files and not one free byte.
 fn restart_without_space(cluster: &mut Cluster, keeps_ballast: bool) -> Result<()> {
     let dir = cluster.nodes[0].dir().to_path_buf();
-    let seen = other_file(cluster)?.with_file_name(dir.file_name().context("no name")?);
+    let seen = cluster.node(0)?.file_beside_data("other")?.with_file_name(dir.file_name().context("no name")?);
     let saved = cluster.dir().join(format!("saved-{keeps_ballast}"));
     // The tmpfs ends with the process.
     cluster.node(0)?.pause()?;

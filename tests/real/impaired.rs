@@ -307,3 +307,27 @@ fn producer_faster_than_the_disk_takes_little_memory() -> Result<()> {
     ensure!(grown < 160 * MIB, "memory grew by {} MiB", grown / MIB);
     cluster.stop()
 }
+
+#[test]
+fn disk_that_fails_gives_a_few_lines_that_name_the_topics() -> Result<()> {
+    let mut cluster = Cluster::start(&bins(), 1)?;
+    cluster.create_topic("orders", 40, 1)?;
+    let before = cluster.nodes[0].log()?.len();
+    let Some(injection) = Injection::start(&mut cluster, 0, "error=EIO")? else {
+        return cluster.stop();
+    };
+    let lines = String::from_iter((0..1000).map(|key| format!("{key}=v\n")));
+    cluster
+        .qute(["produce", "orders", "-K", "=", "--timeout", "3s"])
+        .run_with(lines.as_bytes())?
+        .expect(3)?;
+    cluster.node(0)?.wait_says("a replica has failed")?;
+    let log = cluster.nodes[0].log()?.split_off(before);
+    drop(injection);
+    ensure!(
+        log.lines().count() <= 15 && log.contains("orders (") && !log.contains("openraft"),
+        "{log}"
+    );
+    cluster.node(0)?.kill()?;
+    cluster.stop()
+}

@@ -18,6 +18,9 @@
 //! | `recorded` | data directories of the previous release (S25) |
 //! | `peers` | brokers of another protocol version |
 //! | `access` | users, certificates and rules |
+//! | `administration` | the commands of access, refusals and the audit log |
+//! | `metrics` | what brokers export and log |
+//! | `transfer` | the flights through import, export and a mirror |
 //! | `certificates` | encrypted clusters, and who is kept out |
 //! | `restart` | stops, kills, freezes, changed ports |
 //! | `input` | what people and networks send by mistake |
@@ -33,6 +36,7 @@
 //! | `scale` | a hundred partitions of three replicas |
 
 mod access;
+mod administration;
 mod backup;
 mod bootstrap;
 mod certificates;
@@ -45,6 +49,7 @@ mod groups;
 mod identity;
 mod impaired;
 mod input;
+mod metrics;
 mod moves;
 mod peers;
 mod placement;
@@ -57,6 +62,7 @@ mod restart;
 mod scale;
 mod serve;
 mod stale_settings;
+mod transfer;
 mod upgrades;
 mod wire;
 mod writing;

@@ -3,9 +3,17 @@
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{
+    TraceService, TraceServiceServer,
+};
+use opentelemetry_proto::tonic::collector::trace::v1::{
+    ExportTraceServiceRequest, ExportTraceServiceResponse,
+};
+use opentelemetry_proto::tonic::trace::v1::Span;
 use qute_client::Client;
 use qute_e2e::cluster::Cluster;
 use qute_e2e::command::Qute;
@@ -13,6 +21,9 @@ use qute_e2e::process::Process;
 use qute_e2e::wait;
 use rustix::process::Signal;
 use tokio::runtime::Runtime;
+use tonic::transport::Server;
+use tonic::transport::server::TcpIncoming;
+use tonic::{Request, Response, Status};
 
 use crate::bins;
 
@@ -187,5 +198,57 @@ fn examples_do_what_they_say() -> Result<()> {
             program.output()?
         );
     }
+    cluster.stop()
+}
+
+/// Keeps the spans that it gets by OTLP.
+#[derive(Clone, Default)]
+struct Collector(Arc<Mutex<Vec<Span>>>);
+
+#[tonic::async_trait]
+impl TraceService for Collector {
+    async fn export(
+        &self,
+        request: Request<ExportTraceServiceRequest>,
+    ) -> Result<Response<ExportTraceServiceResponse>, Status> {
+        let scopes = request
+            .into_inner()
+            .resource_spans
+            .into_iter()
+            .flat_map(|it| it.scope_spans);
+        let mut spans = self.0.lock().map_err(|_| Status::internal("poisoned"))?;
+        spans.extend(scopes.flat_map(|it| it.spans));
+        Ok(Response::new(ExportTraceServiceResponse::default()))
+    }
+}
+
+#[test]
+fn otlp_example_exports_send_and_handler_as_one_trace() -> Result<()> {
+    let cluster = Cluster::start(&bins(), 1)?;
+    cluster.create_topic("orders", 1, 1)?;
+    let (runtime, collector) = (Runtime::new()?, Collector::default());
+    let incoming =
+        TcpIncoming::from(runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0"))?);
+    let endpoint = format!("http://{}", incoming.local_addr()?);
+    runtime.spawn(
+        Server::builder().serve_with_incoming(TraceServiceServer::new(collector.clone()), incoming),
+    );
+    let program = Qute::new(&example("otlp")?).env("QUTE_BOOTSTRAP", &cluster.bootstrap());
+    program
+        .env("OTEL_EXPORTER_OTLP_ENDPOINT", &endpoint)
+        .run()?
+        .ok()?;
+    let spans = collector.0.lock().ok().context("poisoned")?.clone();
+    let [send, process] = spans.as_slice() else {
+        anyhow::bail!("{spans:?}");
+    };
+    ensure!((&*send.name, &*process.name) == ("send orders", "process orders"));
+    ensure!(process.trace_id == send.trace_id && process.parent_span_id == send.span_id);
+    ensure!(
+        send.attributes
+            .iter()
+            .any(|it| it.key == "messaging.qute.offset"),
+        "it lasts until the acknowledgement"
+    );
     cluster.stop()
 }

@@ -30,7 +30,7 @@ pub fn get(address: &str, path: &str) -> Result<Answer> {
     stream.set_write_timeout(Some(LIMIT))?;
     write!(
         stream,
-        "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n"
+        "GET {path} HTTP/1.0\r\nHost: {address}\r\nConnection: close\r\n\r\n"
     )?;
     let mut text = String::new();
     stream
@@ -44,7 +44,7 @@ pub fn get(address: &str, path: &str) -> Result<Answer> {
         .nth(1)
         .and_then(|code| code.parse().ok())
         .with_context(|| format!("no status in {head:?}"))?;
-    // A broker knows the length of each body, so none is chunked.
+    // HTTP/1.0 has no chunks.
     let body = body.to_owned();
     Ok(Answer { status, body })
 }

@@ -47,6 +47,7 @@ pub mod process;
 pub mod procfs;
 #[cfg(test)]
 mod protocol;
+mod small_disk;
 pub mod wait;
 pub mod writing;
 
