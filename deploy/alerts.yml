@@ -1,0 +1,137 @@
+# Alerts for Prometheus. docs/MONITORING.md says what to do about each.
+groups:
+  - name: qute
+    rules:
+      - alert: QuteNoController
+        expr: max by (cluster) (qute_controller) == 0 or max by (cluster) (up{job="qute"}) == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "No broker leads __cluster with a majority."
+          runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#qutenocontroller'
+      - alert: QutePartitionsLeaderless
+        expr: max by (cluster, topic) (qute_partitions_leaderless) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $value }} partitions of {{ $labels.topic }} take no records."
+          runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#qutepartitionsleaderless'
+      - alert: QuteDiskFull
+        expr: qute_storage_available_bytes <= qute_storage_reserve_bytes or sum without (condition) (qute_replicas_impaired{condition="full"}) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has no space for records."
+          runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#qutediskfull'
+      - alert: QuteBrokerDead
+        expr: max by (cluster) (qute_brokers{state="dead"}) > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} brokers are out of reach for others."
+          runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#qutebrokerdead'
+      - alert: QuteTargetDown
+        expr: up{job=~"qute|qute-exporter"} == 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot be scraped."
+          runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#qutetargetdown'
+      - alert: QutePartitionsUnderReplicated
+        expr: max by (cluster, topic) (qute_partitions_under_replicated) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} partitions of {{ $labels.topic }} have a replica that is not in sync."
+          runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#qutepartitionsunderreplicated'
+      - alert: QuteBrokerNotReady
+        expr: qute_ready == 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is not ready."
+          runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#qutebrokernotready'
+      - alert: QuteReplicasImpaired
+        expr: qute_replicas_impaired{condition!="full"} > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has {{ $value }} replicas that are {{ $labels.condition }}."
+          runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#qutereplicasimpaired'
+      - alert: QuteStorageErrors
+        expr: increase(qute_storage_read_errors_total[15m]) + increase(qute_storage_failed_replicas_total[15m]) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "Reads or writes fail on {{ $labels.instance }}."
+          runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#qutestorageerrors'
+      - alert: QuteDiskFillingUp
+        expr: qute_storage_available_bytes / qute_storage_capacity_bytes < 0.1
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has {{ $value | humanizePercentage }} of its disk left."
+          runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#qutediskfillingup'
+      - alert: QuteMovesStuck
+        expr: sum by (cluster) (qute_partitions_moving) > 0 and max by (cluster) (changes(qute_move_remaining_bytes[10m])) == 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} partitions are being moved, and nothing is copied."
+          runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#qutemovesstuck'
+      - alert: QuteServerErrors
+        expr: sum by (cluster, instance, call) (rate(qute_call_errors_total{cause="server"}[5m])) > 0.1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.call }} fails on {{ $labels.instance }}."
+          runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#quteservererrors'
+      - alert: QuteProduceSlow
+        expr: histogram_quantile(0.99, sum by (cluster, instance, le) (rate(qute_call_duration_seconds_bucket{call="Log/Produce"}[5m]))) > 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "One batch in a hundred takes over a second on {{ $labels.instance }}."
+          runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#quteproduceslow'
+      - alert: QuteGroupStopped
+        expr: sum by (cluster, group) (qute_consumer_group_lag_records) > 0 and max by (cluster, group) (qute_consumer_group_members) == 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Group {{ $labels.group }} has no members and {{ $value }} records to read."
+          runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#qutegroupstopped'
+      - alert: QuteGroupLagging
+        expr: max by (cluster, group, topic) (qute_consumer_group_lag_seconds) > 300
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Group {{ $labels.group }} is {{ $value | humanizeDuration }} behind in {{ $labels.topic }}."
+          runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#qutegrouplagging'
+      - alert: QuteLagUnknown
+        expr: qute_exporter_complete == 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot measure all groups."
+          runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#qutelagunknown'
+      - alert: QuteCertificateExpiring
+        expr: qute_certificate_expires_seconds - time() < 14 * 86400
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}."
+          runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#qutecertificateexpiring'
+      - alert: QuteConnectionsNearLimit
+        expr: qute_connections / qute_connections_max > 0.8 or process_open_fds{job="qute"} / process_max_fds{job="qute"} > 0.9
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is running out of connections or file descriptors."
+          runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#quteconnectionsnearlimit'
+      - alert: QuteAuditEventsLost
+        expr: increase(qute_audit_events_lost_total[15m]) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The audit log of {{ $labels.instance }} lacks events."
+          runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#quteauditeventslost'

@@ -1,0 +1,20 @@
+# A sample for one cluster of three brokers: docs/MONITORING.md. The rules go by the names of the jobs and by the label `cluster`.
+global:
+  scrape_interval: 15s
+  evaluation_interval: 15s
+  external_labels:
+    # Where your copy of Qute's docs/ is served. Alerts link to it.
+    qute_docs: https://wiki.example/qute/docs
+
+rule_files:
+  - alerts.yml
+
+scrape_configs:
+  - job_name: qute
+    static_configs:
+      - targets: ["127.0.0.1:7780", "127.0.0.1:7781", "127.0.0.1:7782"]
+        labels: { cluster: prod }
+  - job_name: qute-exporter
+    static_configs:
+      - targets: ["127.0.0.1:7790"]
+        labels: { cluster: prod }
