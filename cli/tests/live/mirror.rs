@@ -146,3 +146,57 @@ async fn mirror_stops_at_a_record_that_is_refused_and_never_reads_its_own_copies
         .expect(0)
         .says("copied 1 record");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn mirror_says_what_a_copy_lacks_and_skips_records_only_in_its_first_run() {
+    let cluster = one().await;
+    let run = async |line: &str| run(&cluster, &Vec::from_iter(line.split(' '))).await;
+    let mirror = format!("mirror --regex ^[ab]$ -e --to {}", cluster.bootstrap());
+    let (whole, from_end) = (
+        format!("{mirror} --prefix dr."),
+        format!("{mirror} --prefix new. -o end"),
+    );
+    run("topic create a --partitions 1").await.expect(0);
+    write(&cluster, "a").await;
+    run(&whole).await.expect(0).says("copied 50 records");
+    run(&from_end).await.expect(0).says("copied 0 records");
+
+    run("topic create b --partitions 1").await.expect(0);
+    write(&cluster, "b").await;
+    run(&from_end).await.expect(0).says("copied 50 records");
+
+    write(&cluster, "a").await;
+    run("topic trim a --before 60").await.expect(0);
+    run(&whole).await.expect(1).says("had deleted 10 records");
+    run("topic delete dr.a").await.expect(0);
+    run(&whole).await.expect(1).says("dr.a is gone");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn second_mirror_of_the_same_topics_waits_until_the_first_one_ends() {
+    let (source, destination) = (one().await, one().await);
+    run(&source, &["topic", "create", "a"]).await.expect(0);
+    write(&source, "a").await;
+    let words = [
+        "mirror",
+        "a",
+        "--prefix",
+        "dr.",
+        "--to",
+        &destination.bootstrap(),
+    ];
+    let first = qute(&source, &words).spawn().unwrap();
+    until_copied(&source, &destination, "a").await;
+    let bounded = [&words[..], &["-e", "--timeout", "2s"]].concat();
+    run(&source, &bounded)
+        .await
+        .expect(3)
+        .says("copied 0 records");
+    let second = qute(&source, &words).spawn().unwrap();
+    signal(&first, "TERM");
+    finish(first).await.expect(0);
+    write(&source, "a").await;
+    until_copied(&source, &destination, "a").await;
+    signal(&second, "TERM");
+    finish(second).await.expect(0).says("copied 50 records");
+}

@@ -1,12 +1,15 @@
 //! One consumer and one producer. After a failure both end, and their successors begin at the last commit.
 
+use std::cell::RefCell;
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::channel::mpsc;
+use qute_client::group::GroupPartition;
 use qute_client::{
     Batch, ConsumedRecord, Consumer, Error, ErrorKind, Event, Position, Producer, ProducerConfig,
-    Record, Ticket,
+    Record, Ticket, TopicPartition,
 };
 
 use super::topics::Copies;
@@ -16,6 +19,7 @@ use crate::connection::failure;
 use crate::exit::CommandError;
 use crate::interrupt::Interrupt;
 use crate::output::say;
+use crate::text::position::StartPosition;
 use crate::text::time::from_unix_ms;
 
 /// Records that are read and not yet stored in the destination.
@@ -26,6 +30,8 @@ const STOP_LIMIT: Duration = Duration::from_secs(10);
 
 /// A batch whose records the producer has taken.
 type Sent = (Batch, Vec<Ticket>);
+/// How many such batches each partition has that are not stored yet.
+type InFlight = RefCell<HashMap<TopicPartition, usize>>;
 
 /// # Errors
 /// Their exit code is that of a timeout if another attempt can succeed.
@@ -41,23 +47,16 @@ pub(super) async fn run(
         .destination
         .producer(config.delivery_timeout(mirroring.patience));
     let producer = producer.map_err(|error| of_destination(&error))?;
-    let mut builder = mirroring
-        .source
-        .consumer(mirroring.topics.clone())
-        .group(&mirroring.group);
-    builder = builder.start(start(args.offset)).buffer_bytes(BUFFER_BYTES);
-    if args.end {
-        builder = builder.until(Position::End);
-    }
     let mut consumer = tokio::select! {
-        opened = patiently(mirroring, builder.open()) => opened?.map_err(|error| of_source(&error))?,
+        opened = patiently(mirroring, open(mirroring)) => opened?.map_err(|error| of_source(&error))?,
         () = interrupt.wait() => return Ok(()),
     };
+    let in_flight = InFlight::default();
     // It is bounded by the consumer's buffer, which counts a batch until it is acknowledged.
     let (sent, pending) = mpsc::unbounded();
     let reading = async {
         tokio::select! {
-            read = read(mirroring, &mut consumer, &producer, sent) => read,
+            read = read(mirroring, &mut consumer, &producer, sent, &in_flight) => read,
             () = interrupt.wait() => Ok(()),
         }
     };
@@ -66,7 +65,7 @@ pub(super) async fn run(
         tokio::time::sleep(STOP_LIMIT).await;
     };
     let copied = tokio::select! {
-        both = async { tokio::try_join!(reading, acknowledge(mirroring, pending)) } => both.map(drop),
+        both = async { tokio::try_join!(reading, acknowledge(mirroring, pending, &in_flight)) } => both.map(drop),
         () = late => Err(CommandError::timeout("destination: some records were not acknowledged, and will be copied again")),
     };
     // Records without an acknowledgement are read again, so their results do not matter.
@@ -75,13 +74,40 @@ pub(super) async fn run(
     copied.and(committed.map_err(|error| of_source(&error)))
 }
 
+async fn open(mirroring: &Mirroring<'_>) -> Result<Consumer, Error> {
+    let (source, args) = (&mirroring.source, mirroring.args);
+    let mut from = start(args.offset);
+    if args.offset != StartPosition::Start {
+        // Topics that have appeared since the first start are copied whole, whether a mirror ran meanwhile or not.
+        let commits = match source.groups().offsets(&mirroring.group).await {
+            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+            commits => commits?,
+        };
+        let mut partitions = commits.iter().map(|it| &it.partition);
+        if partitions.any(|it| it.topic.is_none() || mirroring.copies(it)) {
+            from = Position::Start;
+        }
+    }
+    let mut builder = source
+        .consumer(mirroring.topics())
+        .group(&mirroring.group)
+        .instance(mirroring.instance())
+        .start(from)
+        .buffer_bytes(BUFFER_BYTES);
+    if args.end {
+        builder = builder.until(Position::End);
+    }
+    builder.open().await
+}
+
 async fn read(
     mirroring: &Mirroring<'_>,
     consumer: &mut Consumer,
     producer: &Producer,
     sent: mpsc::UnboundedSender<Sent>,
+    in_flight: &InFlight,
 ) -> Result<(), CommandError> {
-    let mut copies = Copies::new(mirroring);
+    let (mut copies, mut held) = (Copies::new(mirroring), HashSet::new());
     while let Some(event) = patiently(mirroring, consumer.next_event()).await? {
         match event.map_err(|error| of_source(&error.into()))? {
             Event::Batch(batch) => {
@@ -92,12 +118,31 @@ async fn read(
                     let ticket = producer.enqueue(copy_of(record, Record::to(&topic))).await;
                     tickets.push(ticket.map_err(|error| not_copied(record, error.cause()))?);
                 }
+                *in_flight
+                    .borrow_mut()
+                    .entry(first.topic_partition())
+                    .or_default() += 1;
                 // The other end goes only with this future.
                 let _ = sent.unbounded_send((batch, tickets));
             }
             Event::Assigned(partitions) => {
                 for it in partitions {
                     copies.prepare(&it.topic, it.partition).await?;
+                    held.insert(it);
+                }
+            }
+            Event::Lost(partitions) => {
+                for it in partitions {
+                    // These records would be stored behind the newer ones of the next holder.
+                    if in_flight
+                        .borrow_mut()
+                        .remove(&it)
+                        .is_some_and(|batches| batches > 0)
+                    {
+                        return Err(CommandError::timeout(format!(
+                            "source: the claim of {it} was lost with records in flight"
+                        )));
+                    }
                 }
             }
             Event::OffsetReset {
@@ -105,6 +150,7 @@ async fn read(
                 from,
                 to,
             } if from < to => {
+                mirroring.missed.update(|it| it + to - from);
                 say(format_args!(
                     "warning: {partition}: offsets {from} to {} were deleted before they were copied",
                     to - 1
@@ -117,7 +163,33 @@ async fn read(
             _ => {}
         }
     }
-    Ok(())
+    check_others(mirroring, &held).await
+}
+
+/// A member ends with its own partitions. A mirror whose topics overlap with these can hold others.
+async fn check_others(
+    mirroring: &Mirroring<'_>,
+    held: &HashSet<TopicPartition>,
+) -> Result<(), CommandError> {
+    let lags = mirroring.source.groups().lag(&mirroring.group).await;
+    let is_held = |it: &GroupPartition| {
+        it.topic
+            .as_ref()
+            .is_some_and(|topic| held.contains(&TopicPartition::new(&**topic, it.partition)))
+    };
+    let mut lags = lags.map_err(|error| of_source(&error))?.into_iter();
+    let behind = lags.find(|it| {
+        it.member.is_some()
+            && it.lag != Some(0)
+            && mirroring.copies(&it.partition)
+            && !is_held(&it.partition)
+    });
+    behind.map_or(Ok(()), |it| {
+        Err(CommandError::error(format!(
+            "another member of group {} has {}, and has not copied it to its end",
+            mirroring.group, it.partition
+        )))
+    })
 }
 
 fn copy_of(record: &ConsumedRecord, mut copy: Record) -> Record {
@@ -131,6 +203,7 @@ fn copy_of(record: &ConsumedRecord, mut copy: Record) -> Record {
 async fn acknowledge(
     mirroring: &Mirroring<'_>,
     pending: mpsc::UnboundedReceiver<Sent>,
+    in_flight: &InFlight,
 ) -> Result<(), CommandError> {
     let stored = pending.map(async |(batch, tickets): Sent| {
         for (record, ticket) in batch.iter().zip(tickets) {
@@ -139,6 +212,12 @@ async fn acknowledge(
                 .map_err(|error| not_copied(record, error.cause()))?;
         }
         mirroring.copied.update(|it| it + batch.len() as u64);
+        if let Some(first) = batch.first() {
+            in_flight
+                .borrow_mut()
+                .entry(first.topic_partition())
+                .and_modify(|it| *it -= 1);
+        }
         batch.ack();
         Ok::<_, CommandError>(())
     });
@@ -182,5 +261,10 @@ pub(super) fn of_source(error: &Error) -> CommandError {
 }
 
 pub(super) fn of_destination(error: &Error) -> CommandError {
-    at("destination", failure(error))
+    let mut told = at("destination", failure(error));
+    // These pass by themselves.
+    if matches!(error.code(), "throttled" | "not_enough_brokers") {
+        told.exit = crate::exit::Exit::Timeout;
+    }
+    told
 }

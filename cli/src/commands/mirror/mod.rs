@@ -19,9 +19,12 @@ mod status;
 mod topics;
 
 use std::cell::Cell;
+use std::sync::Arc;
 use std::time::Duration;
 
+use qute_client::group::GroupPartition;
 use qute_client::{Client, Topics};
+use qute_proto::partition::hash_of;
 
 use crate::args::{Global, Mirror};
 use crate::commands::consume::source::regex;
@@ -41,12 +44,38 @@ struct Mirroring<'a> {
     source: Client,
     destination: Client,
     group: String,
-    topics: Topics,
+    /// Whether a topic of the source is copied.
+    selects: Arc<dyn Fn(&str) -> bool + Send + Sync>,
     /// How long a record may take, and with `-e` how long nothing may happen. Otherwise an outage is waited for: a record
     /// that is given up would be overtaken by later ones.
     patience: Duration,
     /// Records that the destination has stored.
     copied: Cell<u64>,
+    /// Records that the source deleted before they were copied.
+    missed: Cell<u64>,
+}
+
+impl Mirroring<'_> {
+    fn topics(&self) -> Topics {
+        let selects = Arc::clone(&self.selects);
+        match self.args.regex {
+            true => Topics::matching(move |name| selects(name)),
+            false => Topics::from(self.args.topics.clone()),
+        }
+    }
+
+    /// The same for the same topics, so that a second process waits as a standby: it could overtake records that the first one
+    /// has in flight.
+    fn instance(&self) -> String {
+        let mut topics = self.args.topics.clone();
+        topics.sort();
+        format!("mirror-{:08x}", hash_of(topics.join("\n").as_bytes()))
+    }
+
+    /// The group can also have the offsets of other mirrors.
+    fn copies(&self, partition: &GroupPartition) -> bool {
+        partition.topic.as_deref().is_some_and(&*self.selects)
+    }
 }
 
 /// Runs until a signal comes, or with `-e` until the end.
@@ -89,7 +118,18 @@ pub async fn run(
         "copied {}",
         counted(mirroring.copied.get(), "record")
     ));
-    ended.map(|()| Exit::Done)
+    ended?;
+    match mirroring.missed.get() {
+        _ if args.end && interrupt.has_come() => {
+            Err(CommandError::error("interrupted before the end")
+                .hint("the same command goes on from here"))
+        }
+        missed if args.end && missed > 0 => Err(CommandError::error(format!(
+            "the source had deleted {} that the destination lacks",
+            counted(missed, "record")
+        ))),
+        _ => Ok(Exit::Done),
+    }
 }
 
 async fn prepare<'a>(args: &'a Mirror, global: &Global) -> Result<Mirroring<'a>, CommandError> {
@@ -125,20 +165,21 @@ async fn prepare<'a>(args: &'a Mirror, global: &Global) -> Result<Mirroring<'a>,
         )
         .hint("name another destination, or other names with --prefix"));
     }
-    let topics = if args.regex {
+    let selects: Arc<dyn Fn(&str) -> bool + Send + Sync> = if args.regex {
         let copies = is_same.then(|| args.prefix.clone());
         let is_copy = move |name: &str| {
             copies
                 .as_ref()
                 .is_some_and(|prefix| name.starts_with(prefix))
         };
-        Topics::matching(move |name| !is_copy(name) && patterns.iter().any(|it| it.is_match(name)))
+        Arc::new(move |name| !is_copy(name) && patterns.iter().any(|it| it.is_match(name)))
     } else {
         // A group would wait for a topic that is only misspelled.
         for topic in &args.topics {
             explained(&source, source.list_offsets(topic, &[]).await).await?;
         }
-        Topics::from(args.topics.clone())
+        let names = args.topics.clone();
+        Arc::new(move |name| names.iter().any(|it| it == name))
     };
     Ok(Mirroring {
         args,
@@ -148,13 +189,14 @@ async fn prepare<'a>(args: &'a Mirror, global: &Global) -> Result<Mirroring<'a>,
             .group
             .clone()
             .unwrap_or_else(|| format!("mirror-{}{to}", args.prefix)),
-        topics,
+        selects,
         patience: if args.end {
             global.delivery_timeout()
         } else {
             Duration::MAX
         },
         copied: Cell::new(0),
+        missed: Cell::new(0),
     })
 }
 

@@ -1,6 +1,7 @@
 //! How far the mirror is: a line on standard error, or with `--output json` and `jsonl` an object on standard output.
 
 use std::convert::Infallible;
+use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::Duration;
 
 use serde_json::json;
@@ -13,47 +14,64 @@ use crate::text::counted;
 const INTERVAL: Duration = Duration::from_secs(5);
 
 pub(super) async fn report(mirroring: &Mirroring<'_>, output: Output) -> Infallible {
-    let mut said = String::new();
+    let objects = matches!(output, Output::Json | Output::Jsonl).then(printer);
+    let (mut said_line, mut said_obstacle) = (None, None);
+    let (mut copied_before, mut was_behind) = (0, false);
     loop {
         tokio::time::sleep(INTERVAL).await;
-        let (lag, copied) = (lag(mirroring).await, mirroring.copied.get());
-        if matches!(output, Output::Json | Output::Jsonl) {
-            let (records, seconds) = lag
-                .map(|(records, age)| (records, age.as_secs_f64()))
-                .unzip();
-            // Copying goes on whether anybody reads this or not.
-            let _ = print_text(&format!(
-                "{}\n",
-                json!({"copied": copied, "lag_records": records, "lag_seconds": seconds})
-            ));
+        let ((records, age), copied) = (lag(mirroring).await, mirroring.copied.get());
+        let is_behind = records > Some(0);
+        let obstacle = match was_behind && is_behind && copied == copied_before {
+            true => Some(obstacle(mirroring).await),
+            false => None,
+        };
+        (copied_before, was_behind) = (copied, is_behind);
+        say_once(obstacle, &mut said_obstacle);
+        if let Some(objects) = &objects {
+            let seconds = age.map(|it| it.as_secs_f64());
+            let object = json!({"copied": copied, "lag_records": records, "lag_seconds": seconds});
+            let _ = objects.try_send(format!("{object}\n"));
             continue;
         }
-        let lag = lag.map_or("unknown".to_owned(), |(records, age)| {
-            format!("{}, {} s", counted(records, "record"), age.as_secs())
-        });
-        let line = format!("copied {}; lag: {lag}", counted(copied, "record"));
-        if line != said {
-            say(&line);
-            said = line;
-        }
+        let records = records.map_or("unknown".to_owned(), |it| counted(it, "record"));
+        let age = age.map_or(String::new(), |it| format!(", {} s", it.as_secs()));
+        let line = format!("copied {}; lag: {records}{age}", counted(copied, "record"));
+        say_once(Some(line), &mut said_line);
     }
 }
 
-/// The records that are not committed, and the age of the oldest one.
-async fn lag(mirroring: &Mirroring<'_>) -> Option<(u64, Duration)> {
-    let lag = mirroring
-        .source
-        .groups()
-        .lags(&[&mirroring.group])
-        .await
-        .ok()?
-        .pop()?
-        .ok()?;
-    let mut partitions = lag
-        .partitions
-        .iter()
-        .filter(|it| it.partition.topic.is_some());
-    partitions.try_fold((0, Duration::ZERO), |(records, age), it| {
-        Some((records + it.lag?, age.max(it.age?)))
-    })
+/// Prints on a thread of its own, so that copying goes on whether anybody reads standard output or not.
+fn printer() -> SyncSender<String> {
+    let (send, lines) = sync_channel::<String>(1);
+    std::thread::spawn(move || lines.iter().try_for_each(|it| print_text(&it).map(drop)));
+    send
+}
+
+fn say_once(line: Option<String>, said: &mut Option<String>) {
+    if line != *said {
+        line.iter().for_each(say);
+        *said = line;
+    }
+}
+
+/// The producer retries without a word.
+async fn obstacle(mirroring: &Mirroring<'_>) -> String {
+    match mirroring.destination.greeting(None).await {
+        Err(error) => format!("warning: nothing is copied: destination: {error}"),
+        Ok(_) => "warning: nothing is copied: another mirror has the partitions, or `qute doctor` of a cluster says why".to_owned(),
+    }
+}
+
+/// The records that are not committed, and the age of the oldest one, as far as these are known.
+async fn lag(mirroring: &Mirroring<'_>) -> (Option<u64>, Option<Duration>) {
+    let lags = mirroring.source.groups().lags(&[&mirroring.group]).await;
+    let Some(mut lag) = lags.ok().and_then(|mut it| it.pop()?.ok()) else {
+        return (None, None);
+    };
+    lag.partitions.retain(|it| mirroring.copies(&it.partition));
+    let mut ages = lag.partitions.iter().map(|it| it.age);
+    (
+        lag.partitions.iter().map(|it| it.lag).sum(),
+        ages.try_fold(Duration::ZERO, |oldest, age| Some(oldest.max(age?))),
+    )
 }

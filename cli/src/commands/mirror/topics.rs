@@ -10,6 +10,7 @@ use super::copy::{of_destination, of_source};
 use crate::exit::CommandError;
 use crate::output::say;
 use crate::text::counted;
+use crate::text::position::StartPosition;
 
 /// The copies that are known to exist.
 pub(super) struct Copies<'a> {
@@ -54,6 +55,7 @@ impl<'a> Copies<'a> {
             }
             Err(error) => return Err(of_source(&error)),
         };
+        self.check_not_deleted(topic, &name).await?;
         let count = original.key_ranges.partitions().max(partition + 1);
         create_or_grow(destination, &name, &original, count)
             .await
@@ -61,6 +63,40 @@ impl<'a> Copies<'a> {
         self.known
             .insert(Arc::clone(topic), (Arc::clone(&name), count));
         Ok(name)
+    }
+
+    /// A copy that was deleted would begin anew at the group's offsets, without the records before them.
+    async fn check_not_deleted(&self, topic: &str, name: &str) -> Result<(), CommandError> {
+        let Mirroring {
+            source,
+            destination,
+            args,
+            group,
+            ..
+        } = self.mirroring;
+        match destination.describe_topic(name).await {
+            Ok(_) => return Ok(()),
+            Err(error) if error.kind() != ErrorKind::NotFound => {
+                return Err(of_destination(&error));
+            }
+            Err(_) if args.offset != StartPosition::Start => return Ok(()),
+            Err(_) => {}
+        }
+        let lags = source
+            .groups()
+            .lag(group)
+            .await
+            .map_err(|error| of_source(&error))?;
+        let mut lags = lags
+            .iter()
+            .filter(|it| it.partition.topic.as_deref() == Some(topic));
+        if lags.all(|it| it.committed.unwrap_or(0) <= it.bounds.map_or(0, |it| it.log_start_offset))
+        {
+            return Ok(());
+        }
+        Err(CommandError::error(format!("destination: {name} is gone, with records that were copied to it")).hint(format!(
+            "`qute group reset {group} --topic {topic} --to start --execute` lets the mirror copy them again; or create {name} to go on without them"
+        )))
     }
 }
 
