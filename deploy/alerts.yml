@@ -3,7 +3,10 @@ groups:
   - name: qute
     rules:
       - alert: QuteNoController
-        expr: max by (cluster) (qute_controller) == 0 or max by (cluster) (up{job="qute"}) == 0
+        # A broker of release f1082da can be the controller without saying so.
+        expr: >-
+          (max by (cluster) (qute_controller) == 0 unless sum by (cluster) (up{job="qute"}) > count by (cluster) (qute_controller))
+          or max by (cluster) (up{job="qute"}) == 0
         for: 1m
         labels: { severity: critical }
         annotations:

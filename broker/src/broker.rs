@@ -133,6 +133,7 @@ pub struct Broker {
     tls: Option<Tls>,
     status: Arc<BrokerStatus>,
     upkeep: JoinHandle<()>,
+    replica_log: JoinHandle<()>,
 }
 
 /// A listener's task, and how it is told to stop.
@@ -290,7 +291,6 @@ impl Broker {
             cluster: cluster.clone(),
             log: log_service.clone(),
             connections,
-            tls: tls.clone(),
             rack: config.rack.clone(),
         });
         let http = sockets.http.map(|socket| {
@@ -310,18 +310,14 @@ impl Broker {
         let certificates = tls.clone().map(Tls::watch);
         let replica_log = replica_log::run(cluster.clone(), replicas.clone());
         let upkeep = async move {
-            tokio::join!(
-                readiness,
-                retention,
-                replica_log,
-                OptionFuture::from(certificates)
-            );
+            tokio::join!(readiness, retention, OptionFuture::from(certificates));
         };
         Ok(Self {
             advertise: sockets.advertise,
             advertise_peers: sockets.advertise_peers,
             http_address: sockets.http_address,
             upkeep: qute_env::task::spawn(upkeep),
+            replica_log: qute_env::task::spawn(replica_log),
             store,
             peers,
             replicas,
@@ -446,6 +442,7 @@ impl Broker {
             tracing::warn!("some client streams did not end in time");
         }
         self.cluster.shutdown().await;
+        self.replica_log.abort();
         self.replicas.shutdown().await;
         self.peers.shutdown().await;
         self.grpc.stop(DRAIN_DEADLINE).await;
@@ -470,6 +467,7 @@ impl Broker {
     async fn stop_abruptly(self) {
         tracing::warn!("stopping abruptly");
         self.upkeep.abort();
+        self.replica_log.abort();
         // First of all, so that nobody learns of anything that happens below.
         self.severed.cancel();
         self.peers.disconnect();
@@ -600,13 +598,15 @@ async fn serve_grpc(
     audit: AuditLog,
     tls: Option<Tls>,
 ) -> Result<ListenerTask, StartError> {
-    let reflection = tonic_reflection::server::Builder::configure()
-        .register_encoded_file_descriptor_set(qute_proto::DESCRIPTORS)
-        .build_v1()?;
+    let reflection = || {
+        tonic_reflection::server::Builder::configure()
+            .register_encoded_file_descriptor_set(qute_proto::DESCRIPTORS)
+    };
     let control = AccessControl::new(cluster.watch_view(), audit);
     let routes = Routes::default()
         .add_service(HealthApi::server(cluster.clone(), watches.clone()))
-        .add_service(reflection)
+        .add_service(reflection().build_v1()?)
+        .add_service(reflection().build_v1alpha()?)
         .add_service(ClusterApi::new(cluster.clone(), control.clone(), tls, watches).server())
         .add_service(AccessApi::server(cluster.clone()))
         .add_service(PeerApi::new(cluster.clone()).server())

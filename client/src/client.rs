@@ -104,12 +104,18 @@ impl Client {
         let client = Self::lazy(config)?;
         let deadline = env::deadline(client.config().call_timeout);
         let mut backoff = Backoff::new(client.config());
+        let mut unreachable = None;
         loop {
             let connected = client.shared.routing.first_view(deadline).await;
             let again_at = env::deadline(backoff.step());
             match connected {
                 Err(error) if error.exact() == Code::Unreachable && again_at < deadline => {
+                    unreachable = Some(error);
                     sleep_until(again_at).await;
+                }
+                // The deadline has cut the last attempt short, so the one before it says more.
+                Err(error) if error.exact() == Code::Timeout && error.endpoints().is_empty() => {
+                    return Err(unreachable.unwrap_or(error));
                 }
                 connected => return connected.map(|()| client),
             }

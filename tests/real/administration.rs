@@ -9,10 +9,13 @@ use anyhow::{Context, Result, ensure};
 use qute_e2e::cluster::Cluster;
 use qute_e2e::command::{Output, Qute};
 use qute_e2e::wait;
+use qute_proto::v1::MetadataRequest;
+use qute_proto::v1::cluster_client::ClusterClient;
 use serde_json::Value;
 
 use crate::access::{with_certificate, with_token};
 use crate::bins;
+use crate::certificates::connect;
 
 /// With the topics `orders` and `secret`, and an audit log for each broker.
 fn start(brokers: usize) -> Result<Cluster> {
@@ -283,5 +286,46 @@ fn commands_say_what_they_have_replaced_and_a_backup_restores_access() -> Result
     with_token(&cluster, &token, &["consume", "orders", "-e"])
         .run()?
         .ok()?;
+    cluster.stop()
+}
+
+#[test]
+fn administrator_gets_the_token_that_replaces_the_one_in_use() -> Result<()> {
+    let cluster = start(1)?;
+    let token = add_user(&cluster, "ops", "")?;
+    run(&cluster, "acl add ops all cluster")?;
+    let replace = format!("user add ops --save {}", token.display());
+    for _ in 0..5 {
+        with_token(&cluster, &token, &words(&replace)).run()?.ok()?;
+    }
+    // Lists would leave all groups out without an error.
+    let exporter = with_token(&cluster, &token, &words("exporter --listen 127.0.0.1:0"));
+    exporter.run()?.expect(1)?.says("'group:*'")?;
+    cluster.stop()
+}
+
+#[test]
+fn bearer_token_decides_for_its_call_alone() -> Result<()> {
+    let cluster = start(1)?;
+    let token = std::fs::read_to_string(add_user(&cluster, "shop", "")?)?;
+    run(&cluster, "acl add shop read topic:orders")?;
+    tokio::runtime::Runtime::new()?.block_on(async {
+        let client = ClusterClient::new(connect(&cluster, "b0").await?);
+        let topics = async |token: Option<&str>| {
+            let mut request = tonic::Request::new(MetadataRequest::default());
+            if let Some(token) = token {
+                let header = format!("Bearer {}", token.trim()).parse()?;
+                request.metadata_mut().insert("authorization", header);
+            }
+            let answer = client.clone().metadata(request).await?.into_inner();
+            anyhow::Ok(answer.topics.iter().any(|it| it.name == "secret"))
+        };
+        ensure!(!topics(Some(&token)).await? && topics(None).await?);
+        for wrong in [&token[1..], "mistyped"] {
+            let error = topics(Some(wrong)).await.unwrap_err().to_string();
+            ensure!(error.contains("belongs to no user"), "{error}");
+        }
+        Ok(())
+    })?;
     cluster.stop()
 }

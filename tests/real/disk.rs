@@ -140,7 +140,10 @@ fn fill_and_free(cluster: &Cluster, other: &Path) -> Result<()> {
 /// Kills the broker, and starts it on a tmpfs that has its files and not one free byte.
 fn restart_without_space(cluster: &mut Cluster, keeps_ballast: bool) -> Result<()> {
     let dir = cluster.nodes[0].dir().to_path_buf();
-    let seen = cluster.node(0)?.file_beside_data("other")?.with_file_name(dir.file_name().context("no name")?);
+    let seen = cluster
+        .node(0)?
+        .file_beside_data("other")?
+        .with_file_name(dir.file_name().context("no name")?);
     let saved = cluster.dir().join(format!("saved-{keeps_ballast}"));
     // The tmpfs ends with the process.
     cluster.node(0)?.pause()?;

@@ -85,6 +85,22 @@ fn copied_data_directory_is_refused() -> Result<()> {
     cluster.stop()
 }
 
+#[test]
+fn bootstrap_address_of_a_process_that_is_no_member_does_not_hold_a_new_topic_up() -> Result<()> {
+    let cluster = Cluster::start(&bins(), 1)?;
+    let mut unformed = Cluster::prepare(&bins(), 3)?;
+    unformed.start_one(0)?;
+    unformed.node(0)?.wait_says("listening")?;
+    let both = [&cluster, &unformed]
+        .map(|it| it.nodes[0].address())
+        .join(",");
+    cluster
+        .qute_at(&both, ["topic", "create", "t"])
+        .run()?
+        .ok()?;
+    cluster.stop()
+}
+
 /// Every broker but the copy, which is the last one, lists three live brokers, the original included.
 fn ensure_alive(cluster: &Cluster, original: &str) -> Result<()> {
     for node in cluster.nodes.iter().take(3) {

@@ -23,7 +23,7 @@ use tracing_subscriber::{EnvFilter, Layer};
 const DEFAULT_FILTER: &str = "info,openraft=off,foca=warn";
 const REPEAT_AFTER: Duration = Duration::from_secs(60);
 const WARNINGS_MAX: usize = 50;
-/// The same for warnings about single replicas, of which one bad disk has thousands.
+/// The same for warnings about single replicas, of which one bad disk has thousands. Those with the field `data_loss` have no limit.
 const REPLICA_WARNINGS_MAX: usize = 3;
 
 /// How events are written.
@@ -132,10 +132,10 @@ impl<S: Subscriber> Layer<S> for Repetitions {
         }
         let mut fields = FieldHasher(DefaultHasher::new());
         event.record(&mut fields);
-        let is_of_replica = ["replica", "group"]
-            .iter()
-            .any(|name| event.metadata().fields().field(name).is_some());
-        let max = if is_of_replica {
+        let has = |name: &str| event.metadata().fields().field(name).is_some();
+        let max = if has("data_loss") {
+            usize::MAX
+        } else if has("replica") || has("group") {
             REPLICA_WARNINGS_MAX
         } else {
             WARNINGS_MAX

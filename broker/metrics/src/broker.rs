@@ -79,7 +79,7 @@ declare! {
         /// connections that were closed because no encryption came about
         TLS_HANDSHAKES_FAILED: Counter Counter = "qute_tls_handshakes_failed_total";
         /// Unix time at which the certificate in use ends, or an intermediate one if that is earlier
-        CERTIFICATE_EXPIRES_SECONDS: Sampled Gauge = "qute_certificate_expires_seconds";
+        CERTIFICATE_EXPIRES_SECONDS: Gauge Gauge = "qute_certificate_expires_seconds";
         /// changes of the certificate files: `used`, or `refused` because they do not fit together
         CERTIFICATE_CHANGES: Counter Counter = "qute_certificate_changes_total" [result];
         /// events that the audit log lacks, because its disk is full or slow
@@ -147,7 +147,7 @@ declare! {
         /// batches refused because too many bytes wait for the disk
         STORAGE_UNSYNCED_REFUSALS: Counter Counter = "qute_storage_unsynced_refusals_total";
         /// how long the present write and sync has lasted; above 1 the disk is slow
-        STORAGE_FLUSH_AGE_SECONDS: Sampled Gauge = "qute_storage_flush_age_seconds";
+        STORAGE_FLUSH_AGE_SECONDS: Gauge Gauge = "qute_storage_flush_age_seconds";
         /// segments that were rebuilt with entries of another replica
         STORAGE_REPAIRED_SEGMENTS: Counter Counter = "qute_storage_repaired_segments_total";
         /// rounds in which every closed segment was read

@@ -15,5 +15,5 @@ mod document;
 pub mod exporter;
 mod scrape;
 
-pub use metric::{Counter, Declaration, Histogram, Kind, Sampled};
+pub use metric::{Counter, Declaration, Gauge, Histogram, Kind, Sampled};
 pub use scrape::{CONTENT_TYPE, Scrape};

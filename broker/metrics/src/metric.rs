@@ -54,7 +54,9 @@ impl Declaration {
         let key = self.labels.is_empty().then(|| self.key([]));
         metrics::with_recorder(|recorder| {
             let (name, help) = (self.name.into(), self.help().into());
-            if self.kind == Kind::Counter {
+            if self.kind == Kind::Gauge {
+                recorder.describe_gauge(name, None, help);
+            } else if self.kind == Kind::Counter {
                 recorder.describe_counter(name, None, help);
                 drop(key.map(|key| recorder.register_counter(&key, &METADATA)));
             } else {
@@ -100,6 +102,27 @@ impl Counter<0> {
     pub fn increment(&self, count: u64) {
         let counter = metrics::with_recorder(|it| it.register_counter(&self.key, &METADATA));
         counter.increment(count);
+    }
+}
+
+/// A gauge of the recorder, with `N` labels. It exists once it is set.
+#[derive(Debug)]
+pub struct Gauge<const N: usize> {
+    /// Its name, and the rest.
+    pub declaration: Declaration,
+}
+
+impl Gauge<0> {
+    pub(crate) const IS_SAMPLED: bool = false;
+
+    pub(crate) const fn new(declaration: Declaration) -> Self {
+        Self { declaration }
+    }
+
+    /// Sets the gauge, whose unit is seconds.
+    pub fn set(&self, value: std::time::Duration) {
+        let key = self.declaration.key([]);
+        metrics::with_recorder(|it| it.register_gauge(&key, &METADATA)).set(value);
     }
 }
 

@@ -133,7 +133,7 @@ impl Repairer<'_> {
         let store = self.store.clone();
         blocking(move || store.accept_log_ends(&[key])).await?;
         tracing::error!(
-            replica = %key,
+            replica = %key, data_loss = "possible",
             "the only voter goes on, although its last records may be lost with the journal"
         );
         Ok(true)

@@ -25,6 +25,7 @@ impl AccessApi {
 
     async fn add(&self, rights: &Rights, user: User, token: String) -> AddUserResponse {
         rights.name_object(|| format!("user:{}", user.name));
+        rights.expect_new_token(&user.name);
         let change = ChangeAccessCommand {
             add_users: vec![user],
             ..ChangeAccessCommand::default()

@@ -21,6 +21,7 @@ use self::body::{AnswerBody, Messages};
 use self::running::RunningCall;
 use super::audit::AuditEvent;
 use super::call_metrics::CallMetrics;
+use super::login;
 use super::rights::{AccessControl, Rights};
 use super::server::MESSAGE_BYTES_MAX;
 use crate::net::ConnectionInfo;
@@ -217,6 +218,11 @@ const CALLS: &[(&str, Needs, MessageLimits)] = &[
         Needs::Caller,
         SMALL,
     ),
+    (
+        "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
+        Needs::Caller,
+        SMALL,
+    ),
 ];
 
 /// Who may make a call, where connections are encrypted.
@@ -282,7 +288,7 @@ where
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         // Only the connections of unit tests come without it.
         let info = request.extensions_mut().remove::<ConnectionInfo>();
-        let info = info.unwrap_or_default();
+        let mut info = info.unwrap_or_default();
         let found = CALLS
             .iter()
             .find(|(call, ..)| *call == request.uri().path());
@@ -292,7 +298,9 @@ where
             });
         };
         let mut running = RunningCall::begin(call);
-        let rights = match admit(call, needs, &info, &self.control) {
+        let admitted = login::with_bearer(request.headers(), call, &mut info, &self.control)
+            .and_then(|()| admit(call, needs, &info, &self.control));
+        let rights = match admitted {
             Ok(rights) => rights,
             Err(refused) => {
                 let response = refused.into_http();
@@ -348,7 +356,7 @@ fn admit(
                 refuse(who.map_or("nobody", |it| it), "a known caller");
             }
             return Err(Status::unauthenticated(match who {
-                Some(name) => format!("the user {name} was removed"),
+                Some(name) => format!("the user {name} was removed, or the token has ended"),
                 None => "this cluster needs to know who calls: show a certificate (`qute cert client NAME` makes one) or the token of a \
                  user (`qute user add NAME` makes one)".to_owned(),
             }));
@@ -356,7 +364,7 @@ fn admit(
         (Needs::Broker, Some(rights)) if !rights.allow_everything() => {
             refuse(rights.name(), "a broker");
             return Err(Status::permission_denied(format!(
-                "{} is no broker: this call needs the certificate of one (setting broker_names), and no token",
+                "{} is no broker: this call needs the certificate of a broker (setting broker_names), and no token",
                 rights.name()
             )));
         }

@@ -178,7 +178,7 @@ impl cluster_server::Cluster for ClusterApi {
         let info = request.extensions().get::<ConnectionInfo>().cloned();
         let (info, request) = (info.unwrap_or_default(), request.into_inner());
         if !request.token.is_empty() {
-            login::with_token(&self.cluster, &self.control.audit, &info, &request.token).await?;
+            login::with_token(&self.cluster, &self.control, &info, &request.token).await?;
         }
         let rights =
             Rights::of_connection(&info, HELLO, &self.control).filter(|it| !it.allow_everything());

@@ -7,6 +7,7 @@ mod report;
 
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -23,6 +24,9 @@ use super::quotas::{QuotaExceeded, Quotas, Used};
 use crate::cluster::metadata::access::{AccessTable, TokenHash};
 use crate::cluster::metadata::view::ClusterView;
 use crate::net::{Caller, ConnectionInfo};
+
+/// The time that the answer with a new token has to reach the caller whose token it replaces.
+const NEW_TOKEN_DELIVERY_MS: u64 = 15_000;
 
 /// What decides about callers.
 #[derive(Clone)]
@@ -46,7 +50,7 @@ impl AccessControl {
         }
     }
 
-    fn table(&self) -> Arc<AccessTable> {
+    pub(super) fn table(&self) -> Arc<AccessTable> {
         Arc::clone(&self.view.borrow().access)
     }
 }
@@ -85,6 +89,7 @@ struct Named {
     until_ms: u64,
     /// Of the connection.
     close: CancellationToken,
+    kept_until_ms: Arc<AtomicU64>,
 }
 
 impl Named {
@@ -100,7 +105,7 @@ impl Named {
             .users
             .get(&*self.name)
             .map(|it| it.accepts(token, now_ms));
-        if is_accepted == Some(false) {
+        if is_accepted == Some(false) && now_ms >= self.kept_until_ms.load(Ordering::Acquire) {
             self.close.cancel();
         }
         is_accepted == Some(true)
@@ -120,6 +125,7 @@ impl Rights {
                 token,
                 until_ms,
                 close: info.close.clone(),
+                kept_until_ms: Arc::clone(&info.kept_until_ms),
             };
             let is_known = named.is_known(&control.table(), qute_raft::wall_ms());
             is_known.then_some(Who::Named(named))
@@ -173,6 +179,16 @@ impl Rights {
         match &self.who {
             Who::Anybody | Who::Broker(_) => true,
             Who::Named(named) => named.is_known(&self.control.table(), qute_raft::wall_ms()),
+        }
+    }
+
+    /// The call is about to replace this user's token. If that is the caller's own, the connection stays for the answer.
+    pub(super) fn expect_new_token(&self, user: &str) {
+        if let Who::Named(named) = &self.who
+            && *named.name == *user
+        {
+            let until_ms = qute_raft::wall_ms() + NEW_TOKEN_DELIVERY_MS;
+            named.kept_until_ms.store(until_ms, Ordering::Release);
         }
     }
 

@@ -26,17 +26,40 @@ enum Change {
 
 /// Runs until it is dropped.
 pub(super) async fn run(cluster: Cluster, replicas: Replicas) {
-    let (mut changed, mut before) = (replicas.watch(), States::new());
+    let mut changed = replicas.watch();
+    let mut log = ReplicaLog {
+        cluster,
+        replicas,
+        before: States::new(),
+    };
     loop {
-        let now = replicas.states();
-        for (change, (keys, reason)) in changes(&before, &now) {
-            log(change, &keys, &reason, &cluster.view());
-        }
-        before = now;
+        log.write();
         if changed.changed().await.is_err() {
             return;
         }
         tokio::time::sleep(COLLECT_FOR).await;
+    }
+}
+
+struct ReplicaLog {
+    cluster: Cluster,
+    replicas: Replicas,
+    before: States,
+}
+
+impl ReplicaLog {
+    fn write(&mut self) {
+        let now = self.replicas.states();
+        for (change, (keys, reason)) in changes(&self.before, &now) {
+            log(change, &keys, &reason, &self.cluster.view());
+        }
+        self.before = now;
+    }
+}
+
+impl Drop for ReplicaLog {
+    fn drop(&mut self) {
+        self.write();
     }
 }
 

@@ -7,7 +7,7 @@ use crate::api::log::LogService;
 use crate::cluster::Cluster;
 use crate::consumer_groups::Coordinators;
 use crate::http;
-use crate::net::{ConnectionCount, Tls};
+use crate::net::ConnectionCount;
 use crate::replicas::Replicas;
 
 mod samples;
@@ -20,7 +20,6 @@ pub(super) struct BrokerStatus {
     pub(super) cluster: Cluster,
     pub(super) log: LogService,
     pub(super) connections: ConnectionCount,
-    pub(super) tls: Option<Tls>,
     pub(super) rack: String,
 }
 

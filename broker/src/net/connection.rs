@@ -3,6 +3,7 @@
 use std::io;
 use std::net::IpAddr;
 use std::pin::Pin;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -68,6 +69,8 @@ pub(crate) struct ConnectionInfo {
     pub(crate) usage: Arc<Usage>,
     /// Cuts the connection off. After a login, nothing is written any more once it is cancelled.
     pub(crate) close: CancellationToken,
+    /// Until this Unix time in milliseconds, the end of the token does not cut the connection off.
+    pub(crate) kept_until_ms: Arc<AtomicU64>,
 }
 
 /// A connection that fails once its token is cancelled, or the certificate of the other side has ended.
@@ -109,6 +112,7 @@ impl Connection {
             info: ConnectionInfo {
                 caller,
                 login: Arc::default(),
+                kept_until_ms: Arc::default(),
                 address: Some(slot.origin),
                 usage: Arc::default(),
                 close,

@@ -157,11 +157,13 @@ impl Credentials {
         client.alpn_protocols = vec![b"h2".to_vec()];
         client.resumption = rustls::client::Resumption::disabled();
         let ends = chain.iter().filter_map(CertificateNames::read);
+        let expires_ms = ends.map(|it| it.until_ms).min().unwrap_or_default();
+        qute_metrics::broker::CERTIFICATE_EXPIRES_SECONDS.set(Duration::from_millis(expires_ms));
         Ok(Self {
             server: Arc::new(server),
             http: Arc::new(http),
             client: Arc::new(client),
-            expires_ms: ends.map(|it| it.until_ms).min().unwrap_or_default(),
+            expires_ms,
         })
     }
 }

@@ -20,9 +20,9 @@ pub fn parse(text: &str) -> Result<Offsets, String> {
         }
         let wrong =
             || format!("line {number}: write topic, partition and offset, with blanks between");
-        // Between two tabs is an empty cell, and the next one must not take its place.
+        // In a table, between two tabs is an empty cell, and the next one must not take its place.
         let mut cells = line.split('\t').take(3);
-        if cells.any(|cell| cell.trim().is_empty()) {
+        if cells.any(|cell| cell.trim().is_empty()) && line.split_whitespace().count() > 3 {
             return Err(format!(
                 "line {number}: a cell is empty; write - for a partition without an offset"
             ));
@@ -56,6 +56,11 @@ pub fn parse(text: &str) -> Result<Offsets, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn three_words_may_be_aligned_with_tabs() {
+        assert_eq!(parse("a\t\t0\t5"), parse("a 0 5"));
+    }
 
     #[test]
     fn parse_takes_what_lag_prints_and_what_people_write() {

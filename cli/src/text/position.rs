@@ -56,6 +56,21 @@ pub fn parse(text: &str) -> Result<StartPosition, String> {
         .map_err(|_| format!("`{number}` is larger than any offset"))
 }
 
+/// As [`parse`], for commands whose effect can be taken back.
+///
+/// # Errors
+/// As [`parse`]; digits that look like `@20260131`, with or without a time of day.
+pub fn parse_no_compact_date(text: &str) -> Result<StartPosition, String> {
+    let digits = text.strip_prefix("@20").or(text.strip_prefix("@19"));
+    match digits
+        .filter(|it| it.bytes().all(|byte| byte.is_ascii_digit()))
+        .map(str::len)
+    {
+        Some(6 | 10 | 12) => parse_likely(text),
+        _ => parse(text),
+    }
+}
+
 /// As [`parse`], for commands that delete or skip records.
 ///
 /// # Errors

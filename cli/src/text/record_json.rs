@@ -3,6 +3,7 @@
 //! Keys and values are strings where they are UTF-8, `{"base64": "..."}` where they are not, and
 //! null where they are absent, so that every record can be told from every other.
 
+use std::collections::BTreeMap;
 use std::time::SystemTime;
 
 use base64::Engine as _;
@@ -35,8 +36,7 @@ struct Header<'a> {
 /// Bytes: a string where they are UTF-8, `{"base64": "..."}` where they are not.
 pub(crate) struct Binary<'a>(pub(crate) &'a [u8]);
 
-#[derive(Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[derive(Serialize)]
 struct Base64 {
     base64: String,
 }
@@ -123,12 +123,21 @@ fn binary<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Bytes>, D
     )]
     enum Form {
         Text(String),
-        Encoded(Base64),
+        // A struct would also be read from an array.
+        Encoded(BTreeMap<Base64Field, String>),
+    }
+    #[derive(Deserialize, PartialEq, Eq, PartialOrd, Ord)]
+    enum Base64Field {
+        #[serde(rename = "base64")]
+        Name,
     }
     match Option::<Form>::deserialize(deserializer)? {
         None => Ok(None),
         Some(Form::Text(text)) => Ok(Some(text.into())),
-        Some(Form::Encoded(it)) => match STANDARD.decode(it.base64) {
+        Some(Form::Encoded(it)) => match STANDARD.decode(
+            it.get(&Base64Field::Name)
+                .ok_or_else(|| D::Error::missing_field("base64"))?,
+        ) {
             Ok(bytes) => Ok(Some(bytes.into())),
             Err(error) => Err(D::Error::custom(format!("no base64: {error}"))),
         },
@@ -251,6 +260,8 @@ mod tests {
             ("{}", "missing field `value`"),
             (r#"{"value": "v", "keys": "k"}"#, "unknown field `keys`"),
             (r#"{"value": {"id": 1}}"#, "a key or a value is a string"),
+            (r#"{"value": ["abcd"]}"#, "a key or a value is a string"),
+            (r#"{"value": {}}"#, "missing field `base64`"),
             (r#"{"value": {"base64": "?"}}"#, "no base64"),
             (
                 r#"{"value": "v", "headers": {"a": "b"}}"#,

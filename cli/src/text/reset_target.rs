@@ -37,7 +37,9 @@ pub fn parse(text: &str) -> Result<ResetTarget, String> {
     };
     match text {
         "forget" => return Ok(ResetTarget::Forget),
-        _ if text.starts_with('@') => return position::parse_likely(text).map(ResetTarget::Time),
+        _ if text.starts_with('@') => {
+            return position::parse_no_compact_date(text).map(ResetTarget::Time);
+        }
         _ => {}
     }
     if let Some(by) = text.strip_prefix('+').filter(|by| is_number(by)) {

@@ -11,6 +11,9 @@ use crate::env;
 use crate::error::{Error, Result};
 use crate::routing::Destination;
 
+/// After this time, a broker whose view may be old is asked in place of the controller.
+const CONTROLLER_WAIT: Duration = Duration::from_secs(3);
+
 /// A rule: who may do what, or may not.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AccessRule(v1::AccessRule);
@@ -285,7 +288,7 @@ impl Client {
         Ok(())
     }
 
-    /// Returns all users, rules and quotas.
+    /// Returns all users, rules and quotas: those of the controller, or without one those of any broker.
     ///
     /// # Errors
     /// As [`Self::add_user`].
@@ -296,9 +299,15 @@ impl Client {
         let deadline = env::deadline(self.shared.config.call_timeout);
         let routing = &self.shared.routing;
         routing.first_view(deadline).await?;
-        let answer = routing
-            .ask(&Destination::Any, deadline, v1::DescribeAccessRequest {})
-            .await?;
+        let ask = async |destination, deadline| {
+            let request = v1::DescribeAccessRequest {};
+            routing.ask(&destination, deadline, request).await
+        };
+        let soon = env::deadline(CONTROLLER_WAIT.min(self.shared.config.call_timeout / 2));
+        let answer = match ask(Destination::Controller, soon).await {
+            Ok(answer) => answer,
+            Err(_) => ask(Destination::Any, deadline).await?,
+        };
         let time = |ms| (ms > 0).then(|| UNIX_EPOCH + Duration::from_millis(ms));
         let user = |user: v1::UserInfo| UserDescription {
             name: user.name,

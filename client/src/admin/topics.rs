@@ -379,6 +379,11 @@ impl Client {
                     Err(_) => {}
                 }
             }
+            if served.is_some() {
+                // A bootstrap address can lead to a process that is no member, and never learns of the topic.
+                let view = routing.view();
+                behind.retain(|address| view.brokers.values().any(|it| it.address == *address));
+            }
             if behind.is_empty() {
                 match served {
                     Some(topic) => return Ok(topic),

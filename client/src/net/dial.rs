@@ -16,7 +16,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -42,6 +42,9 @@ const CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 
 /// The largest file with a token.
 const TOKEN_BYTES_MAX: u64 = 4096;
+
+/// A token that has worked is tried again for so long: its file may be about to be replaced, or a broker may not know it yet.
+const TOKEN_GRACE: Duration = Duration::from_secs(5);
 
 /// From a name and a port to addresses.
 pub(crate) type Resolver =
@@ -94,6 +97,30 @@ pub(super) struct Dialer {
     #[cfg(feature = "tls")]
     tls: LastUsable<Arc<rustls::ClientConfig>>,
     token: LastUsable<String>,
+    login: Mutex<Login>,
+}
+
+/// What brokers have said to the client's credentials.
+#[derive(Clone, Copy, Default)]
+enum Login {
+    #[default]
+    Never,
+    Accepted,
+    RefusedSince(Instant),
+}
+
+impl Login {
+    /// Notes a refusal, and says whether it is final.
+    fn refuse(&mut self, now: Instant) -> bool {
+        match *self {
+            Self::Never => true,
+            Self::Accepted => {
+                *self = Self::RefusedSince(now);
+                false
+            }
+            Self::RefusedSince(first) => now >= first + TOKEN_GRACE,
+        }
+    }
 }
 
 impl Dialer {
@@ -104,7 +131,12 @@ impl Dialer {
             #[cfg(feature = "tls")]
             tls: LastUsable::default(),
             token: LastUsable::default(),
+            login: Mutex::default(),
         }
+    }
+
+    fn login(&self) -> MutexGuard<'_, Login> {
+        self.login.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Connects to any of the addresses that the name has, within the connect timeout.
@@ -237,9 +269,14 @@ impl Dialer {
                 if let Some(refusal) = refusal.get() {
                     return Error::new(Code::Tls, refusal.clone()).with_cause(&status);
                 }
-                Error::new(Error::status(&status).exact(), cause).with_cause(&status)
+                let code = match Error::status(&status).exact() {
+                    Code::Unauthenticated if !self.login().refuse(env::now()) => Code::NotReady,
+                    code => code,
+                };
+                Error::new(code, cause).with_cause(&status)
             })?
             .into_inner();
+        *self.login() = Login::Accepted;
         let cluster = ClusterId::from_wire(&answer.cluster_id);
         check_cluster(expected, cluster)?;
         Ok(Connection {

@@ -31,6 +31,7 @@ use super::topics::{Choice, Lookups, ProducerTopics, TopicQueues};
 use crate::client::Shared;
 use crate::env;
 use crate::error::{Code, Error, Result, SendError};
+use crate::otel::SendSpan;
 use crate::record::Record;
 use crate::routing::Topic;
 use crate::stats::Buffer;
@@ -129,23 +130,25 @@ impl Inner {
         // A program that only enqueues has to let the other tasks of its runtime run, too.
         coop::consume_budget().await;
         let mut record = Outgoing::new(record);
+        let span = SendSpan::begin(&mut record.record);
         let accepted = match self.accept_now(&mut record) {
             // Boxed: this future is moved for each record, and few have to wait.
             Ok(None) => Box::pin(self.accept(&mut record)).await,
             Ok(Some(ticket)) => Ok(ticket),
             Err(error) => Err(error),
         };
-        accepted.map_err(|cause| record.refused(cause))
+        Ticket::with_span(accepted.map_err(|cause| record.refused(cause)), span)
     }
 
     pub(super) fn try_enqueue(self: &Arc<Self>, record: Record) -> Result<Ticket, SendError> {
         let mut record = Outgoing::new(record);
+        let span = SendSpan::begin(&mut record.record);
         let accepted = match self.accept_now(&mut record) {
             Ok(None) => Err(self.obstacle(&record.record)),
             Ok(Some(ticket)) => Ok(ticket),
             Err(error) => Err(error),
         };
-        accepted.map_err(|cause| record.refused(cause))
+        Ticket::with_span(accepted.map_err(|cause| record.refused(cause)), span)
     }
 
     /// Calls the interceptors and measures the record.

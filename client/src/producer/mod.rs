@@ -41,7 +41,6 @@ use tokio::time::{timeout, timeout_at};
 use crate::client::{Client, Close, Shared};
 use crate::env;
 use crate::error::{Result, SendError, Undelivered};
-use crate::otel::SendSpan;
 use crate::record::{Record, Written};
 use accept::Inner;
 pub use config::{ProducerConfig, TopicTemplate};
@@ -118,9 +117,8 @@ impl Producer {
     /// # Cancel safety
     /// Cancelled, the record is not accepted. A creation of its topic that has begun goes on.
     #[doc(alias = "publish", alias = "produce", alias = "batch")]
-    pub async fn enqueue(&self, mut record: Record) -> Result<Ticket, SendError> {
-        let span = SendSpan::begin(&mut record);
-        Ticket::with_span(self.inner.enqueue(record).await, span)
+    pub async fn enqueue(&self, record: Record) -> Result<Ticket, SendError> {
+        self.inner.enqueue(record).await
     }
 
     /// Does the same without waiting.
@@ -129,9 +127,8 @@ impl Producer {
     /// [`SendError::NotWritten`], also if the buffer is full ([`crate::ErrorKind::BufferFull`]), and while the client
     /// looks the topic up ([`crate::ErrorKind::Unavailable`]).
     #[doc(alias = "try_send")]
-    pub fn try_enqueue(&self, mut record: Record) -> Result<Ticket, SendError> {
-        let span = SendSpan::begin(&mut record);
-        Ticket::with_span(self.inner.try_enqueue(record), span)
+    pub fn try_enqueue(&self, record: Record) -> Result<Ticket, SendError> {
+        self.inner.try_enqueue(record)
     }
 
     /// Sends what lingers, waits until every record accepted so far has a result, and reports each failure that no

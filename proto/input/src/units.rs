@@ -11,7 +11,9 @@ pub fn size(text: &str) -> Result<u64, String> {
     let text = text.trim();
     // The library would skip these, and read `1 5` as 15.
     let number = text.trim_end_matches(char::is_alphabetic).trim_end();
-    let is_plain = !number.contains(' ');
+    // And it would read `500.000` as 500.
+    let has_multiple = !matches!(text[number.len()..].trim(), "" | "b" | "B");
+    let is_plain = !number.contains(' ') && (has_multiple || !number.contains('.'));
     match parse_size::parse_size(text) {
         Ok(bytes) if is_plain => Ok(bytes),
         Err(parse_size::Error::PosOverflow) => Err("that is too many bytes".to_owned()),
@@ -67,6 +69,8 @@ mod tests {
             "1,5GB",
             "1 5",
             "1 000",
+            "500.000",
+            "1.5B",
             "5 apples",
             "1.2.3",
             "99999999999GiB",

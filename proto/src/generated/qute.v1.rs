@@ -4973,6 +4973,7 @@ pub mod log_client {
             self.inner.streaming(req, path, codec).await
         }
         /// Subscriptions and byte credit one way, committed batches the other, pushed as they commit.
+        /// Once the client has closed its side, the stream ends at the high watermarks or with the credit.
         pub async fn fetch(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::FetchRequest>,
@@ -5069,6 +5070,7 @@ pub mod log_server {
             + std::marker::Send
             + 'static;
         /// Subscriptions and byte credit one way, committed batches the other, pushed as they commit.
+        /// Once the client has closed its side, the stream ends at the high watermarks or with the credit.
         async fn fetch(
             &self,
             request: tonic::Request<tonic::Streaming<super::FetchRequest>>,

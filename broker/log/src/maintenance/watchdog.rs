@@ -67,6 +67,7 @@ impl Worker for Watchdog {
         // First, so that what is reported below holds until the next pass.
         let is_idle = self.progress.unwatch(LOOK_INTERVAL);
         let lacks_ballast = self.disk.ballast.missing_bytes() > 0;
+        qute_metrics::broker::STORAGE_FLUSH_AGE_SECONDS.set(self.progress.age());
         if self.progress.hangs() {
             self.progress.stop_for(format!(
                 "a write or sync in {} has not ended for {} s",

@@ -62,7 +62,7 @@ impl RaftReplica {
         if self.follow_up(stage) {
             qute_env::reached("raft.reversion");
             tracing::error!(
-                group = %self.id(), index, is_repeat = matches!(stage, Stage::LacksAgain(_)),
+                group = %self.id(), data_loss = "local", index, is_repeat = matches!(stage, Stage::LacksAgain(_)),
                 "a replica has lost synced entries: check its disk; it is refilled, and replaced after a repeat"
             );
         }

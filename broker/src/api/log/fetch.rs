@@ -174,19 +174,20 @@ pub(super) async fn run(
         report_at: Instant::now(),
         read_duration: CallMetrics::FETCH.duration(),
     };
-    loop {
+    let mut has_requests = true;
+    while has_requests || fetcher.owes_answers() {
         tokio::select! {
             () = stop.cancelled() => {
                 let _ = answers.try_send(Queued::last(Status::unavailable("the broker is stopping")));
                 return;
             }
-            request = requests.next(), if fetcher.outbox.len() < OUTBOX_MAX.get() => match request {
+            request = requests.next(), if has_requests && fetcher.outbox.len() < OUTBOX_MAX.get() => match request {
                 Some(Ok(request)) => fetcher.request(request),
                 Some(Err(status)) => {
                     fetcher.shared.send(&answers, Queued::last(status)).await;
                     return;
                 }
-                None => return,
+                None => has_requests = false,
             },
             Some(event) = fetcher.events.next(), if !fetcher.events.is_empty() => {
                 if let Some((generation, event)) = event {
@@ -227,6 +228,11 @@ async fn room<'a>(
 impl Fetcher {
     fn has_work(&self) -> bool {
         !self.outbox.is_empty() || (self.credit > 0 && !self.ready.is_empty())
+    }
+
+    /// Whether a client that sends nothing more has yet to get what it asked for.
+    fn owes_answers(&self) -> bool {
+        self.has_work() || self.subscriptions.values().any(|it| it.live.is_none())
     }
 
     /// Something could be sent, and there is no credit for it.

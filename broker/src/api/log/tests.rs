@@ -285,6 +285,55 @@ async fn produced_batches_are_fetched_untouched() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn fetch_whose_sending_side_is_closed_gets_what_is_committed_and_ends() {
+    let served = Served::start().await;
+    served.broker.open(0).await;
+    let mut client = served.client().await;
+    let mut produce = Produce::open(&mut client).await;
+    produce.send(partition(0), batch(7, 0, 2)).await;
+    produce.answer().await.1.unwrap();
+    for (credit, answers) in [(1 << 20, 2), (0, 1)] {
+        let mut fetch = Fetch::open(&mut client).await;
+        fetch.credit(credit).await;
+        fetch.subscribe(3, partition(0), 0).await;
+        drop(fetch.requests);
+        let mut count = 0;
+        while within(fetch.answers.message()).await.unwrap().is_some() {
+            count += 1;
+        }
+        assert_eq!(count, answers);
+    }
+    served.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn s12_producer_beyond_the_limit_is_told_the_limit_and_the_cure() {
+    let served = Served::start().await;
+    served.broker.open(0).await;
+    let mut client = served.client().await;
+    let mut produce = Produce::open(&mut client).await;
+    for round in 0..512 {
+        for producer in 1..=64 {
+            produce
+                .send(partition(0), batch(round * 64 + producer, 0, 1))
+                .await;
+        }
+        for _ in 0..64 {
+            produce.answer().await.1.unwrap();
+        }
+    }
+    produce.send(partition(0), batch(40_000, 0, 1)).await;
+    let error = produce.answer().await.1.unwrap_err();
+    assert_eq!(error.code(), v1::ErrorCode::Overloaded);
+    let says = |text| error.message.contains(text);
+    assert!(
+        says("32768 producers") && says("Keep a producer"),
+        "{error:?}"
+    );
+    served.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bad_batches_get_typed_errors_and_the_stream_goes_on() {
     let served = Served::start().await;
     served.broker.open(0).await;

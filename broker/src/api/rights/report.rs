@@ -86,6 +86,8 @@ impl Rights {
         if let Err(failure) = result {
             change.error = Some(shortened(&failure.message, TEXT_CHARS_MAX));
             change.result = match failure.cause {
+                // The other partitions of the call have their new leaders.
+                Cause::Routing if self.call.ends_with("/TransferLeaders") => AuditResult::Unknown,
                 Cause::Routing => return,
                 Cause::Denied => AuditResult::Denied,
                 Cause::Request | Cause::Server => AuditResult::Failed,

@@ -44,9 +44,6 @@ fn broker(status: &BrokerStatus, scrape: &mut Scrape) {
     scrape.add(&READY, [], u8::from(is_ready));
     scrape.add(&CONNECTIONS, [], status.connections.open());
     scrape.add(&CONNECTIONS_MAX, [], status.connections.max);
-    if let Some(tls) = &status.tls {
-        scrape.add(&CERTIFICATE_EXPIRES_SECONDS, [], tls.expires_ms() / 1000);
-    }
     let progress = status.cluster.health().progress();
     scrape.add(&REPLICAS_OPEN, [], progress.open);
     scrape.add(&REPLICAS_DESIRED, [], progress.desired);
@@ -193,11 +190,6 @@ fn storage(status: &BrokerStatus, scrape: &mut Scrape) {
     scrape.add(&STORAGE_AVAILABLE_BYTES, [], space.available_bytes);
     scrape.add(&STORAGE_RESERVE_BYTES, [], space.reserve_bytes);
     scrape.add(&STORAGE_CACHED_BYTES, [], store.cached_bytes());
-    scrape.add(
-        &STORAGE_FLUSH_AGE_SECONDS,
-        [],
-        store.pass_age().as_secs_f64(),
-    );
 }
 
 fn groups(status: &BrokerStatus, scrape: &mut Scrape) {

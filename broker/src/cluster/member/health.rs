@@ -99,7 +99,7 @@ impl Health {
             let others = faults.len() - FAULTS_MAX;
             faults.truncate(FAULTS_MAX);
             faults.push(format!(
-                "{others} more faults of replicas; the log names them"
+                "{others} more faults of replicas; the log names their topics"
             ));
         }
         faults

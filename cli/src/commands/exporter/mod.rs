@@ -8,7 +8,7 @@ mod server;
 
 use std::time::Duration;
 
-use qute_client::{Client, ErrorKind};
+use qute_client::Client;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
@@ -55,15 +55,17 @@ async fn measure(
 ) -> CommandError {
     let mut ticks = tokio::time::interval(interval);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut is_first, mut said) = (true, None);
+    let (mut is_first, mut said, mut groups) = (true, None, Vec::new());
     loop {
         ticks.tick().await;
-        let (text, error) = round::measure(client).await;
+        let (text, error) = round::measure(client, &mut groups).await;
         publish.send_replace(text);
         match &error {
-            Some(error)
-                if is_first && (error.kind() == ErrorKind::Denied || error.code() == "tls") =>
-            {
+            Some(error) if is_first && error.code() == "denied" => {
+                return failure(error)
+                    .hint("the exporter needs `describe` for 'topic:*' and 'group:*'");
+            }
+            Some(error) if is_first && matches!(error.code(), "unauthenticated" | "tls") => {
                 return failure(error);
             }
             Some(error) if said != Some(error.code()) => {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use qute_client::group::GroupLag;
-use qute_client::{Client, Error};
+use qute_client::{Client, Error, ErrorKind};
 use qute_metrics::Scrape;
 use qute_metrics::exporter::*;
 use tokio::time::Instant;
@@ -14,20 +14,37 @@ pub(super) fn before_the_first() -> Bytes {
 }
 
 /// The text for `/metrics`, and the first reason why it lacks something. What is unknown has no series.
-pub(super) async fn measure(client: &Client) -> (Bytes, Option<Error>) {
+///
+/// `names` are the groups of the last round, which are measured if there is no new list.
+pub(super) async fn measure(client: &Client, names: &mut Vec<String>) -> (Bytes, Option<Error>) {
     let (began, mut scrape) = (Instant::now(), Scrape::default());
-    let error = add_groups(client, &mut scrape).await.err();
+    let listed = list(client).await.map(|listed| *names = listed);
+    let added = add_groups(client, names, &mut scrape).await;
+    let error = listed.and(added).err();
     scrape.add(&COMPLETE, [], u8::from(error.is_none()));
     scrape.add(&ROUND_SECONDS, [], began.elapsed().as_secs_f64());
     (scrape.to_string().into(), error)
 }
 
-async fn add_groups(client: &Client, scrape: &mut Scrape) -> Result<(), Error> {
-    let groups = client.groups();
-    let listed = groups.list().await?;
-    let names = Vec::from_iter(listed.iter().map(|it| it.group.as_str()));
+async fn list(client: &Client) -> Result<Vec<String>, Error> {
+    // Brokers leave out what the caller may not see, without an error. Only rules for all names cover this one.
+    const ANY_NAME: &str = "any-name-for-qute-exporter";
+    if client.greeting(None).await?.principal.is_some() {
+        let topic = client.describe_topic(ANY_NAME).await.err();
+        let group = client.groups().describe(ANY_NAME).await.err();
+        let mut errors = topic.into_iter().chain(group);
+        if let Some(denied) = errors.find(|it| it.kind() == ErrorKind::Denied) {
+            return Err(denied);
+        }
+    }
+    let listed = client.groups().list().await?;
+    Ok(listed.into_iter().map(|it| it.group).collect())
+}
+
+async fn add_groups(client: &Client, names: &[String], scrape: &mut Scrape) -> Result<(), Error> {
+    let names = Vec::from_iter(names.iter().map(String::as_str));
     let mut first_error = None;
-    for (name, lag) in names.iter().zip(groups.lags(&names).await?) {
+    for (name, lag) in names.iter().zip(client.groups().lags(&names).await?) {
         let error = match lag {
             Ok(lag) => add_group(name, lag, scrape),
             // It was deleted meanwhile.

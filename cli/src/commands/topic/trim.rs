@@ -67,17 +67,17 @@ pub(super) async fn run(
             Err(error) => failed = Some(error),
         }
     }
-    if let Some(it) = trimmed
-        .iter()
-        .find(|it| it.log_start_offset > it.high_watermark)
-    {
+    // A broker refuses these, and so does a dry run.
+    let is_beyond = |it: &Trimmed| it.log_start_offset > it.high_watermark;
+    let (beyond, trimmed): (Vec<_>, Vec<_>) = trimmed.into_iter().partition(is_beyond);
+    output::print(&trimmed, global.output)?;
+    report(&trimmed, dry_run);
+    if let Some(it) = beyond.first() {
         return Err(CommandError::error(format!(
             "partition {} ends at offset {}",
             it.partition, it.high_watermark
         )));
     }
-    output::print(&trimmed, global.output)?;
-    report(&trimmed, dry_run);
     match failed {
         None => Ok(Exit::Done),
         Some(error) => Err(explain(&client, &error).await),

@@ -523,8 +523,7 @@ async fn attempt(
     limit: Duration,
 ) -> Result<(), HandlerError> {
     // The call itself can panic, too, before it returns a future.
-    let called =
-        AssertUnwindSafe(async { crate::otel::handle(records, handle).await });
+    let called = AssertUnwindSafe(async { crate::otel::handle(records, handle).await });
     match timeout_at(env::deadline(limit), called.catch_unwind()).await {
         Ok(Ok(result)) => result,
         Ok(Err(panic)) => Err(format!("the handler panicked: {}", text_of(&*panic)).into()),

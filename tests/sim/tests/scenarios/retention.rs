@@ -214,7 +214,7 @@ fn trimmed_records_are_gone_and_their_files_too() -> Result<()> {
             .qute(["topic", "trim", TOPIC, "--before", "end"])
             .await?
             .ok()?;
-        poll::until_true("the files to go", LONG, async || {
+        poll::until_true("the files to go", Duration::from_secs(30), async || {
             Ok(size(&cluster.machines[0]) + 1_000_000 < before)
         })
         .await?;

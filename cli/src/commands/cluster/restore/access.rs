@@ -4,7 +4,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use qute_client::{AccessDescription, AccessRule, Client, Quota};
+use qute_client::{AccessDescription, AccessRule, Client, ErrorKind, Quota};
 
 use super::{Outcome, RestoreAction, RestoredItem};
 use crate::connection::failure;
@@ -42,7 +42,7 @@ pub(super) async fn restore(
         if let Some(error) = outcome
             .as_ref()
             .err()
-            .filter(|error| it.deny && error.is_retriable())
+            .filter(|error| it.deny && error.kind() != ErrorKind::Invalid)
         {
             return Err(failure(error));
         }
