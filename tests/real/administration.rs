@@ -294,6 +294,7 @@ fn administrator_gets_the_token_that_replaces_the_one_in_use() -> Result<()> {
     let cluster = start(1)?;
     let token = add_user(&cluster, "ops", "")?;
     run(&cluster, "acl add ops all cluster")?;
+    run(&cluster, "acl add a,b read topic:orders --deny")?.says("whole name is 'a,b'")?;
     let replace = format!("user add ops --save {}", token.display());
     for _ in 0..5 {
         with_token(&cluster, &token, &words(&replace)).run()?.ok()?;

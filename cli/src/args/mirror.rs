@@ -52,6 +52,10 @@ pub struct Mirror {
     #[arg(short = 'e', long)]
     pub end: bool,
 
+    /// Go on although a copy lacks records that the group has committed, as after a reset that skips some
+    #[arg(long)]
+    pub allow_gaps: bool,
+
     /// How batches are compressed: none, lz4 (fast) or zstd (small)
     #[arg(long, value_name = "CODEC", value_enum, hide_possible_values = true, default_value_t = Compression::Lz4)]
     pub compression: Compression,

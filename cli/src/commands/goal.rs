@@ -1,6 +1,6 @@
 //! Waiting for a goal that the cluster reaches by itself: the command says what holds it up, and does not wait for ever.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use qute_client::ClusterInfo;
@@ -11,6 +11,8 @@ use crate::output::say;
 
 /// How often a command looks how far it is.
 pub(super) const ASK_INTERVAL: Duration = Duration::from_millis(500);
+/// A shorter wait, such as one for a change of leader, is no obstacle.
+const OBSTACLE_AFTER: Duration = Duration::from_secs(3);
 /// It gives up if nothing has moved for so long.
 const STUCK_AFTER: Duration = Duration::from_secs(60);
 
@@ -20,6 +22,8 @@ pub(super) struct Patience {
     copied_bytes: u64,
     since: Instant,
     said: BTreeSet<String>,
+    /// What the controller waits for, and since when.
+    waits: BTreeMap<String, Instant>,
 }
 
 impl Patience {
@@ -29,6 +33,7 @@ impl Patience {
             copied_bytes: 0,
             since: Instant::now(),
             said: BTreeSet::new(),
+            waits: BTreeMap::new(),
         }
     }
 
@@ -61,7 +66,13 @@ impl Patience {
                 .is_none()
                 .then(|| "__cluster has no leader".to_owned()),
         );
-        waits.iter().for_each(|wait| self.note(wait));
+        self.waits.retain(|wait, _| waits.contains(wait));
+        for wait in &waits {
+            let since = self.waits.entry(wait.clone()).or_insert_with(Instant::now);
+            if since.elapsed() >= OBSTACLE_AFTER {
+                self.note(wait);
+            }
+        }
         if self.since.elapsed() < STUCK_AFTER {
             return Ok(());
         }

@@ -51,6 +51,7 @@ pub async fn run(command: PartitionCommand, global: &Global) -> Result<Exit, Com
         } => {
             let wanted = to.iter().map(|it| find(&brokers, it));
             let wanted: Vec<BrokerId> = wanted.collect::<Result<_, _>>()?;
+            warn_of_undoing(&client, &topic, wanted.len(), brokers.len()).await;
             let moving = move_replicas(&client, &topic, partition, &wanted);
             let what = format!("moving {topic}/{partition}, which goes on if you do not wait");
             waiting(what, moving).await?;
@@ -58,9 +59,32 @@ pub async fn run(command: PartitionCommand, global: &Global) -> Result<Exit, Com
                 "the replicas of {topic}/{partition} are on {}",
                 to.join(", ")
             ));
+            let first = brokers.iter().find(|it| wanted.first() == Some(&it.id));
+            if let Some(first) = first.filter(|it| it.state == BrokerState::Dead) {
+                say(format_args!(
+                    "note: {} is dead, and leads only once it is back",
+                    first.name
+                ));
+            }
         }
     }
     Ok(Exit::Done)
+}
+
+/// The cluster gives each partition the number of replicas of its topic's setting.
+async fn warn_of_undoing(client: &Client, topic: &str, replicas: usize, brokers: usize) {
+    let Ok(described) = client.describe_topic(topic).await else {
+        return;
+    };
+    let setting = described.config.get("replicas");
+    let automatic = (brokers >= 3 && replicas < 3).then_some(3);
+    let kept = setting.and_then(|it| it.parse().ok()).or(automatic);
+    if let Some(kept) = kept.filter(|it| *it != replicas && replicas % 2 == 1) {
+        say(format_args!(
+            "warning: the cluster will give the partition {} again; `qute topic alter {topic} --set replicas={replicas}` changes that",
+            crate::text::counted(kept, "replica")
+        ));
+    }
 }
 
 /// Returns when exactly these brokers have the replicas.

@@ -169,7 +169,44 @@ async fn mirror_says_what_a_copy_lacks_and_skips_records_only_in_its_first_run()
     run("topic trim a --before 60").await.expect(0);
     run(&whole).await.expect(1).says("had deleted 10 records");
     run("topic delete dr.a").await.expect(0);
-    run(&whole).await.expect(1).says("dr.a is gone");
+    run(&whole).await.expect(1).says("dr.a lacks records");
+    run("topic create dr.a --partitions 1").await.expect(0);
+    run(&whole).await.expect(1).says("dr.a lacks records");
+
+    let going_on = whole.replace(" -e", " --allow-gaps");
+    run(&format!("{going_on} -e")).await.expect(0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn running_mirror_stops_when_its_copy_is_deleted() {
+    let cluster = one().await;
+    let create = async |name| {
+        run(&cluster, &["topic", "create", name, "--partitions", "1"])
+            .await
+            .expect(0)
+    };
+    create("a").await;
+    write(&cluster, "a").await;
+    let words = [
+        "mirror",
+        "a",
+        "-g",
+        "g",
+        "--prefix",
+        "dr.",
+        "--to",
+        &cluster.bootstrap(),
+    ];
+    let mirror = qute(&cluster, &words).spawn().unwrap();
+    until(&cluster, &["group", "lag", "g"], |it| {
+        it[0]["committed"] == 50
+    })
+    .await;
+    run(&cluster, &["topic", "delete", "dr.a"]).await.expect(0);
+    finish(mirror)
+        .await
+        .expect(1)
+        .says("qute group reset g --topic a");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -30,7 +30,7 @@ pub async fn acl(command: AclCommand, global: &Global) -> Result<Exit, CommandEr
             let changed = client.change_access(std::slice::from_ref(&rule), &[]);
             explained(&client, waiting("adding the rule", changed).await).await?;
             say(format_args!("added: {rule}"));
-            note_literal_stars(&rule);
+            note_unlikely_names(&rule);
             Ok(Exit::Done)
         }
         AclCommand::Remove { rule, deny } => {
@@ -71,10 +71,16 @@ pub async fn acl(command: AclCommand, global: &Global) -> Result<Exit, CommandEr
     }
 }
 
-/// Names of groups and callers can have a `*`, so such a rule is valid, but hardly what was meant.
-fn note_literal_stars(rule: &AccessRule) {
+/// Names of groups and callers can have any of these characters, so such a rule is valid, but hardly what was meant.
+fn note_unlikely_names(rule: &AccessRule) {
     if rule.principal() != "*" && rule.principal().contains('*') {
         say("note: the rule is for a caller with a * in its name; only * alone stands for others");
+    }
+    let name = rule.principal();
+    if name.contains(',') || name.starts_with("user:") || name != name.trim() {
+        say(format_args!(
+            "warning: the rule is only for a caller whose whole name is '{name}'; write one name, without `user:`"
+        ));
     }
     let resource = rule.resource();
     if resource

@@ -51,12 +51,13 @@ pub(super) async fn run(
         opened = patiently(mirroring, open(mirroring)) => opened?.map_err(|error| of_source(&error))?,
         () = interrupt.wait() => return Ok(()),
     };
-    let in_flight = InFlight::default();
+    let (in_flight, copies) = (InFlight::default(), Copies::new(mirroring));
     // It is bounded by the consumer's buffer, which counts a batch until it is acknowledged.
     let (sent, pending) = mpsc::unbounded();
     let reading = async {
         tokio::select! {
-            read = read(mirroring, &mut consumer, &producer, sent, &in_flight) => read,
+            read = read(mirroring, &mut consumer, &producer, sent, &in_flight, &copies) => read,
+            deleted = copies.deleted() => Err(deleted),
             () = interrupt.wait() => Ok(()),
         }
     };
@@ -106,8 +107,9 @@ async fn read(
     producer: &Producer,
     sent: mpsc::UnboundedSender<Sent>,
     in_flight: &InFlight,
+    copies: &Copies<'_>,
 ) -> Result<(), CommandError> {
-    let (mut copies, mut held) = (Copies::new(mirroring), HashSet::new());
+    let mut held = HashSet::new();
     while let Some(event) = patiently(mirroring, consumer.next_event()).await? {
         match event.map_err(|error| of_source(&error.into()))? {
             Event::Batch(batch) => {
@@ -129,6 +131,7 @@ async fn read(
                 for it in partitions {
                     copies.prepare(&it.topic, it.partition).await?;
                     held.insert(it);
+                    mirroring.has_had_partitions.set(true);
                 }
             }
             Event::Lost(partitions) => {
@@ -163,6 +166,7 @@ async fn read(
             _ => {}
         }
     }
+    copies.check_same().await?;
     check_others(mirroring, &held).await
 }
 
@@ -236,8 +240,13 @@ async fn patiently<T>(
         .await
         .map_err(|_| {
             CommandError::timeout(format!(
-                "source: nothing came for {}",
-                humantime::format_duration(mirroring.patience)
+                "source: nothing came for {}{}",
+                humantime::format_duration(mirroring.patience),
+                if mirroring.has_had_partitions.get() {
+                    ""
+                } else {
+                    "; if another mirror copies these topics, stop it first"
+                }
             ))
         })
 }
@@ -247,6 +256,10 @@ fn not_copied(record: &ConsumedRecord, error: &Error) -> CommandError {
         "{}/{} at offset {} is not copied: destination",
         record.topic, record.partition, record.offset
     );
+    if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Recreated) {
+        // The next attempt finds out what the copy lacks.
+        return CommandError::timeout(format!("{place}: {error}"));
+    }
     let error = at(&place, failure(error));
     match error.hint {
         Some(_) if error.exit != crate::exit::Exit::Timeout => {

@@ -53,6 +53,8 @@ struct Mirroring<'a> {
     copied: Cell<u64>,
     /// Records that the source deleted before they were copied.
     missed: Cell<u64>,
+    /// A standby has not.
+    has_had_partitions: Cell<bool>,
 }
 
 impl Mirroring<'_> {
@@ -197,6 +199,7 @@ async fn prepare<'a>(args: &'a Mirror, global: &Global) -> Result<Mirroring<'a>,
         },
         copied: Cell::new(0),
         missed: Cell::new(0),
+        has_had_partitions: Cell::new(false),
     })
 }
 

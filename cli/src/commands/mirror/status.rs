@@ -57,8 +57,14 @@ fn say_once(line: Option<String>, said: &mut Option<String>) {
 /// The producer retries without a word.
 async fn obstacle(mirroring: &Mirroring<'_>) -> String {
     match mirroring.destination.greeting(None).await {
+        Err(error) if error.code() == "wrong_cluster" => {
+            "warning: nothing is copied: the destination is another cluster now; start the mirror again to fill that one".to_owned()
+        }
         Err(error) => format!("warning: nothing is copied: destination: {error}"),
-        Ok(_) => "warning: nothing is copied: another mirror has the partitions, or `qute doctor` of a cluster says why".to_owned(),
+        Ok(_) if !mirroring.has_had_partitions.get() => {
+            "note: waiting as a standby, while another mirror has the partitions".to_owned()
+        }
+        Ok(_) => "warning: nothing is copied; if that lasts, `qute doctor` of one of the clusters says why".to_owned(),
     }
 }
 

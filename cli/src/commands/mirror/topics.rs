@@ -1,9 +1,12 @@
 //! The topics of the destination: each has at least the partitions of its original.
 
+use std::cell::RefCell;
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
-use qute_client::{Client, ErrorKind, TopicDescription, TopicSpec};
+use qute_client::{Client, ErrorKind, OffsetSpec, TopicDescription, TopicSpec};
+use qute_proto::ids::TopicId;
 
 use super::Mirroring;
 use super::copy::{of_destination, of_source};
@@ -12,33 +15,42 @@ use crate::output::say;
 use crate::text::counted;
 use crate::text::position::StartPosition;
 
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+struct KnownCopy {
+    name: Arc<str>,
+    id: TopicId,
+    partitions: u32,
+}
+
 /// The copies that are known to exist.
 pub(super) struct Copies<'a> {
     mirroring: &'a Mirroring<'a>,
-    /// The name and the number of partitions, by the name of the original.
-    known: HashMap<Arc<str>, (Arc<str>, u32)>,
+    /// By the name of the original.
+    known: RefCell<HashMap<Arc<str>, KnownCopy>>,
 }
 
 impl<'a> Copies<'a> {
     pub(super) fn new(mirroring: &'a Mirroring<'a>) -> Self {
         Self {
             mirroring,
-            known: HashMap::new(),
+            known: RefCell::default(),
         }
     }
 
     /// The name of a topic's copy, which has this partition on return.
     pub(super) async fn prepare(
-        &mut self,
+        &self,
         topic: &Arc<str>,
         partition: u32,
     ) -> Result<Arc<str>, CommandError> {
-        if let Some((name, _)) = self
+        if let Some(copy) = self
             .known
+            .borrow()
             .get(topic)
-            .filter(|(_, count)| partition < *count)
+            .filter(|it| partition < it.partitions)
         {
-            return Ok(Arc::clone(name));
+            return Ok(Arc::clone(&copy.name));
         }
         let Mirroring {
             source,
@@ -55,18 +67,50 @@ impl<'a> Copies<'a> {
             }
             Err(error) => return Err(of_source(&error)),
         };
-        self.check_not_deleted(topic, &name).await?;
-        let count = original.key_ranges.partitions().max(partition + 1);
-        create_or_grow(destination, &name, &original, count)
-            .await
-            .map_err(|error| of_destination(&error))?;
-        self.known
-            .insert(Arc::clone(topic), (Arc::clone(&name), count));
+        self.check_complete(topic, &name).await?;
+        let partitions = original.key_ranges.partitions().max(partition + 1);
+        let id = create_or_grow(destination, &name, &original, partitions).await;
+        let copy = KnownCopy {
+            name: Arc::clone(&name),
+            id: id.map_err(|error| of_destination(&error))?,
+            partitions,
+        };
+        self.known.borrow_mut().insert(Arc::clone(topic), copy);
         Ok(name)
     }
 
-    /// A copy that was deleted would begin anew at the group's offsets, without the records before them.
-    async fn check_not_deleted(&self, topic: &str, name: &str) -> Result<(), CommandError> {
+    /// Returns when a copy has been deleted: the producer would go on with the next topic of that name.
+    pub(super) async fn deleted(&self) -> CommandError {
+        loop {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            if let Err(deleted) = self.check_same().await {
+                return deleted;
+            }
+        }
+    }
+
+    pub(super) async fn check_same(&self) -> Result<(), CommandError> {
+        let known = Vec::from_iter(
+            self.known
+                .borrow()
+                .values()
+                .map(|it| (Arc::clone(&it.name), it.id)),
+        );
+        let Ok(present) = self.mirroring.destination.list_topics().await else {
+            return Ok(());
+        };
+        let gone = known
+            .iter()
+            .find(|(_, id)| present.iter().all(|it| it.id != *id));
+        gone.map_or(Ok(()), |(name, _)| {
+            Err(CommandError::timeout(format!(
+                "destination: {name} was deleted"
+            )))
+        })
+    }
+
+    /// A copy has at least one offset for each record that the group has committed, unless it was deleted.
+    async fn check_complete(&self, topic: &str, name: &str) -> Result<(), CommandError> {
         let Mirroring {
             source,
             destination,
@@ -74,28 +118,39 @@ impl<'a> Copies<'a> {
             group,
             ..
         } = self.mirroring;
-        match destination.describe_topic(name).await {
-            Ok(_) => return Ok(()),
-            Err(error) if error.kind() != ErrorKind::NotFound => {
-                return Err(of_destination(&error));
-            }
-            Err(_) if args.offset != StartPosition::Start => return Ok(()),
-            Err(_) => {}
-        }
-        let lags = source
-            .groups()
-            .lag(group)
-            .await
-            .map_err(|error| of_source(&error))?;
-        let mut lags = lags
-            .iter()
-            .filter(|it| it.partition.topic.as_deref() == Some(topic));
-        if lags.all(|it| it.committed.unwrap_or(0) <= it.bounds.map_or(0, |it| it.log_start_offset))
-        {
+        if args.allow_gaps || args.offset != StartPosition::Start {
             return Ok(());
         }
-        Err(CommandError::error(format!("destination: {name} is gone, with records that were copied to it")).hint(format!(
-            "`qute group reset {group} --topic {topic} --to start --execute` lets the mirror copy them again; or create {name} to go on without them"
+        let lags = source.groups().lag(group).await;
+        let lags = lags.map_err(|error| of_source(&error))?.into_iter();
+        let copied = lags
+            .filter(|it| it.partition.topic.as_deref() == Some(topic))
+            .filter_map(|it| {
+                let records = it.committed?.saturating_sub(it.bounds?.log_start_offset);
+                (records > 0).then_some((it.partition.partition, records))
+            });
+        let copied = Vec::from_iter(copied);
+        let queries = Vec::from_iter(
+            copied
+                .iter()
+                .map(|(partition, _)| (*partition, OffsetSpec::End)),
+        );
+        let is_complete = copied.is_empty()
+            || match destination.list_offsets(name, &queries).await {
+                Ok(ends) => ends
+                    .iter()
+                    .zip(&copied)
+                    .all(|(end, (_, records))| end.offset >= *records),
+                Err(error) if error.kind() == ErrorKind::NotFound => false,
+                Err(error) => return Err(of_destination(&error)),
+            };
+        if is_complete {
+            return Ok(());
+        }
+        let error =
+            format!("destination: {name} lacks records that group {group} has committed as copied");
+        Err(CommandError::error(error).hint(format!(
+            "`qute group reset {group} --topic {topic} --to start --execute` lets the mirror copy them again, and --allow-gaps goes on without them"
         )))
     }
 }
@@ -105,7 +160,7 @@ async fn create_or_grow(
     name: &str,
     original: &TopicDescription,
     count: u32,
-) -> qute_client::Result<()> {
+) -> qute_client::Result<TopicId> {
     let mut copy = destination.describe_topic(name).await;
     if copy
         .as_ref()
@@ -136,5 +191,5 @@ async fn create_or_grow(
             "note: records of {name} keep their partitions, but a producer in the destination would choose others for their keys"
         ));
     }
-    Ok(())
+    Ok(copy.id)
 }

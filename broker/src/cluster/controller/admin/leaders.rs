@@ -59,14 +59,19 @@ fn find(
     let mut replicas = placement.replicas.iter();
     let replica = replicas.find(|it| it.broker.0 == leader.broker_id);
     let replica = replica.ok_or_else(|| {
+        let name = |id: BrokerId| {
+            view.brokers
+                .get(&id)
+                .map_or_else(|| id.to_string(), |it| it.name.clone())
+        };
         let brokers: Vec<String> = placement
             .replicas
             .iter()
-            .map(|it| it.broker.to_string())
+            .map(|it| name(it.broker))
             .collect();
         let text = format!(
             "broker {} has no replica of {}, but these have one: {}",
-            BrokerId(leader.broker_id),
+            name(BrokerId(leader.broker_id)),
             view.name_of(partition),
             brokers.join(", ")
         );

@@ -74,9 +74,18 @@ fn target(
     }
     let brokers: Vec<BrokerId> = wanted.broker_ids.iter().copied().map(BrokerId).collect();
     if !is_valid_placement(&brokers) {
+        let count = brokers.len();
+        let named = match brokers
+            .iter()
+            .collect::<std::collections::BTreeSet<_>>()
+            .len()
+            < count
+        {
+            true => "a broker was named twice".to_owned(),
+            false => format!("{count} brokers were named"),
+        };
         let text = format!(
-            "{name} can have 1, 3, 5 or 7 replicas, each on a broker of its own, but {} brokers were named",
-            brokers.len()
+            "{name} can have 1, 3, 5 or 7 replicas, each on a broker of its own, but {named}"
         );
         return Err(v1::Error::new(ErrorCode::InvalidArgument, text));
     }

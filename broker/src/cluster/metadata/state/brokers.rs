@@ -102,7 +102,8 @@ impl ClusterState {
         let replicas = self.view.replicas_on(id);
         if replicas > 0 {
             return Err(invalid(&format!(
-                "broker {id} has {replicas} replicas: drain it first"
+                "broker {} has {replicas} replicas: drain it first",
+                self.member(id)?.name
             )));
         }
         let view = self.edit();
