@@ -283,8 +283,10 @@ fn broker_produce(count: u32, http: &str) -> Result<u32> {
     let client = brokers.client.clone();
     let producer = brokers.serve(async move { producer(&client) })?;
     brokers.write(&producer, BATCHES / 10)?;
-    counted(|| brokers.write(&producer, BATCHES))?;
-    Ok(BATCHES)
+    // Enough for several rounds of the recorder's upkeep, of which a short run has one or none.
+    let batches = if count == 1 { 20 * BATCHES } else { BATCHES };
+    counted(|| brokers.write(&producer, batches))?;
+    Ok(batches)
 }
 
 fn broker_fetch() -> Result<u32> {

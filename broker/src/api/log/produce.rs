@@ -155,6 +155,7 @@ pub(super) async fn run(
     let mut unsent = VecDeque::new();
     let mut open = true;
     let duration = CallMetrics::PRODUCE.duration();
+    let counters = BatchCounters::new();
     // Of the batch that is being admitted.
     let mut arrived = Instant::now();
     while open || unanswered.count > 0 || !unsent.is_empty() || !admitting.is_terminated() {
@@ -174,7 +175,7 @@ pub(super) async fn run(
             }
             Some(answered) = unanswered.next() => {
                 duration.record(answered.arrived.elapsed());
-                unsent.push_back(response(&shared, answered));
+                unsent.push_back(response(&shared, &counters, answered));
             }
             (request, share) = &mut admitting, if !admitting.is_terminated() => {
                 match submit(&shared, &mut rights, request, share, arrived) {
@@ -259,13 +260,28 @@ async fn admit(
     (request, share.ok().flatten())
 }
 
-fn response(shared: &Shared, answered: Answered) -> v1::ProduceResponse {
+/// The series that each batch adds to, looked up once for a stream.
+struct BatchCounters {
+    batches: metrics::Counter,
+    bytes: metrics::Counter,
+}
+
+impl BatchCounters {
+    fn new() -> Self {
+        Self {
+            batches: qute_metrics::broker::PRODUCE_BATCHES.with([]),
+            bytes: qute_metrics::broker::PRODUCE_BYTES.with([]),
+        }
+    }
+}
+
+fn response(shared: &Shared, counters: &BatchCounters, answered: Answered) -> v1::ProduceResponse {
     let correlation_id = answered.correlation_id;
     match answered.result {
         Ok(ack) => {
             if !ack.duplicate {
-                qute_metrics::broker::PRODUCE_BATCHES.increment(1);
-                qute_metrics::broker::PRODUCE_BYTES.increment(answered.volume.bytes);
+                counters.batches.increment(1);
+                counters.bytes.increment(answered.volume.bytes);
                 shared.count(answered.partition.topic, |it| {
                     it.produced += answered.volume
                 });
