@@ -14,9 +14,11 @@ pub(crate) fn handle<F>(
 pub(crate) struct SendSpan(());
 
 impl SendSpan {
+    #[inline]
     pub(crate) fn begin(_: &mut Record) -> Self {
         Self(())
     }
 
+    #[inline]
     pub(crate) fn end(&mut self, _: Result<&Written, &SendError>) {}
 }

@@ -137,7 +137,10 @@ impl Inner {
             Ok(Some(ticket)) => Ok(ticket),
             Err(error) => Err(error),
         };
-        Ticket::with_span(accepted.map_err(|cause| record.refused(cause)), span)
+        match accepted {
+            Ok(ticket) => Ok(ticket.with_span(span)),
+            Err(cause) => Err(ended(span, record.refused(cause))),
+        }
     }
 
     pub(super) fn try_enqueue(self: &Arc<Self>, record: Record) -> Result<Ticket, SendError> {
@@ -148,7 +151,10 @@ impl Inner {
             Ok(Some(ticket)) => Ok(ticket),
             Err(error) => Err(error),
         };
-        Ticket::with_span(accepted.map_err(|cause| record.refused(cause)), span)
+        match accepted {
+            Ok(ticket) => Ok(ticket.with_span(span)),
+            Err(cause) => Err(ended(span, record.refused(cause))),
+        }
     }
 
     /// Calls the interceptors and measures the record.
@@ -303,4 +309,10 @@ impl Drop for Inner {
 /// The partition accepts nothing because its topic is gone.
 fn is_gone(error: &Error) -> bool {
     matches!(error.exact(), Code::UnknownTopic | Code::TopicRecreated)
+}
+
+/// Ends the span of a record that was not accepted.
+fn ended(mut span: SendSpan, error: SendError) -> SendError {
+    span.end(Err(&error));
+    error
 }

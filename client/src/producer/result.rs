@@ -335,16 +335,10 @@ impl Ticket {
         }
     }
 
-    /// Gives a ticket the span of its record, or ends the span of a record that was not accepted.
-    pub(super) fn with_span(
-        mut accepted: Result<Self, SendError>,
-        mut span: SendSpan,
-    ) -> Result<Self, SendError> {
-        match &mut accepted {
-            Ok(ticket) => ticket.span = span,
-            Err(error) => span.end(Err(error)),
-        }
-        accepted
+    #[inline]
+    pub(super) fn with_span(mut self, span: SendSpan) -> Self {
+        self.span = span;
+        self
     }
 
     /// The partition that the record goes to.
