@@ -11,7 +11,19 @@ use crate::text::{duration, size};
 #[derive(Debug, Subcommand)]
 pub enum UserCommand {
     /// Add a user, and print the token that programs call with; it is shown this once
-    Add(AddUser),
+    #[command(
+        after_help = "A user that exists gets a new token, and without --overlap the former one ends at once."
+    )]
+    Add {
+        /// Name of the user
+        name: String,
+        /// How long the token is valid [default: for ever]
+        #[arg(long, value_name = "DURATION", value_parser = duration::parse_limit)]
+        valid: Option<Duration>,
+        /// What happens to the present token and to the new one
+        #[command(flatten)]
+        options: TokenOptions,
+    },
     /// List the users
     List,
     /// Remove a user: the token is refused within a second
@@ -24,17 +36,9 @@ pub enum UserCommand {
     },
 }
 
-/// `qute user add`
+/// The flags of `qute user add` about tokens.
 #[derive(Debug, Args)]
-#[command(
-    after_help = "A user that exists gets a new token, and without --overlap the former one ends at once."
-)]
-pub struct AddUser {
-    /// Name of the user
-    pub name: String,
-    /// How long the token is valid [default: for ever]
-    #[arg(long, value_name = "DURATION", value_parser = duration::parse_limit)]
-    pub valid: Option<Duration>,
+pub struct TokenOptions {
     /// Rotate: the user's present token stays valid for so long
     #[arg(long, value_name = "DURATION", value_parser = duration::parse_limit)]
     pub overlap: Option<Duration>,

@@ -28,7 +28,7 @@ use qute_client::Bootstrap;
 
 use crate::text::duration;
 
-pub use access::{AclCommand, AddUser, QuotaCommand, Rule, UserCommand};
+pub use access::{AclCommand, QuotaCommand, Rule, TokenOptions, UserCommand};
 pub use bench::{BenchCommand, BenchLoad};
 pub use cert::{CertCommand, CertificateFiles, Credentials};
 pub use cluster::{ClusterCommand, Restore};

@@ -1,12 +1,13 @@
 //! `qute user add|list|remove`.
 
 use std::path::Path;
+use std::time::Duration;
 
 use qute_client::{AccessDescription, AccessRule, Client, Quota, UserDescription};
 use serde::Serialize;
 
 use super::{RULES_AT_ONCE, describe, explained};
-use crate::args::{AddUser, Global, UserCommand};
+use crate::args::{Global, TokenOptions, UserCommand};
 use crate::connection::connect;
 use crate::exit::{CommandError, Exit};
 use crate::output::{self, Report, say, shown};
@@ -22,7 +23,11 @@ use crate::whole_file;
 pub async fn user(command: UserCommand, global: &Global) -> Result<Exit, CommandError> {
     let client = connect(global).await?;
     match command {
-        UserCommand::Add(args) => add(&client, args, global).await,
+        UserCommand::Add {
+            name,
+            valid,
+            options,
+        } => add(&client, name, valid, options, global).await,
         UserCommand::List => {
             let users = describe(&client)
                 .await?
@@ -35,30 +40,35 @@ pub async fn user(command: UserCommand, global: &Global) -> Result<Exit, Command
     }
 }
 
-async fn add(client: &Client, args: AddUser, global: &Global) -> Result<Exit, CommandError> {
-    let name = args.name;
+async fn add(
+    client: &Client,
+    name: String,
+    valid: Option<Duration>,
+    options: TokenOptions,
+    global: &Global,
+) -> Result<Exit, CommandError> {
     let access = describe(client).await?;
     let exists = access.users.iter().any(|it| it.name == name);
-    if exists && args.no_replace {
+    if exists && options.no_replace {
         return Err(CommandError::error(format!("the user {name} exists"))
             .hint("--overlap DURATION makes a new token and keeps the present one for a while"));
     }
     // First, because the present token must not end if the new one cannot be saved.
-    if let Some(file) = &args.save {
+    if let Some(file) = &options.save {
         whole_file::check_replaceable(file).map_err(|error| not_saved(file, &error))?;
     }
-    let added = match args.overlap {
+    let added = match options.overlap {
         Some(overlap) => {
             waiting(
                 "rotating the token",
-                client.rotate_token(&name, args.valid, overlap),
+                client.rotate_token(&name, valid, overlap),
             )
             .await
         }
-        None => waiting("adding the user", client.add_user(&name, args.valid)).await,
+        None => waiting("adding the user", client.add_user(&name, valid)).await,
     };
     let token = explained(client, added).await?;
-    match (exists, args.overlap, rules_of(&access, &name).len()) {
+    match (exists, options.overlap, rules_of(&access, &name).len()) {
         (true, Some(overlap), _) => {
             let overlap = humantime::format_duration(overlap);
             say(format_args!(
@@ -74,7 +84,7 @@ async fn add(client: &Client, args: AddUser, global: &Global) -> Result<Exit, Co
             counted(rules, "rule")
         )),
     }
-    let Some(file) = args.save else {
+    let Some(file) = options.save else {
         return output::print(&AddedUser { name, token }, global.output);
     };
     whole_file::replace(&file, &format!("{token}\n")).map_err(|error| {
