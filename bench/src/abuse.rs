@@ -26,10 +26,10 @@ const UNREAD_STREAMS: usize = 100;
 /// How to measure.
 #[derive(Args, Clone, Debug)]
 pub struct AbuseArgs {
-    /// Records a second
+    /// Records per second
     #[arg(long, default_value_t = 1000.0)]
     pub rate: f64,
-    /// Before the abuse, and as long with it
+    /// Phase length: baseline, then abuse
     #[arg(long, value_parser = humantime::parse_duration, default_value = "10s")]
     pub each: Duration,
 }

@@ -30,10 +30,10 @@ const REST: Duration = Duration::from_secs(60);
 /// How to measure.
 #[derive(Args, Clone, Debug)]
 pub struct FailingKeyArgs {
-    /// Records a second
+    /// Records per second
     #[arg(long, default_value_t = 5000.0)]
     pub rate: f64,
-    /// Before the key fails, and as long while it does
+    /// Phase length: baseline, then failing key
     #[arg(long, value_parser = humantime::parse_duration, default_value = "60s")]
     pub each: Duration,
 }

@@ -30,16 +30,16 @@ pub struct FrozenArgs {
     /// Partitions
     #[arg(long, default_value_t = 12)]
     pub partitions: u32,
-    /// Replicas of each: with one, nobody takes a frozen partition over
+    /// Replication factor; with 1, a frozen partition has no failover
     #[arg(long, default_value_t = 3)]
     pub replicas: u32,
-    /// Bytes of each value
+    /// Value size in bytes
     #[arg(long, default_value_t = 1024)]
     pub record_bytes: usize,
-    /// Records a second
+    /// Records per second
     #[arg(long, default_value_t = 1500.0)]
     pub rate: f64,
-    /// Before the freeze, after a warm-up of a fifth of it; and as long frozen
+    /// Phase length: baseline, then frozen; the warm-up takes a fifth of it
     #[arg(long, value_parser = humantime::parse_duration, default_value = "10s")]
     pub each: Duration,
 }

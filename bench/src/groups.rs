@@ -34,10 +34,10 @@ pub struct GroupsArgs {
     /// Groups, of one member each
     #[arg(long, default_value_t = 10_000)]
     pub groups: usize,
-    /// Partitions that each reads
+    /// Partitions per group
     #[arg(long, default_value_t = 10)]
     pub partitions: u32,
-    /// Commits of each group, of all its partitions
+    /// Commits per group, each for all partitions
     #[arg(long, default_value_t = 20)]
     pub commits: u64,
     /// How long to watch the members' heartbeats
@@ -57,7 +57,7 @@ pub struct CommitsArgs {
     /// Partitions in each commit
     #[arg(long, default_value_t = 6)]
     pub partitions: u32,
-    /// How long
+    /// Duration
     #[arg(long, value_parser = humantime::parse_duration, default_value = "10s")]
     pub duration: Duration,
 }

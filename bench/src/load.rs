@@ -20,37 +20,37 @@ pub struct LoadArgs {
     /// Replicas of a created topic [default: automatic]
     #[arg(long)]
     pub replicas: Option<u32>,
-    /// Bytes of each value
+    /// Value size in bytes
     #[arg(long, default_value_t = 1024)]
     pub record_bytes: usize,
-    /// How many records [default: 1,000,000 without a duration]
+    /// Record count [default: 1,000,000 without a duration]
     #[arg(long)]
     pub records: Option<u64>,
-    /// How long
+    /// Duration
     #[arg(long, value_parser = humantime::parse_duration)]
     pub duration: Option<Duration>,
-    /// Records sent first and not counted
+    /// Warm-up records, not measured
     #[arg(long, default_value_t = 0)]
     pub warmup: u64,
-    /// Records a second, over all senders [default: as fast as possible]
+    /// Total records per second [default: as fast as possible]
     #[arg(long)]
     pub rate: Option<f64>,
     /// Producers that share the load, each with batches of its own
     #[arg(long, default_value_t = 1)]
     pub producers: usize,
-    /// Records in flight at most, over all producers
+    /// Maximum records in flight, over all producers
     #[arg(long, default_value_t = 4096)]
     pub concurrency: usize,
-    /// How long a record may wait for company
+    /// Linger time of a batch
     #[arg(long, value_parser = humantime::parse_duration, default_value = "0s")]
     pub linger: Duration,
-    /// Bytes of a batch at most
+    /// Maximum bytes per batch
     #[arg(long, default_value_t = qute_client::ProducerConfig::default().batch_bytes)]
     pub batch_bytes: usize,
     /// none, lz4 or zstd
     #[arg(long, default_value = "none")]
     pub compression: Compression,
-    /// Different keys; 0: none
+    /// Distinct keys; 0: none
     #[arg(long, default_value_t = 0)]
     pub keys: u64,
 }

@@ -36,13 +36,13 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Write records; latency until the acknowledgement
+    /// Write records and measure acknowledgement latency
     Produce(LoadCommand),
     /// Read a topic from start to end; an empty one is filled first
     Consume(LoadCommand),
-    /// Write and read at once; latency until a record is read
+    /// Write and read, and measure end-to-end latency
     EndToEnd(LoadCommand),
-    /// Connect to a broker again and again, and measure what encryption costs it
+    /// Connect repeatedly, and measure the broker's CPU cost of TLS
     Connections(ConnectionsArgs),
     /// Kill leaders of a cluster of three and measure how long writing stops
     Failover {
@@ -55,7 +55,7 @@ enum Command {
         /// Partitions, with a writer each
         #[arg(long, default_value_t = 6)]
         partitions: u32,
-        /// Records a second to all partitions together
+        /// Records per second over all partitions
         #[arg(long, default_value_t = 300)]
         rate: u32,
     },
@@ -76,7 +76,7 @@ enum Command {
         /// Records
         #[arg(long, default_value_t = 500_000)]
         records: usize,
-        /// Bytes of each value
+        /// Value size in bytes
         #[arg(long, default_value_t = 1024)]
         record_bytes: usize,
     },
@@ -88,7 +88,7 @@ enum Command {
         /// Partitions
         #[arg(long, default_value_t = 100)]
         partitions: u32,
-        /// Replicas of each
+        /// Replication factor
         #[arg(long, default_value_t = 3)]
         replicas: u32,
         /// How long to watch
@@ -103,20 +103,20 @@ enum Command {
     },
     /// Many groups: memory and disk of their coordinators, restart after a kill, heartbeats
     Groups(GroupsArgs),
-    /// Commits of members a second, one in flight each
+    /// Commits per second, one in flight per member
     Commits(CommitsArgs),
     /// Join a group at once, then kill members: how long until every partition has an owner
     Rebalance(RebalanceArgs),
-    /// What the client costs on one core, with a broker that acknowledges at once: records a second
-    /// and allocations a record of the producer's path, nanoseconds of choosing a partition by key
+    /// Client cost on one core, with a broker that acknowledges at once: the producer's records per second and
+    /// allocations per record, and the key partitioner's nanoseconds
     Client {
-        /// Records of each case
+        /// Records per case
         #[arg(long, default_value_t = 2_000_000)]
         records: u32,
         /// Partitions
         #[arg(long, default_value_t = 6)]
         partitions: u32,
-        /// Bytes of each value
+        /// Value size in bytes
         #[arg(long, default_value_t = 100)]
         record_bytes: usize,
     },
@@ -124,10 +124,10 @@ enum Command {
     Workload(WorkloadArgs),
     /// Do the fixed work of one case, whose instructions `bench/instructions` counts
     Instructions {
-        /// Which one; without it, the names of all are printed
+        /// The case; without it, all cases are listed
         case: Option<Case>,
     },
-    /// What the disk allows, without Qute
+    /// Raw disk performance, without Qute
     Disk {
         /// Directory to write in
         #[arg(long, default_value = ".")]

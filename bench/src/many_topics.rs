@@ -29,10 +29,10 @@ pub struct ManyTopicsArgs {
     /// Records of 1 KiB in each topic
     #[arg(long, default_value_t = 512)]
     pub backlog: usize,
-    /// What the consumer may buffer, in MiB
+    /// Consumer buffer size in MiB
     #[arg(long, default_value_t = 32)]
     pub buffer_mib: usize,
-    /// How long the program takes for a record
+    /// Processing time per record
     #[arg(long, value_parser = humantime::parse_duration, default_value = "1ms")]
     pub pause: Duration,
     /// How long it reads

@@ -20,7 +20,7 @@ pub struct TargetArgs {
     /// With --brokers: encrypt all connections
     #[arg(long, requires = "brokers")]
     pub encrypted: bool,
-    /// With --encrypted: run as a user who needs rules and has a quota
+    /// With --encrypted: run as a user with ACL rules and a quota
     #[arg(long, requires = "encrypted")]
     pub with_rules: bool,
 }

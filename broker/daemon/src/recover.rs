@@ -8,23 +8,23 @@ use qute_broker::{RecoveryError, RecoveryOutcome, RecoveryPlan};
 
 const DANGER: &str = "\
 This is for partitions that have lost most of their replicas for good. They go on with what the other replicas have:
-- Records that only the lost brokers had are gone, although producers were told that they are stored.
+- Records that only the lost brokers had are gone, although they were acknowledged.
 - Consumers that had read such records can miss new ones, unless their groups are reset.
 - The lost brokers must never run again. If enough of them do, they accept records that nobody else gets.
 If the lost brokers can return with their data directories, start them instead. Otherwise repeat the command with --unsafe.";
 
 #[derive(Args)]
 pub(crate) struct Recover {
-    /// I know that acknowledged records can be lost
+    /// Accept that acknowledged records can be lost
     #[arg(long = "unsafe")]
     is_unsafe: bool,
-    /// Brokers that never return, by name or id
+    /// Permanently lost brokers, by name or id
     #[arg(long, value_name = "BROKER,..", value_delimiter = ',', required = true)]
     lost: Vec<String>,
-    /// How many brokers are left, this one included. Without it, this broker does not wait for those that joined while it was stopped
+    /// Number of surviving brokers, including this one. Without it, this broker does not wait for those that joined while it was stopped
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..))]
     survivors: Option<u16>,
-    /// Do it; without this, it only says what it would do
+    /// Apply the recovery; without this, do a dry run
     #[arg(long)]
     execute: bool,
     /// The data directory

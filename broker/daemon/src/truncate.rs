@@ -9,13 +9,13 @@ use qute_log::{StoppedStore, Store, StoreConfig};
 
 const DANGER: &str = "\
 This is for damaged replicas of partitions that have no leader without them. Each is cut off at the first damage in its newest segment:
-- All records behind the damage are deleted, although producers were told that they are stored.
+- All records after the damage are deleted, although they were acknowledged.
 - New records get their offsets. Consumers that had read further miss new records, unless their groups are reset.
 If the partition has a leader, start the broker instead: the replica is repaired or replaced. Otherwise repeat the command with --unsafe.";
 
 #[derive(Args)]
 pub(crate) struct Truncate {
-    /// I know that acknowledged records can be lost
+    /// Accept that acknowledged records can be lost
     #[arg(long = "unsafe")]
     is_unsafe: bool,
     /// The data directory

@@ -10,14 +10,14 @@ use crate::text::{duration, size};
 /// `qute user ...`
 #[derive(Debug, Subcommand)]
 pub enum UserCommand {
-    /// Add a user, and print the token that programs call with; it is shown this once
+    /// Add a user and print its token, which is shown only once
     #[command(
-        after_help = "A user that exists gets a new token, and without --overlap the former one ends at once."
+        after_help = "An existing user gets a new token; without --overlap, the old one is revoked at once."
     )]
     Add {
         /// Name of the user
         name: String,
-        /// How long the token is valid [default: for ever]
+        /// Token lifetime [default: unlimited]
         #[arg(long, value_name = "DURATION", value_parser = duration::parse_limit)]
         valid: Option<Duration>,
         /// What happens to the present token and to the new one
@@ -30,7 +30,7 @@ pub enum UserCommand {
     Remove {
         /// Name of the user
         name: String,
-        /// Also remove the rules and the quota of this name, which a new user would get otherwise
+        /// Also remove its ACL rules and quota, which a new user of this name would inherit
         #[arg(long)]
         with_rules: bool,
     },
@@ -39,13 +39,13 @@ pub enum UserCommand {
 /// The flags of `qute user add` about tokens.
 #[derive(Debug, Args)]
 pub struct TokenOptions {
-    /// Rotate: the user's present token stays valid for so long
+    /// Rotate: keep the current token valid for this long
     #[arg(long, value_name = "DURATION", value_parser = duration::parse_limit)]
     pub overlap: Option<Duration>,
     /// Fail if the user exists
     #[arg(long, conflicts_with = "overlap")]
     pub no_replace: bool,
-    /// Write the token to this file, which only its owner can read, and not to standard output
+    /// Write the token to this file (owner-readable only) instead of standard output
     #[arg(long, value_name = "FILE")]
     pub save: Option<PathBuf>,
 }
@@ -53,17 +53,17 @@ pub struct TokenOptions {
 /// `qute acl ...`
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
-    WHO        a user, or the name in a certificate; * stands for everybody\n\
+    WHO        principal: a user or certificate name; * matches all\n\
     OPERATION  create, delete, alter, describe, read, write, reset (offsets of a group), or all\n\
-    RESOURCE   topic:NAME, group:NAME or cluster; NAME* stands for all names that begin so\n\
-    Where connections are encrypted, nothing is allowed without a rule, except to brokers: a broker's certificate may do\n\
-    everything, unless a token is given with it. Denials win over permissions.")]
+    RESOURCE   topic:NAME, group:NAME or cluster; NAME* matches by prefix\n\
+    With TLS, everything is denied unless a rule allows it. A broker certificate is authorized for\n\
+    everything, unless a token is sent with it. Deny rules override allow rules.")]
 pub enum AclCommand {
-    /// Allow something, or deny it
+    /// Add an allow or deny rule
     Add {
         #[command(flatten)]
         rule: Rule,
-        /// Deny it, whatever other rules allow
+        /// Add a deny rule; it overrides allow rules
         #[arg(long)]
         deny: bool,
     },
@@ -73,11 +73,11 @@ pub enum AclCommand {
     Remove {
         #[command(flatten)]
         rule: Rule,
-        /// The rule that denies it
+        /// Remove the deny rule
         #[arg(long)]
         deny: bool,
     },
-    /// Show whether somebody may do something, and which rule decides; exit 0 only if so
+    /// Check authorization and show the deciding rule; exit 0 only if allowed
     Test {
         #[command(flatten)]
         rule: Rule,
@@ -87,37 +87,37 @@ pub enum AclCommand {
 /// Who does what with which resource.
 #[derive(Clone, Debug, Args)]
 pub struct Rule {
-    /// A user, or the name in a certificate
+    /// Principal: a user or certificate name
     #[arg(value_name = "WHO")]
     pub principal: String,
-    /// What is done
+    /// The operation
     pub operation: String,
-    /// With what
+    /// The resource
     pub resource: String,
 }
 
 /// `qute quota ...`
 #[derive(Debug, Subcommand)]
 #[command(
-    after_help = "Whoever has used up a quota of bytes is slowed down, not refused. Bytes count on each broker, partitions in \
-                        the whole cluster."
+    after_help = "A client over its byte quota is throttled, not rejected. Byte quotas are per broker, partition \
+                        quotas per cluster."
 )]
 pub enum QuotaCommand {
-    /// Set how much somebody may use; without limits, the quota is removed
+    /// Set a principal's quota; without limits, the quota is removed
     Set {
-        /// A user, or the name in a certificate; * stands for all that have no quota of their own
+        /// Principal: a user or certificate name; * sets the default quota
         #[arg(value_name = "WHO")]
         principal: String,
-        /// Bytes of records written in a second
+        /// Record bytes produced per second
         #[arg(long = "in", value_name = "SIZE", value_parser = size::parse)]
         bytes_in: Option<u64>,
-        /// Bytes of records read in a second
+        /// Record bytes consumed per second
         #[arg(long = "out", value_name = "SIZE", value_parser = size::parse)]
         bytes_out: Option<u64>,
-        /// Partitions created in an hour
+        /// Partitions created per hour
         #[arg(long, value_name = "N")]
         partitions: Option<u64>,
-        /// Keep the limits that are not named; otherwise they are removed
+        /// Keep the limits not given; by default they are removed
         #[arg(long)]
         keep: bool,
     },

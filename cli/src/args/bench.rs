@@ -11,9 +11,9 @@ use crate::text::rate::{self, Rate};
 /// `qute bench ...`
 #[derive(Debug, Subcommand)]
 pub enum BenchCommand {
-    /// Write records; latency until the acknowledgement
+    /// Write records and measure acknowledgement latency
     Produce(BenchLoad),
-    /// Read a topic from its start to its end, as fast as it comes
+    /// Read a topic from start to end at full speed
     Consume {
         /// The topic to read
         topic: String,
@@ -21,23 +21,23 @@ pub enum BenchCommand {
         #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
         records: Option<u64>,
     },
-    /// Write records and read them at the same time; latency until a record is read
+    /// Write and read concurrently, and measure end-to-end latency
     EndToEnd(BenchLoad),
 }
 
 /// What to write and how.
 #[derive(Args, Clone, Debug)]
 #[command(
-    after_help = "The records stay in the topic; one that does not exist is created.\n\
-                        With --rate latency counts from the moment at which a record was due, so that a stall \
-                        is charged to every record that it held up; without, from the call.\n\
-                        A signal ends it early, with the figures until then."
+    after_help = "The records stay in the topic, which is created if missing.\n\
+                        With --rate, latency counts from a record's scheduled time, so a stall counts for every \
+                        record it delays; otherwise from the send call.\n\
+                        A signal stops the run and prints partial results."
 )]
 pub struct BenchLoad {
     /// The topic to write to
     pub topic: String,
 
-    /// Write this many records [default: 100000, or without end if there is a duration]
+    /// Write this many records [default: 100000, or unlimited with --duration]
     #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub records: Option<u64>,
 
@@ -45,31 +45,31 @@ pub struct BenchLoad {
     #[arg(long, value_name = "DURATION", value_parser = duration::parse_limit)]
     pub duration: Option<Duration>,
 
-    /// Bytes of each value, 16 at least
+    /// Value size in bytes, at least 16
     #[arg(long, value_name = "BYTES", default_value_t = 1024, value_parser = size)]
     pub size: usize,
 
-    /// Write this many records a second [default: as many as possible]
+    /// Records per second [default: as many as possible]
     #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = rate::parse)]
     pub rate: Option<Rate>,
 
-    /// Records written before anything counts
+    /// Warm-up records, not measured
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub warmup: u64,
 
-    /// Records in flight at most
+    /// Maximum records in flight
     #[arg(long, value_name = "N", default_value_t = 4096, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub concurrency: u32,
 
-    /// Different keys; 0: records have none
+    /// Number of distinct keys; 0: no keys
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub keys: u64,
 
-    /// How long a record may wait for others to share its batch
+    /// Linger: how long to wait for more records per batch
     #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = duration::parse)]
     pub linger: Duration,
 
-    /// How batches are compressed: none, lz4 (fast) or zstd (small)
+    /// Batch compression: none, lz4 (fast) or zstd (small)
     #[arg(
         long,
         value_name = "CODEC",
@@ -79,11 +79,11 @@ pub struct BenchLoad {
     )]
     pub compression: Compression,
 
-    /// Partitions of a topic that is created (default 6)
+    /// Partitions, if the topic is created (default 6)
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub partitions: Option<u32>,
 
-    /// Replicas of a topic that is created, an odd number (default: three once there are three brokers, else one)
+    /// Replication factor, if the topic is created; odd (default: 3 once there are three brokers, else 1)
     #[arg(long, value_name = "N", value_parser = super::topic::odd)]
     pub replicas: Option<u32>,
 }

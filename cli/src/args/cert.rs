@@ -12,12 +12,12 @@ use super::EVERYWHERE;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Credentials {
-    /// With qutes://: CAs that the brokers' certificates come from (PEM) [default: $QUTE_CLIENT_CA]
+    /// With qutes://: CAs that issued the broker certificates (PEM) [default: $QUTE_CLIENT_CA]
     #[arg(long, global = true, help_heading = EVERYWHERE, value_name = "FILE", env = "QUTE_CLIENT_CA", hide_env = true, hide = true)]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls_ca: Option<PathBuf>,
 
-    /// With qutes://: certificate to show the brokers (PEM) [default: $QUTE_CLIENT_CERTIFICATE]
+    /// With qutes://: client certificate (PEM) [default: $QUTE_CLIENT_CERTIFICATE]
     #[arg(long, global = true, help_heading = EVERYWHERE, value_name = "FILE", env = "QUTE_CLIENT_CERTIFICATE", hide_env = true, hide = true)]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls_certificate: Option<PathBuf>,
@@ -88,37 +88,37 @@ impl Credentials {
     qute cert ca\n  \
     qute cert broker b1.example 10.0.0.1    (the same for the other hosts)\n  \
     qute cert client alice\n\
-    Brokers get ca.pem, their certificate and its key; ca-key.pem stays where nobody else can read it.\n\
-    Commands then connect with -b qutes://HOST,.. and --tls-ca ca.pem (or QUTE_CLIENT_CA). They show the brokers a\n\
-    certificate with --tls-certificate and --tls-key (QUTE_CLIENT_CERTIFICATE, QUTE_CLIENT_KEY). For trials only,\n\
-    --dangerously-accept-any-certificate trusts whoever answers. `qute context add` saves all of these but the last.")]
+    Brokers get ca.pem, their certificate and its key; keep ca-key.pem secret.\n\
+    Commands then connect with -b qutes://HOST,.. and --tls-ca ca.pem (or QUTE_CLIENT_CA). They present a client\n\
+    certificate with --tls-certificate and --tls-key (QUTE_CLIENT_CERTIFICATE, QUTE_CLIENT_KEY). For testing only,\n\
+    --dangerously-accept-any-certificate skips verification. `qute context add` saves all of these but the last.")]
 pub enum CertCommand {
-    /// Make a CA: ca.pem, which everybody may read, and ca-key.pem, which makes all other certificates
+    /// Create a CA: ca.pem (public) and ca-key.pem, which signs all other certificates
     Ca {
         #[command(flatten)]
         files: CertificateFiles,
-        /// Days that it is valid
+        /// Validity in days
         #[arg(long, default_value_t = 3650)]
         days: u32,
     },
-    /// Make the certificate of a broker, for all names and addresses that others reach it by
+    /// Create a broker certificate for all hostnames and IP addresses of the broker
     Broker {
-        /// Names and IP addresses; the first one names the files
+        /// Hostnames and IP addresses; the first names the files
         #[arg(required = true, value_name = "HOST")]
         hosts: Vec<String>,
         #[command(flatten)]
         files: CertificateFiles,
-        /// Days that it is valid
+        /// Validity in days
         #[arg(long, default_value_t = 365)]
         days: u32,
     },
-    /// Make the certificate of a program or a person
+    /// Create a client certificate
     Client {
-        /// Who that is
+        /// Principal name
         name: String,
         #[command(flatten)]
         files: CertificateFiles,
-        /// Days that it is valid
+        /// Validity in days
         #[arg(long, default_value_t = 365)]
         days: u32,
     },
@@ -127,10 +127,10 @@ pub enum CertCommand {
 /// Where `qute cert` keeps its files.
 #[derive(Clone, Debug, Args)]
 pub struct CertificateFiles {
-    /// Directory of ca.pem, ca-key.pem and of what is made
+    /// Directory for ca.pem, ca-key.pem and new files
     #[arg(long, value_name = "DIR", default_value = ".")]
     pub dir: PathBuf,
-    /// Replace files that exist
+    /// Overwrite existing files
     #[arg(long)]
     pub replace: bool,
 }

@@ -7,76 +7,76 @@ use clap::{Args, Subcommand};
 /// `qute cluster ...`
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
-    /// Whether the cluster is formed and led; exit 0 only if so
+    /// Show cluster status; exit 0 only if formed, with a controller
     Info,
     /// List the brokers
     Brokers,
-    /// Spread replicas evenly over the brokers; without --execute, show which ones would move
+    /// Balance replicas across brokers; without --execute, show the reassignment plan
     Rebalance {
-        /// Do it
+        /// Apply the changes
         #[arg(long)]
         execute: bool,
-        /// Spread only the leaders of partitions, at once; replicas stay where they are
+        /// Balance only partition leaders, immediately; no replicas move
         #[arg(long, conflicts_with = "execute")]
         leaders: bool,
     },
-    /// Move all replicas of a broker to others, and wait until that is done
+    /// Reassign all replicas of a broker to others, and wait for completion
     Drain {
         /// Name, address or id of the broker (see `qute cluster brokers`)
         broker: String,
-        /// Move only the leaders of partitions, until the broker restarts
+        /// Move only partition leadership, until the broker restarts
         #[arg(long)]
         for_restart: bool,
     },
-    /// Use a broker again that was drained
+    /// Return a drained broker to service
     Undrain {
         /// Name, address or id of the broker
         broker: String,
     },
-    /// Remove a broker without replicas for good
+    /// Permanently remove a broker without replicas
     Remove {
         /// Name, address or id of the broker
         broker: String,
     },
-    /// Finish an upgrade: switch on the features of the new release; there is no way back to the old one
+    /// Finish an upgrade: enable the new release's features; a downgrade is then impossible
     Finalize,
-    /// Replace the key that brokers encrypt gossip among themselves with
+    /// Rotate the gossip encryption key
     RotateKeys,
-    /// Save all topics with their settings, and the committed offsets of all groups; no records
+    /// Back up all topics with their settings and all committed offsets; no records
     Backup {
-        /// The file to write, as a whole or not at all; without it, the backup goes to standard output
+        /// Output file, written atomically [default: standard output]
         file: Option<PathBuf>,
-        /// Also save users with the hashes of their tokens, rules and quotas
+        /// Also save users with their token hashes, ACL rules and quotas
         #[arg(long)]
         with_access: bool,
     },
-    /// Create the topics of a backup that are missing, and set the committed offsets of its groups
+    /// Create missing topics and restore committed offsets from a backup
     Restore(Restore),
 }
 
 /// `qute cluster restore`
 #[derive(Args, Debug)]
 #[command(
-    after_help = "What exists already stays as it is, so the command can be repeated. Offsets that a partition does not \
-                  hold become the nearest that it holds. Groups with members are left alone, and the exit code is 1 then."
+    after_help = "Existing items are kept, so the command is idempotent. Out-of-range offsets are clamped to the \
+                  partition's range. Groups with members are skipped, with exit code 1."
 )]
 pub struct Restore {
-    /// What `qute cluster backup` has written
+    /// A file from `qute cluster backup`
     pub file: PathBuf,
 
     /// Show what would happen, and change nothing
     #[arg(long)]
     pub dry_run: bool,
 
-    /// Give topics that exist the settings of the backup
+    /// Overwrite the settings of existing topics
     #[arg(long)]
     pub replace_settings: bool,
 
-    /// Set offsets also where a group has committed others
+    /// Overwrite existing committed offsets
     #[arg(long)]
     pub replace_offsets: bool,
 
-    /// Also create the users, rules and quotas of the backup that are missing
+    /// Also restore missing users, ACL rules and quotas
     #[arg(long)]
     pub with_access: bool,
 }

@@ -9,10 +9,9 @@ use crate::text::position::{self, StartPosition};
 #[derive(Debug, Args)]
 #[command(
     after_help = "@TIME is a date in UTC (@2026-01-31), RFC 3339 (@2026-01-31T12:00:00Z), Unix seconds \
-                        or milliseconds, or relative (@-1h); it is looked up by the time at which brokers \
-                        stored the records.\n\
-                        With --output jsonl each record is a line of JSON, with --output json all are one array; what is \
-                        no UTF-8 is {\"base64\": \"...\"}."
+                        or milliseconds, or relative (@-1h); it refers to the broker's append time.\n\
+                        With --output jsonl each record is a line of JSON, with --output json all are one array; \
+                        non-UTF-8 data is {\"base64\": \"...\"}."
 )]
 pub struct Consume {
     /// The topic to read
@@ -29,11 +28,11 @@ pub struct Consume {
     )]
     pub offset: StartPosition,
 
-    /// End after this many records
+    /// Exit after this many records
     #[arg(short = 'n', long, value_name = "COUNT")]
     pub count: Option<u64>,
 
-    /// End at the end offsets seen at the start
+    /// Exit at the end offsets seen at startup
     #[arg(short = 'e', long)]
     pub end: bool,
 
@@ -41,19 +40,19 @@ pub struct Consume {
     #[arg(short, long = "partition", value_name = "N", value_delimiter = ',')]
     pub partitions: Vec<u32>,
 
-    /// Read as a member of this consumer group: from where it has committed, else from -o
+    /// Join this consumer group and read from its committed offsets, else from -o
     #[arg(short, long, value_name = "GROUP", conflicts_with = "partitions")]
     pub group: Option<String>,
 
-    /// A static member of this name: a successor under the same name gets the same partitions
+    /// Static membership: a member that rejoins with this name gets the same partitions
     #[arg(long, value_name = "NAME", requires = "group")]
     pub instance: Option<String>,
 
-    /// TOPIC is a regular expression, and all topics that it matches somewhere are read
+    /// Treat TOPIC as an unanchored regular expression and read all matching topics
     #[arg(long, requires = "group")]
     pub regex: bool,
 
-    /// How a record is printed: %t %p %o %k %v %T %D %h %% and \n \t \r \0 \\ [default: %v\n]
+    /// Record format: %t %p %o %k %v %T %D %h %% and \n \t \r \0 \\ [default: %v\n]
     #[arg(
         short,
         long,

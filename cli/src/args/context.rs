@@ -8,44 +8,43 @@ use crate::contexts::check_name;
 /// `qute context ...`
 #[derive(Debug, Subcommand)]
 #[command(
-    after_help = "The cluster that a command talks to is named by -b, else --context, else QUTE_BOOTSTRAP, \
-                        else QUTE_CONTEXT, else the context in use; else it is 127.0.0.1:7700.\n\
+    after_help = "Order of precedence: -b, --context, QUTE_BOOTSTRAP, QUTE_CONTEXT, the current context, 127.0.0.1:7700.\n\
                         The contexts are in the file $QUTE_CONTEXTS, else qute/contexts.toml in $XDG_CONFIG_HOME \
                         (~/.config)."
 )]
 pub enum ContextCommand {
-    /// Save the brokers of a cluster under a name; the first one saved is in use at once
+    /// Save a cluster's brokers as a named context; the first context becomes current
     Add {
         /// Name of the context: 1 to 64 of A-Z a-z 0-9 . _ -
         #[arg(value_parser = check_name)]
         name: String,
-        /// Brokers of the cluster; any one of them is enough
+        /// Bootstrap brokers; one is enough
         #[arg(value_name = "HOST:PORT,..")]
         brokers: Bootstrap,
-        /// Take it into use
+        /// Make it current
         #[arg(long = "use")]
         take_into_use: bool,
-        /// If there is one of that name, put the new brokers in their place
+        /// If the context exists, replace its brokers
         #[arg(long)]
         replace: bool,
     },
-    /// Take a saved cluster into use: commands talk to it unless told otherwise
+    /// Set the current context, which commands use by default
     Use {
         /// Name of the context
         #[arg(required_unless_present = "none", conflicts_with = "none")]
         name: Option<String>,
-        /// Use none of them
+        /// Use no context
         #[arg(long)]
         none: bool,
     },
     /// List the saved clusters
     List,
-    /// Show which brokers commands talk to, and who said so
+    /// Show the bootstrap brokers in effect and their source
     Show {
-        /// Show this context instead of the one in use
+        /// Show this context, not the current one
         name: Option<String>,
     },
-    /// Forget a saved cluster; nothing happens to the cluster itself
+    /// Remove a context; the cluster itself is not affected
     Remove {
         /// Name of the context
         name: String,

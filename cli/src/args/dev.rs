@@ -7,11 +7,11 @@ use clap::Args;
 /// `qute dev`
 #[derive(Debug, Args)]
 pub struct Dev {
-    /// How many brokers; broker i listens on PORT+i, HTTP on PORT+80+i
+    /// Number of brokers; broker i listens on PORT+i, HTTP on PORT+80+i
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=64))]
     pub brokers: u16,
 
-    /// Where the brokers keep their data; without it, a temporary directory removed at the end
+    /// Data directory [default: a temporary directory, removed on exit]
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
 

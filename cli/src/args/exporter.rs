@@ -9,10 +9,10 @@ use crate::text::duration;
 /// `qute exporter`
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Where rules are in force, it needs `describe` for 'group:*' and 'topic:*'. Its port is not encrypted."
+    after_help = "Where ACLs apply, it needs `describe` for 'group:*' and 'topic:*'. Its port is not encrypted."
 )]
 pub struct Exporter {
-    /// Where /metrics is served
+    /// Listen address for /metrics
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7790")]
     pub listen: String,
 

@@ -11,19 +11,19 @@ use crate::text::reset_target::{self, ResetTarget};
 pub enum GroupCommand {
     /// List the groups
     List,
-    /// Show a group: its members, what they hold, how far each partition is
+    /// Show a group's members, assignments and offsets
     Describe {
         /// Name of the group
         group: String,
     },
-    /// Show how far a group is behind the ends of its partitions; topics that are gone as # and their id
+    /// Show a group's lag per partition; deleted topics appear as #ID
     Lag {
         /// Name of the group
         group: String,
     },
-    /// Set a group's committed offsets; without --execute, show what would become of them
+    /// Reset a group's committed offsets; without --execute, do a dry run
     Reset(Reset),
-    /// Forget a group that has no members, with its committed offsets
+    /// Delete a group without members, and its committed offsets
     Delete {
         /// Name of the group
         group: String,
@@ -33,18 +33,18 @@ pub enum GroupCommand {
 /// `qute group reset`
 #[derive(Args, Debug)]
 #[command(
-    after_help = "Without --topic it is for all that the group has to do with. Offsets outside of what a \
-                        partition holds become the nearest that it holds.\n\
+    after_help = "Without --topic, all topics of the group are reset. Out-of-range offsets are clamped to the \
+                        partition's range.\n\
                         @TIME is a date in UTC (@2026-01-31), RFC 3339 (@2026-01-31T12:00:00Z), Unix seconds \
                         or milliseconds, or relative (@-1h).\n\
-                        The file has a line per partition, of topic, partition and offset: what `qute group lag \
+                        The file has topic, partition and offset on each line: what `qute group lag \
                         GROUP --output raw` prints."
 )]
 pub struct Reset {
     /// Name of the group; with --topic or --from-file, a new one is created
     pub group: String,
 
-    /// Where to: start, end, an offset N, +N or -N from what is committed, @TIME, or forget
+    /// Target: start, end, an offset N, +N or -N from the committed offset, @TIME, or forget
     #[arg(
         long,
         value_name = "WHERE",
@@ -68,15 +68,15 @@ pub struct Reset {
     )]
     pub partitions: Vec<u32>,
 
-    /// To the offsets in this file, and only where it names one
+    /// Reset only the partitions in this file, to its offsets
     #[arg(long, value_name = "FILE", conflicts_with = "to")]
     pub from_file: Option<PathBuf>,
 
-    /// Do it
+    /// Apply the changes
     #[arg(long)]
     pub execute: bool,
 
-    /// Do it even where members hold the partitions: they begin anew at the offset set
+    /// Also reset assigned partitions: their members restart at the new offset
     #[arg(long, requires = "execute")]
     pub force: bool,
 }

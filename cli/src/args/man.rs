@@ -11,7 +11,7 @@ use clap::Args;
                         Read one at once:   qute man topic create | man -l -"
 )]
 pub struct Man {
-    /// The command whose page is printed; without any, the page of qute itself
+    /// The command whose page is printed [default: qute itself]
     #[arg(value_name = "COMMAND", conflicts_with = "dir")]
     pub command: Vec<String>,
 

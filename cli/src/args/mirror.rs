@@ -19,7 +19,7 @@ pub struct Mirror {
     #[arg(required = true, value_name = "TOPIC")]
     pub topics: Vec<String>,
 
-    /// The brokers of the destination, if it is not encrypted
+    /// Bootstrap brokers of the destination, without TLS
     #[arg(long, value_name = "HOST:PORT,..", group = "destination")]
     pub to: Option<Bootstrap>,
 
@@ -27,11 +27,11 @@ pub struct Mirror {
     #[arg(long, value_name = "NAME", group = "destination")]
     pub to_context: Option<String>,
 
-    /// Each TOPIC is a regular expression, and all topics that it matches somewhere are copied, later ones too
+    /// Treat each TOPIC as an unanchored regular expression and copy all matching topics, including new ones
     #[arg(long)]
     pub regex: bool,
 
-    /// Put this in front of the names of the copies
+    /// Prefix for destination topic names
     #[arg(
         long,
         value_name = "TEXT",
@@ -40,7 +40,7 @@ pub struct Mirror {
     )]
     pub prefix: String,
 
-    /// The group in the source that stores how far the mirror is [default: mirror-PREFIX and the destination's id]
+    /// Source consumer group that stores the mirror's offsets [default: mirror-PREFIX and the destination's id]
     #[arg(short, long, value_name = "GROUP")]
     pub group: Option<String>,
 
@@ -48,15 +48,15 @@ pub struct Mirror {
     #[arg(short, long, value_name = "POSITION", default_value = "start", allow_hyphen_values = true, value_parser = position::parse_likely)]
     pub offset: StartPosition,
 
-    /// End at the end offsets seen at the start
+    /// Exit at the end offsets seen at startup
     #[arg(short = 'e', long)]
     pub end: bool,
 
-    /// Go on although a copy lacks records that the group has committed, as after a reset that skips some
+    /// Continue if the destination lacks records that the group has committed, as after a forward reset
     #[arg(long)]
     pub allow_gaps: bool,
 
-    /// How batches are compressed: none, lz4 (fast) or zstd (small)
+    /// Batch compression: none, lz4 (fast) or zstd (small)
     #[arg(long, value_name = "CODEC", value_enum, hide_possible_values = true, default_value_t = Compression::Lz4)]
     pub compression: Compression,
 }

@@ -59,7 +59,7 @@ const COMPLETION_HELP: &str = "Install:\n  \
 /// Heading of the global flags in the help of each command.
 const EVERYWHERE: &str = "Options of every command";
 
-/// The Qute message queue at a terminal
+/// Command-line client for Qute
 #[derive(Debug, Parser)]
 #[command(
     name = "qute",
@@ -81,11 +81,11 @@ pub struct Cli {
 /// Flags that may stand before or after the command.
 #[derive(Clone, Debug, Args)]
 pub struct Global {
-    /// Brokers to ask first; one is enough [default: $QUTE_BOOTSTRAP, the context in use, or 127.0.0.1:7700]
+    /// Bootstrap brokers; one is enough [default: $QUTE_BOOTSTRAP, the current context, or 127.0.0.1:7700]
     #[arg(short, long, global = true, help_heading = EVERYWHERE, value_name = "HOST:PORT,..")]
     pub bootstrap: Option<Bootstrap>,
 
-    /// The saved cluster to talk to (see `qute context`) [default: $QUTE_CONTEXT]
+    /// The saved cluster to use (see `qute context`) [default: $QUTE_CONTEXT]
     #[arg(long, global = true, help_heading = EVERYWHERE, value_name = "NAME")]
     pub context: Option<String>,
 
@@ -93,15 +93,15 @@ pub struct Global {
     #[command(flatten)]
     pub credentials: Credentials,
 
-    /// With qutes://: trust whoever answers, for trials; others can then read and change all records
+    /// With qutes://: skip certificate verification, for testing; others can then read and change all records
     #[arg(long, global = true, help_heading = EVERYWHERE, hide = true)]
     pub dangerously_accept_any_certificate: bool,
 
-    /// Limit of each admin call (default 10s) and of each record's delivery (default 120s)
+    /// Timeout per admin call (default 10s) and per record delivery (default 120s)
     #[arg(long, global = true, help_heading = EVERYWHERE, value_name = "DURATION", value_parser = duration::parse_limit)]
     pub timeout: Option<Duration>,
 
-    /// How results are printed: table, json, jsonl (an object a line) or raw (tabs, no headings)
+    /// Output format: table, json, jsonl (one object per line) or raw (tabs, no headings)
     #[arg(
         long,
         global = true,
@@ -113,7 +113,7 @@ pub struct Global {
     )]
     pub output: Output,
 
-    /// Say more on standard error; twice for more still
+    /// Verbose logs on standard error; repeat for more
     #[arg(short, long, global = true, help_heading = EVERYWHERE, action = ArgAction::Count)]
     pub verbose: u8,
 }
@@ -163,10 +163,10 @@ pub enum Output {
 pub enum Command {
     /// Run a local cluster in this process
     Dev(Dev),
-    /// Create, list, describe, change, grow, trim and delete topics
+    /// Create, list, describe, alter, grow, trim and delete topics
     #[command(subcommand)]
     Topic(TopicCommand),
-    /// Choose who leads a partition
+    /// Set a partition's leader or move its replicas
     #[command(subcommand)]
     Partition(PartitionCommand),
     /// Write lines of standard input, or one file, to a topic
@@ -175,37 +175,37 @@ pub enum Command {
     Consume(Consume),
     /// Copy topics to another cluster, continuously
     Mirror(Mirror),
-    /// Ask about the cluster, spread its leaders, finish an upgrade, back up and restore
+    /// Inspect, rebalance, back up and restore the cluster; drain brokers; finish upgrades
     #[command(subcommand)]
     Cluster(ClusterCommand),
     /// List, describe, reset and delete consumer groups
     #[command(subcommand)]
     Group(GroupCommand),
-    /// Watch brokers, topics and groups at the terminal
+    /// Monitor brokers, topics and groups live
     Top(Top),
-    /// Serve the lag of consumer groups to Prometheus
+    /// Export consumer group lag to Prometheus
     Exporter(Exporter),
-    /// Put load on the cluster and measure it
+    /// Benchmark throughput and latency
     #[command(subcommand)]
     Bench(BenchCommand),
-    /// Save clusters under names, and choose which one commands talk to
+    /// Save clusters as named contexts and switch between them
     #[command(subcommand)]
     Context(ContextCommand),
-    /// Add, list and remove users, who call with a token
+    /// Add, list and remove users and their tokens
     #[command(subcommand)]
     User(UserCommand),
-    /// Say who may do what
+    /// Manage ACL rules
     #[command(subcommand)]
     Acl(AclCommand),
-    /// Limit how much callers may use
+    /// Manage client quotas
     #[command(subcommand)]
     Quota(QuotaCommand),
-    /// Make certificates for brokers and clients
+    /// Create broker and client TLS certificates
     #[command(subcommand)]
     Cert(CertCommand),
     /// Print the partition that a key belongs to
     PartitionOf(PartitionOf),
-    /// Look for what is wrong with the cluster, and say what to do; exit 0 only if nothing fails
+    /// Diagnose the cluster and suggest fixes; exit 0 only if no check fails
     Doctor,
     /// Print a completion script for a shell
     #[command(after_help = COMPLETION_HELP)]

@@ -5,23 +5,23 @@ use clap::Subcommand;
 /// `qute partition ...`
 #[derive(Debug, Subcommand)]
 pub enum PartitionCommand {
-    /// Let one broker lead a partition, now and whenever it can
+    /// Set a partition's preferred leader and transfer to it
     Lead {
         /// Name of the topic
         topic: String,
-        /// Number of the partition, from 0
+        /// Partition number, from 0
         partition: u32,
         /// Name, address or id of a broker with a replica of it (see `qute topic describe`)
         #[arg(long, value_name = "BROKER")]
         on: String,
     },
-    /// Move the replicas of a partition to other brokers, and wait until they are there
+    /// Reassign a partition's replicas to other brokers, and wait for completion
     Move {
         /// Name of the topic
         topic: String,
-        /// Number of the partition, from 0
+        /// Partition number, from 0
         partition: u32,
-        /// Names, addresses or ids of the brokers that have the replicas afterwards; the first one leads
+        /// Names, addresses or ids of the target brokers; the first is the preferred leader
         #[arg(long, value_name = "BROKER", value_delimiter = ',', required = true)]
         to: Vec<String>,
     },

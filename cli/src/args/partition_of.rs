@@ -13,7 +13,7 @@ pub struct PartitionOf {
     /// The key
     #[arg(allow_hyphen_values = true)]
     pub key: OsString,
-    /// The topic, as it is now
+    /// An existing topic
     #[arg(
         short,
         long,
@@ -21,11 +21,11 @@ pub struct PartitionOf {
         required_unless_present = "partitions"
     )]
     pub topic: Option<String>,
-    /// A new topic with so many partitions instead: asks no broker
+    /// Assume a new topic with N partitions; contacts no broker
     #[arg(short = 'n', long, value_name = "N", conflicts_with = "topic",
         value_parser = clap::value_parser!(u32).range(1..=i64::from(PARTITIONS_MAX)))]
     pub partitions: Option<u32>,
-    /// How a key selects its partition: ranges, or remainder for topics written by release 6d508cb
+    /// Key partitioner: ranges, or remainder for topics written by release 6d508cb
     #[arg(
         long,
         value_name = "RULE",

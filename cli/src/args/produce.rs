@@ -18,21 +18,21 @@ use crate::text::{escape, key_value};
                         --output json all are one array; otherwise nothing is printed there.\n\
                         A tombstone is a record with a key and no value. Brokers store it like any other \
                         record. With -k it is the only record, and standard input is not read; with -K a line \
-                        that ends at its delimiter or has none is the tombstone of its key, and the others are \
-                        written as ever.\n\
+                        that ends at its delimiter or has none is the tombstone of its key, and other lines are \
+                        written normally.\n\
                         A line ends with \\n or \\r\\n; --file keeps every byte.\n\
-                        Reading stops at the first line that is refused; its number is named. Exit codes: \
+                        Reading stops at the first line that is refused, and reports its number. Exit codes: \
                         1 refused, 3 no line acknowledged in time, 4 some were acknowledged and some not."
 )]
 pub struct Produce {
     /// The topic to write to
     pub topic: String,
 
-    /// What a line is: lines (a value), or jsonl (a whole record, as `consume --output jsonl` prints it)
+    /// Input format: lines (a value), or jsonl (a whole record, as `consume --output jsonl` prints it)
     #[arg(long = "input", value_name = "FORM", value_enum, hide_possible_values = true, default_value_t = InputForm::Lines)]
     pub form: InputForm,
 
-    /// With --input jsonl: write each record to the partition that it names, not to that of its key
+    /// With --input jsonl: use each record's partition field instead of its key
     #[arg(long, conflicts_with_all = ["partition", "partitioner"])]
     pub keep_partitions: bool,
 
@@ -55,11 +55,11 @@ pub struct Produce {
     #[arg(short = 'H', long = "header", value_name = "K=V", value_parser = key_value::parse)]
     pub headers: Vec<(String, String)>,
 
-    /// Write to this partition, whatever the keys
+    /// Write to this partition regardless of key
     #[arg(short, long, value_name = "N")]
     pub partition: Option<u32>,
 
-    /// How a key selects its partition: ranges, or remainder for topics written by release 6d508cb
+    /// Key partitioner: ranges, or remainder for topics written by release 6d508cb
     #[arg(
         long,
         value_name = "RULE",
@@ -74,11 +74,11 @@ pub struct Produce {
     #[arg(long, value_name = "FILE")]
     pub file: Option<PathBuf>,
 
-    /// Write no value: of the one key of -k, or of each key of -K whose line has none
+    /// Write a tombstone for the key of -k, or for each -K line without a value
     #[arg(long, conflicts_with = "file")]
     pub tombstone: bool,
 
-    /// Write this many records a second at most, at even distances
+    /// Maximum records per second, evenly paced
     #[arg(
         long,
         value_name = "N",
@@ -88,7 +88,7 @@ pub struct Produce {
     )]
     pub rate: Option<Rate>,
 
-    /// How batches are compressed: none, lz4 (fast) or zstd (small)
+    /// Batch compression: none, lz4 (fast) or zstd (small)
     #[arg(
         long,
         value_name = "CODEC",

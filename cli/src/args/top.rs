@@ -9,18 +9,18 @@ use crate::text::duration;
 /// `qute top`
 #[derive(Args, Clone, Debug)]
 #[command(
-    after_help = "Keys: q ends, tab goes to the next list, s sorts it by the next column, r turns the order \
-                        round, arrows and page keys scroll.\n\
-                        Rates come from how far high watermarks and committed offsets have moved between two \
-                        looks. Where standard output is no terminal, and with --output json, jsonl or raw, one \
-                        picture is printed, after two looks."
+    after_help = "Keys: q quits, tab goes to the next list, s sorts by the next column, r reverses the order, arrows \
+                        and page keys scroll.\n\
+                        Rates are the change in high watermarks and committed offsets between two samples. If \
+                        standard output is not a terminal, or with --output json, jsonl or raw, one snapshot is \
+                        printed after two samples."
 )]
 pub struct Top {
-    /// Print one picture and end
+    /// Print a snapshot and exit
     #[arg(long)]
     pub once: bool,
 
-    /// How long from one look at the cluster to the next
+    /// Refresh interval
     #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = interval)]
     pub interval: Duration,
 }

@@ -9,11 +9,11 @@ use crate::text::position::{self, StartPosition};
 const SETTINGS_HELP: &str = "Settings:\n  \
     segment_bytes     size of a segment file, 64KiB to 1GiB\n  \
     record_bytes_max  the largest record, 1 byte to 1MiB\n  \
-    cleanup           delete\n  \
+    cleanup           delete (no compaction)\n  \
     durability        disk\n  \
     timestamp         create\n  \
-    retention_ms      how long records are kept: a duration (7d), or -1 for ever\n  \
-    retention_bytes   how much of each partition is kept: a size (10GiB), or -1 for all\n  \
+    retention_ms      how long records are kept: a duration (7d), or -1 for no limit\n  \
+    retention_bytes   size limit per partition: a size (10GiB), or -1 for no limit\n  \
     segment_ms        age at which a segment file is closed; only closed ones are deleted";
 
 /// `qute topic ...`
@@ -27,7 +27,7 @@ pub enum TopicCommand {
         /// Partitions, 1 to 1024 (default 6)
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
         partitions: Option<u32>,
-        /// Replicas of each partition, an odd number (default: three once there are three brokers, else one)
+        /// Replication factor, an odd number (default: 3 once there are three brokers, else 1)
         #[arg(long, value_name = "N", value_parser = odd)]
         replicas: Option<u32>,
         /// A setting, such as segment_bytes=64MiB; may be repeated
@@ -36,11 +36,11 @@ pub enum TopicCommand {
     },
     /// List the topics
     List {
-        /// List the cluster's own topics, too
+        /// Include internal topics
         #[arg(long)]
         internal: bool,
     },
-    /// Change settings of a topic; those that are not named stay
+    /// Change topic settings; the others keep their values
     #[command(
         after_help = SETTINGS_HELP,
         group = ArgGroup::new("changes").args(["set", "unset"]).required(true).multiple(true)
@@ -51,7 +51,7 @@ pub enum TopicCommand {
         /// A setting, such as segment_bytes=64MiB; may be repeated
         #[arg(long, value_name = "K=V", value_parser = key_value::parse)]
         set: Vec<(String, String)>,
-        /// A setting that goes back to its default; may be repeated
+        /// Reset a setting to its default; may be repeated
         #[arg(long, value_name = "K")]
         unset: Vec<String>,
     },
@@ -68,11 +68,11 @@ pub enum TopicCommand {
         /// Name of the topic
         name: String,
     },
-    /// Raise the number of a topic's partitions; keys move, and the number is never lowered
+    /// Increase a topic's partition count; keys move, and it cannot be decreased
     AddPartitions {
         /// Name of the topic
         name: String,
-        /// How many partitions the topic has afterwards, 1024 at most
+        /// New partition count, at most 1024
         #[arg(value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
         partitions: u32,
     },
@@ -80,7 +80,7 @@ pub enum TopicCommand {
     Trim {
         /// Name of the topic
         name: String,
-        /// Delete what lies before this position: an offset N, end, -N to keep the last N, or @TIME
+        /// Delete records before this position: an offset N, end, -N to keep the last N, or @TIME
         #[arg(long, value_name = "POSITION", value_parser = position::parse_likely, allow_hyphen_values = true)]
         before: StartPosition,
         /// Only in this partition; may be repeated
