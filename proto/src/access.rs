@@ -1,10 +1,10 @@
-//! The rules of access: brokers decide by them, and tools show which one decides.
+//! ACL evaluation: brokers authorize with it, and tools show the deciding rule.
 
 use crate::group;
 use crate::topic::{self, GROUPS_NAME, TopicNameError};
 use crate::v1::{AccessRule, Operation, ResourceKind};
 
-/// What a caller wants to use.
+/// The resource to authorize.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Resource<'a> {
     /// A topic, by its name.
@@ -53,7 +53,7 @@ pub fn decide<'a>(
     (decides.is_some_and(|rule| !rule.deny), decides)
 }
 
-/// Checks that a new rule can ever decide anything. Stored rules are not checked.
+/// Checks that a new rule can match a request. Stored rules are not checked.
 ///
 /// # Errors
 /// Why it cannot.
@@ -114,7 +114,7 @@ pub fn text_of_rule(rule: &AccessRule) -> String {
     format!("{effect} {} {operation} {resource}", rule.principal)
 }
 
-/// All names of operations, as people write them.
+/// All operation names, as users write them.
 const OPERATIONS: [(&str, Operation); 8] = [
     ("all", Operation::Unspecified),
     ("create", Operation::Create),
@@ -126,7 +126,7 @@ const OPERATIONS: [(&str, Operation); 8] = [
     ("reset", Operation::Reset),
 ];
 
-/// Reads the name of an operation.
+/// Parses an operation name.
 #[must_use]
 pub fn operation_of_text(text: &str) -> Option<Operation> {
     let mut found = OPERATIONS.iter().filter(|(name, _)| *name == text);
@@ -140,8 +140,8 @@ pub fn text_of_operation(operation: Operation) -> String {
     found.next().map_or("all", |(name, _)| name).to_owned()
 }
 
-/// Reads `topic:NAME`, `group:NAME` or `cluster`: the kind, the name, and whether it stands for all names that begin so, because
-/// a `*` follows.
+/// Parses `topic:NAME`, `group:NAME` or `cluster` into the kind, the name, and whether a trailing `*` makes it a
+/// prefix.
 #[must_use]
 pub fn resource_of_text(text: &str) -> Option<(ResourceKind, &str, bool)> {
     if text == "cluster" {
@@ -160,7 +160,7 @@ pub fn resource_of_text(text: &str) -> Option<(ResourceKind, &str, bool)> {
     }
 }
 
-/// What a rule is for, in the form that [`resource_of_text`] reads.
+/// A rule's resource, in the form that [`resource_of_text`] parses.
 #[must_use]
 pub fn text_of_resource(rule: &AccessRule) -> String {
     let kind = match rule.kind() {

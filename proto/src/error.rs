@@ -1,9 +1,9 @@
-//! How [`v1::Error`] is made.
+//! Constructors of [`v1::Error`].
 
 use crate::v1;
 
 impl v1::Error {
-    /// A refusal that consists of a code and a text for people: what happened, where, and what to
+    /// An error with a code and a human-readable message: what happened, where, and what to
     /// do next.
     #[must_use]
     pub fn new(code: v1::ErrorCode, message: impl Into<String>) -> Self {

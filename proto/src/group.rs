@@ -1,13 +1,13 @@
-//! The rules of group names.
+//! Group name validation.
 
-/// A name is at most this long.
+/// Maximum name length.
 pub const NAME_BYTES_MAX: usize = 249;
 
-/// Why a string is no group name.
+/// Why a group name is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum GroupNameError {
-    /// Nothing there.
+    /// The name is empty.
     #[error("a group name has at least one character")]
     Empty,
     /// Over [`NAME_BYTES_MAX`].

@@ -27,11 +27,11 @@ macro_rules! number {
 }
 
 number!(
-    /// A broker: random, made with its data directory (S9). 0 is nobody.
+    /// A broker: random, created with its data directory (S9). 0 means none.
     BrokerId
 );
 number!(
-    /// One replica of one partition: handed out once by the controller (S9). The Raft node id.
+    /// One replica of one partition: assigned once by the controller (S9). The Raft node id.
     ReplicaId
 );
 number!(
@@ -92,7 +92,7 @@ macro_rules! uuid_newtype {
 }
 
 uuid_newtype!(
-    /// One incarnation of a topic: a topic deleted and made again gets a new one.
+    /// One incarnation of a topic: a deleted and recreated topic gets a new one.
     TopicId
 );
 uuid_newtype!(

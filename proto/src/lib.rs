@@ -4,15 +4,15 @@
 //! | --- | --- |
 //! | [`v1`] | the public gRPC messages and services |
 //! | [`internal`] | broker-to-broker messages and services |
-//! | [`access`] | the rules of access |
-//! | [`group`] | the rules of group names |
+//! | [`access`] | ACL evaluation |
+//! | [`group`] | group name validation |
 //! | [`ids`] | a newtype for each id and offset |
 //! | [`batch`] | the record batch: builder and zero-copy view |
 //! | [`partition`] | which partition a key belongs to |
-//! | [`topic`] | the rules of topic names |
+//! | [`topic`] | topic name validation |
 //!
 //! `src/generated/` holds the code of the `.proto` files. After a change of one of them run
-//! `cargo test -p qute-proto-codegen`, which writes it anew.
+//! `cargo test -p qute-proto-codegen`, which regenerates it.
 
 #![warn(missing_docs)]
 
@@ -30,11 +30,10 @@ pub mod topic;
 /// The encoded descriptors of all messages and services, for gRPC reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!("generated/descriptors.bin");
 
-/// Credit that one fetch stream can save up, in bytes: brokers cut off what is granted beyond, so
-/// clients must not count on more.
+/// The maximum credit of one fetch stream, in bytes. Brokers discard any excess.
 pub const FETCH_CREDIT_BYTES_MAX: u32 = 1 << 30;
 
-/// What a broker that encrypts its connections says at the end of one that is not encrypted.
+/// The message with which a TLS broker closes a plaintext connection.
 pub const NEEDS_TLS: &str = "this port needs TLS";
 
 /// The public API, package `qute.v1`.

@@ -12,7 +12,7 @@
 //! A new topic has equal ranges. A new partition takes the upper half of the widest range, so that no key moves
 //! between the partitions that exist already.
 
-/// The most partitions of one topic.
+/// Maximum partitions per topic.
 pub const PARTITIONS_MAX: u32 = 1024;
 
 /// The hash that decides which partition a key belongs to.

@@ -1,20 +1,20 @@
-//! The rules of topic names. A name that keeps them is safe as a path component.
+//! Topic name validation. A valid name is safe as a path component.
 
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-/// The name of the topic that consumer groups live in ([`crate::ids::TopicId::GROUPS`]).
+/// The name of the topic that stores consumer groups ([`crate::ids::TopicId::GROUPS`]).
 pub const GROUPS_NAME: &str = "__groups";
 
-/// A name is at most this long.
+/// Maximum name length.
 pub const NAME_BYTES_MAX: usize = 249;
 
-/// Why a string is no topic name.
+/// Why a topic name is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TopicNameError {
-    /// Nothing there.
+    /// The name is empty.
     #[error("a topic name has at least one character")]
     Empty,
     /// Over [`NAME_BYTES_MAX`].
@@ -67,12 +67,12 @@ pub fn check_name(name: &str) -> Result<(), TopicNameError> {
     }
 }
 
-/// A name that keeps the rules. Cheap to clone.
+/// A valid topic name. Cheap to clone.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TopicName(Arc<str>);
 
 impl TopicName {
-    /// Checks `name` and keeps it.
+    /// Validates and wraps `name`.
     ///
     /// # Errors
     /// [`TopicNameError`] says what is wrong.

@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use super::metadata::state::ClusterState;
 use super::metadata::view::{ClusterView, RegisteredBroker};
 
-/// Why nothing is recovered.
+/// Why a recovery failed.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoveryError {
     /// The data directory can't be used.
@@ -29,22 +29,22 @@ pub enum RecoveryError {
     /// The broker has never joined a cluster.
     #[error("this broker belongs to no cluster, so it has nothing to recover")]
     NoCluster,
-    /// A lost broker is none, or more than one.
+    /// A name or id matches no broker, or several.
     #[error(
         "{count} brokers of the cluster are called {name}; name lost brokers by their ids: {known}"
     )]
     Unknown {
-        /// What was given.
+        /// The given name or id.
         name: String,
         /// How many brokers have this name or id.
         count: usize,
-        /// All of them.
+        /// All known brokers.
         known: String,
     },
-    /// The broker that is to be recovered.
+    /// This broker itself was named as lost.
     #[error("this is the data directory of broker {0}, so that one is not lost")]
     Own(BrokerId),
-    /// Nothing forces a recovery.
+    /// No group has lost its quorum.
     #[error(
         "no group has lost a majority of its voters with these brokers, so nothing has to be forced: start the others, \
          and the cluster replaces what is lost by itself"
@@ -52,19 +52,19 @@ pub enum RecoveryError {
     NotNeeded,
 }
 
-/// What a forced recovery means for one group.
+/// The effect of a forced recovery on one Raft group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RecoveryOutcome {
-    /// It stays as it is, because a majority of its voters is not lost.
+    /// Unchanged: the group has not lost its quorum.
     LeftAlone,
-    /// It goes on, and this broker has its log.
+    /// Recovered, and this broker has its log.
     Recovered {
         /// The offset after the last record here.
         end: Offset,
         /// The index after the last log entry here.
         next_index: u64,
     },
-    /// It goes on with the logs of other brokers.
+    /// Recovered from the logs of other brokers.
     RecoveredElsewhere,
     /// The replica on this broker cannot be read, for this reason.
     Damaged(String),
@@ -77,7 +77,7 @@ pub enum RecoveryOutcome {
 pub struct RecoveryPlan {
     /// All groups by name, that of `__cluster` first.
     pub groups: Vec<(String, RecoveryOutcome)>,
-    /// The names of all brokers that are not lost, as far as this one knows.
+    /// The names of all surviving brokers known to this one.
     pub survivors: Vec<String>,
     fs: Arc<dyn Fs>,
     dir: PathBuf,
@@ -108,8 +108,8 @@ impl std::panic::UnwindSafe for RecoveryPlan {}
 impl std::panic::RefUnwindSafe for RecoveryPlan {}
 
 impl RecoveryPlan {
-    /// Finds out what it means for the broker that has stopped in `dir` that the `lost` ones (names or ids) never return. Changes
-    /// nothing. Blocks on files.
+    /// Plans the recovery of the stopped broker in `dir`, given the permanently `lost` brokers (names or ids). Changes
+    /// nothing. Does blocking I/O.
     ///
     /// # Errors
     /// [`RecoveryError`]
@@ -163,7 +163,7 @@ impl RecoveryPlan {
         Ok(plan)
     }
 
-    /// Says how many brokers are left, this one included. It then also waits for those that joined while it was stopped. Without
+    /// Sets the number of survivors, including this broker. It then also waits for those that joined while it was stopped. Without
     /// this call, the number of an earlier recovery stays.
     #[must_use]
     pub fn with_survivor_count(self, survivor_count: u16) -> Self {
@@ -211,7 +211,7 @@ impl RecoveryPlan {
         counting
     }
 
-    /// Has the broker do without the lost ones from its next start on. It can be repeated. Blocks on files.
+    /// Stores the plan, which takes effect at the broker's next start. Idempotent. Does blocking I/O.
     ///
     /// # Errors
     /// [`RecoveryError::Storage`]

@@ -11,7 +11,7 @@ use super::{BATCH_BYTES_MAX, BatchError, Codec, HEADER_BYTES, ProducerStamp, Rec
 /// Most of what is allocated for a batch before its records need it.
 const CAPACITY_MAX: usize = 64 * 1024;
 
-/// What became of a pushed record.
+/// The result of pushing a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Push {
     /// It is in the batch, with this number from 0.
@@ -95,13 +95,13 @@ impl BatchBuilder {
         Ok(Push::Added(number))
     }
 
-    /// How many records are in it.
+    /// The record count.
     #[must_use]
     pub fn record_count(&self) -> u32 {
         self.record_count
     }
 
-    /// No record is in it.
+    /// Whether it is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.record_count == 0
@@ -215,11 +215,11 @@ impl UnsealedBatch {
     }
 }
 
-/// The same batch under another producer stamp: copies it once. For a producer that has to go on
+/// The same batch under another producer stamp: copies it once. For a producer that has to continue
 /// under a new epoch.
 ///
 /// # Errors
-/// Whatever makes `batch` not a batch.
+/// `batch` is not a valid batch.
 pub fn reseal(batch: &[u8], producer: ProducerStamp) -> Result<Bytes, BatchError> {
     let header = BatchHeader::verify(batch)?;
     let buffer = BytesMut::from(batch);

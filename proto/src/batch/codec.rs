@@ -16,7 +16,7 @@ const LZ4_RATIO_MAX: usize = 255;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 #[repr(u8)]
 pub enum Codec {
-    /// Not at all.
+    /// Uncompressed.
     #[default]
     None = 0,
     /// One lz4 block, without a size prefix.
@@ -62,7 +62,7 @@ impl fmt::Display for Codec {
     }
 }
 
-/// A codec's name that is none of `none`, `lz4`, `zstd`.
+/// A codec name other than `none`, `lz4`, `zstd`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("unknown compression {0:?}: use none, lz4 or zstd")]
 pub struct UnknownCodecName(String);

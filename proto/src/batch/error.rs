@@ -1,8 +1,8 @@
-//! Why bytes are not a batch, or a record does not go into one.
+//! An invalid batch, or a record that no batch can hold.
 
 use super::Codec;
 
-/// Why bytes are not a batch, or a record does not go into one.
+/// An invalid batch, or a record that no batch can hold.
 ///
 /// Nothing here is retriable with the same bytes.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -13,10 +13,10 @@ pub enum BatchError {
     Truncated {
         /// Bytes that the header asks for (or the header's own length).
         needed: usize,
-        /// Bytes that there are.
+        /// Bytes available.
         have: usize,
     },
-    /// The bytes go on after the batch's end.
+    /// Trailing bytes follow the batch.
     #[error("{extra} bytes follow the batch's end")]
     TrailingBytes {
         /// How many.
@@ -28,7 +28,7 @@ pub enum BatchError {
         /// The first three bytes.
         found: [u8; 3],
     },
-    /// The batch is of a format that this software does not know.
+    /// The format version is not supported.
     #[error("record batch format version {version} is not supported")]
     UnsupportedVersion {
         /// The version in the header.
@@ -46,7 +46,7 @@ pub enum BatchError {
     /// The batch holds no record.
     #[error("the batch holds no record")]
     Empty,
-    /// The record count can't be true for a body of that length.
+    /// The record count is impossible for the body length.
     #[error("{count} records can't fit {uncompressed_bytes} bytes")]
     ImpossibleCount {
         /// The count in the header.
@@ -86,7 +86,7 @@ pub enum BatchError {
         /// The limit.
         max: usize,
     },
-    /// The content is not what its producer sealed.
+    /// The checksum does not match the content.
     #[error("the checksum does not match: {expected:08x} in the header, {actual:08x} computed")]
     ChecksumMismatch {
         /// In the header.
@@ -122,7 +122,7 @@ pub enum BatchError {
         /// The codec.
         codec: Codec,
     },
-    /// A record in the body makes no sense.
+    /// A record in the body is malformed.
     #[error("record {record} of the batch is malformed: {what}")]
     BadRecord {
         /// Its number in the batch, from 0.

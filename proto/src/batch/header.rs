@@ -11,7 +11,7 @@ pub(super) const VERSION: u8 = 1;
 /// The checksum covers everything from here to the end of the body.
 pub(super) const CHECKED_FROM: usize = 8;
 
-/// Who wrote a batch and at which place in its sequence.
+/// A batch's producer id, epoch and base sequence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct ProducerStamp {
     /// The producer; 0 for a batch that is not idempotent.
@@ -34,7 +34,7 @@ impl ProducerStamp {
 /// The fixed header of a batch. Layout: module header of [`crate::batch`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BatchHeader {
-    /// CRC32C of everything behind it.
+    /// CRC32C of everything after it.
     pub crc: u32,
     /// How the body is compressed.
     pub codec: Codec,
@@ -50,16 +50,16 @@ pub struct BatchHeader {
     pub max_timestamp_ms: i64,
     /// Producer id, epoch and base sequence.
     pub producer: ProducerStamp,
-    /// Bytes of key, value and headers of the largest record, as its producer says.
+    /// Bytes of key, value and headers of the largest record, as the producer states.
     pub largest_record_bytes: u32,
 }
 
 impl BatchHeader {
-    /// Reads and checks the header alone; `bytes` may go on with anything, and the checksum is
+    /// Reads and checks the header alone; trailing bytes are ignored, and the checksum is
     /// not verified.
     ///
     /// # Errors
-    /// Whatever makes the header impossible: [`BatchError`].
+    /// The header is invalid: [`BatchError`].
     pub fn parse(bytes: &[u8]) -> Result<Self, BatchError> {
         let Some(fixed) = bytes.first_chunk::<HEADER_BYTES>() else {
             return Err(BatchError::Truncated {
@@ -106,7 +106,7 @@ impl BatchHeader {
     /// Does not decompress: what a broker does at ingest, replication and recovery.
     ///
     /// # Errors
-    /// Whatever makes `batch` not a batch: [`BatchError`].
+    /// `batch` is not a valid batch: [`BatchError`].
     pub fn verify(batch: &[u8]) -> Result<Self, BatchError> {
         let header = Self::parse(batch)?;
         let needed = header.batch_bytes();

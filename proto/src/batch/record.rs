@@ -4,7 +4,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::{BatchError, RECORD_BYTES_MAX, RECORD_HEADERS_MAX, varint};
 
-/// A named value beside key and value. The value may be absent, which is not the same as empty.
+/// A record header. The value may be absent, which is not the same as empty.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct RecordHeader {
     /// Its name: UTF-8, may be empty, may repeat.
@@ -53,7 +53,7 @@ impl RecordRef<'_> {
         self.key.map_or(0, <[u8]>::len) + self.value.map_or(0, <[u8]>::len) + headers
     }
 
-    /// Refuses what no batch may hold.
+    /// Checks the record limits.
     ///
     /// # Errors
     /// [`BatchError::RecordTooLarge`], [`BatchError::TooManyHeaders`].

@@ -16,7 +16,7 @@ impl BatchView {
     /// Checks header, length and checksum of one whole batch.
     ///
     /// # Errors
-    /// Whatever makes `bytes` not a batch: [`BatchError`].
+    /// `bytes` is not a valid batch: [`BatchError`].
     pub fn parse(bytes: Bytes) -> Result<Self, BatchError> {
         let header = BatchHeader::verify(&bytes)?;
         Ok(Self { header, bytes })
@@ -56,7 +56,7 @@ impl BatchView {
     }
 }
 
-/// The records of a batch, in order. After an error it ends.
+/// The records of a batch, in order. Stops after an error.
 #[derive(Debug, Clone)]
 pub struct Records {
     body: Bytes,
