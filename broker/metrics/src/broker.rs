@@ -6,7 +6,7 @@ declare! {
         READY: Sampled Gauge = "qute_ready";
         /// 1 where this broker leads `__cluster` with a quorum
         CONTROLLER: Sampled Gauge = "qute_controller";
-        /// registered brokers that this one takes for `alive`, `suspect` or `dead`
+        /// registered brokers that this one sees as `alive`, `suspect` or `dead`
         BROKERS: Sampled Gauge = "qute_brokers" [state];
         /// partitions; only the controller exports it
         PARTITIONS: Sampled Gauge = "qute_partitions" [topic];
@@ -14,24 +14,24 @@ declare! {
         PARTITIONS_LEADERLESS: Sampled Gauge = "qute_partitions_leaderless" [topic];
         /// partitions with a replica that is dead or not in sync; only the controller exports it
         PARTITIONS_UNDER_REPLICATED: Sampled Gauge = "qute_partitions_under_replicated" [topic];
-        /// partitions whose replicas are being moved; only the controller exports it
+        /// partitions under reassignment; only the controller exports it
         PARTITIONS_MOVING: Sampled Gauge = "qute_partitions_moving" [topic];
         /// bytes that new replicas have yet to copy; only the controller exports it
         MOVE_REMAINING_BYTES: Sampled Gauge = "qute_move_remaining_bytes";
-        /// for how long this broker has not heard from the leader of `__cluster` (the leader: from most brokers). Its topics,
-        /// users and rules can be as old; up to 20 is normal
+        /// time since this broker heard from the controller (on the controller: from a majority of brokers). Its
+        /// topics, users and ACLs can be this stale; up to 20 is normal
         CLUSTER_SILENCE_SECONDS: Sampled Gauge = "qute_cluster_silence_seconds";
         /// index of `__cluster` that this broker has applied
         CLUSTER_INDEX: Sampled Gauge = "qute_cluster_index";
         /// brokers that refuse this one, or that this one refuses; the log says why
         PEERS_REFUSED: Sampled Gauge = "qute_peers_refused";
-        /// datagrams that were no gossip of this cluster
+        /// datagrams dropped as not this cluster's gossip
         GOSSIP_DATAGRAMS_DROPPED: Counter Counter = "qute_gossip_datagrams_dropped_total";
     }
     "Replicas" {
-        /// replicas that the cluster has placed here
+        /// replicas assigned to this broker
         REPLICAS_DESIRED: Sampled Gauge = "qute_replicas_desired";
-        /// of those, the ones that run; lower for long: look at the log
+        /// assigned replicas that are open; if it stays lower, see the log
         REPLICAS_OPEN: Sampled Gauge = "qute_replicas_open";
         /// replicas whose files are damaged, wholly or in part; should be 0
         REPLICAS_DAMAGED: Sampled Gauge = "qute_replicas_damaged";
@@ -40,7 +40,7 @@ declare! {
         /// replicas in each condition of `qute_replica_condition`
         REPLICAS_IMPAIRED: Sampled Gauge = "qute_replicas_impaired" [condition];
         /// 1 while the replica on this broker is `damaged`, `full` (its disk has no room for records), `paused` (it cannot write
-        /// at present), `slow` (its disk takes seconds for a sync), `unreachable` (most other brokers cannot connect to this
+        /// at present), `slow` (its disk takes seconds per fsync), `unreachable` (most other brokers cannot connect to this
         /// one), `stalled` (as the leader it could not commit), `obstructed` (it cannot be opened yet, for instance because the
         /// disk is full) or `failed` (it is closed and will be opened again); absent otherwise
         REPLICA_CONDITION: Sampled Gauge = "qute_replica_condition" [topic, partition, condition];
@@ -48,9 +48,9 @@ declare! {
         PARTITION_LEADER: Sampled Gauge = "qute_partition_leader" [topic, partition];
         /// Raft term, the leader epoch of clients
         PARTITION_TERM: Sampled Gauge = "qute_partition_term" [topic, partition];
-        /// one past the last committed offset; not of `__groups`, which has no records
+        /// one past the last committed offset; not for `__groups`, which has no records
         PARTITION_HIGH_WATERMARK: Sampled Gauge = "qute_partition_high_watermark" [topic, partition];
-        /// first readable offset; not of `__groups`
+        /// first readable offset; not for `__groups`
         PARTITION_LOG_START_OFFSET: Sampled Gauge = "qute_partition_log_start_offset" [topic, partition];
         /// bytes of frames on this broker
         PARTITION_SIZE_BYTES: Sampled Gauge = "qute_partition_size_bytes" [topic, partition];
@@ -66,37 +66,37 @@ declare! {
         /// failed calls, and failed items of streams. The cause is `request` (wrong or too late), `denied`, `routing` (another
         /// broker has to answer; clients retry) or `server` (no space, overloaded, damaged, timed out, outcome unknown)
         CALL_ERRORS: Counter Counter = "qute_call_errors_total" [call, cause];
-        /// calls that were refused because the caller is unknown, is no broker or has no rule for them
+        /// calls denied because the caller is unauthenticated, not a broker, or not authorized
         CALLS_DENIED: Counter Counter = "qute_calls_denied_total";
         /// times that a caller was delayed (`bytes_in`, `bytes_out`) or refused (`partitions`) by a quota
         THROTTLED: Counter Counter = "qute_throttled_total" [quota];
         /// open gRPC connections of clients and brokers
         CONNECTIONS: Sampled Gauge = "qute_connections";
-        /// how many there may be
+        /// connection limit
         CONNECTIONS_MAX: Sampled Gauge = "qute_connections_max";
         /// connections refused because of `connections_max` or `connections_per_address_max`
         CONNECTIONS_REFUSED: Counter Counter = "qute_connections_refused_total";
-        /// connections that were closed because no encryption came about
+        /// connections closed because the TLS handshake failed
         TLS_HANDSHAKES_FAILED: Counter Counter = "qute_tls_handshakes_failed_total";
-        /// Unix time at which the certificate in use ends, or an intermediate one if that is earlier
+        /// Unix time at which the certificate in use expires, or an intermediate one if that is earlier
         CERTIFICATE_EXPIRES_SECONDS: Gauge Gauge = "qute_certificate_expires_seconds";
-        /// changes of the certificate files: `used`, or `refused` because they do not fit together
+        /// changes of the certificate files: `used`, or `refused` because they do not match
         CERTIFICATE_CHANGES: Counter Counter = "qute_certificate_changes_total" [result];
-        /// events that the audit log lacks, because its disk is full or slow
+        /// audit events dropped because the log's disk is full or slow
         AUDIT_EVENTS_LOST: Counter Counter = "qute_audit_events_lost_total";
     }
     "Records" {
         /// records that this broker has acknowledged as the leader
         TOPIC_RECORDS_IN: Sampled Counter = "qute_topic_records_in_total" [topic];
-        /// bytes of their batches, as compressed by the producer
+        /// bytes of acknowledged batches, as compressed by the producer
         TOPIC_BYTES_IN: Sampled Counter = "qute_topic_bytes_in_total" [topic];
         /// records in the batches that this broker has sent to consumers
         TOPIC_RECORDS_OUT: Sampled Counter = "qute_topic_records_out_total" [topic];
-        /// bytes of those batches
+        /// batch bytes sent to consumers
         TOPIC_BYTES_OUT: Sampled Counter = "qute_topic_bytes_out_total" [topic];
         /// batches acknowledged
         PRODUCE_BATCHES: Counter Counter = "qute_produce_batches_total";
-        /// their bytes
+        /// batch bytes acknowledged
         PRODUCE_BYTES: Counter Counter = "qute_produce_bytes_total";
         /// batches refused
         PRODUCE_REFUSED: Counter Counter = "qute_produce_refused_total" [code];
@@ -106,7 +106,7 @@ declare! {
         APPEND_PROPOSED_AGAIN: Counter Counter = "qute_append_proposed_again_total";
         /// messages with batches sent to consumers
         FETCH_MESSAGES: Counter Counter = "qute_fetch_messages_total";
-        /// bytes of those batches
+        /// batch bytes sent to consumers
         FETCH_BYTES: Counter Counter = "qute_fetch_bytes_total";
     }
     "Storage" {
@@ -114,63 +114,63 @@ declare! {
         STORAGE_CAPACITY_BYTES: Sampled Gauge = "qute_storage_capacity_bytes";
         /// bytes free on the data directory's file system
         STORAGE_AVAILABLE_BYTES: Sampled Gauge = "qute_storage_available_bytes";
-        /// of them, the disk reserve, which records may not use
+        /// the disk reserve: free bytes that records may not use
         STORAGE_RESERVE_BYTES: Sampled Gauge = "qute_storage_reserve_bytes";
         /// bytes of frames written to segments
         STORAGE_WRITTEN_BYTES: Counter Counter = "qute_storage_written_bytes_total";
         /// bytes of zeros written to preallocate blocks
         STORAGE_PREALLOCATED_BYTES: Counter Counter = "qute_storage_preallocated_bytes_total";
-        /// bytes handed to the system for files, of every kind: over `qute_storage_written_bytes_total`, the write amplification
+        /// bytes written to all files; divided by `qute_storage_written_bytes_total`, the write amplification
         STORAGE_FILE_WRITTEN_BYTES: Counter Counter = "qute_storage_file_written_bytes_total";
-        /// blocks that could not be preallocated (no file handle, a bad disk); syncs are slower
+        /// blocks that could not be preallocated (no file handle, a bad disk); fsyncs are slower
         STORAGE_PREALLOCATION_FAILURES: Counter Counter = "qute_storage_preallocation_failures_total";
-        /// syncs of segment files
+        /// fsyncs of segment files
         STORAGE_SYNCS: Counter Counter = "qute_storage_syncs_total";
-        /// syncs of the journal, each in place of the syncs of four segments or more
+        /// fsyncs of the journal, each replacing four or more segment fsyncs
         STORAGE_JOURNAL_SYNCS: Counter Counter = "qute_storage_journal_syncs_total";
-        /// how long a round of syncs took
+        /// duration of a round of fsyncs
         STORAGE_SYNC_SECONDS: Histogram Summary = "qute_storage_sync_seconds";
-        /// syncs of the meta log (votes, marks)
+        /// fsyncs of the meta log (votes, marks)
         STORAGE_META_SYNCS: Counter Counter = "qute_storage_meta_syncs_total";
-        /// segment files begun
+        /// segments created
         STORAGE_SEGMENTS_CREATED: Counter Counter = "qute_storage_segments_created_total";
-        /// of them, those begun in the file of a purged segment, which takes less time to write
+        /// segments created by reusing a purged segment's file, which is faster to write
         STORAGE_SEGMENTS_REUSED: Counter Counter = "qute_storage_segments_reused_total";
         /// bytes of batches in the tail cache
         STORAGE_CACHED_BYTES: Sampled Gauge = "qute_storage_cached_bytes";
         /// requests for disk space that were refused (S4)
         STORAGE_FULL_REFUSALS: Counter Counter = "qute_storage_full_refusals_total";
-        /// logs stopped by a failed write or sync (S4); should be 0
+        /// logs stopped by a failed write or fsync (S4); should be 0
         STORAGE_FAILED_REPLICAS: Counter Counter = "qute_storage_failed_replicas_total";
-        /// writes and syncs of the meta log that failed; a new file took its place
+        /// failed writes and fsyncs of the meta log; a new file replaced it
         STORAGE_META_FAILURES: Counter Counter = "qute_storage_meta_failures_total";
-        /// batches refused because too many bytes wait for the disk
+        /// batches refused because too many bytes await an fsync
         STORAGE_UNSYNCED_REFUSALS: Counter Counter = "qute_storage_unsynced_refusals_total";
-        /// how long the present write and sync has lasted; above 1 the disk is slow
+        /// age of the write and fsync in progress; above 1 the disk is slow
         STORAGE_FLUSH_AGE_SECONDS: Gauge Gauge = "qute_storage_flush_age_seconds";
         /// segments that were rebuilt with entries of another replica
         STORAGE_REPAIRED_SEGMENTS: Counter Counter = "qute_storage_repaired_segments_total";
-        /// rounds in which every closed segment was read
+        /// completed scrubs of all closed segments
         STORAGE_SCRUBS: Counter Counter = "qute_storage_scrubs_total";
-        /// replicas found damaged at opening
+        /// replicas found damaged on open
         STORAGE_DAMAGED_AT_OPENING: Counter Counter = "qute_storage_damaged_at_opening_total";
-        /// reads that met damage or an I/O error; should be 0
+        /// reads that hit corruption or an I/O error; should be 0
         STORAGE_READ_ERRORS: Counter Counter = "qute_storage_read_errors_total";
     }
     "Consumer groups" {
         /// consumer groups that this broker coordinates
         GROUPS_COORDINATED: Sampled Gauge = "qute_groups_coordinated";
-        /// members of these groups
+        /// members of coordinated groups
         GROUP_MEMBERS: Sampled Gauge = "qute_group_members";
-        /// committed offsets of these groups
+        /// committed offsets of coordinated groups
         GROUP_OFFSETS: Sampled Gauge = "qute_group_offsets";
-        /// approximate memory that these groups need
+        /// approximate memory of coordinated groups
         GROUP_STATE_BYTES: Sampled Gauge = "qute_group_state_bytes";
         /// members with an open stream to this broker; if this stays far below `qute_group_members`, members are failing
         GROUP_SESSIONS: Sampled Gauge = "qute_group_sessions";
-        /// requests to commit offsets
+        /// offset commit requests
         GROUP_COMMITS: Counter Counter = "qute_group_commits_total";
-        /// offsets that these requests have committed
+        /// offsets committed
         GROUP_OFFSETS_COMMITTED: Counter Counter = "qute_group_offsets_committed_total";
         /// offsets that were refused because the claim or the membership had ended
         GROUP_COMMITS_FENCED: Counter Counter = "qute_group_commits_fenced_total";
@@ -178,7 +178,7 @@ declare! {
         GROUP_GENERATIONS: Counter Counter = "qute_group_generations_total";
         /// members that have expired because their heartbeats stopped
         GROUP_EXPIRIES: Counter Counter = "qute_group_expiries_total";
-        /// members whose place was taken over by a member with the same stable name
+        /// static members replaced by a member with the same stable name
         GROUP_TAKEOVERS: Counter Counter = "qute_group_takeovers_total";
         /// heartbeats received
         GROUP_HEARTBEATS: Counter Counter = "qute_group_heartbeats_total";
@@ -186,7 +186,7 @@ declare! {
         GROUP_CONFIRM_ROUNDS: Counter Counter = "qute_group_confirm_rounds_total";
     }
     "Process" {
-        /// always 1; the labels are the release and who this broker is
+        /// always 1; the labels are the release and broker identity
         BUILD_INFO: Sampled Gauge = "qute_build_info" [version, name, id, rack];
         /// CPU time, user and system
         PROCESS_CPU_SECONDS: Sampled Counter = "process_cpu_seconds_total";
@@ -194,7 +194,7 @@ declare! {
         PROCESS_RESIDENT_MEMORY_BYTES: Sampled Gauge = "process_resident_memory_bytes";
         /// open file descriptors
         PROCESS_OPEN_FDS: Sampled Gauge = "process_open_fds";
-        /// their limit
+        /// file descriptor limit
         PROCESS_MAX_FDS: Sampled Gauge = "process_max_fds";
         /// threads
         PROCESS_THREADS: Sampled Gauge = "process_threads";

@@ -4,7 +4,7 @@ declare! {
     "Exporter: consumer lag" {
         /// records that the group has not committed; a partition without a commit counts from its start. Absent while the partition's leader does not answer
         LAG_RECORDS: Sampled Gauge = "qute_consumer_group_lag_records" [group, topic, partition];
-        /// how long ago the oldest of these records was stored, by cluster time; 0 without lag
+        /// age of the oldest record that the group has not committed, by cluster time; 0 without lag
         LAG_SECONDS: Sampled Gauge = "qute_consumer_group_lag_seconds" [group, topic, partition];
         /// the next offset that the group reads
         COMMITTED_OFFSET: Sampled Gauge = "qute_consumer_group_committed_offset" [group, topic, partition];
