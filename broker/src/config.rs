@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use address::{host, is_any_address, is_loopback, resolve};
 
-/// Why the settings cannot be used. Each text names the setting and says what to write instead.
+/// Invalid configuration. Each message names the setting and the fix.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The file cannot be read.
@@ -26,7 +26,7 @@ pub enum Error {
     Read {
         /// The file.
         path: PathBuf,
-        /// The error of the system.
+        /// The I/O error.
         source: std::io::Error,
     },
     /// A source has an unknown key or a value that is not allowed, or the file is not TOML.
@@ -59,23 +59,23 @@ fn least(production: u64, simulated: u64) -> u64 {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Config {
-    /// A name for people. It need not be unique.
+    /// A display name. It need not be unique.
     pub name: String,
     /// The data directory; one broker per directory.
     pub data_dir: PathBuf,
-    /// Where gRPC is served, `HOST:PORT`. Port 0 takes a free one.
+    /// The gRPC listen address, `HOST:PORT`. Port 0 picks a free one.
     pub listen: String,
-    /// The address that clients are told. Empty: the listening address.
+    /// The address advertised to clients. Empty: the listen address.
     pub advertise: String,
-    /// The address that brokers are told. Empty: the one that clients are told. They differ if clients
+    /// The address advertised to brokers. Empty: the client address. They differ if clients
     /// reach this broker through a proxy or a load balancer.
     pub advertise_peers: String,
-    /// Where gossip is received (UDP), `HOST:PORT`. Empty: the listening address.
+    /// The gossip address (UDP), `HOST:PORT`. Empty: the listen address.
     pub gossip: String,
-    /// The address that brokers are told for gossip. Empty: the host of `gossip`, or of
+    /// The advertised gossip address. Empty: the host of `gossip`, or of
     /// `advertise_peers`.
     pub advertise_gossip: String,
-    /// Where `/metrics`, `/healthz` and `/readyz` are served, `HOST:PORT`. Empty: nowhere.
+    /// Where `/metrics`, `/healthz` and `/readyz` are served, `HOST:PORT`. Empty: disabled.
     pub http: String,
     /// TCP addresses of brokers of the cluster. Its own may be among them.
     pub seeds: Vec<String>,
@@ -84,41 +84,41 @@ pub struct Config {
     pub expect: u32,
     /// The failure domain of this broker. Empty: none.
     pub rack: String,
-    /// The certificate of this broker, and those between it and the CA: a file in PEM. Empty: connections are not encrypted.
+    /// A PEM file with this broker's certificate and any intermediates. Empty: no TLS.
     pub tls_certificate: PathBuf,
     /// The key of the certificate.
     pub tls_key: PathBuf,
     /// The CAs whose brokers and clients are trusted.
     pub tls_ca: PathBuf,
-    /// Who has a certificate with one of these names is a broker. A `*` stands for a part of a name.
+    /// Certificate names that identify brokers. A `*` matches part of a name.
     pub broker_names: Vec<String>,
-    /// Lets other hosts reach this broker although nothing is encrypted and everybody may do everything.
+    /// Allows connections from other hosts without TLS or authorization.
     pub insecure: bool,
-    /// The file that says who has changed something, and who was refused. Empty: none.
+    /// The audit log file, which records changes and denials. Empty: none.
     pub audit_log: PathBuf,
     /// Bytes of recent batches that are kept in memory, for all partitions together.
     pub tail_cache_bytes: u64,
     /// The disk reserve: free bytes that records may not use. 0: the smaller of 1 GiB and 2% of the disk.
     pub disk_reserve_bytes: u64,
-    /// The size of a segment file where the topic does not set it.
+    /// The segment size for topics that do not set one.
     pub segment_bytes: u64,
-    /// The largest number of open segment files that are only read.
+    /// The maximum number of open read-only segment files.
     pub open_files_max: u64,
-    /// The largest number of replicas on this broker. More are refused.
+    /// The maximum number of replicas on this broker. More are refused.
     pub replicas_max: u64,
-    /// The replicas of a broker that is out of reach for so long are replaced.
+    /// How long a broker may be unreachable before its replicas are replaced.
     pub broker_lost_after_ms: u64,
-    /// Bytes that this broker sends a second to fill new replicas, all together, on top of their partitions' new records.
+    /// Replication throttle: total bytes per second sent to new replicas, on top of their partitions' new records.
     pub copy_bytes_per_second: u64,
-    /// Connections that clients and brokers may have open at once.
+    /// The maximum number of open client and broker connections.
     pub connections_max: u64,
-    /// Of them, those from one address.
+    /// The same limit per remote address.
     pub connections_per_address_max: u64,
-    /// The largest number of consumer groups that this broker coordinates. More are refused.
+    /// The maximum number of consumer groups that this broker coordinates. More are refused.
     pub groups_max: u64,
-    /// The largest number of members of a group.
+    /// The maximum number of members of a group.
     pub group_members_max: u64,
-    /// The largest number of committed offsets of a group.
+    /// The maximum number of committed offsets of a group.
     pub group_offsets_max: u64,
     /// How long committed offsets of a group without members are kept.
     pub group_offsets_retention_ms: u64,
@@ -217,7 +217,7 @@ impl Config {
         if !(least(1 << 20, qute_log::LogConfig::SEGMENT_BYTES_MIN)..=1 << 30)
             .contains(&self.segment_bytes)
         {
-            return Err(invalid("segment_bytes", "must lie between 1 MiB and 1 GiB"));
+            return Err(invalid("segment_bytes", "must be between 1 MiB and 1 GiB"));
         }
         if self.open_files_max < least(16, 1) {
             return Err(invalid("open_files_max", "must be at least 16"));
@@ -229,7 +229,7 @@ impl Config {
             ));
         }
         if !(1..=60_000).contains(&self.group_members_max) {
-            return Err(invalid("group_members_max", "must lie between 1 and 60000"));
+            return Err(invalid("group_members_max", "must be between 1 and 60000"));
         }
         if self.group_offsets_retention_ms == 0 {
             return Err(invalid("group_offsets_retention_ms", "must be at least 1"));
@@ -237,7 +237,7 @@ impl Config {
         if !(100..=1_800_000).contains(&self.group_session_timeout_min_ms) {
             return Err(invalid(
                 "group_session_timeout_min_ms",
-                "must lie between 100 ms and 30 minutes",
+                "must be between 100 ms and 30 minutes",
             ));
         }
         Ok(())
@@ -286,14 +286,14 @@ impl Config {
             ("advertise_gossip", &self.advertise_gossip),
         ] {
             if is_any_address(address) {
-                let text = format!("`{address}` is no address that others can connect to");
+                let text = format!("`{address}` is not an address that others can reach");
                 return Err(invalid(key, text));
             }
         }
         if is_any_address(&self.listen) && self.advertise.is_empty() {
             let text = format!(
-                "`{}` accepts connections on all addresses of this host; say which one clients and \
-                 brokers shall use: --advertise HOST:PORT (or QUTE_ADVERTISE)",
+                "`{}` accepts connections on all addresses of this host; set the one to advertise: --advertise \
+                 HOST:PORT (or QUTE_ADVERTISE)",
                 self.listen
             );
             return Err(invalid("listen", text));

@@ -277,12 +277,12 @@ fn hint_of(error: &Error) -> Option<String> {
                 .to_owned()
         }
         "replica_damaged" => "the log of that broker says what is damaged".to_owned(),
-        "overloaded" => "try again with less at once".to_owned(),
+        "overloaded" => "retry with less load".to_owned(),
         "wrong_cluster" => {
             "the bootstrap list names brokers of different clusters: name one cluster's with -b"
                 .to_owned()
         }
-        "corrupt_batch" => "`qute consume` with -p and -o reads on behind it".to_owned(),
+        "corrupt_batch" => "`qute consume` with -p and -o can skip past it".to_owned(),
         "internal" => "the log of that broker says more".to_owned(),
         "config" | "invalid_argument" => {
             "correct the value; --help says what is accepted".to_owned()
@@ -293,22 +293,22 @@ fn hint_of(error: &Error) -> Option<String> {
             "begin at start or end, or at an offset that is still there".to_owned()
         }
         "topic_recreated" => {
-            "the topic was deleted and made again: look at it and begin anew".to_owned()
+            "the topic was deleted and recreated: check it and start over".to_owned()
         }
         "outcome_unknown" | "producer_reset" => {
-            "look whether it was written before you write it again".to_owned()
+            "check whether it was written before you retry".to_owned()
         }
         "protocol" => {
             "program and brokers may be of different versions: `qute doctor` says so".to_owned()
         }
         "unknown_group" => "`qute group list` shows what there is".to_owned(),
         "unknown_member" | "claim_fenced" | "stale_generation" => {
-            "another member has taken over meanwhile: run the command again to join anew".to_owned()
+            "another member has taken over meanwhile: run the command again to rejoin".to_owned()
         }
         "inconsistent_assignor" => "let all members of the group run the same version".to_owned(),
         "group_not_empty" => "`qute group describe` shows its members: stop them first".to_owned(),
-        "group_limit" => "delete groups that nobody needs, or raise the brokers' limits".to_owned(),
-        "offset_behind" => "committed offsets go back by `qute group reset` only".to_owned(),
+        "group_limit" => "delete unused groups, or raise the brokers' limits".to_owned(),
+        "offset_behind" => "only `qute group reset` rewinds committed offsets".to_owned(),
         _ => return None,
     })
 }

@@ -256,7 +256,7 @@ impl Contexts {
                 let before = &before.bootstrap;
                 Err(
                     CommandError::error(format!("context '{name}' exists, for {before}"))
-                        .hint("--replace puts the new brokers in their place"),
+                        .hint("--replace overwrites its brokers"),
                 )
             }
             _ => {

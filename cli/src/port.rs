@@ -38,7 +38,7 @@ impl fmt::Display for PortOwner {
             Self::BrokerHttp => "that is the HTTP port of a broker, not its `listen` port",
             Self::Http => "an HTTP/1 server answers there, not a broker",
             Self::Ssh => "an SSH server answers there, not a broker",
-            Self::Tls => "a TLS server answers there, and brokers have no TLS yet",
+            Self::Tls => "a TLS server answers there; TLS brokers need qutes://",
         })
     }
 }

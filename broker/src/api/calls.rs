@@ -356,8 +356,8 @@ fn admit(
                 refuse(who.map_or("nobody", |it| it), "a known caller");
             }
             return Err(Status::unauthenticated(match who {
-                Some(name) => format!("the user {name} was removed, or the token has ended"),
-                None => "this cluster needs to know who calls: show a certificate (`qute cert client NAME` makes one) or the token of a \
+                Some(name) => format!("the user {name} was removed, or the token has expired"),
+                None => "authentication required: present a certificate (`qute cert client NAME` makes one) or the token of a \
                  user (`qute user add NAME` makes one)".to_owned(),
             }));
         }

@@ -155,7 +155,7 @@ impl Rights {
         let rights = request.extensions().get::<Self>();
         rights
             .cloned()
-            .ok_or_else(|| Status::internal("nobody knows who calls"))
+            .ok_or_else(|| Status::internal("unauthenticated caller"))
     }
 
     /// Whether the caller may do this.

@@ -128,7 +128,7 @@ impl Credentials {
         let now = UnixTime::now();
         for host in &files.hosts {
             let name = ServerName::try_from(host.as_str())
-                .map_err(|_| in_certificate(format!("`{host}` is no name of a host")))?;
+                .map_err(|_| in_certificate(format!("invalid hostname `{host}`")))?;
             brokers
                 .verify_server_cert(own, between, &name, &[], now)
                 .map_err(|error| untrusted(&files.certificate, error))?;
@@ -226,7 +226,7 @@ impl Tls {
                 "used"
             }
             Err(error) => {
-                tracing::warn!(%error, "the certificates have changed and cannot be used: the ones from before stay in use");
+                tracing::warn!(%error, "the certificates have changed and cannot be used: the previous ones stay in use");
                 "refused"
             }
         };

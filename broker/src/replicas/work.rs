@@ -96,7 +96,7 @@ async fn repair(registry: &Registry, raft: &RaftReplica) -> Outcome {
             Outcome::Event(ReplicaEvent::Stopped(RepairError::InUse.to_string()))
         }
         Err(error) => {
-            tracing::warn!(group = %raft.id(), %error, "a damaged replica is not mended yet");
+            tracing::warn!(group = %raft.id(), %error, "a damaged replica is not repaired yet");
             Outcome::NotRepaired
         }
     }

@@ -219,7 +219,7 @@ impl Worker {
             Condition::Damaged(reason) => ReplicaEvent::Impaired(Impairment::Damaged, reason),
             Condition::Paused(reason) => ReplicaEvent::Impaired(Impairment::Paused, reason),
             Condition::Slow(waited) => {
-                let reason = format!("a sync has taken {} ms so far", waited.as_millis());
+                let reason = format!("an fsync has taken {} ms so far", waited.as_millis());
                 ReplicaEvent::Impaired(Impairment::Slow, reason)
             }
             Condition::Recovered => {

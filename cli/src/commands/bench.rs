@@ -112,7 +112,7 @@ async fn watched<T>(
             ended = &mut run => return ended,
             () = interrupt.wait(), if !interrupted => {
                 interrupted = true;
-                say("interrupted: the figures are those until now");
+                say("interrupted: results are partial");
                 control.stop();
             }
             _ = looks.tick() => {

@@ -46,7 +46,7 @@ pub fn run(command: CertCommand) -> Result<Exit, CommandError> {
 }
 
 fn refused(error: &rcgen::Error) -> CommandError {
-    CommandError::usage(format!("no certificate can be made of that: {error}"))
+    CommandError::usage(format!("can't create the certificate: {error}"))
 }
 
 /// Other curves take ten times as much time for each connection.
@@ -71,7 +71,7 @@ fn make_ca(files: &CertificateFiles, days: u32) -> Result<Exit, CommandError> {
     };
     write(files, "ca", &format!("{}{old}", certificate.pem()), &key)?;
     say(format_args!(
-        "made {} and {}; whoever can read the key can become anybody",
+        "made {} and {}; the key can impersonate any principal",
         path.display(),
         files.path("ca-key.pem").display()
     ));
@@ -186,7 +186,7 @@ fn write(
 fn unwritable(path: &Path, error: &io::Error) -> CommandError {
     let failure = CommandError::error(format!("can't write {}: {error}", path.display()));
     match error.kind() {
-        io::ErrorKind::AlreadyExists => failure.hint("--replace makes it anew"),
+        io::ErrorKind::AlreadyExists => failure.hint("--replace overwrites it"),
         _ => failure.hint("--dir says where to write"),
     }
 }

@@ -54,7 +54,7 @@ pub fn run(command: args::ContextCommand, global: &Global) -> Result<Exit, Comma
             })?;
             let used = match current.current() == Some(&name) {
                 true => "it is in use".to_owned(),
-                false => format!("`qute context use {name}` takes it into use"),
+                false => format!("`qute context use {name}` selects it"),
             };
             changed(
                 &current,

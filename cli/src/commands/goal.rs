@@ -83,6 +83,6 @@ impl Patience {
                 crate::text::counted(left, what)
             ),
         );
-        Err(CommandError::error(waits.join("; ")).hint("the cluster goes on by itself once it can"))
+        Err(CommandError::error(waits.join("; ")).hint("the cluster resumes automatically"))
     }
 }

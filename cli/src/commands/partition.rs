@@ -53,7 +53,7 @@ pub async fn run(command: PartitionCommand, global: &Global) -> Result<Exit, Com
             let wanted: Vec<BrokerId> = wanted.collect::<Result<_, _>>()?;
             warn_of_undoing(&client, &topic, wanted.len(), brokers.len()).await;
             let moving = move_replicas(&client, &topic, partition, &wanted);
-            let what = format!("moving {topic}/{partition}, which goes on if you do not wait");
+            let what = format!("moving {topic}/{partition}, which continues if you interrupt");
             waiting(what, moving).await?;
             say(format_args!(
                 "the replicas of {topic}/{partition} are on {}",

@@ -17,7 +17,7 @@ pub fn parse(text: &str) -> Result<Duration, String> {
 pub fn parse_limit(text: &str) -> Result<Duration, String> {
     let limit = parse(text)?;
     if limit.is_zero() {
-        return Err("a limit of zero leaves no time for anything".to_owned());
+        return Err("the limit must be above zero".to_owned());
     }
     Ok(limit)
 }

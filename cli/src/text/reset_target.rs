@@ -32,7 +32,7 @@ pub fn parse(text: &str) -> Result<ResetTarget, String> {
     };
     let is_number = |text: &str| !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
     let wrong = || {
-        "write start, end, an offset N, +N or -N to go on or back from what is committed, @TIME, or forget"
+        "write start, end, an offset N, +N or -N from the committed offset, @TIME, or forget"
             .to_owned()
     };
     match text {

@@ -6,7 +6,7 @@
 /// How to write it.
 pub fn parse(text: &str) -> Result<u64, String> {
     match qute_input::size(text)? {
-        0 => Err(format!("'{text}' is no number of bytes above 0")),
+        0 => Err(format!("'{text}' is not a size above 0")),
         bytes => Ok(bytes),
     }
 }

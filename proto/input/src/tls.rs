@@ -49,7 +49,7 @@ pub fn key(pem: &str) -> Result<PrivateKeyDer<'static>, String> {
         let text = if pem.contains("ENCRYPTED") {
             "the key has a passphrase: remove it with `openssl pkey -in FILE -out NEW`"
         } else if pem.contains("OPENSSH PRIVATE KEY") {
-            "this is a key of SSH: name the key that belongs to the certificate"
+            "this is an SSH key: name the key that belongs to the certificate"
         } else if pem.contains("PRIVATE KEY-----") {
             "holds a key that is cut off or damaged: copy it again"
         } else if pem.contains("CERTIFICATE-----") {

@@ -39,7 +39,7 @@ pub(crate) fn read(fs: &dyn Fs, dir: &Path, index: u64) -> Result<Option<Bytes>,
     };
     tracing::error!(path = %path.display(), "a checkpoint is damaged: its copy is used");
     if let Err(error) = write(fs, dir, index, &state) {
-        tracing::warn!(path = %path.display(), %error, "a checkpoint was not written anew");
+        tracing::warn!(path = %path.display(), %error, "a checkpoint was not rewritten");
     }
     Ok(Some(state))
 }

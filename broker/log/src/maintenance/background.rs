@@ -90,7 +90,7 @@ impl BackgroundWorker {
                     qute_metrics::broker::STORAGE_PREALLOCATION_FAILURES.increment(1);
                     tracing::warn!(
                         replica = %core.key, %error,
-                        "no blocks are preallocated: syncs are slower until this works again"
+                        "no blocks are preallocated: fsyncs are slower until this works again"
                     );
                 }
             }

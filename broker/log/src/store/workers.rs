@@ -215,7 +215,7 @@ impl Worker for Shutdown {
             if !workers.progress.hangs() {
                 return later;
             }
-            tracing::error!("the flusher did not end: its last write or sync hangs");
+            tracing::error!("the flusher did not end: its last write or fsync hangs");
         }
         workers.close_maintenance();
         let deadline = *self.flusher_ended.get_or_insert(now) + MAINTENANCE_DEADLINE;

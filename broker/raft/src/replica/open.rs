@@ -205,7 +205,7 @@ async fn open_or_repair_log(
         match repairer.repair_closed(spec.id, key(spec)).await {
             Ok(true) => opened = open_log(store, spec).await,
             Ok(false) => {}
-            Err(error) => tracing::warn!(group = %spec.id, %error, "the replica is not mended yet"),
+            Err(error) => tracing::warn!(group = %spec.id, %error, "replica is not repaired yet"),
         }
     }
     opened.map_err(|error| match error {

@@ -46,7 +46,7 @@ impl Rights {
         };
         let reason = match decide(&table.rules, name, operation, resource) {
             _ if !self.is_known() => {
-                "the user was removed, or the certificate has ended".to_owned()
+                "the user was removed, or the certificate has expired".to_owned()
             }
             (false, Some(rule)) => format!("the rule '{}' forbids it", text_of_rule(rule)),
             _ => {

@@ -76,10 +76,7 @@ impl Health {
             ));
         }
         if self.insecure {
-            faults.push(
-                "it runs with --insecure: whoever reaches it without encryption may do everything"
-                    .to_owned(),
-            );
+            faults.push("it runs with --insecure: plaintext clients have full access".to_owned());
         }
         faults
     }
@@ -186,7 +183,7 @@ fn describe(
     };
     match state {
         ReplicaState::Obstructed { reason } => vec![format!(
-            "{partition}: replica {replica} cannot be opened yet: {reason}; it is tried again by itself"
+            "{partition}: replica {replica} cannot be opened yet: {reason}; it is retried automatically"
         )],
         ReplicaState::Failed {
             reason,
@@ -208,7 +205,7 @@ fn describe(
                 let (what, advice) = match impairment {
                     Impairment::Damaged => ("is damaged", advice_if_damaged),
                     Impairment::Full => ("cannot write", "free space on its disk"),
-                    Impairment::Paused => ("cannot write", "it tries again by itself"),
+                    Impairment::Paused => ("cannot write", "it retries automatically"),
                     Impairment::Slow => ("waits for its disk", "check the disk"),
                     Impairment::Unreachable => ("cannot be reached", "check the network"),
                     Impairment::Stalled => ("could not commit", "see the log"),

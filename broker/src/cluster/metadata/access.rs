@@ -138,7 +138,7 @@ impl AccessTable {
             }
         }
         for quota in &change.set_quotas {
-            check_name("whom a quota is for", &quota.principal)?;
+            check_name("a quota's principal", &quota.principal)?;
             let is_limit = |limit: u64| limit > 0;
             let limits = [
                 quota.bytes_in_per_second,
@@ -174,7 +174,7 @@ fn check_name(what: &str, name: &str) -> Result<(), v1::Error> {
 }
 
 fn check_rule(rule: &AccessRule) -> Result<(), v1::Error> {
-    check_name("whom a rule is for", &rule.principal)?;
+    check_name("a rule's principal", &rule.principal)?;
     match rule.kind() {
         ResourceKind::Topic | ResourceKind::Group if rule.name.is_empty() && !rule.is_prefix => {
             Err(invalid("a rule names a topic or a group"))

@@ -235,7 +235,7 @@ fn normal_value(key: &str, value: &str) -> Result<String, SettingsError> {
         "timestamp" if value == "create" => Ok(value.to_owned()),
         "timestamp" => Err(bad("only `create` (the producer's time) for now")),
         "cleanup" if value == "delete" => Ok(value.to_owned()),
-        "cleanup" => Err(bad("only `delete` for now (`compact` comes later)")),
+        "cleanup" => Err(bad("only `delete` (there is no compaction)")),
         _ => check_key(key).and(Err(bad("this version does not know what to do with it"))),
     }
 }

@@ -74,7 +74,7 @@ pub async fn acl(command: AclCommand, global: &Global) -> Result<Exit, CommandEr
 /// Names of groups and callers can have any of these characters, so such a rule is valid, but hardly what was meant.
 fn note_unlikely_names(rule: &AccessRule) {
     if rule.principal() != "*" && rule.principal().contains('*') {
-        say("note: the rule is for a caller with a * in its name; only * alone stands for others");
+        say("note: the rule is for a caller with a * in its name; only * alone is a wildcard");
     }
     let name = rule.principal();
     if name.contains(',') || name.starts_with("user:") || name != name.trim() {
@@ -89,7 +89,7 @@ fn note_unlikely_names(rule: &AccessRule) {
         .contains(['*', ','])
     {
         say(
-            "note: the rule is for a group with exactly this name; * stands for others only at the end, and a comma never",
+            "note: the rule is for a group with exactly this name; * is a wildcard only at the end, and a comma never",
         );
     }
 }

@@ -88,8 +88,7 @@ async fn add(
         return output::print(&AddedUser { name, token }, global.output);
     };
     whole_file::replace(&file, &format!("{token}\n")).map_err(|error| {
-        not_saved(&file, &error)
-            .hint("the user has a token that nobody knows: run the command again")
+        not_saved(&file, &error).hint("the user's new token is lost: run the command again")
     })?;
     say(format_args!(
         "saved the token of {name} to {}",
@@ -121,7 +120,7 @@ async fn remove(client: &Client, name: &str, with_rules: bool) -> Result<Exit, C
     let tied = counted(rules.len(), "rule") + if has_quota { " and the quota" } else { "" };
     if !with_rules {
         say(format_args!(
-            "note: kept {tied} of {name} for whoever has this name next; the same command with --with-rules removes them"
+            "note: kept {tied} of {name} for the next user of this name; the same command with --with-rules removes them"
         ));
         return Ok(Exit::Done);
     }

@@ -115,7 +115,7 @@ pub async fn drain(broker: &str, for_restart: bool, global: &Global) -> Result<E
     if let Err(error) = client.drain_broker(id, drained).await {
         return Err(explain(&client, &error).await);
     }
-    let text = format!("moving the {what}s of {broker}, which goes on if you do not wait");
+    let text = format!("moving the {what}s of {broker}, which continues if you interrupt");
     waiting(
         text,
         until_drained(&client, id, drained, what, global.admin_timeout()),
@@ -140,7 +140,7 @@ async fn until_drained(
     what: &str,
     blocked_max: Duration,
 ) -> Result<(), CommandError> {
-    const HINT: &str = "the drain stays in force, and goes on once it can; `undrain` takes it back";
+    const HINT: &str = "the drain stays active and resumes when it can; `undrain` takes it back";
     let mut patience = Patience::new();
     let (mut told, mut unblocked_at) = ((usize::MAX, Instant::now()), Instant::now());
     loop {

@@ -218,8 +218,7 @@ async fn watch_opening(client: &Client, args: &Consume, global: &Global) -> Comm
 
 pub(in crate::commands) fn regex(text: &str) -> Result<Regex, CommandError> {
     let regex = RegexBuilder::new(text).size_limit(REGEX_BYTES_MAX).build();
-    regex
-        .map_err(|error| CommandError::usage(format!("'{text}' is no regular expression: {error}")))
+    regex.map_err(|error| CommandError::usage(format!("'{text}' is not a valid regex: {error}")))
 }
 
 fn topics(args: &Consume) -> Result<Topics, CommandError> {

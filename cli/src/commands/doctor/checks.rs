@@ -208,14 +208,14 @@ fn versions(answered: &[&BrokerStatus]) -> Option<Check> {
             "version",
             "this program",
             format!("it is {own}, the brokers are {first}"),
-            "use the program that goes with the brokers",
+            "use the same version as the brokers",
         ),
     })
 }
 
 /// Each broker's clock against this machine's, and the brokers' against each other.
 fn clocks(answered: &[&BrokerStatus]) -> Vec<Check> {
-    let set = "set both clocks by NTP: records are stamped, found by time and kept by these clocks";
+    let set = "sync both clocks with NTP: timestamps, time lookups and retention depend on them";
     let mut checks = Vec::new();
     let mut readings = Vec::new();
     for status in answered {
@@ -223,8 +223,8 @@ fn clocks(answered: &[&BrokerStatus]) -> Vec<Check> {
             checks.push(warn(
                 "clock",
                 &named(status),
-                "it does not tell its time",
-                "its version is too old for that: bring it up to date",
+                "it reports no time",
+                "its version is too old: upgrade it",
             ));
             continue;
         };
@@ -289,7 +289,7 @@ fn disk(status: &BrokerStatus) -> Option<Check> {
         BinaryBytes(total_bytes),
         BinaryBytes(reserve_bytes)
     );
-    let advice = "give the disk more space, or delete topics that nobody needs";
+    let advice = "give the disk more space, or delete unused topics";
     Some(if available_bytes <= reserve_bytes {
         fail(
             "disk",
@@ -335,7 +335,7 @@ fn replicas(status: &BrokerStatus) -> Option<Check> {
                 "{} damaged and repaired since its start; {told}",
                 counted(counts.repaired_segments, "segment")
             ),
-            "no record is lost, but its disk may be failing: look at its error counters (`smartctl`)",
+            "no record is lost, but its disk may be failing: check its error counters (`smartctl`)",
         )
     } else if counts.unknown > 0 {
         warn(
@@ -419,7 +419,7 @@ fn partitions(
         checks.push(fail(
             "partitions",
             &listed(&leaderless),
-            "no leader, though most of their brokers live: nothing can be written or read there",
+            "no leader, though most of their brokers are up: nothing can be written or read there",
             "wait a few seconds for the election; else the checks of disk and replicas above and the logs of \
              their brokers say more (`qute topic describe` names them)",
         ));
@@ -428,7 +428,7 @@ fn partitions(
         checks.push(warn(
             "partitions",
             &listed(&short),
-            "they work, with a replica less",
+            "available, under-replicated",
             format!("start {missing}"),
         ));
     }
@@ -453,7 +453,7 @@ fn partitions(
 /// What the controller waits for, and what it is doing. Only its own answer has that.
 fn placement(answered: &[&BrokerStatus]) -> Vec<Check> {
     let waits = answered.iter().flat_map(|status| &status.view.waits);
-    let advice = "`qute cluster info` shows which partitions are concerned";
+    let advice = "`qute cluster info` shows which partitions are affected";
     let waits = waits.map(|wait| warn("placement", "replicas", wait.clone(), advice));
     let unsettled = answered.iter().flat_map(|status| &status.view.unsettled);
     let moving = unsettled.filter(|it| !it.copies.is_empty()).count();

@@ -21,7 +21,7 @@ fn cause(listener: Option<PortOwner>, error: &Error) -> String {
 }
 
 /// What to do about a broker whose process is there and does nothing.
-const FROZEN: &str = "the broker's process runs and does nothing: look whether it is stopped (SIGSTOP), swapping \
+const FROZEN: &str = "the broker's process is unresponsive: check whether it is stopped (SIGSTOP), swapping \
                       or waiting for its disk; do not start a second one";
 
 /// Each address of the bootstrap list.
@@ -101,7 +101,7 @@ pub(super) fn one_broker(findings: &Findings, broker: &BrokerDescription) -> Che
             return warn(
                 "broker",
                 &name,
-                format!("the others have given it up, and it answers here (at {at})"),
+                format!("other brokers consider it dead, and it answers here (at {at})"),
                 "wait if it has just started; else its UDP traffic (gossip) is lost on the way",
             );
         }
@@ -109,7 +109,7 @@ pub(super) fn one_broker(findings: &Findings, broker: &BrokerDescription) -> Che
             return fail(
                 "broker",
                 &name,
-                format!("the others have given it up (it was at {at})"),
+                format!("other brokers consider it dead (it was at {at})"),
                 "start it with the data directory that it had. If that is lost, an empty one is filled again wherever a majority is left; else see `qute-broker recover --help`",
             );
         }
@@ -118,7 +118,7 @@ pub(super) fn one_broker(findings: &Findings, broker: &BrokerDescription) -> Che
                 "broker",
                 &name,
                 format!("it misses probes of the others (at {at})"),
-                "look whether it is overloaded, or its UDP traffic (gossip) is lost",
+                "check whether it is overloaded, or its UDP traffic (gossip) is lost",
             );
         }
         _ => {}
@@ -135,7 +135,7 @@ pub(super) fn one_broker(findings: &Findings, broker: &BrokerDescription) -> Che
             &name,
             format!("it does not answer at {at}: {}", cause(listener, error)),
             "start it if it has stopped; if it runs, its `advertise` address is not one that clients here reach: \
-             look at that setting, the name service and firewalls",
+             check that setting, DNS and firewalls",
         ),
         Some(Ok(status)) if status.id != broker.id => fail(
             "broker",
@@ -164,7 +164,7 @@ pub(super) fn one_broker(findings: &Findings, broker: &BrokerDescription) -> Che
         Some(Ok(_)) if broker.state == BrokerState::Draining => warn(
             "broker",
             &name,
-            format!("it is being emptied (at {at})"),
+            format!("it is draining (at {at})"),
             "wait until that is done",
         ),
         Some(Ok(_)) => ok("broker", &name, format!("alive, reached at {at}")),

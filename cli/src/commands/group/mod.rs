@@ -186,7 +186,7 @@ fn held(group: &str, moves: &[Move]) -> CommandError {
     CommandError::error(format!(
         "members of group {group} hold {what}: nothing was changed"
     ))
-    .hint("stop them first, or --force has them begin anew at the offsets set")
+    .hint("stop them first, or --force restarts them at the new offsets")
 }
 
 /// The last word on a reset.
@@ -216,7 +216,7 @@ fn plan(args: &Reset) -> Result<ResetPlan, CommandError> {
     let to = match (args.to, &args.from_file) {
         (_, Some(path)) => ResetTo::Offsets(saved_offsets(path)?),
         (Some(to), None) => target(to),
-        (None, None) => return Err(CommandError::usage("where to? give --to or --from-file")),
+        (None, None) => return Err(CommandError::usage("no target: give --to or --from-file")),
     };
     let mut plan = ResetPlan::new(to);
     for topic in &args.topics {

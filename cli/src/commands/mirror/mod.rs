@@ -124,7 +124,7 @@ pub async fn run(
     match mirroring.missed.get() {
         _ if args.end && interrupt.has_come() => {
             Err(CommandError::error("interrupted before the end")
-                .hint("the same command goes on from here"))
+                .hint("the same command resumes from here"))
         }
         missed if args.end && missed > 0 => Err(CommandError::error(format!(
             "the source had deleted {} that the destination lacks",

@@ -131,7 +131,7 @@ impl Ending {
                 format!("line {number} is blank: a tombstone needs a key"),
             )
             .hint("an empty key is a line with the delimiter alone")),
-            Stop::NoRecord { number, reason } => Err(CommandError::new(stopped(&tally), format!("line {number} is no record: {reason}"))
+            Stop::NoRecord { number, reason } => Err(CommandError::new(stopped(&tally), format!("line {number} is not a record: {reason}"))
                 .hint("--input jsonl reads what `consume --output jsonl` prints; without it, each line is a value")),
             Stop::Interrupted { read } => Err(interrupted(read, &tally)),
             Stop::Failed => Err(CommandError::error("a record failed and its error is lost")),

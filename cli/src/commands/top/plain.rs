@@ -26,7 +26,7 @@ pub fn print(picture: &Picture, output: Output) -> Result<Exit, CommandError> {
         say(format_args!("note: and {more} more"));
     }
     let text = render(picture, output).map_err(|error| {
-        CommandError::error(format!("can't print the picture as JSON: {error}"))
+        CommandError::error(format!("can't print the snapshot as JSON: {error}"))
     })?;
     output::print_text(&text)
 }

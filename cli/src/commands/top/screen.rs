@@ -74,7 +74,7 @@ pub async fn run(
                 },
                 changed = seen.changed() => match changed {
                     Ok(()) => break,
-                    Err(_) => return Err(CommandError::error("looking at the cluster has ended")),
+                    Err(_) => return Err(CommandError::error("cluster polling has stopped")),
                 },
                 _ = redraw.tick() => break,
             }
@@ -152,5 +152,5 @@ impl Drop for Screen {
 
 fn failed(error: &io::Error) -> CommandError {
     CommandError::error(format!("can't drive the terminal: {error}"))
-        .hint("`qute top --once` prints one picture instead")
+        .hint("`qute top --once` prints a snapshot instead")
 }

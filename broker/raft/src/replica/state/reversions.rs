@@ -6,8 +6,7 @@ use bytes::Bytes;
 use qute_log::{ReplicaKey, Store};
 
 /// Why a retired replica has stopped.
-pub(crate) const RETIRED: &str =
-    "it has lost synced entries twice: its disk does not keep what fsync promises";
+pub(crate) const RETIRED: &str = "it has lost synced entries twice: its disk does not honour fsync";
 
 /// What is stored about a replica that has lost entries: one byte for the variant, and its number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -24,7 +24,7 @@ impl Reason {
         match self {
             Self::Replace(_) => "a replica that is lost or has failed",
             Self::Resize => "too few or too many replicas",
-            Self::Drain => "a replica on a broker that shall have none",
+            Self::Drain => "a replica on a draining broker",
         }
     }
 }
