@@ -73,9 +73,8 @@ impl Drop for Shared {
 }
 
 impl Client {
-    /// Connects to the cluster that `bootstrap` (`host:port,host:port` or `qute://host,host`)
-    /// leads to, with default settings. It waits for the cluster until the call timeout, even if no broker
-    /// listens yet; [`Client::lazy`] does not wait.
+    /// Connects to the cluster at `bootstrap` (`host:port,host:port` or `qute://host,host`) with default settings. It
+    /// waits until the call timeout, even if no broker listens yet; [`Client::lazy`] does not wait.
     ///
     /// # Errors
     /// [`crate::ErrorKind::Invalid`] at once; [`crate::ErrorKind::Unreachable`] (with the cause for each
@@ -87,7 +86,7 @@ impl Client {
         Self::connect_with(ClientConfig::new(bootstrap)?).await
     }
 
-    /// Connects with the settings that the environment gives: see [`ClientConfig::from_env`].
+    /// Connects with settings from the environment: see [`ClientConfig::from_env`].
     ///
     /// # Errors
     /// As [`Client::connect`].
@@ -136,7 +135,7 @@ impl Client {
     pub(crate) fn resolving(config: ClientConfig, resolver: Arc<Resolver>) -> Result<Self> {
         let config = Arc::new(config.checked()?);
         let runtime = Runtime::current().map_err(|_| {
-            Error::config("a client is made inside a tokio runtime, which its tasks run in")
+            Error::config("a client must be created inside a tokio runtime, which runs it")
         })?;
         let stats = Arc::new(Stats::default());
         let connections = Arc::new(Connections::with_resolver(
@@ -167,7 +166,7 @@ impl Client {
     /// [`crate::ErrorKind::Closed`].
     ///
     /// # Errors
-    /// The first error of [`crate::Producer::close`] or [`crate::Consumer::close`]. Everything is closed nevertheless.
+    /// The first error of [`crate::Producer::close`] or [`crate::Consumer::close`]. Everything is still closed.
     ///
     /// # Cancel safety
     /// If the future is dropped, the connections stay open, and another call finishes the work.
@@ -190,26 +189,26 @@ impl Client {
         &self.shared.config
     }
 
-    /// What the client has done so far: its producers, consumers, view and connections together.
+    /// Returns the statistics of the client and all its producers and consumers.
     #[must_use]
     pub fn stats(&self) -> ClientStats {
         self.shared.stats.snapshot()
     }
 
-    /// The `__cluster` index of the client's present view; 0 before it has one. Whatever this client
-    /// has created or deleted lies at or below it.
+    /// The `__cluster` index of the client's metadata; 0 before it has any. It covers everything that this client has
+    /// created or deleted.
     #[must_use]
     pub fn cluster_index(&self) -> u64 {
         self.shared.routing.view().cluster_index
     }
 
-    /// Waits until this client's view is at `index` or beyond, so that it knows what another client
-    /// has done: create a topic through one, give its [`Client::cluster_index`] to another, and the
-    /// other can write to it (S28). With 0, a client made by [`Client::lazy`] only connects.
+    /// Waits until this client's metadata has reached `index`. Use it to see another client's changes: create a topic
+    /// with one, pass its [`Client::cluster_index`] to the other, and that one can write to the topic. With 0, a
+    /// [`Client::lazy`] client only connects.
     ///
     /// # Errors
-    /// [`crate::ErrorKind::Timeout`] once the client's call timeout has passed and no broker is that
-    /// far; [`crate::ErrorKind::Unreachable`] at once, if the client has never reached its cluster.
+    /// [`crate::ErrorKind::Timeout`] if no broker reaches the index within the call timeout;
+    /// [`crate::ErrorKind::Unreachable`] at once, if the client has never reached its cluster.
     ///
     /// # Cancel safety
     /// Nothing is lost.
@@ -227,8 +226,8 @@ impl fmt::Debug for Client {
     }
 }
 
-/// Ends when the process is asked to stop, by SIGTERM or ctrl-c. All futures of this function end together, and
-/// from the first call on, these signals no longer end the process themselves.
+/// Completes on SIGTERM or ctrl-c. All futures of this function complete together. After the first call, these signals no
+/// longer terminate the process.
 ///
 /// # Panics
 /// When it is called outside a tokio runtime.

@@ -17,9 +17,9 @@ const SCHEME: &str = "qute://";
 const SECURE_SCHEME: &str = "qutes://";
 const DEFAULT_PORT: u16 = 7700;
 
-/// A list of broker addresses to begin with: `host:port,host:port`, `qute://host,host`, or `qutes://host,host` for
-/// encrypted connections. A missing port is 7700. A few brokers are enough: the cluster tells of the rest. Names are
-/// resolved anew whenever a connection is made, and all addresses of a name are tried.
+/// The bootstrap addresses: `host:port,host:port`, `qute://host,host`, or `qutes://host,host` for TLS. The default
+/// port is 7700. A few brokers are enough: the client discovers the rest. Names are resolved for each connection,
+/// and all addresses of a name are tried.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Bootstrap {
     addresses: Vec<String>,
@@ -121,7 +121,7 @@ fn positive<T: FromStr + PartialOrd + Default>(text: &str) -> Option<T> {
 fn with_port(item: &str) -> Result<String> {
     let bad = |why: &str| {
         Error::config(format!(
-            "bootstrap address {item:?} {why}: it should read host:port"
+            "bootstrap address {item:?} {why}: expected host:port"
         ))
     };
     let (host, port) = if let Some(rest) = item.strip_prefix('[') {
@@ -146,7 +146,7 @@ fn with_port(item: &str) -> Result<String> {
             return Err(bad("lacks a host"));
         }
         if !is_host(host) {
-            return Err(bad("has characters that no host has"));
+            return Err(bad("has invalid characters in its host"));
         }
         (host.to_owned(), port)
     };
@@ -161,16 +161,15 @@ fn with_port(item: &str) -> Result<String> {
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct ClientConfig {
-    /// Where to begin.
+    /// Bootstrap brokers.
     pub bootstrap: Bootstrap,
     /// Name that brokers see in their logs. Default `qute-client`.
     pub client_name: String,
-    /// Limit of one connection attempt. Default 3 s.
+    /// Timeout of one connection attempt. Default 3 s.
     pub connect_timeout: Duration,
-    /// Limit of one administrative call, retries included. Default 10 s.
+    /// Timeout of an admin call, retries included. Default 10 s.
     pub call_timeout: Duration,
-    /// A connection without any sign of life for this long and [`Self::keep_alive_timeout`] is
-    /// dead. Default 3 s.
+    /// A connection that is silent for this long plus [`Self::keep_alive_timeout`] is dead. Default 3 s.
     pub keep_alive_interval: Duration,
     /// How long a keep-alive probe may take. Default 2 s.
     pub keep_alive_timeout: Duration,
@@ -178,11 +177,9 @@ pub struct ClientConfig {
     pub backoff_min: Duration,
     /// Longest back-off between attempts. Default 500 ms.
     pub backoff_max: Duration,
-    /// Metadata that nobody has confirmed for this long is asked for again, with jitter, even if
-    /// nothing failed and nothing was pushed. Default 5 min.
+    /// Metadata is refreshed at this age, with jitter, even without a failure or a push. Default 5 min.
     pub metadata_max_age: Duration,
-    /// Where this program runs, as brokers name their racks: what
-    /// `ConsumerBuilder::nearest_replica` goes by. Default none.
+    /// This program's rack, for [`crate::ConsumerBuilder::nearest_replica`]. Default none.
     pub rack: Option<String>,
     /// The certificates for `qutes://`. Default none.
     pub tls: Tls,
@@ -190,10 +187,10 @@ pub struct ClientConfig {
 }
 
 impl ClientConfig {
-    /// The defaults, beginning at `bootstrap` (see [`Bootstrap`]).
+    /// Default settings with these addresses (see [`Bootstrap`]).
     ///
     /// # Errors
-    /// [`crate::ErrorKind::Invalid`] if the list makes no sense.
+    /// [`crate::ErrorKind::Invalid`] if the list is malformed.
     pub fn new(bootstrap: &str) -> Result<Self> {
         Ok(Self {
             bootstrap: bootstrap.parse()?,
@@ -233,14 +230,14 @@ impl ClientConfig {
             ("metadata_max_age", &mut self.metadata_max_age),
         ] {
             if limit.is_zero() {
-                return Err(Error::config(format!("{name} is 0: it should be above")));
+                return Err(Error::config(format!("{name} must be greater than 0")));
             }
             *limit = capped(*limit);
         }
         Ok(self)
     }
 
-    /// Sets the limit of one administrative call.
+    /// Sets the timeout of an admin call.
     #[must_use]
     pub fn call_timeout(mut self, timeout: Duration) -> Self {
         self.call_timeout = timeout;
@@ -268,7 +265,7 @@ impl ClientConfig {
         self
     }
 
-    /// Sets the age at which metadata is asked for again.
+    /// Sets the age at which metadata is refreshed.
     #[must_use]
     pub fn metadata_max_age(mut self, age: Duration) -> Self {
         self.metadata_max_age = age;
@@ -283,7 +280,7 @@ impl ClientConfig {
         self
     }
 
-    /// Sets how long a connection may be without a sign of life, and how long a probe may take.
+    /// Sets the keep-alive interval and the timeout of a probe.
     #[must_use]
     pub fn keep_alive(mut self, interval: Duration, timeout: Duration) -> Self {
         self.keep_alive_interval = interval;
@@ -291,15 +288,14 @@ impl ClientConfig {
         self
     }
 
-    /// Installs a hook for all producers and consumers of the client; see [`Interceptor`] for the
-    /// order.
+    /// Adds an interceptor to all producers and consumers of the client; see [`Interceptor`] for the order.
     #[must_use]
     pub fn interceptor(mut self, hook: impl Interceptor) -> Self {
         self.hooks.install(hook);
         self
     }
 
-    /// Sets the limit of one connection attempt.
+    /// Sets the timeout of a connection attempt.
     #[must_use]
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.connect_timeout = timeout;

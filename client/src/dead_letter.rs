@@ -15,8 +15,8 @@ const ERROR: &str = "qute-dead-letter-error";
 const ATTEMPTS: &str = "qute-dead-letter-attempts";
 const ERROR_BYTES_MAX: usize = 1024;
 
-/// Makes records for a dead-letter topic: the record that failed, with its key, value, headers and
-/// timestamp as they were, and in further headers, as text, where it came from and why it is here.
+/// Builds records for a dead-letter topic. They keep the failed record's key, value, headers and
+/// timestamp, and add its origin and the error as text headers.
 ///
 /// | header | holds |
 /// | --- | --- |
@@ -26,11 +26,11 @@ const ERROR_BYTES_MAX: usize = 1024;
 /// | `qute-dead-letter-error` | the error, at most 1 KiB |
 /// | `qute-dead-letter-attempts` | how often it was tried |
 ///
-/// A record that was read from a dead-letter topic and fails once more keeps its first place; the
-/// error is the new one, and attempts are added.
+/// A dead letter that fails again keeps its first origin; the error is replaced, and the attempts
+/// add up.
 ///
-/// Write the dead letter before the offset of the record counts as done, and it is never lost; a
-/// crash in between writes it twice, which its place tells.
+/// Write the dead letter before you commit the record's offset, so that it is never lost. A crash
+/// in between writes it twice, with the same origin.
 ///
 /// ```no_run
 /// use futures::StreamExt;
@@ -58,7 +58,7 @@ pub struct DeadLetter {
     topic: Arc<str>,
 }
 
-/// Where a dead letter came from and why, as its headers tell.
+/// The origin and error of a dead letter, from its headers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DeadLetterOrigin {
@@ -83,8 +83,8 @@ impl DeadLetter {
         }
     }
 
-    /// The dead letter of a record that failed with `error` after so many attempts. It is a little
-    /// longer than the record was, and may be too large where that was just not.
+    /// Builds the dead letter of a record that failed with `error`. The added headers can push a
+    /// large record over the size limit.
     #[must_use]
     pub fn record(&self, failed: &ConsumedRecord, error: &dyn Display, attempts: u32) -> Record {
         let before = failed.dead_letter_origin();
@@ -115,7 +115,7 @@ impl DeadLetter {
 }
 
 impl ConsumedRecord {
-    /// Of a dead letter: where it came from and why. `None` for other records.
+    /// Returns the origin and error of a dead letter; `None` for other records.
     #[must_use]
     pub fn dead_letter_origin(&self) -> Option<DeadLetterOrigin> {
         let text = |name: &str| {

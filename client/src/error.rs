@@ -46,12 +46,12 @@ impl OffsetBounds {
     }
 }
 
-/// Why an endpoint could not serve.
+/// Why an endpoint failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EndpointFailure {
     /// `host:port`.
     pub endpoint: String,
-    /// The cause, for people.
+    /// The cause, as text.
     pub cause: String,
 }
 
@@ -101,7 +101,7 @@ impl Error {
         let message = match std::thread::panicking() {
             true => format!("the {what}'s task panicked"),
             false => format!(
-                "the {what}'s task ended with its runtime: make a new client in one that lives on"
+                "the {what}'s task ended with its runtime: create a new client in a live runtime"
             ),
         };
         Self::new(Code::Closed, message)
@@ -151,7 +151,7 @@ impl Error {
         self.edit(|inner| inner.record = Some(Arc::new(record)))
     }
 
-    /// Returns what a program can react to.
+    /// Returns the kind, for matching.
     #[must_use]
     pub fn kind(&self) -> ErrorKind {
         self.0.code.kind()
@@ -172,31 +172,31 @@ impl Error {
         self.kind() == ErrorKind::Denied
     }
 
-    /// Whether doing the same again later can help.
+    /// Whether a later retry can succeed.
     #[must_use]
     pub fn is_retriable(&self) -> bool {
         self.0.code.is_retriable()
     }
 
-    /// The topic that it is about.
+    /// The affected topic.
     #[must_use]
     pub fn topic(&self) -> Option<&str> {
         self.0.topic.as_deref()
     }
 
-    /// The partition that it is about.
+    /// The affected partition.
     #[must_use]
     pub fn partition(&self) -> Option<u32> {
         self.0.partition
     }
 
-    /// The offset that it is about.
+    /// The affected offset.
     #[must_use]
     pub fn offset(&self) -> Option<u64> {
         self.0.offset
     }
 
-    /// With [`ErrorKind::OutOfRange`]: what may be read.
+    /// With [`ErrorKind::OutOfRange`]: the valid range.
     #[must_use]
     pub fn bounds(&self) -> Option<OffsetBounds> {
         self.0.bounds
@@ -208,14 +208,13 @@ impl Error {
         &self.0.endpoints
     }
 
-    /// If an interceptor refused a record that was read: that record, to look at or to send to a
-    /// dead-letter topic.
+    /// The received record that an interceptor refused, to inspect or to send to a dead-letter topic.
     #[must_use]
     pub fn record(&self) -> Option<&ConsumedRecord> {
         self.0.record.as_deref()
     }
 
-    /// What it says without the place and the endpoints.
+    /// The message, without location and endpoints.
     #[must_use]
     pub fn message(&self) -> &str {
         &self.0.message

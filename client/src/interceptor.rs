@@ -25,7 +25,7 @@ use crate::record::{ConsumedRecord, Record, Written};
 use crate::retry::HandlerError;
 use crate::trace;
 
-/// What becomes of a received record after a hook.
+/// Whether a received record is delivered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Received {
     /// The program gets it.
@@ -34,31 +34,31 @@ pub enum Received {
     Skip,
 }
 
-/// Hooks around records. Every method has a default that does nothing.
+/// Hooks around records; each does nothing by default. `before_send` runs in the order of installation,
+/// the client's interceptors first; the other two run in reverse.
 ///
 /// Hooks must not block: they run inside the futures and streams that the program awaits, and
 /// [`Interceptor::after_send`] inside the producer's task of the partition.
 pub trait Interceptor: Send + Sync + 'static {
-    /// Sees a record before its partition is chosen and it is taken in; may change all of it.
+    /// Called before a record is partitioned and accepted; may change all of it.
     ///
     /// # Errors
-    /// The record is not taken in: [`crate::ErrorKind::Invalid`], not written, with this error
-    /// as its source.
+    /// The record is rejected as not written, with [`crate::ErrorKind::Invalid`] and this error as its
+    /// source.
     fn before_send(&self, _record: &mut Record) -> Result<(), HandlerError> {
         Ok(())
     }
 
-    /// Sees what became of a record that was taken in, as its ticket does, just before it. Not
-    /// called for a record that was not taken in: who sent it was told at once. A panic is logged
-    /// and changes nothing.
+    /// Called with the result of an accepted record, just before its ticket completes. Not called for a
+    /// rejected record, whose sender gets the error directly. A panic is logged and ignored.
     fn after_send(&self, _result: &Result<Written, SendError>) {}
 
-    /// Sees a record before the program does; may change key, value and headers.
+    /// Called before a record is delivered; may change key, value and headers.
     ///
     /// # Errors
-    /// The program gets [`crate::ErrorKind::Invalid`] with topic, partition and offset in place
-    /// of the record, with this error as its source and the record, as far as hooks had changed it,
-    /// in [`Error::record`]; reading goes on behind it.
+    /// The program gets [`crate::ReadError::Refused`]. Its cause is [`crate::ErrorKind::Invalid`], with
+    /// this error as its source and the record, as changed so far, in [`Error::record`]. Reading
+    /// continues after it.
     fn after_receive(&self, _record: &mut ConsumedRecord) -> Result<Received, HandlerError> {
         Ok(Received::Deliver)
     }
@@ -98,7 +98,7 @@ impl Hooks {
         for hook in self.0.iter().rev() {
             // It runs where all records of the partition get their results, which must not depend on it.
             if catch_unwind(AssertUnwindSafe(|| hook.after_send(result))).is_err() {
-                error!(target: trace::PRODUCE, "a hook panicked after a record was sent");
+                error!(target: trace::PRODUCE, "an interceptor panicked in after_send");
             }
         }
     }
@@ -130,6 +130,6 @@ impl fmt::Debug for Hooks {
 }
 
 fn refused(when: &str, cause: HandlerError) -> Error {
-    let message = format!("a hook refused the record {when}: {cause}");
+    let message = format!("an interceptor refused the record {when}: {cause}");
     Error::new(Code::Intercepted, message).with_boxed_source(cause)
 }

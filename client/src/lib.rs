@@ -1,9 +1,8 @@
 //! The Qute client: producer, consumer and administration.
 //!
-//! The client is the smart half of Qute: it caches metadata, hashes keys to partitions, talks to
-//! the leader of each partition directly, batches, retries and follows leaders. A leader's
-//! failover is invisible to a program apart from latency: nothing acknowledged is lost, retries
-//! make no duplicates, and the records of a key keep their order.
+//! The client caches metadata, hashes keys to partitions, sends directly to each partition's leader, batches and retries. A
+//! leader failover shows only as latency: no acknowledged record is lost, retries are idempotent, and the records of a key
+//! keep their order.
 //!
 //! ```no_run
 //! use qute_client::{Client, Position, ProducerConfig, Record, TopicSpec};
@@ -26,39 +25,38 @@
 //! # }
 //! ```
 //!
-//! How to get at-least-once, exactly-once, low latency and the like: `docs/CLIENT.md`, the cookbook.
+//! Recipes for at-least-once, exactly-once, low latency and more are in `docs/CLIENT.md`.
 //!
 //! # Module map
 //!
 //! | module | holds |
 //! | --- | --- |
-//! | `client` | [`Client`]: the connected handle that everything starts from |
+//! | `client` | [`Client`]: the entry point |
 //! | `config` | [`ClientConfig`], [`Bootstrap`]: settings of a client and their defaults |
-//! | `error` | [`Error`]: kind, exact code, place, causes; [`SendError`] and [`Undelivered`] of a producer |
+//! | `error` | [`Error`]: kind, code, location, causes; [`SendError`] and [`Undelivered`] of a producer |
 //! | `record` | [`Record`], [`Written`], [`ConsumedRecord`], and their names and payloads |
-//! | `retry` | [`Failure`], [`CodecError`]: what the error of a handler says about the next attempt |
-//! | `env` | clock, random numbers, sockets, start of tasks: nothing else in the client reaches for them |
-//! | `net` | connections, breakers, routes: everything with a deadline |
-//! | `routing` | the view of the cluster, which never goes back (S28), and who serves a request |
+//! | `retry` | [`Failure`], [`CodecError`]: handler errors that control retries |
+//! | `env` | the client's only access to the clock, randomness, sockets and task spawning |
+//! | `net` | connections, circuit breakers, routes, deadlines |
+//! | `routing` | the metadata cache, which never goes back, and request routing |
 //! | `admin` | topics, brokers, offsets |
 //! | `producer` | [`Producer`]: partitions, batches, sequences, retries |
-//! | `partitions` | where each partition of a consumer stands |
+//! | `partitions` | a consumer's state for each partition |
 //! | `fetch` | the task that fetches, and its streams to the brokers |
 //! | `member` | a member of a consumer group: its session, its claims, the assignment |
 //! | `consumer` | [`Consumer`]: topics, interceptors, deliveries, control |
-//! | [`group`] | [`group::GroupAdmin`]: consumer groups from outside |
+//! | [`group`] | [`group::GroupAdmin`]: consumer group administration |
 //! | `interceptor` | [`Interceptor`]: a program's hooks before send and after receive |
-//! | `dead_letter` | [`DeadLetter`]: records set aside |
+//! | `dead_letter` | [`DeadLetter`]: records for a dead-letter topic |
 //! | `trace_context` | [`TraceContext`]: W3C trace context in headers |
 //! | [`trace`] | names of the `tracing` spans and events |
-//! | `stats` | [`ClientStats`]: what a client has done, in numbers |
+//! | `stats` | [`ClientStats`]: counters and latencies |
 //! | `testing` | a cluster in memory, with the feature of that name |
 //!
 //! # Connecting
 //!
-//! Several addresses, of which one has to answer; or what the environment says
-//! ([`ClientConfig::from_env`]). Every call ends by its deadline, and an error names the cause for each
-//! address.
+//! Pass several bootstrap addresses, of which one must answer, or use [`ClientConfig::from_env`]. Requests have a deadline,
+//! and an error names the cause for each address.
 //!
 //! ```no_run
 //! # use qute_client::{Client, ClientConfig};
@@ -79,11 +77,10 @@
 //!
 //! # Metadata and routing
 //!
-//! Nothing to call: views of the cluster are pushed, refreshed with age and after failures (one refresh
-//! in flight, however many callers wait), and never go back. A leader's hint is obeyed only with a
-//! newer epoch; else the client backs off. What only a leader can do goes straight to it, what any
-//! broker can serve to the less busy one of two; a broker that fails again and again is left alone for
-//! a while. To see it:
+//! Both are automatic. Brokers push metadata; the client also refreshes it when it is old and after failures (one refresh at
+//! a time), and never goes back to an older version. It follows a leader hint only with a newer epoch, and otherwise backs
+//! off. Requests that need a leader go straight to it, others to the less busy of two brokers. A circuit breaker suspends
+//! calls to a broker that keeps failing. To see the leaders:
 //!
 //! ```no_run
 //! # async fn example(client: qute_client::Client) -> qute_client::Result<()> {
@@ -96,8 +93,8 @@
 //!
 //! # Partitions
 //!
-//! By key ([`TopicDescription::key_ranges`]), or where the record says, or, without either, wherever the least is
-//! waiting. Or by a rule of the program's:
+//! A record goes to the partition that it names, else to that of its key ([`TopicDescription::key_ranges`]), else to the
+//! least loaded one. You can also set a partitioner:
 //!
 //! ```no_run
 //! use qute_client::{Client, KeyRanges, ProducerConfig, Record};
@@ -144,9 +141,9 @@
 //!
 //! # Consuming
 //!
-//! Records of one or many [`Topics`], one by one ([`Consumer::next`]), in batches ([`Consumer::next_batch`]) or with
-//! everything that happens to partitions ([`Consumer::next_event`]), from one [`Position`] to another or for ever,
-//! steered by a [`ConsumerControl`].
+//! Read one or many [`Topics`] by record ([`Consumer::next`]), in batches ([`Consumer::next_batch`]) or with partition
+//! events ([`Consumer::next_event`]), from a [`Position`] and optionally up to another. [`ConsumerControl`] seeks, pauses
+//! and commits.
 //!
 //! ```no_run
 //! use std::time::Duration;
@@ -171,10 +168,9 @@
 //!
 //! # Groups
 //!
-//! A consumer with [`ConsumerBuilder::group`] shares the partitions of its topics with the other members of the group, which
-//! stores what they have acknowledged. [`Consumer::run`] calls a function for each record: in order for each key, and for
-//! many keys at the same time, with retries and dead letters. Lag, resets, and commits of programs that are no members:
-//! [`Client::groups`].
+//! A consumer with [`ConsumerBuilder::group`] shares the partitions of its topics with the other members, and commits what
+//! is acknowledged. [`Consumer::run`] calls a handler for each record: in order per key, concurrently across keys, with
+//! retries and dead letters. For lag, offset resets and commits without membership, see [`Client::groups`].
 //!
 //! ```no_run
 //! use qute_client::{ConsumedRecord, HandlerError, RunPolicy, shutdown_signal};
@@ -219,8 +215,8 @@
 //!
 //! # Hooks
 //!
-//! An [`Interceptor`] sees every record before it is sent, its fate, and every record that was read.
-//! [`TraceContextLayer`] is one; [`DeadLetter`] sets records aside.
+//! An [`Interceptor`] sees every record before it is sent, its result, and every record that is read. [`TraceContextLayer`]
+//! is one. [`DeadLetter`] builds records for a dead-letter topic.
 //!
 //! ```no_run
 //! use qute_client::{ConsumedRecord, HandlerError, Interceptor, ProducerConfig, Received, Record};
@@ -264,8 +260,7 @@
 //! With the feature `testing`, `testing::Cluster` keeps a cluster in memory, for unit tests with a stopped
 //! clock.
 //!
-//! The crate `qute-testkit` runs a real cluster inside a test, with faults on demand (whole and compiled in
-//! `docs/CLIENT.md`):
+//! The crate `qute-testkit` runs a real cluster inside a test, with fault injection (full example in `docs/CLIENT.md`):
 //!
 //! ```text
 //! let cluster = qute_testkit::Cluster::start(3).await?;
@@ -275,11 +270,15 @@
 //!
 //! # Features and Rust
 //!
-//! | feature | brings |
+//! | feature | enables |
 //! | --- | --- |
 //! | `json` | values as JSON, by `serde` and `serde_json` |
 //! | `metrics` | [`ClientStats`] in the `metrics` facade (0.24) |
-//! | `testing` | `testing::Cluster`, a cluster in memory for unit tests |
+//! | `opentelemetry` | `otel`: OpenTelemetry spans for sends and handlers |
+//! | `otlp` | the same, and `otel::export_otlp`, which sets up an exporter |
+//! | `tls` | encrypted connections (`qutes://`); needs a C compiler |
+//! | `zstd` | zstd compression and decompression; needs a C compiler |
+//! | `testing` | `testing::Cluster`, an in-memory cluster for unit tests |
 //!
 //! `json` is on by default. Rust 1.95 or later (`rust-version`).
 //!

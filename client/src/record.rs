@@ -125,17 +125,17 @@ impl fmt::Display for TopicPartition {
     }
 }
 
-/// Names a place in a partition.
+/// A position in a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Position {
     /// The first record that the partition still has.
     Start,
-    /// The place behind the last record.
+    /// The offset after the last record.
     End,
     /// This offset.
     Offset(u64),
-    /// So many records before the end.
+    /// This many records before the end.
     Tail(u64),
     /// The first record that a broker stored at this time or later.
     Time(SystemTime),

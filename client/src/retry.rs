@@ -6,19 +6,19 @@ use std::fmt;
 use std::iter::successors;
 use std::time::Duration;
 
-/// Any error of a handler or an interceptor. A handler's record is tried again with growing pauses, unless the error's
-/// chain of causes contains a [`Failure`] or a [`CodecError`].
+/// Any error of a handler or an interceptor. A handler's record is retried with back-off, unless the error's chain of
+/// causes contains a [`Failure`] or a [`CodecError`].
 pub type HandlerError = Box<dyn Error + Send + Sync>;
 
 /// What is done with a record whose handler failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Retry {
-    /// It is tried again, with growing pauses.
+    /// It is retried with back-off.
     Backoff,
-    /// It is tried again after this pause.
+    /// It is retried after this pause.
     After(Duration),
-    /// It is never tried again.
+    /// It is never retried.
     Never,
 }
 
@@ -56,7 +56,7 @@ pub(crate) fn retry_of(error: &(dyn Error + 'static)) -> Retry {
         .map_or(Retry::Backoff, |decision| decision.retry)
 }
 
-/// An error that says whether and when a record is tried again. It also works inside the errors of `anyhow` and
+/// An error that controls whether and when a record is retried. It also works inside the errors of `anyhow` and
 /// `thiserror`.
 ///
 /// ```
@@ -74,7 +74,7 @@ pub(crate) fn retry_of(error: &(dyn Error + 'static)) -> Retry {
 pub struct Failure(Decision);
 
 impl Failure {
-    /// Tries the record again after the pause, however long it has been failing already.
+    /// Retries the record after the pause, however long it has been failing.
     pub fn retry_after(pause: Duration, cause: impl Into<HandlerError>) -> Self {
         let retry = Retry::After(pause);
         Self(Decision {
@@ -83,7 +83,7 @@ impl Failure {
         })
     }
 
-    /// Never tries the record again.
+    /// Never retries the record.
     #[doc(alias = "term", alias = "reject", alias = "poison")]
     pub fn never_retry(cause: impl Into<HandlerError>) -> Self {
         Self(Decision {
@@ -105,7 +105,7 @@ impl Error for Failure {
     }
 }
 
-/// A value that could not be encoded or decoded. A record whose handler returns it is never tried again.
+/// A value that could not be encoded or decoded. A record whose handler returns it is never retried.
 #[derive(Debug)]
 pub struct CodecError(Decision);
 

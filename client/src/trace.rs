@@ -1,14 +1,14 @@
 //! Names of the client's `tracing` spans and events, stable across versions.
 //!
-//! All are at level `DEBUG` or finer (what needs a person is at `WARN` or `ERROR`), so that a program that does
-//! not ask for them pays one check of a flag. `RUST_LOG=qute_client=debug` shows all of them,
-//! `qute_client::produce=debug` those of one target.
+//! All are at level `DEBUG` or finer (problems that need attention are `WARN` or `ERROR`), and cost one flag
+//! check when disabled. `RUST_LOG=qute_client=debug` shows all of them, `qute_client::produce=debug` those of
+//! one target.
 //!
 //! | target | span | from, to | fields |
 //! | --- | --- | --- | --- |
-//! | `qute_client::produce` | `batch` | a batch is sealed, its fate is decided | `topic`, `partition`, `records`, `bytes`, `attempt` (how many were needed), `offset` (of its first record, once acknowledged), `outcome` (`ok`, `not_written`, `unknown`) |
-//! | `qute_client::metadata` | `refresh` | the view is asked for, answered or not | `cluster_index`, `error` |
-//! | `qute_client::connection` | `connect` | a connection is attempted, made or not | `address`, `lane`, `error` |
+//! | `qute_client::produce` | `batch` | sealing a batch, its result | `topic`, `partition`, `records`, `bytes`, `attempt` (how many were needed), `offset` (of its first record, once acknowledged), `outcome` (`ok`, `not_written`, `unknown`) |
+//! | `qute_client::metadata` | `refresh` | a metadata request, its result | `cluster_index`, `error` |
+//! | `qute_client::connection` | `connect` | a connection attempt, its result | `address`, `lane`, `error` |
 //!
 //! | target | event | fields |
 //! | --- | --- | --- |
@@ -30,11 +30,11 @@ use tokio::time::Instant;
 
 use crate::env;
 
-/// Target of what a producer does.
+/// Target of producers.
 pub const PRODUCE: &str = "qute_client::produce";
-/// Target of what a consumer does.
+/// Target of consumers.
 pub const FETCH: &str = "qute_client::fetch";
-/// Target of the view of the cluster.
+/// Target of metadata updates.
 pub const METADATA: &str = "qute_client::metadata";
 /// Target of connections.
 pub const CONNECTION: &str = "qute_client::connection";

@@ -222,7 +222,7 @@ async fn batch_that_fails_ends_its_span_with_the_outcome() {
 #[tokio::test(start_paused = true)]
 async fn full_buffer_and_dropped_record_are_logged_once() {
     const DROPPED: &str =
-        "the program has dropped a record without an acknowledgement, so it comes again";
+        "the program dropped a record without an acknowledgement, so it is redelivered";
     const FULL: &str = "records without an acknowledgement fill the buffer, so no more are fetched: acknowledge them, or raise buffer_bytes";
     let (recorder, _recording) = record();
     let fake = Fake::start(1, 1).await;

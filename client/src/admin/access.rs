@@ -14,15 +14,15 @@ use crate::routing::Destination;
 /// After this time, a broker whose view may be old is asked in place of the controller.
 const CONTROLLER_WAIT: Duration = Duration::from_secs(3);
 
-/// A rule: who may do what, or may not.
+/// An authorization rule (ACL entry).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AccessRule(v1::AccessRule);
 
 impl AccessRule {
-    /// Allows somebody an operation: `create`, `delete`, `alter`, `describe`, `read`, `write`, `reset` or `all`.
+    /// Allows a principal an operation: `create`, `delete`, `alter`, `describe`, `read`, `write`, `reset` or `all`.
     ///
-    /// `principal` is the name in a certificate, or a user; `*` stands for everybody. `resource` is `topic:NAME`, `group:NAME` or
-    /// `cluster`; a name that ends with `*` stands for all that begin so.
+    /// `principal` is the name in a certificate, a user, or `*` for all. `resource` is `topic:NAME`, `group:NAME` or `cluster`; a
+    /// name that ends with `*` matches by prefix.
     ///
     /// # Errors
     /// [`crate::ErrorKind::Invalid`]: there is no such operation or resource.
@@ -30,7 +30,7 @@ impl AccessRule {
         Self::new(principal, operation, resource, false)
     }
 
-    /// Denies somebody an operation, whatever other rules allow. The words are those of [`Self::allow`].
+    /// Denies a principal an operation, overriding rules that allow it. Arguments as in [`Self::allow`].
     ///
     /// # Errors
     /// As [`Self::allow`].
@@ -41,7 +41,7 @@ impl AccessRule {
     fn new(principal: &str, operation: &str, resource: &str, deny: bool) -> Result<Self> {
         let (kind, name, is_prefix) = access::resource_of_text(resource).ok_or_else(|| {
             Error::config(format!(
-                "`{resource}` is no resource: it should read topic:NAME, group:NAME or cluster"
+                "`{resource}` is not a resource: expected topic:NAME, group:NAME or cluster"
             ))
         })?;
         Ok(Self(v1::AccessRule {
@@ -54,13 +54,13 @@ impl AccessRule {
         }))
     }
 
-    /// Whom it is for.
+    /// The principal.
     #[must_use]
     pub fn principal(&self) -> &str {
         &self.0.principal
     }
 
-    /// Whether it denies something.
+    /// Whether this is a deny rule.
     #[must_use]
     pub fn is_denial(&self) -> bool {
         self.0.deny
@@ -96,18 +96,18 @@ fn milliseconds(duration: Duration) -> u64 {
 fn operation_of(text: &str) -> Result<Operation> {
     access::operation_of_text(text).ok_or_else(|| {
         Error::config(format!(
-            "`{text}` is no operation: there are create, delete, alter, describe, read, write, reset and all"
+            "`{text}` is not an operation: expected create, delete, alter, describe, read, write, reset or all"
         ))
     })
 }
 
-/// Somebody who calls with a token.
+/// A user that authenticates by token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct UserDescription {
-    /// The name, which rules are for.
+    /// The principal's name in rules.
     pub name: String,
-    /// When the token ends; `None`: never.
+    /// When the token expires; `None`: never.
     pub expires: Option<SystemTime>,
     /// Until when a rotated token is still valid.
     pub overlap_until: Option<SystemTime>,
@@ -119,18 +119,18 @@ pub struct UserDescription {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Quota {
-    /// The name in a certificate, or a user; `*` stands for all that have no quota of their own.
+    /// The name in a certificate, or a user; `*` is the default for principals without a quota.
     pub principal: String,
-    /// Bytes of records written in a second.
+    /// Record bytes written per second.
     pub bytes_in: Option<u64>,
-    /// Bytes of records read in a second.
+    /// Record bytes read per second.
     pub bytes_out: Option<u64>,
-    /// Partitions created in an hour, in the whole cluster.
+    /// Partitions created per hour, in the whole cluster.
     pub partitions: Option<u64>,
 }
 
 impl Quota {
-    /// No limits yet. In [`Client::set_quota`], that removes the quota of the principal.
+    /// A quota without limits. Passing it to [`Client::set_quota`] removes the principal's quota.
     #[must_use]
     pub fn new(principal: impl Into<String>) -> Self {
         Self {
@@ -146,16 +146,16 @@ impl Quota {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct AccessDescription {
-    /// In the order of their names.
+    /// Sorted by name.
     pub users: Vec<UserDescription>,
     /// In the order in which they were added.
     pub rules: Vec<AccessRule>,
-    /// In the order of their principals.
+    /// Sorted by principal.
     pub quotas: Vec<Quota>,
 }
 
 impl AccessDescription {
-    /// Whether somebody may do this, and the rule that decides. The words are those of [`AccessRule::allow`].
+    /// Whether the operation is authorized, and the deciding rule. Arguments as in [`AccessRule::allow`].
     ///
     /// # Errors
     /// As [`AccessRule::allow`].
@@ -178,8 +178,8 @@ impl AccessDescription {
 }
 
 impl Client {
-    /// Adds a user and returns the token to call with. The cluster keeps only its hash, so it is shown this once. A user that
-    /// exists gets a new token, and the one before is refused.
+    /// Adds a user and returns its token. The cluster stores only the hash, so the token is shown once. An existing user gets a
+    /// new token, and the old one is revoked.
     ///
     /// # Errors
     /// [`crate::ErrorKind::Denied`]; [`crate::ErrorKind::Timeout`].
@@ -194,8 +194,8 @@ impl Client {
             .token)
     }
 
-    /// As [`Self::add_user`], but the present tokens of the user stay valid for `overlap`. Programs whose token file has the new
-    /// token by then go on without an error.
+    /// As [`Self::add_user`], but the user's current tokens stay valid for `overlap`. Programs whose token file is updated by
+    /// then see no error.
     ///
     /// # Errors
     /// As [`Self::add_user`]; [`crate::ErrorKind::Invalid`] below feature level 3.
@@ -222,7 +222,7 @@ impl Client {
     /// As [`Self::add_user`].
     ///
     /// # Cancel safety
-    /// A dropped call may have had its effect; calling it again is safe.
+    /// A dropped call may have taken effect. The call is idempotent.
     pub async fn import_user(
         &self,
         name: &str,
@@ -245,20 +245,20 @@ impl Client {
     /// As [`Self::add_user`].
     ///
     /// # Cancel safety
-    /// A dropped call may have had its effect; calling it again is safe.
+    /// A dropped call may have taken effect. The call is idempotent.
     pub async fn remove_user(&self, name: &str) -> Result<()> {
         let name = name.to_owned();
         self.ask_controller(v1::RemoveUserRequest { name }).await?;
         Ok(())
     }
 
-    /// Adds and removes rules, all at once. They count within a second, for open streams too.
+    /// Adds and removes rules atomically. They apply within a second, also to open streams.
     ///
     /// # Errors
     /// As [`Self::add_user`]; [`crate::ErrorKind::Invalid`] for a new rule that can match nothing.
     ///
     /// # Cancel safety
-    /// A dropped call may have had its effect; calling it again is safe.
+    /// A dropped call may have taken effect. The call is idempotent.
     pub async fn change_access(&self, add: &[AccessRule], remove: &[AccessRule]) -> Result<()> {
         let rules = |rules: &[AccessRule]| rules.iter().map(|rule| rule.0.clone()).collect();
         let request = v1::ChangeRulesRequest {
@@ -269,13 +269,13 @@ impl Client {
         Ok(())
     }
 
-    /// Sets how much a principal may use. Whoever has used it up is slowed down, not refused, except when creating partitions.
+    /// Sets a principal's quota. Traffic above it is throttled; only creating partitions is refused.
     ///
     /// # Errors
     /// As [`Self::add_user`].
     ///
     /// # Cancel safety
-    /// A dropped call may have had its effect; calling it again is safe.
+    /// A dropped call may have taken effect. The call is idempotent.
     pub async fn set_quota(&self, quota: &Quota) -> Result<()> {
         let quota = v1::Quota {
             principal: quota.principal.clone(),
@@ -288,13 +288,13 @@ impl Client {
         Ok(())
     }
 
-    /// Returns all users, rules and quotas: those of the controller, or without one those of any broker.
+    /// Returns all users, rules and quotas from the controller, or from any broker if there is none.
     ///
     /// # Errors
     /// As [`Self::add_user`].
     ///
     /// # Cancel safety
-    /// Nothing is lost: it only reads.
+    /// Safe: the call is read-only.
     pub async fn describe_access(&self) -> Result<AccessDescription> {
         let deadline = env::deadline(self.shared.config.call_timeout);
         let routing = &self.shared.routing;

@@ -9,14 +9,14 @@ use crate::client::Client;
 use crate::error::Result;
 
 impl Client {
-    /// Says what a broker shall not have any more. Returns when the cluster has decided so; it then moves leaders or replicas to
-    /// other brokers, one after the other, while records are written and read.
+    /// Drains a broker. Returns once the change is committed; the cluster then moves its leaders or replicas to other brokers,
+    /// one at a time, while reads and writes continue.
     ///
     /// # Errors
     /// [`ErrorKind::Invalid`] if there is no such broker; [`ErrorKind::Timeout`].
     ///
     /// # Cancel safety
-    /// A dropped call may have had its effect; calling it again is safe.
+    /// A dropped call may have taken effect. The call is idempotent.
     ///
     /// [`ErrorKind::Invalid`]: crate::ErrorKind::Invalid
     /// [`ErrorKind::Timeout`]: crate::ErrorKind::Timeout
@@ -34,13 +34,13 @@ impl Client {
         Ok(())
     }
 
-    /// Removes a broker that has no replicas from the cluster, for good.
+    /// Permanently removes a broker that has no replicas.
     ///
     /// # Errors
     /// [`ErrorKind::Invalid`] if it has replicas, or if there is no such broker; [`ErrorKind::Timeout`].
     ///
     /// # Cancel safety
-    /// A dropped call may have had its effect; calling it again is safe.
+    /// A dropped call may have taken effect. The call is idempotent.
     ///
     /// [`ErrorKind::Invalid`]: crate::ErrorKind::Invalid
     /// [`ErrorKind::Timeout`]: crate::ErrorKind::Timeout
@@ -52,13 +52,13 @@ impl Client {
         Ok(())
     }
 
-    /// Moves that would spread the replicas evenly over the brokers. [`Client::move_replicas`] carries them out.
+    /// Plans the moves that would balance replicas across brokers. [`Client::move_replicas`] executes them.
     ///
     /// # Errors
     /// [`ErrorKind::Timeout`].
     ///
     /// # Cancel safety
-    /// Nothing is lost: it only reads.
+    /// Safe: the call is read-only.
     ///
     /// [`ErrorKind::Timeout`]: crate::ErrorKind::Timeout
     pub async fn plan_moves(&self) -> Result<Vec<ProposedMove>> {

@@ -23,14 +23,14 @@ pub(super) const ROUND_TIMEOUT: Duration = Duration::from_secs(3);
 const AFTER_COMPLETE: Duration = Duration::from_millis(200);
 
 impl Client {
-    /// The state of the cluster, from one round over all known endpoints, 3 s at most; works
-    /// while the cluster is forming, too.
+    /// Describes the cluster by asking each known endpoint once, with a timeout of 3 s. Also works
+    /// while the cluster is forming.
     ///
     /// # Errors
-    /// [`ErrorKind::Unreachable`] if nobody answered, with the cause for each endpoint.
+    /// [`ErrorKind::Unreachable`] if no broker answered, with the cause for each endpoint.
     ///
     /// # Cancel safety
-    /// Nothing is lost: it only reads.
+    /// Safe: the call is read-only.
     pub async fn cluster_info(&self) -> Result<ClusterInfo> {
         let round_ends = env::deadline(ROUND_TIMEOUT.min(self.shared.config.call_timeout));
         let mut deadline = round_ends;
@@ -80,13 +80,13 @@ impl Client {
         })
     }
 
-    /// The registered brokers, by id; one round, 3 s at most.
+    /// Lists the registered brokers by id, with a timeout of 3 s.
     ///
     /// # Errors
     /// As [`Client::cluster_info`].
     ///
     /// # Cancel safety
-    /// Nothing is lost: it only reads.
+    /// Safe: the call is read-only.
     pub async fn brokers(&self) -> Result<Vec<BrokerDescription>> {
         self.cluster_info().await.map(|info| info.brokers)
     }

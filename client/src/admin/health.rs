@@ -14,17 +14,17 @@ use crate::error::{Error, Result};
 use crate::net::{Address, Lane, cluster_client};
 use crate::routing::Destination;
 
-/// What a broker says to every caller.
+/// What a broker reports to any caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Greeting {
     /// The broker's cluster; `None` until it has joined one.
     pub cluster_id: Option<ClusterId>,
-    /// The name by which rules apply to this client; `None` if it may do everything, or the broker does not say.
+    /// This client's principal; `None` if it is unrestricted, or the broker does not report it.
     pub principal: Option<String>,
     /// Whether this client may call [`Client::cluster_info`].
     pub may_describe_cluster: bool,
-    /// When the broker's certificate ends.
+    /// When the broker's certificate expires.
     pub certificate_expires: Option<SystemTime>,
 }
 
@@ -36,13 +36,14 @@ fn one_address(text: &str) -> Result<Address> {
 }
 
 impl Client {
-    /// Asks the broker at this address (`host:port`), or any broker, whom it takes this client for; 3 s at most. It needs no rule.
+    /// Asks the broker at `address` (`host:port`), or any broker, for this client's principal. Needs no authorization; times out
+    /// after 3 s.
     ///
     /// # Errors
     /// As [`Self::broker_status`].
     ///
     /// # Cancel safety
-    /// Nothing is lost: it only reads.
+    /// Safe: the call is read-only.
     pub async fn greeting(&self, address: Option<&str>) -> Result<Greeting> {
         let deadline = env::deadline(ROUND_TIMEOUT.min(self.shared.config.call_timeout));
         let (routing, request) = (&self.shared.routing, self.hello_request());
@@ -72,16 +73,15 @@ impl Client {
         }
     }
 
-    /// Asks the broker at exactly this address (`host:port`, as in a bootstrap list) who it is and how it fares; 3 s at most.
-    /// Works while the cluster is forming, too, and for addresses that the cluster doesn't know.
+    /// Returns the status of the broker at `address` (`host:port`), with a timeout of 3 s. Also works while the cluster is
+    /// forming, and for addresses that the cluster does not know.
     ///
     /// # Errors
     /// [`crate::ErrorKind::Unreachable`], [`crate::ErrorKind::Timeout`],
-    /// [`crate::ErrorKind::Invalid`] if the broker belongs to another cluster than the one that
-    /// this client began with, [`crate::ErrorKind::Invalid`] if that is no address.
+    /// [`crate::ErrorKind::Invalid`] if the address is malformed, or the broker belongs to a different cluster than this client.
     ///
     /// # Cancel safety
-    /// Nothing is lost: it only reads.
+    /// Safe: the call is read-only.
     pub async fn broker_status(&self, address: &str) -> Result<BrokerStatus> {
         let deadline = env::deadline(ROUND_TIMEOUT.min(self.shared.config.call_timeout));
         let address = one_address(address)?;

@@ -14,15 +14,15 @@ use crate::net::Backoff;
 use crate::routing::Destination;
 
 impl Client {
-    /// Lets the replica on this broker lead a partition, from now on whenever it can. Returns once it leads.
+    /// Makes this broker the preferred leader of a partition. Returns once it leads.
     ///
     /// # Errors
     /// [`ErrorKind::NotFound`]; [`ErrorKind::Invalid`] if the broker has no replica of the partition;
-    /// [`ErrorKind::Timeout`] if it does not lead by then, for instance because it lacks records, and
+    /// [`ErrorKind::Timeout`] if it does not lead in time, for instance because it is not in sync, and
     /// [`crate::ErrorKind::Unavailable`] if it is dead or drained. It will lead once it can.
     ///
     /// # Cancel safety
-    /// A dropped call may have had its effect; calling it again is safe.
+    /// A dropped call may have taken effect. The call is idempotent.
     ///
     /// [`ErrorKind::NotFound`]: crate::ErrorKind::NotFound
     /// [`ErrorKind::Invalid`]: crate::ErrorKind::Invalid
@@ -53,14 +53,13 @@ impl Client {
         Err(Error::new(Code::NoLeader, message).at(&topic.name, partition))
     }
 
-    /// Spreads the leaders of all partitions evenly over the brokers that are alive. Returns the number of partitions that
-    /// have another leader now.
+    /// Balances partition leaders across the live brokers. Returns the number of partitions whose leader changed.
     ///
     /// # Errors
-    /// [`ErrorKind::Timeout`] if not all of them have taken over by then. They still will.
+    /// [`ErrorKind::Timeout`] if not all leaders moved in time. They still will.
     ///
     /// # Cancel safety
-    /// A dropped call may have had its effect; calling it again is safe.
+    /// A dropped call may have taken effect. The call is idempotent.
     ///
     /// [`ErrorKind::Timeout`]: crate::ErrorKind::Timeout
     pub async fn balance_leaders(&self) -> Result<usize> {
@@ -73,15 +72,15 @@ impl Client {
             .0)
     }
 
-    /// Moves the replicas of a partition to these brokers, of which the first one is its preferred leader from now on. Returns
-    /// when the cluster has decided to do so. It then copies the log and replaces replicas while records are written and read;
-    /// [`Client::describe_topic`] shows new replicas as learners until they are complete.
+    /// Reassigns the replicas of a partition to these brokers; the first becomes the preferred leader. Returns once the change
+    /// is committed. The cluster then copies the log and replaces replicas while reads and writes continue;
+    /// [`Client::describe_topic`] shows new replicas as learners until they have caught up.
     ///
     /// # Errors
     /// [`ErrorKind::NotFound`]; [`ErrorKind::Invalid`] if these brokers cannot have the replicas; [`ErrorKind::Timeout`].
     ///
     /// # Cancel safety
-    /// A dropped call may have had its effect; calling it again is safe.
+    /// A dropped call may have taken effect. The call is idempotent.
     ///
     /// [`ErrorKind::NotFound`]: crate::ErrorKind::NotFound
     /// [`ErrorKind::Invalid`]: crate::ErrorKind::Invalid
@@ -116,7 +115,7 @@ impl Client {
     /// [`ErrorKind::Timeout`].
     ///
     /// # Cancel safety
-    /// A dropped call may have had its effect; calling it again is safe.
+    /// A dropped call may have taken effect. The call is idempotent.
     ///
     /// [`ErrorKind::Timeout`]: crate::ErrorKind::Timeout
     pub async fn finalize_features(&self) -> Result<u32> {
@@ -124,13 +123,13 @@ impl Client {
         Ok(finalized.feature_level)
     }
 
-    /// Replaces the key that brokers encrypt gossip among themselves with.
+    /// Rotates the key that encrypts gossip between brokers.
     ///
     /// # Errors
     /// [`ErrorKind::Timeout`].
     ///
     /// # Cancel safety
-    /// A dropped call may have had its effect; calling it again is safe.
+    /// A dropped call may have taken effect. The call is idempotent.
     ///
     /// [`ErrorKind::Timeout`]: crate::ErrorKind::Timeout
     pub async fn rotate_gossip_key(&self) -> Result<()> {

@@ -95,7 +95,7 @@ impl TopicSpec {
     }
 }
 
-/// Changes to a topic's settings. Those that are not named stay as they are.
+/// Changes to a topic's settings. Other settings keep their values.
 ///
 /// ```
 /// let changes = qute_client::TopicChanges::new()
@@ -104,9 +104,9 @@ impl TopicSpec {
 /// ```
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TopicChanges {
-    /// Settings to be given, by name, as [`TopicSpec::config`] takes them.
+    /// Settings to set, by name, as in [`TopicSpec::config`].
     pub set: BTreeMap<String, String>,
-    /// Settings to go back to their defaults.
+    /// Settings to reset to their defaults.
     pub unset: BTreeSet<String>,
 }
 
@@ -117,7 +117,7 @@ impl TopicChanges {
         Self::default()
     }
 
-    /// Gives a setting a value. What was said about it before no longer counts.
+    /// Sets a setting, replacing an earlier change to it.
     #[must_use]
     pub fn set(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
         let name = name.into();
@@ -126,7 +126,7 @@ impl TopicChanges {
         self
     }
 
-    /// Lets a setting go back to its default. What was said about it before no longer counts.
+    /// Resets a setting to its default, replacing an earlier change to it.
     #[must_use]
     pub fn unset(mut self, name: impl Into<String>) -> Self {
         let name = name.into();
@@ -136,14 +136,14 @@ impl TopicChanges {
     }
 }
 
-/// What a replica does in its partition.
+/// A replica's Raft role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReplicaRole {
     /// It votes.
     Voter,
     /// It follows without a vote.
     Learner,
-    /// The broker did not say.
+    /// Not reported.
     Unknown,
 }
 
@@ -190,7 +190,7 @@ pub struct PartitionDescription {
 pub struct TopicDescription {
     /// Its name.
     pub name: String,
-    /// Its incarnation: a topic deleted and made again has a new one.
+    /// Its id, which changes if the topic is deleted and recreated.
     pub id: TopicId,
     /// Its partitions, by number.
     pub partitions: Vec<PartitionDescription>,
@@ -200,18 +200,18 @@ pub struct TopicDescription {
     pub config: BTreeMap<String, String>,
 }
 
-/// What the cluster thinks of a broker.
+/// The liveness state of a broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BrokerState {
     /// It answers.
     Alive,
     /// It has missed probes.
     Suspect,
-    /// It is gone.
+    /// It is down.
     Dead,
-    /// It is being emptied.
+    /// It is being drained.
     Draining,
-    /// The answering broker did not say.
+    /// Not reported.
     Unknown,
 }
 
@@ -244,7 +244,7 @@ impl BrokerState {
 pub struct BrokerDescription {
     /// Its id.
     pub id: BrokerId,
-    /// Its name, a setting.
+    /// Its configured name.
     pub name: String,
     /// Its client address.
     pub address: String,
@@ -275,52 +275,51 @@ pub struct ClusterInfo {
     pub partitions: u32,
     /// The address that gave this answer.
     pub answered_by: String,
-    /// What needs a human: replicas that have failed or are damaged, for people. Of every
-    /// broker that answered, each with its address in front.
+    /// Descriptions of failed or damaged replicas that need an operator, from every broker that
+    /// answered, each prefixed with its address.
     pub faults: Vec<String>,
-    /// What each topic setting is where a topic does not have it, by name. Empty if the broker is of a
-    /// version that does not tell.
+    /// The default of each topic setting, by name. Empty if the broker's version does not report them.
     pub topic_defaults: BTreeMap<String, String>,
     /// The feature level of the cluster: which features of newer releases are in use.
     pub feature_level: u32,
     /// The highest feature level that all brokers know. If it is higher, an upgrade can be finished by
     /// [`crate::Client::finalize_features`].
     pub feature_level_max: u32,
-    /// The partitions that are not as they shall be. Empty if the leader of `__cluster` did not answer.
+    /// Partitions that are leaderless, out of sync or moving. Empty if the controller did not answer.
     pub unsettled: Vec<UnsettledPartition>,
-    /// What keeps the cluster from placing replicas as they shall be, for people.
+    /// Human-readable reasons why replica placement is blocked.
     pub waits: Vec<String>,
 }
 
-/// What a partition lacks, and what the cluster does about it.
+/// A partition that is leaderless, out of sync or moving.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnsettledPartition {
     /// Name of the topic.
     pub topic: String,
     /// Number of the partition, from 0.
     pub partition: u32,
-    /// Since when, Unix milliseconds, by the clock of the leader of `__cluster`.
+    /// Since when, in Unix milliseconds by the controller's clock.
     pub since_ms: u64,
-    /// Somebody leads it. Otherwise, it accepts no records.
+    /// Whether it has a leader. Without one, it accepts no writes.
     pub is_led: bool,
-    /// Brokers whose replica lacks records or does not answer.
+    /// Brokers whose replica is not in sync or does not answer.
     pub behind: Vec<BrokerId>,
-    /// New replicas that are being filled.
+    /// New replicas that are catching up.
     pub copies: Vec<CopyProgress>,
 }
 
-/// How far a new replica is.
+/// Progress of a new replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CopyProgress {
     /// The broker that gets the replica.
     pub broker: BrokerId,
-    /// What it has.
+    /// Bytes copied.
     pub copied_bytes: u64,
-    /// What the partition has.
+    /// The partition's size.
     pub total_bytes: u64,
 }
 
-/// Other replicas that a partition might have: see [`crate::Client::plan_moves`].
+/// A proposed reassignment: see [`crate::Client::plan_moves`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProposedMove {
     /// Name of the topic.
@@ -329,14 +328,14 @@ pub struct ProposedMove {
     pub partition: u32,
     /// The brokers that have the replicas now.
     pub from: Vec<BrokerId>,
-    /// Those that would have them; the preferred leader first.
+    /// The proposed brokers, preferred leader first.
     pub to: Vec<BrokerId>,
 }
 
-/// What a broker shall not have any more: see [`crate::Client::drain_broker`].
+/// What is moved off a broker: see [`crate::Client::drain_broker`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Drained {
-    /// It is used as all others are.
+    /// The broker is not drained.
     Nothing,
     /// It leads no partition until it restarts.
     Leaders,
@@ -353,38 +352,37 @@ impl ClusterInfo {
     }
 }
 
-/// How one broker fares, in its own words: see [`crate::Client::broker_status`].
+/// The status that one broker reports: see [`crate::Client::broker_status`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BrokerStatus {
     /// The address that was asked.
     pub address: String,
     /// Its id.
     pub id: BrokerId,
-    /// Its name, a setting.
+    /// Its configured name.
     pub name: String,
     /// The version of its software.
     pub version: String,
     /// The cluster that it belongs to; `None` while it belongs to none.
     pub cluster_id: Option<ClusterId>,
-    /// From the question to the answer.
+    /// The request's round-trip time.
     pub round_trip: std::time::Duration,
-    /// Its clock against this machine's; `None` from a version that doesn't tell.
+    /// Its clock skew; `None` if its version does not report it.
     pub clock: Option<ClockReading>,
-    /// Space where it keeps its data; `None` from a version that doesn't tell.
+    /// Its disk space; `None` if its version does not report it.
     pub storage: Option<StorageSpace>,
-    /// Its replicas; `None` from a version that doesn't tell.
+    /// Its replicas; `None` if its version does not report them.
     pub replicas: Option<ReplicaCounts>,
-    /// What of it needs a human, for people.
+    /// Faults that need an operator.
     pub faults: Vec<String>,
-    /// The cluster as it sees it. Whom it takes for the leader of `__cluster` may be out of date, and
-    /// `faults` is empty here.
+    /// Its view of the cluster. The controller may be out of date, and `faults` is empty here.
     pub view: ClusterInfo,
 }
 
 /// The wall clock of a broker against this machine's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClockReading {
-    /// What it showed, Unix milliseconds.
+    /// Its time, in Unix milliseconds.
     pub time_ms: u64,
     /// How far it is ahead of this machine's, milliseconds; negative: behind.
     pub ahead_ms: i64,
@@ -397,14 +395,14 @@ pub struct ClockReading {
 pub struct StorageSpace {
     /// Its size.
     pub total_bytes: u64,
-    /// What it has left, without what is reserved for accepted batches.
+    /// Free space, less what is reserved for accepted batches.
     pub available_bytes: u64,
     /// The disk reserve: with no more than this left, records are refused
     /// ([`crate::ErrorKind::Unavailable`]).
     pub reserve_bytes: u64,
 }
 
-/// The replicas of a broker, in numbers.
+/// Replica counts of a broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReplicaCounts {
     /// Placed on it by the cluster.
@@ -413,7 +411,7 @@ pub struct ReplicaCounts {
     pub open: u32,
     /// Not served because of damage.
     pub damaged: u32,
-    /// Stored there and not known to the cluster; kept.
+    /// On its disk but unknown to the cluster; kept.
     pub unknown: u32,
     /// Partitions that it leads.
     pub leading: u32,
@@ -423,7 +421,7 @@ pub struct ReplicaCounts {
     pub repaired_segments: u32,
 }
 
-/// Which offset is wanted.
+/// Which offset to look up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OffsetSpec {
     /// The log start offset.
@@ -435,7 +433,7 @@ pub enum OffsetSpec {
     TimeMs(u64),
 }
 
-/// Which offset of which partition is wanted: see [`crate::Client::list_offsets_many`].
+/// An offset lookup for one partition: see [`crate::Client::list_offsets_many`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OffsetQuery {
     /// Name of the topic.
@@ -458,7 +456,7 @@ impl OffsetQuery {
     }
 }
 
-/// An offset that the leader of a partition told.
+/// An offset reported by a partition's leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ListedOffset {
     /// The partition.

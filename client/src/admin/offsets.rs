@@ -16,15 +16,15 @@ use crate::net::Address;
 use crate::routing::{Destination, Routing, Topic};
 
 impl Client {
-    /// Offsets of partitions of a topic, in the order of the queries: each leader is asked, leaders
-    /// that move are followed until the client's call timeout.
+    /// Looks up offsets of a topic's partitions at their leaders, in query order. Follows leader changes until the call
+    /// timeout.
     ///
     /// # Errors
     /// [`ErrorKind::NotFound`], [`ErrorKind::Recreated`],
     /// [`ErrorKind::Timeout`].
     ///
     /// # Cancel safety
-    /// Nothing is lost: it only reads.
+    /// Safe: the call is read-only.
     pub async fn list_offsets(
         &self,
         topic: &str,
@@ -36,11 +36,11 @@ impl Client {
         list_offsets(&self.shared, &topic, queries, deadline).await
     }
 
-    /// Deletes the records of a partition below the offset `before`, for good. Returns what is left. Consumers that were to
-    /// read them go on with the next record that exists.
+    /// Permanently deletes the records of a partition below the offset `before`, and returns the remaining range. Consumers
+    /// below it continue at the next existing record, by default.
     ///
     /// # Errors
-    /// [`ErrorKind::NotFound`]; [`ErrorKind::Invalid`] if `before` lies behind the end;
+    /// [`ErrorKind::NotFound`]; [`ErrorKind::Invalid`] if `before` is beyond the end;
     /// [`ErrorKind::Timeout`].
     ///
     /// # Cancel safety
@@ -80,14 +80,13 @@ impl Client {
         }
     }
 
-    /// Offsets of partitions of many topics at once, in the order of the queries, each with a result
-    /// of its own: what one topic lacks does not hide the others. Every leader is asked once for all
-    /// that it leads, and leaders that move are followed until the client's call timeout.
+    /// Looks up offsets across topics, in query order. Each query has its own result, so one failure does not affect the
+    /// others. Sends one request per leader, and follows leader changes until the call timeout.
     ///
     /// The errors are those of [`Client::list_offsets`].
     ///
     /// # Cancel safety
-    /// Nothing is lost: it only reads.
+    /// Safe: the call is read-only.
     pub async fn list_offsets_many(&self, queries: &[OffsetQuery]) -> Vec<Result<ListedOffset>> {
         let positions = queries
             .iter()

@@ -19,7 +19,7 @@ pub struct UnreadyBroker {
     pub id: BrokerId,
     /// Its name.
     pub name: String,
-    /// The lines of its `/readyz`, or why it gave no answer. Texts for people.
+    /// The lines of its `/readyz`, or why it did not answer. Human-readable.
     pub reasons: Vec<String>,
 }
 
@@ -27,11 +27,11 @@ impl Client {
     /// Asks each of these brokers whether it is ready; 3 s at most. If none of [`Client::brokers`] is returned, it is safe to
     /// stop any one broker.
     ///
-    /// A broker that does not answer is not ready, unless it has no vote anywhere. One of a release that does not report
-    /// readiness counts as ready if it answers.
+    /// A broker that does not answer is not ready, unless it has no voting replica. One whose release does not report
+    /// readiness is ready if it answers.
     ///
     /// # Cancel safety
-    /// Nothing is lost: it only reads.
+    /// Safe: the call is read-only.
     pub async fn unready_brokers(&self, brokers: &[BrokerDescription]) -> Vec<UnreadyBroker> {
         let deadline = env::deadline(ROUND_TIMEOUT.min(self.shared.config.call_timeout));
         let mut asked = Vec::new();

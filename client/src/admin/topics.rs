@@ -30,15 +30,15 @@ impl Client {
     /// Creates a topic. Returns once every partition has a leader and every broker that answers
     /// knows about it, so that writing to it works through any of them.
     ///
-    /// Retries by itself until the client's call timeout; a topic that a first attempt made
-    /// before its answer was lost counts as created.
+    /// Retries until the call timeout. It also succeeds if an earlier attempt created the topic and its
+    /// response was lost.
     ///
     /// # Errors
     /// [`ErrorKind::Invalid`], [`ErrorKind::Exists`], [`ErrorKind::Unavailable`],
     /// [`ErrorKind::Timeout`].
     ///
     /// # Cancel safety
-    /// Cancelled, the topic may or may not be created; [`Client::describe_topic`] tells.
+    /// A dropped call may have created the topic; check with [`Client::describe_topic`].
     pub async fn create_topic(&self, spec: TopicSpec) -> Result<TopicDescription> {
         let deadline = env::deadline(self.shared.config.call_timeout);
         let (id, cluster_index) = self.ask_for_topic(&spec, deadline).await?;
@@ -83,21 +83,19 @@ impl Client {
         }
     }
 
-    /// Raises the number of a topic's partitions to `partitions`. Returns once every partition has
-    /// a leader and every broker that answers knows about it. As many as there are already: nothing
-    /// is done. The number is never lowered.
+    /// Raises a topic's partition count to `partitions`. Returns once every partition has a leader and every
+    /// reachable broker knows about it. The current count is a no-op, and the count is never lowered.
     ///
     /// **Keys move**: each new partition takes over half of the keys of another one, and the order of
     /// these keys holds only before and after. All other keys stay where they are. New partitions start
     /// empty; running producers use them, and consumers of the whole topic read them from their start.
     ///
-    /// Retries by itself until the client's call timeout. The number is a target, so a first attempt
-    /// whose answer was lost does no harm; and only the topic's incarnation at the time of the call
-    /// is meant, never one made since under the same name.
+    /// Retries until the call timeout; the count is a target, so retries are idempotent. Applies only to the
+    /// topic that exists at the time of the call, not to one recreated since.
     ///
     /// # Errors
-    /// [`ErrorKind::NotFound`]; [`ErrorKind::Invalid`] for fewer partitions than there
-    /// are or more than there may be; [`ErrorKind::Unavailable`], [`ErrorKind::Timeout`].
+    /// [`ErrorKind::NotFound`]; [`ErrorKind::Invalid`] for a count below the current one or above the limit;
+    /// [`ErrorKind::Unavailable`], [`ErrorKind::Timeout`].
     ///
     /// # Cancel safety
     /// A dropped call may have added the partitions; calling it again is safe.
@@ -131,13 +129,11 @@ impl Client {
             .await
     }
 
-    /// Changes settings of a topic: those that are named, and no others. Returns the topic as it is
-    /// from then on; every broker goes by it within moments, for what comes next (a smaller
-    /// `record_bytes_max` refuses no record that is written already).
+    /// Changes the named settings of a topic, and returns the updated topic. Brokers apply them within
+    /// moments, but not retroactively: a smaller `record_bytes_max` does not affect stored records.
     ///
-    /// Retries by itself until the client's call timeout. What is asked for twice is done once, and
-    /// only the topic's incarnation at the time of the call is meant, never one made since under the
-    /// same name.
+    /// Retries idempotently until the call timeout. Applies only to the topic that exists at the time of the
+    /// call, not to one recreated since.
     ///
     /// # Errors
     /// [`ErrorKind::NotFound`]; [`ErrorKind::Invalid`] for a setting that does not exist
@@ -169,26 +165,24 @@ impl Client {
         })
     }
 
-    /// All topics but those of the cluster itself, by name, without offsets. Retries by itself until
-    /// the client's call timeout.
+    /// Lists all non-internal topics by name, without offsets. Retries until the call timeout.
     ///
     /// # Errors
     /// [`ErrorKind::Unreachable`], [`ErrorKind::Timeout`].
     ///
     /// # Cancel safety
-    /// Nothing is lost: it only reads.
+    /// Safe: the call is read-only.
     pub async fn list_topics(&self) -> Result<Vec<TopicDescription>> {
         self.listed(|topic| !topic.internal).await
     }
 
-    /// All topics, those of the cluster itself (`__groups`) too, as [`Client::list_topics`]: for tools
-    /// that look after a cluster.
+    /// As [`Client::list_topics`], including internal topics (`__groups`). For admin tools.
     ///
     /// # Errors
     /// [`ErrorKind::Unreachable`], [`ErrorKind::Timeout`].
     ///
     /// # Cancel safety
-    /// Nothing is lost: it only reads.
+    /// Safe: the call is read-only.
     pub async fn list_all_topics(&self) -> Result<Vec<TopicDescription>> {
         self.listed(|_| true).await
     }
@@ -206,13 +200,13 @@ impl Client {
     }
 
     /// One topic: partitions, leaders, replicas, and offsets where the leader answers within 2 s.
-    /// Retries by itself until the client's call timeout.
+    /// Retries until the call timeout.
     ///
     /// # Errors
     /// [`ErrorKind::NotFound`], [`ErrorKind::Unreachable`], [`ErrorKind::Timeout`].
     ///
     /// # Cancel safety
-    /// Nothing is lost: it only reads.
+    /// Safe: the call is read-only.
     pub async fn describe_topic(&self, name: &str) -> Result<TopicDescription> {
         let deadline = env::deadline(self.shared.config.call_timeout);
         let routing = &self.shared.routing;
@@ -256,7 +250,7 @@ impl Client {
     /// [`ErrorKind::NotFound`], [`ErrorKind::Timeout`].
     ///
     /// # Cancel safety
-    /// Cancelled, the topic may or may not be deleted; [`Client::describe_topic`] tells.
+    /// A dropped call may have deleted the topic; check with [`Client::describe_topic`].
     pub async fn delete_topic(&self, name: &str) -> Result<()> {
         check_name(name).map_err(|error| Error::topic_name(&error))?;
         let deadline = env::deadline(self.shared.config.call_timeout);
@@ -393,7 +387,7 @@ impl Client {
             asked = behind;
             let until = env::now() + backoff.step();
             if until >= deadline {
-                let message = "the topic is decided, but not every partition has a leader yet";
+                let message = "the change is stored, but not every partition has a leader yet";
                 return Err(Error::new(Code::Timeout, message).with_topic(&name.into()));
             }
             tokio::time::sleep_until(until).await;

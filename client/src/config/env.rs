@@ -56,7 +56,7 @@ const LIMITS: [Limit; 7] = [
 ];
 
 impl ClientConfig {
-    /// The settings that the environment gives, the defaults for the rest:
+    /// Reads settings from the environment, with defaults for the rest:
     ///
     /// | variable | setting |
     /// | --- | --- |
@@ -72,12 +72,12 @@ impl ClientConfig {
     /// | `QUTE_CLIENT_BACKOFF_MAX_MS` | [`Self::backoff_max`] |
     /// | `QUTE_CLIENT_METADATA_MAX_AGE_MS` | [`Self::metadata_max_age`] |
     ///
-    /// An empty variable counts as not set. Other `QUTE_*` variables belong to the broker and to the
-    /// command line, and are left alone.
+    /// An empty variable is treated as unset. Other `QUTE_*` variables belong to the broker and the
+    /// command line, and are ignored.
     ///
     /// # Errors
-    /// [`crate::ErrorKind::Invalid`]: a value makes no sense, or a variable begins with `QUTE_CLIENT_`
-    /// and is none of these (a slip of the pen would go unnoticed).
+    /// [`crate::ErrorKind::Invalid`] for an invalid value, or an unknown variable that begins with
+    /// `QUTE_CLIENT_` (to catch typos).
     pub fn from_env() -> Result<Self> {
         Self::from_variables(std::env::vars_os())
     }
@@ -122,7 +122,7 @@ impl ClientConfig {
                     .chain(limits)
                     .collect();
                 return Err(Error::config(format!(
-                    "{name} is no setting of the client; there are {NAME}, {}",
+                    "{name} is not a client setting; valid ones are {NAME}, {}",
                     known.join(", ")
                 )));
             }

@@ -31,7 +31,7 @@ impl Tls {
         }
     }
 
-    /// Shows the brokers this certificate, by which they know who the program is.
+    /// Authenticates with this client certificate (mutual TLS).
     #[must_use]
     pub fn certificate(mut self, certificate: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
         self.certificate = Some(certificate.into());
@@ -39,14 +39,14 @@ impl Tls {
         self
     }
 
-    /// Calls as the user whose token is in this file (`qute user add` prints it).
+    /// Authenticates with the token in this file (`qute user add` prints it).
     #[must_use]
     pub fn token_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.token = Some(path.into());
         self
     }
 
-    /// Trusts everybody who answers. Whoever can redirect the connection then reads and changes all records: for trials only.
+    /// Disables certificate verification. A man in the middle can then read and change all records: for tests only.
     #[must_use]
     pub fn dangerously_accept_any_certificate(mut self) -> Self {
         self.accepts_any_certificate = true;

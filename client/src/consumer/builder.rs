@@ -31,7 +31,7 @@ const BUFFER_BYTES: usize = 32 * 1024 * 1024;
 /// A shorter interval would only burden the coordinator.
 const COMMIT_INTERVAL_MIN: Duration = Duration::from_millis(10);
 
-/// Says what happens if the next offset of a partition does not exist, because it is deleted or beyond the end.
+/// What to do if the next offset of a partition is out of range: deleted, or beyond the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum OutOfRange {
@@ -90,8 +90,8 @@ impl ConsumerBuilder {
         }
     }
 
-    /// Says where reading starts: at [`Position::Start`] unless set. An offset that the group has stored takes precedence.
-    /// Partitions that are added later begin at `Start`; in a group, also those that were added while no member ran.
+    /// Sets where reading starts; the default is [`Position::Start`]. A committed offset takes precedence. Partitions that
+    /// are added later begin at `Start`; in a group, also those added while no member ran.
     #[doc(
         alias = "earliest",
         alias = "latest",
@@ -103,23 +103,23 @@ impl ConsumerBuilder {
         self
     }
 
-    /// Says where reading of one partition starts, whatever [`Self::start`] says.
+    /// Sets where one partition starts, overriding [`Self::start`].
     pub fn start_at(mut self, partition: impl Into<TopicPartition>, at: Position) -> Self {
         self.start_at.insert(partition.into(), at);
         self
     }
 
-    /// Ends each partition there. [`Position::End`] is the end that a partition has when its reading begins; partitions
-    /// that are added later are not read then. In a group, the stream ends once this member has all partitions that it is
-    /// to read, and has read them. If another member has unread records, this one also waits until that member turns out
-    /// to be alive, or else takes over its partitions when its session expires.
+    /// Stops each partition at this position. [`Position::End`] is a partition's end when its reading begins; partitions that
+    /// are added later are then not read. In a group, the stream ends once this member has received and read all its
+    /// partitions. If another member has unread records, this one waits until that member proves alive, or takes over its
+    /// partitions when its session expires.
     #[doc(alias = "eof")]
     pub fn until(mut self, end: Position) -> Self {
         self.until = Some(end);
         self
     }
 
-    /// Says what happens if the next offset does not exist. The default is [`OutOfRange::Nearest`].
+    /// Sets the policy for an out-of-range offset. The default is [`OutOfRange::Nearest`].
     pub fn out_of_range(mut self, policy: OutOfRange) -> Self {
         self.out_of_range = policy;
         self
@@ -128,8 +128,8 @@ impl ConsumerBuilder {
     /// Limits the bytes that are fetched ahead and, in a group, not yet acknowledged, over all topics and brokers. The
     /// default is 32 MiB.
     ///
-    /// They are counted as they are once decompressed. The consumer also holds the batch that it decodes, and 256 KiB and
-    /// one message for each broker. A batch that is larger than the limit is read nevertheless.
+    /// The limit applies after decompression. The consumer also holds the batch that it decodes, and 256 KiB and one message
+    /// for each broker. A batch larger than the limit is still read.
     #[doc(
         alias = "prefetch",
         alias = "max_ack_pending",
@@ -140,8 +140,8 @@ impl ConsumerBuilder {
         self
     }
 
-    /// Reads from replicas in the rack of the client ([`crate::ClientConfig::rack`]) where there are any. They have new
-    /// records a little later than the leaders.
+    /// Fetches from replicas in the client's rack ([`crate::ClientConfig::rack`]) if there are any. Followers get new records
+    /// slightly later than leaders.
     pub fn nearest_replica(mut self, nearest: bool) -> Self {
         self.nearest_replica = nearest;
         self
@@ -153,10 +153,10 @@ impl ConsumerBuilder {
         self
     }
 
-    /// Shares the partitions with the other members of the group, which stores what is acknowledged.
+    /// Joins a consumer group, which shares the partitions and commits acknowledged offsets.
     ///
-    /// In a group, every record has to be acknowledged: one that is dropped without [`crate::Delivery::ack`] comes again,
-    /// and open records count towards [`Self::buffer_bytes`]. Without a group, each record comes once, and
+    /// In a group, every record must be acknowledged: one that is dropped without [`crate::Delivery::ack`] is redelivered,
+    /// and unacknowledged records count towards [`Self::buffer_bytes`]. Without a group, each record is delivered once, and
     /// acknowledgements do nothing.
     #[doc(alias = "group_id", alias = "durable", alias = "queue")]
     pub fn group(mut self, name: impl Name) -> Self {
@@ -164,15 +164,15 @@ impl ConsumerBuilder {
         self
     }
 
-    /// Names this member of the group. A successor with the same name gets the same partitions, if it comes within the
-    /// session timeout; while another member has the name, it waits.
+    /// Makes this a static member. A successor with the same name gets the same partitions if it joins within the session
+    /// timeout; it waits while the name is in use.
     #[doc(alias = "group_instance_id")]
     pub fn instance(mut self, name: impl Name) -> Self {
         self.instance = name.into_name();
         self
     }
 
-    /// Sets how often the group stores what is acknowledged. The default is a second.
+    /// Sets how often acknowledged offsets are committed. The default is 1 s.
     pub fn commit_interval(mut self, interval: Duration) -> Self {
         self.commit_interval = capped(interval);
         self
@@ -186,8 +186,8 @@ impl ConsumerBuilder {
         self
     }
 
-    /// Limits how long the program may take to finish the records of a partition that moves to another member. The
-    /// default is 30 s.
+    /// Limits how long the program may take to finish the records of a partition that a rebalance revokes. The default is
+    /// 30 s.
     pub fn revoke_timeout(mut self, timeout: Duration) -> Self {
         self.revoke_timeout = capped(timeout);
         self
@@ -195,12 +195,12 @@ impl ConsumerBuilder {
 
     /// Opens the consumer. An outage delays it and never makes it fail.
     ///
-    /// With [`Position::End`] and without a group, every record that is written after it has returned is read. So if
-    /// reading begins or ends at `End`, `Tail` or `Time`, this waits for the leaders; a partition without one is left to
-    /// itself after the call timeout. In a group, it waits until the coordinator has accepted the member.
+    /// With [`Position::End`] and without a group, every record written after this returns is read. So if reading begins or
+    /// ends at `End`, `Tail` or `Time`, this waits for the leaders; a partition without one is resolved in the background
+    /// after the call timeout. In a group, it waits until the member has joined.
     ///
     /// Unless it reads from the start and without an end, it asks the controller which topics and partitions exist. After 5 s
-    /// without an answer it logs a warning and goes by what any broker knows; the others then count as added later.
+    /// without an answer it logs a warning and uses any broker's metadata; what is missing there is treated as added later.
     ///
     /// # Errors
     /// [`crate::ErrorKind::NotFound`] for a topic or a partition that does not exist; a group waits for its topics.
@@ -367,7 +367,7 @@ impl ConsumerBuilder {
             return Err(Error::new(Code::InvalidArgument, cause));
         }
         if self.session_timeout.is_zero() {
-            return Err(Error::config("session_timeout is 0: it should be above"));
+            return Err(Error::config("session_timeout must be greater than 0"));
         }
         let shared = &self.shared;
         match self.topics.names() {
@@ -376,7 +376,7 @@ impl ConsumerBuilder {
                 wait_for_cluster(shared).await?;
             }
             Some(names) if names.is_empty() => {
-                return Err(Error::config("a group reads topics: name some"));
+                return Err(Error::config("a group needs at least one topic"));
             }
             Some(names) => {
                 for name in &names {

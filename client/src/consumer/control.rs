@@ -37,7 +37,7 @@ impl ConsumerControl {
 
     /// Closes the consumer as [`crate::Consumer::close`] does. Its stream ends, and later acknowledgements return false.
     ///
-    /// A run ends, too, but the records that are being handled come again. Its `stop` future finishes them first.
+    /// This also ends `run`, and records being handled are redelivered. Use its `stop` future to finish them first.
     ///
     /// # Errors
     /// As [`crate::Consumer::close`].
@@ -55,7 +55,7 @@ impl ConsumerControl {
         self.set_paused(&topics.into(), true);
     }
 
-    /// Delivers them again.
+    /// Resumes paused partitions.
     pub fn resume(&self, topics: impl Into<Topics>) {
         self.set_paused(&topics.into(), false);
     }
@@ -65,19 +65,19 @@ impl ConsumerControl {
         self.partitions.set_paused(selects, is_paused);
     }
 
-    /// Continues these topics or partitions at another position. Once it has returned, no record from before comes any
-    /// more. It acknowledges nothing.
+    /// Seeks these topics or partitions to a position. Once it returns, no record fetched before the seek is delivered. It
+    /// acknowledges nothing.
     ///
     /// A topic selects those of its partitions that the consumer reads. Partitions that had ended continue, as long as
     /// the stream has not ended.
     ///
     /// # Errors
-    /// Nothing moves if there is one: [`crate::ErrorKind::Invalid`] if this consumer does not read one of the partitions,
-    /// [`crate::ErrorKind::OutOfRange`] if an offset does not exist, [`crate::ErrorKind::Closed`] if the consumer has
-    /// ended, and what kept a leader from answering within the call timeout.
+    /// On an error, nothing moves: [`crate::ErrorKind::Invalid`] if this consumer does not read one of the partitions,
+    /// [`crate::ErrorKind::OutOfRange`] if an offset does not exist, [`crate::ErrorKind::Closed`] if the consumer has ended,
+    /// or the cause if a leader does not answer within the call timeout.
     ///
     /// # Cancel safety
-    /// If the future is dropped, the consumer has moved or not.
+    /// A dropped call may have taken effect.
     pub async fn seek(&self, topics: impl Into<Topics>, to: Position) -> Result<()> {
         let topics = topics.into();
         let selects = |claim: &Claim| topics.selects(&claim.topic, claim.id.partition);
@@ -135,7 +135,7 @@ impl ConsumerControl {
         Err(Error::new(Code::ClaimFenced, cause))
     }
 
-    /// Has the group store what is acknowledged, and waits for that. Without a group, there is nothing to store.
+    /// Commits the acknowledged offsets and waits for confirmation. Without a group, it does nothing.
     ///
     /// # Errors
     /// [`crate::ErrorKind::Timeout`] if the coordinator has not confirmed it within the call timeout,
@@ -143,7 +143,7 @@ impl ConsumerControl {
     /// [`crate::ErrorKind::Closed`] if the consumer has ended.
     ///
     /// # Cancel safety
-    /// If the future is dropped, it is stored nevertheless.
+    /// If the future is dropped, the commit still happens.
     pub async fn commit(&self) -> Result<()> {
         if !self.partitions.acknowledges() {
             return Ok(());
@@ -161,8 +161,8 @@ impl ConsumerControl {
     /// Waits until the program has received everything that was stored at the time of the call.
     ///
     /// # Errors
-    /// [`crate::ErrorKind::Closed`] if the consumer has stopped before, and what kept a leader from answering within the
-    /// call timeout.
+    /// [`crate::ErrorKind::Closed`] if the consumer stops first, or the cause if a leader does not answer within the call
+    /// timeout.
     ///
     /// # Cancel safety
     /// It changes nothing.
@@ -185,7 +185,7 @@ impl ConsumerControl {
         }
     }
 
-    /// Shows where each partition stands. One whose first offset is not known yet is left out.
+    /// Returns each partition's position and lag, once its first offset is known.
     #[must_use]
     pub fn partitions(&self) -> BTreeMap<TopicPartition, Progress> {
         let progress = self.partitions.progress().into_iter();

@@ -58,8 +58,8 @@ impl Origin {
     }
 }
 
-/// A received record. In a group, it comes again after a growing pause if it is dropped without [`Self::ack`]. The first time
-/// that this happens is logged.
+/// A received record. In a group, it is redelivered with back-off if it is dropped without [`Self::ack`]. The first such drop
+/// is logged.
 ///
 /// It derefs to [`ConsumedRecord`]. [`Self::split`] gives the record itself.
 pub struct Delivery {
@@ -73,8 +73,8 @@ impl Delivery {
         Self { record, origin }
     }
 
-    /// Marks the record as done. Returns false if that no longer counts: the member has lost the partition, a seek makes the
-    /// record come again, or the consumer is closed. Without a group, it does nothing, and returns true.
+    /// Acknowledges the record. Returns false if it is too late: the member lost the partition, a seek will redeliver the
+    /// record, or the consumer is closed. Without a group, it does nothing and returns true.
     pub fn ack(mut self) -> bool {
         let offset = self.record.offset;
         let origin = self.origin.take();
@@ -160,8 +160,8 @@ impl fmt::Debug for Delivery {
 pub struct Ack(Option<Delivery>);
 
 impl Ack {
-    /// Marks the record as done. Returns false if that no longer counts: the member has lost the partition, a seek makes the
-    /// record come again, or the consumer is closed.
+    /// Acknowledges the record. Returns false if it is too late: the member lost the partition, a seek will redeliver the
+    /// record, or the consumer is closed.
     pub fn ack(self) -> bool {
         self.0.is_none_or(Delivery::ack)
     }
@@ -216,7 +216,7 @@ impl Batch {
         self.origins.append(&mut other.origins);
     }
 
-    /// Takes the records from this place on out of the batch, so that they can be acknowledged apart from the others.
+    /// Splits off the records from index `at` on, so that they can be acknowledged separately.
     #[must_use]
     pub fn split_off(&mut self, at: usize) -> Self {
         let records = self.records.split_off(at.min(self.records.len()));
@@ -236,7 +236,7 @@ impl Batch {
         Self { records, origins }
     }
 
-    /// Marks all records as done. Returns false if that no longer counts for one of them, as in [`Delivery::ack`].
+    /// Acknowledges all records. Returns false if it is too late for one of them, as in [`Delivery::ack`].
     pub fn ack(mut self) -> bool {
         let (mut records, mut all) = (self.records.as_slice(), true);
         for (count, origin) in std::mem::take(&mut self.origins) {
@@ -332,7 +332,7 @@ pub enum Event {
     Batch(Batch),
     /// The consumer reads these partitions from now on.
     Assigned(Vec<TopicPartition>),
-    /// These partitions go to another member once their records are acknowledged, or after this time.
+    /// A rebalance revokes these partitions once their records are acknowledged, or after this time.
     Revoking(Vec<TopicPartition>, Duration),
     /// These partitions are gone, and acknowledgements of their records are refused.
     Lost(Vec<TopicPartition>),
@@ -347,12 +347,12 @@ pub enum Event {
     },
     /// The partition is read up to the end that was set.
     Ended(TopicPartition),
-    /// The partition cannot be read at present. The consumer tries again, and the others continue.
+    /// The partition cannot be read at present. The consumer retries, and the others continue.
     Failed(TopicPartition, Error),
 }
 
-/// Says why a consumer returns no record. If a single partition cannot be read, that is an event and a warning, not an
-/// error of the stream: the consumer tries again.
+/// Why a consumer returned no record. A single unreadable partition is not an error of the stream: the consumer reports an
+/// event and a warning, and retries.
 #[derive(Debug)]
 pub enum ReadError {
     /// An interceptor refused this record.
@@ -362,7 +362,7 @@ pub enum ReadError {
         /// The reason.
         cause: Error,
     },
-    /// The consumer has stopped, and nothing more comes.
+    /// The consumer has stopped permanently.
     Fatal(Error),
 }
 

@@ -89,11 +89,11 @@ impl Consumer {
     /// Returns the next record, or `None` at the end.
     ///
     /// # Errors
-    /// [`ReadError::Refused`] for a record that an interceptor refuses; the next call continues behind it.
+    /// [`ReadError::Refused`] for a record that an interceptor refuses; the next call continues after it.
     /// [`ReadError::Fatal`] if the consumer has stopped.
     ///
     /// # Cancel safety
-    /// Dropping the future loses no record, so it can stand in `tokio::select!`.
+    /// Dropping the future loses no record, so it is safe in `tokio::select!`.
     #[doc(alias = "poll", alias = "recv", alias = "receive", alias = "fetch")]
     pub async fn next(&mut self) -> Option<Result<Delivery, ReadError>> {
         poll_fn(|cx| self.poll_record(cx)).await
@@ -114,8 +114,8 @@ impl Consumer {
         next
     }
 
-    /// Returns up to so many records, of any partitions. Once it has the first, it waits for more no longer than this.
-    /// In a group, the wait ends early if the records leave a broker no space in the buffer.
+    /// Returns a batch of up to the given number of records, from any partitions. The wait for more starts with the first
+    /// record. In a group, it ends early if the records leave a broker no space in the buffer.
     ///
     /// # Errors
     /// As [`Self::next`].
@@ -188,7 +188,7 @@ impl Consumer {
         Box::pin(futures::StreamExt::fuse(batches))
     }
 
-    /// Returns batches and everything else that happens to partitions, in order.
+    /// Returns the next batch or partition event, in order.
     ///
     /// ```no_run
     /// # use qute_client::{Client, Event, Position, Result};
@@ -235,14 +235,14 @@ impl Consumer {
         event
     }
 
-    /// Commits what is acknowledged, and leaves the group. Records without an acknowledgement come again, at another
-    /// member or after a restart. Without a group, this only ends the consumer.
+    /// Commits what is acknowledged, and leaves the group. Unacknowledged records are redelivered, to another member or
+    /// after a restart. Without a group, this only ends the consumer.
     ///
     /// # Errors
-    /// [`crate::ErrorKind::Timeout`] if the coordinator has not confirmed that within the limit. Then the last records can
-    /// come again. [`crate::ErrorKind::Fenced`] if the member had lost its session or a partition before its last
-    /// acknowledgements were stored. Then they do come again. A loss after which the member has rejoined and the program
-    /// has asked for more records is no error here; [`ConsumerControl::commit`] reports that, too.
+    /// [`crate::ErrorKind::Timeout`] if the coordinator has not confirmed the commit within the limit: the last records may
+    /// be redelivered. [`crate::ErrorKind::Fenced`] if the member lost its session or a partition before its last commit:
+    /// they will be. A loss after which the member has rejoined and the program has asked for more records is not an error
+    /// here; [`ConsumerControl::commit`] reports that, too.
     ///
     /// # Cancel safety
     /// If the future is dropped, the consumer leaves the group in the background.

@@ -1,27 +1,27 @@
 //! What errors mean: the exact [`Code`], and the [`ErrorKind`] that a program can react to.
 
-/// What a program can react to.
+/// The category of an error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ErrorKind {
     /// An argument, a setting or a value is wrong.
     Invalid,
-    /// The caller may not do this, or the broker does not know who calls.
+    /// Authentication or authorization failed.
     Denied,
     /// The topic, the partition or the group does not exist.
     NotFound,
     /// The topic exists already.
     Exists,
-    /// The topic was deleted and created again. What a handle knows of it (offsets, sequences) belongs to the one
-    /// that is gone: open the handle again.
+    /// The topic was deleted and recreated. The handle's offsets and sequences belong to the old topic: open the
+    /// handle again.
     Recreated,
     /// The record is larger than the topic accepts.
     TooLarge,
-    /// The buffer of the producer has no space at present.
+    /// The producer's buffer is full.
     BufferFull,
     /// No broker answers. [`crate::Error::endpoints`] says why for each.
     Unreachable,
-    /// The time limit has passed.
+    /// The timeout has expired.
     Timeout,
     /// The partition, the group or the cluster cannot serve at present.
     Unavailable,
@@ -33,11 +33,11 @@ pub enum ErrorKind {
     NotEmpty,
     /// The data do not match their checksum.
     Corrupt,
-    /// A record failed for good, and there is no topic for dead letters.
+    /// A record failed permanently, and no dead-letter topic is set.
     HandlerFailed,
     /// The producer, the consumer or its runtime has ended.
     Closed,
-    /// The client or a broker has a bug, or their versions do not go together.
+    /// The client or a broker has a bug, or their versions are incompatible.
     Internal,
 }
 

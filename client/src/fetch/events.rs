@@ -199,7 +199,7 @@ impl Fetcher {
         }
         let leader = self.leave(id);
         if refusals > REFUSALS_MAX {
-            let cause = "the leader refuses the offsets that it names";
+            let cause = "the leader refuses offsets that it reported";
             self.wait(id, leader, &Error::new(Code::Protocol, cause));
         } else {
             self.start(id);

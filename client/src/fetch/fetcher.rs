@@ -125,7 +125,7 @@ impl Fetcher {
                 }
                 Some(answer) = self.questions.join_next(), if !self.questions.is_empty() => match answer {
                     Ok(answer) => self.on_answer(answer),
-                    Err(error) => debug!(target: trace::FETCH, %error, "a question of the fetcher has failed"),
+                    Err(error) => debug!(target: trace::FETCH, %error, "a request of the fetcher has failed"),
                 },
                 Ok(()) = self.views.changed() => self.on_view(),
                 () = until(timer), if timer.is_some() => self.on_timer(),
@@ -227,9 +227,9 @@ impl Fetcher {
                 if let Some(source) = self.sources.get_mut(&id) {
                     source.pass_over(broker);
                 }
-                return self.leave_follower(id, "the broker has failed again and again");
+                return self.leave_follower(id, "the broker has failed repeatedly");
             }
-            self.wait_unasked(id, leader, "the leader has failed again and again");
+            self.wait_unasked(id, leader, "the leader has failed repeatedly");
             return self.wait_until(id, allowed);
         }
         let stream = self.stream(broker, address, view.brokers.len());

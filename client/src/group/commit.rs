@@ -25,7 +25,7 @@ pub struct OffsetCommit {
     pub partition: u32,
     /// The next offset to read.
     pub offset: u64,
-    /// For the program; 4 KiB at most.
+    /// Application metadata; 4 KiB at most.
     pub metadata: String,
 }
 
@@ -41,7 +41,7 @@ impl OffsetCommit {
         }
     }
 
-    /// Adds a text for the program, of 4 KiB at most.
+    /// Adds application metadata, 4 KiB at most.
     #[must_use]
     pub fn metadata(mut self, metadata: impl Into<String>) -> Self {
         self.metadata = metadata.into();
@@ -50,21 +50,21 @@ impl OffsetCommit {
 }
 
 impl GroupAdmin {
-    /// Commits offsets for a group that has no members, and makes the group if there is none. The
-    /// leaders of the partitions are asked first what these hold.
+    /// Commits offsets for a group without members, creating the group if needed. The offsets are
+    /// first checked against the partitions' leaders.
     ///
-    /// What is refused does not keep the other partitions from being committed, but for
-    /// [`ErrorKind::OutOfRange`], which is found before anything is.
+    /// A refused offset does not block the other partitions, except for [`ErrorKind::OutOfRange`],
+    /// which is detected before anything is committed.
     ///
     /// # Errors
-    /// [`ErrorKind::OutOfRange`] with [`Error::bounds`]: the offset lies before the first or beyond
-    /// the end; [`ErrorKind::Fenced`]: the group has got farther, [`Error::offset`] says how far,
-    /// and only a reset goes back; [`ErrorKind::NotEmpty`] if it has members;
+    /// [`ErrorKind::OutOfRange`] with [`Error::bounds`] for an offset outside the log;
+    /// [`ErrorKind::Fenced`] if the group has committed a higher one ([`Error::offset`]), since only
+    /// a reset moves back; [`ErrorKind::NotEmpty`] if it has members;
     /// [`ErrorKind::NotFound`], [`ErrorKind::Unavailable`],
     /// [`ErrorKind::Timeout`].
     ///
     /// # Cancel safety
-    /// Cancelled, the offsets may be committed or not. To repeat it does no harm.
+    /// A dropped call may have committed the offsets. The call is idempotent.
     pub async fn commit(
         &self,
         group: &str,
@@ -166,7 +166,7 @@ impl GroupAdmin {
             }
             if told.offset > offset.offset {
                 let message = format!(
-                    "the group has committed up to here, which is beyond {}: only a reset goes back",
+                    "the group's committed offset is already beyond {}: only a reset moves it back",
                     offset.offset
                 );
                 let error = Error::new(Code::OffsetBehind, message);

@@ -13,17 +13,17 @@ use super::{GroupAdmin, TopicsById, topic_id};
 use crate::error::{Code, Error, Result};
 use crate::routing::{Destination, Topic};
 
-/// Where a group stands.
+/// A group's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum GroupState {
     /// No members; its offsets are kept for a while.
     Empty,
-    /// An assignment is awaited, or partitions are changing hands.
+    /// An assignment is pending, or partitions are moving.
     Rebalancing,
     /// Every partition is with the member that it was assigned to.
     Stable,
-    /// The coordinator did not say.
+    /// Not reported.
     Unknown,
 }
 
@@ -53,30 +53,30 @@ impl fmt::Display for AssignorName {
     }
 }
 
-/// A line of the list of groups.
+/// A summary of a group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GroupListing {
     /// Its name.
     pub group: String,
-    /// Where it stands.
+    /// Its state.
     pub state: GroupState,
     /// How many members it has.
     pub members: u32,
     /// How many partitions it has a committed offset for.
     pub offsets: u32,
-    /// Rises with each change of members and of what they read.
+    /// The group generation: rises when members or subscriptions change.
     pub generation: u64,
-    /// What assignments are computed with; `None` without members.
+    /// The assignor in use; `None` without members.
     pub assignor: Option<AssignorName>,
 }
 
 /// A partition of a topic, as a group knows it. Shown as `topic/partition`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GroupPartition {
-    /// Name of the topic; `None`: there is no such incarnation any more.
+    /// Name of the topic; `None` if it was deleted.
     pub topic: Option<Arc<str>>,
-    /// The incarnation of the topic.
+    /// The id of the topic.
     pub topic_id: TopicId,
     /// Number of the partition, from 0.
     pub partition: u32,
@@ -101,7 +101,7 @@ pub struct CommittedOffset {
     pub offset: u64,
     /// Leader epoch of the record before it, as the committer knew it; 0: unknown.
     pub leader_epoch: u64,
-    /// What the program added.
+    /// Application metadata.
     pub metadata: String,
     /// Broker time of the commit, Unix milliseconds.
     pub time_ms: u64,
@@ -113,9 +113,9 @@ pub struct CommittedOffset {
 pub struct HeldClaim {
     /// The partition.
     pub partition: GroupPartition,
-    /// Rises each time the partition is claimed anew.
+    /// Rises with each new claim of the partition.
     pub claim_epoch: u64,
-    /// Who holds it.
+    /// Its owner.
     pub member: MemberId,
 }
 
@@ -131,15 +131,15 @@ pub struct GroupMember {
     pub rack: String,
     /// Name of its client.
     pub client: String,
-    /// What it can compute assignments with, the best first.
+    /// Its assignors, in order of preference.
     pub assignors: Vec<AssignorName>,
     /// The topics that it reads, each with the number of partitions that it knows of.
     pub topics: Vec<SubscribedTopic>,
-    /// How long it is waited for when it is silent.
+    /// Its session timeout.
     pub session_timeout: Duration,
-    /// What the assignment in force gives to it.
+    /// The partitions assigned to it.
     pub targets: Vec<GroupPartition>,
-    /// What it holds.
+    /// Its claims.
     pub claims: Vec<GroupPartition>,
 }
 
@@ -147,23 +147,23 @@ pub struct GroupMember {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SubscribedTopic {
-    /// Its name; `None`: there is no such incarnation any more.
+    /// Its name; `None` if it was deleted.
     pub topic: Option<Arc<str>>,
-    /// Its incarnation.
+    /// Its id.
     pub topic_id: TopicId,
     /// How many partitions the member knows of.
     pub partitions: u32,
 }
 
-/// All that a coordinator knows of a group.
+/// The full description of a group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GroupDescription {
-    /// Its line of the list.
+    /// Its summary.
     pub listing: GroupListing,
     /// Its members, in the order in which they joined.
     pub members: Vec<GroupMember>,
-    /// What they hold.
+    /// Their claims.
     pub claims: Vec<HeldClaim>,
     /// Its committed offsets.
     pub offsets: Vec<CommittedOffset>,
@@ -180,7 +180,7 @@ impl GroupAdmin {
     /// [`ErrorKind::Unreachable`], [`ErrorKind::Timeout`].
     ///
     /// # Cancel safety
-    /// Nothing is lost: it only reads.
+    /// Safe: the call is read-only.
     pub async fn list(&self) -> Result<Vec<GroupListing>> {
         let deadline = self.deadline();
         let Some(topic) = self.groups_topic(deadline).await? else {
@@ -215,7 +215,7 @@ impl GroupAdmin {
             let page = asked.await?;
             let is_forward = |it: &v1::GroupListing| it.group > request.after;
             if page.more && !page.groups.last().is_some_and(is_forward) {
-                let message = "the coordinator lists the same groups again and again";
+                let message = "the coordinator lists the same groups repeatedly";
                 return Err(Error::new(Code::Protocol, message));
             }
             groups.extend(page.groups.into_iter().map(GroupListing::told));
@@ -225,13 +225,13 @@ impl GroupAdmin {
         }
     }
 
-    /// All that the group's coordinator knows of it.
+    /// Describes a group.
     ///
     /// # Errors
     /// [`ErrorKind::NotFound`], [`ErrorKind::Timeout`].
     ///
     /// # Cancel safety
-    /// Nothing is lost: it only reads.
+    /// Safe: the call is read-only.
     pub async fn describe(&self, group: &str) -> Result<GroupDescription> {
         let deadline = self.deadline();
         self.describe_within(group, deadline).await
@@ -263,11 +263,11 @@ impl GroupAdmin {
     /// What the group has committed, by topic id and partition.
     ///
     /// # Errors
-    /// [`ErrorKind::NotFound`] if there has never been a group in the cluster: a group without
-    /// commits is not told from one that does not exist; [`ErrorKind::Timeout`].
+    /// [`ErrorKind::NotFound`] only if the cluster has never had a group; otherwise an unknown
+    /// group looks like one without commits. [`ErrorKind::Timeout`].
     ///
     /// # Cancel safety
-    /// Nothing is lost: it only reads.
+    /// Safe: the call is read-only.
     pub async fn offsets(&self, group: &str) -> Result<Vec<CommittedOffset>> {
         let deadline = self.deadline();
         self.known(group, deadline).await?;

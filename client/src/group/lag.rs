@@ -15,7 +15,7 @@ use crate::error::{Code, Error, OffsetBounds, Result};
 /// A broker takes 10,000 in one call.
 const QUERIES_AT_ONCE: usize = 5000;
 
-/// One partition of a group: where the group is, where the partition ends, who reads it.
+/// The committed offset, end and owner of one partition of a group.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct PartitionLag {
@@ -23,21 +23,21 @@ pub struct PartitionLag {
     pub partition: GroupPartition,
     /// The next offset that the group reads; `None`: it has committed nothing.
     pub committed: Option<u64>,
-    /// What the partition holds, by its leader; `None` if that did not tell, or the topic is gone.
+    /// The partition's offset range; `None` if its leader did not answer, or the topic is gone.
     pub bounds: Option<OffsetBounds>,
-    /// How many offsets the group has yet to read, of those that are still there: all of them if it has
-    /// committed nothing. `None` if the bounds are not known.
+    /// How many retained offsets the group has yet to read: all of them if it has committed nothing. `None` if the bounds are
+    /// not known.
     pub lag: Option<u64>,
-    /// How long ago the oldest of these records was stored; zero without any. Only [`GroupAdmin::lags`] asks for it, and
-    /// brokers of release f1082da do not tell.
+    /// The age of the oldest of these records; zero without any. Only [`GroupAdmin::lags`] requests it, and brokers of release
+    /// f1082da do not report it.
     pub age: Option<Duration>,
-    /// Who holds the claim.
+    /// The owning member.
     pub member: Option<MemberId>,
     /// Why the bounds are not known.
     pub error: Option<Error>,
 }
 
-/// How far a group is behind.
+/// The lag of a group.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct GroupLag {
@@ -48,15 +48,15 @@ pub struct GroupLag {
 }
 
 impl GroupAdmin {
-    /// How far the group is behind, for each partition of the topics that it has committed an offset for
-    /// or that a member reads; by topic and partition. The ends come from the leaders of the
-    /// partitions, after the commits have been read: what one leader does not tell hides nothing else.
+    /// Returns the lag of each partition of the topics that the group has commits for or subscribes to, by topic and
+    /// partition. End offsets are fetched from the leaders after the commits; a leader that fails affects only its own
+    /// partitions.
     ///
     /// # Errors
     /// [`crate::ErrorKind::NotFound`], [`crate::ErrorKind::Timeout`].
     ///
     /// # Cancel safety
-    /// Nothing is lost: it only reads.
+    /// Safe: the call is read-only.
     pub async fn lag(&self, group: &str) -> Result<Vec<PartitionLag>> {
         let described = self.describe(group).await?;
         let topics = self.topics_by_id(self.deadline()).await?;
@@ -72,7 +72,7 @@ impl GroupAdmin {
     /// The topics cannot be listed.
     ///
     /// # Cancel safety
-    /// Nothing is lost: it only reads.
+    /// Safe: the call is read-only.
     pub async fn lags(&self, groups: &[&str]) -> Result<Vec<Result<GroupLag>>> {
         // One deadline for all, so that a coordinator that is down does not take its time once for each of its groups.
         let deadline = self.deadline();

@@ -1,11 +1,11 @@
-//! [`GroupAdmin`]: groups from outside: list, describe, offsets, lag, reset, delete, and commits of
-//! programs that are no members.
+//! [`GroupAdmin`]: list, describe and delete consumer groups, read their lag, and reset or commit
+//! their offsets.
 //!
 //! | file | holds |
 //! | --- | --- |
 //! | `describe.rs` | listings and descriptions |
-//! | `lag.rs` | how far a group is behind the ends of its partitions |
-//! | `reset.rs` | setting committed offsets: a plan, what it would do, and doing it |
+//! | `lag.rs` | consumer lag |
+//! | `reset.rs` | offset resets: plan, preview, execute |
 //! | `commit.rs` | commits without membership |
 
 mod commit;
@@ -35,7 +35,7 @@ use crate::env;
 use crate::error::{Code, Error, Result};
 use crate::routing::{Destination, GROUPS_TOPIC, Topic, View};
 
-/// Groups from outside: see [`Client::groups`]. Cheap to clone.
+/// Group administration: see [`Client::groups`]. Cheap to clone.
 ///
 /// Every call finds the group's coordinator, follows it when it moves, and ends by the client's call
 /// timeout.
@@ -45,7 +45,7 @@ pub struct GroupAdmin {
 }
 
 impl Client {
-    /// Groups from outside: list and describe them, read, reset and commit their offsets, delete them.
+    /// Administers groups: list, describe and delete them; read, reset and commit their offsets.
     ///
     /// ```no_run
     /// use qute_client::group::{ResetPlan, ResetTo};
@@ -72,14 +72,14 @@ impl Client {
 }
 
 impl GroupAdmin {
-    /// Forgets a group that has no members, with its committed offsets.
+    /// Deletes a group that has no members, with its committed offsets.
     ///
     /// # Errors
     /// [`ErrorKind::NotFound`]; [`ErrorKind::NotEmpty`] if it has members;
     /// [`ErrorKind::Timeout`].
     ///
     /// # Cancel safety
-    /// Cancelled, the group may be gone or not.
+    /// A dropped call may have deleted the group.
     pub async fn delete(&self, group: &str) -> Result<()> {
         let deadline = self.deadline();
         self.known(group, deadline).await?;

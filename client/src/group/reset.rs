@@ -16,11 +16,11 @@ use crate::env;
 use crate::error::{Code, Error, OffsetBounds, Result};
 use crate::routing::{Destination, Topic};
 
-/// Where to.
+/// A reset's target.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ResetTo {
-    /// The first record there is.
+    /// The log start offset.
     Start,
     /// The end: only what is written from now on.
     End,
@@ -29,16 +29,16 @@ pub enum ResetTo {
     /// The first record whose batch has at least this broker time, Unix milliseconds; the end if there
     /// is none.
     TimeMs(u64),
-    /// So many records on from the committed offset, or back; partitions without one are left out.
+    /// Shifts the committed offset forward or back; partitions without one are skipped.
     Shift(i64),
     /// Offsets by topic and partition, as saved before. The plan is for these partitions and no others.
     Offsets(BTreeMap<(String, u32), u64>),
-    /// Nowhere: the committed offset is forgotten, and members begin as if there had never been one.
+    /// Deletes the committed offset: members start as if there had never been one.
     Forget,
 }
 
-/// What a reset is to do: where to, and for which partitions. Without any named, it is for all that the
-/// group has committed an offset for, that a member holds, or that a member reads.
+/// The target and partitions of a reset. If none are named, it covers all that the group has a commit for, or that
+/// a member holds or reads.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ResetPlan {
     to: ResetTo,
@@ -47,7 +47,7 @@ pub struct ResetPlan {
 }
 
 impl ResetPlan {
-    /// For all that the group has to do with.
+    /// A plan for all partitions of the group.
     #[must_use]
     pub fn new(to: ResetTo) -> Self {
         let partitions = match &to {
@@ -61,14 +61,14 @@ impl ResetPlan {
         }
     }
 
-    /// For all partitions of this topic, and of whatever else is named.
+    /// Adds all partitions of this topic to the selection.
     #[must_use]
     pub fn topic(mut self, topic: impl Into<String>) -> Self {
         self.topics.insert(topic.into());
         self
     }
 
-    /// For this partition, and whatever else is named.
+    /// Adds this partition to the selection.
     #[must_use]
     pub fn partition(mut self, topic: impl Into<String>, partition: u32) -> Self {
         self.partitions.insert((topic.into(), partition));
@@ -97,16 +97,15 @@ pub struct OffsetMove {
     pub from: Option<u64>,
     /// The committed offset after; `None`: none.
     pub to: Option<u64>,
-    /// What was asked for lies outside of what the partition holds, and `to` is the nearest there is.
+    /// Whether the target was out of range, so that `to` is the nearest valid offset.
     pub clamped: bool,
-    /// What the partition holds; `None` where that plays no part ([`ResetTo::Forget`]).
+    /// The partition's offset range; `None` for [`ResetTo::Forget`].
     pub bounds: Option<OffsetBounds>,
-    /// Who holds the claim: unless that member stops, it takes [`PlannedReset::force`].
+    /// The owning member. Unless it stops, the reset needs [`PlannedReset::force`].
     pub member: Option<MemberId>,
 }
 
-/// A reset that has been thought through and not been done: nothing changes before
-/// [`Self::execute`].
+/// A planned reset. Nothing changes before [`Self::execute`].
 #[must_use = "nothing has been done yet"]
 #[derive(Clone)]
 pub struct PlannedReset {
@@ -118,19 +117,17 @@ pub struct PlannedReset {
 }
 
 impl GroupAdmin {
-    /// Thinks a reset through: what would become of each partition. Nothing changes before
-    /// [`PlannedReset::execute`].
+    /// Plans an offset reset as a dry run. Nothing changes before [`PlannedReset::execute`].
     ///
     /// The group need not exist if the plan names topics or partitions and sets their offsets: executing it
     /// then creates the group.
     ///
     /// # Errors
     /// [`ErrorKind::NotFound`] for the group or what is named; [`ErrorKind::Invalid`] if there is nothing to reset;
-    /// [`ErrorKind::Timeout`], also
-    /// where the leader of one partition does not tell what that holds.
+    /// [`ErrorKind::Timeout`], also if a partition's leader does not report its offsets.
     ///
     /// # Cancel safety
-    /// Nothing is lost: it only reads.
+    /// Safe: the call is read-only.
     pub async fn reset(&self, group: &str, plan: ResetPlan) -> Result<PlannedReset> {
         let deadline = self.deadline();
         let described = match self.describe_within(group, deadline).await {
@@ -287,7 +284,7 @@ impl PlannedReset {
         self.creates_group
     }
 
-    /// What becomes of each partition, by topic and number.
+    /// The change to each partition, by topic and number.
     #[must_use]
     pub fn moves(&self) -> &[OffsetMove] {
         &self.moves
@@ -299,21 +296,21 @@ impl PlannedReset {
         self
     }
 
-    /// To be done even where members hold the claims: these begin anew at the offset that is set, and
-    /// what they had in flight is not committed any more.
+    /// Resets even partitions that members hold. They restart at the new offset, and their in-flight records are
+    /// not committed.
     pub fn force(mut self) -> Self {
         self.force = true;
         self
     }
 
-    /// Does it, all of it or nothing.
+    /// Executes the reset atomically.
     ///
     /// # Errors
-    /// [`ErrorKind::NotEmpty`] if members hold claims on what is to change, and it is not to be
-    /// forced; [`ErrorKind::NotFound`] if the group has gone meanwhile; [`ErrorKind::Timeout`].
+    /// [`ErrorKind::NotEmpty`] if members hold affected partitions and the reset is not forced;
+    /// [`ErrorKind::NotFound`] if the group was deleted; [`ErrorKind::Timeout`].
     ///
     /// # Cancel safety
-    /// Cancelled, it may be done or not. To repeat it does no harm as long as nobody commits in between.
+    /// A dropped call may have taken effect. Repeating it is safe unless there was a commit in between.
     pub async fn execute(&self) -> Result<()> {
         if self.moves.is_empty() {
             return Ok(());

@@ -111,7 +111,7 @@ impl SessionHandle {
 }
 
 fn commit_unconfirmed() -> Error {
-    let cause = "the coordinator has not confirmed the last commit, so records may come again";
+    let cause = "the coordinator has not confirmed the last commit, so records may be redelivered";
     Error::new(Code::Timeout, cause)
 }
 

@@ -310,7 +310,7 @@ impl Inner {
             ended.unwrap_or_else(|_| {
                 Err(Error::new(
                     Code::Unreachable,
-                    "the client's runtime has ended: make a new client in one that lives on",
+                    "the client's runtime has ended: create a new client in a live runtime",
                 ))
             })
         })
@@ -391,7 +391,7 @@ impl Inner {
         let opened = broker.breaker.failed(failure, env::now(), random());
         if opened {
             self.stats.breaker_openings.increment();
-            debug!(target: trace::CONNECTION, %address, cause, "calls to this broker fail at once for a while");
+            debug!(target: trace::CONNECTION, %address, cause, "circuit breaker open: calls to it fail fast");
         }
     }
 }

@@ -362,7 +362,7 @@ impl<T: Clone> LastUsable<T> {
         match (read, &*last) {
             (Ok(read), _) => Ok(last.insert(read).clone()),
             (Err(error), Some(last)) => {
-                tracing::warn!(%error, "the files that name this client cannot be used: it goes on with what they held before");
+                tracing::warn!(%error, "cannot reload the client's credential files: it keeps using the previous credentials");
                 Ok(last.clone())
             }
             (Err(error), None) => Err(error),

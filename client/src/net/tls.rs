@@ -30,7 +30,7 @@ pub(super) async fn encrypt(
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let host = host.trim_start_matches('[').trim_end_matches(']');
     let name = ServerName::try_from(host.to_owned())
-        .map_err(|_| failed(format!("no certificate can name `{host}`")))?;
+        .map_err(|_| failed(format!("invalid TLS hostname `{host}`")))?;
     let connected = TlsConnector::from(config).connect(name, socket);
     match connected.await {
         Ok(encrypted) => Ok(Box::new(encrypted)),
@@ -133,7 +133,7 @@ pub(super) fn config(tls: &Tls) -> Result<Arc<ClientConfig>> {
         (None, None) => builder.with_no_client_auth(),
         _ => {
             return Err(failed(
-                "a certificate and its key are given together".to_owned(),
+                "a certificate and its key must both be set".to_owned(),
             ));
         }
     };

@@ -24,7 +24,7 @@ use crate::trace_context::TraceContext;
 static TRACER: OnceLock<BoxedTracer> = OnceLock::new();
 
 /// Makes all clients of the program trace with the provider that `opentelemetry::global::set_tracer_provider` has set by now.
-/// Only the first call counts.
+/// Later calls are ignored.
 pub fn use_global_provider() {
     TRACER.get_or_init(|| global::tracer("qute-client"));
 }
@@ -34,7 +34,7 @@ pub fn use_global_provider() {
 /// result before the program ends, or the last spans are lost.
 ///
 /// # Errors
-/// [`crate::ErrorKind::Invalid`]: a variable makes no sense.
+/// [`crate::ErrorKind::Invalid`]: a variable is invalid.
 #[cfg(feature = "otlp")]
 pub fn export_otlp(service: &str) -> crate::Result<opentelemetry_sdk::trace::SdkTracerProvider> {
     let exporter = opentelemetry_otlp::SpanExporter::builder()

@@ -57,7 +57,7 @@ impl State {
 
 impl Error {
     pub(crate) fn commit_fenced() -> Self {
-        let cause = "the last commit was not stored, because the member had lost its session or a partition: records come again";
+        let cause = "the last commit was not stored, because the member lost its session or a partition: records are redelivered";
         Self::new(Code::ClaimFenced, cause)
     }
 }

@@ -252,7 +252,7 @@ impl Partitions {
                         topic = &*claim.topic,
                         partition = claim.id.partition,
                         offset,
-                        "the program has dropped a record without an acknowledgement, so it comes again"
+                        "the program dropped a record without an acknowledgement, so it is redelivered"
                     );
                 }
                 state.wake_session |=

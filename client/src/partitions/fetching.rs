@@ -148,7 +148,7 @@ impl Partitions {
             {
                 let claim = partition.claim().clone();
                 if state.failure_warnings.is_due() {
-                    warn!(target: trace::FETCH, %error, "a partition cannot be read at present: it is tried again");
+                    warn!(target: trace::FETCH, %error, "a partition cannot be read at present: retrying");
                 }
                 state.tell(Next::Failed(claim, error));
             }

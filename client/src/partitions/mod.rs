@@ -90,7 +90,7 @@ pub(crate) enum Next {
     Stopped(Error),
 }
 
-/// Shows where one partition stands.
+/// A consumer's progress in a partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Progress {
@@ -102,10 +102,10 @@ pub struct Progress {
     pub lag: u64,
     /// The offset of the oldest record without an acknowledgement, and its age in the program.
     pub oldest_open: Option<(u64, Duration)>,
-    /// The offset that the group has stored, as far as this member knows.
+    /// The committed offset, as far as this member knows.
     pub committed: Option<u64>,
-    /// Rises whenever the group gives the partition to a member anew. Stores outside of the group can refuse a member
-    /// that has lost its partition by it. It is 0 without a group.
+    /// Rises with each new claim of the partition. External stores can use it as a fencing token against a member that
+    /// has lost the partition. It is 0 without a group.
     pub claim_epoch: u64,
 }
 

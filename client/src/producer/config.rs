@@ -18,31 +18,31 @@ use crate::record::Record;
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct ProducerConfig {
-    /// How long a record may wait for others to share its batch. The default is 0: a batch is sent at once, or if others
-    /// of its partition have no answer yet, with that answer, after half of the time that answers take (1 to 50 ms), or
-    /// when it is full. So batches form by themselves under load. It is at most half of the delivery timeout, and ends
-    /// early when the buffer is full.
+    /// How long the producer waits for more records before it sends a batch: at most half of the delivery timeout, and
+    /// less if the buffer fills. With the default of 0, a batch is sent at once. If its partition has batches in flight,
+    /// it waits until a response arrives, it is full, or half of the usual response time (1 to 50 ms) has passed, so
+    /// batches grow under load.
     pub linger: Duration,
-    /// Limits a batch before compression. The default is 1 MiB, the most is 4 MiB.
+    /// The maximum batch size before compression. The default is 1 MiB, the limit 4 MiB.
     pub batch_bytes: usize,
-    /// Limits the bytes of records (keys, values, headers and 64 bytes each) that have no result yet; beyond that,
-    /// enqueueing waits. A partition may hold as much as half of what is free. The default is 64 MiB.
+    /// Limits the bytes of pending records (keys, values, headers and 64 bytes each); beyond that, enqueueing waits
+    /// (back-pressure). A partition may use up to half of the free space. The default is 64 MiB.
     pub buffer_bytes: usize,
-    /// How batches are compressed. The default is not at all. zstd needs the feature `zstd`.
+    /// The compression codec. The default is none. zstd needs the feature `zstd`.
     pub compression: Codec,
     /// Limits how long a record may take from the call to its result, with all waiting for metadata, buffer space and
     /// connections. The default is 120 s.
     pub delivery_timeout: Duration,
-    /// Limits the batches in flight per partition, 1 to 5 (S12: brokers know a producer's last five). The default is 5.
+    /// Limits the batches in flight per partition, 1 to 5: brokers deduplicate a producer's last five. The default is 5.
     pub in_flight_max: usize,
-    /// How a topic is created that does not exist when it is first written to. The default is `None`: it is not
-    /// created, and the record is refused.
+    /// The template for auto-creating a missing topic on the first write. With the default, `None`, the record is
+    /// refused.
     pub create_topics: Option<TopicTemplate>,
     pub(super) partitioner: Partitioner,
     pub(crate) hooks: Hooks,
 }
 
-/// What a topic is created with by a producer that finds it missing.
+/// The settings of a topic that a producer auto-creates.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TopicTemplate {
@@ -118,7 +118,7 @@ impl Default for ProducerConfig {
 }
 
 impl ProducerConfig {
-    /// Sets how long a record may wait for company.
+    /// Sets how long a batch lingers for more records.
     #[must_use]
     pub fn linger(mut self, linger: Duration) -> Self {
         self.linger = linger;
@@ -146,7 +146,7 @@ impl ProducerConfig {
         self
     }
 
-    /// Sets the limit of each record's delivery.
+    /// Sets the delivery timeout of each record.
     #[must_use]
     pub fn delivery_timeout(mut self, timeout: Duration) -> Self {
         self.delivery_timeout = timeout;
@@ -160,8 +160,7 @@ impl ProducerConfig {
         self
     }
 
-    /// Has topics created that do not exist when they are first written to (see
-    /// [`crate::Producer::enqueue`]).
+    /// Auto-creates missing topics on the first write (see [`crate::Producer::enqueue`]).
     #[must_use]
     pub fn create_topics(mut self, template: impl Into<Option<TopicTemplate>>) -> Self {
         self.create_topics = template.into();
@@ -169,7 +168,7 @@ impl ProducerConfig {
     }
 
     /// Chooses the partition of a record that does not name one, given the ranges of keys that the partitions own.
-    /// `None` leaves the choice to the client: by the key if there is one, else wherever the least is waiting.
+    /// `None` leaves the choice to the client: by the key if there is one, else the least loaded partition.
     ///
     /// The order of a key's records is kept only if they all go to one partition, so the choice should depend on the
     /// key alone. The function must not block.
@@ -195,8 +194,7 @@ impl ProducerConfig {
         })
     }
 
-    /// Installs a hook for this producer's records, within those of the client; see
-    /// [`Interceptor`] for the order.
+    /// Adds an interceptor to this producer, inside those of the client; see [`Interceptor`] for the order.
     #[must_use]
     pub fn interceptor(mut self, hook: impl Interceptor) -> Self {
         self.hooks.install(hook);
@@ -213,20 +211,20 @@ impl ProducerConfig {
 
     pub(crate) fn check(&self) -> Result<()> {
         if !(1..=5).contains(&self.in_flight_max) {
-            return Err(Error::config("in_flight_max is between 1 and 5"));
+            return Err(Error::config("in_flight_max must be 1 to 5"));
         }
         if !(1024..=BATCH_BYTES_MAX).contains(&self.batch_bytes) {
-            return Err(Error::config("batch_bytes is between 1 KiB and 4 MiB"));
+            return Err(Error::config("batch_bytes must be 1 KiB to 4 MiB"));
         }
         if self.buffer_bytes < 2 * BATCH_BYTES_MAX || u32::try_from(self.buffer_bytes).is_err() {
-            return Err(Error::config("buffer_bytes is between 8 MiB and 4 GiB"));
+            return Err(Error::config("buffer_bytes must be 8 MiB to 4 GiB"));
         }
         let codec = self.compression;
         if !codec.is_enabled() {
             return Err(Error::batch(&BatchError::CodecDisabled { codec }));
         }
         if self.delivery_timeout.is_zero() {
-            return Err(Error::config("delivery_timeout is more than zero"));
+            return Err(Error::config("delivery_timeout must be above 0"));
         }
         Ok(())
     }

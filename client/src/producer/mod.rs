@@ -53,10 +53,10 @@ const STOP_MARGIN: Duration = Duration::from_millis(200);
 const STOP_MIN: Duration = Duration::from_millis(100);
 const STOP_MAX: Duration = Duration::from_secs(1);
 
-/// Writes records to any topic. It is cheap to clone, and all clones are one producer.
+/// An idempotent producer for any topic. It is cheap to clone, and all clones are one producer.
 ///
-/// When the last clone is dropped, what is not delivered yet is given up, and its tickets say so. Call
-/// [`Producer::flush`] or [`Producer::close`] first to have everything delivered.
+/// Dropping the last clone fails all undelivered records and their tickets. Call [`Producer::flush`] or
+/// [`Producer::close`] first to deliver them.
 #[derive(Clone)]
 pub struct Producer {
     inner: Arc<Inner>,
@@ -90,14 +90,14 @@ impl Producer {
         }
     }
 
-    /// Waits until the record is stored on a majority of disks.
+    /// Sends a record and waits until a majority has fsynced it.
     ///
     /// # Errors
     /// [`SendError`] returns the record, and says whether it can safely be sent again.
     ///
     /// # Cancel safety
-    /// Cancelled before the record is accepted, nothing happens; afterwards it is delivered all the same, and
-    /// [`Producer::flush`] reports a failure.
+    /// Cancelling before the record is accepted has no effect. Afterwards it is still delivered, and [`Producer::flush`]
+    /// reports a failure.
     #[doc(alias = "publish", alias = "produce")]
     pub async fn send(&self, record: Record) -> Result<Written, SendError> {
         self.enqueue(record).await?.await
@@ -115,13 +115,13 @@ impl Producer {
     /// it is too large, because the buffer stayed full until the delivery timeout, or because the producer is closed.
     ///
     /// # Cancel safety
-    /// Cancelled, the record is not accepted. A creation of its topic that has begun goes on.
+    /// If cancelled, the record is not accepted. A topic creation in progress continues.
     #[doc(alias = "publish", alias = "produce", alias = "batch")]
     pub async fn enqueue(&self, record: Record) -> Result<Ticket, SendError> {
         self.inner.enqueue(record).await
     }
 
-    /// Does the same without waiting.
+    /// As [`Self::enqueue`], without waiting.
     ///
     /// # Errors
     /// [`SendError::NotWritten`], also if the buffer is full ([`crate::ErrorKind::BufferFull`]), and while the client
@@ -131,8 +131,8 @@ impl Producer {
         self.inner.try_enqueue(record)
     }
 
-    /// Sends what lingers, waits until every record accepted so far has a result, and reports each failure that no
-    /// ticket has reported, once. A ticket that still exists reports its failure itself.
+    /// Sends lingering batches, waits until every record accepted so far has a result, and reports once each failure
+    /// that no ticket has reported. A ticket that still exists reports its failure itself.
     ///
     /// # Errors
     /// [`Undelivered`] says for each partition what is not stored, and why.
@@ -156,15 +156,14 @@ impl Producer {
     /// Accepts no more records from any clone, delivers the rest within the limit, and reports as [`Producer::flush`]
     /// does. What is not delivered by then fails as not written or maybe written, so that every ticket has its result.
     ///
-    /// The last fifth of the limit, and no more than 200 ms, is kept for that. On a runtime that is too busy to end
-    /// tasks, it may take 100 ms in all cases.
+    /// The last fifth of the limit, at most 200 ms, is reserved for that. On an overloaded runtime, closing may take
+    /// 100 ms regardless of the limit.
     ///
     /// # Errors
     /// As [`Producer::flush`].
     ///
     /// # Cancel safety
-    /// Cancelled, nothing more is accepted. What is not delivered yet is still delivered while the producer has a
-    /// handle.
+    /// If cancelled, the producer still accepts no more records, and delivers the rest as long as a handle exists.
     pub async fn close(&self, limit: Duration) -> Result<(), Undelivered> {
         let end = env::now().checked_add(limit);
         let margin = STOP_MARGIN.min(limit / 5);

@@ -306,8 +306,8 @@ impl Drop for Settled {
     }
 }
 
-/// The future result of one record. It always comes, also when the producer is dropped, and the record is sent
-/// whether or not anybody awaits the ticket.
+/// The future result of one record. It always completes, even if the producer is dropped. The record is sent
+/// whether or not the ticket is awaited.
 ///
 /// A ticket that is dropped before it has returned a failure leaves it to the next [`crate::Producer::flush`] or
 /// [`crate::Producer::close`].

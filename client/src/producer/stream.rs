@@ -234,7 +234,7 @@ async fn run(
         };
         let response = tokio::select! {
             response = responses.message() => response,
-            () = idle => return "nobody uses the stream any more".to_owned(),
+            () = idle => return "the stream is idle".to_owned(),
         };
         let response = match response {
             Ok(Some(response)) => response,
@@ -247,7 +247,7 @@ async fn run(
         connections.answered(address);
         let waiting = pending.lock().waiting.remove(&response.correlation_id);
         let Some(WaitingBatch { key, events }) = waiting else {
-            debug!(target: trace::PRODUCE, %address, id = response.correlation_id, "answer to nothing asked");
+            debug!(target: trace::PRODUCE, %address, id = response.correlation_id, "unexpected response");
             continue;
         };
         let event = event_of(key, response.result);
@@ -270,7 +270,7 @@ fn event_of(key: Key, result: Option<ProduceResult>) -> ProduceEvent {
             key,
             error: v1::Error {
                 code: v1::ErrorCode::Internal.into(),
-                message: format!("acknowledged at {}, which is no offset", ack.base_offset),
+                message: format!("acknowledged at the invalid offset {}", ack.base_offset),
                 ..Default::default()
             },
         },

@@ -488,7 +488,7 @@ impl PartitionWriter {
             partition = self.queue.partition.partition,
             epoch = self.window.epoch(),
             batches_unknown = given_up.len(),
-            "the partition does not know this producer's sequence any more; going on under a new epoch"
+            "the partition does not know this producer's sequence any more; continuing in a new epoch"
         );
         let error = Error::new(
             Code::ProducerReset,

@@ -153,7 +153,7 @@ impl Routing {
             let answer = tokio::select! {
                 answer = asked => answer,
                 () = search.deposed() => Err(FailedCall {
-                    error: Error::new(Code::NoLeader, "it was deposed before it answered"),
+                    error: Error::new(Code::NoLeader, "it lost leadership before replying"),
                     unsent: false,
                 }),
             };

@@ -109,7 +109,7 @@ impl Incarnation {
     pub(crate) fn error(&self, topic: &Topic) -> Option<Error> {
         let (kind, message) = match self {
             Self::Present(_) => return None,
-            Self::Recreated(_) => (Code::TopicRecreated, "the topic was deleted and made again"),
+            Self::Recreated(_) => (Code::TopicRecreated, "the topic was deleted and recreated"),
             Self::Missing => (Code::UnknownTopic, "the topic does not exist any more"),
         };
         Some(Error::new(kind, message).with_topic(&topic.name))

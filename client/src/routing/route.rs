@@ -190,7 +190,7 @@ impl<T> Route<T> {
                     leader,
                     address: Address::clone(address),
                 },
-                until => wait(until, "the leader has failed again and again"),
+                until => wait(until, "the leader has failed repeatedly"),
             },
             None => wait(None, "no leader is known"),
         }

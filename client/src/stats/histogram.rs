@@ -32,19 +32,19 @@ const fn last_of(bucket: usize) -> u64 {
     ((STEPS + step + 1) << power) - 1
 }
 
-/// How long something took, over the life of a client. Of single values only these are kept.
+/// A latency summary over the life of a client. Single samples are not kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct LatencyStats {
     /// How many were measured.
     pub count: u64,
-    /// All of them together: `sum / count` is the mean.
+    /// The total: `sum / count` is the mean.
     pub sum: Duration,
     /// The longest.
     pub max: Duration,
-    /// Half of them took at most this long (up to an eighth less, in fact).
+    /// The median; the true value is up to an eighth lower.
     pub p50: Duration,
-    /// 99 of 100 took at most this long (up to an eighth less, in fact).
+    /// The 99th percentile; the true value is up to an eighth lower.
     pub p99: Duration,
 }
 

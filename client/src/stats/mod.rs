@@ -36,28 +36,27 @@ macro_rules! counters {
                     ack_latency: Histogram::default(),
                     exported_ack_latency: export::Histogram::new(
                         "qute_client_ack_seconds",
-                        "From a batch's first record being taken in to its acknowledgement.",
+                        "Time from accepting a batch's first record to its acknowledgement.",
                     ),
                     buffers: Buffers::new(export::Gauge::new(
                         "qute_client_buffer_bytes",
-                        "Bytes of records that producers hold, for want of a fate.",
+                        "Bytes of unacknowledged records in producer buffers.",
                     )),
                 }
             }
         }
 
-        /// What a client has done since it was made, all its producers and consumers together, and
-        /// what its producers hold now. Read one after another: the figures need not agree with
-        /// each other to the last record.
+        /// Totals of a client's producers and consumers since its creation, and their current buffer
+        /// use. The snapshot is not atomic, so figures may differ slightly from each other.
         #[derive(Debug, Clone, PartialEq, Eq, Default)]
         #[non_exhaustive]
         pub struct ClientStats {
             $($(#[doc = $doc])+ #[doc = concat!("\n\nMetric `", $name, "`.")] pub $field: u64,)+
-            /// Bytes of records that producers hold now, for want of a fate (their buffers).
+            /// Bytes of unacknowledged records in the producers' buffers.
             ///
             /// Metric `qute_client_buffer_bytes`, a gauge.
             pub buffer_bytes: u64,
-            /// From a batch's first record being taken in to the batch's acknowledgement.
+            /// Time from accepting a batch's first record to its acknowledgement.
             ///
             /// Metric `qute_client_ack_seconds`, a histogram.
             pub ack_latency: LatencyStats,
@@ -76,21 +75,21 @@ macro_rules! counters {
 }
 
 counters! {
-    /// Batches sent, repeats included.
+    /// Batches sent, retries included.
     batches_sent = "qute_client_batches_sent_total",
-    /// Records in the batches sent, repeats included.
+    /// Records in the batches sent, retries included.
     records_sent = "qute_client_records_sent_total",
-    /// Bytes of the batches sent, as sent (compressed), repeats included.
+    /// Bytes of the batches sent, as sent (compressed), retries included.
     bytes_sent = "qute_client_bytes_sent_total",
-    /// Of the batches sent, the repeats.
+    /// Batches sent as retries.
     batches_retried = "qute_client_batches_retried_total",
-    /// Refusals of batches by brokers; most are followed by a repeat.
+    /// Batches refused by brokers; most are retried.
     batches_refused = "qute_client_batches_refused_total",
     /// Batches acknowledged.
     batches_acked = "qute_client_batches_acked_total",
     /// Records that are stored.
     records_acked = "qute_client_records_acked_total",
-    /// Records that were taken in and not written.
+    /// Records that were accepted and not written.
     records_not_written = "qute_client_records_not_written_total",
     /// Records that may or may not be written.
     records_unknown = "qute_client_records_unknown_total",
@@ -102,11 +101,11 @@ counters! {
     bytes_fetched = "qute_client_bytes_fetched_total",
     /// Bytes of records decoded for programs, after decompression.
     bytes_decompressed = "qute_client_bytes_decompressed_total",
-    /// Refreshes of the view of the cluster that were begun.
+    /// Metadata refreshes started.
     metadata_refreshes = "qute_client_metadata_refreshes_total",
-    /// Of those, the ones that no broker answered.
+    /// Metadata refreshes that no broker answered.
     metadata_refresh_failures = "qute_client_metadata_refresh_failures_total",
-    /// Views of the cluster that were new and taken in, asked for or pushed.
+    /// Metadata updates applied, requested or pushed.
     metadata_updates = "qute_client_metadata_updates_total",
     /// Leader hints obeyed, since their epoch was newer.
     hints_obeyed = "qute_client_hints_obeyed_total",
@@ -114,11 +113,11 @@ counters! {
     hints_ignored = "qute_client_hints_ignored_total",
     /// Connections made.
     connections_opened = "qute_client_connections_opened_total",
-    /// Attempts at a connection that failed.
+    /// Failed connection attempts.
     connections_failed = "qute_client_connections_failed_total",
-    /// Connections given up because they may have been half dead.
+    /// Connections discarded as possibly half-open.
     connections_discarded = "qute_client_connections_discarded_total",
-    /// Times that a broker was left alone for a while after failures in a row.
+    /// Times that consecutive failures opened a broker's circuit breaker.
     breaker_openings = "qute_client_breaker_openings_total",
 }
 

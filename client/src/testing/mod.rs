@@ -70,7 +70,7 @@ pub fn received(record: Record) -> ConsumedRecord {
     }
 }
 
-/// A cluster in memory; see the page of this module. Clones are the same cluster.
+/// An in-memory cluster; see [`crate::testing`]. Clones are the same cluster.
 #[derive(Clone)]
 pub struct Cluster {
     brokers: Fake,
@@ -104,7 +104,7 @@ impl Cluster {
     pub fn client(&self) -> Client {
         ClientConfig::new(&self.bootstrap())
             .and_then(Client::lazy)
-            .expect("a client is made inside a tokio runtime")
+            .expect("a client must be made in a tokio runtime")
     }
 
     /// The addresses to connect to, for programs that make a client of their own. They are valid only within
@@ -118,7 +118,7 @@ impl Cluster {
     /// has not begun to read has committed nothing.
     ///
     /// # Cancel safety
-    /// Nothing is lost: it only reads.
+    /// Safe: the call is read-only.
     pub async fn until_read_by(&self, group: &str) {
         let mut changes = self.brokers.changes();
         while !self.brokers.is_read_by(group) && changes.changed().await.is_ok() {}
@@ -133,7 +133,7 @@ impl Cluster {
     }
 
     /// Cuts the connection instead of answering the next writes. `writes` counts batches, not records, and
-    /// includes those that the client sends again. `stored` says whether the records are stored all the same.
+    /// includes retries. `stored` says whether the records are still stored.
     pub fn lose_answers(&self, writes: usize, stored: bool) {
         let mut left = writes;
         self.brokers.on_produce(move |_, _| {

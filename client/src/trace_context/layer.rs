@@ -11,7 +11,7 @@ type ContextSource = Box<dyn Fn() -> Option<TraceContext> + Send + Sync>;
 
 /// A hook that gives each record sent a trace context, unless it has one already.
 ///
-/// The source is asked on the task that sends: it is where the program tells its current span. With
+/// The source is called on the sending task, and returns the program's current span. With
 /// `tracing-opentelemetry`, for instance:
 ///
 /// ```text

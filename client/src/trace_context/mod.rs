@@ -74,8 +74,8 @@ impl TraceContext {
         }
     }
 
-    /// Reads the two headers' values. `None` if `traceparent` is not well formed; a `tracestate` that
-    /// is not is left out.
+    /// Parses the two header values. `None` if `traceparent` is malformed; a malformed `tracestate` is
+    /// ignored.
     #[must_use]
     pub fn parse(traceparent: &str, tracestate: Option<&str>) -> Option<Self> {
         let bytes = traceparent.as_bytes();
@@ -113,7 +113,7 @@ impl TraceContext {
         Self::parse(parent, states.map(|states| states.join(",")).as_deref())
     }
 
-    /// Puts the context into headers, in place of what trace context they have.
+    /// Writes the context into headers, replacing any that they have.
     pub fn put_into(&self, headers: &mut Vec<RecordHeader>) {
         headers.retain(|header| !is_named(header, TRACEPARENT) && !is_named(header, TRACESTATE));
         let mut put = |name: &str, value: String| {
@@ -180,7 +180,7 @@ impl fmt::Display for TraceContext {
 }
 
 impl ConsumedRecord {
-    /// The trace that the record belongs to, if its headers tell a well-formed one.
+    /// The record's trace context, if its headers have a valid one.
     #[must_use]
     pub fn trace_context(&self) -> Option<TraceContext> {
         TraceContext::from_headers(&self.headers)

@@ -63,10 +63,10 @@ type Handle =
     dyn Fn(Vec<ConsumedRecord>) -> BoxFuture<'static, Result<(), HandlerError>> + Send + Sync;
 
 impl Consumer {
-    /// Calls the handler for each record: in order for each key, and for many keys at the same time. A record whose
-    /// handler fails (by an error, a panic or [`RunPolicy::attempt_timeout`]) is tried again, and meanwhile only its own
-    /// key waits. Once 4,096 records of a partition wait, that partition pauses, with a warning, until half of them are
-    /// handled. See [`RunPolicy`] for what follows, and [`crate::Failure`] for errors that decide about it.
+    /// Calls the handler for each record: in order per key, concurrently across keys. A record whose handler fails (by an
+    /// error, a panic or [`RunPolicy::attempt_timeout`]) is retried, and blocks only its own key. Once 4,096 records of a
+    /// partition wait, that partition pauses, with a warning, until half of them are handled. [`RunPolicy`] configures
+    /// retries, and a [`crate::Failure`] overrides them.
     ///
     /// It needs a group. When `stop` ends, it finishes the records that are being handled, commits, and leaves the group. It
     /// also ends once everything up to the end that was set is handled.
@@ -75,12 +75,12 @@ impl Consumer {
     /// `move |order| billing.clone().charge(order)`. A closure that uses `?` ends in `Ok::<_, HandlerError>(())`.
     ///
     /// # Errors
-    /// [`crate::ErrorKind::Invalid`] without a group, [`crate::ErrorKind::NotFound`] if the topic for dead letters does not
-    /// exist, [`crate::ErrorKind::HandlerFailed`] if a record has failed for good and there is no such topic, the error of a
-    /// dead letter that cannot be written, and what ended the consumer. What was acknowledged before is committed.
+    /// [`crate::ErrorKind::Invalid`] without a group, [`crate::ErrorKind::NotFound`] if the dead-letter topic does not
+    /// exist, [`crate::ErrorKind::HandlerFailed`] if a record fails permanently and none is set, the error of a dead letter
+    /// that cannot be written, or the consumer's fatal error. What was acknowledged before is committed.
     ///
     /// # Cancel safety
-    /// If the future is dropped, so are the futures of the handlers, and records without an acknowledgement come again.
+    /// Dropping the future cancels the handlers, and unacknowledged records are redelivered.
     pub async fn run<H, F, E>(
         self,
         policy: RunPolicy,
@@ -112,11 +112,11 @@ impl Consumer {
             .await
     }
 
-    /// Does the same for a handler of batches, of up to so many records. Once there is a first record for a batch, it
-    /// waits for more no longer than `wait`.
+    /// As [`Self::run`], for batches of up to the given size. After a batch's first record, it waits at most `wait` for
+    /// more.
     ///
-    /// Batches that are handled at the same time have no key in common. If a batch fails for good, its records are handled
-    /// one by one, so only those that fail alone become dead letters.
+    /// Concurrent batches have no key in common. If a batch fails permanently, its records are handled one by one, so only
+    /// those that fail alone become dead letters.
     ///
     /// # Errors
     /// As [`Self::run`].
@@ -226,7 +226,7 @@ impl Run {
 
     async fn until(mut self, stop: impl Future<Output = ()>) -> Result<RunReport> {
         if !self.consumer.partitions.acknowledges() {
-            let cause = "handlers need a consumer with a group, which stores what they have done";
+            let cause = "handlers need a consumer with a group, which commits their progress";
             return Err(Error::new(Code::InvalidArgument, cause));
         }
         let mut stop = pin!(stop);
@@ -532,7 +532,7 @@ async fn attempt(
 }
 
 fn failed(record: &ConsumedRecord, error: HandlerError, attempts: u32) -> Error {
-    let message = format!("the record failed for good after {attempts} attempts: {error}");
+    let message = format!("the record failed permanently after {attempts} attempts: {error}");
     let failed = Error::new(Code::HandlerFailed, message).with_boxed_source(error);
     let failed = failed.at(&record.topic, record.partition);
     failed

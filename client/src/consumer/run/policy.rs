@@ -31,11 +31,11 @@ pub enum OrderBy {
     Key,
     /// Those of the same partition.
     Partition,
-    /// None.
+    /// No order.
     None,
 }
 
-/// What a run has done.
+/// The totals of a run.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RunReport {
@@ -77,8 +77,8 @@ impl RunPolicy {
         self
     }
 
-    /// Limits how long a record that fails is tried again; then it has failed for good. The default is an hour, because
-    /// only its own key waits. With zero, each record has one attempt.
+    /// Limits how long a record is retried before it fails permanently. The default is an hour, because only its own key
+    /// waits. With zero, each record has one attempt.
     #[doc(alias = "max_deliver", alias = "attempts")]
     #[must_use]
     pub fn retry_for(mut self, limit: Duration) -> Self {
@@ -86,8 +86,8 @@ impl RunPolicy {
         self
     }
 
-    /// Sets the first and the longest pause between attempts. The default is 100 ms and 10 s. Each pause is drawn below
-    /// a limit that doubles from the first to the longest, so that records that failed together do not come back together.
+    /// Sets the first and the longest back-off between attempts. The defaults are 100 ms and 10 s. The back-off doubles,
+    /// with jitter, so that records that failed together are not retried together.
     #[must_use]
     pub fn backoff(mut self, first: Duration, longest: Duration) -> Self {
         self.backoff = (env::capped(first), env::capped(longest));
@@ -102,18 +102,18 @@ impl RunPolicy {
     }
 
     /// Limits how long handlers may continue when the run stops. The default is 30 s. Then their futures are dropped, and
-    /// their records come again.
+    /// their records are redelivered.
     #[must_use]
     pub fn stop_timeout(mut self, timeout: Duration) -> Self {
         self.stop_timeout = timeout;
         self
     }
 
-    /// Writes records that failed for good to this topic, with the headers of a [`crate::DeadLetter`]. The run fails at
-    /// its start if the topic does not exist. Without this setting, a record that failed for good ends the run.
+    /// Writes permanently failed records to this topic, with the headers of a [`crate::DeadLetter`]. The run fails at its
+    /// start if the topic does not exist. Without this setting, such a record ends the run.
     ///
-    /// A record counts as done once its dead letter is stored, and its key waits until then. A crash in between can write
-    /// a dead letter twice; [`crate::DeadLetterOrigin`] shows that.
+    /// A record is acknowledged once its dead letter is stored, and its key waits until then. A crash in between can write
+    /// a dead letter twice; [`crate::DeadLetterOrigin`] identifies duplicates.
     #[doc(alias = "dlq", alias = "dead_letter_queue")]
     #[must_use]
     pub fn dead_letters(mut self, topic: impl Name) -> Self {
