@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use qute_client::{Client, ConsumedRecord, RunPolicy, shutdown_signal};
 
-/// Stands for one statement with many rows.
+/// Simulates a multi-row insert.
 async fn insert(rows: Vec<ConsumedRecord>) -> std::io::Result<()> {
     println!("{} rows", rows.len());
     Ok(())

@@ -1,4 +1,4 @@
-//! Reads a topic from its start and goes on with what arrives, until Ctrl-C.
+//! Reads a topic from its start and follows new records until Ctrl-C.
 //!
 //! ```sh
 //! cargo run --example consumer -- --bootstrap 127.0.0.1:7700 --topic greetings
@@ -10,13 +10,13 @@ use qute_client::{Client, Position};
 
 #[derive(Parser)]
 struct Args {
-    /// Brokers to ask first
+    /// Bootstrap brokers
     #[arg(short, long, env = "QUTE_BOOTSTRAP", default_value = "127.0.0.1:7700")]
     bootstrap: String,
     /// Topic to read
     #[arg(long, default_value = "greetings")]
     topic: String,
-    /// End at the end offsets of now
+    /// Stop at the current end offsets
     #[arg(long)]
     until_end: bool,
 }

@@ -1,4 +1,4 @@
-//! Goes back by an hour, and pauses a worker while its database is away.
+//! Seeks back by an hour, and pauses a worker while its database is down.
 //!
 //! ```sh
 //! qute topic create orders

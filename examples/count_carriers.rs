@@ -7,12 +7,11 @@
 //!
 //! With `QUTE_BOOTSTRAP` it uses that cluster, else a broker of its own.
 //!
-//! Why nothing is counted twice, although a group reads at least once: a worker stores its counts of a
-//! partition *together with the offset that they reach to*, as one record. Whoever gets the partition next
-//! loads the counts that reach farthest and leaves out what comes again from before there. The committed
-//! offset only says from where to read, and may lag. Even a worker that was cut off and goes on counting for
-//! a while does no harm: what it stores is what it counted, up to the offset that it says, and so is
-//! anybody else's.
+//! A group delivers at least once, yet nothing is counted twice: a worker stores a partition's counts
+//! *together with their end offset*, as one record. The partition's next owner loads the counts with the
+//! highest offset and skips redelivered records below it. The committed offset only says where to read from,
+//! and may lag. Even a disconnected worker that keeps counting does no harm: its counts are correct up to
+//! the offset stored with them.
 
 use std::collections::BTreeMap;
 use std::io::BufReader;
@@ -78,7 +77,7 @@ struct Pipeline {
     counts: String,
     counted: AtomicUsize,
     came_again: AtomicUsize,
-    /// Crash once so many flights are counted.
+    /// Crash after this many flights.
     crash_at: usize,
 }
 
@@ -199,7 +198,7 @@ async fn work(
                 pipeline.count(state, &batch)?;
                 pipeline.store(state).await?;
                 if pipeline.counted.load(Ordering::Relaxed) >= pipeline.crash_at {
-                    // Stored and not acknowledged: it comes again.
+                    // Stored but not acknowledged: redelivered.
                     return Ok(Ended::Crashed);
                 }
                 batch.ack();
@@ -239,7 +238,7 @@ impl Pipeline {
         Ok(())
     }
 
-    /// The counts of a partition that reach farthest.
+    /// A partition's counts with the highest offset.
     async fn load(&self, partition: u32) -> Result<Counts> {
         let mut states = farthest(&self.client, &self.counts).await?;
         Ok(states.remove(&partition).unwrap_or(Counts {

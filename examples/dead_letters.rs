@@ -53,7 +53,7 @@ async fn main() -> Result<()> {
         tokio::spawn(member.run(policy, charge, shutdown_signal()))
     };
 
-    // Corrects what was set aside.
+    // Corrects the dead letters.
     let repairing = {
         let (back, producer) = (Arc::<str>::from(orders.as_str()), producer.clone());
         let repair = move |letter: ConsumedRecord| {

@@ -74,15 +74,15 @@ async fn main() -> Result<()> {
     Ok(())
 }
 
-/// Waits for all orders: how many came twice. At least once: what was handled and not committed when
-/// partitions changed hands comes again.
+/// Waits for all orders, and returns the number of duplicates. Records that were handled but not
+/// committed before a rebalance are redelivered.
 async fn collect(mut told: mpsc::Receiver<Handled>) -> Result<usize> {
     let (mut seen, mut again) = (BTreeMap::new(), 0);
     while seen.len() < ORDERS {
         let (partition, offset, order) = told.recv().await.context("all workers are gone")?;
         again += usize::from(seen.insert((partition, offset), order).is_some());
     }
-    // Whoever handles the rest of what comes twice is not kept waiting.
+    // Workers that still handle duplicates must not block.
     tokio::spawn(async move { while told.recv().await.is_some() {} });
     let mut last = BTreeMap::new();
     for order in seen.into_values() {

@@ -14,7 +14,7 @@ use qute_client::{
 const TOPIC: &str = "masked";
 const DEAD: &str = "masked-dead";
 
-/// Turns each value's bits over, behind a mark: it stands for encryption, and is none.
+/// Inverts each value's bits after a marker. A stand-in for encryption; not secure.
 struct Mask;
 
 const MARK: u8 = b'#';

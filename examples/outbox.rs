@@ -1,5 +1,5 @@
-//! An outbox: what a program has put into its own store is written to a topic, once, however often the
-//! relay that does so is stopped and started.
+//! A transactional outbox: a relay writes each entry of a program's store to a topic once, however often it
+//! is restarted.
 //!
 //! ```sh
 //! cargo run --example outbox
@@ -13,9 +13,9 @@
 //! the last one *is* the relay's position: it keeps none of its own, and a relay that starts reads it back
 //! from the topic. Nothing is written twice, as long as one relay runs at a time.
 //!
-//! What remains: a write whose fate is unknown when the relay dies may land after its successor has looked.
-//! A reader that leaves out numbers at or below the last it has seen of the partition
-//! ([`read`]) sees every entry exactly once even then.
+//! A write that is in flight when the relay dies may land after its successor has read the position. A reader
+//! that skips numbers at or below the last one seen in the partition ([`read`]) still sees every entry
+//! exactly once.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -32,7 +32,7 @@ const PARTITIONS: u32 = 4;
 const ENTRIES: u64 = 2_000;
 const NUMBER: &str = "outbox-number";
 
-/// An entry of the store: its number, and whose it is.
+/// An entry of the store: its number and its owner.
 struct Entry {
     number: u64,
     customer: String,
@@ -68,7 +68,7 @@ async fn main() -> Result<()> {
     Ok(())
 }
 
-/// Adds entries, durably: that is the store's affair.
+/// Appends entries durably to the store.
 fn put(store: &Path, numbers: std::ops::RangeInclusive<u64>) -> Result<()> {
     let mut file = std::fs::OpenOptions::new()
         .create(true)
@@ -93,8 +93,8 @@ fn entries(store: &Path) -> Result<Vec<Entry>> {
     text.lines().map(parse).collect()
 }
 
-/// Writes what the topic does not have yet, in order per partition and partitions side by side; dies after
-/// so many entries of each.
+/// Writes the entries that the topic lacks, in order per partition and concurrently across them; crashes
+/// after the given number in each.
 async fn relay(client: &Client, topic: &str, store: &Path, lives: usize) -> Result<usize> {
     let positions = positions(client, topic).await?;
     let mut rest = BTreeMap::<u32, Vec<Entry>>::new();
@@ -117,7 +117,7 @@ async fn relay(client: &Client, topic: &str, store: &Path, lives: usize) -> Resu
     Ok(written.into_iter().sum())
 }
 
-/// An error ends the relay: the next one looks what has become of the entry.
+/// An error ends the relay; the next one checks whether the entry was written.
 async fn write(producer: &Producer, topic: &str, partition: u32, entry: &Entry) -> Result<()> {
     let record = Record::to(topic).partition(partition);
     let record = record.key(entry.customer.clone());

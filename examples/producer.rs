@@ -12,7 +12,7 @@ use qute_client::{Client, ErrorKind, ProducerConfig, Record, TopicSpec};
 
 #[derive(Parser)]
 struct Args {
-    /// Brokers to ask first
+    /// Bootstrap brokers
     #[arg(short, long, env = "QUTE_BOOTSTRAP", default_value = "127.0.0.1:7700")]
     bootstrap: String,
     /// Topic; created if it is missing

@@ -56,7 +56,7 @@ async fn write(producer: Producer) -> qute_client::Result<()> {
         let record = Record::to(TOPIC)
             .key(number.to_string())
             .value(vec![0; 200]);
-        // The ticket is dropped: the record is delivered all the same, and counted.
+        // The ticket is dropped: the record is still delivered and counted.
         let _ticket = producer.enqueue(record).await?;
     }
     Ok(())

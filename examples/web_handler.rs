@@ -28,7 +28,7 @@ async fn place(State(producer): State<Producer>, Json(order): Json<Order>) -> St
         Ok(_) => StatusCode::CREATED,
         // The caller can safely try again.
         Err(SendError::NotWritten { .. }) => StatusCode::SERVICE_UNAVAILABLE,
-        // The order may exist, so the caller has to look.
+        // The order may exist, so the caller must check.
         Err(SendError::MaybeWritten { .. }) => StatusCode::GATEWAY_TIMEOUT,
     }
 }

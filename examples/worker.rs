@@ -23,7 +23,7 @@ struct Order {
 async fn charge(order: ConsumedRecord) -> Result<(), HandlerError> {
     // An order that does not parse becomes a dead letter at once.
     let order: Order = order.json()?;
-    // Any other error is tried again for an hour, and only orders with the same key wait for it.
+    // Any other error is retried for an hour, and blocks only orders with the same key.
     if tokio::fs::try_exists("bank-is-closed").await? {
         let pause = Duration::from_secs(60);
         return Err(Failure::retry_after(pause, "the bank is closed").into());

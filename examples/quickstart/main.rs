@@ -99,7 +99,7 @@ async fn start_brokers(dir: &std::path::Path) -> Result<Vec<Broker>> {
     Ok(brokers)
 }
 
-/// Loopback addresses that nobody listens on, TCP and UDP.
+/// Loopback addresses that are free for TCP and UDP.
 fn free_addresses(count: usize) -> Result<Vec<String>> {
     let mut held = Vec::new();
     while held.len() < count {
@@ -145,7 +145,7 @@ async fn busiest_leader(client: &Client) -> Result<u64> {
     Ok(most.context("no partition has a leader")?.0)
 }
 
-/// Reads everything and holds it against what was written.
+/// Reads everything and compares it with what was written.
 async fn read_and_check(client: &Client) -> Result<String> {
     let mut records = client
         .consumer(TOPIC)

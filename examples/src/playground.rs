@@ -1,4 +1,4 @@
-//! Where an example plays: the cluster that `QUTE_BOOTSTRAP` names, or one of its own inside this process.
+//! The cluster for an example: the one that `QUTE_BOOTSTRAP` names, or an embedded one.
 
 use anyhow::Result;
 use qute_client::{Client, TopicId, TopicSpec};
@@ -15,7 +15,7 @@ impl Playground {
     /// Connects to the cluster that `QUTE_BOOTSTRAP` names, or starts one of a single broker.
     ///
     /// # Errors
-    /// Nobody is there, or no broker could be started.
+    /// No broker answers, or none could be started.
     pub async fn open() -> Result<Self> {
         if std::env::var_os("QUTE_BOOTSTRAP").is_some() {
             let client = Client::from_env().await?;
@@ -29,7 +29,7 @@ impl Playground {
         })
     }
 
-    /// A topic that nobody else uses; its name begins like this.
+    /// Creates a uniquely named topic with this prefix.
     ///
     /// # Errors
     /// It could not be created.
@@ -48,7 +48,7 @@ impl Playground {
     }
 }
 
-/// A name that nobody else uses and that begins like this.
+/// A unique name with this prefix.
 #[must_use]
 pub fn unused(name: &str) -> String {
     let random = TopicId::random().to_string();

@@ -4,22 +4,22 @@ use std::fmt;
 
 /// A call that passes through a [`crate::Proxy`].
 ///
-/// Of streaming calls ([`Call::Produce`], [`Call::Fetch`]) faults and counts concern the messages
-/// on the stream: each produce request with its answer, each subscription with its batches.
+/// For streaming calls ([`Call::Produce`], [`Call::Fetch`]), faults and counts apply to messages:
+/// each produce request with its response, each subscription with its batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Call {
     /// Identity and limits of a broker.
     Hello,
-    /// One view of the cluster.
+    /// A metadata request.
     Metadata,
-    /// Views of the cluster, pushed.
+    /// Pushed metadata.
     WatchMetadata,
     /// The state of the cluster as one broker sees it.
     DescribeCluster,
-    /// A topic made.
+    /// Topic creation.
     CreateTopic,
-    /// A topic deleted.
+    /// Topic deletion.
     DeleteTopic,
     /// Partitions added to a topic.
     AddPartitions,
@@ -29,7 +29,7 @@ pub enum Call {
     Fetch,
     /// Offsets by position or time.
     ListOffsets,
-    /// Any call that this kit has no name for; they pass, and can be counted, delayed and cut.
+    /// Any other call. It is forwarded, and can be counted, delayed and cut.
     Other,
 }
 

@@ -24,12 +24,11 @@ const POLL: Duration = Duration::from_millis(20);
 /// A cluster of real brokers inside the test's process, with data in temporary directories.
 ///
 /// Clients reach each broker through its [`Proxy`], so every fault can be injected anywhere.
-/// Brokers are named by their place, from 0. Needs a tokio runtime of several threads
-/// (`#[tokio::test(flavor = "multi_thread")]`): a broker on the only thread of a runtime stands
-/// still whenever the test does.
+/// Brokers are addressed by index, from 0. Needs a multi-threaded tokio runtime
+/// (`#[tokio::test(flavor = "multi_thread")]`): on a single thread, brokers stall whenever the test
+/// blocks.
 ///
-/// Dropping it ends the brokers abruptly; [`Cluster::stop`] in order. The data is removed either
-/// way.
+/// Dropping it kills the brokers; [`Cluster::stop`] stops them gracefully. Both remove the data.
 #[derive(Debug)]
 pub struct Cluster {
     members: Vec<Member>,
@@ -63,8 +62,8 @@ impl Cluster {
         Self::start_with(brokers, |_, _| {}).await
     }
 
-    /// The same, with settings changed by `edit`, which gets each broker's place: racks, segment
-    /// sizes, election timeouts. Addresses, seeds and the data directory are the kit's.
+    /// The same, with settings changed by `edit`, which gets each broker's index: racks, segment
+    /// sizes, election timeouts. The kit sets addresses, seeds and the data directory.
     ///
     /// # Errors
     /// As [`Cluster::start`].
@@ -158,7 +157,7 @@ impl Cluster {
         Ok(&self.member(place)?.proxy)
     }
 
-    /// All proxies, by place.
+    /// All proxies, by index.
     pub fn proxies(&self) -> impl Iterator<Item = &Proxy> {
         self.members.iter().map(|member| &member.proxy)
     }
@@ -171,8 +170,8 @@ impl Cluster {
         Ok(self.running(place)?.broker_id())
     }
 
-    /// The place of the broker that leads a partition, once there is one that runs. Asks the
-    /// brokers themselves, so it works whatever the proxies do and is not counted.
+    /// The index of a partition's leader, once a running broker leads it. It bypasses the proxies,
+    /// so it is neither affected by faults nor counted.
     ///
     /// # Errors
     /// There is none within a minute.
@@ -195,8 +194,8 @@ impl Cluster {
         }
     }
 
-    /// Ends broker `place` as a crash does: connections break, its port is refused, nothing is
-    /// handed over. What it acknowledged stays in its data directory.
+    /// Crashes broker `place`: connections break, its port refuses, and no leadership is
+    /// transferred. What it acknowledged stays in its data directory.
     ///
     /// # Errors
     /// It does not run.
@@ -247,8 +246,7 @@ impl Cluster {
         ready.map_err(|waits| in_vain(format!("broker {place}, which waits: {}", waits.join("; "))))
     }
 
-    /// Holds back each answer of whoever leads the partition now: acknowledgements and batches of
-    /// this partition alone.
+    /// Delays the current leader's responses for this partition only: acknowledgements and batches.
     ///
     /// # Errors
     /// The partition has no leader within a minute.
@@ -265,7 +263,7 @@ impl Cluster {
             .map(|call| proxy.inject(Fault::delay(call, by).topic(id).partition(partition))))
     }
 
-    /// Stops all brokers in order.
+    /// Stops all brokers gracefully.
     pub async fn stop(mut self) {
         let brokers = self.members.iter_mut().filter_map(|m| m.broker.take());
         join_all(brokers.map(Broker::shutdown)).await;

@@ -11,13 +11,13 @@ pub enum Error {
     Io {
         /// What was tried.
         what: &'static str,
-        /// What the system said.
+        /// The OS error.
         source: io::Error,
     },
     /// A broker did not start.
     #[error("broker {broker} did not start: {source}")]
     Start {
-        /// Its place in the cluster.
+        /// Its index in the cluster.
         broker: usize,
         /// Why.
         source: qute_broker::StartError,
@@ -25,13 +25,13 @@ pub enum Error {
     /// The test named a broker that does not exist, or asked a killed one.
     #[error("broker {broker} {problem}")]
     NoBroker {
-        /// Its place in the cluster.
+        /// Its index in the cluster.
         broker: usize,
-        /// What about it.
+        /// The problem.
         problem: &'static str,
     },
-    /// Something did not come about in time.
-    #[error("waited {waited_ms} ms in vain for {what}")]
+    /// A wait timed out.
+    #[error("waited {waited_ms} ms for {what}: timeout")]
     Timeout {
         /// What was waited for.
         what: String,

@@ -34,16 +34,16 @@ enum Kind {
 
 /// A fault to be injected into a proxy ([`crate::Proxy::inject`]).
 ///
-/// It concerns every message of its call until it is stopped, unless [`Fault::times`],
-/// [`Fault::topic`] or [`Fault::partition`] say less.
+/// It applies to every message of its call until it is stopped, unless [`Fault::times`],
+/// [`Fault::topic`] or [`Fault::partition`] restrict it.
 ///
 /// ```
 /// use std::time::Duration;
 /// use qute_testkit::{Call, Fault, Refusal};
 ///
-/// // The broker writes the batch, the producer does not hear of it.
+/// // The broker writes the batch, and the reply is lost.
 /// let lost = Fault::drop_reply(Call::Produce).times(1);
-/// // "Not me", and no word on who.
+/// // "Not leader", without a hint.
 /// let refused = Fault::refuse(Call::Produce, Refusal::not_leader()).partition(2).times(3);
 /// // The next offsets come late.
 /// let late = Fault::delay(Call::ListOffsets, Duration::from_millis(200));
@@ -80,26 +80,24 @@ impl Fault {
         Self::new(call, Kind::DropReply)
     }
 
-    /// The request reaches the broker and is answered; the answer is lost and nothing else
-    /// happens: whoever waits for it waits on.
+    /// The request reaches the broker, and its response is silently lost: the caller keeps waiting.
     pub fn swallow_reply(call: Call) -> Self {
         Self::new(call, Kind::SwallowReply)
     }
 
-    /// The proxy refuses the request instead of handing it on. Calls whose answers have no place
-    /// for a typed refusal fail with the gRPC code `UNAVAILABLE`.
+    /// The proxy refuses the request instead of forwarding it. Calls whose responses have no error
+    /// field fail with the gRPC code `UNAVAILABLE`.
     pub fn refuse(call: Call, refusal: Refusal) -> Self {
         Self::new(call, Kind::Refuse(refusal.0))
     }
 
-    /// The request is served at once, and each answer is held back for so long. Answers of one
-    /// stream keep their order.
+    /// The request is served at once, and each response is delayed. Responses of one stream keep
+    /// their order.
     pub fn delay(call: Call, by: Duration) -> Self {
         Self::new(call, Kind::Delay(by))
     }
 
-    /// Each view of the cluster that passes ([`Call::Metadata`] or [`Call::WatchMetadata`]) is
-    /// changed by `edit`.
+    /// Each metadata response ([`Call::Metadata`] or [`Call::WatchMetadata`]) is changed by `edit`.
     pub fn edit_metadata(
         call: Call,
         edit: impl Fn(&mut v1::MetadataResponse) + Send + Sync + 'static,
@@ -107,8 +105,8 @@ impl Fault {
         Self::edit_reply(call, edit)
     }
 
-    /// Each answer of the call is changed by `edit`. `M` is the call's response message; an answer
-    /// that is none passes unchanged.
+    /// Each response of the call is changed by `edit`. `M` is the call's response message; other
+    /// messages pass unchanged.
     pub fn edit_reply<M: prost::Message + Default>(
         call: Call,
         edit: impl Fn(&mut M) + Send + Sync + 'static,
@@ -121,21 +119,20 @@ impl Fault {
         Self::new(call, Kind::Edit(Arc::new(change)))
     }
 
-    /// Only the next `times` messages that it concerns.
+    /// Only the next `times` matching messages.
     pub fn times(mut self, times: u64) -> Self {
         self.times = times;
         self
     }
 
-    /// Only messages about this topic ([`Call::Produce`] and [`Call::Fetch`]; other calls it then
-    /// does not concern).
+    /// Only messages about this topic. Matches only [`Call::Produce`] and [`Call::Fetch`].
     pub fn topic(mut self, topic: TopicId) -> Self {
         self.topic = Some(topic);
         self
     }
 
-    /// Only messages about partitions of this number ([`Call::Produce`] and [`Call::Fetch`];
-    /// other calls it then does not concern).
+    /// Only messages about this partition number. Matches only [`Call::Produce`] and
+    /// [`Call::Fetch`].
     pub fn partition(mut self, partition: u32) -> Self {
         self.partition = Some(partition);
         self
@@ -180,7 +177,7 @@ impl Refusal {
         })
     }
 
-    /// "I don't lead this", without a word on who does.
+    /// "Not leader", without a leader hint.
     #[must_use]
     pub fn not_leader() -> Self {
         Self::new(v1::ErrorCode::NotLeader)
@@ -197,7 +194,7 @@ impl Refusal {
         self
     }
 
-    /// The refusal as it goes over the wire, to be changed at will.
+    /// The refusal's wire message, for editing.
     pub fn wire(&mut self) -> &mut v1::Error {
         &mut self.0
     }
@@ -222,7 +219,7 @@ impl Injected {
         self.state.hits.load(Ordering::Acquire)
     }
 
-    /// Ends the fault: what comes from now on passes.
+    /// Stops the fault: later messages pass.
     pub fn stop(&self) {
         self.state.left.store(0, Ordering::Release);
     }

@@ -1,9 +1,8 @@
-//! The test kit of Qute: a real cluster inside a test, and faults on demand.
+//! The test kit of Qute: a real cluster inside a test, with fault injection.
 //!
-//! A program that uses `qute-client` is right when it is right on a bad day: a leader dies between
-//! the write and its acknowledgement, a broker says "not me" and points at the wrong one, a network
-//! swallows everything and says nothing. This crate makes such days in a unit test, in milliseconds
-//! and on purpose.
+//! Use it to test a `qute-client` program under failures: a leader dies between a write and its
+//! acknowledgement, a broker sends a wrong leader hint, or the network silently drops everything.
+//! The kit causes these on demand, in milliseconds.
 //!
 //! ```
 //! use qute_client::{ProducerConfig, Record};
@@ -21,7 +20,7 @@
 //! let first = producer.send(Record::to("orders").key("a").value("1")).await?;
 //! let second = producer.send(Record::to("orders").key("a").value("2")).await?;
 //!
-//! // The client sent the record again, and the broker knew it: one record, its first offset.
+//! // The client retried, and the broker deduplicated: one record, at its first offset.
 //! assert_eq!(lost.hits(), 1);
 //! assert_eq!((first.offset, second.offset), (Some(0), Some(1)));
 //! # cluster.stop().await;
@@ -30,14 +29,14 @@
 //! # }
 //! ```
 //!
-//! # What there is
+//! # Overview
 //!
-//! | item | what for |
+//! | item | purpose |
 //! | --- | --- |
 //! | [`Cluster`] | brokers in the test's process, in temporary directories: [`kill`](Cluster::kill) one, [`restart`](Cluster::restart) it, ask who [leads](Cluster::leader_of), [slow the leader down](Cluster::delay_leader) |
-//! | [`Proxy`] | a broker's address for clients, gRPC-aware; one before each broker of a [`Cluster`], or by hand before any broker |
+//! | [`Proxy`] | a gRPC-aware proxy in front of each broker of a [`Cluster`], or of any other broker |
 //! | [`Fault`] | what to do with messages: [drop a reply](Fault::drop_reply), [a request](Fault::drop_request), [refuse](Fault::refuse) with a hint of your choice, [delay](Fault::delay), [change a view of the cluster](Fault::edit_metadata) |
-//! | [`Injected`] | a fault at work: how often it has hit; stop it |
+//! | [`Injected`] | an active fault: count its hits, or stop it |
 //! | [`Port`](ports::Port) | a port of loopback that no other test takes |
 //!
 //! # A leader dies
@@ -66,9 +65,9 @@
 //!
 //! # What is not faked
 //!
-//! Brokers are the real ones, with their real logs on disk; the clock is the real one. So tests
-//! should wait for conditions, not for times. [`Cluster::kill`] ends a broker as others would see
-//! a crash, but it is no power cut: the process lives on, and so does what the kernel holds.
+//! Brokers, their logs on disk and the clock are real, so tests should wait for conditions instead
+//! of sleeping. [`Cluster::kill`] looks like a crash to others, but is not a power cut: the process
+//! and the page cache survive.
 
 #![warn(missing_docs)]
 

@@ -32,7 +32,7 @@ const LAST_WORDS: Duration = Duration::from_millis(200);
 /// Between attempts to listen again on an address that others have for a moment.
 const LISTEN_AGAIN: Duration = Duration::from_millis(20);
 
-/// Stands between clients and one broker, and does what a test says.
+/// A fault-injecting proxy between clients and one broker.
 ///
 /// Clients reach the broker through it if the broker advertises the proxy's address
 /// (`--advertise`) and its own to the other brokers (`--advertise-peers`);
@@ -131,12 +131,12 @@ impl Proxy {
         self.port.address()
     }
 
-    /// Hands new connections on to another address: the broker has moved.
+    /// Forwards new connections to another address, after the broker has moved.
     pub fn set_upstream(&self, upstream: impl Into<String>) {
         *self.core.upstream.lock() = upstream.into();
     }
 
-    /// Adds a fault to those that are there; it counts from the next message on.
+    /// Adds a fault; it applies from the next message on.
     pub fn inject(&self, fault: Fault) -> Injected {
         self.core.script.add(fault)
     }
@@ -151,9 +151,9 @@ impl Proxy {
         self.core.cuts.cut(call);
     }
 
-    /// From now on nothing passes, in no direction, and nothing is said about it: connections are
-    /// accepted, no byte is answered, none is reset. When it is over, new connections work; those
-    /// that were caught stay silent for ever, as their bytes are lost.
+    /// Silently drops all traffic in both directions: connections are accepted, but neither answered
+    /// nor reset. Once it is off, new connections work; affected ones stay silent, because their
+    /// bytes are lost.
     pub fn black_hole(&self, on: bool) {
         self.core
             .gate
@@ -202,7 +202,7 @@ impl Proxy {
         self.core.meters.in_flight_max(call)
     }
 
-    /// Begins to count anew.
+    /// Resets the counters.
     pub fn restart_counts(&self) {
         self.core.meters.restart();
         self.core.accepted.store(0, Ordering::Release);
