@@ -376,9 +376,10 @@ impl Task {
             let Some(datagram) = self.cipher.seal(&packet) else {
                 continue;
             };
+            let to = self.address_of(&to);
             // A lost datagram is what the protocol is made for.
-            if let Err(error) = self.socket.send_to(&datagram, to.address()).await {
-                tracing::trace!(%error, to = %to.address(), "a gossip datagram was not sent");
+            if let Err(error) = self.socket.send_to(&datagram, to).await {
+                tracing::trace!(%error, %to, "a gossip datagram was not sent");
             }
         }
         let now = Instant::now();
@@ -406,6 +407,15 @@ impl Task {
                 differs
             });
         }
+    }
+
+    /// An identity has the address that its broker's name had on its own host at its start. That can be 127.0.1.1 from
+    /// `/etc/hosts`, or a stale DNS record. So it only serves for a start that has not been introduced.
+    fn address_of(&self, member: &GossipIdentity) -> SocketAddr {
+        let is_current =
+            |peer: &&Peer| peer.broker == member.broker() && peer.boot >= member.boot();
+        let introduced = self.peers.iter().find(is_current);
+        introduced.map_or(member.address(), |peer| peer.address)
     }
 
     fn known_members(&self) -> GossipMembers {
@@ -580,6 +590,17 @@ mod tests {
         sees(&a, 2, Liveness::Alive, 1).await;
         sees(&b, 3, Liveness::Alive, 1).await;
         sees(&c, 2, Liveness::Alive, 1).await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn datagrams_go_to_the_introduced_address_unless_the_start_is_newer() {
+        let [a, _] = pair().await;
+        let Peer {
+            broker, address, ..
+        } = a.peers[0];
+        let own_view = ([127, 0, 1, 1], 7700).into();
+        let sent_to = |boot| a.address_of(&GossipIdentity::new(broker, boot, own_view));
+        assert_eq!([sent_to(1), sent_to(2)], [address, own_view]);
     }
 
     #[tokio::test]

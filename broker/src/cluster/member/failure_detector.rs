@@ -1,7 +1,9 @@
 //! Runs gossip with the brokers and keys of the view, and tells the directory which brokers are alive.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use qute_env::net::UdpSocket;
@@ -12,6 +14,12 @@ use tokio::sync::watch;
 use crate::cluster::metadata::view::ClusterView;
 use crate::directory::Directory;
 use crate::gossip::{self, Gossip, GossipMembers};
+
+/// The DNS record of a restarted pod or machine appears or changes after its broker has registered.
+const RESOLVE_PERIOD: Duration = Duration::from_secs(5);
+
+/// The last address that each `HOST:PORT` has resolved to.
+type Resolved = BTreeMap<String, SocketAddr>;
 
 pub(super) struct FailureDetector {
     directory: Arc<Directory>,
@@ -42,16 +50,14 @@ impl FailureDetector {
         if self.view.clone().wait_for(is_ready).await.is_err() {
             return;
         }
-        let address = match resolve(&me.gossip_address).await {
-            Some(address) => address,
-            None => match socket.local_addr() {
-                Ok(address) => address,
-                Err(error) => {
-                    tracing::error!(%error, "gossip does not run");
-                    return;
-                }
-            },
+        let bound = match socket.local_addr() {
+            Ok(address) => address,
+            Err(error) => {
+                tracing::error!(%error, "gossip does not run");
+                return;
+            }
         };
+        let address = resolve(&me.gossip_address, bound).await.unwrap_or(bound);
         let local = gossip::Local {
             cluster,
             broker: BrokerId(me.broker_id),
@@ -62,7 +68,12 @@ impl FailureDetector {
         let running = Gossip::start(socket, local, &keys);
         let members = running.members();
         *self.gossip.lock() = Some(running);
-        tokio::join!(self.keep_liveness(members), self.introduce());
+        let resolved = watch::Sender::default();
+        tokio::join!(
+            self.keep_liveness(members),
+            self.keep_resolved(&resolved, bound),
+            self.introduce(resolved.subscribe())
+        );
     }
 
     /// Ends gossip, if it runs.
@@ -100,16 +111,41 @@ impl FailureDetector {
         }
     }
 
+    /// Runs beside [`Self::introduce`], so that slow DNS holds up no new key.
+    async fn keep_resolved(&self, resolved: &watch::Sender<Resolved>, bound: SocketAddr) {
+        let mut changes = self.directory.addresses.changes();
+        loop {
+            changes.borrow_and_update();
+            let brokers = self.directory.addresses.all();
+            let names = Vec::from_iter(brokers.into_iter().map(|it| it.gossip_address));
+            resolved.send_if_modified(|known| {
+                known.retain(|name, _| names.contains(name));
+                false
+            });
+            let lookups = names.iter().map(|name| async move {
+                if let Some(address) = resolve(name, bound).await {
+                    resolved
+                        .send_if_modified(|it| it.insert(name.clone(), address) != Some(address));
+                }
+            });
+            futures::future::join_all(lookups).await;
+            if let Ok(Err(_)) = tokio::time::timeout(RESOLVE_PERIOD, changes.changed()).await {
+                return;
+            }
+        }
+    }
+
     /// Tells gossip where brokers are, and which keys they have.
-    async fn introduce(&self) {
+    async fn introduce(&self, mut resolved: watch::Receiver<Resolved>) {
         let mut changes = self.directory.addresses.changes();
         let mut view = self.view.clone();
         loop {
             changes.borrow_and_update();
             let keys = view.borrow_and_update().gossip_keys.clone();
+            let addresses = resolved.borrow_and_update().clone();
             let mut peers = Vec::new();
             for broker in self.directory.addresses.all() {
-                if let Some(address) = resolve(&broker.gossip_address).await {
+                if let Some(&address) = addresses.get(&broker.gossip_address) {
                     peers.push(gossip::Peer {
                         broker: BrokerId(broker.broker_id),
                         boot: broker.boot,
@@ -132,6 +168,9 @@ impl FailureDetector {
                 changed = changes.changed() => if changed.is_err() {
                     return;
                 },
+                changed = resolved.changed() => if changed.is_err() {
+                    return;
+                },
                 changed = has_new_key => if changed.is_err() {
                     return;
                 },
@@ -140,6 +179,8 @@ impl FailureDetector {
     }
 }
 
-async fn resolve(address: &str) -> Option<SocketAddr> {
-    qute_env::net::resolve(address).await.ok()?.first().copied()
+/// Prefers an address of the socket's IP version.
+async fn resolve(address: &str, bound: SocketAddr) -> Option<SocketAddr> {
+    let found = qute_env::net::resolve(address).await.ok()?.into_iter();
+    found.min_by_key(|it| it.is_ipv4() != bound.is_ipv4())
 }
