@@ -347,13 +347,13 @@ impl Broker {
         self.store.identity()
     }
 
-    /// The address that clients are told, `HOST:PORT`.
+    /// The address advertised to clients, `HOST:PORT`.
     #[must_use]
     pub fn address(&self) -> &str {
         &self.advertise
     }
 
-    /// The address that other brokers are told, `HOST:PORT`.
+    /// The address advertised to other brokers, `HOST:PORT`.
     #[must_use]
     pub fn peer_address(&self) -> &str {
         &self.advertise_peers
@@ -365,7 +365,7 @@ impl Broker {
         self.http_address
     }
 
-    /// Why the broker isn't ready; empty: it is.
+    /// Why the broker is not ready; empty if ready.
     #[must_use]
     pub fn waits(&self) -> Vec<String> {
         self.cluster.readiness().waits()
@@ -409,7 +409,7 @@ impl Broker {
         }
     }
 
-    /// Resolves when the broker can't go on, with the reason.
+    /// Resolves on a fatal error, with the reason.
     ///
     /// # Cancel safety
     /// Safe.
@@ -424,7 +424,7 @@ impl Broker {
         }
     }
 
-    /// Stops the broker in order; ends within about 20 seconds whatever its peers do.
+    /// Stops the broker gracefully; ends within about 20 seconds whatever its peers do.
     pub fn shutdown(self) -> BoxFuture<'static, ()> {
         Box::pin(self.stop_in_order())
     }
@@ -454,7 +454,7 @@ impl Broker {
     }
 
     /// Stops like a crash, as far as others can see: listeners and connections are gone at once, no
-    /// leadership is transferred, nobody is told by gossip. On return all tasks have ended and the data
+    /// leadership is transferred, gossip announces nothing. On return all tasks have ended and the data
     /// directory and the ports are free, so that [`start`](Self::start) with the same settings
     /// brings the broker back, in this process, too.
     ///

@@ -29,7 +29,7 @@ impl Control {
         self.0.done.load(Relaxed)
     }
 
-    /// Ends the run: what is in flight is waited for, and the figures are those until now.
+    /// Ends the run: what is in flight is waited for, and results are partial.
     pub fn stop(&self) {
         self.0.stopped.store(true, Relaxed);
         self.0.news.notify_waiters();

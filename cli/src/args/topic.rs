@@ -7,6 +7,7 @@ use crate::text::position::{self, StartPosition};
 
 /// What brokers accept; `qute topic config NAME` shows the present values.
 const SETTINGS_HELP: &str = "Settings:\n  \
+    replicas          auto, 1, 3, 5 or 7; auto is 1, and 3 from three brokers on\n  \
     segment_bytes     size of a segment file, 64KiB to 1GiB\n  \
     record_bytes_max  the largest record, 1 byte to 1MiB\n  \
     cleanup           delete (no compaction)\n  \

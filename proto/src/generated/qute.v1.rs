@@ -6,13 +6,13 @@
 pub struct Error {
     #[prost(enumeration = "ErrorCode", tag = "1")]
     pub code: i32,
-    /// For people: what happened, where, and what to do next.
+    /// Human-readable: what happened, where, and what to do next.
     #[prost(string, tag = "2")]
     pub message: ::prost::alloc::string::String,
-    /// With NOT_LEADER: who leads, if known.
+    /// With NOT_LEADER: the leader, if known.
     #[prost(message, optional, tag = "3")]
     pub leader_hint: ::core::option::Option<LeaderHint>,
-    /// With OFFSET_OUT_OF_RANGE: what may be read.
+    /// With OFFSET_OUT_OF_RANGE: the valid range.
     #[prost(message, optional, tag = "4")]
     pub bounds: ::core::option::Option<OffsetBounds>,
     /// With UNKNOWN_TOPIC: final. The leader of `__cluster` says so, or the deletion of this id is
@@ -61,9 +61,9 @@ pub enum ErrorCode {
     RecordTooLarge = 5,
     /// The batch is larger than the broker allows. Final.
     BatchTooLarge = 6,
-    /// The batch failed its checksum or its header makes no sense. Final.
+    /// The batch failed its checksum or has an invalid header. Final.
     CorruptBatch = 7,
-    /// The broker has no space it could promise. Retriable.
+    /// The broker cannot reserve disk space. Retriable.
     StorageFull = 8,
     /// The topic name breaks the naming rules. Final.
     InvalidTopicName = 9,
@@ -73,7 +73,7 @@ pub enum ErrorCode {
     InvalidArgument = 11,
     /// The partition does not know the producer, and the sequence is not 0.
     UnknownProducer = 12,
-    /// A sequence arrived ahead of its turn: an earlier batch was refused. Retriable in order.
+    /// There is a gap in the sequence numbers: an earlier batch was refused. Retriable in order.
     OutOfOrderSequence = 13,
     /// A newer epoch of the same producer has written. Final for this epoch.
     ProducerFenced = 14,
@@ -85,11 +85,11 @@ pub enum ErrorCode {
     WrongCluster = 17,
     /// The replica found damage below its synced mark and does not serve.
     ReplicaDamaged = 18,
-    /// A fault inside the broker; its log says more.
+    /// An internal broker error; see its log.
     Internal = 19,
-    /// There are fewer brokers alive than replicas asked for.
+    /// There are fewer live brokers than requested replicas.
     NotEnoughBrokers = 20,
-    /// The broker holds as much as it may (queue, subscriptions). Retriable.
+    /// The broker is at a limit (queue, subscriptions). Retriable.
     Overloaded = 21,
     /// A batch already written and evicted from the producer table; its offset is unknown, it is stored.
     DuplicateSequence = 22,
@@ -103,7 +103,7 @@ pub enum ErrorCode {
     InconsistentAssignor = 26,
     /// The group has members, or live claims on what the call would change. Final.
     GroupNotEmpty = 27,
-    /// The broker keeps no more groups, members or offsets. Final until some go.
+    /// The limit of groups, members or offsets is reached. Final until some are removed.
     GroupLimit = 28,
     /// The group is at another generation. Final for this one.
     StaleGeneration = 29,
@@ -111,9 +111,9 @@ pub enum ErrorCode {
     InvalidGroupName = 30,
     /// Two brokers have no protocol version in common. Retriable: one of them will be upgraded.
     ProtocolVersion = 31,
-    /// The caller may not do this. Final until the rules change.
+    /// The caller is not authorized. Final until the ACLs change.
     Denied = 32,
-    /// The caller has used up a quota. Retriable, after the time that the message names.
+    /// The caller has exceeded a quota. Retriable after the time in the message.
     Throttled = 33,
 }
 impl ErrorCode {
@@ -202,10 +202,10 @@ impl ErrorCode {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AccessRule {
-    /// The name in a certificate, or a user; `*` stands for everybody.
+    /// A certificate name or a user; `*` matches all principals.
     #[prost(string, tag = "1")]
     pub principal: ::prost::alloc::string::String,
-    /// Denials count before permissions.
+    /// Deny rules override allow rules.
     #[prost(bool, tag = "2")]
     pub deny: bool,
     #[prost(enumeration = "Operation", tag = "3")]
@@ -214,7 +214,7 @@ pub struct AccessRule {
     pub kind: i32,
     #[prost(string, tag = "5")]
     pub name: ::prost::alloc::string::String,
-    /// The rule holds for all names that begin with this one.
+    /// The rule matches `name` as a prefix.
     #[prost(bool, tag = "6")]
     pub is_prefix: bool,
 }
@@ -222,7 +222,7 @@ pub struct AccessRule {
 pub struct AddUserRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// How long the token is valid; 0: for ever.
+    /// Token lifetime; 0: unlimited.
     #[prost(uint64, tag = "2")]
     pub valid_ms: u64,
 }
@@ -230,10 +230,10 @@ pub struct AddUserRequest {
 pub struct RotateTokenRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// How long the new token is valid; 0: for ever.
+    /// Lifetime of the new token; 0: unlimited.
     #[prost(uint64, tag = "2")]
     pub valid_ms: u64,
-    /// How long the present tokens stay valid at most.
+    /// Maximum remaining lifetime of current tokens.
     #[prost(uint64, tag = "3")]
     pub overlap_ms: u64,
 }
@@ -273,17 +273,17 @@ pub struct ChangeRulesResponse {
     #[prost(message, optional, tag = "2")]
     pub error: ::core::option::Option<Error>,
 }
-/// What a principal may use on each broker. 0: there is no limit.
+/// A principal's limits; byte rates are per broker. 0: unlimited.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Quota {
-    /// `*`: all that have no quota of their own.
+    /// `*`: the default quota.
     #[prost(string, tag = "1")]
     pub principal: ::prost::alloc::string::String,
     #[prost(uint64, tag = "2")]
     pub bytes_in_per_second: u64,
     #[prost(uint64, tag = "3")]
     pub bytes_out_per_second: u64,
-    /// Partitions created in an hour, in the whole cluster.
+    /// Partitions created per hour, cluster-wide.
     #[prost(uint64, tag = "4")]
     pub partitions_per_hour: u64,
 }
@@ -321,7 +321,7 @@ pub struct UserInfo {
     /// The SHA-256 of the newest token, for callers who may alter the cluster.
     #[prost(bytes = "bytes", tag = "3")]
     pub token_hash: ::prost::bytes::Bytes,
-    /// Until when a former token is valid, in Unix milliseconds; 0: there is none.
+    /// Expiry of a previous token, in Unix milliseconds; 0: there is none.
     #[prost(uint64, tag = "4")]
     pub overlap_until_ms: u64,
 }
@@ -333,7 +333,7 @@ pub enum Operation {
     Create = 1,
     Delete = 2,
     Alter = 3,
-    /// Whoever may do anything else with a resource may also look at it.
+    /// Implied by permission for any other operation on the resource.
     Describe = 4,
     Read = 5,
     Write = 6,
@@ -416,7 +416,7 @@ pub mod access_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Who may do what. Any broker describes it; changes need the controller, and others answer NOT_LEADER.
+    /// Users, ACLs and quotas. Any broker serves reads; changes go to the controller (others return NOT_LEADER).
     #[derive(Debug, Clone)]
     pub struct AccessClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -497,7 +497,7 @@ pub mod access_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Adds a user, or gives one that exists a new token.
+        /// Adds a user, or gives an existing user a new token.
         pub async fn add_user(
             &mut self,
             request: impl tonic::IntoRequest<super::AddUserRequest>,
@@ -519,7 +519,7 @@ pub mod access_client {
             req.extensions_mut().insert(GrpcMethod::new("qute.v1.Access", "AddUser"));
             self.inner.unary(req, path, codec).await
         }
-        /// Gives a user a new token, while the present ones stay valid for some time. Needs feature level 3.
+        /// Rotates a user's token: the current ones stay valid for an overlap period. Needs feature level 3.
         pub async fn rotate_token(
             &mut self,
             request: impl tonic::IntoRequest<super::RotateTokenRequest>,
@@ -544,7 +544,7 @@ pub mod access_client {
                 .insert(GrpcMethod::new("qute.v1.Access", "RotateToken"));
             self.inner.unary(req, path, codec).await
         }
-        /// Adds a user as `DescribeAccess` has shown it, or replaces one: the token that has this hash is valid then.
+        /// Adds or replaces a user as returned by `DescribeAccess`: the token with this hash becomes valid.
         pub async fn import_user(
             &mut self,
             request: impl tonic::IntoRequest<super::UserInfo>,
@@ -568,7 +568,7 @@ pub mod access_client {
             req.extensions_mut().insert(GrpcMethod::new("qute.v1.Access", "ImportUser"));
             self.inner.unary(req, path, codec).await
         }
-        /// Removes a user. The token is refused from then on.
+        /// Removes a user and revokes its token.
         pub async fn remove_user(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveUserRequest>,
@@ -592,7 +592,7 @@ pub mod access_client {
             req.extensions_mut().insert(GrpcMethod::new("qute.v1.Access", "RemoveUser"));
             self.inner.unary(req, path, codec).await
         }
-        /// Adds and removes rules, all at once.
+        /// Adds and removes ACL rules atomically.
         pub async fn change_rules(
             &mut self,
             request: impl tonic::IntoRequest<super::ChangeRulesRequest>,
@@ -617,7 +617,7 @@ pub mod access_client {
                 .insert(GrpcMethod::new("qute.v1.Access", "ChangeRules"));
             self.inner.unary(req, path, codec).await
         }
-        /// Sets how much a principal may use.
+        /// Sets a principal's quota.
         pub async fn set_quota(
             &mut self,
             request: impl tonic::IntoRequest<super::SetQuotaRequest>,
@@ -679,22 +679,22 @@ pub mod access_server {
     /// Generated trait containing gRPC methods that should be implemented for use with AccessServer.
     #[async_trait]
     pub trait Access: std::marker::Send + std::marker::Sync + 'static {
-        /// Adds a user, or gives one that exists a new token.
+        /// Adds a user, or gives an existing user a new token.
         async fn add_user(
             &self,
             request: tonic::Request<super::AddUserRequest>,
         ) -> std::result::Result<tonic::Response<super::AddUserResponse>, tonic::Status>;
-        /// Gives a user a new token, while the present ones stay valid for some time. Needs feature level 3.
+        /// Rotates a user's token: the current ones stay valid for an overlap period. Needs feature level 3.
         async fn rotate_token(
             &self,
             request: tonic::Request<super::RotateTokenRequest>,
         ) -> std::result::Result<tonic::Response<super::AddUserResponse>, tonic::Status>;
-        /// Adds a user as `DescribeAccess` has shown it, or replaces one: the token that has this hash is valid then.
+        /// Adds or replaces a user as returned by `DescribeAccess`: the token with this hash becomes valid.
         async fn import_user(
             &self,
             request: tonic::Request<super::UserInfo>,
         ) -> std::result::Result<tonic::Response<super::AddUserResponse>, tonic::Status>;
-        /// Removes a user. The token is refused from then on.
+        /// Removes a user and revokes its token.
         async fn remove_user(
             &self,
             request: tonic::Request<super::RemoveUserRequest>,
@@ -702,7 +702,7 @@ pub mod access_server {
             tonic::Response<super::RemoveUserResponse>,
             tonic::Status,
         >;
-        /// Adds and removes rules, all at once.
+        /// Adds and removes ACL rules atomically.
         async fn change_rules(
             &self,
             request: tonic::Request<super::ChangeRulesRequest>,
@@ -710,7 +710,7 @@ pub mod access_server {
             tonic::Response<super::ChangeRulesResponse>,
             tonic::Status,
         >;
-        /// Sets how much a principal may use.
+        /// Sets a principal's quota.
         async fn set_quota(
             &self,
             request: tonic::Request<super::SetQuotaRequest>,
@@ -727,7 +727,7 @@ pub mod access_server {
             tonic::Status,
         >;
     }
-    /// Who may do what. Any broker describes it; changes need the controller, and others answer NOT_LEADER.
+    /// Users, ACLs and quotas. Any broker serves reads; changes go to the controller (others return NOT_LEADER).
     #[derive(Debug)]
     pub struct AccessServer<T> {
         inner: Arc<T>,
@@ -1159,7 +1159,7 @@ pub struct HelloRequest {
     /// Cluster id the client expects (16 bytes), or empty.
     #[prost(bytes = "bytes", tag = "2")]
     pub cluster_id: ::prost::bytes::Bytes,
-    /// The token of a user. It says for the whole connection who calls, and is accepted over encrypted connections only.
+    /// A user's token. It authenticates the whole connection, and is accepted only over TLS.
     #[prost(string, tag = "3")]
     pub token: ::prost::alloc::string::String,
 }
@@ -1176,17 +1176,17 @@ pub struct HelloResponse {
     pub version: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "5")]
     pub limits: ::core::option::Option<Limits>,
-    /// Whom the broker takes the caller for; empty if that is nobody, or somebody who may do everything.
+    /// The authenticated principal; empty if the caller is unauthenticated or unrestricted.
     #[prost(string, tag = "6")]
     pub principal: ::prost::alloc::string::String,
-    /// Why the caller may not call `DescribeCluster`; empty if it may. Asking anyway would be a refusal in the audit log.
+    /// Why the caller may not call `DescribeCluster`; empty if it may. Calling anyway adds a denial to the audit log.
     #[prost(string, tag = "7")]
     pub describe_cluster_denial: ::prost::alloc::string::String,
-    /// When the broker's certificate ends, in Unix milliseconds; 0 without one.
+    /// Expiry of the broker's certificate, in Unix milliseconds; 0 without one.
     #[prost(uint64, tag = "8")]
     pub certificate_expires_ms: u64,
 }
-/// What the broker accepts, in bytes.
+/// The broker's size limits, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Limits {
     #[prost(uint64, tag = "1")]
@@ -1210,7 +1210,7 @@ pub struct MetadataRequest {
     /// Refuse with NOT_LEADER unless this broker leads `__cluster` and has confirmed it.
     #[prost(bool, tag = "3")]
     pub authoritative: bool,
-    /// Only what `topics` names, even if that is nothing.
+    /// Only the topics in `topics`, even if it is empty.
     #[prost(bool, tag = "4")]
     pub selected: bool,
     /// Also the names of all topics, without their partitions.
@@ -1220,7 +1220,7 @@ pub struct MetadataRequest {
 /// Empty: all topics, and after each change all of them again.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WatchMetadataRequest {
-    /// Only what `topics` names, even if that is nothing. After the first message, only changes are sent.
+    /// Only the topics in `topics`, even if it is empty. After the first message, only changes are sent.
     #[prost(bool, tag = "1")]
     pub selected: bool,
     /// Names of topics, 10,000 at most. They may be created later.
@@ -1237,7 +1237,7 @@ pub struct WatchMetadataRequest {
 pub struct MetadataResponse {
     #[prost(bytes = "bytes", tag = "1")]
     pub cluster_id: ::prost::bytes::Bytes,
-    /// The `__cluster` log index this view was taken at; views never go back.
+    /// The `__cluster` log index this view was taken at; it never decreases.
     #[prost(uint64, tag = "2")]
     pub cluster_index: u64,
     #[prost(message, repeated, tag = "3")]
@@ -1253,16 +1253,16 @@ pub struct MetadataResponse {
     /// Set when the whole request was refused.
     #[prost(message, optional, tag = "7")]
     pub error: ::core::option::Option<Error>,
-    /// Topics that the request names and that do not exist at `cluster_index`.
+    /// Requested topics that do not exist at `cluster_index`.
     #[prost(string, repeated, tag = "8")]
     pub absent: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Topics that the request names and that the caller may not look at, whether they exist or not.
+    /// Requested topics that the caller may not describe, whether they exist or not.
     #[prost(string, repeated, tag = "11")]
     pub denied: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// In an authoritative answer: the reasons for the first ones of `denied`, for people.
+    /// In an authoritative answer: human-readable reasons for the first of `denied`.
     #[prost(string, repeated, tag = "12")]
     pub denial_reasons: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// If the request asked for them: the names of all topics except those of the cluster itself.
+    /// If requested: the names of all non-internal topics.
     #[prost(string, repeated, tag = "9")]
     pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// This message of a watch contains only what has changed since the last one:
@@ -1296,7 +1296,7 @@ pub struct TopicInfo {
     /// UUID of this incarnation (16 bytes).
     #[prost(bytes = "bytes", tag = "2")]
     pub topic_id: ::prost::bytes::Bytes,
-    /// By number.
+    /// By partition number.
     #[prost(message, repeated, tag = "3")]
     pub partitions: ::prost::alloc::vec::Vec<PartitionInfo>,
     #[prost(map = "string, string", tag = "4")]
@@ -1304,11 +1304,10 @@ pub struct TopicInfo {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// It belongs to the cluster itself (`__groups`): programs don't write or read it.
+    /// An internal topic (`__groups`): clients cannot write or read it.
     #[prost(bool, tag = "5")]
     pub internal: bool,
-    /// How many partitions the topic has, also where `partitions` lists only those that have changed; 0 from a
-    /// broker that does not tell.
+    /// The partition count, even if `partitions` lists only the changed ones; 0 if not reported.
     #[prost(uint32, tag = "6")]
     pub partition_count: u32,
 }
@@ -1322,7 +1321,7 @@ pub struct PartitionInfo {
     /// Term of that leadership.
     #[prost(uint64, tag = "3")]
     pub leader_epoch: u64,
-    /// The first one is the preferred leader. While replicas are moved, the new ones are learners.
+    /// The first one is the preferred leader. During a reassignment, new replicas are learners.
     #[prost(message, repeated, tag = "4")]
     pub replicas: ::prost::alloc::vec::Vec<ReplicaInfo>,
     /// Keys belong to the partition whose range contains their hash, `murmur3_x86_32(key, seed 0)`. The
@@ -1358,54 +1357,51 @@ pub struct DescribeClusterResponse {
     pub founding_brokers: u32,
     #[prost(uint64, tag = "6")]
     pub cluster_index: u64,
-    /// Topics that people have made, and their partitions: not those of the cluster itself.
+    /// Topic and partition counts, without internal topics.
     #[prost(uint32, tag = "7")]
     pub topics: u32,
     #[prost(uint32, tag = "8")]
     pub partitions: u32,
-    /// The broker that answers. A controller counts only if it says so itself.
+    /// The broker that answers. A controller is confirmed only by its own answer.
     #[prost(uint64, tag = "9")]
     pub broker_id: u64,
-    /// What of the answering broker needs a human: replicas that have failed or are damaged. Texts
-    /// for people, a few at most.
+    /// Faults of the answering broker that need an operator: failed or damaged replicas. Human-readable; a few at most.
     #[prost(string, repeated, tag = "10")]
     pub faults: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The answering broker's wall clock when it answered, Unix milliseconds; 0 from a broker that
-    /// does not tell.
+    /// The answering broker's wall clock when it answered, Unix milliseconds; 0 if not reported.
     #[prost(uint64, tag = "11")]
     pub time_ms: u64,
-    /// Where the answering broker keeps its data; absent from a broker that does not tell.
+    /// Disk usage of the answering broker; absent if not reported.
     #[prost(message, optional, tag = "12")]
     pub storage: ::core::option::Option<StorageStatus>,
-    /// The replicas of the answering broker; absent from a broker that does not tell.
+    /// The replicas of the answering broker; absent if not reported.
     #[prost(message, optional, tag = "13")]
     pub replicas: ::core::option::Option<ReplicaStatus>,
-    /// What each topic setting is where a topic does not have it, by name; empty from a broker that does
-    /// not tell.
+    /// The default of each topic setting, by name; empty if not reported.
     #[prost(map = "string, string", tag = "14")]
     pub topic_defaults: ::std::collections::HashMap<
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// The feature level of the cluster, and the highest one that all registered brokers know.
+    /// The feature level of the cluster, and the highest one that all registered brokers support.
     #[prost(uint32, tag = "15")]
     pub feature_level: u32,
     #[prost(uint32, tag = "16")]
     pub feature_level_max: u32,
-    /// Only if the controller answers: the partitions that are not as they shall be.
+    /// Controller only: partitions that are leaderless, under-replicated or being reassigned.
     #[prost(message, repeated, tag = "17")]
     pub partition_status: ::prost::alloc::vec::Vec<PartitionStatus>,
-    /// Only if the controller answers: what keeps it from placing replicas as they shall be. Texts for people.
+    /// Controller only: what blocks replica placement. Human-readable.
     #[prost(string, repeated, tag = "18")]
     pub waits: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Why the answering broker is not ready, as its `/readyz` says it. Texts for people; empty if it is ready.
+    /// Why the answering broker is not ready, as in `/readyz`. Human-readable; empty if it is ready.
     #[prost(string, repeated, tag = "19")]
     pub not_ready: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The brokers that vote in `__cluster` or in any partition; empty from a broker that does not report readiness.
     #[prost(uint64, repeated, tag = "20")]
     pub voting_broker_ids: ::prost::alloc::vec::Vec<u64>,
 }
-/// What a partition lacks, and what is being done about it.
+/// A partition's problems and replica copies in progress.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PartitionStatus {
     #[prost(string, tag = "1")]
@@ -1415,13 +1411,13 @@ pub struct PartitionStatus {
     /// Unix milliseconds, by the clock of the controller.
     #[prost(uint64, tag = "3")]
     pub since_ms: u64,
-    /// Nobody leads it, so it accepts no records.
+    /// It has no leader, so it accepts no records.
     #[prost(bool, tag = "4")]
     pub leaderless: bool,
-    /// Brokers whose replica lacks records or does not answer.
+    /// Brokers whose replica is out of sync or unresponsive.
     #[prost(uint64, repeated, tag = "5")]
     pub behind: ::prost::alloc::vec::Vec<u64>,
-    /// New replicas that are being filled.
+    /// New replicas that are catching up.
     #[prost(message, repeated, tag = "6")]
     pub copies: ::prost::alloc::vec::Vec<ReplicaCopy>,
 }
@@ -1439,7 +1435,7 @@ pub struct ReplicaCopy {
 pub struct StorageStatus {
     #[prost(uint64, tag = "1")]
     pub total_bytes: u64,
-    /// What it has left, without what is reserved for accepted batches.
+    /// Free space, minus reservations for accepted batches.
     #[prost(uint64, tag = "2")]
     pub available_bytes: u64,
     /// The disk reserve: with no more than this left, records are refused (STORAGE_FULL).
@@ -1449,7 +1445,7 @@ pub struct StorageStatus {
 /// Counts of the replicas of a broker.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplicaStatus {
-    /// Placed on it by the cluster.
+    /// Assigned to this broker.
     #[prost(uint32, tag = "1")]
     pub desired: u32,
     /// Of those, open and not stopped.
@@ -1502,8 +1498,7 @@ pub struct CreateTopicResponse {
 pub struct DeleteTopicRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Only this incarnation of the topic (16 bytes), so that a call made again can't delete one that
-    /// was made meanwhile; empty: whichever there is.
+    /// Only this incarnation of the topic (16 bytes), so that a retry cannot delete a recreated topic; empty: any.
     #[prost(bytes = "bytes", tag = "2")]
     pub topic_id: ::prost::bytes::Bytes,
 }
@@ -1518,10 +1513,10 @@ pub struct DeleteTopicResponse {
 pub struct AddPartitionsRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// How many the topic has afterwards. As many as it has already: nothing is done.
+    /// The new partition count. The current count is a no-op.
     #[prost(uint32, tag = "2")]
     pub partitions: u32,
-    /// Only this incarnation of the topic (16 bytes); empty: whichever there is.
+    /// Only this incarnation of the topic (16 bytes); empty: any.
     #[prost(bytes = "bytes", tag = "3")]
     pub topic_id: ::prost::bytes::Bytes,
 }
@@ -1529,23 +1524,22 @@ pub struct AddPartitionsRequest {
 pub struct AlterTopicRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Settings to be given, by name. Those that are not named stay. An unknown key or a value that is
-    /// not accepted refuses the whole.
+    /// Settings to set, by name; others are unchanged. An unknown key or invalid value fails the whole request.
     #[prost(map = "string, string", tag = "2")]
     pub set: ::std::collections::HashMap<
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// Settings to go back to their defaults; not one that is set, too.
+    /// Settings to reset to their defaults; must not overlap `set`.
     #[prost(string, repeated, tag = "3")]
     pub unset: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Only this incarnation of the topic (16 bytes); empty: whichever there is.
+    /// Only this incarnation of the topic (16 bytes); empty: any.
     #[prost(bytes = "bytes", tag = "4")]
     pub topic_id: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AlterTopicResponse {
-    /// With its settings from now on. Replicas follow within moments.
+    /// With its new settings. Replicas apply them shortly after.
     #[prost(message, optional, tag = "1")]
     pub topic: ::core::option::Option<TopicInfo>,
     /// The `__cluster` index of the decision.
@@ -1566,7 +1560,7 @@ pub struct AddPartitionsResponse {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PreferLeadersRequest {
-    /// Empty: the preferred leaders of all partitions are spread evenly over the brokers that are alive.
+    /// Empty: the preferred leaders of all partitions are balanced across the live brokers.
     #[prost(message, repeated, tag = "1")]
     pub leaders: ::prost::alloc::vec::Vec<PreferredLeader>,
 }
@@ -1576,7 +1570,7 @@ pub struct PreferredLeader {
     pub topic_id: ::prost::bytes::Bytes,
     #[prost(uint32, tag = "2")]
     pub partition: u32,
-    /// It has a replica of the partition.
+    /// Must have a replica of the partition.
     #[prost(uint64, tag = "3")]
     pub broker_id: u64,
 }
@@ -1590,13 +1584,13 @@ pub struct PreferLeadersResponse {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TransferLeadersRequest {
-    /// Who leads each partition afterwards. Partitions that the asked broker does not lead are left alone.
+    /// The new leader of each partition. Partitions that this broker does not lead are ignored.
     #[prost(message, repeated, tag = "1")]
     pub leaders: ::prost::alloc::vec::Vec<PreferredLeader>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TransferLeadersResponse {
-    /// Why some of them have not moved. The others have.
+    /// Why some transfers failed. The others succeeded.
     #[prost(message, optional, tag = "1")]
     pub error: ::core::option::Option<Error>,
 }
@@ -1612,7 +1606,7 @@ pub struct ReplicaMove {
     pub topic_id: ::prost::bytes::Bytes,
     #[prost(uint32, tag = "2")]
     pub partition: u32,
-    /// The brokers that have the replicas afterwards: an odd number, the preferred leader first.
+    /// The target brokers: an odd number, the preferred leader first.
     #[prost(uint64, repeated, tag = "3")]
     pub broker_ids: ::prost::alloc::vec::Vec<u64>,
 }
@@ -1665,7 +1659,7 @@ pub struct RemoveBrokerResponse {
 pub struct FinalizeRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FinalizeResponse {
-    /// The feature level of the cluster from now on.
+    /// The cluster's new feature level.
     #[prost(uint32, tag = "1")]
     pub feature_level: u32,
     #[prost(uint64, tag = "2")]
@@ -1747,11 +1741,11 @@ impl ReplicaRole {
         }
     }
 }
-/// What a broker shall not have any more.
+/// What to drain from a broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Drain {
-    /// It is used as all others are.
+    /// Nothing: ends a drain.
     Unspecified = 0,
     /// Leaders, until it restarts.
     Leaders = 1,
@@ -1873,7 +1867,7 @@ pub mod cluster_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Identity and limits of the broker, asked once per connection.
+        /// Identity and limits of the broker; called once per connection.
         pub async fn hello(
             &mut self,
             request: impl tonic::IntoRequest<super::HelloRequest>,
@@ -1914,8 +1908,8 @@ pub mod cluster_client {
             req.extensions_mut().insert(GrpcMethod::new("qute.v1.Cluster", "Metadata"));
             self.inner.unary(req, path, codec).await
         }
-        /// The same, pushed on each change (coalesced): the present state first, then either all of it again, or,
-        /// for selected topics, what has changed.
+        /// The same, pushed on each change (coalesced): the current state first, then full snapshots or, for selected topics,
+        /// deltas.
         pub async fn watch_metadata(
             &mut self,
             request: impl tonic::IntoRequest<super::WatchMetadataRequest>,
@@ -2040,8 +2034,8 @@ pub mod cluster_client {
                 .insert(GrpcMethod::new("qute.v1.Cluster", "AlterTopic"));
             self.inner.unary(req, path, codec).await
         }
-        /// Raises the number of a topic's partitions; never lowers it. New partitions take keys over from
-        /// the present ones: the order of those keys holds only before and after.
+        /// Increases a topic's partition count; never decreases it. Some keys move to the new partitions, and their order is
+        /// not preserved across the change.
         pub async fn add_partitions(
             &mut self,
             request: impl tonic::IntoRequest<super::AddPartitionsRequest>,
@@ -2066,7 +2060,7 @@ pub mod cluster_client {
                 .insert(GrpcMethod::new("qute.v1.Cluster", "AddPartitions"));
             self.inner.unary(req, path, codec).await
         }
-        /// Chooses which replica leads a partition while all are well: its preferred leader.
+        /// Sets the preferred leader: the replica that leads while all are healthy.
         pub async fn prefer_leaders(
             &mut self,
             request: impl tonic::IntoRequest<super::PreferLeadersRequest>,
@@ -2091,8 +2085,8 @@ pub mod cluster_client {
                 .insert(GrpcMethod::new("qute.v1.Cluster", "PreferLeaders"));
             self.inner.unary(req, path, codec).await
         }
-        /// Transfers leadership of partitions that the asked broker leads, at once. Brokers do so by themselves only when the broker
-        /// of the preferred leader has been alive for a while.
+        /// Immediately transfers leadership of partitions that this broker leads. Automatic transfers wait until the preferred
+        /// leader's broker has been alive for a while.
         pub async fn transfer_leaders(
             &mut self,
             request: impl tonic::IntoRequest<super::TransferLeadersRequest>,
@@ -2117,8 +2111,8 @@ pub mod cluster_client {
                 .insert(GrpcMethod::new("qute.v1.Cluster", "TransferLeaders"));
             self.inner.unary(req, path, codec).await
         }
-        /// Says on which brokers the replicas of partitions shall be. Their leaders move them in the background, one after the
-        /// other, while records are written and read. `Metadata` shows when they are there.
+        /// Reassigns the replicas of partitions. Their leaders move them one at a time in the background, while reads and
+        /// writes continue. `Metadata` shows when the reassignment is complete.
         pub async fn move_replicas(
             &mut self,
             request: impl tonic::IntoRequest<super::MoveReplicasRequest>,
@@ -2143,7 +2137,7 @@ pub mod cluster_client {
                 .insert(GrpcMethod::new("qute.v1.Cluster", "MoveReplicas"));
             self.inner.unary(req, path, codec).await
         }
-        /// Proposes moves that spread the replicas evenly over the brokers, and changes nothing. `MoveReplicas` carries them out.
+        /// Plans a reassignment that balances replicas across brokers, and changes nothing. `MoveReplicas` executes it.
         pub async fn plan_moves(
             &mut self,
             request: impl tonic::IntoRequest<super::PlanMovesRequest>,
@@ -2167,7 +2161,7 @@ pub mod cluster_client {
             req.extensions_mut().insert(GrpcMethod::new("qute.v1.Cluster", "PlanMoves"));
             self.inner.unary(req, path, codec).await
         }
-        /// Says what a broker shall not have any more, for instance before it is restarted or removed.
+        /// Drains a broker of its leaders or replicas, for example before a restart or removal.
         pub async fn drain_broker(
             &mut self,
             request: impl tonic::IntoRequest<super::DrainBrokerRequest>,
@@ -2192,7 +2186,7 @@ pub mod cluster_client {
                 .insert(GrpcMethod::new("qute.v1.Cluster", "DrainBroker"));
             self.inner.unary(req, path, codec).await
         }
-        /// Removes a broker that has no replicas. It cannot return: it would need an empty data directory.
+        /// Removes a broker that has no replicas. It can rejoin only with an empty data directory.
         pub async fn remove_broker(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveBrokerRequest>,
@@ -2217,7 +2211,7 @@ pub mod cluster_client {
                 .insert(GrpcMethod::new("qute.v1.Cluster", "RemoveBroker"));
             self.inner.unary(req, path, codec).await
         }
-        /// Switches on the features of the newest release that all brokers run. Older releases are refused from then on.
+        /// Enables the features of the newest release that all brokers run. Older releases are refused from then on.
         pub async fn finalize(
             &mut self,
             request: impl tonic::IntoRequest<super::FinalizeRequest>,
@@ -2239,7 +2233,7 @@ pub mod cluster_client {
             req.extensions_mut().insert(GrpcMethod::new("qute.v1.Cluster", "Finalize"));
             self.inner.unary(req, path, codec).await
         }
-        /// Replaces the key that brokers encrypt gossip with.
+        /// Rotates the gossip encryption key.
         pub async fn rotate_gossip_key(
             &mut self,
             request: impl tonic::IntoRequest<super::RotateGossipKeyRequest>,
@@ -2279,7 +2273,7 @@ pub mod cluster_server {
     /// Generated trait containing gRPC methods that should be implemented for use with ClusterServer.
     #[async_trait]
     pub trait Cluster: std::marker::Send + std::marker::Sync + 'static {
-        /// Identity and limits of the broker, asked once per connection.
+        /// Identity and limits of the broker; called once per connection.
         async fn hello(
             &self,
             request: tonic::Request<super::HelloRequest>,
@@ -2298,8 +2292,8 @@ pub mod cluster_server {
             >
             + std::marker::Send
             + 'static;
-        /// The same, pushed on each change (coalesced): the present state first, then either all of it again, or,
-        /// for selected topics, what has changed.
+        /// The same, pushed on each change (coalesced): the current state first, then full snapshots or, for selected topics,
+        /// deltas.
         async fn watch_metadata(
             &self,
             request: tonic::Request<super::WatchMetadataRequest>,
@@ -2339,8 +2333,8 @@ pub mod cluster_server {
             tonic::Response<super::AlterTopicResponse>,
             tonic::Status,
         >;
-        /// Raises the number of a topic's partitions; never lowers it. New partitions take keys over from
-        /// the present ones: the order of those keys holds only before and after.
+        /// Increases a topic's partition count; never decreases it. Some keys move to the new partitions, and their order is
+        /// not preserved across the change.
         async fn add_partitions(
             &self,
             request: tonic::Request<super::AddPartitionsRequest>,
@@ -2348,7 +2342,7 @@ pub mod cluster_server {
             tonic::Response<super::AddPartitionsResponse>,
             tonic::Status,
         >;
-        /// Chooses which replica leads a partition while all are well: its preferred leader.
+        /// Sets the preferred leader: the replica that leads while all are healthy.
         async fn prefer_leaders(
             &self,
             request: tonic::Request<super::PreferLeadersRequest>,
@@ -2356,8 +2350,8 @@ pub mod cluster_server {
             tonic::Response<super::PreferLeadersResponse>,
             tonic::Status,
         >;
-        /// Transfers leadership of partitions that the asked broker leads, at once. Brokers do so by themselves only when the broker
-        /// of the preferred leader has been alive for a while.
+        /// Immediately transfers leadership of partitions that this broker leads. Automatic transfers wait until the preferred
+        /// leader's broker has been alive for a while.
         async fn transfer_leaders(
             &self,
             request: tonic::Request<super::TransferLeadersRequest>,
@@ -2365,8 +2359,8 @@ pub mod cluster_server {
             tonic::Response<super::TransferLeadersResponse>,
             tonic::Status,
         >;
-        /// Says on which brokers the replicas of partitions shall be. Their leaders move them in the background, one after the
-        /// other, while records are written and read. `Metadata` shows when they are there.
+        /// Reassigns the replicas of partitions. Their leaders move them one at a time in the background, while reads and
+        /// writes continue. `Metadata` shows when the reassignment is complete.
         async fn move_replicas(
             &self,
             request: tonic::Request<super::MoveReplicasRequest>,
@@ -2374,7 +2368,7 @@ pub mod cluster_server {
             tonic::Response<super::MoveReplicasResponse>,
             tonic::Status,
         >;
-        /// Proposes moves that spread the replicas evenly over the brokers, and changes nothing. `MoveReplicas` carries them out.
+        /// Plans a reassignment that balances replicas across brokers, and changes nothing. `MoveReplicas` executes it.
         async fn plan_moves(
             &self,
             request: tonic::Request<super::PlanMovesRequest>,
@@ -2382,7 +2376,7 @@ pub mod cluster_server {
             tonic::Response<super::PlanMovesResponse>,
             tonic::Status,
         >;
-        /// Says what a broker shall not have any more, for instance before it is restarted or removed.
+        /// Drains a broker of its leaders or replicas, for example before a restart or removal.
         async fn drain_broker(
             &self,
             request: tonic::Request<super::DrainBrokerRequest>,
@@ -2390,7 +2384,7 @@ pub mod cluster_server {
             tonic::Response<super::DrainBrokerResponse>,
             tonic::Status,
         >;
-        /// Removes a broker that has no replicas. It cannot return: it would need an empty data directory.
+        /// Removes a broker that has no replicas. It can rejoin only with an empty data directory.
         async fn remove_broker(
             &self,
             request: tonic::Request<super::RemoveBrokerRequest>,
@@ -2398,7 +2392,7 @@ pub mod cluster_server {
             tonic::Response<super::RemoveBrokerResponse>,
             tonic::Status,
         >;
-        /// Switches on the features of the newest release that all brokers run. Older releases are refused from then on.
+        /// Enables the features of the newest release that all brokers run. Older releases are refused from then on.
         async fn finalize(
             &self,
             request: tonic::Request<super::FinalizeRequest>,
@@ -2406,7 +2400,7 @@ pub mod cluster_server {
             tonic::Response<super::FinalizeResponse>,
             tonic::Status,
         >;
-        /// Replaces the key that brokers encrypt gossip with.
+        /// Rotates the gossip encryption key.
         async fn rotate_gossip_key(
             &self,
             request: tonic::Request<super::RotateGossipKeyRequest>,
@@ -3259,7 +3253,7 @@ pub struct FindCoordinatorResponse {
     /// The group's partition of it.
     #[prost(uint32, tag = "2")]
     pub partition: u32,
-    /// How many it has; fixed for the life of the cluster.
+    /// Its partition count; fixed for the life of the cluster.
     #[prost(uint32, tag = "3")]
     pub partitions: u32,
     /// Its leader, if one is known.
@@ -3302,7 +3296,7 @@ pub struct SessionRequest {
 }
 /// Nested message and enum types in `SessionRequest`.
 pub mod session_request {
-    /// What the member reads has changed.
+    /// The member's subscription has changed.
     #[derive(Clone, PartialEq, ::prost::Message)]
     pub struct Subscribed {
         #[prost(uint64, tag = "1")]
@@ -3329,7 +3323,7 @@ pub mod session_request {
         Commit(super::Commit),
     }
 }
-/// Becomes a member, or goes on as one on another stream (same member id and epoch).
+/// Joins the group, or resumes a session on another stream (same member id and epoch).
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Join {
     #[prost(string, tag = "1")]
@@ -3341,16 +3335,16 @@ pub struct Join {
     /// epochs, and what it had in flight is fenced.
     #[prost(uint64, tag = "3")]
     pub member_epoch: u64,
-    /// Stable name, or empty. A member that joins under the stable name of another takes its place and
-    /// its claims once that one's session has closed or expired; until then the join waits.
+    /// Stable name for static membership, or empty. A member that joins with another's name takes over its claims once
+    /// that session has closed or expired; until then the join waits.
     #[prost(string, tag = "4")]
     pub instance: ::prost::alloc::string::String,
     #[prost(string, tag = "5")]
     pub rack: ::prost::alloc::string::String,
-    /// Name of the client, for people.
+    /// Client name, for display.
     #[prost(string, tag = "6")]
     pub client: ::prost::alloc::string::String,
-    /// What the member can compute assignments with, the best first.
+    /// Supported assignors, in order of preference.
     #[prost(message, repeated, tag = "7")]
     pub assignors: ::prost::alloc::vec::Vec<AssignorVersion>,
     #[prost(message, repeated, tag = "8")]
@@ -3360,11 +3354,11 @@ pub struct Join {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Heartbeat {
-    /// Rises with each.
+    /// Increases each time.
     #[prost(uint64, tag = "1")]
     pub sequence: u64,
 }
-/// A computed assignment. Taken for the group's present generation only, and only the first.
+/// A computed assignment. Only the first for the group's current generation is accepted.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Publish {
     #[prost(uint64, tag = "1")]
@@ -3389,7 +3383,7 @@ pub struct Commit {
     #[prost(message, repeated, tag = "2")]
     pub offsets: ::prost::alloc::vec::Vec<OffsetCommit>,
 }
-/// Gives claims up, each with its final offset, in one step.
+/// Releases claims atomically, each with its final offset.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Release {
     #[prost(uint64, tag = "1")]
@@ -3446,24 +3440,24 @@ pub mod session_response {
         Update(super::GroupUpdate),
         #[prost(message, tag = "4")]
         Done(super::Done),
-        /// The session has ended. NOT_LEADER, NOT_READY: go on elsewhere. UNKNOWN_MEMBER: the membership
+        /// The session has ended. NOT_LEADER, NOT_READY: resume elsewhere. UNKNOWN_MEMBER: the membership
         /// is over. Others: final.
         #[prost(message, tag = "5")]
         Error(super::Error),
     }
 }
-/// The session lives. An update follows.
+/// The session is open. An update follows.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Joined {
     /// Term of the coordinator: updates of an older one are stale.
     #[prost(uint64, tag = "1")]
     pub coordinator_epoch: u64,
-    /// In force.
+    /// The effective timeout.
     #[prost(uint32, tag = "2")]
     pub session_timeout_ms: u32,
 }
-/// The coordinator has confirmed itself after the heartbeat had come: the session lasts for a session
-/// timeout from the moment at which the heartbeat was *sent*.
+/// The coordinator confirmed its leadership after the heartbeat arrived: the session lasts for one session timeout from
+/// when the heartbeat was *sent*.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HeartbeatAck {
     #[prost(uint64, tag = "1")]
@@ -3481,10 +3475,10 @@ pub struct Done {
     #[prost(message, repeated, tag = "3")]
     pub offsets: ::prost::alloc::vec::Vec<OffsetCommitted>,
 }
-/// The whole of what concerns a member. Only the latest counts.
+/// A member's full state. Each update replaces the previous one.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GroupUpdate {
-    /// Rises with each change of the group.
+    /// Increases with each group change.
     #[prost(uint64, tag = "1")]
     pub revision: u64,
     #[prost(uint64, tag = "2")]
@@ -3492,10 +3486,10 @@ pub struct GroupUpdate {
     /// The generation that the published assignment was made for; 0: none yet.
     #[prost(uint64, tag = "3")]
     pub assigned_generation: u64,
-    /// What the assignment gives to the member.
+    /// The partitions assigned to the member.
     #[prost(message, repeated, tag = "4")]
     pub targets: ::prost::alloc::vec::Vec<TopicPartitions>,
-    /// What it holds. A claim that is no target is to be released.
+    /// Its claims. Those not in `targets` must be released.
     #[prost(message, repeated, tag = "5")]
     pub claims: ::prost::alloc::vec::Vec<Claim>,
     /// Set for the one member that is to compute the assignment of this generation.
@@ -3512,7 +3506,7 @@ pub struct Claim {
     pub topic_id: ::prost::bytes::Bytes,
     #[prost(uint32, tag = "2")]
     pub partition: u32,
-    /// Rises each time the partition is claimed anew.
+    /// Increases with each new claim on the partition.
     #[prost(uint64, tag = "3")]
     pub claim_epoch: u64,
     /// Absent: nothing has been committed.
@@ -3534,7 +3528,7 @@ pub struct CommittedOffset {
     pub topic_id: ::prost::bytes::Bytes,
     #[prost(uint32, tag = "2")]
     pub partition: u32,
-    /// The next one to read.
+    /// Next offset to read.
     #[prost(uint64, tag = "3")]
     pub offset: u64,
     /// Leader epoch of the record before it, as the committer knew it; 0: unknown.
@@ -3562,10 +3556,10 @@ pub struct GroupMember {
     pub topics: ::prost::alloc::vec::Vec<TopicSubscription>,
     #[prost(uint32, tag = "7")]
     pub session_timeout_ms: u32,
-    /// What the published assignment gives to it.
+    /// Its partitions in the published assignment.
     #[prost(message, repeated, tag = "8")]
     pub targets: ::prost::alloc::vec::Vec<TopicPartitions>,
-    /// What it holds.
+    /// Its claims.
     #[prost(message, repeated, tag = "9")]
     pub claims: ::prost::alloc::vec::Vec<TopicPartitions>,
 }
@@ -3573,7 +3567,7 @@ pub struct GroupMember {
 pub struct CommitOffsetsRequest {
     #[prost(string, tag = "1")]
     pub group: ::prost::alloc::string::String,
-    /// The committing member (16 bytes); empty: a program without membership, taken only while the
+    /// The committing member (16 bytes); empty: a non-member, accepted only while the
     /// group has no members.
     #[prost(bytes = "bytes", tag = "2")]
     pub member_id: ::prost::bytes::Bytes,
@@ -3596,7 +3590,7 @@ pub struct OffsetCommit {
     pub offset: u64,
     #[prost(uint64, tag = "5")]
     pub leader_epoch: u64,
-    /// For the program; 4 KiB at most.
+    /// Application data; 4 KiB at most.
     #[prost(string, tag = "6")]
     pub metadata: ::prost::alloc::string::String,
     /// How often the member has reset its offset under this claim, because the next one did not exist. A
@@ -3616,7 +3610,7 @@ pub struct CommitOffsetsResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OffsetCommitted {
-    /// The committed offset in force: above the one asked for if that lay behind it.
+    /// The effective committed offset, which can be higher than the requested one.
     #[prost(uint64, tag = "1")]
     pub offset: u64,
     #[prost(message, optional, tag = "2")]
@@ -3632,7 +3626,7 @@ pub struct FetchOffsetsRequest {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FetchOffsetsResponse {
-    /// Those there are. An unknown group has none.
+    /// Existing offsets. An unknown group has none.
     #[prost(message, repeated, tag = "1")]
     pub offsets: ::prost::alloc::vec::Vec<CommittedOffset>,
     #[prost(message, optional, tag = "2")]
@@ -3646,7 +3640,7 @@ pub struct ListGroupsRequest {
     /// Only names after this one.
     #[prost(string, tag = "2")]
     pub after: ::prost::alloc::string::String,
-    /// 0: as many as the broker sends at once.
+    /// 0: the broker's page size.
     #[prost(uint32, tag = "3")]
     pub limit: u32,
 }
@@ -3712,13 +3706,12 @@ pub struct HeldClaim {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ResetOffsetsRequest {
-    /// If there is no such group, setting an offset makes it.
+    /// If there is no such group, setting an offset creates it.
     #[prost(string, tag = "1")]
     pub group: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "2")]
     pub offsets: ::prost::alloc::vec::Vec<OffsetReset>,
-    /// Even where a member holds the claim: the claim gets a new epoch, and its holder begins anew at
-    /// the offset set.
+    /// Even where a member holds the claim: the claim gets a new epoch, and its holder restarts at the new offset.
     #[prost(bool, tag = "3")]
     pub force: bool,
 }
@@ -3728,13 +3721,13 @@ pub struct OffsetReset {
     pub topic_id: ::prost::bytes::Bytes,
     #[prost(uint32, tag = "2")]
     pub partition: u32,
-    /// Absent: the committed offset is forgotten.
+    /// Absent: the committed offset is deleted.
     #[prost(uint64, optional, tag = "3")]
     pub offset: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ResetOffsetsResponse {
-    /// The request is carried out whole or not at all.
+    /// The request is atomic.
     #[prost(message, optional, tag = "1")]
     pub error: ::core::option::Option<Error>,
 }
@@ -3754,7 +3747,7 @@ pub enum GroupState {
     Unspecified = 0,
     /// No members; offsets are kept for a while.
     Empty = 1,
-    /// An assignment is awaited, or claims are changing hands.
+    /// An assignment is awaited, or claims are being transferred.
     Rebalancing = 2,
     Stable = 3,
 }
@@ -3793,7 +3786,7 @@ pub mod groups_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Consumer groups. A group lives in one partition of `__groups`, the one that its name has as a key
+    /// Consumer groups. A group lives in one partition of `__groups`, chosen with its name as the key
     /// (`__groups` never grows, so its ranges are equal); the leader of that partition is its coordinator. Every call but
     /// FindCoordinator goes straight to the coordinator (NOT_LEADER names it).
     #[derive(Debug, Clone)]
@@ -3876,7 +3869,7 @@ pub mod groups_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Who coordinates a group; any broker answers. Makes `__groups` if there has never been a group.
+        /// Finds a group's coordinator; any broker answers. Creates `__groups` on first use.
         pub async fn find_coordinator(
             &mut self,
             request: impl tonic::IntoRequest<super::FindCoordinatorRequest>,
@@ -3901,8 +3894,8 @@ pub mod groups_client {
                 .insert(GrpcMethod::new("qute.v1.Groups", "FindCoordinator"));
             self.inner.unary(req, path, codec).await
         }
-        /// A membership: it lasts as long as heartbeats are acknowledged, over as many streams as it takes.
-        /// Requests other than heartbeats are carried out one after the other, in their order.
+        /// A membership: it lasts as long as heartbeats are acknowledged, and can span several streams.
+        /// Requests other than heartbeats are processed sequentially, in order.
         pub async fn session(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::SessionRequest>,
@@ -3949,7 +3942,7 @@ pub mod groups_client {
                 .insert(GrpcMethod::new("qute.v1.Groups", "CommitOffsets"));
             self.inner.unary(req, path, codec).await
         }
-        /// Committed offsets, from a coordinator that has confirmed itself.
+        /// Committed offsets, from a coordinator with confirmed leadership.
         pub async fn fetch_offsets(
             &mut self,
             request: impl tonic::IntoRequest<super::FetchOffsetsRequest>,
@@ -4023,7 +4016,7 @@ pub mod groups_client {
                 .insert(GrpcMethod::new("qute.v1.Groups", "DescribeGroup"));
             self.inner.unary(req, path, codec).await
         }
-        /// Sets or forgets committed offsets, forwards or back.
+        /// Sets committed offsets, forwards or back, or deletes them.
         pub async fn reset_offsets(
             &mut self,
             request: impl tonic::IntoRequest<super::ResetOffsetsRequest>,
@@ -4048,7 +4041,7 @@ pub mod groups_client {
                 .insert(GrpcMethod::new("qute.v1.Groups", "ResetOffsets"));
             self.inner.unary(req, path, codec).await
         }
-        /// Forgets a group that has no members, offsets and all.
+        /// Deletes a group without members, and its offsets.
         pub async fn delete_group(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteGroupRequest>,
@@ -4088,7 +4081,7 @@ pub mod groups_server {
     /// Generated trait containing gRPC methods that should be implemented for use with GroupsServer.
     #[async_trait]
     pub trait Groups: std::marker::Send + std::marker::Sync + 'static {
-        /// Who coordinates a group; any broker answers. Makes `__groups` if there has never been a group.
+        /// Finds a group's coordinator; any broker answers. Creates `__groups` on first use.
         async fn find_coordinator(
             &self,
             request: tonic::Request<super::FindCoordinatorRequest>,
@@ -4102,8 +4095,8 @@ pub mod groups_server {
             >
             + std::marker::Send
             + 'static;
-        /// A membership: it lasts as long as heartbeats are acknowledged, over as many streams as it takes.
-        /// Requests other than heartbeats are carried out one after the other, in their order.
+        /// A membership: it lasts as long as heartbeats are acknowledged, and can span several streams.
+        /// Requests other than heartbeats are processed sequentially, in order.
         async fn session(
             &self,
             request: tonic::Request<tonic::Streaming<super::SessionRequest>>,
@@ -4116,7 +4109,7 @@ pub mod groups_server {
             tonic::Response<super::CommitOffsetsResponse>,
             tonic::Status,
         >;
-        /// Committed offsets, from a coordinator that has confirmed itself.
+        /// Committed offsets, from a coordinator with confirmed leadership.
         async fn fetch_offsets(
             &self,
             request: tonic::Request<super::FetchOffsetsRequest>,
@@ -4140,7 +4133,7 @@ pub mod groups_server {
             tonic::Response<super::DescribeGroupResponse>,
             tonic::Status,
         >;
-        /// Sets or forgets committed offsets, forwards or back.
+        /// Sets committed offsets, forwards or back, or deletes them.
         async fn reset_offsets(
             &self,
             request: tonic::Request<super::ResetOffsetsRequest>,
@@ -4148,7 +4141,7 @@ pub mod groups_server {
             tonic::Response<super::ResetOffsetsResponse>,
             tonic::Status,
         >;
-        /// Forgets a group that has no members, offsets and all.
+        /// Deletes a group without members, and its offsets.
         async fn delete_group(
             &self,
             request: tonic::Request<super::DeleteGroupRequest>,
@@ -4157,7 +4150,7 @@ pub mod groups_server {
             tonic::Status,
         >;
     }
-    /// Consumer groups. A group lives in one partition of `__groups`, the one that its name has as a key
+    /// Consumer groups. A group lives in one partition of `__groups`, chosen with its name as the key
     /// (`__groups` never grows, so its ranges are equal); the leader of that partition is its coordinator. Every call but
     /// FindCoordinator goes straight to the coordinator (NOT_LEADER names it).
     #[derive(Debug)]
@@ -4645,7 +4638,7 @@ pub struct ProduceRequest {
     pub topic_id: ::prost::bytes::Bytes,
     #[prost(uint32, tag = "3")]
     pub partition: u32,
-    /// One record batch, as `docs/FORMATS.md` lays it out.
+    /// One record batch, as specified in `docs/FORMATS.md`.
     #[prost(bytes = "bytes", tag = "4")]
     pub batch: ::prost::bytes::Bytes,
 }
@@ -4707,7 +4700,7 @@ pub struct Subscribe {
     /// Next offset wanted; a batch that contains it may begin below it.
     #[prost(uint64, tag = "4")]
     pub offset: u64,
-    /// A follower may serve, too, up to its own high watermark. It never says OFFSET_OUT_OF_RANGE of an
+    /// A follower may serve, too, up to its own high watermark. It never returns OFFSET_OUT_OF_RANGE for an
     /// offset beyond that (S18): it waits. It ends the subscription with NOT_LEADER when it has become
     /// the leader itself or does not have the records, and with NOT_READY once it has lost its leader
     /// (no sign of one for longer than an election takes). A broker that leads serves as the leader.
@@ -4721,7 +4714,7 @@ pub struct Unsubscribe {
 }
 /// Adds to the bytes of batches that the broker may send on this stream. A batch is sent while
 /// credit is above zero, even if it is larger than what is left (the balance goes below zero).
-/// A balance above 1 GiB is cut down to it, without a word.
+/// A balance above 1 GiB is silently capped.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Credit {
     #[prost(uint64, tag = "1")]
@@ -4755,16 +4748,16 @@ pub struct Subscribed {
     #[prost(uint64, tag = "2")]
     pub high_watermark: u64,
     /// Of the leader that serves, or that the serving follower follows. If metadata show a newer one
-    /// for long and a follower says nothing, it may be cut off together with an old leader.
+    /// for long and the follower is silent, it may be partitioned away with an old leader.
     #[prost(uint64, tag = "3")]
     pub leader_epoch: u64,
-    /// A follower serves: it reads committed records only, and the high watermarks it tells are its own.
+    /// A follower serves: it reads committed records only, and reports its own high watermark.
     #[prost(bool, tag = "4")]
     pub follower: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Batches {
-    /// May be empty: while a subscription waits for credit, its high watermark is told about once a
+    /// May be empty: while a subscription waits for credit, its high watermark is sent about once a
     /// second if it has moved. That costs no credit.
     #[prost(message, repeated, tag = "1")]
     pub batches: ::prost::alloc::vec::Vec<FetchedBatch>,
@@ -4777,7 +4770,7 @@ pub struct Batches {
 pub struct FetchedBatch {
     #[prost(uint64, tag = "1")]
     pub base_offset: u64,
-    /// When the leader stamped it, Unix milliseconds.
+    /// The leader's append time, Unix milliseconds.
     #[prost(uint64, tag = "2")]
     pub broker_time_ms: u64,
     /// The batch as its producer encoded it.
@@ -4844,7 +4837,7 @@ pub struct TrimRequest {
     pub topic_id: ::prost::bytes::Bytes,
     #[prost(uint32, tag = "2")]
     pub partition: u32,
-    /// The log start offset afterwards; it never goes back.
+    /// The new log start offset; it never decreases.
     #[prost(uint64, tag = "3")]
     pub before: u64,
 }
@@ -4995,7 +4988,7 @@ pub mod log_client {
             req.extensions_mut().insert(GrpcMethod::new("qute.v1.Log", "Fetch"));
             self.inner.streaming(req, path, codec).await
         }
-        /// Offsets by position or time, answered by leaders that have confirmed themselves.
+        /// Offsets by position or time, answered by leaders with confirmed leadership.
         pub async fn list_offsets(
             &mut self,
             request: impl tonic::IntoRequest<super::ListOffsetsRequest>,
@@ -5075,7 +5068,7 @@ pub mod log_server {
             &self,
             request: tonic::Request<tonic::Streaming<super::FetchRequest>>,
         ) -> std::result::Result<tonic::Response<Self::FetchStream>, tonic::Status>;
-        /// Offsets by position or time, answered by leaders that have confirmed themselves.
+        /// Offsets by position or time, answered by leaders with confirmed leadership.
         async fn list_offsets(
             &self,
             request: tonic::Request<super::ListOffsetsRequest>,
