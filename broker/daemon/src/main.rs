@@ -3,13 +3,15 @@
 //! Exit codes: 0 after a clean shutdown (SIGTERM, SIGINT), 1 on a fatal error, 2 on wrong usage.
 
 mod log;
+mod manual;
 mod recover;
+mod systemd;
 mod truncate;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory as _, Parser, Subcommand};
 use qute_broker::{Broker, Config};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -18,8 +20,8 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// A broker of Qute, a distributed message queue.
 ///
-/// Settings come from defaults < the file < QUTE_* variables < flags. With no flags at all it is
-/// a cluster of one on 127.0.0.1:7700.
+/// Flags override QUTE_* variables, which override the settings file. Without any, the broker is
+/// a cluster of one on 127.0.0.1:7700. Exit codes: 0 clean stop, 1 fatal error, 2 wrong settings.
 #[derive(Parser)]
 #[command(name = "qute-broker", version, args_conflicts_with_subcommands = true)]
 struct Args {
@@ -28,7 +30,7 @@ struct Args {
     /// Settings file (TOML)
     #[arg(long, value_name = "FILE", env = "QUTE_CONFIG")]
     config: Option<PathBuf>,
-    /// Name that people see [default: host name]
+    /// Display name [default: host name]
     #[arg(long, value_name = "N")]
     name: Option<String>,
     /// Data directory, one broker each [default: ./qute-data]
@@ -37,16 +39,16 @@ struct Args {
     /// Where gRPC is served [default: 127.0.0.1:7700]
     #[arg(long, value_name = "HOST:PORT")]
     listen: Option<String>,
-    /// Address told to clients [default: the listening address]
+    /// Address advertised to clients [default: the listening address]
     #[arg(long, value_name = "HOST:PORT")]
     advertise: Option<String>,
-    /// Address told to brokers [default: the one told to clients]
+    /// Address advertised to brokers [default: --advertise]
     #[arg(long, value_name = "HOST:PORT")]
     advertise_peers: Option<String>,
     /// Where gossip is received, UDP [default: the listening address]
     #[arg(long, value_name = "HOST:PORT")]
     gossip: Option<String>,
-    /// Address told to brokers for gossip [default: the host of --gossip or --advertise-peers]
+    /// Address advertised for gossip [default: the host of --gossip or --advertise-peers]
     #[arg(long, value_name = "HOST:PORT")]
     advertise_gossip: Option<String>,
     /// Where /metrics, /healthz and /readyz are served [default: 127.0.0.1:7780]
@@ -70,7 +72,7 @@ struct Args {
     /// CAs whose brokers and clients are trusted, PEM
     #[arg(long, value_name = "FILE")]
     tls_ca: Option<String>,
-    /// Let other hosts reach this broker although nothing is encrypted and everybody may do everything
+    /// Accept other hosts without TLS, authentication or ACLs
     #[arg(long)]
     insecure: bool,
     /// How the log is written to standard error
@@ -80,15 +82,26 @@ struct Args {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Read the data directory of a stopped broker and say what is damaged; exit 0 only if nothing is
+    /// Check a stopped broker's data directory for damage; exit 0 only if there is none
     Check {
         /// The data directory
         dir: PathBuf,
     },
-    /// Last resort: let a stopped broker go on without brokers that are lost for good
+    /// Last resort: recover a stopped broker from the permanent loss of a majority
     Recover(recover::Recover),
-    /// Last resort: cut damaged replicas of a stopped broker off at their damage
+    /// Last resort: truncate a stopped broker's replicas at their first damaged entry
     Truncate(truncate::Truncate),
+    /// Print a completion script for a shell
+    Completion {
+        /// The shell
+        shell: clap_complete::Shell,
+    },
+    /// Print the manual page
+    Man {
+        /// Write the pages of all commands into this directory instead
+        #[arg(long)]
+        dir: Option<PathBuf>,
+    },
 }
 
 impl Args {
@@ -149,6 +162,8 @@ fn main() -> ExitCode {
         Some(Command::Check { dir }) => return check(dir),
         Some(Command::Recover(recover)) => return recover.run(),
         Some(Command::Truncate(truncate)) => return truncate.run(),
+        Some(Command::Completion { shell }) => return manual::completion(Args::command(), *shell),
+        Some(Command::Man { dir }) => return manual::man(Args::command(), dir.as_deref()),
         None => {}
     }
     let log = args.log_format;
@@ -208,14 +223,18 @@ async fn run(config: Config, log: log::Format) -> ExitCode {
         _ = terminate.recv() => return ExitCode::SUCCESS,
         _ = interrupt.recv() => return ExitCode::SUCCESS,
     };
+    let mut report = Box::pin(systemd::report(&broker));
     let fatal = loop {
         tokio::select! {
             _ = terminate.recv() => break None,
             _ = interrupt.recv() => break None,
             _ = hangup.recv() => broker.reload_certificates(),
             fault = broker.fatal() => break Some(fault),
+            never = &mut report => match never {},
         }
     };
+    drop(report);
+    systemd::stopping();
     // If the disk hangs, so does some step of an orderly stop. The runtime then closes the
     // connections, which a process with a hanging thread would keep open.
     let stopped = tokio::time::timeout(STOP_DEADLINE, broker.shutdown()).await;
