@@ -1,0 +1,20 @@
+# From the root of the repository: docker build --file deploy/Dockerfile --tag qute .
+FROM docker.io/library/rust:1.95.0-bookworm AS build
+WORKDIR /src
+COPY . .
+RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target \
+    cargo build --profile dist --locked --package qute-broker-daemon --package qute-cli \
+    && install -D --target-directory /out target/dist/qute-broker target/dist/qute
+
+FROM docker.io/library/debian:bookworm-slim
+RUN groupadd --gid 10001 qute \
+    && useradd --uid 10001 --gid qute --home-dir /var/lib/qute --shell /usr/sbin/nologin qute \
+    && install -d -m 0700 -o qute -g qute /var/lib/qute
+COPY --from=build /out/ /usr/local/bin/
+# A number, so that Kubernetes can check runAsNonRoot.
+USER 10001:10001
+# The default data directory is a folder in here, which the broker creates with its own mode.
+WORKDIR /var/lib/qute
+VOLUME /var/lib/qute
+EXPOSE 7700/tcp 7700/udp 7780/tcp
+ENTRYPOINT ["qute-broker"]
