@@ -1,0 +1,32 @@
+"""What each kind of installation has to show."""
+
+import json
+
+FLIGHTS = "xz -dc tests/data/flights.tsv.xz"
+
+
+def wait_until_ready(client, prefix=""):
+    client.until(f"{prefix}qute cluster info")
+
+
+def racks(client, prefix=""):
+    brokers = json.loads(client.sh(f"{prefix}qute cluster brokers --output json"))
+    assert {broker["state"] for broker in brokers} == {"alive"}
+    return sorted(broker["rack"] for broker in brokers)
+
+
+def carry_flights(client, fault, prefix=""):
+    """Calls `fault` while the flights are being written."""
+    client.sh(f"{prefix}qute topic create flights --partitions 6 --replicas 3")
+    producer = client.start(f"{prefix}{FLIGHTS} | qute produce flights -K '\\t' --rate 40000")
+    client.until(f"{prefix}qute consume flights -o start -n 20000 > /dev/null")
+    fault()
+    assert producer.wait(300) == 0
+    check_flights(client, prefix)
+
+
+def check_flights(client, prefix=""):
+    """A stable sort keeps the order of each key."""
+    by_key = "sort --stable -t $'\\t' -k 1,1"
+    client.sh(f"{prefix}qute consume flights -o start -e -f '%k\\t%v\\n' | {by_key} > read.tsv")
+    client.sh(f"{FLIGHTS} | {by_key} | cmp - read.tsv")

@@ -1,0 +1,21 @@
+"""The code blocks of the manual, other than Rust (`examples/src/lib.rs` compiles those) and pictures."""
+
+import re
+import textwrap
+
+from hosts import ROOT
+
+
+def read_blocks():
+    """By `PAGE#HEADING`."""
+    found = {}
+    for page in [*ROOT.glob("*.md"), *ROOT.glob("docs/*.md")]:
+        for part in re.finditer(r"^#+ ([^\n]*)|^ *```(\S*)\n(.*?)^ *```", page.read_text(), re.MULTILINE | re.DOTALL):
+            if part[1]:
+                heading = part[1]
+            elif not part[2].startswith(("rust", "text")):
+                found.setdefault(f"{page.stem}#{heading}", []).append(textwrap.dedent(part[3]))
+    return found
+
+
+BLOCKS = read_blocks()

@@ -1,0 +1,69 @@
+"""The shell walks and samples of the manual that need no service."""
+
+import json
+import re
+from pathlib import Path
+
+from manual import BLOCKS
+
+NOT_RUN_HERE = {
+    "README#Qute": "cargo's commands: .ci/run and .ci/release",
+    "BENCH#Workloads of the OpenMessaging Benchmark": "takes minutes",
+    "CLIENT#Set up": ".ci/release builds a program with it",
+    "CLIENT#Testing": ".ci/release builds a program with it",
+    "DEPLOY#Docker Compose": "needs a Docker engine",
+    "PROTOCOL#Python": "needs PyPI; tests/python/run takes the same steps",
+    "RELIABILITY#Commands": "takes hours; .ci/release",
+}
+
+
+def test_every_block_has_a_test_or_a_reason():
+    sources = "".join(path.read_text() for path in Path(__file__).parent.glob("*.py"))
+    assert set(BLOCKS) == set(re.findall(r'BLOCKS\["([^"]+)"\]', sources)) | set(NOT_RUN_HERE)
+
+
+def test_three_brokers_by_hand(boot):
+    (host,) = boot("laptop")
+    output = host.sh("".join(BLOCKS["README#Three brokers by hand"]))
+    assert "\n336776\n" in output and "planners" in output
+    host.start(f"exec 2> monitoring.log\n{BLOCKS['MONITORING#Prometheus and Grafana'][0]}")
+
+    host.sh("qute topic create orders --partitions 3; qute topic create orders-copy")
+    host.sh(*BLOCKS["CLI#Settings of topics"])
+    host.sh(*BLOCKS["CLI#Shell completion and manual pages"])
+    host.write("orders.txt", "customer-7:paid\n")
+    host.sh(*BLOCKS["UPGRADING#Keys"])
+    transfer, record = BLOCKS["MIRRORING#Export and import"]
+    host.write("record.jsonl", record)
+    host.sh(f"qute produce orders --input jsonl < record.jsonl\n{transfer}")
+    copies = json.loads(host.sh("qute consume orders-copy -o start -e --output json"))
+    assert len(copies) == 2 and any(copy | json.loads(record) == copy for copy in copies)
+    assert '"flights"' in host.sh(BLOCKS["PROTOCOL#TLS and tokens"][0].splitlines()[0])
+    host.until("promtool query instant http://127.0.0.1:9090 'sum(up)' | grep '=> 4'")
+
+    host.sh("pkill --ns $$ --nslist pid '^qute-broker'; while pgrep '^qute-broker'; do sleep 0.2; done")
+    host.sh("rm -rf /var/lib/qute; mv data/b0 /var/lib/qute")
+    host.sh("".join(BLOCKS["OPERATIONS#When most replicas are lost for good"]))
+    host.start("qute-broker --name b0 --data-dir /var/lib/qute 2>> b0.log")
+    host.until("echo again | qute produce orders")
+
+
+def test_contexts_and_mirrors(boot):
+    source, destination = boot("a.example", "b.example")
+    source.know({"a.example": source.address, "b.example": destination.address, "s.example": source.address})
+    for host in source, destination:
+        host.start(f"qute-broker --listen {host.address}:7700 --insecure 2> broker.log")
+    commands, file = BLOCKS["CLI#Which cluster"]
+    source.sh(f"export QUTE_CONTEXTS=made.toml\n{commands}")
+    source.write("sample.toml", file)
+    show = "QUTE_CONTEXTS={} qute context show --output json"
+    made, sample = (json.loads(source.sh(show.format(name))) for name in ("made.toml", "sample.toml"))
+    assert made["bootstrap"] == sample["bootstrap"]
+
+    source.sh("qute context add prod a.example:7700; qute context add standby b.example:7700")
+    for topic in "orders", "payments", "shop-carts":
+        source.sh(f"qute topic create {topic}; echo {topic} | qute produce {topic}")
+    for line in BLOCKS["MIRRORING#Mirroring to another cluster"][0].splitlines():
+        source.sh(f"{line} -e")
+    for topic in "orders", "payments", "prod.shop-carts":
+        assert source.sh(f"qute consume {topic} -o start -e --context standby") == topic.removeprefix("prod.") + "\n"

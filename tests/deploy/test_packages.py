@@ -1,0 +1,38 @@
+"""What only the packages of deploy/package can show."""
+
+import pytest
+
+from manual import BLOCKS
+
+
+@pytest.mark.parametrize("package, prefix", [("deb", "/usr"), ("archive", "/usr/local")])
+def test_contents(boot, package, prefix):
+    (host,) = boot("one", package=package)
+    for program in "qute", "qute-broker":
+        assert host.sh(f"command -v {program}") == f"{prefix}/bin/{program}\n"
+        assert ".symtab" not in host.sh(f"readelf --sections {prefix}/bin/{program}")
+        assert "--help" in host.sh(f"MANWIDTH=200 man {program}")
+        host.sh(f". {prefix}/share/bash-completion/completions/{program}; complete -p {program}")
+        assert "jemalloc" in host.sh(f"cat {prefix}/share/doc/qute/notices/{program}.txt")
+    host.sh(f"sudo -u qute cat {prefix}/share/doc/qute/docs/DEPLOY.md")
+
+
+def test_upgrade_and_removal_keep_settings_and_records(boot):
+    (host,) = boot("one")
+    assert not host.succeeds("systemctl is-active qute-broker") and not host.succeeds(
+        "systemctl is-enabled qute-broker"
+    )
+    host.sh("echo 'rack = \"mine\"' >> /etc/qute/broker.toml")
+    host.sh(*BLOCKS["DEPLOY#One broker"])
+    pid = host.sh("systemctl show qute-broker --property MainPID")
+
+    host.sh("dpkg-deb --raw-extract qute_*.deb next; sed -i '/^Version/s/$/.1/' next/DEBIAN/control")
+    assert "previous version" in host.sh("dpkg-deb -Z none --build next next.deb; dpkg --install next.deb")
+    assert host.sh("systemctl show qute-broker --property MainPID") == pid
+    host.sh("systemctl is-enabled qute-broker; systemctl restart qute-broker")
+    assert "mine" in host.sh("qute cluster brokers")
+
+    host.sh("dpkg --remove qute")
+    assert not host.succeeds("pgrep -x qute-broker")
+    host.sh("dpkg --purge qute; dpkg --install qute_*.deb; systemctl start qute-broker")
+    assert host.sh("qute consume orders -o start -e") == "hello\n"

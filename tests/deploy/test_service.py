@@ -1,0 +1,92 @@
+"""docs/DEPLOY.md on hosts with systemd."""
+
+import json
+import re
+import shutil
+import textwrap
+
+from checks import carry_flights, check_flights, racks, wait_until_ready
+from hosts import until
+from manual import BLOCKS
+
+
+def show(host, name):
+    return host.sh(f"systemctl show qute-broker --value --property {name}").strip()
+
+
+def test_one_broker(boot):
+    (host,) = boot("one", package="archive")
+    host.sh("systemd-analyze verify --man=no qute-broker.service")
+    # In tenths: up to 2.0 of 10.
+    host.sh("systemd-analyze security --offline=yes --threshold=20 /usr/local/lib/systemd/system/qute-broker.service")
+    host.sh(*BLOCKS["DEPLOY#One broker"])
+    pid = show(host, "MainPID")
+    assert host.sh(f"ps -o user= -p {pid}").strip() == "qute"
+
+    host.sh("systemctl reload qute-broker")
+    host.sh("qute cluster info")
+    assert show(host, "MainPID") == pid
+    host.sh("systemctl restart qute-broker")
+    assert show(host, "StatusText") == "ready"
+    assert host.sh("qute consume orders -o start -e") == "hello\n"
+
+    host.sh("systemctl stop qute-broker")
+    assert show(host, "Result") == "success"
+    host.sh("sudo -u qute qute-broker check /var/lib/qute")
+    host.sh("echo 'lisen = 1' >> /etc/qute/broker.toml")
+    assert not host.succeeds("systemctl start qute-broker")
+    assert show(host, "ActiveState") == "failed"
+    host.until("journalctl --unit qute-broker | grep lisen")
+
+
+def test_founder_that_waits_for_the_others_is_started_and_says_why(boot):
+    (host,) = boot("b1.example")
+    host.sh("qute cert ca --dir /etc/qute; qute cert broker broker b1.example --dir /etc/qute; chown qute /etc/qute/*")
+    sample = host.path("/etc/qute/broker.toml")
+    sample.write_text(re.sub(r"^#(\w)", r"\1", sample.read_text(), flags=re.MULTILINE))
+    host.sh("systemctl start qute-broker")
+    assert re.match("not ready: .*b2.example", show(host, "StatusText"))
+    assert host.path("/var/log/qute/audit.jsonl").exists()
+
+
+def test_three_hosts(boot):
+    admin, *brokers = boot("admin", "b1.example", "b2.example", "b3.example")
+    certificates, each_host, administrator = BLOCKS["DEPLOY#Three hosts with TLS"]
+    admin.sh(certificates)
+    for broker, rack in zip(brokers, "abc", strict=True):
+        broker.path("certs").mkdir()
+        for file in "ca.pem", f"{broker.name}.pem", f"{broker.name}-key.pem":
+            shutil.copy(admin.path(f"certs/{file}"), broker.path("certs"))
+        broker.sh(each_host.replace("host=b1.example rack=a", f"host={broker.name} rack={rack}"))
+    admin.sh(administrator)
+    wait_until_ready(admin)
+    assert racks(admin) == ["a", "b", "c"]
+    admin.sh("qute doctor")
+
+    admin.sh("qute cert client prometheus --dir certs")
+    job = "job_name: qute\nstatic_configs: [{targets: ['b1.example:7780']}]\n"
+    job += BLOCKS["MONITORING#Prometheus and Grafana"][1]
+    admin.write("certs/scrape.yml", "global: {scrape_interval: 1s}\nscrape_configs:\n-\n" + textwrap.indent(job, "  "))
+    admin.start("prometheus --config.file certs/scrape.yml --storage.tsdb.path tsdb 2> prometheus.log")
+
+    shop = "export QUTE_BOOTSTRAP=qutes://b2.example QUTE_CLIENT_CA=certs/ca.pem QUTE_CLIENT_TOKEN_FILE=shop.token; "
+    assert admin.sh(f"{shop}echo paid | qute produce orders; qute consume orders -g shop-a -o start -e") == "paid\n"
+    assert not admin.succeeds(f"{shop}qute topic create other")
+    assert '"orders"' in admin.sh(BLOCKS["PROTOCOL#TLS and tokens"][0].splitlines()[1])
+    admin.sh(*BLOCKS["ACCESS#ACLs"])
+
+    carry_flights(admin, lambda: brokers[0].sh("systemctl kill --signal KILL qute-broker"))
+    wait_until_ready(admin)
+    assert show(brokers[0], "NRestarts") == "1"
+
+    def ids():
+        return {broker["id"] for broker in json.loads(admin.sh("qute cluster brokers --output json"))}
+
+    before = ids()
+    brokers[1].sh("systemctl stop qute-broker; mount -t tmpfs -o mode=755 new /var/lib/qute")
+    brokers[1].sh("systemctl start qute-broker")
+    wait_until_ready(admin)
+    until("the old broker is removed", lambda: len(ids()) == 3 and ids() != before)
+    admin.until("promtool query instant http://127.0.0.1:9090 qute_ready | grep '=> 1'")
+    brokers[2].sh("systemctl stop qute-broker")
+    check_flights(admin)
