@@ -31,7 +31,7 @@ groups:
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value }} brokers are out of reach for others."
+          summary: "Brokers that others cannot reach: {{ $value }}. `qute cluster brokers` names them."
           runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#qutebrokerdead'
       - alert: QuteTargetDown
         expr: up{job=~"qute|qute-exporter"} == 0

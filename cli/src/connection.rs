@@ -6,10 +6,11 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
-use qute_client::{Client, ClientConfig, ClusterInfo, Error};
+use qute_client::{Client, ClientConfig, ClusterInfo, Error, ErrorKind};
 
 use crate::args::Global;
 use crate::exit::{CommandError, Exit};
+use crate::mixed_clusters::{self, MixedClusters};
 use crate::port::PortOwner;
 use crate::progress::waiting;
 use crate::suggest;
@@ -82,7 +83,14 @@ pub async fn connect_with(config: ClientConfig, target: &Target) -> Result<Clien
             check_cluster(&client, target).await?;
             Ok(client)
         }
-        Err(error) => Err(nobody_answers(&error, target).await),
+        Err(error) => {
+            if error.kind() == ErrorKind::Denied
+                && let Some(mixed) = MixedClusters::find(&client, target).await
+            {
+                return Err(mixed.error(target));
+            }
+            Err(nobody_answers(&error, target).await)
+        }
     }
 }
 
@@ -110,12 +118,12 @@ pub async fn check_cluster(client: &Client, target: &Target) -> Result<(), Comma
         let (id, brokers) = match answer {
             Ok(status) => (status.cluster_id, status.view.brokers),
             Err(error) if error.code() == "wrong_cluster" => {
-                return Err(two_clusters(address, target));
+                return Err(two_clusters(client, address, target).await);
             }
             Err(_) => continue,
         };
         if id.is_some() && *cluster.get_or_insert(id) != id {
-            return Err(two_clusters(address, target));
+            return Err(two_clusters(client, address, target).await);
         }
         for broker in &brokers {
             open.remove(broker.address.as_str());
@@ -127,20 +135,14 @@ pub async fn check_cluster(client: &Client, target: &Target) -> Result<(), Comma
     Ok(())
 }
 
-fn two_clusters(address: &str, target: &Target) -> CommandError {
-    let addresses = target.bootstrap.addresses().iter();
-    let others: Vec<&str> = addresses
-        .map(String::as_str)
-        .filter(|other| *other != address)
-        .collect();
-    let others = others.join(", ");
-    CommandError::error(format!(
-        "{address} belongs to another cluster than {others}"
-    ))
-    .hint(format!(
-        "name brokers of one cluster only; the list comes from {}",
-        target.source
-    ))
+async fn two_clusters(client: &Client, address: &str, target: &Target) -> CommandError {
+    match MixedClusters::find(client, target).await {
+        Some(mixed) => mixed.error(target),
+        None => CommandError::error(format!(
+            "{address} and another broker of the list belong to different clusters"
+        ))
+        .hint(mixed_clusters::advice(target)),
+    }
 }
 
 /// How the failure to reach anybody ends a command: each address is named, with who listens there instead of

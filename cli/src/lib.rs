@@ -11,6 +11,7 @@
 //! | [`contexts`] | saved clusters |
 //! | [`whole_file`] | files that are written as a whole |
 //! | [`connection`] | reaching the cluster; what its errors mean here |
+//! | `mixed_clusters` | bootstrap lists that lead to several clusters |
 //! | [`port`] | who listens where no broker answers |
 //! | [`lines`] | standard input, split into lines |
 //! | [`sink`] | standard output for streams of records |
@@ -23,7 +24,7 @@
 //! | [`exit`] | exit codes and the line an error becomes |
 //!
 //! Data goes to standard output, everything else to standard error. A command returns its exit
-//! code or a [`exit::Failure`], which is printed here and nowhere else.
+//! code or a [`exit::CommandError`], which is printed here and nowhere else.
 
 pub mod args;
 pub mod commands;
@@ -33,6 +34,7 @@ pub mod exit;
 pub mod interrupt;
 pub mod lines;
 pub mod logging;
+mod mixed_clusters;
 pub mod output;
 pub mod port;
 pub mod progress;

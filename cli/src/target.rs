@@ -177,7 +177,7 @@ impl Target {
                  -b names others"
             ),
             TargetOrigin::Default => {
-                "is a broker running there? start one with `qute dev`, or name others with -b HOST:PORT,.."
+                "is a broker running there? start one with `qute dev`, or name others with -b HOST:PORT,.. (with TLS: -b qutes://HOST,..)"
                     .to_owned()
             }
         }

@@ -177,6 +177,7 @@ fn main() -> ExitCode {
     let config = match Config::load(file.as_deref(), std::env::vars_os(), args.settings()) {
         Ok(config) => config,
         Err(error) => {
+            systemd::failed(&error);
             log.last_words(error);
             return ExitCode::from(2);
         }
@@ -216,6 +217,7 @@ async fn run(config: Config, log: log::Format) -> ExitCode {
         started = Broker::start(config) => match started {
             Ok(broker) => broker,
             Err(error) => {
+                systemd::failed(&error);
                 log.last_words(error);
                 return ExitCode::FAILURE;
             }

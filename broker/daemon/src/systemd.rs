@@ -42,12 +42,23 @@ pub(crate) fn stopping() {
     notify(NotifyState::Stopping);
 }
 
-/// Reasons can contain text from other brokers, in which a line break would begin a new variable.
+/// `systemctl status` shows it until the next attempt.
+pub(crate) fn failed(cause: &dyn std::fmt::Display) {
+    notify(NotifyState::Status(&short_line(&format!(
+        "failed: {cause}"
+    ))));
+}
+
 fn status(waits: &[String]) -> String {
     if waits.is_empty() {
         return "ready".to_owned();
     }
-    let line = crate::log::one_line(&format!("not ready: {}", waits.join("; ")));
+    short_line(&format!("not ready: {}", waits.join("; ")))
+}
+
+/// Reasons can contain text from other brokers, in which a line break would begin a new variable.
+fn short_line(text: &str) -> String {
+    let line = crate::log::one_line(text);
     line.chars().take(STATUS_CHARS_MAX).collect()
 }
 

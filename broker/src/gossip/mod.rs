@@ -431,7 +431,7 @@ impl Task {
                 let member = GossipMember {
                     liveness,
                     boot: id.boot(),
-                    address: id.address(),
+                    address: self.address_of(id),
                 };
                 (id.broker(), member)
             })

@@ -74,7 +74,15 @@ struct Contents {
 
 impl Contents {
     fn read(files: &TlsFiles) -> Result<Self, CertificateError> {
-        let read = |path: &PathBuf| pem::read_pem(path).map_err(|error| unusable(path, error));
+        let read = |path: &PathBuf| {
+            pem::read_pem(path).map_err(|error| match std::fs::File::open(path) {
+                Err(cause) if cause.kind() == std::io::ErrorKind::PermissionDenied => unusable(
+                    path,
+                    format!("{error}; the broker's user must be able to read it"),
+                ),
+                _ => unusable(path, error),
+            })
+        };
         Ok(Self {
             certificate: read(&files.certificate)?,
             key: read(&files.key)?,
@@ -131,7 +139,16 @@ impl Credentials {
                 .map_err(|_| in_certificate(format!("invalid hostname `{host}`")))?;
             brokers
                 .verify_server_cert(own, between, &name, &[], now)
-                .map_err(|error| untrusted(&files.certificate, error))?;
+                .map_err(|error| match error {
+                    rustls::Error::InvalidCertificate(
+                        rustls::CertificateError::NotValidForNameContext { presented, .. },
+                    ) => in_certificate(format!(
+                        "the certificate does not name {host}, but {}: correct `advertise` and `advertise_peers`, or get \
+                         one with this subject alternative name",
+                        presented.join(", ")
+                    )),
+                    error => untrusted(&files.certificate, error),
+                })?;
         }
         clients
             .verify_client_cert(own, between, now)

@@ -182,6 +182,12 @@ impl Cluster {
             // Only the controller knows, and its knowledge is some seconds old.
             true if !self.ready => "unknown".to_owned(),
             true => "all in step".to_owned(),
+            false if self.ready && count(|it| !it.behind.is_empty()) > 0 => {
+                format!(
+                    "{} some seconds ago; all brokers are ready now",
+                    counts.join(", ")
+                )
+            }
             false => counts.join(", "),
         }
     }

@@ -5,7 +5,7 @@
 //! | [`cluster_backup`] | `cluster backup` and `cluster restore` |
 //! | [`duration`] | `5s`, `500ms`, `7d` |
 //! | [`escape`] | `\n \t \r \0 \\` |
-//! | [`format`] | `-f`: how a record is printed |
+//! | [`mod@format`] | `-f`: how a record is printed |
 //! | [`json_series`] | objects that come one by one, as JSON |
 //! | [`key_value`] | `K=V` |
 //! | [`offsets_file`] | `group reset --from-file` |

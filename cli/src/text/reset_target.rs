@@ -13,7 +13,7 @@ pub enum ResetTarget {
     Offset(u64),
     /// So many records on from the committed offset, or back.
     Shift(i64),
-    /// The first record stored at this broker time or later; never [`Position`]'s other forms.
+    /// The first record stored at this broker time or later.
     Time(StartPosition),
     /// Nowhere: the committed offset is forgotten.
     Forget,

@@ -106,3 +106,25 @@ async fn two_clusters_in_one_list_are_refused_by_every_command() {
     one.stop().await;
     other.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn broker_of_another_cluster_is_named_whichever_answers_first() {
+    let (one, stray) = (one().await, crate::one().await);
+    let (address, stray_address) = (one.bootstrap(), stray.bootstrap());
+    let alias = address.replace("127.0.0.1", "localhost");
+    let expected = format!("{stray_address} belongs to another cluster than {address}, {alias}");
+    for list in [
+        format!("{stray_address},{address},{alias}"),
+        format!("{address},{alias},{stray_address}"),
+    ] {
+        for command in [&["topic", "list"][..], &["doctor", "--output", "json"]] {
+            let refused = run(&one, &[&["-b", &list], command].concat())
+                .await
+                .expect(1);
+            let said = format!("{}{}", refused.text(), refused.err);
+            assert!(said.contains(&expected), "{said}");
+        }
+    }
+    one.stop().await;
+    stray.stop().await;
+}

@@ -214,7 +214,7 @@ async fn exported_records_are_imported_as_they_were_and_other_lines_are_named() 
     import("b", format!("{record}\nplain\n").as_bytes())
         .await
         .expect(4)
-        .says("line 2 is no record");
+        .says("line 2 is not a record");
     import("b", br#"{"value": "v"}"#)
         .await
         .expect(1)

@@ -52,7 +52,14 @@ impl Rights {
             _ => {
                 let operation = if is_lookup { "OPERATION" } else { &verb };
                 let (name, resource) = (shell_word(name), shell_word(&text_of(resource)));
-                format!("no rule allows it; `qute acl add {name} {operation} {resource}` would")
+                let examples = if is_lookup {
+                    ", with an operation such as read"
+                } else {
+                    ""
+                };
+                format!(
+                    "no rule allows it; `qute acl add {name} {operation} {resource}` would{examples}"
+                )
             }
         };
         format!("{name} may not {verb} {what}: {reason}")

@@ -179,8 +179,9 @@ impl FailureDetector {
     }
 }
 
-/// Prefers an address of the socket's IP version.
+/// The resolver's first address that the socket can send to. One on `[::]` can send to all.
 async fn resolve(address: &str, bound: SocketAddr) -> Option<SocketAddr> {
+    let is_dual_stack = bound.is_ipv6() && bound.ip().is_unspecified();
     let found = qute_env::net::resolve(address).await.ok()?.into_iter();
-    found.min_by_key(|it| it.is_ipv4() != bound.is_ipv4())
+    found.min_by_key(|it| !is_dual_stack && it.is_ipv4() != bound.is_ipv4())
 }

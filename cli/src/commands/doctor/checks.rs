@@ -27,7 +27,7 @@ const NAMED_MAX: usize = 5;
 /// Every check, in the order in which they are read.
 pub(super) fn all(findings: &Findings, target: &Target) -> Vec<Check> {
     let mut checks = bootstrap(findings, target);
-    let Some(view) = findings.view().filter(|_| findings.is_one_cluster()) else {
+    let Some(view) = findings.view() else {
         return checks;
     };
     checks.push(cluster(findings, view));

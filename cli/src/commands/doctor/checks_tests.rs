@@ -286,18 +286,28 @@ async fn frozen_broker_is_told_from_a_dead_one() {
 }
 
 #[test]
-fn brokers_of_two_clusters_fail_and_nothing_else_is_said() {
-    let mut findings = healthy();
-    for (broker, id) in [(0, 1), (1, 2)] {
-        edit(&mut findings, broker, |status| {
-            status.cluster_id = qute_proto::ids::ClusterId::from_wire(&[id; 16]);
+fn broker_that_hears_no_gossip_is_named_instead_of_those_that_it_suspects() {
+    for deaf in 0..3 {
+        let mut findings = healthy();
+        findings.bootstrap.push(answer(status(3)));
+        edit_view(&mut findings, |view| {
+            view.brokers.push(broker(3, BrokerState::Alive))
         });
+        edit(&mut findings, deaf, |status| {
+            for other in status
+                .view
+                .brokers
+                .iter_mut()
+                .filter(|it| it.id != status.id)
+            {
+                other.state = BrokerState::Suspect;
+            }
+        });
+        assert_eq!(
+            trouble(&findings),
+            [(Status::Warn, "broker", format!("b{}", deaf + 1))]
+        );
     }
-    assert_eq!(
-        trouble(&findings),
-        [(Status::Fail, "bootstrap", "h2:1".to_owned())]
-    );
-    assert_eq!(all(&findings, &target()).len(), 2);
 }
 
 #[test]

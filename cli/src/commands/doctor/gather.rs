@@ -5,7 +5,8 @@ use std::time::SystemTime;
 
 use futures::future::join_all;
 use qute_client::{
-    BrokerId, BrokerStatus, Client, ClusterInfo, Error, TopicDescription, UnreadyBroker,
+    BrokerId, BrokerState, BrokerStatus, Client, ClusterInfo, Error, TopicDescription,
+    UnreadyBroker,
 };
 
 use crate::port::PortOwner;
@@ -44,8 +45,7 @@ pub(super) async fn gather(client: &Client, bootstrap: &[String]) -> Findings {
         certificates: Vec::new(),
         topics: None,
     };
-    // Of two clusters nobody knows which is meant.
-    let Some(view) = findings.view().filter(|_| findings.is_one_cluster()) else {
+    let Some(view) = findings.view() else {
         return findings;
     };
     let asked: BTreeSet<&String> = bootstrap.iter().collect();
@@ -92,23 +92,18 @@ async fn ask_all(client: &Client, addresses: impl IntoIterator<Item = String>) -
     join_all(addresses.into_iter().map(ask)).await
 }
 
+pub(super) fn alive(view: &ClusterInfo) -> usize {
+    let states = view.brokers.iter().map(|broker| broker.state);
+    states
+        .filter(|it| !matches!(it, BrokerState::Suspect | BrokerState::Dead))
+        .count()
+}
+
 impl Findings {
-    /// The newest view that any broker has.
+    /// The newest view that any broker has; of those, that of the broker that hears the most others.
     pub(super) fn view(&self) -> Option<&ClusterInfo> {
         let views = self.statuses().map(|status| &status.view);
-        views.max_by_key(|view| (view.formed, view.cluster_index))
-    }
-
-    /// Whether the bootstrap list leads to brokers of one cluster, as far as they have joined any.
-    pub(super) fn is_one_cluster(&self) -> bool {
-        let clusters = self.bootstrap.iter().map(|answer| match &answer.outcome {
-            Ok(status) => Ok(status.cluster_id),
-            Err(error) => Err(error.code()),
-        });
-        let clusters: Vec<_> = clusters.collect();
-        let mut joined = clusters.iter().filter_map(|cluster| cluster.ok().flatten());
-        let first = joined.next();
-        joined.all(|cluster| Some(cluster) == first) && !clusters.contains(&Err("wrong_cluster"))
+        views.max_by_key(|view| (view.formed, view.cluster_index, alive(view)))
     }
 
     /// All answers.

@@ -2,10 +2,10 @@
 //!
 //! | file | holds |
 //! | --- | --- |
-//! | [`gather`] | asking: each address of the bootstrap list, each broker where it says it is, the topics |
-//! | [`checks`] | what follows from the answers: pure |
-//! | [`reach`] | of these, who can be reached |
-//! | [`report`] | how that is printed |
+//! | `gather` | asking: each address of the bootstrap list, each broker where it says it is, the topics |
+//! | `checks` | what follows from the answers: pure |
+//! | `reach` | of these, who can be reached |
+//! | `report` | how that is printed |
 //!
 //! It only reads. Exit 0 if nothing fails; warnings are allowed and said.
 
@@ -20,6 +20,7 @@ use qute_client::Client;
 use crate::args::Global;
 use crate::connection::{config_for, failure};
 use crate::exit::{CommandError, Exit};
+use crate::mixed_clusters::{self, MixedClusters};
 use crate::output::say;
 use crate::progress::waiting;
 use crate::target::Target;
@@ -34,8 +35,20 @@ pub async fn run(global: &Global) -> Result<Exit, CommandError> {
     let target = Target::resolve(global)?;
     let client = Client::lazy(config_for(&target, global)?).map_err(|error| failure(&error))?;
     let asked = gather::gather(&client, target.bootstrap.addresses());
-    let findings = waiting("looking at the cluster", asked).await;
-    let diagnosis = Diagnosis::of(checks::all(&findings, &target));
+    let both = futures::future::join(MixedClusters::find(&client, &target), asked);
+    let diagnosis = Diagnosis::of(match waiting("looking at the cluster", both).await {
+        // Of two clusters, nobody knows which is meant.
+        (Some(mixed), _) => {
+            let advice = mixed_clusters::advice(&target);
+            vec![checks::fail(
+                "bootstrap",
+                &mixed.minority,
+                mixed.message(),
+                advice,
+            )]
+        }
+        (None, findings) => checks::all(&findings, &target),
+    });
     diagnosis.print(global.output)?;
     say(format_args!(
         "{}{}",

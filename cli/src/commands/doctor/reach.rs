@@ -6,8 +6,9 @@ use std::net::IpAddr;
 use qute_client::{BrokerDescription, BrokerState, Error, ErrorKind};
 
 use super::checks::{fail, label, named, ok, warn};
-use super::gather::{Answer, Findings};
+use super::gather::{Answer, Findings, alive};
 use super::report::Check;
+use crate::mixed_clusters::FOUNDED_BY_MISTAKE;
 use crate::port::PortOwner;
 use crate::target::Target;
 
@@ -28,34 +29,13 @@ const FROZEN: &str = "the broker's process is unresponsive: check whether it is 
 pub(super) fn bootstrap(findings: &Findings, target: &Target) -> Vec<Check> {
     let answers = &findings.bootstrap;
     let nobody = answers.iter().all(|answer| answer.outcome.is_err());
-    let joined = |answer: &Answer| answer.outcome.as_ref().ok()?.cluster_id;
-    let first = answers
-        .iter()
-        .find_map(|answer| Some((&answer.address, joined(answer)?)));
-    let one_cluster = || {
-        format!(
-            "name brokers of one cluster only: the list comes from {}",
-            target.source
-        )
-    };
     let check = |answer: &Answer| {
         let address = answer.address.as_str();
         match &answer.outcome {
-            Ok(status) => match (first, status.cluster_id) {
-                (Some((other, meant)), Some(id)) if id != meant => {
-                    let found =
-                        format!("{} belongs to another cluster than {other}", named(status));
-                    fail("bootstrap", address, found, one_cluster())
-                }
-                _ => {
-                    let took = status.round_trip.as_secs_f64() * 1000.0;
-                    let found = format!("{} answers in {took:.1} ms", named(status));
-                    ok("bootstrap", address, found)
-                }
-            },
-            Err(error) if error.code() == "wrong_cluster" => {
-                let found = "it belongs to another cluster than the others";
-                fail("bootstrap", address, found, one_cluster())
+            Ok(status) => {
+                let took = status.round_trip.as_secs_f64() * 1000.0;
+                let found = format!("{} answers in {took:.1} ms", named(status));
+                ok("bootstrap", address, found)
             }
             Err(error) if error.kind() == ErrorKind::Denied => fail(
                 "bootstrap",
@@ -96,7 +76,31 @@ pub(super) fn one_broker(findings: &Findings, broker: &BrokerDescription) -> Che
         let found = format!("it is frozen: {at} accepts connections and does not answer");
         return fail("broker", &name, found, FROZEN);
     }
+    // With two brokers, each would be the only one that it hears.
+    let hears_nobody = |view| alive(view) <= 1 && findings.view().is_some_and(|it| alive(it) >= 2);
     match (broker.state, outcome) {
+        (_, Some(Err(error))) if error.code() == "wrong_cluster" => {
+            let found = format!("a broker of another cluster answers at its address {at}");
+            return fail("broker", &name, found, FOUNDED_BY_MISTAKE);
+        }
+        (_, Some(Ok(status))) if status.id == broker.id && hears_nobody(&status.view) => {
+            return warn(
+                "broker",
+                &name,
+                format!("it hears no other broker's gossip, and answers here (at {at})"),
+                "wait if it has just started; else let its host receive UDP at its gossip port (7700 by default)",
+            );
+        }
+        (BrokerState::Dead, Some(Ok(status)))
+            if status.id != broker.id && status.name == broker.name =>
+        {
+            return fail(
+                "broker",
+                &name,
+                format!("a new broker with its name and address {at} is replacing it"),
+                "wait until `qute cluster info` exits with 0; the old one is removed by itself",
+            );
+        }
         (BrokerState::Dead, Some(Ok(status))) if status.id == broker.id => {
             return warn(
                 "broker",

@@ -112,7 +112,7 @@ impl Contacts {
             let has_successor = view.brokers.values().any(|other| other.replaces(broker));
  (replicas > 0 && !has_successor).then(|| {
                 format!(
-                    "{} cannot be reached: its {replicas} replicas are replaced in {} min if it does not return",
+                    "{} cannot be reached: its {replicas} replicas are replaced in {} min if it does not return and others can take them",
                     broker.name,
                     left.as_secs().div_ceil(60)
                 )
