@@ -1,5 +1,5 @@
 //! Fixed work on the paths that every record takes. `bench/instructions` runs each case under callgrind, which counts the
-//! instructions of [`counted`] and of everything that it calls on its thread. Whatever else a case needs runs before
+//! instructions of `counted` and of everything that it calls on its thread. Whatever else a case needs runs before
 //! that, or on other threads.
 //!
 //! A case does the same work each time: batches have the same records, and a broker gets one batch after the other.

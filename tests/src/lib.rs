@@ -2,7 +2,7 @@
 //!
 //! | module | holds |
 //! | --- | --- |
-//! | [`binaries`] | where the programs under test are |
+//! | [`mod@binaries`] | where the programs under test are |
 //! | [`ports`] | ports that no other test holds |
 //! | [`wait`], [`poll`] | waiting for a condition, never for a time |
 //! | [`process`] | one broker process: start, kill, pause, stop, its log |

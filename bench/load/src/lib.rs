@@ -3,7 +3,7 @@
 //!
 //! | module | holds |
 //! | --- | --- |
-//! | [`write`] | records to a topic; latency until the acknowledgement |
+//! | [`mod@write`] | records to a topic; latency until the acknowledgement |
 //! | [`read`] | a topic from start to end; and reading what is being written |
 //! | [`schedule`] | which record is due when |
 //! | [`timer`] | waiting until then |

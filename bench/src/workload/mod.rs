@@ -2,7 +2,7 @@
 //!
 //! | module | holds |
 //! | --- | --- |
-//! | [`file`] | reading and checking a file |
+//! | [`mod@file`] | reading and checking a file |
 //! | [`rate`] | when records are due, and the search for the highest rate |
 //! | `load` | the producers and consumers, and what they count |
 //!

@@ -12,6 +12,8 @@ use qute_proto::v1;
 use tokio::time::{Instant, timeout_at};
 
 use super::{BrokerDescription, BrokerState, ClusterInfo, CopyProgress, UnsettledPartition};
+#[cfg(doc)]
+use crate::ErrorKind;
 use crate::client::{Client, Shared};
 use crate::env;
 use crate::error::{Code, EndpointFailure, Error, Result};

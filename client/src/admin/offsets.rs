@@ -9,6 +9,8 @@ use qute_proto::v1::{self, offset_query::Position};
 use tokio::time::Instant;
 
 use super::{ListedOffset, OffsetQuery, OffsetSpec};
+#[cfg(doc)]
+use crate::ErrorKind;
 use crate::client::{Client, Shared};
 use crate::env;
 use crate::error::{Code, Error, OffsetBounds, Result};

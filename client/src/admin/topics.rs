@@ -15,6 +15,8 @@ use super::{
     OffsetSpec, PartitionDescription, ReplicaDescription, ReplicaRole, TopicChanges,
     TopicDescription, TopicSpec, list_each_offset,
 };
+#[cfg(doc)]
+use crate::ErrorKind;
 use crate::client::Client;
 use crate::env;
 use crate::error::{Code, Error, Result};

@@ -8,6 +8,8 @@ use qute_proto::v1;
 use tokio::time::Instant;
 
 use super::{GroupAdmin, check_name};
+#[cfg(doc)]
+use crate::ErrorKind;
 use crate::admin::{OffsetSpec, list_offsets, unknown_partition};
 use crate::error::{Code, Error, OffsetBounds, Result};
 use crate::routing::{Destination, Topic};

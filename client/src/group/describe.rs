@@ -10,6 +10,8 @@ use qute_proto::v1;
 use tokio::time::Instant;
 
 use super::{GroupAdmin, TopicsById, topic_id};
+#[cfg(doc)]
+use crate::ErrorKind;
 use crate::error::{Code, Error, Result};
 use crate::routing::{Destination, Topic};
 

@@ -30,6 +30,8 @@ pub use lag::{GroupLag, PartitionLag};
 pub use qute_proto::ids::{MemberId, PartitionId};
 pub use reset::{OffsetMove, PlannedReset, ResetPlan, ResetTo};
 
+#[cfg(doc)]
+use crate::ErrorKind;
 use crate::client::{Client, Shared};
 use crate::env;
 use crate::error::{Code, Error, Result};

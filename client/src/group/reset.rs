@@ -10,6 +10,8 @@ use tokio::time::Instant;
 
 use super::lag::{concerned, key};
 use super::{GroupAdmin, GroupDescription, GroupPartition};
+#[cfg(doc)]
+use crate::ErrorKind;
 use crate::admin::{ListedOffset, OffsetSpec, list_each_offset, unknown_partition};
 use crate::client::Shared;
 use crate::env;
