@@ -30,8 +30,10 @@ metadata:
 spec:
   serviceName: qute
   replicas: 3
-  # No broker is ready before all founders run. Updates still replace one pod at a time.
+  # No broker is ready before all founders run.
   podManagementPolicy: Parallel
+  # Until then, other brokers and clients can have the old address of a pod from DNS.
+  minReadySeconds: 30
   selector:
     matchLabels: { app.kubernetes.io/name: qute }
   template:

@@ -2,6 +2,8 @@
 
 import json
 
+from hosts import until
+
 FLIGHTS = "xz -dc tests/data/flights.tsv.xz"
 
 
@@ -10,9 +12,11 @@ def wait_until_ready(client, prefix=""):
 
 
 def racks(client, prefix=""):
-    brokers = json.loads(client.sh(f"{prefix}qute cluster brokers --output json"))
-    assert {broker["state"] for broker in brokers} == {"alive"}
-    return sorted(broker["rack"] for broker in brokers)
+    def all_alive():
+        brokers = json.loads(client.sh(f"{prefix}qute cluster brokers --output json"))
+        return {broker["state"] for broker in brokers} == {"alive"} and brokers
+
+    return sorted(broker["rack"] for broker in until("all brokers are alive", all_alive))
 
 
 def carry_flights(client, fault, prefix=""):

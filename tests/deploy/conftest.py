@@ -1,3 +1,4 @@
+import contextlib
 import os
 import shutil
 
@@ -35,11 +36,12 @@ def install(host, package):
 @pytest.fixture
 def boot(tmp_path):
     """Starts hosts that know each other by name, and installs Qute on them."""
-    hosts = []
+    hosts, cleanup = [], contextlib.ExitStack()
 
     def boot(*names, package="deb"):
         for name in names:
             hosts.append(Host(name, tmp_path / name))
+            cleanup.callback(hosts[-1].close)
         for host in hosts:
             host.wait_for_boot()
             # Debian's installer gives a host's own name this address.
@@ -47,10 +49,8 @@ def boot(tmp_path):
             install(host, package)
         return hosts
 
-    yield boot
-    for host in hosts:
-        logs = "journalctl --no-pager --lines 30 --unit qute-broker; tail -n 30 ./*.log 2> /dev/null"
-        try:
-            print(f"==== {host.name}\n{host.sh(logs + ' || true')}")
-        finally:
-            host.close()
+    with cleanup:
+        yield boot
+        logs = "journalctl --no-pager --lines 30 --unit qute-broker; tail -n 30 ./*.log 2> /dev/null || true"
+        for host in hosts:
+            print(f"==== {host.name}\n{host.sh(logs)}")

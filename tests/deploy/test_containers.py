@@ -180,7 +180,6 @@ def test_kubernetes(boot):
     time.sleep(3)
     publish_names()
     wait_until_ready(admin, shop)
-    time.sleep(6)
     assert racks(admin, shop) == ["a", "b", "c"]
     check_flights(admin, shop)
 

@@ -35,4 +35,4 @@ def test_upgrade_and_removal_keep_settings_and_records(boot):
     host.sh("dpkg --remove qute")
     assert not host.succeeds("pgrep -x qute-broker")
     host.sh("dpkg --purge qute; dpkg --install qute_*.deb; systemctl start qute-broker")
-    assert host.sh("qute consume orders -o start -e") == "hello\n"
+    assert host.sh("qute consume greetings -o start -e") == "hello\n"

@@ -28,7 +28,7 @@ def test_one_broker(boot):
     assert show(host, "MainPID") == pid
     host.sh("systemctl restart qute-broker")
     assert show(host, "StatusText") == "ready"
-    assert host.sh("qute consume orders -o start -e") == "hello\n"
+    assert host.sh("qute consume greetings -o start -e") == "hello\n"
 
     host.sh("systemctl stop qute-broker")
     assert show(host, "Result") == "success"
@@ -44,14 +44,17 @@ def test_founder_that_waits_for_the_others_is_started_and_says_why(boot):
     host.sh("qute cert ca --dir /etc/qute; qute cert broker broker b1.example --dir /etc/qute; chown qute /etc/qute/*")
     sample = host.path("/etc/qute/broker.toml")
     sample.write_text(re.sub(r"^#(\w)", r"\1", sample.read_text(), flags=re.MULTILINE))
-    host.sh("systemctl start qute-broker")
+    host.sh("chown root /etc/qute/broker-key.pem; systemctl start --no-block qute-broker")
+    host.until("journalctl --unit qute-broker | grep 'broker-key.pem.*user must be able to read'")
+    until("the status names the key", lambda: "broker-key.pem" in show(host, "StatusText"))
+    host.sh("chown qute /etc/qute/broker-key.pem; systemctl restart qute-broker")
     assert re.match("not ready: .*b2.example", show(host, "StatusText"))
     assert host.path("/var/log/qute/audit.jsonl").exists()
 
 
 def test_three_hosts(boot):
     admin, *brokers = boot("admin", "b1.example", "b2.example", "b3.example")
-    certificates, each_host, administrator = BLOCKS["DEPLOY#Three hosts with TLS"]
+    certificates, each_host, administrator, as_broker = BLOCKS["DEPLOY#Three hosts with TLS"]
     admin.sh(certificates)
     for broker, rack in zip(brokers, "abc", strict=True):
         broker.path("certs").mkdir()
@@ -61,11 +64,13 @@ def test_three_hosts(boot):
     admin.sh(administrator)
     wait_until_ready(admin)
     assert racks(admin) == ["a", "b", "c"]
-    admin.sh("qute doctor")
+    admin.until("qute doctor")
 
-    admin.sh("qute cert client prometheus --dir certs")
+    brokers[0].until(as_broker)
+    exporter, tls = BLOCKS["MONITORING#With TLS and ACLs"]
+    admin.sh(exporter)
     job = "job_name: qute\nstatic_configs: [{targets: ['b1.example:7780']}]\n"
-    job += BLOCKS["MONITORING#Prometheus and Grafana"][1]
+    job += tls
     admin.write("certs/scrape.yml", "global: {scrape_interval: 1s}\nscrape_configs:\n-\n" + textwrap.indent(job, "  "))
     admin.start("prometheus --config.file certs/scrape.yml --storage.tsdb.path tsdb 2> prometheus.log")
 
@@ -88,5 +93,6 @@ def test_three_hosts(boot):
     wait_until_ready(admin)
     until("the old broker is removed", lambda: len(ids()) == 3 and ids() != before)
     admin.until("promtool query instant http://127.0.0.1:9090 qute_ready | grep '=> 1'")
+    admin.until("curl --silent http://127.0.0.1:7790/metrics | grep shop-a")
     brokers[2].sh("systemctl stop qute-broker")
     check_flights(admin)
