@@ -19,6 +19,23 @@ const FILES: [&str; 8] = [
     "qute/internal/v1/groups_state.proto",
 ];
 
+/// Calls that released services have gained. They get a default, so that implementations of the server's trait keep
+/// compiling. tonic's own defaults would remove the associated types of streams.
+const ADDED_CALLS: [&str; 2] = ["rotate_token", "import_user"];
+
+fn with_defaults(mut code: String) -> String {
+    for call in ADDED_CALLS {
+        if let Some(start) = code.find(&format!("async fn {call}(\n            &self,"))
+            && let Some(length) = code[start..].find(';')
+        {
+            let end = start + length;
+            let body = " {\n            let _ = request;\n            Err(tonic::Status::unimplemented(\"\"))\n        }";
+            code.replace_range(end..=end, body);
+        }
+    }
+    code
+}
+
 #[test]
 fn generated_code_matches_the_proto_files() {
     let package = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
@@ -30,6 +47,8 @@ fn generated_code_matches_the_proto_files() {
         .bytes(".")
         // Checkpoints of `__cluster` encode in one order.
         .btree_map(".qute.internal.v1")
+        // It was released with these, and prost derives them for no message that has a list of messages.
+        .message_attribute(".qute.internal.v1.User", "#[derive(Eq, Hash)]")
         .out_dir(fresh.path())
         .compile_fds(descriptors)
         .unwrap();
@@ -44,7 +63,7 @@ fn generated_code_matches_the_proto_files() {
             let header = format!(
                 "// The messages and services of the package `{name}`, which `proto/codegen` writes.\n\n"
             );
-            content.splice(0..0, header.into_bytes());
+            content = (header + &with_defaults(String::from_utf8(content).unwrap())).into_bytes();
         }
         if std::fs::read(&checked_in).ok().as_ref() != Some(&content) {
             std::fs::write(&checked_in, content).unwrap();

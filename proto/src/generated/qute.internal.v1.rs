@@ -1719,6 +1719,7 @@ pub struct ChangeAccessCommand {
     #[prost(message, repeated, tag = "5")]
     pub set_quotas: ::prost::alloc::vec::Vec<super::super::v1::Quota>,
 }
+#[derive(Eq, Hash)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct User {
     #[prost(string, tag = "1")]

@@ -688,12 +688,18 @@ pub mod access_server {
         async fn rotate_token(
             &self,
             request: tonic::Request<super::RotateTokenRequest>,
-        ) -> std::result::Result<tonic::Response<super::AddUserResponse>, tonic::Status>;
+        ) -> std::result::Result<tonic::Response<super::AddUserResponse>, tonic::Status> {
+            let _ = request;
+            Err(tonic::Status::unimplemented(""))
+        }
         /// Adds or replaces a user as returned by `DescribeAccess`: the token with this hash becomes valid.
         async fn import_user(
             &self,
             request: tonic::Request<super::UserInfo>,
-        ) -> std::result::Result<tonic::Response<super::AddUserResponse>, tonic::Status>;
+        ) -> std::result::Result<tonic::Response<super::AddUserResponse>, tonic::Status> {
+            let _ = request;
+            Err(tonic::Status::unimplemented(""))
+        }
         /// Removes a user and revokes its token.
         async fn remove_user(
             &self,
