@@ -26,7 +26,7 @@ def test_three_brokers_by_hand(boot):
     (host,) = boot("laptop")
     output = host.sh("".join(BLOCKS["README#Three brokers by hand"]))
     assert "\n336776\n" in output and "planners" in output
-    host.start(f"exec 2> monitoring.log\n{BLOCKS['MONITORING#Prometheus and Grafana'][0]}")
+    host.start("exec 2> monitoring.log\n" + BLOCKS["MONITORING#Prometheus and Grafana"][0])
 
     host.sh("qute topic create orders --partitions 3; qute topic create orders-copy")
     host.sh(*BLOCKS["CLI#Settings of topics"])
