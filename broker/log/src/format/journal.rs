@@ -27,7 +27,7 @@ const MAGIC: [u8; 8] = *b"QUTEJRNL";
 const VERSION: u32 = 1;
 pub(crate) const FILE_HEADER: usize = 32;
 pub(crate) const RECORD_HEADER: usize = 16;
-const PIECE_HEADER: usize = 60;
+pub(crate) const PIECE_HEADER: usize = 60;
 pub(crate) const ALIGN: usize = 8;
 /// Of each of the two files. Tests go from one to the other all the time.
 pub(crate) const FILE_BYTES: Threshold<u64> = Threshold::new(

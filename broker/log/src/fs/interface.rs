@@ -1,6 +1,7 @@
 //! The traits of files and file systems, and the operations that are built on them alone.
 
 use std::io::{self, IoSlice};
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -64,6 +65,14 @@ pub trait File: Send + Sync + 'static {
     /// # Errors
     /// Whatever the file system reports.
     fn drop_cache(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// Advises the system that nobody is going to read these bytes soon.
+    ///
+    /// # Errors
+    /// Whatever the file system reports.
+    fn release_pages(&self, _range: Range<u64>) -> io::Result<()> {
         Ok(())
     }
 

@@ -2,6 +2,8 @@
 
 use std::fs;
 use std::io::{self, IoSlice};
+use std::num::NonZero;
+use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::Path;
 use std::sync::Arc;
@@ -73,6 +75,13 @@ impl File for RealFile {
 
     fn drop_cache(&self) -> io::Result<()> {
         Ok(fadvise(&self.0, 0, None, Advice::DontNeed)?)
+    }
+
+    fn release_pages(&self, range: Range<u64>) -> io::Result<()> {
+        match NonZero::new(range.end.saturating_sub(range.start)) {
+            Some(len) => Ok(fadvise(&self.0, range.start, Some(len), Advice::DontNeed)?),
+            None => Ok(()),
+        }
     }
 
     fn len(&self) -> io::Result<u64> {

@@ -114,10 +114,16 @@ impl LogCore {
 
     /// S4: the first failure is final until the log is opened again.
     pub(crate) fn fail(&self, reason: String) {
-        if self.failure.set(reason.clone()).is_err() {
+        let mut is_first = false;
+        self.failure.get_or_init(|| {
+            is_first = true;
+            // Before the flusher can see the failure: it then leaves out this log's frames, which the journal has to keep.
+            self.failures.record(self.key);
+            reason.clone()
+        });
+        if !is_first {
             return;
         }
-        self.failures.record(self.key);
         // Its owner gets the condition, and reports it.
         tracing::debug!(
             replica = %self.key,

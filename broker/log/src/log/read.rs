@@ -239,7 +239,7 @@ impl Chunks<'_> {
             return Ok(self.bytes.slice(from..from + len));
         }
         let mut chunk = vec![0; len.max(self.chunk).min(left)];
-        let read = match self.from.file.read_at(&mut chunk, u64::from(pos)) {
+        let read = match self.from.read_at(&mut chunk, pos) {
             // The unreadable page may lie behind what is needed: the rest of this walk does not read ahead.
             Err(error) if is_unreadable(&error) && chunk.len() > len => {
                 self.chunk = 0;

@@ -11,7 +11,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 
 use super::file_cache::{FileCache, OpenSegment};
+use super::page_cache::CachedPages;
 use super::scan;
+use super::unwritten::Unwritten;
 use crate::error::{At as _, Error};
 use crate::format::frame::FrameHeader;
 use crate::format::header::SegmentHeader;
@@ -27,6 +29,9 @@ pub(crate) struct Segment {
     pub header: SegmentHeader,
     pub header_crc: u32,
     pub path: PathBuf,
+    pub pages: CachedPages,
+    /// Frames are added before the end moves, and removed after they are written. So whoever reads the end first misses none.
+    pub unwritten: Mutex<Unwritten>,
     live: Mutex<Live>,
     /// Held while the segment is sealed to disk or made active again.
     sealing: Mutex<()>,
@@ -51,10 +56,18 @@ enum Live {
 
 /// What a reader needs.
 pub(crate) struct Readable {
-    pub file: Arc<dyn File>,
+    file: Arc<dyn File>,
+    unwritten: Unwritten,
     pub end: SegmentEnd,
     /// Where to begin.
     pub pos: u32,
+}
+
+impl Readable {
+    /// Reads up to `buf.len()` bytes at `pos`; fewer only at the end.
+    pub(crate) fn read_at(&self, buf: &mut [u8], pos: u32) -> std::io::Result<usize> {
+        self.unwritten.read_at(self.file.as_ref(), buf, pos)
+    }
 }
 
 /// What a reader looks for.
@@ -82,6 +95,8 @@ impl Segment {
             header,
             header_crc,
             path,
+            pages: CachedPages::default(),
+            unwritten: Mutex::default(),
             live: Mutex::new(live),
             sealing: Mutex::new(()),
         })
@@ -130,7 +145,13 @@ impl Segment {
         }
     }
 
-    /// Notes frames just written, with their positions (flusher only).
+    /// Up to where the file has the frames.
+    pub(crate) fn written_end(&self) -> u32 {
+        let end = self.end().pos;
+        self.unwritten.lock().start().unwrap_or(end)
+    }
+
+    /// Notes frames just written or journaled, with their positions (flusher only).
     pub(crate) fn note(&self, frames: &[(u32, FrameHeader)], new_end: SegmentEnd) {
         if let Live::Active { index, end, .. } = &mut *self.live.lock() {
             for (pos, frame) in frames {
@@ -233,10 +254,12 @@ impl Segment {
 
     /// Opens it for reading, from the best place to begin.
     pub(crate) fn seek(&self, fs: &dyn Fs, files: &FileCache, to: Seek) -> Result<Readable, Error> {
+        self.pages.note_read();
         let end = match &*self.live.lock() {
             Live::Active { file, index, end } => {
                 return Ok(Readable {
                     file: Arc::clone(file),
+                    unwritten: self.unwritten.lock().clone(),
                     end: *end,
                     pos: index.seek(to),
                 });
@@ -244,6 +267,7 @@ impl Segment {
             Live::Closing { file, index, end } => {
                 return Ok(Readable {
                     file: Arc::clone(file),
+                    unwritten: Unwritten::default(),
                     end: *end,
                     pos: index.seek(to),
                 });
@@ -272,6 +296,7 @@ impl Segment {
         };
         Ok(Readable {
             file: Arc::clone(&open.file),
+            unwritten: Unwritten::default(),
             end,
             pos: index.seek(to),
         })

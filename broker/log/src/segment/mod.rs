@@ -4,6 +4,8 @@
 //! | --- | --- |
 //! | `scan` | reading frames in order: torn tail or damage |
 //! | `file_cache` | the open files of sealed segments |
+//! | `unwritten` | frames that only the journal has |
+//! | `page_cache` | which pages are given back to the system |
 //! | `file` | one segment: its header, its end, its index |
 //! | `lifecycle` | making and removing the files |
 //! | `preallocation` | the blocks behind the end of the active segment |
@@ -11,5 +13,7 @@
 pub(crate) mod file;
 pub(crate) mod file_cache;
 pub(crate) mod lifecycle;
+mod page_cache;
 pub(crate) mod preallocation;
 pub(crate) mod scan;
+pub(crate) mod unwritten;

@@ -26,6 +26,8 @@ const STEP_BYTES_MAX: u64 = 4 << 20;
 /// Zeros are written only while flush batches are smaller than this on average. Larger ones are
 /// limited by bandwidth, and zeros would take half of it.
 const FLUSH_BATCH_BYTES_MAX: u64 = 64 << 10;
+/// After a flush batch that was one of many in its pass, so many have to be synced without others before zeros are written.
+const QUIET_FLUSHES: Threshold<u32> = Threshold::new("log.quiet_flushes", 64, &[1]);
 /// How long nothing is preallocated after a failure.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
@@ -46,8 +48,8 @@ struct Inner {
     piece: Option<Range<u64>>,
     /// The background thread knows that there is something to do.
     is_queued: bool,
-    /// The journal is synced in place of the segment, so syncs of the segment are few.
-    is_journaled: bool,
+    /// Flush batches that have to be synced alone before zeros are written again.
+    quiet_flushes_left: u32,
     not_before: Option<Instant>,
     /// The average size of the last flush batches.
     flush_batch_bytes: u64,
@@ -63,7 +65,7 @@ impl Preallocation {
                 end,
                 piece: None,
                 is_queued: false,
-                is_journaled: false,
+                quiet_flushes_left: 0,
                 not_before: None,
                 flush_batch_bytes: 0,
             }),
@@ -83,8 +85,9 @@ impl Preallocation {
         inner.end = end.max(write_pos);
     }
 
-    pub(crate) fn set_journaled(&self, is_journaled: bool) {
-        self.inner.lock().is_journaled = is_journaled;
+    /// The log has written in a pass with many others. The disk is busy, and the journal is for such passes.
+    pub(crate) fn note_busy_pass(&self) {
+        self.inner.lock().quiet_flushes_left = QUIET_FLUSHES.get();
     }
 
     /// The flusher is about to write up to `end`. Returns how many of those bytes need new blocks,
@@ -102,10 +105,11 @@ impl Preallocation {
         let left = inner.end - end;
         let wants_more = left < step(end) / 2
             && !inner.is_queued
-            && !inner.is_journaled
+            && inner.quiet_flushes_left == 0
             && inner.flush_batch_bytes < FLUSH_BATCH_BYTES_MAX
             && inner.not_before.is_none_or(|at| at <= monotonic());
         inner.is_queued |= wants_more;
+        inner.quiet_flushes_left = inner.quiet_flushes_left.saturating_sub(1);
         (fresh, wants_more)
     }
 
@@ -171,6 +175,17 @@ mod tests {
         blocks.piece_done(true);
         assert!(blocks.next_piece(1 << 20).is_none());
         assert_eq!(blocks.claim(60_000), (0, true));
+    }
+
+    #[test]
+    fn no_blocks_are_preallocated_between_busy_passes() {
+        let blocks = Preallocation::new(1, PathBuf::from("a"), 0, 0);
+        let mut ends = (1..).map(|flush_batch| flush_batch * 100);
+        for _ in 0..3 {
+            blocks.note_busy_pass();
+            assert!(ends.by_ref().take(64).all(|end| !blocks.claim(end).1));
+        }
+        assert!(blocks.claim(ends.next().unwrap()).1);
     }
 
     #[test]

@@ -433,6 +433,7 @@ fn s4_failed_sync_of_preallocated_blocks_fails_the_log() {
     // The append syncs the journal, so only the zeros sync the segment.
     fs.inject(fault(FaultOp::Sync, "3-1/", EIO, 1));
     let acknowledged = u64::from(append(&log, vec![batch(1, 0, vec![1; 3000])]).is_ok());
+    log.jobs.preallocate(&log.core);
     wait_until("the zeros", || {
         log.core.preallocation.bytes() > 0 || log.failure().is_some()
     });

@@ -28,6 +28,9 @@ fn crashed(turns: &[u64], segments_keep_all: bool) -> (SimFs, Vec<Vec<LogEntry>>
     }
     let read = |log: &Arc<Log>| log.read(0..u64::MAX, usize::MAX).unwrap();
     let entries = logs.iter().map(read).collect();
+    if segments_keep_all {
+        logs.iter().for_each(|log| block_on(log.sync()).unwrap());
+    }
     let kept = if segments_keep_all { usize::MAX } else { 128 };
     for replica in 1..=LOGS {
         fs.damage(&segment_of(replica, 0), |bytes| bytes.truncate(kept))

@@ -18,6 +18,7 @@ mod shutdown;
 mod sim_fs;
 mod simulated;
 mod unreadable;
+mod write_back;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

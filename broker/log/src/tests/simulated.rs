@@ -87,23 +87,31 @@ async fn fill(log: &Log, term: u64, count: u64, bytes: usize) {
 
 #[test]
 fn store_dropped_between_write_and_fsync_neither_syncs_nor_acknowledges() {
-    simulate(async |_, fs| {
-        let store = open(&fs);
-        let log = store.create_log(key(1), small()).unwrap();
-        sleep_ms(100).await;
-        let before = fs.written();
-        let done = begin(&log, vec![blank(1, 0)]).unwrap();
-        sleep_ms(15).await;
-        let written = fs.written();
-        assert!(written.0 > before.0 && written.1 == before.1);
-        let core = Arc::downgrade(&log.core);
-        drop((log, store));
-        assert!(core.upgrade().is_none());
-        sleep_ms(100).await;
-        assert_eq!(fs.written(), written);
-        assert!(done.try_recv().is_err());
-        assert_eq!(reopen(&fs, small()).unwrap().next_index(), 1);
-    });
+    for journal_segments_min in [1, 4] {
+        simulate(async |_, fs| {
+            let store = Store::open(StoreConfig {
+                journal_segments_min,
+                ..config(&fs)
+            })
+            .unwrap();
+            let log = store.create_log(key(1), small()).unwrap();
+            // The first entry creates the journal.
+            fill(&log, 1, 1, 100).await;
+            sleep_ms(100).await;
+            let before = fs.written();
+            let done = begin(&log, vec![blank(1, 1)]).unwrap();
+            sleep_ms(15).await;
+            let written = fs.written();
+            assert!(written.0 > before.0 && written.1 == before.1);
+            let core = Arc::downgrade(&log.core);
+            drop((log, store));
+            assert!(core.upgrade().is_none());
+            sleep_ms(100).await;
+            assert_eq!(fs.written(), written);
+            assert!(done.try_recv().is_err());
+            assert_eq!(reopen(&fs, small()).unwrap().next_index(), 2);
+        });
+    }
 }
 
 #[test]

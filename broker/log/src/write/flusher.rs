@@ -2,8 +2,9 @@
 //! directory. It owns their writers.
 //!
 //! ```text
-//!  take what is queued -> each log: write its next frames -> meta log: votes of logs whose data are synced
+//!  take what is queued -> each log: write its next frames, to its segment or the journal -> meta log: votes of logs whose data are synced
 //!     -> sync the files, several at once, or the journal -> answer appends -> meta log: the other votes and marks
+//!     -> write some journaled frames into their segments
 //! ```
 //!
 //! Invariants:
@@ -21,12 +22,13 @@ use std::time::{Duration, Instant};
 use qute_env::collections::HashMap;
 use qute_env::time::monotonic;
 
-use super::journal::writer::{JOURNALED_BYTES_MAX, Journal};
+use super::journal::writer::Journal;
 use super::meta_writer::MetaWriter;
 use super::open_log::{OpenLog, Pause};
 use super::progress::Progress;
 use super::queue::{MetaWrite, Op, Queue};
 use super::sync_pool::SyncPool;
+use super::write_back::WriteBack;
 use super::write_buffers::WriteBuffers;
 use crate::error::Error;
 use crate::worker::{Next, Worker};
@@ -50,6 +52,7 @@ pub(crate) struct Flusher {
     commits_written: Instant,
     sync_pool: SyncPool,
     journal: Journal,
+    write_back: WriteBack,
     buffers: WriteBuffers,
 }
 
@@ -58,8 +61,11 @@ struct Pass {
     began: Instant,
     /// The logs that take part.
     ready: Vec<u64>,
-    /// Those whose syncs have begun while others wrote.
-    syncing: BTreeSet<u64>,
+    /// Those whose next frames are for the journal, and the bytes of these.
+    journaled: Vec<u64>,
+    journaled_bytes: u64,
+    /// Segments that are written, and that the pool syncs.
+    syncs: u64,
     has_synced: bool,
     are_commits_due: bool,
     is_closed: bool,
@@ -80,14 +86,12 @@ impl Worker for Flusher {
         };
         match phase {
             Phase::Write => self.write(&mut pass),
-            Phase::Sync => pass.has_synced = self.sync(&pass),
+            Phase::Sync => self.sync(&mut pass),
             Phase::Marks => return self.end_pass(&pass),
         }
         let logs = || pass.ready.iter().filter_map(|slot| self.logs.get(slot));
         let next = match phase {
-            Phase::Write if !pass.syncing.is_empty() || logs().any(OpenLog::needs_sync) => {
-                Phase::Sync
-            }
+            Phase::Write if pass.syncs > 0 || !pass.journaled.is_empty() => Phase::Sync,
             _ if logs().any(|log| !log.due_marks().is_empty()) => Phase::Marks,
             _ => return self.end_pass(&pass),
         };
@@ -128,6 +132,7 @@ impl Flusher {
             commits_written: monotonic(),
             sync_pool: SyncPool::new(sync_threads),
             journal,
+            write_back: WriteBack::default(),
             buffers: WriteBuffers::default(),
         }
     }
@@ -163,7 +168,9 @@ impl Flusher {
         let pass = Pass {
             began: now,
             ready,
-            syncing: BTreeSet::new(),
+            journaled: Vec::new(),
+            journaled_bytes: 0,
+            syncs: 0,
             has_synced: false,
             are_commits_due,
             is_closed,
@@ -183,6 +190,7 @@ impl Flusher {
         let logs = self.busy.iter().filter_map(|slot| self.logs.get(slot));
         logs.map(|log| log.paused_until().unwrap_or(now))
             .chain(records)
+            .chain(self.write_back.due(now))
             .chain(has_commits.then(|| self.commits_written + COMMIT_MARK_INTERVAL))
             .min()
     }
@@ -204,11 +212,37 @@ impl Flusher {
     }
 
     fn write(&mut self, pass: &mut Pass) {
+        let mut small = Vec::new();
+        let mut bytes = 0;
         for slot in &pass.ready {
-            if self.advance(*slot) {
-                pass.syncing.insert(*slot);
+            let Some(log) = self.logs.get_mut(slot) else {
+                continue;
+            };
+            match log.prepare(&mut self.meta) {
+                Err(error) => log.step_failed(&error),
+                Ok(()) if log.next_bytes() == 0 => {}
+                Ok(()) if log.fits_journal() => {
+                    small.push(*slot);
+                    bytes += log.next_bytes();
+                }
+                // It is synced while others write.
+                Ok(()) => pass.syncs += self.write_segment(*slot, true),
             }
             self.progress.step();
+        }
+        if self.journal.is_busy_pass(small.len()) {
+            for log in small.iter().filter_map(|slot| self.logs.get(slot)) {
+                log.core.preallocation.note_busy_pass();
+            }
+        }
+        let is_journaled = self.write_journal(&small, bytes).unwrap_or_else(|error| {
+            self.journal.abandon(&error);
+            false
+        });
+        if is_journaled {
+            (pass.journaled, pass.journaled_bytes) = (small, bytes);
+        } else {
+            pass.syncs += self.write_segments(&small);
         }
         // A vote waits for the data of its own log only. After the loss of a broker, many logs vote while others write.
         self.write_records(&pass.ready, false, pass.is_closed);
@@ -240,7 +274,16 @@ impl Flusher {
             }
         }
         if pass.is_last {
+            for log in self.logs.values_mut() {
+                // It is closing, so it fails if it cannot write.
+                log.write_back(&mut self.buffers);
+                self.progress.step();
+            }
             self.journal.close(|| self.progress.step());
+        } else {
+            let (journal, logs, buffers) = (&mut self.journal, &mut self.logs, &mut self.buffers);
+            self.write_back
+                .step(journal, logs, buffers, pass.journaled_bytes);
         }
         self.progress.end(pass.has_synced);
         if pass.is_last {
@@ -249,41 +292,34 @@ impl Flusher {
         self.begin_pass()
     }
 
-    /// Lets a log write. What is too much for the journal is synced while others write: returns whether that has begun.
-    fn advance(&mut self, slot: u64) -> bool {
+    /// Writes the next frames of a log, and passes its segment to the pool. `at_once`: the sync begins while the caller goes on.
+    /// Returns the number of syncs.
+    fn write_segment(&mut self, slot: u64, at_once: bool) -> u64 {
         let Some(log) = self.logs.get_mut(&slot) else {
-            return false;
+            return 0;
         };
-        if let Err(error) = log.advance(&mut self.meta, &mut self.buffers) {
+        if let Err(error) = log.write_next(&mut self.buffers) {
             log.step_failed(&error);
         }
-        let (_, bytes) = log.writer.unsynced();
-        // A log that loses its end with the journal has to know whether there are other members.
-        let skips_journal = bytes > JOURNALED_BYTES_MAX.get() || log.writer.has_membership;
-        let begins = skips_journal && log.needs_sync();
-        if begins {
-            let file = Arc::clone(&log.writer.file);
-            self.sync_pool.start(slot, file, true);
+        self.progress.step();
+        if !log.needs_sync() {
+            return 0;
         }
-        begins
+        let file = Arc::clone(&log.writer.file);
+        self.sync_pool.start(slot, file, at_once);
+        1
     }
 
-    /// Syncs what the pass has written, and answers these appends. Returns whether there were any.
-    fn sync(&mut self, pass: &Pass) -> bool {
-        let mut slots = BTreeSet::from_iter(pass.ready.iter().copied());
-        slots.retain(|slot| {
-            !pass.syncing.contains(slot) && self.logs.get(slot).is_some_and(OpenLog::needs_sync)
-        });
+    fn write_segments(&mut self, slots: &[u64]) -> u64 {
+        let syncs = slots.iter().map(|slot| self.write_segment(*slot, false));
+        syncs.sum()
+    }
+
+    /// Syncs the frames of the pass, and answers these appends.
+    fn sync(&mut self, pass: &mut Pass) {
         let started = monotonic();
-        let mut syncs = pass.syncing.len();
-        if !slots.is_empty() && !self.sync_journal(&slots) {
-            syncs += slots.len();
-            for slot in &slots {
-                if let Some(log) = self.logs.get(slot) {
-                    let file = Arc::clone(&log.writer.file);
-                    self.sync_pool.start(*slot, file, false);
-                }
-            }
+        if !pass.journaled.is_empty() && !self.sync_journal(&pass.journaled) {
+            pass.syncs += self.write_segments(&pass.journaled);
         }
         let (logs, progress, journal) = (&mut self.logs, &self.progress, &self.journal);
         self.sync_pool.finish(|slot, result| {
@@ -295,7 +331,6 @@ impl Flusher {
                 Ok(()) => {
                     journal.segment_synced(log.writer.segment.id);
                     log.synced();
-                    log.answer_written();
                 }
                 // S4: never repeated, because the kernel has forgotten the pages.
                 Err(error) => log
@@ -303,40 +338,53 @@ impl Flusher {
                     .fail(format!("sync of the active segment: {error}")),
             }
         });
-        if syncs == 0 && slots.is_empty() {
-            return false;
-        }
+        pass.has_synced = true;
         qute_metrics::broker::STORAGE_SYNC_SECONDS
             .with([])
             .record(monotonic() - started);
-        qute_metrics::broker::STORAGE_SYNCS.increment(syncs as u64);
+        qute_metrics::broker::STORAGE_SYNCS.increment(pass.syncs);
+        for slot in &pass.journaled {
+            if let Some(log) = self.logs.get_mut(slot).filter(|it| it.has_much_unwritten()) {
+                // Without space, it is tried again with the next frames, and before the journal is freed.
+                log.write_back(&mut self.buffers);
+                self.progress.step();
+            }
+        }
+    }
+
+    /// Syncs the record with the next frames of these logs, and answers these appends. Returns false if the journal has failed.
+    fn sync_journal(&mut self, slots: &[u64]) -> bool {
+        let batches = match self.journal.sync_record() {
+            Ok(batches) => batches,
+            Err(error) => {
+                self.journal.abandon(&error);
+                return false;
+            }
+        };
+        for (slot, batch) in slots.iter().zip(batches) {
+            if let Some(log) = self.logs.get_mut(slot) {
+                log.journaled(batch);
+                if log.core.check().is_ok() {
+                    log.answer_written();
+                }
+            }
+        }
         true
     }
 
-    /// Syncs the journal in place of the segments of these logs, if that is quicker. Returns whether it did.
-    fn sync_journal(&mut self, slots: &BTreeSet<u64>) -> bool {
-        let logs = || slots.iter().filter_map(|slot| self.logs.get(slot));
-        let bytes = logs().map(|log| u64::from(log.writer.unsynced().1)).sum();
-        if !self.journal.is_useful(slots.len(), bytes) {
-            return false;
-        }
-        let added = logs().try_for_each(|log| self.journal.add(&log.core, &log.writer));
-        match added.and_then(|()| self.journal.commit()) {
-            Ok(true) => {}
-            Ok(false) => return false,
-            Err(error) => {
-                self.journal.abandon();
-                tracing::warn!(%error, "the journal cannot be written: every segment is synced until the next start");
-                return false;
-            }
+    /// Writes the next frames of these logs into the journal, if that is quicker and it has space. Returns whether it did.
+    fn write_journal(&mut self, slots: &[u64], bytes: u64) -> Result<bool, Error> {
+        if slots.is_empty()
+            || !self.journal.is_useful(slots.len(), bytes)
+            || !self.journal.begin_record(slots.len(), bytes)?
+        {
+            return Ok(false);
         }
         for slot in slots {
-            if let Some(log) = self.logs.get_mut(slot) {
-                log.journaled();
-                log.answer_written();
-            }
+            let log = self.logs.get_mut(slot).ok_or(Error::Closed)?;
+            log.add_to(&mut self.journal)?;
         }
-        true
+        self.journal.write_record().map(|()| true)
     }
 
     /// Writes and syncs votes and other marks of logs whose data are synced, then answers them.

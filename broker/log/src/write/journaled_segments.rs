@@ -5,7 +5,7 @@ use std::sync::Weak;
 
 use parking_lot::Mutex;
 
-use crate::fs::Fs;
+use crate::fs::{File, Fs};
 use crate::log::core::LogCore;
 use crate::log::failures::Failures;
 use crate::segment::file::Segment;
@@ -33,7 +33,7 @@ pub(crate) fn sync_segments(
             let _syncing = failures.background_sync.lock();
             // A file of its own: an error of its sync must not be taken from the flusher's (S4).
             let synced = match fs.open(&segment.path) {
-                Ok(file) => file.sync_data(),
+                Ok(file) => sync_and_release(&segment, file.as_ref()),
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
                 Err(_) => return false,
             };
@@ -47,4 +47,11 @@ pub(crate) fn sync_segments(
         segments.lock().remove(&id);
         on_progress();
     }
+}
+
+fn sync_and_release(segment: &Segment, file: &dyn File) -> std::io::Result<()> {
+    let written_end = segment.written_end();
+    file.sync_data()?;
+    segment.pages.synced(file, written_end);
+    Ok(())
 }

@@ -11,6 +11,7 @@
 //! | `open_log` | what waits for one log |
 //! | `sync_pool` | threads that sync several files at once |
 //! | `journal` | one file that is synced in place of many segments |
+//! | `write_back` | writing journaled frames into their segments |
 //! | `flusher` | the worker that does all of this, in passes |
 
 pub(crate) mod flusher;
@@ -22,5 +23,6 @@ mod open_log;
 pub(crate) mod progress;
 pub(crate) mod queue;
 mod sync_pool;
+mod write_back;
 mod write_buffers;
 pub(crate) mod writer;

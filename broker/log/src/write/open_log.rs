@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!  ops --take_next--> next --write--> written --sync--> answered
+//!      |              '---------journal-------------> answered
 //!      '-----------------------> marks --sync, meta log--> answered
 //! ```
 //!
@@ -15,10 +16,11 @@ use std::time::{Duration, Instant};
 use qute_env::Threshold;
 use qute_env::time::monotonic;
 
+use super::journal::writer::{JOURNALED_BYTES_MAX, Journal};
 use super::meta_writer::MetaWriter;
 use super::queue::{Done, ExclusiveOp, LogOp, MetaWrite};
 use super::write_buffers::WriteBuffers;
-use super::writer::{PendingFrame, Writer};
+use super::writer::{JournaledBatch, PendingFrame, Writer};
 use crate::entry::EntryKind;
 use crate::error::Error;
 use crate::format::meta_record::{MetaRecord, TruncationMark};
@@ -29,6 +31,9 @@ use crate::log::state::Plan;
 /// Payload bytes that one log writes before the others have their turn.
 const WRITE_BYTES_MAX: Threshold<usize> =
     Threshold::new("log.flush_batch_bytes_max", 8 << 20, &[4 << 10]);
+/// Journaled frames are written into their segment once they are so many bytes.
+const UNWRITTEN_BYTES_MAX: Threshold<u64> =
+    Threshold::new("log.unwritten_bytes_max", 256 << 10, &[1, 4 << 10]);
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
@@ -56,9 +61,15 @@ struct NextFrames {
     frames: Vec<PendingFrame>,
     /// Appends that end with these frames.
     done: Vec<Done>,
+    /// A record of the journal may have them, even if it has failed.
+    is_in_journal: bool,
 }
 
 impl NextFrames {
+    fn bytes(&self) -> u64 {
+        self.frames.iter().map(PendingFrame::stored_len).sum()
+    }
+
     fn has_records(&self) -> bool {
         self.frames
             .iter()
@@ -126,12 +137,8 @@ impl OpenLog {
         self.pause.map(|pause| pause.until)
     }
 
-    /// Does what comes before the next sync.
-    pub fn advance(
-        &mut self,
-        meta: &mut MetaWriter,
-        buffers: &mut WriteBuffers,
-    ) -> Result<(), Error> {
+    /// Does what comes before the next frames, and makes their segment.
+    pub fn prepare(&mut self, meta: &mut MetaWriter) -> Result<(), Error> {
         self.core.check()?;
         if self.next.frames.is_empty() {
             if !self.marks.is_empty() {
@@ -140,13 +147,24 @@ impl OpenLog {
             self.run_exclusive(meta)?;
             self.take_next();
         }
-        match self.write_next(buffers) {
-            // Without its blank entries and commands, a partition serves no reads and deletes nothing.
+        if let Some(plan) = self.next.starts {
+            self.with_ballast(|log| log.writer.roll(&log.core, &plan))?;
+            self.next.starts = None;
+        }
+        Ok(())
+    }
+
+    /// Without its blank entries and commands, a partition serves no reads and deletes nothing.
+    fn with_ballast(
+        &mut self,
+        mut step: impl FnMut(&mut Self) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        match step(self) {
             Err(error) if error.is_no_space() && error.can_wait() && !self.next.has_records() => {
                 let disk = Arc::clone(&self.core.disk);
-                disk.ballast.spend_on(|| self.write_next(buffers))
+                disk.ballast.spend_on(|| step(self))
             }
-            written => written,
+            done => done,
         }
     }
 
@@ -161,7 +179,7 @@ impl OpenLog {
                     }
                 }
                 Some(LogOp::Close) => {
-                    self.writer.sync()?;
+                    self.writer.sync(&self.core)?;
                     self.ops.pop_front();
                     self.is_closed = true;
                 }
@@ -203,42 +221,82 @@ impl OpenLog {
         }
     }
 
-    fn write_next(&mut self, buffers: &mut WriteBuffers) -> Result<(), Error> {
-        if self.next.frames.is_empty() {
-            return Ok(());
-        }
-        if let Some(plan) = &self.next.starts {
-            self.writer.roll(&self.core, plan)?;
-            self.next.starts = None;
-        }
-        let bytes = self.writer.write(&self.core, &self.next.frames, buffers)?;
+    /// The bytes of the next frames.
+    pub fn next_bytes(&self) -> u64 {
+        self.next.bytes()
+    }
+
+    /// Whether the next frames may be synced with the journal.
+    pub fn fits_journal(&self) -> bool {
+        // A log that loses its end with the journal has to know whether there are other members.
+        let is_membership = |it: &PendingFrame| it.entry.kind == EntryKind::Membership;
+        self.next.bytes() <= u64::from(JOURNALED_BYTES_MAX.get())
+            && !self.next.frames.iter().any(is_membership)
+    }
+
+    /// Writes the next frames into the segment.
+    pub fn write_next(&mut self, buffers: &mut WriteBuffers) -> Result<(), Error> {
+        self.core.check()?;
+        self.with_ballast(|log| log.writer.write(&log.core, &log.next.frames, buffers))?;
+        self.end_next();
+        Ok(())
+    }
+
+    /// Adds the next frames to the journal's next record. They stay the next ones until [`Self::journaled`].
+    pub fn add_to(&mut self, journal: &mut Journal) -> Result<(), Error> {
+        self.next.is_in_journal = true;
+        journal.add(&self.core, &self.writer, &self.next.frames)
+    }
+
+    /// The journal has the next frames, synced.
+    pub fn journaled(&mut self, batch: JournaledBatch) {
+        self.writer.journaled(&self.next.frames, batch);
+        self.end_next();
+        synced_to(&self.core, self.writer.end.index);
+    }
+
+    fn end_next(&mut self) {
+        let bytes = self.next.bytes();
         qute_metrics::broker::STORAGE_WRITTEN_BYTES.increment(bytes);
         self.written_bytes += bytes;
         self.next.frames.clear();
+        self.next.is_in_journal = false;
         self.written.append(&mut self.next.done);
-        Ok(())
+    }
+
+    pub fn has_much_unwritten(&self) -> bool {
+        self.writer.unwritten_bytes() >= UNWRITTEN_BYTES_MAX.get()
+    }
+
+    /// Writes what only the journal has. Returns false if this has to be tried again.
+    pub fn write_back(&mut self, buffers: &mut WriteBuffers) -> bool {
+        // S4: the journal stays for a log that has failed.
+        if self.core.check().is_err() {
+            return true;
+        }
+        match self.writer.write(&self.core, &[], buffers) {
+            Ok(()) => true,
+            Err(error) if error.can_wait() && !self.is_closing => false,
+            Err(error) => {
+                self.core.fail(error.to_string());
+                true
+            }
+        }
     }
 
     pub fn needs_sync(&self) -> bool {
         self.writer.has_unsynced && self.core.check().is_ok()
     }
 
-    /// Everything written is synced.
+    /// Everything written is synced: answers these appends.
     pub fn synced(&mut self) {
-        if self.writer.is_journaled {
-            self.core.preallocation.set_journaled(false);
-        }
         self.writer.synced();
         synced_to(&self.core, self.writer.end.index);
-    }
-
-    /// The journal has everything written, synced.
-    pub fn journaled(&mut self) {
-        if !self.writer.is_journaled {
-            self.core.preallocation.set_journaled(true);
-        }
-        self.writer.journaled();
-        synced_to(&self.core, self.writer.end.index);
+        self.answer_written();
+        let Writer {
+            segment, file, end, ..
+        } = &self.writer;
+        segment.pages.synced(file.as_ref(), end.pos);
     }
 
     /// Answers the appends that are synced.
@@ -269,7 +327,9 @@ impl OpenLog {
 
     /// A step has failed. It is repeated if nothing is in doubt; otherwise the log has failed (S4).
     pub fn step_failed(&mut self, error: &Error) {
-        if !error.can_wait() {
+        // S6: the journal stays only for a failed log, and only that gets its frames back when it is opened again.
+        let lacks_journaled = self.writer.is_journaled || self.next.is_in_journal;
+        if !error.can_wait() || self.is_closing && lacks_journaled {
             self.core.fail(error.to_string());
         } else if !self.is_closing {
             if self.pause.is_none() {
@@ -309,7 +369,8 @@ impl OpenLog {
             }
         }
         // These frames are never written: the space reserved for them is free again.
-        self.core.disk.space.written(bytes, 0);
+        let unwritten = self.writer.give_up_unwritten();
+        self.core.disk.space.written(bytes + unwritten, 0);
         let written = std::mem::take(&mut self.written_bytes);
         self.core.unsynced.remove(bytes + written);
         for done in done {
@@ -329,7 +390,7 @@ fn run_exclusive_op(
     op: &ExclusiveOp,
 ) -> Result<(), Error> {
     // S2: what is written belongs to one flush batch, and later frames to later ones.
-    writer.sync()?;
+    writer.sync(core)?;
     match op {
         ExclusiveOp::Sync => {}
         ExclusiveOp::Truncate(to) => {

@@ -59,6 +59,11 @@ impl WriteBuffers {
         self.headers.push((pos, header));
     }
 
+    /// Frames that are encoded already.
+    pub fn push_encoded(&mut self, frames: &Bytes) {
+        self.pieces.push(Piece::Payload(frames.clone()));
+    }
+
     fn push_small(&mut self, len: usize) {
         match self.pieces.last_mut() {
             Some(Piece::Small(last)) => *last += len,

@@ -3,11 +3,14 @@
 //! The frames between two syncs are a flush batch and carry its number. The next flush batch begins
 //! only after the sync (S2). A new segment and a truncation end the flush batch, too.
 //!
+//! A flush batch that the journal has synced stays in memory, and is written with later ones.
+//!
 //! Every step here can be repeated after an error that [can wait](Error::can_wait): it changes what
 //! the writer knows only when all of it has succeeded.
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use qute_env::random::random;
 
 use super::jobs::Jobs;
@@ -22,12 +25,14 @@ use crate::log::core::LogCore;
 use crate::log::state::{Plan, Truncation};
 use crate::segment::file::{Segment, index_path};
 use crate::segment::lifecycle::{ActiveSegment, create_segment, remove_segments};
+use crate::segment::unwritten::Unwritten;
 
 /// A frame on its way to disk.
 pub(crate) struct PendingFrame {
     pub entry: LogEntry,
     /// It is the first frame of this segment.
     pub starts: Option<Plan>,
+    pub is_from_leader: bool,
 }
 
 impl PendingFrame {
@@ -37,21 +42,26 @@ impl PendingFrame {
     }
 }
 
+/// A flush batch as the journal has it.
+pub(super) struct JournaledBatch {
+    pub frames: Bytes,
+    pub headers: Vec<(u32, FrameHeader)>,
+    pub end: SegmentEnd,
+}
+
 /// Belongs to the flusher's thread.
 pub(crate) struct Writer {
     /// The active segment.
     pub segment: Arc<Segment>,
     pub file: Arc<dyn File>,
-    /// After the last frame that was written.
+    /// After the last frame that was written or journaled.
     pub end: SegmentEnd,
+    /// Bytes in front of the end that only the journal has.
+    unwritten_bytes: u32,
     /// The number of the present flush batch.
     pub flush_batch: u64,
-    /// Where its first frame begins.
-    flush_batch_start: u32,
     /// Whether it has frames. They are not synced.
     pub has_unsynced: bool,
-    /// Whether one of them is a membership.
-    pub has_membership: bool,
     /// The journal has frames that the segment was not synced with.
     pub is_journaled: bool,
     /// Behind the end are bytes of a purged segment.
@@ -71,9 +81,8 @@ impl Writer {
             file,
             end,
             flush_batch,
-            flush_batch_start: end.pos,
+            unwritten_bytes: 0,
             has_unsynced: false,
-            has_membership: false,
             is_journaled: false,
             fills_pages: false,
             removed: Vec::new(),
@@ -81,40 +90,50 @@ impl Writer {
         }
     }
 
-    /// Writes frames that all belong into the active segment. Returns the bytes written.
-    pub(super) fn write(
-        &mut self,
-        core: &Arc<LogCore>,
+    /// Passes the frames of the next flush batch to `put`, with their positions. Returns the end after them.
+    pub(super) fn encode(
+        &self,
+        core: &LogCore,
         frames: &[PendingFrame],
-        buffers: &mut WriteBuffers,
-    ) -> Result<u64, Error> {
-        let start = self.end.pos;
-        if !self.has_unsynced {
-            self.flush_batch_start = start;
-        }
+        mut put: impl FnMut(u32, FrameHeader, &Bytes),
+    ) -> Result<SegmentEnd, Error> {
         let mut end = self.end;
-        buffers.clear();
-        for pending in frames {
-            let entry = &pending.entry;
-            if (entry.index, entry.base_offset) != (end.index, end.offset) {
+        for PendingFrame { entry, .. } in frames {
+            // S2: one flush batch has one start.
+            if self.has_unsynced || (entry.index, entry.base_offset) != (end.index, end.offset) {
                 return Err(Error::Invariant {
                     replica: core.key,
                     reason: format!("{entry:?} is written behind {end:?}"),
                 });
             }
-            let header = FrameHeader::new(
-                entry,
-                end.link,
-                self.flush_batch,
-                self.flush_batch_start,
-                self.segment.header.nonce,
-            );
+            let nonce = self.segment.header.nonce;
+            let header = FrameHeader::new(entry, end.link, self.flush_batch, self.end.pos, nonce);
             let too_far = || Error::frame_too_far(core.key, entry.index);
             let (pos, header) = (end.pos, header.ok_or_else(too_far)?);
             end = end.after(&header).ok_or_else(too_far)?;
-            buffers.push(pos, header, &entry.payload);
+            put(pos, header, &entry.payload);
         }
-        let bytes = u64::from(end.pos - start);
+        Ok(end)
+    }
+
+    /// Writes what only the journal has, and then `frames`, which all belong into the active segment.
+    pub(super) fn write(
+        &mut self,
+        core: &Arc<LogCore>,
+        frames: &[PendingFrame],
+        buffers: &mut WriteBuffers,
+    ) -> Result<(), Error> {
+        if frames.is_empty() && self.unwritten_bytes == 0 {
+            return Ok(());
+        }
+        let start = self.end.pos - self.unwritten_bytes;
+        buffers.clear();
+        for piece in self.segment.unwritten.lock().pieces() {
+            buffers.push_encoded(piece);
+        }
+        let end = self.encode(core, frames, |pos, header, payload| {
+            buffers.push(pos, header, payload);
+        })?;
         let (fresh, wants_more) = core.preallocation.claim(u64::from(end.pos));
         if wants_more {
             self.jobs.preallocate(core);
@@ -125,56 +144,62 @@ impl Writer {
             self.moved(core, u64::from(start));
         }
         written.at("write", &self.segment.path)?;
-        core.disk.space.written(bytes, fresh);
-        self.has_unsynced = true;
-        self.has_membership |= frames
-            .iter()
-            .any(|it| it.entry.kind == EntryKind::Membership);
+        core.disk.space.written(u64::from(end.pos - start), fresh);
+        if std::mem::take(&mut self.unwritten_bytes) > 0 {
+            *self.segment.unwritten.lock() = Unwritten::default();
+        }
+        self.has_unsynced |= !frames.is_empty();
+        self.note(frames, &buffers.headers, end);
+        buffers.clear();
+        Ok(())
+    }
+
+    /// The journal has `frames`, synced: the next ones belong to a later flush batch.
+    pub(super) fn journaled(&mut self, frames: &[PendingFrame], batch: JournaledBatch) {
+        let start = self.end.pos;
+        self.segment.unwritten.lock().push(start, batch.frames);
+        self.unwritten_bytes += batch.end.pos - start;
+        self.note(frames, &batch.headers, batch.end);
+        self.is_journaled = true;
+        self.flush_batch += 1;
+    }
+
+    fn note(&mut self, frames: &[PendingFrame], headers: &[(u32, FrameHeader)], end: SegmentEnd) {
+        if let Some(last) = frames.iter().rfind(|it| it.entry.kind == EntryKind::Batch) {
+            self.segment.pages.set_follower(last.is_from_leader);
+        }
         self.end = end;
-        self.segment.note(&buffers.headers, end);
-        Ok(bytes)
+        self.segment.note(headers, end);
+    }
+
+    /// Bytes that only the journal has.
+    pub(super) fn unwritten_bytes(&self) -> u64 {
+        u64::from(self.unwritten_bytes)
+    }
+
+    /// The log has failed, so these bytes are left to the replay of the journal. Returns how many they are.
+    pub(super) fn give_up_unwritten(&mut self) -> u64 {
+        u64::from(std::mem::take(&mut self.unwritten_bytes))
     }
 
     /// Tells the preallocation where the next frame goes, and up to where blocks exist.
     fn moved(&self, core: &LogCore, blocks_end: u64) {
         let (id, path) = (self.segment.id, self.segment.path.clone());
-        core.preallocation
-            .moved(id, path, u64::from(self.end.pos), blocks_end);
+        let write_pos = u64::from(self.end.pos - self.unwritten_bytes);
+        core.preallocation.moved(id, path, write_pos, blocks_end);
     }
 
-    /// Position and length of the frames that are not synced.
-    pub(crate) fn unsynced(&self) -> (u32, u32) {
-        match self.has_unsynced {
-            true => (
-                self.flush_batch_start,
-                self.end.pos - self.flush_batch_start,
-            ),
-            false => (self.end.pos, 0),
-        }
-    }
-
-    /// Everything written is synced: the next frames belong to a later flush batch.
+    /// Everything is written and synced: the next frames belong to a later flush batch.
     pub(super) fn synced(&mut self) {
         self.is_journaled = false;
-        self.end_flush_batch();
-    }
-
-    /// The journal has everything written, synced.
-    pub(super) fn journaled(&mut self) {
-        self.is_journaled = true;
-        self.end_flush_batch();
-    }
-
-    fn end_flush_batch(&mut self) {
-        if self.has_unsynced {
-            self.has_unsynced = false;
-            self.has_membership = false;
+        if std::mem::take(&mut self.has_unsynced) {
             self.flush_batch += 1;
         }
     }
 
-    pub(super) fn sync(&mut self) -> Result<(), Error> {
+    pub(super) fn sync(&mut self, core: &Arc<LogCore>) -> Result<(), Error> {
         if self.has_unsynced || self.is_journaled {
+            self.write(core, &[], &mut WriteBuffers::default())?;
             self.file.sync_data().at("sync", &self.segment.path)?;
             self.synced();
         }
@@ -184,7 +209,7 @@ impl Writer {
     /// Makes the next segment, and closes the active one.
     pub(super) fn roll(&mut self, core: &Arc<LogCore>, plan: &Plan) -> Result<(), Error> {
         // S2: a sealed segment is synced to its end before its successor exists.
-        self.sync()?;
+        self.sync(core)?;
         let made = self.create(core, plan, self.end.link)?;
         let closed = Arc::clone(&self.segment);
         closed.close();

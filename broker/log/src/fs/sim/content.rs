@@ -95,6 +95,7 @@ pub(super) struct Content {
     pub current: SparseBytes,
     pub unsynced: Vec<Change>,
     pub failed_syncs: u64,
+    pub released_bytes: u64,
     /// Numbers of the pages that cannot be read.
     pub bad_pages: BTreeSet<u64>,
     /// It has lost its name, and no longer counts as used space.

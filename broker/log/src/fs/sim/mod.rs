@@ -13,6 +13,7 @@ mod disk;
 mod fault;
 
 use std::io::{self, IoSlice};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -163,6 +164,13 @@ impl SimFs {
     pub fn written(&self) -> (u64, u64) {
         let disk = self.disk.lock();
         (disk.written_bytes, disk.syncs)
+    }
+
+    /// The bytes of a file whose pages were given back.
+    #[must_use]
+    pub fn released_bytes(&self, path: &Path) -> u64 {
+        let file = self.disk.lock().file(path);
+        file.map_or(0, |file| file.lock().released_bytes)
     }
 
     /// The disk, unless this operation fails.
@@ -356,6 +364,11 @@ impl File for SimFile {
         let mut disk = self.fs.disk.lock();
         disk.check_power()?;
         disk.update(&self.content, Content::drop_cache);
+        Ok(())
+    }
+
+    fn release_pages(&self, range: Range<u64>) -> io::Result<()> {
+        self.content.lock().released_bytes += range.end - range.start;
         Ok(())
     }
 

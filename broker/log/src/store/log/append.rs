@@ -62,6 +62,7 @@ impl Log {
             done(Ok(()));
             return Ok(());
         };
+        let is_from_leader = entries.iter().any(|entry| entry.checksum != 0);
         // Checksums of new payloads are computed before the lock.
         let mut payload_crcs = Vec::with_capacity(entries.len());
         for entry in &entries {
@@ -97,7 +98,11 @@ impl Log {
             stored += len;
             cached += cost(&entry);
             state.push(&entry, len);
-            pending.push_back(PendingFrame { entry, starts });
+            pending.push_back(PendingFrame {
+                entry,
+                starts,
+                is_from_leader,
+            });
         }
         core.disk.space.queued(stored);
         core.unsynced.add(stored);

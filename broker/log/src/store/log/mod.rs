@@ -39,7 +39,7 @@ pub struct Log {
     pub(crate) core: Arc<LogCore>,
     checkpoints: Mutex<Checkpoints>,
     queue: Arc<Queue>,
-    jobs: Arc<Jobs>,
+    pub(crate) jobs: Arc<Jobs>,
 }
 
 impl std::fmt::Debug for Log {

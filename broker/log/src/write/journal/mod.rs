@@ -1,8 +1,8 @@
 //! The journal: one file that is synced in place of many segments.
 //!
 //! A sync takes about as long for a hundred bytes as for a hundred kilobytes. Where a pass of the flusher has a little to sync in
-//! many segments, it writes all of that into the journal, too, and syncs only the journal. The segments are synced later, when each
-//! of them has more. There are two files: while one is written, the segments of the other are synced, and then it is used again.
+//! many segments, it writes all of that into the journal, and syncs only the journal. The segments are written and synced later, when
+//! each of them has more. There are two files: while one is written, the segments of the other are synced, and then it is used again.
 //!
 //! | file | holds |
 //! | --- | --- |

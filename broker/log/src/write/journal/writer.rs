@@ -1,25 +1,29 @@
 //! Writes the journal, for the flusher.
 
 use std::io::IoSlice;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use bytes::BufMut as _;
+use bytes::{BufMut as _, Bytes};
 use parking_lot::Mutex;
 use qute_env::Threshold;
 
 use crate::disk::{Disk, data_dir};
 use crate::error::{At as _, Error};
+use crate::format::frame::{FrameHeader, padded};
+use crate::format::index::SegmentEnd;
 use crate::format::journal::{
-    ALIGN, FILE_BYTES, FILE_HEADER, FileHeader, NAMES, RECORD_HEADER, fits_record, seal_record,
+    ALIGN, FILE_BYTES, FILE_HEADER, FileHeader, NAMES, PIECE_HEADER, RECORD_HEADER, fits_record,
+    seal_record,
 };
 use crate::format::meta_record;
-use crate::fs::{File, read_exact_at};
+use crate::fs::File;
 use crate::log::core::LogCore;
 use crate::log::failures::Failures;
 use crate::write::jobs::Jobs;
 use crate::write::journaled_segments::{JournaledSegments, sync_segments};
-use crate::write::writer::Writer;
+use crate::write::writer::{JournaledBatch, PendingFrame, Writer};
 
 /// Larger pieces are limited by the disk's bandwidth, and writing them twice would take half of it.
 pub(crate) const JOURNALED_BYTES_MAX: Threshold<u32> =
@@ -38,9 +42,20 @@ pub(crate) struct Journal {
     is_previous_free: bool,
     sequence: u64,
     record: Vec<u8>,
+    /// The flush batches of the next record, and their segments.
+    batches: Vec<AddedBatch>,
     segments: JournaledSegments,
+    /// They are synced once the flusher has written their frames.
+    awaiting_write_back: Vec<Arc<Mutex<JournaledSegments>>>,
+    requests_write_back: bool,
     /// The journal could not be written or removed.
     has_failed: bool,
+}
+
+struct AddedBatch {
+    in_record: Range<usize>,
+    headers: Vec<(u32, FrameHeader)>,
+    end: SegmentEnd,
 }
 
 struct JournalFile {
@@ -73,7 +88,10 @@ impl Journal {
             is_previous_free: true,
             sequence: 0,
             record: Vec::new(),
+            batches: Vec::new(),
             segments: JournaledSegments::new(),
+            awaiting_write_back: Vec::new(),
+            requests_write_back: false,
             has_failed: is_kept,
         }
     }
@@ -85,9 +103,14 @@ impl Journal {
         self.is_previous_free = previous.is_none_or(|it| it.segments.lock().is_empty());
     }
 
-    /// Whether to write so many unsynced bytes of so many segments into the journal.
+    /// Whether a pass with so many segments is one for the journal.
+    pub(crate) fn is_busy_pass(&self, segments: usize) -> bool {
+        segments >= self.segments_min
+    }
+
+    /// Whether to write so many bytes of so many segments into the journal.
     pub(crate) fn is_useful(&self, segments: usize, bytes: u64) -> bool {
-        segments >= self.segments_min && fits_record(segments, bytes) && !self.is_kept()
+        self.is_busy_pass(segments) && fits_record(segments, bytes) && !self.is_kept()
     }
 
     /// The segment was synced, with all that it has.
@@ -97,28 +120,62 @@ impl Journal {
         }
     }
 
+    /// Whether the disk may soon have no room for the frames of the journal.
+    pub(crate) fn is_space_short(&self) -> bool {
+        !self.disk.space.is_ample(2 * FILE_BYTES.get())
+    }
+
     /// Whether the journal has to stay as it is until the next opening.
     fn is_kept(&self) -> bool {
         self.has_failed || self.failures.has_any()
     }
 
-    /// Adds what the log has written and not synced to the next record.
-    pub(crate) fn add(&mut self, log: &Arc<LogCore>, writer: &Writer) -> Result<(), Error> {
-        let (pos, length) = writer.unsynced();
+    /// Begins a record for so many bytes of so many segments. Returns false if there is no space before more segments are synced.
+    pub(crate) fn begin_record(&mut self, segments: usize, bytes: u64) -> Result<bool, Error> {
+        let headers = RECORD_HEADER + segments * PIECE_HEADER;
+        let record_bytes = (headers as u64 + bytes).next_multiple_of(ALIGN as u64);
+        if self.is_previous_free
+            && let Some(previous) = &mut self.previous
+        {
+            previous.empty()?;
+        }
+        if !self.has_space(record_bytes) && !self.rotate()? {
+            return Ok(false);
+        }
+        self.record = Vec::with_capacity(usize::try_from(record_bytes).unwrap_or_default());
+        self.record.resize(RECORD_HEADER, 0);
+        Ok(true)
+    }
+
+    /// Adds the next flush batch of a log to the record.
+    pub(in crate::write) fn add(
+        &mut self,
+        log: &Arc<LogCore>,
+        writer: &Writer,
+        frames: &[PendingFrame],
+    ) -> Result<(), Error> {
+        let length: u64 = frames.iter().map(PendingFrame::stored_len).sum();
+        let length = u32::try_from(length).map_err(std::io::Error::other);
         let record = &mut self.record;
-        record.resize(record.len().max(RECORD_HEADER), 0);
         meta_record::put_key(record, &log.key);
         record.put_u64_le(writer.segment.base_index());
         record.put_u64_le(writer.segment.header.nonce);
         record.put_u64_le(writer.flush_batch);
-        record.put_u32_le(pos);
-        record.put_u32_le(length);
+        record.put_u32_le(writer.end.pos);
+        record.put_u32_le(length.at("write", &writer.segment.path)?);
         let start = record.len();
-        record.resize(start + length as usize, 0);
-        let (_, bytes) = record.split_at_mut(start);
-        // Written a moment ago: the page cache has it.
-        read_exact_at(writer.file.as_ref(), bytes, u64::from(pos))
-            .at("read", &writer.segment.path)?;
+        let mut headers = Vec::with_capacity(frames.len());
+        let end = writer.encode(log, frames, |pos, header, payload| {
+            header.encode_into(record);
+            record.extend_from_slice(payload);
+            record.put_bytes(0, padded(payload.len()) - payload.len());
+            headers.push((pos, header));
+        })?;
+        self.batches.push(AddedBatch {
+            in_record: start..record.len(),
+            headers,
+            end,
+        });
         let segment = (
             log.key,
             Arc::downgrade(log),
@@ -128,50 +185,45 @@ impl Journal {
         Ok(())
     }
 
-    /// Writes and syncs the record. Returns false if there is no space before more segments are synced.
-    pub(crate) fn commit(&mut self) -> Result<bool, Error> {
-        let committed = self.write_record();
-        self.has_failed |= committed.is_err();
-        self.record.clear();
-        self.segments.clear();
-        committed
-    }
-
-    /// Forgets what was added. The journal is not used any more.
-    pub(crate) fn abandon(&mut self) {
-        self.has_failed = true;
-        // The failed write may have hit the page in which the record before ends.
-        if let Some(current) = &self.current {
-            self.sync_later(&current.segments);
-        }
-        self.record.clear();
-        self.segments.clear();
-    }
-
-    fn write_record(&mut self) -> Result<bool, Error> {
-        let record_bytes = self.record.len().next_multiple_of(ALIGN) as u64;
-        if self.is_previous_free
-            && let Some(previous) = &mut self.previous
-        {
-            previous.empty()?;
-        }
-        if !self.has_space(record_bytes) && !self.rotate()? {
-            return Ok(false);
-        }
-        let Some(current) = &mut self.current else {
-            return Ok(false);
-        };
+    pub(crate) fn write_record(&mut self) -> Result<(), Error> {
+        let current = self.current.as_ref().ok_or(Error::Closed)?;
         self.sequence += 1;
         seal_record(&mut self.record, current.nonce, self.sequence).at("write", &current.path)?;
         let written = current
             .file
             .write_all_at(&mut [IoSlice::new(&self.record)], current.pos);
-        written.at("write", &current.path)?;
+        written.at("write", &current.path)
+    }
+
+    /// Syncs the record. Returns its flush batches, in the order in which they were added.
+    pub(in crate::write) fn sync_record(&mut self) -> Result<Vec<JournaledBatch>, Error> {
+        let current = self.current.as_mut().ok_or(Error::Closed)?;
+        let record = Bytes::from(std::mem::take(&mut self.record));
         current.file.sync_data().at("sync", &current.path)?;
         qute_metrics::broker::STORAGE_JOURNAL_SYNCS.increment(1);
-        current.pos += record_bytes;
-        current.segments.lock().append(&mut self.segments);
-        Ok(true)
+        current.pos += record.len() as u64;
+        // Not `append`, which builds the whole map anew.
+        let added = std::mem::take(&mut self.segments);
+        current.segments.lock().extend(added);
+        let batches = self.batches.drain(..).map(|batch| JournaledBatch {
+            frames: record.slice(batch.in_record),
+            headers: batch.headers,
+            end: batch.end,
+        });
+        Ok(batches.collect())
+    }
+
+    /// Forgets what was added. The journal is not used any more.
+    pub(crate) fn abandon(&mut self, error: &Error) {
+        tracing::warn!(%error, "the journal cannot be written: every segment is synced until the next start");
+        self.has_failed = true;
+        // The failed write may have hit the page in which the record before ends.
+        if let Some(current) = &self.current {
+            self.sync_later(Arc::clone(&current.segments));
+        }
+        self.record = Vec::new();
+        self.batches.clear();
+        self.segments.clear();
     }
 
     fn has_space(&self, bytes: u64) -> bool {
@@ -182,11 +234,11 @@ impl Journal {
     /// Goes on in the other file, which is created when absent. Returns false if it is not free, or the disk is too full for it.
     fn rotate(&mut self) -> Result<bool, Error> {
         if !self.is_previous_free {
-            // The background thread holds the segments until all are synced, or one cannot be opened now.
+            // The write-back and then the background thread hold the segments until all are synced, or one cannot be opened now.
             if let Some(previous) = &self.previous
                 && Arc::strong_count(&previous.segments) == 1
             {
-                self.sync_later(&previous.segments);
+                self.sync_later(Arc::clone(&previous.segments));
             }
             return Ok(false);
         }
@@ -202,13 +254,26 @@ impl Journal {
         self.previous = self.current.replace(next);
         if let Some(previous) = &self.previous {
             self.is_previous_free = false;
-            self.sync_later(&previous.segments);
+            self.sync_later(Arc::clone(&previous.segments));
         }
         Ok(true)
     }
 
-    fn sync_later(&self, segments: &Arc<Mutex<JournaledSegments>>) {
-        self.jobs.sync_segments(Arc::clone(segments));
+    fn sync_later(&mut self, segments: Arc<Mutex<JournaledSegments>>) {
+        self.awaiting_write_back.push(segments);
+        self.requests_write_back = true;
+    }
+
+    /// Whether, since the last call, the journal has begun to wait until all its frames are in their segments.
+    pub(crate) fn take_write_back_request(&mut self) -> bool {
+        std::mem::take(&mut self.requests_write_back)
+    }
+
+    /// S6: all frames up to the last request are in their segments, so a sync of these covers them.
+    pub(crate) fn written_back(&mut self) {
+        for segments in self.awaiting_write_back.drain(..) {
+            self.jobs.sync_segments(segments);
+        }
     }
 
     fn create(&self) -> Result<(PathBuf, Arc<dyn File>), Error> {
@@ -226,7 +291,7 @@ impl Journal {
         Ok((path, file))
     }
 
-    /// Syncs all segments and removes the journal. It stays if something has failed.
+    /// Syncs all segments, which have their frames, and removes the journal. It stays if something has failed.
     pub(crate) fn close(&self, on_progress: impl Fn()) {
         let mut files = [&self.previous, &self.current].into_iter().flatten();
         let are_synced = files.all(|file| {
