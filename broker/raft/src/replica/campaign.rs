@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::TransferLeaderRequest;
 use rand::RngExt;
 use tokio::sync::Semaphore;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::handle::RaftReplica;
 use crate::types::Alive;
@@ -30,6 +31,9 @@ pub(crate) async fn campaign(replica: RaftReplica, alive: Alive, elections: Arc<
     let began = Instant::now();
     let contact = replica.contact();
     let has_leader = || !replica.needs_leader(&alive);
+    // A leader can come and be lost meanwhile. Its lease and the order of the voters need a new campaign.
+    let outdated = contact.leader_lost.notified().shared();
+    let is_outdated = || outdated.clone().now_or_never().is_some();
     // S14: gives up the lease, so that this replica votes for another one. Nothing else happens, because the
     // leadership is transferred to nobody.
     let vote = replica.raft().server_metrics().borrow_watched().vote;
@@ -41,15 +45,18 @@ pub(crate) async fn campaign(replica: RaftReplica, alive: Alive, elections: Arc<
     if replica.stands() && replica.survey_permits_election().await {
         let in_front = replica.live_voters_in_front(&alive);
         if replica.voters().len() > 1 {
-            tokio::time::sleep(CAMPAIGN_DELAY + CAMPAIGN_STEP * in_front).await;
+            let _ = timeout(CAMPAIGN_DELAY + CAMPAIGN_STEP * in_front, outdated.clone()).await;
         }
         // Never closed.
         let _permit = elections.acquire().await;
-        if !has_leader() && replica.elect().await.is_ok() {
+        if !has_leader() && !is_outdated() && replica.elect().await.is_ok() {
             let mut leadership = replica.watch_leadership();
             let wait = ELECTION_WAIT.mul_f64(qute_env::random::rng().random_range(1.0..1.5));
             let elected = async { while !has_leader() && leadership.changed().await.is_some() {} };
-            has_timed_out = tokio::time::timeout(wait, elected).await.is_err();
+            tokio::select! {
+                elected = timeout(wait, elected) => has_timed_out = elected.is_err(),
+                () = outdated.clone() => {}
+            }
             tracing::debug!(
                 group = %replica.id(), has_leader = has_leader(), took = ?began.elapsed(),
                 "held an election"
@@ -58,7 +65,7 @@ pub(crate) async fn campaign(replica: RaftReplica, alive: Alive, elections: Arc<
     }
     contact.is_campaigning.store(false, Ordering::Relaxed);
     // Without an election, no time has passed: another campaign at once would spin. The driver's next look begins it.
-    if has_timed_out && !has_leader() {
+    if has_timed_out && !has_leader() || is_outdated() {
         replica.peers().request_review();
     }
 }

@@ -120,3 +120,27 @@ async fn stopped_replica_without_a_leader_lets_the_driver_rest() {
     assert_runtime_rests().await;
     cluster.stop_all().await;
 }
+
+/// A follower begins a campaign whenever it lacks a leader for a moment, as it does during each transfer.
+#[test]
+fn voter_that_still_waits_for_its_turn_votes_at_once_when_the_next_leader_is_lost() {
+    with_paused_clock(async {
+        let mut cluster = Cluster::form(3).await;
+        cluster.lead_on(0).await;
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        let last = cluster.handle(2);
+        last.contact().give_up();
+        last.peers().request_review();
+        drop(last);
+        tokio::time::sleep(Duration::from_millis(5)).await;
+        cluster.lead_on(1).await;
+        cluster.write(0..1, 100).await;
+        cluster.converged(&[0]).await;
+        cluster.stop(1).await;
+        let stopped = tokio::time::Instant::now();
+        cluster.leader().await;
+        let gap = stopped.elapsed();
+        assert!(gap < Duration::from_millis(100), "{gap:?}");
+        cluster.stop_all().await;
+    });
+}

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::catch_up::CatchUp;
@@ -26,6 +27,8 @@ pub(crate) struct Contact {
     heard: AtomicU64,
     /// The same, for the moment at which this replica has given its leader up.
     given_up: AtomicU64,
+    /// Notified when a leader is given up that had been heard since the last one was.
+    pub(crate) leader_lost: Notify,
     /// This replica is trying to get a new leader elected.
     pub(crate) is_campaigning: AtomicBool,
 }
@@ -37,6 +40,7 @@ impl Contact {
             catch_up: Mutex::default(),
             heard: AtomicU64::new(0),
             given_up: AtomicU64::new(0),
+            leader_lost: Notify::new(),
             is_campaigning: AtomicBool::new(false),
         }
     }
@@ -54,7 +58,10 @@ impl Contact {
     /// Notes that the present leader has failed. Only a later message shows that there is one.
     pub(crate) fn give_up(&self) {
         let later = self.now() + 1;
-        self.given_up.fetch_max(later, Ordering::Relaxed);
+        let before = self.given_up.fetch_max(later, Ordering::Relaxed);
+        if self.heard.load(Ordering::Relaxed) >= before {
+            self.leader_lost.notify_waiters();
+        }
     }
 
     /// The time since the last message; `None` if there was none since this replica was opened.
