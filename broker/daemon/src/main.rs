@@ -182,10 +182,7 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    let runtime = match tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build()
-    {
+    let runtime = match runtime() {
         Ok(runtime) => runtime,
         Err(error) => {
             log.last_words(format_args!("cannot start the runtime: {error}"));
@@ -196,6 +193,17 @@ fn main() -> ExitCode {
     // Whatever still blocks (a read of a slow disk) must not keep a stopped broker alive.
     runtime.shutdown_timeout(std::time::Duration::from_secs(1));
     code
+}
+
+/// Leaves one core to the flusher and the kernel, unless `TOKIO_WORKER_THREADS` is set. With as many workers as cores, each record
+/// wakes workers that find nothing to do, and they displace the flusher.
+fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    if std::env::var_os("TOKIO_WORKER_THREADS").is_none() {
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        builder.worker_threads(cores.max(2) - 1);
+    }
+    builder.enable_all().build()
 }
 
 /// How long a broker may take to stop in order.

@@ -10,10 +10,13 @@
 //!
 //! After each commit, openraft hands over an append without entries that tells the follower. Where records are written all the time,
 //! the next entries follow at once and tell it, too, so such an append waits for them for a moment. Otherwise, it would be half of
-//! all messages.
+//! all messages. On a busy connection it waits longer, because each group then gets its next entries later.
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
@@ -25,7 +28,7 @@ use openraft::raft::{
 use prost::Message as _;
 use qute_env::Threshold;
 use qute_proto::internal::PeerFrame;
-use tokio::time::Instant;
+use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::client::{ReplicaClient, RpcError, check_term, malformed, refused};
 use crate::codec::{self, AppendAnswer};
@@ -37,6 +40,12 @@ const APPEND_DEADLINE: Duration = Duration::from_secs(5);
 
 /// For so long, an append that only tells the follower what is committed waits for entries that do it, too.
 const COMMIT_DELAY: Duration = Duration::from_millis(2);
+
+/// A connection with so many unanswered requests is busy.
+const BUSY_REQUESTS: Threshold<usize> = Threshold::new("raft.busy_requests", 16, &[1]);
+/// On a busy connection, a commit waits so many times as long as the last answer took, but no longer than this.
+const BUSY_COMMIT_FACTOR: u32 = 16;
+const BUSY_COMMIT_DELAY_MAX: Duration = Duration::from_millis(500);
 
 /// Unanswered appends of one group, so that one group does not fill the connection.
 const IN_FLIGHT_MAX: Threshold<usize> = Threshold::new("raft.appends_in_flight_max", 64, &[4, 16]);
@@ -57,6 +66,8 @@ where
         input: Some(input),
         sent: None,
         commit: None,
+        commit_delay: COMMIT_DELAY,
+        timer: None,
         in_flight: VecDeque::new(),
         bytes: 0,
         ended: false,
@@ -70,7 +81,7 @@ where
 /// An append on its way.
 struct InFlight {
     answer: PendingAnswer,
-    deadline: Instant,
+    sent_at: Instant,
     vote: Vote,
     prev: Option<LogId>,
     last: Option<LogId>,
@@ -86,6 +97,9 @@ struct Session<'s, S> {
     sent: Option<LogId>,
     /// An append without entries, and until when it waits for one with entries.
     commit: Option<(AppendEntriesRequest<TypeConfig>, Instant)>,
+    commit_delay: Duration,
+    /// For the commit and for the oldest answer. It is kept, because moving it to a later time costs next to nothing.
+    timer: Option<Pin<Box<Sleep>>>,
     in_flight: VecDeque<InFlight>,
     bytes: usize,
     ended: bool,
@@ -110,7 +124,7 @@ where
             return None;
         }
         loop {
-            let step = match self.step().await {
+            let step = match poll_fn(|context| self.poll_step(context)).await {
                 Some(step) => step,
                 None => {
                     self.ended = true;
@@ -127,7 +141,7 @@ where
                 }
                 StreamStep::Input(Some(request)) if self.only_commits(&request) => {
                     let due = self.commit.take().map(|(_, due)| due);
-                    let due = due.unwrap_or_else(|| Instant::now() + COMMIT_DELAY);
+                    let due = due.unwrap_or_else(|| Instant::now() + self.commit_delay);
                     self.commit = Some((request, due));
                     None
                 }
@@ -164,37 +178,37 @@ where
     }
 
     /// Whichever comes first: the oldest answer, another append while there is room, or the end of a commit's wait.
-    async fn step(&mut self) -> Option<StreamStep> {
-        let room =
+    fn poll_step(&mut self, context: &mut Context<'_>) -> Poll<Option<StreamStep>> {
+        let has_room =
             self.in_flight.len() < IN_FLIGHT_MAX.get() && self.bytes < IN_FLIGHT_BYTES_MAX.get();
-        let oldest = self.in_flight.front_mut();
-        let input = self.input.as_mut().filter(|_| room);
-        if oldest.is_none() && input.is_none() {
-            return None;
+        let mut answer_due = None;
+        if let Some(oldest) = self.in_flight.front_mut() {
+            if let Poll::Ready(answer) = oldest.answer.poll(context) {
+                return Poll::Ready(Some(StreamStep::Answer(answer)));
+            }
+            answer_due = Some(oldest.sent_at + APPEND_DEADLINE);
         }
-        let answer = async {
-            match oldest {
-                Some(oldest) => oldest.answer.wait(oldest.deadline).await,
-                None => std::future::pending().await,
+        if let Some(input) = self.input.as_mut().filter(|_| has_room) {
+            if let Poll::Ready(request) = input.poll_next_unpin(context) {
+                return Poll::Ready(Some(StreamStep::Input(request)));
             }
+        } else if answer_due.is_none() {
+            return Poll::Ready(None);
+        }
+        let commit_due = self.commit.as_ref().filter(|_| has_room);
+        let commit_due = commit_due.map(|(_, due)| *due);
+        let Some(due) = answer_due.into_iter().chain(commit_due).min() else {
+            return Poll::Pending;
         };
-        let request = async {
-            match input {
-                Some(input) => input.next().await,
-                None => std::future::pending().await,
-            }
-        };
-        let commit_due = async {
-            match &self.commit {
-                Some((_, due)) if room => tokio::time::sleep_until(*due).await,
-                _ => std::future::pending().await,
-            }
-        };
-        Some(tokio::select! {
-            biased;
-            answer = answer => StreamStep::Answer(answer),
-            request = request => StreamStep::Input(request),
-            () = commit_due => StreamStep::CommitDue,
+        let timer = self.timer.get_or_insert_with(|| Box::pin(sleep_until(due)));
+        if timer.deadline() != due {
+            timer.as_mut().reset(due);
+        }
+        timer.as_mut().poll(context).map(|()| {
+            Some(match answer_due == Some(due) {
+                true => StreamStep::Answer(Err(RequestError::Timeout)),
+                false => StreamStep::CommitDue,
+            })
         })
     }
 
@@ -207,7 +221,8 @@ where
             let bytes = frame.encoded_len() as u64;
             self.client.wait_for_copy_limit(bytes).await;
         }
-        let deadline = Instant::now() + APPEND_DEADLINE;
+        let sent_at = Instant::now();
+        let deadline = sent_at + APPEND_DEADLINE;
         // A heartbeat may wait a moment for those of other groups; entries and commits do not.
         let urgency = match self.client.appends {
             Traffic::Control => Urgency::Lazy,
@@ -219,7 +234,7 @@ where
         self.bytes += answer.frame_bytes;
         self.in_flight.push_back(InFlight {
             answer,
-            deadline,
+            sent_at,
             vote: request.vote,
             prev: request.prev_log_id,
             last: last.or(request.prev_log_id),
@@ -232,6 +247,11 @@ where
             return Err(self.fail(RequestError::Timeout));
         };
         self.bytes -= append.answer.frame_bytes;
+        self.commit_delay = match append.answer.behind >= BUSY_REQUESTS.get() {
+            true => (append.sent_at.elapsed() * BUSY_COMMIT_FACTOR)
+                .clamp(COMMIT_DELAY, BUSY_COMMIT_DELAY_MAX),
+            false => COMMIT_DELAY,
+        };
         let answer = match answer {
             Ok(frame) => codec::append_answer_from_wire(frame.payload),
             Err(error) => {

@@ -5,7 +5,10 @@
 //!
 //! When the stream ends, all unanswered requests on it fail at once, and nothing is sent twice.
 
+use std::future::poll_fn;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -15,7 +18,7 @@ use qute_env::collections::HashMap;
 use qute_proto::ids::BrokerId;
 use qute_proto::internal::{FrameKind, PeerFrame};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot, watch};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use super::frames::{FrameQueue, Urgency};
 
@@ -131,30 +134,38 @@ impl PeerConnection {
         urgency: Urgency,
         deadline: Instant,
     ) -> Result<PendingAnswer, RequestError> {
-        let sent = async {
-            let mut state = self.state.subscribe();
-            let attempted = state.wait_for(|state| *state != State::Opening).await;
-            if !attempted.is_ok_and(|state| *state == State::Open) {
-                return Err(RequestError::NotConnected(self.peer));
-            }
-            let bytes = frame.encoded_len();
-            let (limit, permits) = if frame.kind() == FrameKind::SnapshotRequest {
-                (&self.snapshots, 1)
-            } else {
-                let permits = u32::try_from(bytes.clamp(1, IN_FLIGHT_BYTES_MAX.get()));
-                let permits = permits.map_err(|error| RequestError::Refused(error.to_string()))?;
-                (&self.in_flight, permits)
-            };
-            let permit = Arc::clone(limit)
-                .acquire_many_owned(permits)
-                .await
-                .map_err(|_| RequestError::NotConnected(self.peer))?;
-            self.submit(frame, bytes, urgency, permit)
+        let bytes = frame.encoded_len();
+        let (limit, permits) = if frame.kind() == FrameKind::SnapshotRequest {
+            (&self.snapshots, 1)
+        } else {
+            let permits = u32::try_from(bytes.clamp(1, IN_FLIGHT_BYTES_MAX.get()));
+            let permits = permits.map_err(|error| RequestError::Refused(error.to_string()))?;
+            (&self.in_flight, permits)
         };
-        match tokio::time::timeout_at(deadline, sent).await {
-            Ok(result) => result,
-            Err(_elapsed) => Err(RequestError::Timeout),
+        let permit = match Arc::clone(limit).try_acquire_many_owned(permits) {
+            Ok(permit) if self.is_open() => permit,
+            unused => {
+                drop(unused);
+                // Boxed: few requests have to wait.
+                let room = Box::pin(timeout_at(deadline, self.wait_for_room(limit, permits)));
+                room.await.map_err(|_elapsed| RequestError::Timeout)??
+            }
+        };
+        self.submit(frame, bytes, urgency, permit)
+    }
+
+    async fn wait_for_room(
+        &self,
+        limit: &Arc<Semaphore>,
+        permits: u32,
+    ) -> Result<OwnedSemaphorePermit, RequestError> {
+        let mut state = self.state.subscribe();
+        let attempted = state.wait_for(|state| *state != State::Opening).await;
+        if !attempted.is_ok_and(|state| *state == State::Open) {
+            return Err(RequestError::NotConnected(self.peer));
         }
+        let permit = Arc::clone(limit).acquire_many_owned(permits).await;
+        permit.map_err(|_| RequestError::NotConnected(self.peer))
     }
 
     fn submit(
@@ -181,12 +192,14 @@ impl PeerConnection {
             answer: sender,
             _in_flight: permit,
         };
+        let behind = requests.unanswered.len();
         requests.unanswered.insert(id, unanswered);
         drop(requests);
         Ok(PendingAnswer {
             connection: Arc::clone(self),
             id,
             frame_bytes,
+            behind,
             answer,
         })
     }
@@ -237,6 +250,8 @@ pub(crate) struct PendingAnswer {
     id: u64,
     /// The size of the request.
     pub(crate) frame_bytes: usize,
+    /// So many others were unanswered when it was sent.
+    pub(crate) behind: usize,
     answer: oneshot::Receiver<PeerFrame>,
 }
 
@@ -246,12 +261,20 @@ impl PendingAnswer {
     /// # Cancel safety
     /// Safe: the wait can be repeated.
     pub(crate) async fn wait(&mut self, deadline: Instant) -> Result<PeerFrame, RequestError> {
-        match tokio::time::timeout_at(deadline, &mut self.answer).await {
-            Err(_elapsed) => Err(RequestError::Timeout),
-            Ok(Err(_closed)) => Err(RequestError::NotConnected(self.connection.peer)),
-            Ok(Ok(frame)) if frame.failure.is_empty() => Ok(frame),
-            Ok(Ok(frame)) => Err(RequestError::Refused(frame.failure)),
-        }
+        let answer = timeout_at(deadline, poll_fn(|context| self.poll(context))).await;
+        answer.unwrap_or(Err(RequestError::Timeout))
+    }
+
+    /// The answer, without a deadline.
+    pub(crate) fn poll(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<Result<PeerFrame, RequestError>> {
+        Poll::Ready(match ready!(Pin::new(&mut self.answer).poll(context)) {
+            Err(_closed) => Err(RequestError::NotConnected(self.connection.peer)),
+            Ok(frame) if frame.failure.is_empty() => Ok(frame),
+            Ok(frame) => Err(RequestError::Refused(frame.failure)),
+        })
     }
 }
 

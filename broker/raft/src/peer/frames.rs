@@ -44,6 +44,8 @@ struct State {
     frames: VecDeque<(usize, PeerFrame)>,
     bytes: usize,
     urgent: bool,
+    /// The last message had several frames.
+    is_busy: bool,
     closed: bool,
 }
 
@@ -107,10 +109,16 @@ impl FrameQueue {
     /// # Cancel safety
     /// Safe: frames are taken at the end.
     pub(crate) async fn next(&self, last_sent: &mut Instant) -> Option<PeerMessage> {
+        let mut has_yielded = false;
         loop {
             // Registered before the check, so that no push in between is missed.
             let changed = self.changed.notified();
             match self.next_step(*last_sent) {
+                NextMessage::Take if !has_yielded && self.state.lock().is_busy => {
+                    // Other groups that are ready to run add their frames first.
+                    tokio::task::yield_now().await;
+                    has_yielded = true;
+                }
                 NextMessage::Take => break,
                 NextMessage::Closed => return None,
                 NextMessage::Empty => changed.await,
@@ -157,6 +165,7 @@ impl FrameQueue {
             message.frames.push(frame);
         }
         state.bytes -= bytes;
+        state.is_busy = message.frames.len() > 1 && state.frames.is_empty();
         // The remaining frames did not fit, and need not wait for others.
         state.urgent = !state.frames.is_empty();
         message

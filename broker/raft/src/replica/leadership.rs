@@ -2,13 +2,12 @@
 
 use openraft::async_runtime::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;
-use openraft_rt_tokio::TokioWatchReceiver;
 use qute_log::Log;
 use qute_proto::ids::{BrokerId, ReplicaId};
 use tokio::sync::watch;
 
 use crate::storage::Raft;
-use crate::types::{Metrics, TypeConfig};
+use crate::types::{Metrics, MetricsReceiver, TypeConfig};
 
 /// The leader of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,8 +53,8 @@ impl Leadership {
 /// Publishes changes of the leadership. It needs no task.
 #[derive(Clone)]
 pub struct LeadershipWatch {
-    metrics: TokioWatchReceiver<RaftServerMetrics<TypeConfig>>,
-    all: TokioWatchReceiver<Metrics>,
+    metrics: MetricsReceiver<RaftServerMetrics<TypeConfig>>,
+    all: MetricsReceiver<Metrics>,
     failed: watch::Receiver<bool>,
     seen: Leadership,
 }

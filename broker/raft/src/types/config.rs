@@ -41,8 +41,9 @@ impl RaftTypeConfig for TypeConfig {
         = Responder<T>
     where
         T: openraft::OptionalSend + 'static;
+    // Entries that are stored inline would enlarge each command and message of openraft, and most of its futures.
     type Batch<T>
-        = openraft::impls::InlineBatch<T>
+        = Vec<T>
     where
         T: openraft::OptionalSend + 'static;
     type ErrorSource = openraft::impls::BoxedErrorSource;

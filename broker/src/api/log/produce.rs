@@ -13,7 +13,7 @@
 
 use std::collections::VecDeque;
 use std::future::Future;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -158,16 +158,18 @@ pub(super) async fn run(
     let counters = BatchCounters::new();
     // Of the batch that is being admitted.
     let mut arrived = Instant::now();
+    let mut stopped = pin!(shared.stop.cancelled());
+    let mut closed = pin!(answers.closed());
     while open || unanswered.count > 0 || !unsent.is_empty() || !admitting.is_terminated() {
         let is_full = unanswered.count + unsent.len() >= UNANSWERED_MAX.get();
         let may_read = open && !is_full && admitting.is_terminated();
         tokio::select! {
             biased;
-            () = shared.stop.cancelled() => {
+            () = &mut stopped => {
                 let _ = answers.try_send(Err(Status::unavailable("the broker is stopping")));
                 return;
             }
-            () = answers.closed() => return,
+            () = &mut closed => return,
             Ok(slot) = answers.reserve(), if !unsent.is_empty() => {
                 if let Some(answer) = unsent.pop_front() {
                     slot.send(Ok(answer));

@@ -34,9 +34,11 @@ mod queue;
 mod steps;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::pin::pin;
 use std::sync::Arc;
 
 use futures::future::{BoxFuture, OptionFuture};
+use futures::{StreamExt as _, stream};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
@@ -75,11 +77,16 @@ struct AppendWorker {
 impl AppendWorker {
     /// Runs until `stop` is cancelled or Raft has stopped.
     async fn run(mut self, stop: CancellationToken) {
-        let mut leadership = self.raft.watch_leadership();
+        let leadership = self.raft.watch_leadership();
         let mut applied = self.raft.watch_applied();
         let mut stall_check = tokio::time::interval(steps::STALL_CHECK_INTERVAL);
         stall_check.set_missed_tick_behavior(MissedTickBehavior::Delay);
         self.on_leadership(leadership.current());
+        // Kept from one pass to the next: each new wait would register itself again.
+        let mut stopped = pin!(stop.cancelled());
+        let mut changes = pin!(stream::unfold(leadership, async |mut watch| {
+            Some((watch.changed().await?, watch))
+        }));
         // Each pass does what the state allows, and then waits for one event.
         loop {
             match self.in_flight.state() {
@@ -94,7 +101,7 @@ impl AppendWorker {
             let is_idle = self.batches().next().is_none();
             tokio::select! {
                 biased; // Results come first: after a change of leadership, the others are unknown.
-                () = stop.cancelled() => break,
+                () = &mut stopped => break,
                 Some((batch, result)) = steps::next_result(&mut self.in_log, &mut self.proposed) =>
                     self.on_result(batch, result),
                 Some(accepted) = OptionFuture::from(self.acceptance.as_mut()) => match accepted {
@@ -103,7 +110,7 @@ impl AppendWorker {
                 },
                 Some(is_leader) = OptionFuture::from(self.confirmation.as_mut()) =>
                     self.on_confirmation(is_leader),
-                change = leadership.changed() => match change {
+                change = changes.next() => match change {
                     Some(now) => self.on_leadership(now),
                     None => break,
                 },
