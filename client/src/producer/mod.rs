@@ -11,6 +11,7 @@
 //! | `window.rs` | per partition, what is in flight: sequences, rounds, what may be written (pure) |
 //! | `writer.rs` | per partition, the task that compresses batches and sends them through the window |
 //! | `stream.rs` | per broker, the produce stream |
+//! | `broker_round.rs` | per broker, when partitions wait for its answers to collect more records (pure) |
 //! | `result.rs` | tickets, and failures that no ticket reports |
 //!
 //! The path of a record: [`Producer::enqueue`] chooses the partition, waits for buffer space and encodes the record into
@@ -20,6 +21,7 @@
 //! so the broker answers what it already has with the original offset (S11, S12).
 
 mod accept;
+mod broker_round;
 mod buffer;
 mod config;
 mod queue;

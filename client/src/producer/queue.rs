@@ -200,6 +200,8 @@ pub(super) struct PartitionQueue {
     available: AtomicBool,
     /// A newer incarnation of the topic has been seen.
     retired: AtomicBool,
+    /// A stream has it among those that wait for the end of its round.
+    waits_for_round: AtomicBool,
     state: Mutex<State>,
 }
 
@@ -212,6 +214,8 @@ struct State {
     full: VecDeque<ProducerBatch>,
     /// The open batch is sent without lingering.
     send_now: bool,
+    /// The open batch has waited for the end of a broker's round.
+    has_turn: bool,
     /// Batches that may have no result yet, oldest first.
     unsettled: VecDeque<Weak<BatchResult>>,
     /// Why nothing is accepted any more.
@@ -237,12 +241,14 @@ impl PartitionQueue {
             results,
             available: AtomicBool::new(true),
             retired: AtomicBool::new(false),
+            waits_for_round: AtomicBool::new(false),
             state: Mutex::new(State {
                 builder: BatchBuilder::new(config.batch_bytes),
                 batch_bytes_max: config.batch_bytes,
                 open: None,
                 full: VecDeque::new(),
                 send_now: false,
+                has_turn: false,
                 unsettled: VecDeque::new(),
                 closed: None,
             }),
@@ -358,6 +364,33 @@ impl PartitionQueue {
         state.open.as_ref().map(|open| open.opened_at + linger)
     }
 
+    /// Since when the open batch collects records, and whether it has waited for the end of a round.
+    pub(super) fn open_batch(&self) -> Option<(Instant, bool)> {
+        let state = self.state.lock();
+        let open = state.open.as_ref()?;
+        Some((open.opened_at, state.has_turn))
+    }
+
+    /// Returns false if it waits already.
+    pub(super) fn begin_round_wait(&self) -> bool {
+        !self.waits_for_round.swap(true, Ordering::AcqRel)
+    }
+
+    /// It can wait for the round of another stream from now on.
+    pub(super) fn forget_round(&self) {
+        self.waits_for_round.store(false, Ordering::Release);
+    }
+
+    pub(super) fn round_ended(&self) {
+        self.forget_round();
+        let mut state = self.state.lock();
+        state.has_turn = state.open.is_some();
+        if state.has_turn {
+            drop(state);
+            self.wake.notify_one();
+        }
+    }
+
     /// When the first batch expires that waits here.
     pub(super) fn expires_at(&self) -> Option<Instant> {
         let state = self.state.lock();
@@ -441,6 +474,7 @@ impl State {
     /// Makes a full batch of the open one.
     fn close_open(&mut self) {
         self.send_now = false;
+        self.has_turn = false;
         let Some((mut open, batch)) = self.open.take().zip(self.builder.take()) else {
             return;
         };

@@ -15,6 +15,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::debug;
 
+use super::broker_round::BrokerRound;
+use super::queue::PartitionQueue;
 use super::window::Key;
 use crate::client::Shared;
 use crate::net::{Address, Connections, Lane, log_client, never_sent};
@@ -62,6 +64,7 @@ struct WaitingBatch {
 struct Pending {
     next_id: u64,
     waiting: HashMap<u64, WaitingBatch>,
+    round: BrokerRound<Arc<PartitionQueue>>,
     /// Requests may have left.
     begun: bool,
     /// The broker has accepted the stream.
@@ -79,15 +82,17 @@ struct Ending {
 
 impl Drop for Ending {
     fn drop(&mut self) {
-        let (waiting, unsent, denied) = {
+        let (waiting, next_round, unsent, denied) = {
             let mut pending = self.pending.lock();
             pending.broken = true;
             (
                 std::mem::take(&mut pending.waiting),
+                pending.round.end(),
                 !pending.begun,
                 pending.denied,
             )
         };
+        begin_round(next_round);
         let cause: Arc<str> = self.cause.as_str().into();
         for WaitingBatch { key, events } in waiting.into_values() {
             let event = match denied {
@@ -104,6 +109,13 @@ impl Drop for Ending {
             // The writer may be gone: then so are its tickets.
             let _ = events.send(event);
         }
+    }
+}
+
+/// Called without a lock.
+fn begin_round(partitions: Vec<Arc<PartitionQueue>>) {
+    for queue in partitions {
+        queue.round_ended();
     }
 }
 
@@ -158,6 +170,22 @@ impl ProduceStream {
         self.pending.lock().accepted && !self.is_broken()
     }
 
+    /// Whether the broker is busy. If so, the queue is told when its round ends.
+    pub(super) fn wait_for_round(&self, queue: &Arc<PartitionQueue>) -> bool {
+        let mut pending = self.pending.lock();
+        let is_busy = pending.round.is_busy();
+        if is_busy && queue.begin_round_wait() {
+            pending.round.wait(Arc::clone(queue));
+        }
+        is_busy
+    }
+
+    /// A partition has waited too long for the answers of the round.
+    pub(super) fn end_round(&self) {
+        let partitions = self.pending.lock().round.end();
+        begin_round(partitions);
+    }
+
     /// Waits for space; `None` once the stream has ended.
     ///
     /// # Cancel safety
@@ -186,6 +214,7 @@ impl ProduceStream {
             events: events.clone(),
         };
         pending.waiting.insert(request.correlation_id, waiting);
+        pending.round.sent(request.correlation_id);
         permit.send(request);
         true
     }
@@ -253,6 +282,8 @@ async fn run(
         let event = event_of(key, response.result);
         // The writer may be gone: then so are its tickets.
         let _ = events.send(event);
+        let next_round = pending.lock().round.answered(response.correlation_id);
+        begin_round(next_round);
     }
 }
 

@@ -54,7 +54,12 @@ const COMPRESSED_INLINE_BYTES: Threshold<usize> =
 
 /// While a batch has no answer, one that is not full waits for more records, for half of the time that answers take, within
 /// these limits. Small batches would keep all brokers so busy that each of them took longer.
-const COMPANY_WAIT: RangeInclusive<Duration> = Duration::from_millis(1)..=Duration::from_millis(50);
+const IN_FLIGHT_LINGER: RangeInclusive<Duration> =
+    Duration::from_millis(1)..=Duration::from_millis(50);
+/// A batch waits for the end of a busy broker's round for at most twice the time that answers take, within these limits. So a
+/// partition that is slow or stuck delays others by little.
+const ROUND_LINGER: RangeInclusive<Duration> =
+    Duration::from_millis(2)..=Duration::from_millis(500);
 
 /// A batch, and what its compression will give.
 type Compressing = (ProducerBatch, BoxFuture<'static, Option<UnsealedBatch>>);
@@ -73,6 +78,8 @@ pub(super) struct PartitionWriter {
     route: Route<Arc<ProduceStream>>,
     /// How long answers take, on average over the last ones.
     answer_time: Duration,
+    /// How long the open batch waits at least for more records.
+    linger_min: Duration,
     out_of_order: u32,
     /// A request of this round may have left: if it failed, that is charged to the retry budget.
     asked: bool,
@@ -114,6 +121,7 @@ impl PartitionWriter {
             compressing: None,
             window: SendWindow::new(producer.config.in_flight_max),
             answer_time: Duration::ZERO,
+            linger_min: Duration::ZERO,
             out_of_order: 0,
             asked: false,
             drain_until: None,
@@ -172,9 +180,11 @@ impl PartitionWriter {
 
     /// Moves batches from the queue into the window, through the compressor if there is one.
     fn fill(&mut self) {
-        while self.takes_batches()
-            && let Some(batch) = self.queue.take(self.company_wait())
-        {
+        while self.takes_batches() {
+            self.linger_min = self.choose_linger();
+            let Some(batch) = self.queue.take(self.linger_min) else {
+                return;
+            };
             match &batch.body {
                 Body::Unsealed(body) if self.codec != Codec::None => {
                     let compressed = compress(Arc::clone(body), self.codec);
@@ -185,11 +195,29 @@ impl PartitionWriter {
         }
     }
 
-    /// How long a batch waits at least for more records.
-    fn company_wait(&self) -> Duration {
+    /// How long the open batch waits at least for more records. If its broker is busy, it joins the next round.
+    fn choose_linger(&self) -> Duration {
+        let within = |linger: Duration, limits: &RangeInclusive<Duration>| {
+            linger.clamp(*limits.start(), *limits.end())
+        };
+        if let Some((opened_at, has_turn)) = self.queue.open_batch() {
+            if has_turn {
+                return Duration::ZERO;
+            }
+            if let Some(stream) = self.route.target()
+                && stream.wait_for_round(&self.queue)
+            {
+                let linger = within(self.answer_time * 2, &ROUND_LINGER);
+                let linger = linger.min(self.delivery_timeout / 4);
+                if opened_at + linger <= env::now() {
+                    stream.end_round();
+                }
+                return linger;
+            }
+        }
         match self.window.is_empty() {
             true => Duration::ZERO,
-            false => (self.answer_time / 2).clamp(*COMPANY_WAIT.start(), *COMPANY_WAIT.end()),
+            false => within(self.answer_time / 2, &IN_FLIGHT_LINGER),
         }
     }
 
@@ -213,7 +241,7 @@ impl PartitionWriter {
         let batches = self.window.batches().chain(compressing);
         let due = self
             .takes_batches()
-            .then(|| self.queue.due_at(self.company_wait()));
+            .then(|| self.queue.due_at(self.linger_min));
         let waiting = self.route.due().filter(|_| !self.window.is_empty());
         let timers = [
             batches.map(|batch| batch.expires_at).min(),
@@ -258,6 +286,7 @@ impl PartitionWriter {
                 let stream = self.streams.get(leader.broker, &address);
                 self.heard();
                 self.asked = false;
+                self.queue.forget_round();
                 self.route.open(stream, leader);
             }
             NextRoute::Wait { until, why } => {
@@ -345,7 +374,10 @@ impl PartitionWriter {
                     self.route.succeeded(self.shared.connections.budget());
                     self.out_of_order = 0;
                     let answer_time = batch.answer_time().unwrap_or_default();
-                    self.answer_time = (self.answer_time * 3 + answer_time) / 4;
+                    self.answer_time = match self.answer_time {
+                        Duration::ZERO => answer_time,
+                        average => (average * 3 + answer_time) / 4,
+                    };
                     batch.written(Some(base_offset));
                 }
             }

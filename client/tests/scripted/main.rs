@@ -19,6 +19,7 @@ mod hooks;
 mod producer;
 mod producer_cancel;
 mod producer_limits;
+mod producer_rounds;
 mod producer_topics;
 mod routing;
 mod testing;
