@@ -25,7 +25,12 @@ pub fn probe(dir: &Path, each: Duration) -> Result<Value> {
             cases.push(case(dir, size, written_before, each)?);
         }
     }
-    Ok(json!({ "bench": "disk", "directory": dir.display().to_string(), "cases": cases }))
+    Ok(json!({
+        "bench": "disk",
+        "directory": dir.display().to_string(),
+        "cases": cases,
+        "limit_mb_per_s": rounded(crate::disk_limit::measure(dir, each)?),
+    }))
 }
 
 fn case(dir: &Path, size: usize, written_before: bool, each: Duration) -> Result<Value> {

@@ -10,6 +10,7 @@
 //! | [`abuse`] | what clients that take more than their part cost the others |
 //! | [`failing_key`] | what one key whose records fail costs the other keys |
 //! | [`many_topics`] | the memory of a slow consumer of many topics |
+//! | [`readers`] | readers at the tail, behind it and from the start, during writing |
 //! | [`frozen`] | what a frozen broker costs the others |
 //! | [`restart`] | how soon a broker with many records serves again |
 //! | [`idle`] | what replicas cost while nothing happens |
@@ -19,6 +20,7 @@
 //! | [`workload`] | workload files of the OpenMessaging Benchmark |
 //! | [`instructions`] | fixed work on the hot paths, for `bench/instructions` |
 //! | [`disk`] | the ceiling that the disk sets, without Qute |
+//! | [`disk_limit`] | the same for several files at once |
 //!
 //! Every measurement prints one JSON object to standard output and what it is doing to standard
 //! error. Brokers of its own are real `qute-broker` processes, found beside this program.
@@ -27,6 +29,7 @@ pub mod abuse;
 pub mod client;
 pub mod connections;
 pub mod disk;
+pub mod disk_limit;
 pub mod failing_key;
 pub mod failover;
 pub mod frozen;
@@ -35,6 +38,7 @@ pub mod idle;
 pub mod instructions;
 pub mod load;
 pub mod many_topics;
+pub mod readers;
 pub mod rebalance;
 pub mod restart;
 pub mod scrape;

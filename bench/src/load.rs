@@ -105,6 +105,14 @@ async fn open(config: ClientConfig, args: &LoadArgs) -> Result<Client> {
     Ok(client)
 }
 
+/// Creates the topic if it is missing.
+///
+/// # Errors
+/// When the cluster can't be reached.
+pub async fn prepare(config: ClientConfig, args: &LoadArgs) -> Result<()> {
+    open(config, args).await.map(drop)
+}
+
 /// Writes records and waits for their acknowledgements.
 ///
 /// # Errors
@@ -115,7 +123,9 @@ pub async fn produce(config: ClientConfig, args: &LoadArgs) -> Result<Value> {
     if let Some(error) = &report.first_error {
         eprintln!("{} records failed, the first: {error}", report.errors);
     }
-    Ok(report.to_json("produce", args.settings()))
+    let mut report = report.to_json("produce", args.settings());
+    report["batches"] = client.stats().batches_sent.into();
+    Ok(report)
 }
 
 /// Reads a topic from its start to its end. An empty topic is filled first.

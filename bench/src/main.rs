@@ -13,12 +13,13 @@ use qute_bench::groups::{CommitsArgs, GroupsArgs};
 use qute_bench::instructions::Case;
 use qute_bench::load::LoadArgs;
 use qute_bench::many_topics::ManyTopicsArgs;
+use qute_bench::readers::ReadersArgs;
 use qute_bench::rebalance::RebalanceArgs;
 use qute_bench::target::{Target, TargetArgs};
 use qute_bench::workload::WorkloadArgs;
 use qute_bench::{
     abuse, client, connections, disk, failing_key, failover, frozen, groups, idle, instructions,
-    load, many_topics, rebalance, restart, scrape, workload,
+    load, many_topics, readers, rebalance, restart, scrape, workload,
 };
 use qute_client::ClientConfig;
 use serde_json::Value;
@@ -42,6 +43,8 @@ enum Command {
     Consume(LoadCommand),
     /// Write and read, and measure end-to-end latency
     EndToEnd(LoadCommand),
+    /// Read at the tail, behind it and from the start, while records are written at a steady rate
+    Readers(ReadersArgs),
     /// Connect repeatedly, and measure the broker's CPU cost of TLS
     Connections(ConnectionsArgs),
     /// Kill leaders of a cluster of three and measure how long writing stops
@@ -157,6 +160,7 @@ fn main() -> Result<()> {
         Command::EndToEnd(args) => with_target(&args, |config, load| async move {
             load::end_to_end(config, &load).await
         }),
+        Command::Readers(args) => readers::measure(&args),
         Command::Connections(args) => connections::measure(&args),
         Command::Failover {
             kills,
@@ -207,13 +211,22 @@ where
     let mut target = Target::open(&args.target)?;
     let config = ClientConfig::new(&target.bootstrap())?.tls(target.tls());
     let runtime = tokio::runtime::Runtime::new()?;
+    // Creating a thousand partitions takes seconds of CPU, which are no part of the load.
+    runtime.block_on(load::prepare(config.clone(), &args.load))?;
     let before = target.used()?;
     let mut report = runtime.block_on(run(config, args.load.clone()))?;
     if let Some(brokers) = args.target.brokers {
         report["brokers"] = brokers.into();
         let figure = |name: &str| report[name].as_f64().unwrap_or(0.0);
         let megabytes = figure("mb_per_s") * figure("seconds");
-        report["used"] = target.used()?.since(&before, megabytes);
+        let used = target.used()?;
+        let per_batch = report["batches"]
+            .as_u64()
+            .map(|batches| used.per_batch(&before, batches));
+        report["used"] = used.since(&before, megabytes);
+        if let Some(per_batch) = per_batch {
+            report["used_per_batch"] = per_batch;
+        }
     }
     target.close()?;
     Ok(report)

@@ -6,6 +6,7 @@ use qute_client::Tls;
 use qute_e2e::binaries::Binaries;
 use qute_e2e::cluster::Cluster;
 use qute_e2e::procfs;
+use qute_load::latency::rounded;
 use serde_json::{Value, json};
 
 /// Which cluster to use.
@@ -90,6 +91,7 @@ impl Target {
                 let pid = node.process()?.pid();
                 used.cpu_s += procfs::cpu_time(pid)?.as_secs_f64();
                 used.context_switches += procfs::context_switches(pid)?;
+                used.resident_bytes_max = used.resident_bytes_max.max(procfs::resident_bytes(pid)?);
                 pids.push(pid);
             }
             used.written_bytes = procfs::written_bytes(cluster.dir(), &pids)?;
@@ -115,6 +117,8 @@ pub struct Used {
     cpu_s: f64,
     written_bytes: u64,
     context_switches: u64,
+    /// Of the broker that has the most.
+    resident_bytes_max: u64,
 }
 
 impl Used {
@@ -132,6 +136,20 @@ impl Used {
             "cpu_s_per_gb": hundredths((self.cpu_s - before.cpu_s) / megabytes * 1e3),
             "written_bytes_per_byte": hundredths(written as f64 / megabytes / 1e6),
             "context_switches_per_mb": hundredths(switches as f64 / megabytes),
+            "resident_mb": (self.resident_bytes_max as f64 / 1e6).round(),
+        })
+    }
+
+    /// What was used since `before`, for each of so many batches.
+    #[must_use]
+    #[allow(clippy::cast_precision_loss)]
+    pub fn per_batch(&self, before: &Self, batches: u64) -> Value {
+        let switches = self
+            .context_switches
+            .saturating_sub(before.context_switches);
+        json!({
+            "cpu_us": rounded((self.cpu_s - before.cpu_s) * 1e6 / batches as f64),
+            "context_switches": rounded(switches as f64 / batches as f64),
         })
     }
 }

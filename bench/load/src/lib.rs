@@ -79,7 +79,7 @@ pub struct Load {
     pub producers: usize,
     /// Records in flight at most, over all producers.
     pub concurrency: usize,
-    /// How long a record may wait for company.
+    /// How long a record may wait for more records.
     pub linger: Duration,
     /// Bytes of a batch at most.
     pub batch_bytes: usize,

@@ -104,7 +104,8 @@ impl Schedule {
     }
 
     /// When the record with this value was due; `None` if it is none of this run.
-    pub(crate) fn due(&self, value: &[u8]) -> Option<Instant> {
+    #[must_use]
+    pub fn due(&self, value: &[u8]) -> Option<Instant> {
         let (run, rest) = value.split_first_chunk::<8>()?;
         let (after, _) = rest.split_first_chunk::<8>()?;
         if u64::from_le_bytes(*run) != self.run {

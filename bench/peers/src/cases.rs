@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use qute_client::{Client, TopicSpec};
+use qute_client::{Client, ClientConfig, TopicSpec};
 use qute_load::{Control, Load, Report};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
@@ -12,7 +12,10 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::nats::Nats;
 use crate::servers::{Programs, ServerUse, Servers, System};
 
-const PARTITIONS: u32 = 6;
+/// Partitions of the setups that get all loads.
+pub const FEW_PARTITIONS: u32 = 6;
+/// Different keys, where there are more partitions.
+const KEYS: u64 = 100_000;
 const TOPIC: &str = "records";
 /// Records a second of [`LoadCase::Rate`].
 pub const RATE: f64 = 5_000.0;
@@ -20,6 +23,42 @@ pub const RATE: f64 = 5_000.0;
 const READ_MAX: u64 = 500_000;
 /// Until the servers have formed a cluster.
 const READY: Duration = Duration::from_secs(60);
+
+/// Servers, each with a replica of every partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Setup {
+    pub servers: usize,
+    pub partitions: u32,
+}
+
+pub const SETUPS: [Setup; 4] = [
+    Setup {
+        servers: 3,
+        partitions: FEW_PARTITIONS,
+    },
+    Setup {
+        servers: 3,
+        partitions: 100,
+    },
+    Setup {
+        servers: 3,
+        partitions: 1000,
+    },
+    Setup {
+        servers: 1,
+        partitions: FEW_PARTITIONS,
+    },
+];
+
+impl Setup {
+    fn cases(self) -> &'static [LoadCase] {
+        use LoadCase::{EndToEnd, Full, FullBatches, Rate, Read, Single};
+        match self.partitions {
+            FEW_PARTITIONS => &[Full, FullBatches, Rate, EndToEnd, Single, Read],
+            _ => &[Full, FullBatches],
+        }
+    }
+}
 
 /// What is measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,6 +70,8 @@ pub enum LoadCase {
     FullBatches,
     /// [`RATE`] records a second.
     Rate,
+    /// The same, until a consumer has the record.
+    EndToEnd,
     /// One record in flight.
     Single,
     /// Reading what the others have written.
@@ -50,6 +91,7 @@ pub struct Measured {
     pub system: System,
     /// Servers, and replicas of each partition.
     pub servers: usize,
+    pub partitions: u32,
     pub case: LoadCase,
     pub records: u64,
     pub records_per_s: f64,
@@ -74,40 +116,42 @@ enum Cluster {
 /// Starts servers and puts one load after the other on them.
 pub async fn run(
     system: System,
-    count: usize,
+    setup: Setup,
     size: Size,
     programs: &Programs,
     data_dir: &Path,
 ) -> Result<Vec<Measured>> {
-    let mut servers = Servers::start(system, count, programs, data_dir)?;
-    let measured = run_cases(system, &mut servers, size).await;
+    let mut servers = Servers::start(system, setup.servers, programs, data_dir)?;
+    let measured = run_cases(system, setup, &mut servers, size).await;
     if measured.is_err() {
         eprintln!("{}", servers.log_ends());
     }
     measured
 }
 
-async fn run_cases(system: System, servers: &mut Servers, size: Size) -> Result<Vec<Measured>> {
-    let cluster = connect(system, servers).await?;
+async fn run_cases(
+    system: System,
+    setup: Setup,
+    servers: &mut Servers,
+    size: Size,
+) -> Result<Vec<Measured>> {
+    let cluster = connect(system, setup.partitions, servers).await?;
     // The first records find connections and files that are not there yet.
     let mut load = Load::new(TOPIC);
     load.duration = Some(Duration::from_secs(1));
     load.records = size.records;
+    if setup.partitions > FEW_PARTITIONS {
+        load.keys = KEYS;
+    }
     cluster.run(LoadCase::Full, &load).await?;
 
     let mut measured = Vec::new();
-    for case in [
-        LoadCase::Full,
-        LoadCase::FullBatches,
-        LoadCase::Rate,
-        LoadCase::Single,
-        LoadCase::Read,
-    ] {
+    for &case in setup.cases() {
         if case == LoadCase::FullBatches && system == System::Qute {
             continue;
         }
         load.duration = Some(Duration::from_secs(size.seconds));
-        load.rate = (case == LoadCase::Rate).then_some(RATE);
+        load.rate = matches!(case, LoadCase::Rate | LoadCase::EndToEnd).then_some(RATE);
         load.concurrency = if case == LoadCase::Single { 1 } else { 4096 };
         let before = servers.used()?;
         let report = cluster.run(case, &load).await;
@@ -117,15 +161,14 @@ async fn run_cases(system: System, servers: &mut Servers, size: Size) -> Result<
             bail!("{case:?}: {} records failed: {error}", report.errors);
         }
         let used = servers.used()?;
-        let of = (system, servers.addresses.len(), case);
-        measured.push(figures(of, &report, &before, &used));
+        measured.push(figures((system, setup, case), &report, &before, &used));
     }
     Ok(measured)
 }
 
 /// The figures of a run, and what the servers have used for it.
 fn figures(
-    (system, servers, case): (System, usize, LoadCase),
+    (system, setup, case): (System, Setup, LoadCase),
     report: &Report,
     before: &ServerUse,
     after: &ServerUse,
@@ -135,7 +178,8 @@ fn figures(
     let at = |quantile| report.latency.as_ref().map(|latency| latency.at(quantile));
     Measured {
         system,
-        servers,
+        servers: setup.servers,
+        partitions: setup.partitions,
         case,
         records: report.records,
         records_per_s: report.records_per_s().round(),
@@ -154,7 +198,7 @@ fn hundredths(figure: f64) -> f64 {
 }
 
 /// Waits until the servers have formed a cluster that takes records.
-async fn connect(system: System, servers: &mut Servers) -> Result<Cluster> {
+async fn connect(system: System, partitions: u32, servers: &mut Servers) -> Result<Cluster> {
     let deadline = Instant::now() + READY;
     loop {
         servers.check()?;
@@ -162,14 +206,15 @@ async fn connect(system: System, servers: &mut Servers) -> Result<Cluster> {
         let attempt = async {
             match system {
                 System::Qute => {
-                    let client = Client::connect(&addresses.join(",")).await?;
+                    let config = ClientConfig::new(&addresses.join(","))?.call_timeout(READY);
+                    let client = Client::connect_with(config).await?;
                     let replicas = u32::try_from(addresses.len())?;
-                    let spec = TopicSpec::new(TOPIC).partitions(PARTITIONS);
+                    let spec = TopicSpec::new(TOPIC).partitions(partitions);
                     client.create_topic(spec.replicas(replicas)).await?;
                     anyhow::Ok(Cluster::Qute(client))
                 }
                 System::NatsSynced | System::NatsDefault => Ok(Cluster::Nats(
-                    Nats::create(addresses, usize::try_from(PARTITIONS)?).await?,
+                    Nats::create(addresses, usize::try_from(partitions)?).await?,
                 )),
             }
         };
@@ -191,11 +236,15 @@ impl Cluster {
                 (Self::Qute(client), LoadCase::Read) => {
                     qute_load::consume(client, TOPIC, Some(READ_MAX), &control).await?
                 }
+                (Self::Qute(client), LoadCase::EndToEnd) => {
+                    qute_load::end_to_end(client, load, &control).await?
+                }
                 (Self::Qute(client), _) => qute_load::produce(client, load, &control).await?,
                 (Self::Nats(nats), LoadCase::Read) => nats.consume(READ_MAX).await?,
                 (Self::Nats(nats), LoadCase::FullBatches) => {
                     nats.produce_batches(load, &control).await?
                 }
+                (Self::Nats(nats), LoadCase::EndToEnd) => nats.end_to_end(load, &control).await?,
                 (Self::Nats(nats), _) => nats.produce(load, &control).await?,
             })
         };

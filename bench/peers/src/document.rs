@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::{Context as _, Result, ensure};
 use serde::{Deserialize, Serialize};
 
-use crate::cases::{LoadCase, Measured};
+use crate::cases::{FEW_PARTITIONS, LoadCase, Measured, SETUPS, Setup};
 use crate::plot::{self, Bar, Panel};
 use crate::servers::{Programs, System};
 
@@ -24,6 +24,8 @@ pub struct Machine {
     /// Those that are complete.
     pub rounds: u32,
     seconds: u64,
+    /// What the disk has taken without any server, in each round.
+    pub disk_mb_per_s: Vec<f64>,
 }
 
 impl Machine {
@@ -46,6 +48,7 @@ impl Machine {
             nats: version(&programs.nats_server)?,
             rounds: 0,
             seconds,
+            disk_mb_per_s: Vec::new(),
         })
     }
 
@@ -171,28 +174,51 @@ const MEMORY: Metric = Metric {
 
 /// A table: one load on all systems.
 struct Table {
+    partitions: u32,
     case: LoadCase,
     title: &'static str,
     metrics: &'static [Metric],
 }
 
-const TABLES: [Table; 4] = [
+const TABLES: [Table; 7] = [
     Table {
+        partitions: FEW_PARTITIONS,
         case: LoadCase::Full,
         title: "As fast as possible",
         metrics: &[MB_PER_S, P50, P99, P99_9, CPU, WRITTEN],
     },
     Table {
+        partitions: 100,
+        case: LoadCase::Full,
+        title: "100 partitions, with keys",
+        metrics: &[MB_PER_S, P50, P99, CPU, WRITTEN, MEMORY],
+    },
+    Table {
+        partitions: 1000,
+        case: LoadCase::Full,
+        title: "1,000 partitions, with keys",
+        metrics: &[MB_PER_S, P50, P99, CPU, WRITTEN, MEMORY],
+    },
+    Table {
+        partitions: FEW_PARTITIONS,
         case: LoadCase::Rate,
         title: "5,000 records a second",
         metrics: &[RECORDS_PER_S, P50, P99, P99_9, CPU, WRITTEN],
     },
     Table {
+        partitions: FEW_PARTITIONS,
+        case: LoadCase::EndToEnd,
+        title: "End to end, 5,000 records a second",
+        metrics: &[RECORDS_PER_S, P50, P99, P99_9],
+    },
+    Table {
+        partitions: FEW_PARTITIONS,
         case: LoadCase::Single,
         title: "One record in flight",
         metrics: &[RECORDS_PER_S, P50, P99, P99_9],
     },
     Table {
+        partitions: FEW_PARTITIONS,
         case: LoadCase::Read,
         title: "Reading",
         metrics: &[MB_PER_S, CPU, MEMORY],
@@ -243,7 +269,7 @@ pub fn short(figure: f64) -> String {
 /// The rows of a table: label and system, with the results of each.
 fn rows(
     measured: &[Measured],
-    servers: usize,
+    setup: Setup,
     case: LoadCase,
 ) -> Vec<(&'static str, Vec<&Measured>)> {
     let mut rows = Vec::new();
@@ -253,8 +279,10 @@ fn rows(
             (_, LoadCase::FullBatches) => continue,
             (case, _) => case,
         };
-        let of_row =
-            |one: &&Measured| (one.system, one.servers, one.case) == (system, servers, case);
+        let of_row = |one: &&Measured| {
+            (one.system, one.case) == (system, case)
+                && (one.servers, one.partitions) == (setup.servers, setup.partitions)
+        };
         rows.push((label, measured.iter().filter(of_row).collect()));
     }
     rows
@@ -277,7 +305,14 @@ pub fn write(docs: &Path, machine: &Machine, measured: &[Measured]) -> Result<()
         std::fs::write(docs.join(&picture), plot::svg(&panels(measured, servers)))?;
         write!(comparisons, "## {heading}\n\n![{heading}]({picture})\n\n")?;
         for table in &TABLES {
-            let rows = rows(measured, servers, table.case);
+            let setup = Setup {
+                servers,
+                partitions: table.partitions,
+            };
+            if !SETUPS.contains(&setup) {
+                continue;
+            }
+            let rows = rows(measured, setup, table.case);
             comparisons += &table_text(table, &rows)?;
             better += &better_text(table, servers, &rows).unwrap_or_default();
         }
@@ -287,10 +322,27 @@ pub fn write(docs: &Path, machine: &Machine, measured: &[Measured]) -> Result<()
     }
     let text = include_str!("document.md")
         .replace("{machine}", &machine.sentence())
+        .replace("{disk}", &disk_text(machine, measured)?)
         .replace("{comparisons}", comparisons.trim_end())
         .replace("{better}", better.trim_end());
     std::fs::write(docs.join("PERFORMANCE.md"), text)?;
     Ok(())
+}
+
+/// The limit of the disk, and how much of it Qute uses with three replicas.
+fn disk_text(machine: &Machine, measured: &[Measured]) -> Result<String> {
+    let disk = Spread::of(machine.disk_mb_per_s.clone()).context("the disk was not measured")?;
+    let rows = rows(measured, SETUPS[0], LoadCase::Full);
+    let qute = rows.first().and_then(|(_, qute)| spread(qute, MB_PER_S));
+    let qute = qute.context("Qute was not measured")?;
+    Ok(format!(
+        "Without any server, the disk takes {} ({}-{}) MB/s, which is {} MB/s for three replicas. With six partitions, Qute reaches {:.2} of that.",
+        short(disk.median),
+        short(disk.lowest),
+        short(disk.highest),
+        short(disk.median / 3.0),
+        qute.median / (disk.median / 3.0),
+    ))
 }
 
 fn table_text(table: &Table, rows: &[(&str, Vec<&Measured>)]) -> Result<String> {
@@ -346,36 +398,61 @@ fn better_text(table: &Table, servers: usize, rows: &[(&str, Vec<&Measured>)]) -
 }
 
 fn panels(measured: &[Measured], servers: usize) -> Vec<Panel> {
-    let panel = |title, case, metric: Metric| {
-        let bars = rows(measured, servers, case)
-            .into_iter()
-            .filter_map(|(label, results)| {
-                let figure = spread(&results, metric)?;
-                Some(Bar { label, figure })
-            });
+    let panel = |title, partitions, case, metric: Metric| {
+        let bars = rows(
+            measured,
+            Setup {
+                servers,
+                partitions,
+            },
+            case,
+        )
+        .into_iter()
+        .filter_map(|(label, results)| {
+            let figure = spread(&results, metric)?;
+            Some(Bar { label, figure })
+        });
         Panel {
             title,
             bars: bars.collect(),
         }
     };
-    vec![
+    let few = FEW_PARTITIONS;
+    let mut panels = vec![
         panel(
             "Writing as fast as possible, MB/s",
+            few,
             LoadCase::Full,
             MB_PER_S,
         ),
-        panel("Reading, MB/s", LoadCase::Read, MB_PER_S),
+        panel(
+            "100 partitions with keys, MB/s",
+            100,
+            LoadCase::Full,
+            MB_PER_S,
+        ),
+        panel(
+            "1,000 partitions with keys, MB/s",
+            1000,
+            LoadCase::Full,
+            MB_PER_S,
+        ),
+        panel("Reading, MB/s", few, LoadCase::Read, MB_PER_S),
         panel(
             "p99 at 5,000 records a second, ms (less is better)",
+            few,
             LoadCase::Rate,
             P99,
         ),
         panel(
             "p50 with one record in flight, ms (less is better)",
+            few,
             LoadCase::Single,
             P50,
         ),
-    ]
+    ];
+    panels.retain(|panel| !panel.bars.is_empty());
+    panels
 }
 
 #[cfg(test)]
@@ -402,6 +479,7 @@ mod tests {
         Measured {
             system,
             servers: 3,
+            partitions: FEW_PARTITIONS,
             case,
             records: 1,
             records_per_s: 1.0,
@@ -422,7 +500,7 @@ mod tests {
             measured(System::NatsSynced, LoadCase::Full, 104.0),
             measured(System::NatsDefault, LoadCase::FullBatches, 120.0),
         ];
-        let text = better_text(&TABLES[0], 3, &rows(&all, 3, LoadCase::Full)).unwrap();
+        let text = better_text(&TABLES[0], 3, &rows(&all, SETUPS[0], LoadCase::Full)).unwrap();
         assert_eq!(
             text,
             "- **As fast as possible, three servers:** MB/s 120 (NATS, default, in batches), Qute 100.\n"

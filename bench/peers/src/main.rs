@@ -5,12 +5,15 @@
 //! | [`servers`] | the processes of the system under test, and what they use |
 //! | [`cases`] | the loads, and running them on one system |
 //! | [`nats`] | the load on NATS; `qute-load` has it for Qute |
+//! | [`disk_limit`] | what the disk takes without any server |
 //! | [`document`] | `docs/PERFORMANCE.md`, from the results |
 //! | [`plot`] | its pictures |
 //!
 //! `bench/peers/run` builds and fetches what this needs.
 
 mod cases;
+#[path = "../../src/disk_limit.rs"]
+mod disk_limit;
 mod document;
 mod nats;
 mod plot;
@@ -20,11 +23,12 @@ mod procfs;
 mod servers;
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use clap::Parser;
 
-use crate::cases::{Measured, Size};
+use crate::cases::{Measured, SETUPS, Size};
 use crate::document::Machine;
 use crate::servers::{Programs, System};
 
@@ -98,11 +102,15 @@ fn measure(args: &Args, results: &Path) -> Result<()> {
         // Each system is the first, the second and the third in turn.
         let first = usize::try_from(round)? % systems.len();
         systems.rotate_left(first);
-        for count in [3, 1] {
+        rustix::fs::sync();
+        let limit = disk_limit::measure(&args.data_dir, Duration::from_secs(args.seconds))?;
+        eprintln!("round {}: the disk takes {limit:.0} MB/s", round + 1);
+        machine.disk_mb_per_s.push(limit.round());
+        for setup in SETUPS {
             for system in systems {
                 let measured = runtime
-                    .block_on(cases::run(system, count, size, &programs, &args.data_dir))
-                    .with_context(|| format!("{system:?} with {count} servers"))?;
+                    .block_on(cases::run(system, setup, size, &programs, &args.data_dir))
+                    .with_context(|| format!("{system:?} with {setup:?}"))?;
                 for line in measured {
                     let line = serde_json::to_string(&line)?;
                     eprintln!("round {}: {line}", round + 1);

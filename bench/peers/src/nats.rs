@@ -1,19 +1,20 @@
 //! The load of `qute-load` on NATS JetStream.
 //!
-//! A stream stands for a partition: it is what NATS replicates on its own. Every stream has a connection of its own to
-//! the server that leads it, and the leaders are spread evenly.
+//! A stream stands for a partition: it is what NATS replicates on its own. Every stream is written through a connection to
+//! the server that leads it. Of few streams, each has a connection of its own, and the leaders are spread evenly; of many, NATS
+//! chooses the leaders.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use async_nats::jetstream::consumer::pull;
+use async_nats::jetstream::consumer::{DeliverPolicy, pull};
 use async_nats::jetstream::context::ContextBuilder;
 use async_nats::jetstream::{Context, stream};
 use bytes::Bytes;
-use futures::StreamExt as _;
+use futures::{StreamExt as _, TryStreamExt as _};
 use jetstream_extra::batch_publish_fast::FastPublishExt as _;
 use qute_load::schedule::{STAMP_BYTES, Schedule, filler};
 use qute_load::{Control, Latencies, Load, Report};
@@ -27,13 +28,15 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const ATTEMPTS: usize = 12;
 /// Acknowledgements that a batch may wait for: the most that the client allows.
 const ACKNOWLEDGEMENTS: u16 = 3;
+/// Streams that get connections of their own, and that are created at once.
+const CONNECTIONS: usize = 6;
 /// How long reading may take.
 const READ: Duration = Duration::from_secs(60);
 
 /// Streams that stand for partitions.
 #[derive(Debug)]
 pub struct Nats {
-    streams: Vec<NatsStream>,
+    streams: Arc<[NatsStream]>,
 }
 
 #[derive(Clone, Debug)]
@@ -47,9 +50,12 @@ struct NatsStream {
 impl Nats {
     /// Creates the streams. Fails as long as the servers are no cluster yet.
     pub async fn create(servers: &[String], partitions: usize) -> Result<Self> {
-        let any = connect(&servers[0]).await?;
-        let mut streams = Vec::new();
-        for number in 0..partitions {
+        let mut connections = Vec::new();
+        for server in servers.iter().cycle().take(CONNECTIONS) {
+            connections.push(connect(server).await?);
+        }
+        let any = &connections[0];
+        let create = async |number: usize| {
             let name = format!("p{number}");
             let config = stream::Config {
                 name: name.clone(),
@@ -57,23 +63,82 @@ impl Nats {
                 allow_batch_publish: true,
                 ..stream::Config::default()
             };
-            any.create_stream(config).await?;
-            let leader = number % servers.len();
-            if servers.len() > 1 {
-                lead(&any, &name, &format!("n{leader}")).await?;
-            }
-            let jetstream = connect(&servers[leader]).await?;
-            streams.push(NatsStream { jetstream, name });
-        }
-        Ok(Self { streams })
+            let created = any.create_stream(config).await?;
+            let connection = if partitions <= CONNECTIONS {
+                if servers.len() > 1 {
+                    lead(any, &name, &format!("n{}", number % servers.len())).await?;
+                }
+                number
+            } else {
+                let cluster = created.cached_info().cluster.as_ref();
+                let leader = cluster.and_then(|it| it.leader.as_deref()?.strip_prefix('n'));
+                let leader: usize = leader.context("a stream has no leader")?.parse()?;
+                (leader + number * servers.len()) % CONNECTIONS
+            };
+            let jetstream = connections[connection].clone();
+            anyhow::Ok(NatsStream { jetstream, name })
+        };
+        let created = futures::stream::iter(0..partitions).map(create);
+        let streams: Vec<_> = created.buffered(CONNECTIONS).try_collect().await?;
+        Ok(Self {
+            streams: streams.into(),
+        })
     }
 
     /// Writes records one by one, each with an acknowledgement of its own; [`Load::concurrency`] are in flight.
     pub async fn produce(&self, load: &Load, control: &Control) -> Result<Report> {
         let job = Arc::new(PublishJob::new(load, control)?);
+        self.publish_all(&job, load).await?;
+        job.report(load)
+    }
+
+    /// Writes as [`Self::produce`] does, and reads at the same time; latency runs from a record's due time to its reading.
+    pub async fn end_to_end(&self, load: &Load, control: &Control) -> Result<Report> {
+        let mut consumers = Vec::new();
+        for stream in self.streams.iter() {
+            consumers.push(stream.open(DeliverPolicy::New).await?.0);
+        }
+        let job = Arc::new(PublishJob::new(load, control)?);
+        let read = Arc::new(Mutex::new(Latencies::new()?));
+        let mut readers = JoinSet::new();
+        for mut messages in consumers {
+            let (job, read) = (Arc::clone(&job), Arc::clone(&read));
+            readers.spawn(async move {
+                while let Some(message) = messages.next().await {
+                    if let Some(due) = job.schedule.due(&message?.payload) {
+                        lock(&read).record(due.elapsed());
+                    }
+                }
+                anyhow::Ok(())
+            });
+        }
+        self.publish_all(&job, load).await?;
+        let (written, deadline) = (lock(&job.seen).latencies.count(), Instant::now() + READ);
+        while lock(&read).count() < written {
+            ensure!(
+                Instant::now() < deadline,
+                "not all records have arrived within a minute"
+            );
+            if let Some(ended) = readers.try_join_next() {
+                ended??;
+            }
+            sleep(Duration::from_millis(10)).await;
+        }
+        readers.shutdown().await;
+        let written = job.report(load)?;
+        let mut latency = Latencies::new()?;
+        latency.add(&lock(&read))?;
+        Ok(Report {
+            latency: Some(latency),
+            acknowledged: written.latency,
+            ..written
+        })
+    }
+
+    async fn publish_all(&self, job: &Arc<PublishJob>, load: &Load) -> Result<()> {
         let mut senders = JoinSet::new();
         for _ in 0..load.concurrency {
-            let (job, streams) = (Arc::clone(&job), self.streams.clone());
+            let (job, streams) = (Arc::clone(job), Arc::clone(&self.streams));
             senders.spawn(async move {
                 while let Some((number, due)) = job.schedule.next().await {
                     let stream = &streams[usize::try_from(number)? % streams.len()];
@@ -87,8 +152,7 @@ impl Nats {
                 Ok(())
             });
         }
-        finish(senders).await?;
-        job.report(load)
+        finish(senders).await
     }
 
     /// Writes records by NATS's fast batch publishing: a publisher for each stream, and acknowledgements that cover many
@@ -98,7 +162,7 @@ impl Nats {
         let every = u16::try_from(in_flight / usize::from(ACKNOWLEDGEMENTS))?;
         let job = Arc::new(PublishJob::new(load, control)?);
         let mut senders = JoinSet::new();
-        for stream in self.streams.clone() {
+        for stream in self.streams.iter().cloned() {
             let job = Arc::clone(&job);
             senders.spawn(async move {
                 let mut open = VecDeque::new();
@@ -119,7 +183,7 @@ impl Nats {
         let start = Instant::now();
         let of_each = records_max / u64::try_from(self.streams.len())?;
         let mut readers = JoinSet::new();
-        for stream in self.streams.clone() {
+        for stream in self.streams.iter().cloned() {
             readers.spawn(async move {
                 let records = timeout(READ, read(&stream, of_each)).await;
                 records.context("reading has not ended within a minute")?
@@ -151,11 +215,14 @@ impl NatsStream {
         Ok(())
     }
 
-    /// Begins to read from the start. Also returns how many records there are.
-    async fn open(&self) -> Result<(pull::Ordered, u64)> {
+    /// Begins to read. Also returns how many records there are.
+    async fn open(&self, deliver_policy: DeliverPolicy) -> Result<(pull::Ordered, u64)> {
         let stream = self.jetstream.get_stream(&self.name).await?;
         let stored = stream.cached_info().state.messages;
-        let consumer = stream.create_consumer(pull::OrderedConfig::default());
+        let consumer = stream.create_consumer(pull::OrderedConfig {
+            deliver_policy,
+            ..pull::OrderedConfig::default()
+        });
         Ok((consumer.await?.messages().await?, stored))
     }
 
@@ -198,7 +265,7 @@ impl NatsStream {
 async fn read(partition: &NatsStream, records_max: u64) -> Result<(u64, u64)> {
     let mut attempt = 1;
     let (mut messages, stored) = loop {
-        match partition.open().await {
+        match partition.open(DeliverPolicy::All).await {
             Err(error) if attempt < ATTEMPTS => {
                 eprintln!("{} is not open for reading yet: {error:#}", partition.name);
                 attempt += 1;
@@ -240,6 +307,10 @@ async fn lead(jetstream: &Context, stream: &str, server: &str) -> Result<()> {
     timeout(Duration::from_secs(30), chosen)
         .await
         .with_context(|| format!("{server} doesn't become the leader of {stream}"))?
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 async fn finish(mut senders: JoinSet<Result<()>>) -> Result<()> {
@@ -294,7 +365,7 @@ impl PublishJob {
     /// Counts records that were due then and have been acknowledged now.
     fn acknowledged(&self, due: impl IntoIterator<Item = Instant>) {
         let now = Instant::now();
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = lock(&self.seen);
         for due in due {
             seen.latencies.record(now.saturating_duration_since(due));
             seen.first = Some(seen.first.map_or(due, |first| first.min(due)));
