@@ -95,7 +95,7 @@ impl RaftNetworkV2<TypeConfig> for ReplicaClient {
             vote,
             last_log_id: snapshot.meta.last_log_id,
             membership: snapshot.meta.last_membership,
-            data: snapshot.snapshot,
+            data: *snapshot.snapshot,
         });
         if payload.len() > SNAPSHOT_BYTES_MAX {
             // It would break the stream, and with it the replication of all groups.

@@ -123,7 +123,7 @@ async fn answer(replica: &RaftReplica, content: RequestContent) -> Result<Bytes,
                     last_log_id: message.last_log_id,
                     last_membership: message.membership,
                 },
-                snapshot: message.data,
+                snapshot: Box::new(message.data),
             };
             let response = raft.install_full_snapshot(message.vote, snapshot).await;
             Ok(codec::encode_snapshot_response(&response.map_err(text)?))

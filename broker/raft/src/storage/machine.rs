@@ -342,6 +342,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
         meta: &SnapshotMeta,
         data: SnapshotData,
     ) -> Result<(), io::Error> {
+        let data = *data;
         let checkpoint = Checkpoint::decode(data.clone()).map_err(io::Error::other)?;
         if Some(checkpoint.last) != meta.last_log_id {
             return Err(io::Error::other(

@@ -11,8 +11,8 @@ use qute_proto::ids::Offset;
 use super::checkpoint::{self, Checkpoint};
 use crate::types::{ReplicaNode, TypeConfig};
 
-/// A group's snapshot: one checkpoint envelope.
-pub type SnapshotData = Bytes;
+/// A group's snapshot: one checkpoint envelope. Boxed, because it sets the size of all 4,096 places in openraft's queue of commands.
+pub type SnapshotData = Box<Bytes>;
 
 pub(crate) type SnapshotMeta = openraft::SnapshotMeta<u64, u64, ReplicaNode>;
 
@@ -54,7 +54,7 @@ pub(super) fn snapshot(checkpoint: &Checkpoint) -> io::Result<Snapshot> {
             last_log_id: Some(checkpoint.last),
             last_membership: checkpoint.membership.clone(),
         },
-        snapshot: checkpoint.encode()?,
+        snapshot: Box::new(checkpoint.encode()?),
     })
 }
 

@@ -86,7 +86,7 @@ impl PlayedLeader {
                 last_log_id: Some(last),
                 last_membership: membership,
             },
-            snapshot: checkpoint.encode().unwrap(),
+            snapshot: Box::new(checkpoint.encode().unwrap()),
         };
         let raft = self.follower.raft();
         let installed = raft.install_full_snapshot(vote(self.term, 99, true), snapshot);
