@@ -282,7 +282,7 @@ impl Inner {
 
     /// Sends what lingers, because somebody is about to wait for space.
     fn end_linger(&self, queue: &PartitionQueue, bytes: usize) {
-        if self.config.linger.is_zero() {
+        if self.config.linger.is_zero() && !queue.waits_for_turn() {
             return;
         }
         queue.send_now();

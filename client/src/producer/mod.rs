@@ -11,7 +11,7 @@
 //! | `window.rs` | per partition, what is in flight: sequences, rounds, what may be written (pure) |
 //! | `writer.rs` | per partition, the task that compresses batches and sends them through the window |
 //! | `stream.rs` | per broker, the produce stream |
-//! | `broker_round.rs` | per broker, when partitions wait for its answers to collect more records (pure) |
+//! | `turns.rs` | per broker, which partitions wait and collect more records while it is busy (pure) |
 //! | `result.rs` | tickets, and failures that no ticket reports |
 //!
 //! The path of a record: [`Producer::enqueue`] chooses the partition, waits for buffer space and encodes the record into
@@ -21,13 +21,13 @@
 //! so the broker answers what it already has with the original offset (S11, S12).
 
 mod accept;
-mod broker_round;
 mod buffer;
 mod config;
 mod queue;
 mod result;
 mod stream;
 mod topics;
+mod turns;
 mod window;
 #[cfg(test)]
 mod window_model;

@@ -200,8 +200,8 @@ pub(super) struct PartitionQueue {
     available: AtomicBool,
     /// A newer incarnation of the topic has been seen.
     retired: AtomicBool,
-    /// A stream has it among those that wait for the end of its round.
-    waits_for_round: AtomicBool,
+    /// A stream has it among those that wait for their turn.
+    waits_for_turn: AtomicBool,
     state: Mutex<State>,
 }
 
@@ -214,7 +214,7 @@ struct State {
     full: VecDeque<ProducerBatch>,
     /// The open batch is sent without lingering.
     send_now: bool,
-    /// The open batch has waited for the end of a broker's round.
+    /// The open batch has waited for its turn at a busy broker.
     has_turn: bool,
     /// Batches that may have no result yet, oldest first.
     unsettled: VecDeque<Weak<BatchResult>>,
@@ -241,7 +241,7 @@ impl PartitionQueue {
             results,
             available: AtomicBool::new(true),
             retired: AtomicBool::new(false),
-            waits_for_round: AtomicBool::new(false),
+            waits_for_turn: AtomicBool::new(false),
             state: Mutex::new(State {
                 builder: BatchBuilder::new(config.batch_bytes),
                 batch_bytes_max: config.batch_bytes,
@@ -364,31 +364,37 @@ impl PartitionQueue {
         state.open.as_ref().map(|open| open.opened_at + linger)
     }
 
-    /// Since when the open batch collects records, and whether it has waited for the end of a round.
-    pub(super) fn open_batch(&self) -> Option<(Instant, bool)> {
+    /// Whether the open batch has waited for its turn; `None` if there is none.
+    pub(super) fn has_turn(&self) -> Option<bool> {
         let state = self.state.lock();
-        let open = state.open.as_ref()?;
-        Some((open.opened_at, state.has_turn))
+        state.open.as_ref().map(|_| state.has_turn)
+    }
+
+    pub(super) fn waits_for_turn(&self) -> bool {
+        self.waits_for_turn.load(Ordering::Acquire)
     }
 
     /// Returns false if it waits already.
-    pub(super) fn begin_round_wait(&self) -> bool {
-        !self.waits_for_round.swap(true, Ordering::AcqRel)
+    pub(super) fn begin_turn_wait(&self) -> bool {
+        !self.waits_for_turn.swap(true, Ordering::AcqRel)
     }
 
-    /// It can wait for the round of another stream from now on.
-    pub(super) fn forget_round(&self) {
-        self.waits_for_round.store(false, Ordering::Release);
+    /// It can wait for a turn at another stream from now on.
+    pub(super) fn end_turn_wait(&self) {
+        self.waits_for_turn.store(false, Ordering::Release);
     }
 
-    pub(super) fn round_ended(&self) {
-        self.forget_round();
+    /// Returns whether there is a batch that takes it.
+    pub(super) fn give_turn(&self) -> bool {
+        self.end_turn_wait();
         let mut state = self.state.lock();
-        state.has_turn = state.open.is_some();
-        if state.has_turn {
-            drop(state);
+        let has_turn = state.open.is_some();
+        state.has_turn = has_turn;
+        drop(state);
+        if has_turn {
             self.wake.notify_one();
         }
+        has_turn
     }
 
     /// When the first batch expires that waits here.

@@ -1,6 +1,7 @@
 //! One produce stream to one broker. Requests go in through a bounded channel, in order; a task passes each response to
 //! the partition that asked, and says "broken" to all that still wait when the stream ends.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,16 +10,17 @@ use qute_env::Threshold;
 use qute_env::collections::HashMap;
 use qute_proto::ids::BrokerId;
 use qute_proto::v1::{self, produce_response::Result as ProduceResult};
-use tokio::sync::mpsc;
-use tokio::time::timeout;
+use tokio::sync::{Notify, mpsc};
+use tokio::time::{Instant, sleep_until, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::debug;
 
-use super::broker_round::BrokerRound;
 use super::queue::PartitionQueue;
+use super::turns::{Turns, Waiter};
 use super::window::Key;
 use crate::client::Shared;
+use crate::env;
 use crate::net::{Address, Connections, Lane, log_client, never_sent};
 use crate::trace;
 
@@ -58,13 +60,23 @@ pub(super) enum ProduceEvent {
 struct WaitingBatch {
     key: Key,
     events: mpsc::UnboundedSender<ProduceEvent>,
+    sent_at: Instant,
+}
+
+impl Waiter for Arc<PartitionQueue> {
+    fn begin_turn(&self) -> bool {
+        self.give_turn()
+    }
 }
 
 #[derive(Debug, Default)]
 struct Pending {
     next_id: u64,
     waiting: HashMap<u64, WaitingBatch>,
-    round: BrokerRound<Arc<PartitionQueue>>,
+    /// Calls the queues, which never call a stream.
+    turns: Turns<Arc<PartitionQueue>>,
+    /// Notified when the first partition waits for its turn.
+    first_waits: Arc<Notify>,
     /// Requests may have left.
     begun: bool,
     /// The broker has accepted the stream.
@@ -82,19 +94,18 @@ struct Ending {
 
 impl Drop for Ending {
     fn drop(&mut self) {
-        let (waiting, next_round, unsent, denied) = {
+        let (waiting, unsent, denied) = {
             let mut pending = self.pending.lock();
             pending.broken = true;
+            pending.turns.close();
             (
                 std::mem::take(&mut pending.waiting),
-                pending.round.end(),
                 !pending.begun,
                 pending.denied,
             )
         };
-        begin_round(next_round);
         let cause: Arc<str> = self.cause.as_str().into();
-        for WaitingBatch { key, events } in waiting.into_values() {
+        for WaitingBatch { key, events, .. } in waiting.into_values() {
             let event = match denied {
                 true => ProduceEvent::Refused {
                     key,
@@ -109,13 +120,6 @@ impl Drop for Ending {
             // The writer may be gone: then so are its tickets.
             let _ = events.send(event);
         }
-    }
-}
-
-/// Called without a lock.
-fn begin_round(partitions: Vec<Arc<PartitionQueue>>) {
-    for queue in partitions {
-        queue.round_ended();
     }
 }
 
@@ -170,20 +174,14 @@ impl ProduceStream {
         self.pending.lock().accepted && !self.is_broken()
     }
 
-    /// Whether the broker is busy. If so, the queue is told when its round ends.
-    pub(super) fn wait_for_round(&self, queue: &Arc<PartitionQueue>) -> bool {
+    /// Whether the broker is busy. If so, the queue is told when its turn has come.
+    pub(super) fn wait_for_turn(&self, queue: &Arc<PartitionQueue>) -> bool {
         let mut pending = self.pending.lock();
-        let is_busy = pending.round.is_busy();
-        if is_busy && queue.begin_round_wait() {
-            pending.round.wait(Arc::clone(queue));
+        let is_busy = pending.turns.is_busy();
+        if is_busy && queue.begin_turn_wait() && pending.turns.wait(Arc::clone(queue)) {
+            pending.first_waits.notify_one();
         }
         is_busy
-    }
-
-    /// A partition has waited too long for the answers of the round.
-    pub(super) fn end_round(&self) {
-        let partitions = self.pending.lock().round.end();
-        begin_round(partitions);
     }
 
     /// Waits for space; `None` once the stream has ended.
@@ -209,12 +207,14 @@ impl ProduceStream {
         }
         pending.next_id += 1;
         request.correlation_id = pending.next_id;
+        let sent_at = env::now();
         let waiting = WaitingBatch {
             key,
             events: events.clone(),
+            sent_at,
         };
+        pending.turns.sent(request.correlation_id, sent_at);
         pending.waiting.insert(request.correlation_id, waiting);
-        pending.round.sent(request.correlation_id);
         permit.send(request);
         true
     }
@@ -253,7 +253,13 @@ async fn run(
     };
     pending.lock().accepted = true;
     connections.answered(address);
+    let first_waits = Arc::clone(&pending.lock().first_waits);
+    let mut stall = pin!(sleep_until(env::now()));
     loop {
+        let stalls_at = pending.lock().turns.stalls_at();
+        if let Some(at) = stalls_at {
+            stall.as_mut().reset(at);
+        }
         // Once nobody sends, nobody begins to wait.
         let idle = async {
             unused.cancelled().await;
@@ -262,7 +268,13 @@ async fn run(
             }
         };
         let response = tokio::select! {
+            biased;
             response = responses.message() => response,
+            () = &mut stall, if stalls_at.is_some() => {
+                pending.lock().turns.on_time(env::now());
+                continue;
+            }
+            () = first_waits.notified() => continue,
             () = idle => return "the stream is idle".to_owned(),
         };
         let response = match response {
@@ -275,15 +287,30 @@ async fn run(
         };
         connections.answered(address);
         let waiting = pending.lock().waiting.remove(&response.correlation_id);
-        let Some(WaitingBatch { key, events }) = waiting else {
+        let Some(WaitingBatch {
+            key,
+            events,
+            sent_at,
+        }) = waiting
+        else {
             debug!(target: trace::PRODUCE, %address, id = response.correlation_id, "unexpected response");
             continue;
         };
         let event = event_of(key, response.result);
+        let is_stored = matches!(
+            event,
+            ProduceEvent::Acknowledged {
+                duplicate: false,
+                ..
+            }
+        );
         // The writer may be gone: then so are its tickets.
         let _ = events.send(event);
-        let next_round = pending.lock().round.answered(response.correlation_id);
-        begin_round(next_round);
+        let (id, now) = (response.correlation_id, env::now());
+        pending
+            .lock()
+            .turns
+            .answered(id, is_stored.then(|| now - sent_at), now);
     }
 }
 

@@ -56,10 +56,8 @@ const COMPRESSED_INLINE_BYTES: Threshold<usize> =
 /// these limits. Small batches would keep all brokers so busy that each of them took longer.
 const IN_FLIGHT_LINGER: RangeInclusive<Duration> =
     Duration::from_millis(1)..=Duration::from_millis(50);
-/// A batch waits for the end of a busy broker's round for at most twice the time that answers take, within these limits. So a
-/// partition that is slow or stuck delays others by little.
-const ROUND_LINGER: RangeInclusive<Duration> =
-    Duration::from_millis(2)..=Duration::from_millis(500);
+/// A batch waits no longer for its turn at a busy broker. After half a second without a write, a leader first has to confirm itself.
+const TURN_WAIT_MAX: Duration = Duration::from_millis(400);
 
 /// A batch, and what its compression will give.
 type Compressing = (ProducerBatch, BoxFuture<'static, Option<UnsealedBatch>>);
@@ -195,29 +193,18 @@ impl PartitionWriter {
         }
     }
 
-    /// How long the open batch waits at least for more records. If its broker is busy, it joins the next round.
+    /// How long the open batch waits at least for more records. If its broker is busy, it waits for its turn.
     fn choose_linger(&self) -> Duration {
-        let within = |linger: Duration, limits: &RangeInclusive<Duration>| {
-            linger.clamp(*limits.start(), *limits.end())
-        };
-        if let Some((opened_at, has_turn)) = self.queue.open_batch() {
-            if has_turn {
-                return Duration::ZERO;
+        // A batch that still lingers could not take its turn.
+        let is_due = || self.queue.due_at(Duration::ZERO) <= Some(env::now());
+        let waits = |stream: &Arc<ProduceStream>| is_due() && stream.wait_for_turn(&self.queue);
+        match self.queue.has_turn() {
+            Some(true) => Duration::ZERO,
+            Some(false) if self.route.target().is_some_and(waits) => {
+                TURN_WAIT_MAX.min(self.delivery_timeout / 4)
             }
-            if let Some(stream) = self.route.target()
-                && stream.wait_for_round(&self.queue)
-            {
-                let linger = within(self.answer_time * 2, &ROUND_LINGER);
-                let linger = linger.min(self.delivery_timeout / 4);
-                if opened_at + linger <= env::now() {
-                    stream.end_round();
-                }
-                return linger;
-            }
-        }
-        match self.window.is_empty() {
-            true => Duration::ZERO,
-            false => within(self.answer_time / 2, &IN_FLIGHT_LINGER),
+            _ if self.window.is_empty() => Duration::ZERO,
+            _ => (self.answer_time / 2).clamp(*IN_FLIGHT_LINGER.start(), *IN_FLIGHT_LINGER.end()),
         }
     }
 
@@ -286,7 +273,7 @@ impl PartitionWriter {
                 let stream = self.streams.get(leader.broker, &address);
                 self.heard();
                 self.asked = false;
-                self.queue.forget_round();
+                self.queue.end_turn_wait();
                 self.route.open(stream, leader);
             }
             NextRoute::Wait { until, why } => {

@@ -19,8 +19,8 @@ mod hooks;
 mod producer;
 mod producer_cancel;
 mod producer_limits;
-mod producer_rounds;
 mod producer_topics;
+mod producer_turns;
 mod routing;
 mod testing;
 

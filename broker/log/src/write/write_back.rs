@@ -69,7 +69,7 @@ impl WriteBack {
                 .filter(|(_, log)| log.writer.unwritten_bytes() > 0);
             self.slots = unwritten.map(|(slot, _)| *slot).collect();
         }
-        if self.pause.is_some_and(|pause| pause.until > now) {
+        if !self.slots.is_empty() && self.pause.is_some_and(|pause| pause.until > now) {
             return;
         }
         let mut bytes_left = PASS_BYTES_MIN + JOURNALED_FACTOR * journaled_bytes;

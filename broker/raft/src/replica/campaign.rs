@@ -48,12 +48,17 @@ pub(crate) async fn campaign(replica: RaftReplica, alive: Alive, elections: Arc<
             let _ = timeout(CAMPAIGN_DELAY + CAMPAIGN_STEP * in_front, outdated.clone()).await;
         }
         // Never closed.
-        let _permit = elections.acquire().await;
+        let _permit = tokio::select! {
+            biased;
+            permit = elections.acquire() => permit.ok(),
+            () = outdated.clone() => None,
+        };
         if !has_leader() && !is_outdated() && replica.elect().await.is_ok() {
             let mut leadership = replica.watch_leadership();
             let wait = ELECTION_WAIT.mul_f64(qute_env::random::rng().random_range(1.0..1.5));
             let elected = async { while !has_leader() && leadership.changed().await.is_some() {} };
             tokio::select! {
+                biased;
                 elected = timeout(wait, elected) => has_timed_out = elected.is_err(),
                 () = outdated.clone() => {}
             }

@@ -1,4 +1,4 @@
-//! A broker with many unanswered batches gets the next ones in rounds.
+//! A broker with many unanswered batches gets the next ones in turn.
 
 #![allow(clippy::unwrap_used, reason = "test code")]
 
@@ -49,7 +49,7 @@ async fn written(tickets: Vec<Ticket>) {
 
 #[tokio::test(start_paused = true)]
 async fn broker_with_few_unanswered_batches_gets_the_next_at_once() {
-    let (_fake, producer) = with_unanswered(14).await;
+    let (_fake, producer) = with_unanswered(7).await;
     let start = Instant::now();
     for partition in 20..PARTITIONS {
         written(enqueue(&producer, partition..partition + 1).await).await;
@@ -58,30 +58,30 @@ async fn broker_with_few_unanswered_batches_gets_the_next_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn batches_grow_while_a_round_lasts_and_stuck_partitions_delay_others_once() {
-    let (fake, producer) = with_unanswered(16).await;
+async fn batches_grow_until_their_turn_and_stuck_partitions_delay_others_once() {
+    let (fake, producer) = with_unanswered(8).await;
     let (before, start) = (fake.requests().len(), Instant::now());
     let mut tickets = Vec::new();
     for _ in 0..3 {
-        tickets.extend(enqueue(&producer, 20..30).await);
+        tickets.extend(enqueue(&producer, 20..26).await);
     }
     assert_eq!(fake.requests().len(), before);
     written(tickets).await;
-    assert_eq!(fake.requests().len(), before + 10);
+    assert_eq!(fake.requests().len(), before + 6);
     assert!(start.elapsed() < Duration::from_millis(5));
 
     let start = Instant::now();
-    written(enqueue(&producer, 20..30).await).await;
+    written(enqueue(&producer, 20..26).await).await;
     assert_eq!(start.elapsed(), Duration::ZERO);
 }
 
 #[tokio::test(start_paused = true)]
-async fn flush_does_not_wait_for_a_round() {
-    let (fake, producer) = with_unanswered(16).await;
+async fn flush_does_not_wait_for_a_turn() {
+    let (fake, producer) = with_unanswered(8).await;
     let tickets = enqueue(&producer, 20..21).await;
     let start = Instant::now();
     tokio::select! {
-        _ = producer.flush() => panic!("sixteen batches have no answer"),
+        _ = producer.flush() => panic!("eight batches have no answer"),
         () = written(tickets) => {}
     }
     assert_eq!(start.elapsed(), Duration::ZERO);
