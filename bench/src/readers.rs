@@ -54,7 +54,6 @@ pub fn measure(args: &ReadersArgs) -> Result<Value> {
     cluster.wait_led(TOPIC, Some(&leader))?;
     let again = runtime.block_on(qute_load::consume(&client, TOPIC, None, &Control::new()))?;
     report["from_start_with_new_leaders"] = again.to_json("consume", json!({}));
-    cluster.start_one(place)?;
     cluster.stop()?;
     Ok(report)
 }
