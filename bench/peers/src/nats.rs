@@ -162,7 +162,8 @@ impl Nats {
         let every = u16::try_from(in_flight / usize::from(ACKNOWLEDGEMENTS))?;
         let job = Arc::new(PublishJob::new(load, control)?);
         let mut senders = JoinSet::new();
-        for stream in self.streams.iter().cloned() {
+        for stream in self.streams.iter() {
+            let stream = stream.clone();
             let job = Arc::clone(&job);
             senders.spawn(async move {
                 let mut open = VecDeque::new();
@@ -183,7 +184,8 @@ impl Nats {
         let start = Instant::now();
         let of_each = records_max / u64::try_from(self.streams.len())?;
         let mut readers = JoinSet::new();
-        for stream in self.streams.iter().cloned() {
+        for stream in self.streams.iter() {
+            let stream = stream.clone();
             readers.spawn(async move {
                 let records = timeout(READ, read(&stream, of_each)).await;
                 records.context("reading has not ended within a minute")?
