@@ -13,7 +13,7 @@ use super::fetcher::Fetcher;
 use super::source::{Source, SourceRoute};
 use crate::admin::{ListedOffset, OffsetSpec, list_offsets};
 use crate::env;
-use crate::error::Result;
+use crate::error::{Code, Error, Result};
 use crate::partitions::AssignmentId;
 use crate::record::unix_ms_of;
 use crate::routing::{Incarnation, Replica, Topic, View};
@@ -22,7 +22,7 @@ use crate::trace;
 /// What came of a question beside the streams.
 pub(super) enum Answer {
     /// `None`: nobody could say.
-    Topic(Arc<Topic>, Option<Incarnation>),
+    Topic(Arc<Topic>, Result<Option<Incarnation>>),
     Time {
         id: AssignmentId,
         time: SystemTime,
@@ -102,11 +102,14 @@ impl Fetcher {
                 self.questioned.remove(&topic.id);
                 match incarnation {
                     // It is deleted for certain, and nobody could say whether there is a new one.
-                    None | Some(Incarnation::Present(_)) if self.deleted.contains(&topic.id) => {
+                    Ok(None | Some(Incarnation::Present(_))) | Err(_)
+                        if self.deleted.contains(&topic.id) =>
+                    {
                         self.on_deleted(&topic, &Incarnation::Missing);
                     }
-                    Some(incarnation) => self.on_deleted(&topic, &incarnation),
-                    None => {}
+                    Ok(Some(incarnation)) => self.on_deleted(&topic, &incarnation),
+                    Ok(None) => {}
+                    Err(denial) => self.on_denied(&topic, &denial),
                 }
             }
             Answer::Time { id, time, listed } => {
@@ -126,6 +129,19 @@ impl Fetcher {
                 }
             }
             Answer::Leaders(topic, listed) => self.on_leader_ends(topic, &listed),
+        }
+    }
+
+    /// As when a replica refuses: reading stops without a valid login, and waits for rights that may return.
+    fn on_denied(&self, topic: &Topic, denial: &Error) {
+        if denial.exact() != Code::Denied {
+            return self.partitions.stop_reading(denial.clone());
+        }
+        for (&id, source) in &self.sources {
+            if source.topic.id == topic.id {
+                let denial = denial.clone().at(&topic.name, source.partition());
+                self.partitions.fail(id, denial);
+            }
         }
     }
 

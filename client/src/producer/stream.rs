@@ -21,6 +21,7 @@ use super::turns::{Turns, Waiter};
 use super::window::Key;
 use crate::client::Shared;
 use crate::env;
+use crate::error::Result;
 use crate::net::{Address, Connections, Lane, log_client, never_sent};
 use crate::trace;
 
@@ -51,8 +52,8 @@ pub(super) enum ProduceEvent {
         unsent: bool,
         cause: Arc<str>,
     },
-    /// Whether the topic still exists, as the leader of `__cluster` says.
-    TopicConfirmed(bool),
+    /// Whether the topic still exists, as the leader of `__cluster` says, or its denial.
+    TopicConfirmed(Result<bool>),
 }
 
 /// Who waits for a response.

@@ -389,8 +389,9 @@ impl PartitionWriter {
                 };
                 self.window.refuse(key, refusal);
             }
-            ProduceEvent::TopicConfirmed(true) => self.confirming = false,
-            ProduceEvent::TopicConfirmed(false) => {
+            ProduceEvent::TopicConfirmed(Ok(true)) => self.confirming = false,
+            ProduceEvent::TopicConfirmed(Err(denial)) => self.on_denied(&denial),
+            ProduceEvent::TopicConfirmed(Ok(false)) => {
                 self.give_up_all(&self.gone());
                 return false;
             }
@@ -403,6 +404,16 @@ impl PartitionWriter {
             }
         }
         true
+    }
+
+    /// What waits fails, unless a leader is being asked, which answers for itself. The queue stays open, since the
+    /// rights may return.
+    fn on_denied(&mut self, denial: &Error) {
+        self.confirming = false;
+        if self.route.target().is_none() {
+            // No record that is accepted expires later.
+            self.fail_expiring(env::deadline(self.delivery_timeout), |_| denial.clone());
+        }
     }
 
     /// Why the topic takes nothing any more.
@@ -562,45 +573,50 @@ impl PartitionWriter {
             self.shared.routing.request_refresh_elsewhere(leader.broker);
         }
         self.route.on_time(now);
-        self.expire(now);
+        self.fail_expiring(now, Self::timeout_error);
     }
 
-    fn expire(&mut self, now: Instant) {
+    /// Fails the batches that expire by then.
+    fn fail_expiring(&mut self, by: Instant, error: impl FnOnce(&Self) -> Error) {
         let mut expired = 0;
         for (count, batch) in (1..).zip(self.window.batches()) {
-            if batch.expires_at <= now {
+            if batch.expires_at <= by {
                 // With those before it: they are older but for calls that waited side by side.
                 expired = count;
             }
         }
-        let mut unsent = self.queue.take_expired(now);
+        let mut unsent = self.queue.take_expired(by);
         if let Some((batch, _)) = self
             .compressing
-            .take_if(|(batch, _)| batch.expires_at <= now)
+            .take_if(|(batch, _)| batch.expires_at <= by)
         {
             unsent.push(batch);
         }
         if expired == 0 && unsent.is_empty() {
             return;
         }
-        let view = self.shared.routing.view();
-        let lost = view.lost_majority(&self.topic, self.queue.partition.partition);
-        let last = self.last_failure.as_ref();
-        let last = lost.or(last.map(|cause| format!("; the last failure: {cause}")));
-        let error = Error::new(
-            Code::Timeout,
-            format!(
-                "not acknowledged within {:?}{}",
-                self.delivery_timeout,
-                last.unwrap_or_default()
-            ),
-        );
+        let error = error(self);
         if expired > 0 {
             self.give_up(expired, &error);
         }
         for batch in unsent {
             batch.failed(error.clone(), false);
         }
+    }
+
+    fn timeout_error(&self) -> Error {
+        let view = self.shared.routing.view();
+        let lost = view.lost_majority(&self.topic, self.queue.partition.partition);
+        let last = self.last_failure.as_ref();
+        let last = lost.or(last.map(|cause| format!("; the last failure: {cause}")));
+        Error::new(
+            Code::Timeout,
+            format!(
+                "not acknowledged within {:?}{}",
+                self.delivery_timeout,
+                last.unwrap_or_default()
+            ),
+        )
     }
 
     /// Gives up the first batches and goes on with the rest from a new round.
@@ -632,7 +648,7 @@ impl PartitionWriter {
         );
         self.shared.runtime.spawn(async move {
             let confirmed = shared.routing.confirm(&topic).await;
-            let exists = matches!(confirmed, None | Some(Incarnation::Present(_)));
+            let exists = confirmed.map(|it| matches!(it, None | Some(Incarnation::Present(_))));
             // The writer may be gone.
             let _ = sender.send(ProduceEvent::TopicConfirmed(exists));
         });

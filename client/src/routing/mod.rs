@@ -457,18 +457,22 @@ impl Routing {
 
     /// What became of this incarnation of the topic, by the word of the leader of `__cluster`:
     /// [`Incarnation::Missing`] then means deleted. `None`: nobody could say within 5 s, or the call timeout.
+    ///
+    /// # Errors
+    /// A denial. A watch reports a topic as absent when the client loses its rights to it.
     pub(crate) fn confirm<'a>(
         self: &'a Arc<Self>,
         topic: &'a Topic,
-    ) -> BoxFuture<'a, Option<Incarnation>> {
+    ) -> BoxFuture<'a, Result<Option<Incarnation>>> {
         Box::pin(async move {
             if let recreated @ Incarnation::Recreated(_) = self.incarnation(topic) {
-                return Some(recreated);
+                return Ok(Some(recreated));
             }
             let deadline = self.confirmation_deadline();
             match self.topic_by_controller(&topic.name, deadline).await {
-                Err(error) if error.exact() != Code::UnknownTopic => None,
-                _ => Some(self.incarnation(topic)),
+                Err(error) if error.is_denial() => Err(error),
+                Err(error) if error.exact() != Code::UnknownTopic => Ok(None),
+                _ => Ok(Some(self.incarnation(topic))),
             }
         })
     }

@@ -67,7 +67,8 @@ impl LeaderSearch {
     /// The leader and its address, once they are known and the pause after a failure is over.
     ///
     /// # Errors
-    /// [`ErrorKind::Timeout`] at the deadline, with the last failure; that the topic does not exist any more.
+    /// [`ErrorKind::Timeout`] at the deadline, with the last failure; that the topic does not exist any more, or is
+    /// denied.
     ///
     /// # Cancel safety
     /// Nothing is lost.
@@ -96,8 +97,12 @@ impl LeaderSearch {
                 NextRoute::TopicMissing => {
                     if let Destination::Leader(..) = &self.destination {
                         let confirmed = timeout_at(deadline, self.routing.confirm(&topic)).await;
-                        let confirmed = confirmed.ok().flatten();
-                        if let Some(error) = confirmed.and_then(|it| it.error(&topic)) {
+                        let error = match confirmed {
+                            Ok(Ok(Some(incarnation))) => incarnation.error(&topic),
+                            Ok(Err(denial)) => Some(denial),
+                            Ok(Ok(None)) | Err(_) => None,
+                        };
+                        if let Some(error) = error {
                             return Err(error.at(&topic.name, partition));
                         }
                     }

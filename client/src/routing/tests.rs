@@ -90,14 +90,14 @@ async fn topic_gone_recreated_or_there_is_told_apart() {
     let deadline = env::deadline(Duration::from_secs(20));
     let old = routing(&client).topic(TOPIC, deadline).await.unwrap();
     assert!(matches!(
-        routing(&client).confirm(&old).await,
+        routing(&client).confirm(&old).await.unwrap(),
         Some(Incarnation::Present(_))
     ));
     let topic = fake.change(|state| {
         state.cluster_index += 1;
         state.topics.remove(TOPIC).unwrap()
     });
-    let gone = routing(&client).confirm(&old).await.unwrap();
+    let gone = routing(&client).confirm(&old).await.unwrap().unwrap();
     assert_eq!(gone, Incarnation::Missing);
     assert_eq!(gone.error(&old).unwrap().exact(), Code::UnknownTopic);
     fake.change(|state| {
@@ -105,7 +105,7 @@ async fn topic_gone_recreated_or_there_is_told_apart() {
         let anew = (qute_proto::ids::TopicId::random(), topic.1);
         state.topics.insert(TOPIC.to_owned(), anew);
     });
-    let anew = routing(&client).confirm(&old).await.unwrap();
+    let anew = routing(&client).confirm(&old).await.unwrap().unwrap();
     assert!(matches!(&anew, Incarnation::Recreated(topic) if topic.id != old.id));
     assert_eq!(anew.error(&old).unwrap().exact(), Code::TopicRecreated);
     assert_eq!(
@@ -128,7 +128,7 @@ async fn topic_that_nobody_can_vouch_for_is_not_called_gone() {
     fake.state.lock().controller = 9;
     let mut missing = Topic::clone(&topic);
     missing.name = "other".into();
-    assert_eq!(routing(&client).confirm(&missing).await, None);
+    assert_eq!(routing(&client).confirm(&missing).await.unwrap(), None);
 }
 
 #[tokio::test(start_paused = true)]
@@ -144,4 +144,21 @@ async fn call_for_a_missing_topic_ends_by_its_deadline_without_a_controller() {
     let error = search.next(deadline).await.unwrap_err();
     assert_eq!(error.exact(), Code::Timeout);
     assert!(env::now() < deadline + Duration::from_millis(100));
+}
+
+#[tokio::test(start_paused = true)]
+async fn call_for_a_topic_that_is_denied_by_now_ends_with_the_denial() {
+    let fake = Fake::start(1, 1).await;
+    let client = fake.client().await;
+    let deadline = env::deadline(Duration::from_secs(20));
+    let topic = routing(&client).topic(TOPIC, deadline).await.unwrap();
+    let mut search = LeaderSearch::new(routing(&client), Destination::Leader(topic, 0));
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    fake.change(|state| {
+        state.denied.push(TOPIC.to_owned());
+        state.cluster_index += 1;
+    });
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let error = search.next(deadline).await.unwrap_err();
+    assert_eq!(error.exact(), Code::Denied);
 }

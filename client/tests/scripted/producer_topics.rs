@@ -376,3 +376,32 @@ async fn record_over_the_limit_of_its_topic_is_refused_alone() {
     small.await.unwrap();
     assert_eq!(fake.values(0).len(), 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn records_that_wait_for_a_topic_fail_with_its_denial_and_later_ones_are_stored() {
+    let fake = Fake::start(1, 1).await;
+    let client = fake.client().await;
+    let producer = client.producer(small_batches()).unwrap();
+    let record = || Record::to(TOPIC).key("k").value(vec![0; 500]);
+    producer.send(record()).await.unwrap();
+    fake.on_produce(|_, _| Produce::Refuse(error(ErrorCode::NotReady)));
+    let mut tickets = Vec::new();
+    for _ in 0..100 {
+        tickets.push(producer.enqueue(record()).await.unwrap());
+    }
+    let began = tokio::time::Instant::now();
+    fake.change(|state| {
+        state.denied.push(TOPIC.to_owned());
+        state.cluster_index += 1;
+    });
+    for ticket in tickets {
+        assert_eq!(outcome(&ticket.await.unwrap_err()), ("denied", false));
+    }
+    assert!(began.elapsed() < Duration::from_secs(3));
+    fake.on_produce(|_, _| Produce::Serve);
+    fake.change(|state| {
+        state.denied.clear();
+        state.cluster_index += 1;
+    });
+    assert_eq!(producer.send(record()).await.unwrap().offset, Some(1));
+}

@@ -49,7 +49,9 @@ impl Cluster for Endpoint {
             view.authoritative = request.authoritative;
             let selected = request.selected || !request.topics.is_empty();
             let topics = selected.then_some(&request.topics[..]);
-            let view = select(view, topics, request.names);
+            let mut view = select(view, topics, request.names);
+            let missing = std::mem::take(&mut view.absent).into_iter();
+            (view.denied, view.absent) = missing.partition(|name| state.denied.contains(name));
             state.tell(&view);
             (view, state.metadata.answer_delay)
         };

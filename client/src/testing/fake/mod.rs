@@ -149,6 +149,8 @@ pub struct State {
     pub clock_ms: Option<u64>,
     /// List-offsets calls refused by those that do not lead name nobody.
     pub hide_hints: bool,
+    /// Topics that the client may not look at. A watch reports them as absent, as that of a broker does.
+    pub denied: Vec<String>,
     pub offset_calls: usize,
     pub groups: groups::Script,
 }
@@ -226,6 +228,7 @@ impl Fake {
             states: BTreeMap::new(),
             clock_ms: Some(1),
             hide_hints: false,
+            denied: Vec::new(),
             offset_calls: 0,
             groups: groups::Script::default(),
         };
@@ -394,7 +397,9 @@ impl State {
     /// What this broker tells.
     pub fn view_of(&self, broker: u64) -> v1::MetadataResponse {
         let old = self.old_views.get(&broker).cloned();
-        old.unwrap_or_else(|| self.view())
+        let mut view = old.unwrap_or_else(|| self.view());
+        view.topics.retain(|it| !self.denied.contains(&it.name));
+        view
     }
 
     fn view(&self) -> v1::MetadataResponse {

@@ -210,3 +210,27 @@ async fn topic_that_only_a_broker_cut_off_does_not_know_is_read_on() {
     write(&client, 0, 1).await;
     assert_eq!(next(&mut consumer).await.unwrap().offset, 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn denial_of_a_topic_is_reported_and_reading_goes_on_when_it_ends() {
+    let fake = Fake::start(1, 1).await;
+    let client = fake.client().await;
+    write(&client, 0, 1).await;
+    let mut consumer = client.consumer(TOPIC).open().await.unwrap();
+    assert_eq!(value(&next(&mut consumer).await.unwrap()), 1);
+    fake.change(|state| {
+        state.denied.push(TOPIC.to_owned());
+        state.cluster_index += 1;
+        state.fetch_cuts += 1;
+    });
+    let Event::Failed(_, error) = event(&mut consumer).await else {
+        panic!("no failure");
+    };
+    assert_eq!(error.kind(), ErrorKind::Denied);
+    fake.change(|state| {
+        state.denied.clear();
+        state.cluster_index += 1;
+    });
+    write(&client, 0, 2).await;
+    assert_eq!(value(&next(&mut consumer).await.unwrap()), 2);
+}
