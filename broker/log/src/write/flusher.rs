@@ -226,7 +226,7 @@ impl Flusher {
                     bytes += log.next_bytes();
                 }
                 // It is synced while others write.
-                Ok(()) => pass.syncs += self.write_segment(*slot, true),
+                Ok(()) => pass.syncs += u64::from(self.write_segment(*slot, true)),
             }
             self.progress.step();
         }
@@ -293,26 +293,27 @@ impl Flusher {
     }
 
     /// Writes the next frames of a log, and passes its segment to the pool. `at_once`: the sync begins while the caller goes on.
-    /// Returns the number of syncs.
-    fn write_segment(&mut self, slot: u64, at_once: bool) -> u64 {
+    /// Returns whether there is a sync.
+    fn write_segment(&mut self, slot: u64, at_once: bool) -> bool {
         let Some(log) = self.logs.get_mut(&slot) else {
-            return 0;
+            return false;
         };
         if let Err(error) = log.write_next(&mut self.buffers) {
             log.step_failed(&error);
         }
         self.progress.step();
         if !log.needs_sync() {
-            return 0;
+            return false;
         }
         let file = Arc::clone(&log.writer.file);
         self.sync_pool.start(slot, file, at_once);
-        1
+        true
     }
 
+    /// Returns the number of syncs.
     fn write_segments(&mut self, slots: &[u64]) -> u64 {
         let syncs = slots.iter().map(|slot| self.write_segment(*slot, false));
-        syncs.sum()
+        syncs.map(u64::from).sum()
     }
 
     /// Syncs the frames of the pass, and answers these appends.

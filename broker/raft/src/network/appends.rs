@@ -78,6 +78,14 @@ where
     })
 }
 
+/// How long the next commit waits, by an append that has just been answered and was sent `behind` so many requests.
+fn commit_delay(behind: usize, sent_at: Instant) -> Duration {
+    match behind >= BUSY_REQUESTS.get() {
+        true => (sent_at.elapsed() * BUSY_COMMIT_FACTOR).clamp(COMMIT_DELAY, BUSY_COMMIT_DELAY_MAX),
+        false => COMMIT_DELAY,
+    }
+}
+
 /// An append on its way.
 struct InFlight {
     answer: PendingAnswer,
@@ -247,11 +255,7 @@ where
             return Err(self.fail(RequestError::Timeout));
         };
         self.bytes -= append.answer.frame_bytes;
-        self.commit_delay = match append.answer.behind >= BUSY_REQUESTS.get() {
-            true => (append.sent_at.elapsed() * BUSY_COMMIT_FACTOR)
-                .clamp(COMMIT_DELAY, BUSY_COMMIT_DELAY_MAX),
-            false => COMMIT_DELAY,
-        };
+        self.commit_delay = commit_delay(append.answer.behind, append.sent_at);
         let answer = match answer {
             Ok(frame) => codec::append_answer_from_wire(frame.payload),
             Err(error) => {
@@ -314,5 +318,21 @@ where
         }
         self.client
             .error(RPCTypes::AppendEntries, error, APPEND_DEADLINE)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn commit_waits_longer_only_on_a_busy_connection_and_half_a_second_at_most() {
+        let (sent_at, ms) = (Instant::now(), Duration::from_millis);
+        assert_eq!(commit_delay(16, sent_at), ms(2));
+        tokio::time::advance(ms(10)).await;
+        assert_eq!(commit_delay(15, sent_at), ms(2));
+        assert_eq!(commit_delay(16, sent_at), ms(160));
+        tokio::time::advance(ms(4000)).await;
+        assert_eq!(commit_delay(16, sent_at), ms(500));
     }
 }

@@ -207,6 +207,24 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn queue_that_is_busy_takes_the_frames_of_tasks_that_are_ready() {
+        let queue = std::sync::Arc::new(FrameQueue::new());
+        let mut last = long_ago();
+        for (before, expected) in [(1, 1), (2, 2)] {
+            for _ in 0..before {
+                queue.push(frame(1), 1, Urgency::Now);
+            }
+            queue.next(&mut last).await.unwrap();
+            queue.push(frame(1), 1, Urgency::Now);
+            let other = std::sync::Arc::clone(&queue);
+            let ready = tokio::spawn(async move { other.push(frame(1), 1, Urgency::Now) });
+            assert_eq!(queue.next(&mut last).await.unwrap().frames.len(), expected);
+            ready.await.unwrap();
+            queue.take();
+        }
+    }
+
+    #[tokio::test]
     async fn queue_with_megabytes_splits_them_into_messages() {
         let queue = FrameQueue::new();
         for _ in 0..4 {
