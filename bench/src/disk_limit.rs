@@ -11,9 +11,11 @@ use rustix::fs::{Advice, fadvise};
 const FILES: usize = 6;
 const WRITE_BYTES: usize = 256 << 10;
 const WRITES_PER_SYNC: usize = 2;
+/// A quick disk would be full before a long run ends.
+const FILE_BYTES_MAX: u64 = 1 << 30;
 
 /// MB/s of six growing files in `dir`, each with a thread that syncs it every 512 KiB. Synced pages are given back, so that the page
-/// cache is not what is measured.
+/// cache is not what is measured. It ends early after 6 GiB.
 ///
 /// # Errors
 /// When the disk refuses.
@@ -41,7 +43,7 @@ pub fn measure(dir: &Path, duration: Duration) -> Result<f64> {
 fn append_until(file: &File, end: Instant) -> Result<u64> {
     let block = qute_load::schedule::filler(WRITE_BYTES);
     let mut written = 0;
-    while Instant::now() < end {
+    while Instant::now() < end && written < FILE_BYTES_MAX {
         for _ in 0..WRITES_PER_SYNC {
             file.write_all_at(&block, written)?;
             written += WRITE_BYTES as u64;
