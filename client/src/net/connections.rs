@@ -176,6 +176,10 @@ impl Connections {
                     let cause = crate::error::cause_of(&status);
                     self.inner.failed(address, CallFailure::Told, &cause);
                 } else {
+                    if status.code() == tonic::Code::Unauthenticated {
+                        // Its token has ended, and there may be a new one.
+                        self.discard(&connection);
+                    }
                     self.inner.succeeded(address);
                 }
                 Err(FailedCall {

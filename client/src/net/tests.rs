@@ -167,6 +167,7 @@ async fn connection_of_an_unknown_or_cancelled_call_is_discarded_and_a_refusal_k
     for (code, discarded) in [
         (tonic::Code::Unknown, true),
         (tonic::Code::Cancelled, true),
+        (tonic::Code::Unauthenticated, true),
         (tonic::Code::InvalidArgument, false),
     ] {
         let fake = Fake::start(1, 1).await;

@@ -150,7 +150,6 @@ impl Routing {
         if let Some(error) = &answer.error {
             return Err(Error::from_wire(error));
         }
-        self.learn_denied(answer);
         let users = self.users.lock();
         let topic = |name: &str| users.wants(name);
         let wanted = Wanted {
@@ -169,6 +168,7 @@ impl Routing {
         Ok(())
     }
 
+    /// Only from the leader of `__cluster`: a watch reports a denied topic as absent, and other brokers may lag.
     fn learn_denied(&self, answer: &v1::MetadataResponse) {
         let mut denied = self.denied.lock();
         let allowed = answer.topics.iter().map(|topic| &topic.name);
@@ -469,7 +469,12 @@ impl Routing {
                 return Ok(Some(recreated));
             }
             let deadline = self.confirmation_deadline();
-            match self.topic_by_controller(&topic.name, deadline).await {
+            let mut found = self.topic_by_controller(&topic.name, deadline).await;
+            if matches!(&found, Err(error) if error.exact() == Code::Unauthenticated) {
+                // A new connection has what the token file holds now.
+                found = self.topic_by_controller(&topic.name, deadline).await;
+            }
+            match found {
                 Err(error) if error.is_denial() => Err(error),
                 Err(error) if error.exact() != Code::UnknownTopic => Ok(None),
                 _ => Ok(Some(self.incarnation(topic))),
@@ -502,6 +507,7 @@ impl Routing {
                     .ask(&Destination::Controller, deadline, request.clone())
                     .await?;
                 self.take(&answer, request.names)?;
+                self.learn_denied(&answer);
                 // Callers take a topic that the view lacks now for absent. Asking again helps only if the answer grew old on
                 // its way.
                 if answer.cluster_index < asked_at || !self.view().has_overtaken(&answer) {

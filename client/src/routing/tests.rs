@@ -162,3 +162,28 @@ async fn call_for_a_topic_that_is_denied_by_now_ends_with_the_denial() {
     let error = search.next(deadline).await.unwrap_err();
     assert_eq!(error.exact(), Code::Denied);
 }
+
+#[tokio::test(start_paused = true)]
+async fn token_that_an_open_connection_refuses_is_no_denial_before_another_does() {
+    let fake = Fake::start(1, 1).await;
+    let client = fake.client().await;
+    let deadline = env::deadline(Duration::from_secs(20));
+    let topic = routing(&client).topic(TOPIC, deadline).await.unwrap();
+    for (refusals, is_denied) in [(1, false), (2, true)] {
+        fake.state.lock().metadata.fail = Some((refusals, tonic::Code::Unauthenticated));
+        assert_eq!(routing(&client).confirm(&topic).await.is_err(), is_denied);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn denial_of_the_controller_is_not_ended_by_a_watch_that_lacks_the_topic() {
+    let fake = Fake::start(1, 1).await;
+    fake.change(|state| state.denied.push(TOPIC.to_owned()));
+    let client = fake.client().await;
+    let deadline = env::deadline(Duration::from_secs(20));
+    routing(&client).topic(TOPIC, deadline).await.unwrap_err();
+    let mut watched = fake.state.lock().view_of(1);
+    watched.absent = vec![TOPIC.to_owned()];
+    routing(&client).take(&watched, false).unwrap();
+    assert!(routing(&client).denied.lock().contains_key(TOPIC));
+}

@@ -96,6 +96,17 @@ impl Ending {
         };
         if let Some((number, error)) = &tally.first_failure {
             let mut told = record_failure(&place(*number), error, &tally);
+            // The command has closed the producer itself, for this reason.
+            if let (
+                Stop::Refused {
+                    number,
+                    error: cause,
+                },
+                "closed",
+            ) = (&stop, error.code())
+            {
+                told.message = format!("{}, after {}: {cause}", told.message, place(*number));
+            }
             if tally.failed > 1 {
                 let others = tally.failed - 1;
                 told.message = format!("{}; {others} more not acknowledged", told.message);
