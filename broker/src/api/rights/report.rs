@@ -46,14 +46,14 @@ impl Rights {
         };
         let reason = match decide(&table.rules, name, operation, resource) {
             _ if !self.is_known() => {
-                "the user was removed, or the certificate has expired".to_owned()
+                "the user was removed, or the token or certificate has expired".to_owned()
             }
             (false, Some(rule)) => format!("the rule '{}' forbids it", text_of_rule(rule)),
             _ => {
                 let operation = if is_lookup { "OPERATION" } else { &verb };
                 let (name, resource) = (shell_word(name), shell_word(&text_of(resource)));
                 let examples = if is_lookup {
-                    ", with an operation such as read"
+                    ", with an operation such as read or write"
                 } else {
                     ""
                 };
