@@ -278,3 +278,19 @@ fn truncation_is_refused_if_a_closed_segment_is_damaged() {
     let error = open(&fs).truncate_at_damage(key(1)).unwrap_err();
     assert!(matches!(error, Error::Damaged { .. }), "{error}");
 }
+
+#[test]
+fn single_error_in_opening_or_reading_the_journal_fails_nobody() {
+    let (crashed, entries) = crashed(&[1, 2, 3], false);
+    for skip in 0..5 {
+        let fs = crashed.crash();
+        fs.inject(crate::fs::Fault {
+            op: crate::fs::FaultOp::Read,
+            path_contains: "/journal/".to_owned(),
+            skip,
+            times: 1,
+            errno: rustix::io::Errno::IO.raw_os_error(),
+        });
+        assert_eq!(failed(&fs, &entries), [0; 0], "after {skip}");
+    }
+}

@@ -62,7 +62,12 @@ impl Contents {
     pub fn load(fs: &dyn Fs, dir: &Path) -> Result<Self, Error> {
         let mut contents = Self::default();
         for path in NAMES.map(|name| dir.join(name)) {
-            match LoadedFile::load(fs, &path) {
+            // As for a page, one error proves no damage: a lost file fails every replica.
+            let mut loaded = LoadedFile::load(fs, &path);
+            if loaded.as_ref().is_err_and(is_unreadable) {
+                loaded = LoadedFile::load(fs, &path);
+            }
+            match loaded {
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
                 Err(error) if is_unreadable(&error) => contents.has_undated_gap = true,
                 loaded => contents.add(loaded.at("read", &path)?),
