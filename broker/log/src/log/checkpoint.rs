@@ -80,14 +80,32 @@ pub(crate) struct Checkpoints {
     pub indexes: BTreeSet<u64>,
     /// The Raft snapshot. A purge goes up to it, and may come long after it was chosen.
     pub snapshot: Option<u64>,
+    /// Where the log is purged, and the snapshots since. After a crash it may be purged up to any of them, and cannot be opened
+    /// without that checkpoint.
+    purge_points: BTreeSet<u64>,
 }
 
 impl Checkpoints {
-    pub(crate) fn new(indexes: BTreeSet<u64>) -> Self {
+    pub(crate) fn new(indexes: BTreeSet<u64>, purged: Option<u64>) -> Self {
         Self {
             indexes,
             snapshot: None,
+            purge_points: purged.into_iter().collect(),
         }
+    }
+
+    /// Makes `index` the snapshot, unless a newer one is.
+    pub(crate) fn keep(&mut self, index: u64) {
+        self.snapshot = self.snapshot.max(Some(index));
+        self.purge_points.insert(index);
+    }
+
+    /// Takes out those below `index`; the newest stays.
+    pub(crate) fn take_below(&mut self, index: u64) -> BTreeSet<u64> {
+        let kept_from = index.min(self.newest().unwrap_or(0));
+        self.purge_points = self.purge_points.split_off(&kept_from);
+        let kept = self.indexes.split_off(&kept_from);
+        std::mem::replace(&mut self.indexes, kept)
     }
 
     pub(crate) fn newest(&self) -> Option<u64> {
@@ -97,11 +115,12 @@ impl Checkpoints {
     /// Leaves only `index`, as the snapshot. Returns what was there.
     pub(crate) fn replace(&mut self, index: u64) -> BTreeSet<u64> {
         self.snapshot = Some(index);
+        self.purge_points = BTreeSet::from([index]);
         std::mem::replace(&mut self.indexes, BTreeSet::from([index]))
     }
 
     /// Takes out what is too many: one of those whose neighbours are closest together, so that a
-    /// later log start finds one near it. The oldest, the snapshot and the newest two stay.
+    /// later log start finds one near it. The oldest, the purge points and the newest two stay.
     pub(crate) fn take_surplus(&mut self) -> BTreeSet<u64> {
         let mut surplus = BTreeSet::new();
         while self.indexes.len() > CHECKPOINTS_MAX.get() {
@@ -113,7 +132,7 @@ impl Checkpoints {
                     [before, index, after] => Some((after - before, *index)),
                     _ => None,
                 })
-                .filter(|(_, index)| Some(*index) != self.snapshot)
+                .filter(|(_, index)| !self.purge_points.contains(index))
                 .min();
             let Some((_, index)) = closest else { break };
             self.indexes.remove(&index);
@@ -130,11 +149,11 @@ mod tests {
 
     #[test]
     fn checkpoints_that_are_too_many_thin_out_evenly() {
-        let mut checkpoints = Checkpoints::new(BTreeSet::new());
+        let mut checkpoints = Checkpoints::new(BTreeSet::new(), None);
         for index in (0..100_000).step_by(100) {
             checkpoints.indexes.insert(index);
             if index == 5000 {
-                checkpoints.snapshot = Some(4000);
+                checkpoints.keep(4000);
             }
             checkpoints.take_surplus();
         }

@@ -170,3 +170,29 @@ fn s1_older_checkpoint_does_not_replace_the_snapshot() {
     log.copy_checkpoint(4).unwrap();
     assert!(log.failure().is_some());
 }
+
+#[test]
+fn s1_checkpoint_that_a_purge_rests_on_outlasts_any_number_of_newer_ones() {
+    let fs = SimFs::new(1);
+    let store = open(&fs);
+    let log = store.create_log(key(1), small()).unwrap();
+    fill(&log, 1, 400, 10);
+    let save = |log: &Log, indexes: std::ops::Range<u64>| {
+        for index in indexes {
+            log.save_checkpoint(index, b"state").unwrap();
+        }
+    };
+    // A newer snapshot is chosen before the purge up to the first one has happened.
+    save(&log, 0..10);
+    log.keep_checkpoint(1);
+    log.keep_checkpoint(8);
+    save(&log, 10..200);
+    assert!(log.checkpoint(1).is_some());
+    // The older checkpoint stays, as it does after an error in removing it.
+    block_on(log.purge(log.read(1..2, usize::MAX).unwrap()[0].position())).unwrap();
+    drop(log);
+    close(store);
+    let log = reopen(&fs, small()).unwrap();
+    save(&log, 200..400);
+    assert!(log.checkpoint(1).is_some());
+}

@@ -102,8 +102,7 @@ impl Log {
     /// Keeps this checkpoint as the Raft snapshot, until a newer one is kept or the log is purged
     /// beyond it. Raft ignores an older one.
     pub fn keep_checkpoint(&self, index: u64) {
-        let mut checkpoints = self.checkpoints.lock();
-        checkpoints.snapshot = checkpoints.snapshot.max(Some(index));
+        self.checkpoints.lock().keep(index);
     }
 
     /// Writes a second copy of a checkpoint, synced when this returns. A log that was purged up to it cannot be opened without
@@ -129,12 +128,7 @@ impl Log {
 
     /// Removes checkpoints below `index`; the newest always stays. Blocks on files.
     pub fn drop_checkpoints_below(&self, index: u64) {
-        let removed = {
-            let mut checkpoints = self.checkpoints.lock();
-            let kept_from = index.min(checkpoints.newest().unwrap_or(0));
-            let kept = checkpoints.indexes.split_off(&kept_from);
-            std::mem::replace(&mut checkpoints.indexes, kept)
-        };
+        let removed = self.checkpoints.lock().take_below(index);
         checkpoint::remove(self.core.disk.fs.as_ref(), &self.core.dir, &removed);
     }
 }

@@ -55,9 +55,10 @@ impl Log {
         queue: &Arc<Queue>,
         jobs: &Arc<Jobs>,
     ) -> Arc<Self> {
+        let purged = core.state.lock().purged.map(|purged| purged.index);
         Arc::new(Self {
             core,
-            checkpoints: Mutex::new(Checkpoints::new(checkpoints)),
+            checkpoints: Mutex::new(Checkpoints::new(checkpoints, purged)),
             queue: Arc::clone(queue),
             jobs: Arc::clone(jobs),
         })
