@@ -80,6 +80,10 @@ pub(super) async fn run(table: Weak<Table>, peers: Peers) {
             return;
         };
         passes += u64::from(is_pass);
+        // Most passes only look at the brokers. Taking a handle of every replica would be most of their cost.
+        if is_pass && !passes.is_multiple_of(PASSES_PER_LOOK) && !driver.has_news() {
+            continue;
+        }
         let replicas = table.handles();
         let passes_per_look = match driver.led_groups == Some(replicas.len()) {
             true => PASSES_PER_QUIET_LOOK,
@@ -120,6 +124,11 @@ struct Driver {
 }
 
 impl Driver {
+    /// Whether [`update_alive`](Self::update_alive) has anything to do.
+    fn has_news(&self) -> bool {
+        self.greet_again_at.is_some() || self.peers.alive() != self.alive
+    }
+
     /// Compares the brokers that are alive with those of the last pass. True if one was lost.
     fn update_alive(&mut self, replicas: &[RaftReplica]) -> bool {
         if self
