@@ -249,7 +249,11 @@ impl Broker {
                 clock: Arc::clone(&clock),
             },
         )?;
-        let log_service = LogService::new(replicas.clone(), Arc::clone(cluster.directory()));
+        let log_service = LogService::new(
+            replicas.clone(),
+            Arc::clone(cluster.directory()),
+            Some(cluster.metadata().clone()),
+        );
         let coordinators = Coordinators::start(
             replicas.clone(),
             Arc::clone(cluster.directory()),

@@ -1,11 +1,14 @@
 //! SIGINT and SIGTERM: the first asks a command to end well, the second ends the process.
 
 use std::io;
+use std::sync::OnceLock;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 
 use crate::exit::{CommandError, Exit};
+
+static BEFORE_EXIT: OnceLock<fn()> = OnceLock::new();
 
 /// Tells when the first signal has come. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -26,6 +29,11 @@ impl Interrupt {
         let (tell, seen) = watch::channel(false);
         tokio::spawn(watch_signals(interrupt, terminate, tell));
         Ok(Self { seen })
+    }
+
+    /// Has this function called before a second signal ends the process. Only the first one counts.
+    pub(crate) fn before_exit(clean_up: fn()) {
+        BEFORE_EXIT.get_or_init(|| clean_up);
     }
 
     /// Whether a signal has come.
@@ -55,6 +63,9 @@ async fn watch_signals(mut interrupt: Signal, mut terminate: Signal, tell: watch
         }
         if tell.send_replace(true) {
             // The user has asked twice and wants no more waiting.
+            if let Some(clean_up) = BEFORE_EXIT.get() {
+                clean_up();
+            }
             std::process::exit(Exit::Error as i32);
         }
     }

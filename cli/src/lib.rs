@@ -93,6 +93,8 @@ fn run(cli: Cli) -> Result<Exit, CommandError> {
         command => {
             let quiet = match &command {
                 Command::Dev(_) => "warn,openraft=off,foca=error",
+                // A worker goes on after failures, so only the client's warnings tell of them.
+                Command::Work(_) => "warn",
                 // What the client has to say it says in its errors.
                 _ => "off",
             };
@@ -120,6 +122,8 @@ async fn connected(command: Command, global: &Global) -> Result<Exit, CommandErr
         Command::Partition(command) => commands::partition::run(command, global).await,
         Command::Produce(args) => commands::produce::run(args, global, &interrupt()?).await,
         Command::Consume(args) => commands::consume::run(args, global, &interrupt()?).await,
+        Command::Work(args) => commands::work::run(args, global, &interrupt()?).await,
+        Command::Redrive(args) => commands::redrive::run(args, global, &interrupt()?).await,
         Command::Mirror(args) => commands::mirror::run(&args, global, &interrupt()?).await,
         Command::Exporter(args) => commands::exporter::run(&args, global, &interrupt()?).await,
         Command::Cluster(command) => commands::cluster::run(command, global).await,

@@ -17,7 +17,7 @@ use crate::record::ConsumedRecord;
 use crate::retry::CodecError;
 pub(crate) use code::Code;
 pub use code::ErrorKind;
-pub use send::{FailedWrites, SendError, Undelivered};
+pub use send::{AppendError, FailedWrites, SendError, Undelivered};
 
 /// The result of the client's calls.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -354,6 +354,17 @@ impl Error {
             _ => Code::Unreachable,
         };
         Self::new(kind, cause_of(status)).with_cause(status)
+    }
+
+    /// The error of a call of feature level 3. Older brokers do not know the call at all.
+    pub(crate) fn needing_upgrade(self, feature: &str) -> Self {
+        if self.exact() != Code::Protocol {
+            return self;
+        }
+        let message = format!(
+            "{feature} needs feature level 3: upgrade all brokers, then run `qute cluster finalize`"
+        );
+        Self::new(Code::InvalidArgument, message).with_cause(&self)
     }
 
     /// A broker's typed refusal.

@@ -320,6 +320,7 @@ pub mod otel;
 mod otel;
 mod partitions;
 mod producer;
+mod queue;
 mod record;
 mod retry;
 mod routing;
@@ -328,6 +329,7 @@ mod stats;
 pub mod testing;
 pub mod trace;
 mod trace_context;
+mod transform;
 
 pub use admin::{
     AccessDescription, AccessRule, BrokerDescription, BrokerState, BrokerStatus, ClockReading,
@@ -344,11 +346,12 @@ pub use consumer::{
 };
 pub use dead_letter::{DeadLetter, DeadLetterOrigin};
 pub use error::{
-    EndpointFailure, Error, ErrorKind, FailedWrites, OffsetBounds, Result, SendError, Undelivered,
+    AppendError, EndpointFailure, Error, ErrorKind, FailedWrites, OffsetBounds, Result, SendError,
+    Undelivered,
 };
 pub use interceptor::{Interceptor, Received};
 pub use partitions::Progress;
-pub use producer::{Producer, ProducerConfig, Ticket, TopicTemplate};
+pub use producer::{Append, Producer, ProducerConfig, Ticket, TopicTemplate};
 pub use qute_proto::batch::{Codec as Compression, RecordHeader};
 pub use qute_proto::ids::{BrokerId, ClusterId, TopicId};
 pub use qute_proto::partition::{KeyRanges, partition_of, remainder_partition_of};

@@ -11,6 +11,9 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::retry::CodecError;
 
+/// The header of [`Record::deliver_at`].
+const DELIVER_AT: &str = "qute-deliver-at";
+
 /// Text that names a topic or a group: `&str`, `String`, `Arc<str>`, or a reference to one of them.
 pub trait Name {
     /// Converts the text without copying it if it is shared already.
@@ -221,6 +224,19 @@ impl Record {
         self
     }
 
+    /// Keeps [queues](crate::ConsumerBuilder::queue) from delivering the record before this time, by the cluster's clock.
+    /// Other consumers get it at once. The time is the header `qute-deliver-at`, in Unix milliseconds.
+    #[doc(alias = "delay", alias = "schedule")]
+    #[must_use]
+    pub fn deliver_at(mut self, at: SystemTime) -> Self {
+        self.headers.retain(|header| header.name != DELIVER_AT);
+        let since = at
+            .duration_since(SystemTime::UNIX_EPOCH)
+            .unwrap_or_default();
+        let unix_ms = u64::try_from(since.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
+        self.header(DELIVER_AT, unix_ms.to_string())
+    }
+
     pub(crate) fn as_batch_record(&self, now_ms: i64) -> RecordRef<'_> {
         RecordRef {
             timestamp_ms: self.timestamp.map_or(now_ms, unix_ms_of),
@@ -262,7 +278,7 @@ pub struct ConsumedRecord {
     pub value: Option<Bytes>,
     /// The headers in their order.
     pub headers: Vec<RecordHeader>,
-    /// Counts how often this consumer has received the record, from 1.
+    /// Counts how often this consumer has received the record, from 1. A queue counts the attempts of all its workers.
     pub attempt: u32,
 }
 
@@ -271,6 +287,18 @@ impl ConsumedRecord {
     #[must_use]
     pub fn topic_partition(&self) -> TopicPartition {
         TopicPartition::new(&self.topic, self.partition)
+    }
+
+    /// The time of [`Record::deliver_at`], in Unix milliseconds.
+    pub(crate) fn due_ms(&self) -> Option<u64> {
+        let header = self
+            .headers
+            .iter()
+            .find(|header| header.name == DELIVER_AT)?;
+        std::str::from_utf8(header.value.as_deref()?)
+            .ok()?
+            .parse()
+            .ok()
     }
 
     /// Decodes the value from JSON (feature `json`, on by default).

@@ -15,3 +15,8 @@ pub struct Readme;
 #[doc = include_str!("../../docs/CLIENT.md")]
 #[cfg(doctest)]
 pub struct Cookbook;
+
+/// The recipes for queues, transforms and conditional appends.
+#[doc = include_str!("../../docs/WORK.md")]
+#[cfg(doctest)]
+pub struct Work;

@@ -126,6 +126,13 @@ impl PartitionId {
         topic: TopicId::CLUSTER,
         partition: 0,
     };
+
+    /// Reads the two fields of a message; `None` if the topic id has the wrong length.
+    #[must_use]
+    pub fn from_wire(topic_id: &[u8], partition: u32) -> Option<Self> {
+        let topic = TopicId::from_wire(topic_id)?;
+        Some(Self { topic, partition })
+    }
 }
 
 impl fmt::Display for PartitionId {

@@ -25,6 +25,8 @@ pub mod fuzz;
 pub mod group;
 pub mod ids;
 pub mod partition;
+#[doc(hidden)]
+pub mod queue;
 pub mod topic;
 
 /// The encoded descriptors of all messages and services, for gRPC reflection.
@@ -32,6 +34,9 @@ pub const DESCRIPTORS: &[u8] = include_bytes!("generated/descriptors.bin");
 
 /// The maximum credit of one fetch stream, in bytes. Brokers discard any excess.
 pub const FETCH_CREDIT_BYTES_MAX: u32 = 1 << 30;
+
+/// The producer epoch of a batch that moves a mark ([`v1::append_if_request::Condition::Mark`]).
+pub const MARK_EPOCH: u32 = u32::MAX;
 
 /// The message with which a TLS broker closes a plaintext connection.
 pub const NEEDS_TLS: &str = "this port needs TLS";

@@ -10,6 +10,9 @@ pub const GROUPS_NAME: &str = "__groups";
 /// Maximum name length.
 pub const NAME_BYTES_MAX: usize = 249;
 
+/// The `retention_ms` of a topic that does not set it: 7 days.
+pub const RETENTION_MS_DEFAULT: u64 = 7 * 24 * 60 * 60 * 1000;
+
 /// Why a topic name is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]

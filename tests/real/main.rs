@@ -32,6 +32,7 @@
 //! | `programs` | the programs of `examples/` |
 //! | `client` | the client on bad days: brokers behind fault proxies |
 //! | `groups` | members that are processes, refusals, many groups |
+//! | `work` | queues, conditional appends and transforms |
 //! | `cost` | each record byte written once per replica |
 //! | `scale` | a hundred partitions of three replicas |
 
@@ -65,6 +66,7 @@ mod stale_settings;
 mod transfer;
 mod upgrades;
 mod wire;
+mod work;
 mod writing;
 
 use qute_e2e::binaries::Binaries;

@@ -31,7 +31,7 @@ const ORDERS: usize = 60_000;
 const LOAD_LIMIT: Duration = Duration::from_secs(240);
 
 /// A program of `examples/`.
-fn example(name: &str) -> Result<PathBuf> {
+pub(crate) fn example(name: &str) -> Result<PathBuf> {
     let tests = std::env::current_exe()?;
     let built = tests.parent().and_then(|deps| deps.parent());
     let example = built.context("no target directory")?.join("examples");
@@ -45,7 +45,7 @@ fn example(name: &str) -> Result<PathBuf> {
 }
 
 /// Starts a program whose output the test reads meanwhile.
-fn start(cluster: &Cluster, name: &str) -> Result<Process> {
+pub(crate) fn start(cluster: &Cluster, name: &str) -> Result<Process> {
     let bootstrap = format!("QUTE_BOOTSTRAP={}", cluster.bootstrap());
     let program = example(name)?.display().to_string();
     let words = [

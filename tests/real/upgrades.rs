@@ -26,10 +26,10 @@ const PACE: Duration = Duration::from_millis(200);
 const ROUNDS: u64 = 20;
 
 /// Programs of one release.
-struct Release {
-    programs: Binaries,
+pub(crate) struct Release {
+    pub(crate) programs: Binaries,
     /// Put before the broker.
-    wrap: &'static [&'static str],
+    pub(crate) wrap: &'static [&'static str],
     /// The highest feature level that it knows.
     level: u32,
 }
@@ -39,7 +39,7 @@ fn previous_programs() -> Option<Binaries> {
     Binaries::from_env("TEST_QUTE_PREVIOUS_RELEASE")
 }
 
-fn older() -> Release {
+pub(crate) fn older() -> Release {
     match previous_programs() {
         Some(programs) => Release {
             programs,

@@ -184,6 +184,10 @@ declare! {
         GROUP_HEARTBEATS: Counter Counter = "qute_group_heartbeats_total";
         /// ReadIndex rounds that confirm heartbeats, joins and reads (S26)
         GROUP_CONFIRM_ROUNDS: Counter Counter = "qute_group_confirm_rounds_total";
+        /// log entries that settle or lend records of queues; an idle queue writes none
+        QUEUE_EXCHANGES: Counter Counter = "qute_queue_exchanges_total";
+        /// records of coordinated queues that are held, delayed or waiting for a retry
+        QUEUE_UNFINISHED: Sampled Gauge = "qute_queue_unfinished_records";
     }
     "Process" {
         /// always 1; the labels are the release and broker identity

@@ -10,6 +10,14 @@ declare! {
         COMMITTED_OFFSET: Sampled Gauge = "qute_consumer_group_committed_offset" [group, topic, partition];
         /// members of the group
         MEMBERS: Sampled Gauge = "qute_consumer_group_members" [group];
+        /// records that a queue has lent and that are not done; at 100,000 it lends no new ones
+        QUEUE_UNFINISHED: Sampled Gauge = "qute_consumer_group_unfinished_records" [group];
+        /// records that the workers of a queue have
+        QUEUE_HELD: Sampled Gauge = "qute_consumer_group_held_records" [group];
+        /// records of a queue that wait for their time or their next attempt; they are no lag
+        QUEUE_DELAYED: Sampled Gauge = "qute_consumer_group_delayed_records" [group];
+        /// unfinished records of a queue with which a worker has crashed
+        QUEUE_SUSPECTS: Sampled Gauge = "qute_consumer_group_suspect_records" [group];
         /// 1 if the last round has measured all groups and partitions; otherwise the exporter's log says why not
         COMPLETE: Sampled Gauge = "qute_exporter_complete";
         /// how long the last round took

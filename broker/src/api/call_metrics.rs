@@ -21,6 +21,11 @@ impl CallMetrics {
         label: "Groups/Session",
     };
 
+    /// It waits for work, and is cancelled when its worker stops: neither says anything about the broker.
+    pub(super) const AWAIT_LOANS: Self = Self {
+        label: "Groups/AwaitLoans",
+    };
+
     pub(super) fn of(path: &'static str) -> Self {
         let label = path.rsplit_once('.').map_or(path, |(_, label)| label);
         Self { label }

@@ -106,6 +106,11 @@ const CALLS: &[(&str, Needs, MessageLimits)] = &[
         MessageLimits::bytes(512 << 10),
     ),
     ("/qute.v1.Log/Trim", Needs::Caller, SMALL),
+    (
+        "/qute.v1.Log/AppendIf",
+        Needs::Caller,
+        MessageLimits::bytes(MESSAGE_BYTES_MAX),
+    ),
     ("/qute.v1.Groups/FindCoordinator", Needs::Caller, SMALL),
     // A join with 10,000 topics, then the assignment of a whole group.
     (
@@ -135,6 +140,17 @@ const CALLS: &[(&str, Needs, MessageLimits)] = &[
         MessageLimits::bytes(512 << 10),
     ),
     ("/qute.v1.Groups/DeleteGroup", Needs::Caller, SMALL),
+    // 4,096 settlements, and as many ends.
+    (
+        "/qute.v1.Groups/Exchange",
+        Needs::Caller,
+        MessageLimits::bytes(1 << 20),
+    ),
+    (
+        "/qute.v1.Groups/AwaitLoans",
+        Needs::Caller,
+        MessageLimits::bytes(512 << 10),
+    ),
     // The first message only says who the other broker is. Snapshots can follow it.
     (
         "/qute.internal.v1.Peer/Stream",

@@ -5,6 +5,7 @@
 
 mod check;
 mod misplaced;
+mod queue;
 mod session;
 
 use std::collections::BTreeSet;
@@ -31,6 +32,7 @@ use super::outcome::respond;
 use super::rights::Rights;
 use super::server::MESSAGE_BYTES_MAX;
 use crate::cluster::Cluster;
+use crate::consumer_groups::coordinator::unfinished_max;
 use crate::consumer_groups::migration::{GroupMigration, LIST_MISPLACED_HEADER};
 use crate::consumer_groups::state::Group;
 use crate::consumer_groups::{Coordinator, Coordinators};
@@ -195,7 +197,11 @@ impl Inner {
             let mut rest = rest.filter(|(name, _)| is_visible(name));
             let listed = rest.by_ref().take(limit);
             v1::ListGroupsResponse {
-                groups: listed.map(|(name, group)| group.listing(name)).collect(),
+                groups: listed
+                    .map(|(name, group)| {
+                        group.listing(name, coordinator.now_ms(), unfinished_max(groups))
+                    })
+                    .collect(),
                 more: rest.next().is_some(),
                 error: None,
             }
@@ -208,7 +214,11 @@ impl Inner {
     ) -> Result<v1::DescribeGroupResponse, v1::Error> {
         let name = &request.group;
         let coordinator = self.confirmed_of(name).await?;
-        let described = coordinator.read(|groups| groups.get(name).map(|it| it.describe(name)));
+        let described = coordinator.read(|groups| {
+            groups
+                .get(name)
+                .map(|it| it.describe(name, coordinator.now_ms(), unfinished_max(groups)))
+        });
         let Some(mut described) = described else {
             let text = format!("there is no group `{name}`");
             return Err(v1::Error::new(ErrorCode::UnknownGroup, text));
@@ -410,6 +420,20 @@ impl Groups for GroupsApi {
             Err(denied) => Some(denied),
         };
         Ok(respond(v1::DeleteGroupResponse { error }))
+    }
+
+    async fn exchange(
+        &self,
+        request: Request<v1::ExchangeRequest>,
+    ) -> Result<Response<v1::ExchangeResponse>, Status> {
+        self.inner.answer_exchange(request, false).await
+    }
+
+    async fn await_loans(
+        &self,
+        request: Request<v1::ExchangeRequest>,
+    ) -> Result<Response<v1::ExchangeResponse>, Status> {
+        self.inner.answer_exchange(request, true).await
     }
 }
 

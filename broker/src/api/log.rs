@@ -3,6 +3,7 @@
 //! Decodes, asks the partition, encodes. Owns no state but the tasks of open streams; an error
 //! belongs to one item of a stream and leaves the stream open.
 
+mod conditional;
 mod fetch;
 mod produce;
 mod traffic;
@@ -30,6 +31,7 @@ use self::traffic::{TopicTraffic, Traffic};
 use super::outcome::respond;
 use super::rights::Rights;
 use super::server::MESSAGE_BYTES_MAX;
+use crate::cluster::metadata::Metadata;
 use crate::directory::Directory;
 use crate::net::Usage;
 use crate::records::replica::{FoundOffset, ListPosition, Replica};
@@ -51,6 +53,8 @@ const LIST_WITHIN: Duration = Duration::from_millis(1500);
 struct Shared {
     replicas: Replicas,
     directory: Arc<Directory>,
+    /// `None` in tests of replicas without a cluster, which have every feature.
+    metadata: Option<Metadata>,
     produce_budget: Arc<Semaphore>,
     traffic: Traffic,
     stop: CancellationToken,
@@ -80,11 +84,12 @@ pub struct LogService {
 impl LogService {
     /// A service over the replicas of this broker.
     #[must_use]
-    pub fn new(replicas: Replicas, directory: Arc<Directory>) -> Self {
+    pub fn new(replicas: Replicas, directory: Arc<Directory>, metadata: Option<Metadata>) -> Self {
         Self {
             shared: Arc::new(Shared {
                 replicas,
                 directory,
+                metadata,
                 produce_budget: Arc::new(Semaphore::new(PRODUCE_BYTES_MAX.get())),
                 traffic: Traffic::default(),
                 stop: CancellationToken::new(),
@@ -254,6 +259,18 @@ impl Log for LogService {
         Ok(respond(v1::TrimResponse {
             error: trimmed.as_ref().err().cloned(),
             bounds: trimmed.ok(),
+        }))
+    }
+
+    async fn append_if(
+        &self,
+        request: Request<v1::AppendIfRequest>,
+    ) -> Result<Response<v1::AppendIfResponse>, Status> {
+        let (usage, rights) = (usage(&request), Rights::of(&request)?);
+        let result = conditional::append(&self.shared, &usage, &rights, request.into_inner()).await;
+        Ok(respond(v1::AppendIfResponse {
+            result: result.as_ref().ok().copied(),
+            error: result.err(),
         }))
     }
 }

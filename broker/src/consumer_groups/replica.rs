@@ -28,7 +28,7 @@ const COMMAND_WITHIN: Duration = Duration::from_secs(5);
 /// memory, which is more than their checkpoint has.
 const STATE_BYTES_MAX: usize = 56 << 20;
 /// What is new to the state is refused earlier, so that groups that are at work go on.
-const STATE_BYTES_NEW_MAX: usize = 40 << 20;
+pub(super) const STATE_BYTES_NEW_MAX: usize = 40 << 20;
 const _: () =
     assert!(STATE_BYTES_NEW_MAX < STATE_BYTES_MAX && STATE_BYTES_MAX < SNAPSHOT_BYTES_MAX);
 
@@ -49,7 +49,9 @@ fn state_bytes_max(command: &Command) -> Option<usize> {
             })
         }
         Command::Subscribe(_) | Command::Publish(_) | Command::Reset(_) => Some(STATE_BYTES_MAX),
-        Command::Leave(_)
+        // An exchange has a limit of its own for new records.
+        Command::Exchange(_)
+        | Command::Leave(_)
         | Command::Expire(_)
         | Command::Release(_)
         | Command::Remove(_)

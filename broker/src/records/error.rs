@@ -61,6 +61,18 @@ pub enum Error {
     /// The producer has sent stored records again, in other batches.
     #[error("the batch contains stored records but is none of the stored batches")]
     Overlapping,
+    /// The condition of the batch does not hold.
+    #[error("the condition does not hold: the partition has {actual}")]
+    Conflict {
+        /// The high watermark, or the mark.
+        actual: u64,
+    },
+    /// The batch's header does not fit its condition, or the lack of one.
+    #[error("{0}")]
+    WrongStamp(&'static str),
+    /// S32: a new writer would displace a mark that is still kept.
+    #[error("{}", super::marks::table_is_full())]
+    TooManyWriters,
     /// S18: the offset cannot be read. This is final if a confirmed leader says so.
     #[error("offset {offset} is outside of {log_start}..{high_watermark}")]
     OutOfRange {

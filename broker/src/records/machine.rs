@@ -6,34 +6,40 @@
 //! the task that applies the log. The append queue and readers use [`RecordsState`], which is updated
 //! before the replica publishes its new high watermark.
 //!
-//! Checkpoint, little endian, version 1:
+//! Checkpoint, little endian. It has version 2 and marks once they are enabled, and version 1 before:
 //!
 //! ```text
-//! version u8 | log start u64 | next offset u64 | last broker time ms u64 | producer table (rest)
+//! version u8 | log start u64 | next offset u64 | last broker time ms u64 | [marks] | producer table (rest)
 //! ```
 //!
 //! Command, little endian, version 1: `version u8 | kind u8 | body`. Kind 1, *log start*: offset u64. Kind 2, *begin
-//! segment*: no body.
+//! segment*: no body. Kind 3, *enable marks* (feature level 3): no body.
 
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use parking_lot::Mutex;
+use qute_proto::MARK_EPOCH;
 use qute_proto::batch::BatchHeader;
 use qute_proto::ids::Offset;
 
+use super::marks::Marks;
 use super::producers::{ProducerTable, SequenceRange};
 use qute_log::{EntryKind, LogEntry};
 use qute_raft::{RestoreError, StateMachine, UnknownCommand};
 
 const CHECKPOINT_VERSION: u8 = 1;
+const CHECKPOINT_VERSION_MARKS: u8 = 2;
 const COMMAND_VERSION: u8 = 1;
 const KIND_LOG_START: u8 = 1;
 const KIND_BEGIN_SEGMENT: u8 = 2;
+const KIND_ENABLE_MARKS: u8 = 3;
 
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 struct State {
     producers: ProducerTable,
+    /// `None` until they are enabled.
+    marks: Option<Marks>,
     log_start: Offset,
     /// One past the last applied record.
     next_offset: Offset,
@@ -65,6 +71,11 @@ impl RecordsState {
     pub fn with_producers<T>(&self, look: impl FnOnce(&ProducerTable) -> T) -> T {
         look(&self.state.lock().producers)
     }
+
+    /// Calls `look` with the marks, if they are enabled.
+    pub fn with_marks<T>(&self, look: impl FnOnce(&Marks) -> T) -> Option<T> {
+        self.state.lock().marks.as_ref().map(look)
+    }
 }
 
 /// A command to a records partition.
@@ -75,6 +86,8 @@ pub enum RecordsCommand {
     LogStart(Offset),
     /// The log begins a new segment with this command, on every replica. The records in front of it can then be deleted.
     BeginSegment,
+    /// From here on, batches with [`MARK_EPOCH`] move marks. Earlier ones are those of ordinary producers (S13).
+    EnableMarks,
 }
 
 impl RecordsCommand {
@@ -89,6 +102,7 @@ impl RecordsCommand {
                 out.put_u64_le(offset.0);
             }
             Self::BeginSegment => out.put_u8(KIND_BEGIN_SEGMENT),
+            Self::EnableMarks => out.put_u8(KIND_ENABLE_MARKS),
         }
         out.freeze()
     }
@@ -105,6 +119,7 @@ impl RecordsCommand {
                 input.is_empty().then_some(Self::LogStart(Offset(offset)))
             }
             KIND_BEGIN_SEGMENT => input.is_empty().then_some(Self::BeginSegment),
+            KIND_ENABLE_MARKS => input.is_empty().then_some(Self::EnableMarks),
             _ => None,
         }
     }
@@ -140,23 +155,41 @@ impl State {
         else {
             return;
         };
+        if let Some(marks) = self.marks.as_mut().filter(|_| stamp.epoch == MARK_EPOCH) {
+            return marks.record(
+                stamp.producer,
+                stamp.base_sequence,
+                entry.index,
+                self.last_time_ms,
+            );
+        }
         let base_offset = Offset(entry.base_offset);
         self.producers
             .record(&stamp, base_offset, entry.index, self.last_time_ms);
     }
 
     fn apply_command(&mut self, command: RecordsCommand) {
-        if let RecordsCommand::LogStart(offset) = command {
-            self.log_start = self.log_start.max(offset.min(self.next_offset));
+        match command {
+            RecordsCommand::LogStart(offset) => {
+                self.log_start = self.log_start.max(offset.min(self.next_offset));
+            }
+            RecordsCommand::EnableMarks => _ = self.marks.get_or_insert_default(),
+            RecordsCommand::BeginSegment => {}
         }
     }
 
     fn encode(&self) -> Bytes {
         let mut out = Vec::new();
-        out.put_u8(CHECKPOINT_VERSION);
+        out.put_u8(match self.marks {
+            Some(_) => CHECKPOINT_VERSION_MARKS,
+            None => CHECKPOINT_VERSION,
+        });
         out.put_u64_le(self.log_start.0);
         out.put_u64_le(self.next_offset.0);
         out.put_u64_le(self.last_time_ms);
+        if let Some(marks) = &self.marks {
+            marks.encode(&mut out);
+        }
         self.producers.encode(&mut out);
         Bytes::from(out)
     }
@@ -164,15 +197,22 @@ impl State {
     fn decode(mut input: &[u8]) -> Result<Self, RestoreError> {
         let short = |_| RestoreError::new("shorter than its fixed part");
         let version = input.try_get_u8().map_err(short)?;
-        if version != CHECKPOINT_VERSION {
+        if !(CHECKPOINT_VERSION..=CHECKPOINT_VERSION_MARKS).contains(&version) {
             return Err(RestoreError::new(format!(
-                "version {version}, this broker reads {CHECKPOINT_VERSION}"
+                "version {version}, this broker reads up to {CHECKPOINT_VERSION_MARKS}"
             )));
         }
         Ok(Self {
             log_start: Offset(input.try_get_u64_le().map_err(short)?),
             next_offset: Offset(input.try_get_u64_le().map_err(short)?),
             last_time_ms: input.try_get_u64_le().map_err(short)?,
+            marks: match version {
+                CHECKPOINT_VERSION => None,
+                _ => Some(
+                    Marks::decode(&mut input)
+                        .ok_or_else(|| RestoreError::new("malformed marks"))?,
+                ),
+            },
             producers: ProducerTable::decode(input)
                 .map_err(|error| RestoreError::new(error.to_string()))?,
         })
@@ -337,9 +377,33 @@ mod tests {
     }
 
     #[test]
+    fn checkpoint_has_marks_only_once_they_are_enabled() {
+        let mut machine = RecordsMachine::new();
+        let plain = machine.checkpoint();
+        let enable = entry(1, EntryKind::Command, 0, 0, Bytes::from_static(&[1, 3]));
+        machine.apply(&enable).unwrap();
+        let marked = machine.checkpoint();
+        assert_eq!(plain[0], 1);
+        assert_eq!(
+            marked,
+            [&[2], &plain[1..25], &[0; 4], &plain[25..]].concat()
+        );
+        for (checkpoint, has_marks) in [(plain, false), (marked, true)] {
+            machine.restore(&checkpoint).unwrap();
+            assert_eq!(machine.state().with_marks(|_| ()).is_some(), has_marks);
+        }
+    }
+
+    #[test]
     fn checkpoint_of_a_newer_version_is_refused() {
         let mut machine = RecordsMachine::new();
-        assert!(machine.restore(&[2; 40]).is_err());
+        assert!(
+            machine
+                .restore(&[3; 40])
+                .unwrap_err()
+                .to_string()
+                .contains("version 3")
+        );
         assert!(machine.restore(&[]).is_ok());
     }
 

@@ -19,6 +19,7 @@ pub mod append_queue;
 pub mod error;
 mod follower;
 pub mod machine;
+pub mod marks;
 pub mod producers;
 mod purge;
 pub mod replica;

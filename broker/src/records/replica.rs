@@ -18,7 +18,7 @@ use qute_proto::ids::{Offset, ProducerId};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::append_queue::{AppendQueue, PendingAppend};
+use super::append_queue::{AppendQueue, AppendResult, Condition, PendingAppend};
 use super::error::Error;
 use super::machine::{RecordsCommand, RecordsMachine, RecordsState};
 use super::producers::ProducerTable;
@@ -236,7 +236,33 @@ impl Replica {
     /// Nothing was submitted. See [`AppendQueue::submit`].
     pub fn append(&self, batch: Bytes) -> Result<PendingAppend, Error> {
         let record_bytes_max = self.settings.read().record_bytes_max;
-        self.append_queue.submit(batch, record_bytes_max)
+        self.append_queue.submit(batch, None, record_bytes_max)
+    }
+
+    /// Stores a batch if the condition holds (S31, S32).
+    ///
+    /// # Errors
+    /// [`Error::Conflict`], and those of any other batch.
+    ///
+    /// # Cancel safety
+    /// A dropped call may have stored the batch.
+    pub async fn append_if(&self, batch: Bytes, condition: Condition) -> AppendResult {
+        if matches!(condition, Condition::Mark(_)) && self.state.with_marks(|_| ()).is_none() {
+            self.command(RecordsCommand::EnableMarks).await?;
+        }
+        let record_bytes_max = self.settings.read().record_bytes_max;
+        let submit = |batch| {
+            self.append_queue
+                .submit(batch, Some(condition), record_bytes_max)
+        };
+        match submit(batch.clone())?.await {
+            // S18: a deposed leader lacks what its successor has stored.
+            Err(Error::Conflict { actual }) if actual < condition.expected() => {
+                self.confirm(CONFIRM_WITHIN).await?;
+                submit(batch)?.await
+            }
+            result => result,
+        }
     }
 
     /// Committed batches from `from` on: at least one if there is any, then as many as fit

@@ -18,6 +18,7 @@ mod partition_of;
 mod produce;
 mod top;
 mod topic;
+mod work;
 
 use std::ffi::OsString;
 use std::time::Duration;
@@ -44,6 +45,7 @@ pub use partition_of::PartitionOf;
 pub use produce::{Compression, Delimiter, InputForm, KeyPartitioner, Produce, RecordInput};
 pub use top::Top;
 pub use topic::TopicCommand;
+pub use work::{Redrive, Work};
 
 /// The address of a broker that runs with its defaults.
 pub const DEFAULT_BOOTSTRAP: &str = "127.0.0.1:7700";
@@ -173,6 +175,10 @@ pub enum Command {
     Produce(Produce),
     /// Read a topic to standard output
     Consume(Consume),
+    /// Run a command for each record, with retries and dead letters
+    Work(Work),
+    /// Write dead letters back to their topics
+    Redrive(Redrive),
     /// Copy topics to another cluster, continuously
     Mirror(Mirror),
     /// Inspect, rebalance, back up and restore the cluster; drain brokers; finish upgrades

@@ -3,13 +3,14 @@
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::builder::TypedValueParser as _;
 use clap::{Args, ValueEnum};
 
 use crate::exit::CommandError;
 use crate::text::rate::{self, Rate};
-use crate::text::{escape, key_value};
+use crate::text::{duration, escape, key_value};
 
 /// `qute produce`
 #[derive(Debug, Args)]
@@ -58,6 +59,19 @@ pub struct Produce {
     /// Write to this partition regardless of key
     #[arg(short, long, value_name = "N")]
     pub partition: Option<u32>,
+
+    /// With -p: store the whole input only if the partition ends at this offset; a conflict is exit 1
+    #[arg(
+        long,
+        value_name = "N",
+        requires = "partition",
+        conflicts_with = "rate"
+    )]
+    pub expect_offset: Option<u64>,
+
+    /// Keep queues from delivering each record for this long; other readers get it at once
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    pub delay: Option<Duration>,
 
     /// Key partitioner: ranges, or remainder for topics written by release 6d508cb
     #[arg(

@@ -16,5 +16,7 @@ pub mod mirror;
 pub mod partition;
 pub mod partition_of;
 pub mod produce;
+pub mod redrive;
 pub mod top;
 pub mod topic;
+pub mod work;

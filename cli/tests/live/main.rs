@@ -14,6 +14,7 @@ mod screen;
 mod shapes;
 mod top;
 mod topic;
+mod work;
 
 use std::process::Stdio;
 use std::time::{Duration, Instant};

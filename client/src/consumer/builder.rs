@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use qute_proto::group::check_name;
+use qute_proto::queue::SLOTS_MAX;
 use qute_proto::topic::check_name as check_topic;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
@@ -23,6 +24,7 @@ use crate::interceptor::{Hooks, Interceptor};
 use crate::member::{MemberSettings, Session, SessionConfig, assignor};
 use crate::net::Backoff;
 use crate::partitions::{Partitions, ReadMode};
+use crate::queue::{Worker, WorkerConfig, require_level};
 use crate::record::{Name, Position, TopicPartition};
 use crate::routing::{Topic, TopicsInUse, View};
 use crate::trace;
@@ -56,6 +58,8 @@ pub struct ConsumerBuilder {
     nearest_replica: bool,
     hooks: Hooks,
     group: Option<Arc<str>>,
+    is_queue: bool,
+    slots: Option<usize>,
     instance: Arc<str>,
     commit_interval: Duration,
     session_timeout: Duration,
@@ -83,6 +87,8 @@ impl ConsumerBuilder {
             nearest_replica: false,
             hooks: Hooks::default(),
             group: None,
+            is_queue: false,
+            slots: None,
             instance: Arc::default(),
             commit_interval: Duration::from_secs(1),
             session_timeout: Duration::from_secs(10),
@@ -158,9 +164,33 @@ impl ConsumerBuilder {
     /// In a group, every record must be acknowledged: one that is dropped without [`crate::Delivery::ack`] is redelivered,
     /// and unacknowledged records count towards [`Self::buffer_bytes`]. Without a group, each record is delivered once, and
     /// acknowledgements do nothing.
-    #[doc(alias = "group_id", alias = "durable", alias = "queue")]
+    #[doc(alias = "group_id", alias = "durable")]
     pub fn group(mut self, name: impl Name) -> Self {
-        self.group = Some(name.into_name());
+        (self.group, self.is_queue) = (Some(name.into_name()), false);
+        self
+    }
+
+    /// Joins a work queue: a group whose members are lent single records, so that it can have more workers than partitions.
+    ///
+    /// Records have no order. Attempts, pauses and [`crate::Record::deliver_at`] survive restarts. The records of a worker
+    /// that has crashed are redelivered after its [session timeout](Self::session_timeout). A queue has no
+    /// [`until`](Self::until), [`instance`](Self::instance), seek or transform. It needs feature level 3.
+    #[doc(
+        alias = "share_group",
+        alias = "shared",
+        alias = "work_queue",
+        alias = "jobs"
+    )]
+    pub fn queue(mut self, name: impl Name) -> Self {
+        (self.group, self.is_queue) = (Some(name.into_name()), true);
+        self
+    }
+
+    /// Limits how many records a worker of a [queue](Self::queue) holds, from 1 to 4,096. The default is 16, and for
+    /// [`Consumer::run`] as many as its handlers take at a time.
+    #[doc(alias = "prefetch", alias = "max_ack_pending")]
+    pub fn slots(mut self, records: usize) -> Self {
+        self.slots = Some(records);
         self
     }
 
@@ -220,11 +250,18 @@ impl ConsumerBuilder {
             acknowledges: self.group.is_some(),
             ends: self.until.is_some(),
         };
-        let partitions = Arc::new(Partitions::new(mode, self.buffer_bytes));
+        self.check_queue()?;
+        let partitions = Arc::new(match self.is_queue {
+            true => Partitions::of_queue(self.buffer_bytes, self.slots),
+            false => Partitions::new(mode, self.buffer_bytes),
+        });
         let in_use = Arc::new(TopicsInUse::new(&shared.routing));
         let (session, on_view) = match &self.group {
             Some(group) => {
                 let config = self.prepare_member(group, &in_use).await?;
+                if self.is_queue {
+                    require_level(&shared, group, "a queue").await?;
+                }
                 let session = Session::spawn(&shared, &partitions, config);
                 (
                     Some(session),
@@ -238,7 +275,7 @@ impl ConsumerBuilder {
             fails_out_of_range: self.out_of_range == OutOfRange::Fail,
             needs_topics: session.is_none() && self.topics.names().is_some(),
             topics: in_use,
-            rack: rack.filter(|_| self.nearest_replica),
+            rack: rack.filter(|_| self.nearest_replica && !self.is_queue),
             buffer_bytes: u64::try_from(self.buffer_bytes).unwrap_or(u64::MAX),
             on_view,
         };
@@ -248,15 +285,25 @@ impl ConsumerBuilder {
             session,
         });
         let fetcher = Fetcher::new(Arc::clone(&shared), Arc::clone(&partitions), config);
+        let worker = self.group.as_ref().filter(|_| self.is_queue).map(|group| {
+            let config = WorkerConfig {
+                group: Arc::clone(group),
+                fails_out_of_range: self.out_of_range == OutOfRange::Fail,
+                cache_bytes: self.buffer_bytes,
+                session_timeout: self.session_timeout,
+            };
+            Worker::new(Arc::clone(&shared), Arc::clone(&partitions), config)
+        });
         shared
             .runtime
-            .spawn(Arc::clone(&shutdown).supervise(fetcher));
+            .spawn(Arc::clone(&shutdown).supervise(fetcher, worker));
         let hooks = shared.config.hooks.around(&self.hooks);
         let stats = Arc::clone(&shared.stats);
         let consumer = Consumer {
             stream: RecordStream::new(Arc::clone(&partitions), hooks, stats, mode.acknowledges),
             shared,
             partitions,
+            group: self.group.clone(),
             collected: Batch::default(),
             error: None,
             collected_at: env::now(),
@@ -268,6 +315,21 @@ impl ConsumerBuilder {
             None => consumer.partitions.located().await,
         }
         Ok(consumer)
+    }
+
+    fn check_queue(&self) -> Result<()> {
+        let problem = match self.slots {
+            Some(_) if !self.is_queue => "only a queue has slots",
+            Some(slots) if !(1..=SLOTS_MAX).contains(&slots) => "slots must be between 1 and 4096",
+            _ if self.is_queue && self.until.is_some() => {
+                "a queue has no end, so `until` cannot be set"
+            }
+            _ if self.is_queue && !self.instance.is_empty() => {
+                "the workers of a queue have no stable names"
+            }
+            _ => return Ok(()),
+        };
+        Err(Error::config(problem))
     }
 
     /// Assigns what exists now, and gives what assigns the rest later.

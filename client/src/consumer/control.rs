@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use qute_proto::ids::TopicId;
+use qute_proto::ids::{PartitionId, TopicId};
 
 use super::shutdown::Shutdown;
 use super::topics::Topics;
@@ -61,6 +61,18 @@ impl ConsumerControl {
     }
 
     fn set_paused(&self, topics: &Topics, is_paused: bool) {
+        if self.partitions.is_queue() {
+            let view = self.shared.routing.view();
+            let selected = view.topics.values().flat_map(|topic| {
+                let numbers =
+                    (0..topic.partitions()).filter(|number| topics.selects(&topic.name, *number));
+                numbers.map(|partition| PartitionId {
+                    topic: topic.id,
+                    partition,
+                })
+            });
+            return self.partitions.pause_loans(selected.collect(), is_paused);
+        }
         let selects = |claim: &Claim| topics.selects(&claim.topic, claim.id.partition);
         self.partitions.set_paused(selects, is_paused);
     }
@@ -72,13 +84,18 @@ impl ConsumerControl {
     /// the stream has not ended.
     ///
     /// # Errors
-    /// On an error, nothing moves: [`crate::ErrorKind::Invalid`] if this consumer does not read one of the partitions,
+    /// On an error, nothing moves: [`crate::ErrorKind::Invalid`] if this consumer does not read one of the partitions or is
+    /// a queue or a transform,
     /// [`crate::ErrorKind::OutOfRange`] if an offset does not exist, [`crate::ErrorKind::Closed`] if the consumer has ended,
     /// or the cause if a leader does not answer within the call timeout.
     ///
     /// # Cancel safety
     /// A dropped call may have taken effect.
     pub async fn seek(&self, topics: impl Into<Topics>, to: Position) -> Result<()> {
+        if self.partitions.is_queue() || self.partitions.is_transforming() {
+            let cause = "a queue or a transform cannot seek: reset the offsets of its group";
+            return Err(Error::new(Code::InvalidArgument, cause));
+        }
         let topics = topics.into();
         let selects = |claim: &Claim| topics.selects(&claim.topic, claim.id.partition);
         let selected = self.partitions.selected(selects).await;
@@ -161,12 +178,16 @@ impl ConsumerControl {
     /// Waits until the program has received everything that was stored at the time of the call.
     ///
     /// # Errors
-    /// [`crate::ErrorKind::Closed`] if the consumer stops first, or the cause if a leader does not answer within the call
+    /// [`crate::ErrorKind::Closed`] if the consumer stops first, [`crate::ErrorKind::Invalid`] in a queue, or the cause if a leader does not answer within the call
     /// timeout.
     ///
     /// # Cancel safety
     /// It changes nothing.
     pub async fn caught_up(&self) -> Result<()> {
+        if self.partitions.is_queue() {
+            let cause = "no worker of a queue receives everything: ask for the lag of its group";
+            return Err(Error::new(Code::InvalidArgument, cause));
+        }
         // A partition that is lost can come back under another claim.
         loop {
             let selected = self.partitions.selected(|_| true).await;
@@ -185,7 +206,7 @@ impl ConsumerControl {
         }
     }
 
-    /// Returns each partition's position and lag, once its first offset is known.
+    /// Returns each partition's position and lag, once its first offset is known. A queue's worker has none.
     #[must_use]
     pub fn partitions(&self) -> BTreeMap<TopicPartition, Progress> {
         let progress = self.partitions.progress().into_iter();

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::error::Error;
+use crate::error::{Code, Error};
 use crate::partitions::credit::HeldCredit;
 use crate::partitions::{AssignmentId, Partitions, ReturnedRecord};
 use crate::record::{ConsumedRecord, TopicPartition};
@@ -98,9 +98,20 @@ impl Delivery {
         (record, Ack(kept))
     }
 
-    /// Its partition, if it has to be acknowledged.
-    pub(super) fn assignment(&self) -> Option<AssignmentId> {
-        self.origin.as_ref().map(|origin| origin.id)
+    /// Its partition and the generation of its delivery, if it has to be acknowledged.
+    pub(super) fn source(&self) -> Option<(AssignmentId, u64)> {
+        self.origin
+            .as_ref()
+            .map(|origin| (origin.id, origin.generation))
+    }
+
+    /// Gives a record back to its queue after a failed attempt.
+    pub(super) fn fail(mut self, pause: Duration) {
+        if let Some(origin) = self.origin.take() {
+            origin
+                .partitions
+                .fail_lent(origin.id, self.record.offset, pause);
+        }
     }
 
     /// Whether a handler may begin with it.
@@ -334,7 +345,7 @@ pub enum Event {
     Assigned(Vec<TopicPartition>),
     /// A rebalance revokes these partitions once their records are acknowledged, or after this time.
     Revoking(Vec<TopicPartition>, Duration),
-    /// These partitions are gone, and acknowledgements of their records are refused.
+    /// These partitions are gone, and acknowledgements of their records are refused. In a queue, only the records held so far.
     Lost(Vec<TopicPartition>),
     /// Reading continues at the nearest offset that exists.
     OffsetReset {
@@ -355,7 +366,7 @@ pub enum Event {
 /// event and a warning, and retries.
 #[derive(Debug)]
 pub enum ReadError {
-    /// An interceptor refused this record.
+    /// An interceptor refused this record, or a queue did because it is due after its retention.
     Refused {
         /// The record as it is stored. It has to be acknowledged like any other.
         delivery: Box<Delivery>,
@@ -369,6 +380,9 @@ pub enum ReadError {
 impl fmt::Display for ReadError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Refused { cause, .. } if cause.exact() != Code::Intercepted => {
+                fmt::Display::fmt(cause, f)
+            }
             Self::Refused { delivery, cause } => {
                 let (topic, partition) = (&delivery.topic, delivery.partition);
                 let offset = delivery.offset;

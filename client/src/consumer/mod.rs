@@ -75,6 +75,7 @@ pub use topics::Topics;
 pub struct Consumer {
     shared: Arc<Shared>,
     partitions: Arc<Partitions>,
+    group: Option<Arc<str>>,
     stream: RecordStream,
     /// What a call of [`Self::next_batch`] has collected before it was dropped.
     collected: Batch,
@@ -248,6 +249,7 @@ impl Consumer {
     /// If the future is dropped, the consumer leaves the group in the background.
     #[doc(alias = "leave", alias = "unsubscribe", alias = "shutdown")]
     pub async fn close(mut self, limit: Duration) -> Result<()> {
+        self.partitions.drain_loans();
         // These are open, and not done.
         self.collected = Batch::default();
         self.control().close(limit).await

@@ -11,6 +11,7 @@ use crate::error::Result;
 use crate::fetch::Fetcher;
 use crate::member::SessionHandle;
 use crate::partitions::Partitions;
+use crate::queue::Worker;
 
 /// The parts of a consumer that have to end. Ending them twice does no harm.
 pub(super) struct Shutdown {
@@ -23,8 +24,14 @@ pub(super) struct Shutdown {
 impl Shutdown {
     /// Runs the fetcher, and stays until the member has left. So [`crate::Client::close`] also waits for the last commit of a
     /// consumer that was dropped.
-    pub(super) async fn supervise(self: Arc<Self>, fetcher: Fetcher) {
-        fetcher.run(self.fetcher.clone()).await;
+    pub(super) async fn supervise(self: Arc<Self>, fetcher: Fetcher, worker: Option<Worker>) {
+        let working = async {
+            if let Some((worker, session)) = worker.zip(self.session.as_ref()) {
+                worker.run().await;
+                session.leave();
+            }
+        };
+        tokio::join!(fetcher.run(self.fetcher.clone()), working);
         if let Some(session) = &self.session {
             // `close` returns the result.
             let _ = session.left().await;
@@ -34,6 +41,8 @@ impl Shutdown {
     /// Ends the stream. A member commits and leaves its group in the background.
     pub(super) fn begin(&self) {
         match &self.session {
+            // Its worker leaves after the last settlements.
+            Some(_) if self.partitions.is_queue() => self.partitions.begin_close(),
             Some(session) => {
                 self.partitions.begin_close();
                 session.leave();

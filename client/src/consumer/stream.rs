@@ -17,7 +17,9 @@ use crate::env;
 use crate::error::{Code, Error};
 use crate::interceptor::{Hooks, Received};
 use crate::partitions::credit::HeldCredit;
-use crate::partitions::{AssignmentId, Claim, Demand, Next, Partitions, Permission, WantedBatch};
+use crate::partitions::{
+    AssignmentId, Claim, Demand, LentRecord, Next, Partitions, Permission, WantedBatch,
+};
 use crate::record::{ConsumedRecord, TopicPartition};
 use crate::stats::Stats;
 
@@ -147,6 +149,13 @@ impl RecordStream {
                     let delivery = Delivery::new(returned.record, Some(origin));
                     return Poll::Ready(Some(Ok(delivery)));
                 }
+                Some(Next::Lent(lent)) => match self.intercept(lent) {
+                    Some(delivered) => {
+                        let delivery = |(record, origin)| Delivery::new(record, Some(origin));
+                        return Poll::Ready(Some(delivered.map(delivery)));
+                    }
+                    None => continue,
+                },
                 Some(Next::Batch(id, claim, batch)) => self.take(id, claim, batch),
                 Some(_) => {}
             }
@@ -186,6 +195,11 @@ impl RecordStream {
                     self.take(id, claim, batch);
                     continue;
                 }
+                Some(Next::Lent(lent)) => match self.intercept(lent) {
+                    Some(Ok((record, origin))) => Event::Batch(Batch::new(vec![record], origin)),
+                    Some(Err(refused)) => return Poll::Ready(Some(Err(refused))),
+                    None => continue,
+                },
                 Some(Next::Assigned(claims)) => Event::Assigned(names(&claims)),
                 Some(Next::Revoking(claims, deadline)) => {
                     let left = deadline.saturating_duration_since(env::now());
@@ -225,6 +239,33 @@ impl RecordStream {
             sleep.as_mut().reset(due);
             ready!(sleep.as_mut().poll(cx));
         }
+    }
+
+    /// Lets the interceptors see a record of a queue, unless it is refused already. `None`: they skip it.
+    fn intercept(&self, lent: LentRecord) -> Option<Result<(ConsumedRecord, Origin), ReadError>> {
+        let LentRecord {
+            id,
+            record,
+            refusal,
+        } = lent;
+        let origin = self.origin(id, 0, Some(Arc::new(self.partitions.credit.hold_copy(0))));
+        let cause = match refusal {
+            Some(cause) => cause,
+            None if self.hooks.is_empty() => return Some(Ok((record, origin))),
+            None => {
+                let mut received = record.clone();
+                match self.hooks.after_receive(&mut received) {
+                    Ok(Received::Deliver) => return Some(Ok((received, origin))),
+                    Ok(Received::Skip) => {
+                        Delivery::new(record, Some(origin)).ack();
+                        return None;
+                    }
+                    Err(cause) => cause,
+                }
+            }
+        };
+        let delivery = Box::new(Delivery::new(record, Some(origin)));
+        Some(Err(ReadError::Refused { delivery, cause }))
     }
 
     /// Begins to decode a batch.

@@ -88,6 +88,8 @@ codes! {
     Intercepted = "intercepted", Invalid, false;
     /// A value could not be encoded or decoded.
     Codec = "codec", Invalid, false;
+    /// The record would be deleted before its `deliver_at`.
+    DueAfterRetention = "due_after_retention", Invalid, false;
     /// The member has no assignor in common with the group.
     InconsistentAssignor = "inconsistent_assignor", Invalid, false;
     /// The broker belongs to another cluster than the one that this client began with.
@@ -156,6 +158,8 @@ codes! {
     ReplicaDamaged = "replica_damaged", Corrupt, true;
     /// A handler of the program failed on a record as often as it is tried.
     HandlerFailed = "handler_failed", HandlerFailed, false;
+    /// Workers of a queue have crashed with the record as often as is allowed.
+    Crashed = "crashed", HandlerFailed, false;
     /// The handle was closed, or its runtime has ended.
     Closed = "closed", Closed, false;
     /// The other side sent something that this one does not understand.

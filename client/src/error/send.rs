@@ -86,6 +86,60 @@ impl From<SendError> for Error {
     }
 }
 
+/// Says whether the records of a failed [`crate::Producer::append_at`] may be stored. Either all of them are, or none.
+#[derive(Clone)]
+pub enum AppendError {
+    /// They are not stored.
+    NotWritten(Error),
+    /// They may be stored: read the offset to find out, or append there again.
+    MaybeWritten(Error),
+}
+
+impl AppendError {
+    /// Returns the reason.
+    #[must_use]
+    pub fn cause(&self) -> &Error {
+        let (Self::NotWritten(cause) | Self::MaybeWritten(cause)) = self;
+        cause
+    }
+
+    fn outcome(&self) -> &'static str {
+        match self {
+            Self::NotWritten(_) => "the records are not stored",
+            Self::MaybeWritten(_) => "the records may be stored",
+        }
+    }
+}
+
+impl fmt::Display for AppendError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.outcome(), self.cause())
+    }
+}
+
+impl fmt::Debug for AppendError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+impl std::error::Error for AppendError {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        std::error::Error::source(self.cause())
+    }
+}
+
+/// Keeps the place and the exact cause, with the `AppendError` as its source.
+impl From<AppendError> for Error {
+    fn from(error: AppendError) -> Self {
+        let message = format!("{}: {}", error.outcome(), error.cause().message());
+        error.cause().clone().edit(|inner| {
+            inner.message = message;
+            inner.source = Some(Arc::new(error));
+        })
+    }
+}
+
 /// The records that a producer did not deliver, and whose failure no ticket has reported.
 #[derive(Clone)]
 #[non_exhaustive]

@@ -22,6 +22,7 @@ impl Fetcher {
         match event {
             StreamEvent::Subscribed {
                 subscription,
+                leader_epoch,
                 high_watermark,
             } => {
                 if let Some(&id) = self.subscriptions.get(&subscription) {
@@ -29,6 +30,8 @@ impl Fetcher {
                         self.pass_trial(id);
                     }
                     self.on_subscribed(id, high_watermark);
+                    self.partitions
+                        .watch_end(id, Some(leader_epoch), high_watermark);
                 }
             }
             StreamEvent::Batches {
@@ -75,7 +78,7 @@ impl Fetcher {
         self.shared.connections.budget().deposit();
         let since = source.unserved_since.take();
         let plan = self.partitions.fetch_plan(id);
-        if plan.is_some_and(|plan| plan.offset < high_watermark) {
+        if plan.is_some_and(|plan| plan.offset < high_watermark) && !self.partitions.is_queue() {
             // The replica has to prove itself with a batch.
             source.unserved_before = since.map_or(Duration::ZERO, |since| since.elapsed());
         } else {

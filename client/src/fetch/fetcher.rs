@@ -299,6 +299,7 @@ impl Fetcher {
             partition: source.partition(),
             offset: plan.offset,
             follower: is_follower,
+            bounds_only: self.partitions.is_queue(),
         });
         self.subscriptions.insert(self.last_subscription, id);
         self.arm(answer_by);

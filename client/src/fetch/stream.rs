@@ -33,6 +33,7 @@ const SUBSCRIPTIONS_MAX: Threshold<usize> =
 pub(super) enum StreamEvent {
     Subscribed {
         subscription: u64,
+        leader_epoch: u64,
         high_watermark: u64,
     },
     /// There is no batch if the subscription waits for credit.
@@ -207,6 +208,7 @@ impl StreamTask {
         match response.response {
             Some(Response::Subscribed(subscribed)) => StreamEvent::Subscribed {
                 subscription,
+                leader_epoch: subscribed.leader_epoch,
                 high_watermark: subscribed.high_watermark,
             },
             Some(Response::Batches(batches)) => StreamEvent::Batches {

@@ -1,11 +1,12 @@
 //! Listings and descriptions of groups.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use qute_proto::ids::{BrokerId, MemberId, TopicId};
+use qute_proto::ids::{BrokerId, MemberId, PartitionId, TopicId};
 use qute_proto::v1;
 use tokio::time::Instant;
 
@@ -71,6 +72,24 @@ pub struct GroupListing {
     pub generation: u64,
     /// The assignor in use; `None` without members.
     pub assignor: Option<AssignorName>,
+    /// Set if it is a queue.
+    pub queue: Option<QueueSummary>,
+}
+
+/// The records of a queue that were lent and are not done.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct QueueSummary {
+    /// All of them.
+    pub unfinished: u64,
+    /// With so many, the queue lends no new record.
+    pub unfinished_max: u64,
+    /// Those that workers have.
+    pub held: u64,
+    /// Those that wait for their time, or for their next attempt.
+    pub delayed: u64,
+    /// Those with which a worker has crashed.
+    pub suspects: u64,
 }
 
 /// A partition of a topic, as a group knows it. Shown as `topic/partition`.
@@ -157,6 +176,17 @@ pub struct SubscribedTopic {
     pub partitions: u32,
 }
 
+/// Where a partition of a queue stands, apart from records that are not due.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Backlog {
+    /// The first offset that was never lent.
+    pub(super) next: u64,
+    /// The records below it that are held or due.
+    pub(super) active: u64,
+    /// The lowest of these, or else `next`.
+    pub(super) first: u64,
+}
+
 /// The full description of a group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -173,6 +203,7 @@ pub struct GroupDescription {
     pub coordinator: BrokerId,
     /// The epoch of that leadership.
     pub coordinator_epoch: u64,
+    pub(super) backlogs: BTreeMap<PartitionId, Backlog>,
 }
 
 impl GroupAdmin {
@@ -302,6 +333,13 @@ impl GroupListing {
             offsets: told.offsets,
             generation: told.generation,
             assignor: told.assignor.map(AssignorName::told),
+            queue: told.queue.map(|it| QueueSummary {
+                unfinished: it.unfinished,
+                unfinished_max: it.unfinished_max,
+                held: it.held,
+                delayed: it.delayed,
+                suspects: it.suspects,
+            }),
         }
     }
 }
@@ -375,6 +413,14 @@ impl GroupDescription {
                 member: member_id(&claim.member_id)?,
             })
         };
+        let backlog = |it: &v1::QueuePartition| {
+            let backlog = Backlog {
+                next: it.next,
+                active: it.active,
+                first: it.first_active,
+            };
+            Some((PartitionId::from_wire(&it.topic_id, it.partition)?, backlog))
+        };
         let (members, offsets) = (told.members.into_iter(), told.offsets.into_iter());
         Ok(Self {
             listing: GroupListing::told(told.group.unwrap_or_default()),
@@ -387,6 +433,7 @@ impl GroupDescription {
                 .collect::<Result<_>>()?,
             coordinator: BrokerId(told.coordinator),
             coordinator_epoch: told.coordinator_epoch,
+            backlogs: told.queue_partitions.iter().filter_map(backlog).collect(),
         })
     }
 }

@@ -8,7 +8,8 @@ use futures::future::join_all;
 use qute_proto::ids::{MemberId, PartitionId, TopicId};
 use qute_proto::v1::{self, offset_query::Position};
 
-use super::{GroupAdmin, GroupDescription, GroupPartition, TopicsById};
+use super::describe::Backlog;
+use super::{GroupAdmin, GroupDescription, GroupPartition, QueueSummary, TopicsById};
 use crate::client::Client;
 use crate::error::{Code, Error, OffsetBounds, Result};
 
@@ -26,7 +27,7 @@ pub struct PartitionLag {
     /// The partition's offset range; `None` if its leader did not answer, or the topic is gone.
     pub bounds: Option<OffsetBounds>,
     /// How many retained offsets the group has yet to read: all of them if it has committed nothing. `None` if the bounds are
-    /// not known.
+    /// not known. In a queue, records that are done or delayed do not count.
     pub lag: Option<u64>,
     /// The age of the oldest of these records; zero without any. Only [`GroupAdmin::lags`] requests it, and brokers of release
     /// f1082da do not report it.
@@ -35,6 +36,7 @@ pub struct PartitionLag {
     pub member: Option<MemberId>,
     /// Why the bounds are not known.
     pub error: Option<Error>,
+    backlog: Option<Backlog>,
 }
 
 /// The lag of a group.
@@ -45,6 +47,8 @@ pub struct GroupLag {
     pub members: usize,
     /// As [`GroupAdmin::lag`] gives them, with their ages.
     pub partitions: Vec<PartitionLag>,
+    /// Set if it is a queue.
+    pub queue: Option<QueueSummary>,
 }
 
 impl GroupAdmin {
@@ -87,6 +91,7 @@ impl GroupAdmin {
             let described = GroupDescription::told(response?, &topics)?;
             Ok(GroupLag {
                 members: described.members.len(),
+                queue: described.listing.queue,
                 partitions: unmeasured(&described, &topics),
             })
         });
@@ -129,7 +134,9 @@ impl GroupAdmin {
         }
         lags.retain(|it| it.lag > Some(0));
         for (lag, answer) in self
-            .ask_leaders(lags, |it| Some(it.committed.unwrap_or(0)))
+            .ask_leaders(lags, |it| {
+                Some(it.backlog.map(|it| it.first).or(it.committed).unwrap_or(0))
+            })
             .await
         {
             match answer {
@@ -184,8 +191,11 @@ impl GroupAdmin {
 impl PartitionLag {
     fn measure(&mut self, bounds: OffsetBounds) {
         let start = bounds.log_start_offset;
-        let next = self.committed.unwrap_or(start).max(start);
-        self.lag = Some(bounds.high_watermark.saturating_sub(next));
+        let next = self.backlog.map(|it| it.next).or(self.committed);
+        let unread = bounds
+            .high_watermark
+            .saturating_sub(next.unwrap_or(start).max(start));
+        self.lag = Some(unread.saturating_add(self.backlog.map_or(0, |it| it.active)));
         self.bounds = Some(bounds);
     }
 }
@@ -225,6 +235,7 @@ fn unmeasured(described: &GroupDescription, topics: &TopicsById) -> Vec<Partitio
     let unmeasured = partitions.map(|partition| PartitionLag {
         committed: committed.get(&key(&partition)).copied(),
         member: holders.get(&key(&partition)).copied(),
+        backlog: described.backlogs.get(&key(&partition)).copied(),
         partition,
         bounds: None,
         lag: None,
@@ -253,6 +264,7 @@ mod tests {
                 age: None,
                 member: None,
                 error: None,
+                backlog: None,
             };
             lag.measure(OffsetBounds {
                 log_start_offset,

@@ -24,7 +24,7 @@ use tokio::time::Instant;
 pub use commit::OffsetCommit;
 pub use describe::{
     AssignorName, CommittedOffset, GroupDescription, GroupListing, GroupMember, GroupPartition,
-    GroupState, HeldClaim, SubscribedTopic,
+    GroupState, HeldClaim, QueueSummary, SubscribedTopic,
 };
 pub use lag::{GroupLag, PartitionLag};
 pub use qute_proto::ids::{MemberId, PartitionId};

@@ -372,9 +372,10 @@ pub(super) fn read_partitions(listed: &[v1::TopicPartitions]) -> impl Iterator<I
     })
 }
 
-/// Counts a reset if the stored offset does not exist: then this commit replaces it, even if its own offset is lower.
+/// Counts a reset if the stored offset does not exist: then this commit replaces it, even if its own offset is lower. A new
+/// plan counts as one, too.
 fn to_wire(commit: &Commit, resets: &mut u32) -> v1::OffsetCommit {
-    *resets += u32::from(commit.replaces);
+    *resets += u32::from(commit.replaces || commit.has_new_plan);
     v1::OffsetCommit {
         topic_id: commit.claim.id.topic.to_wire(),
         partition: commit.claim.id.partition,

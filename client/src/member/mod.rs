@@ -323,6 +323,7 @@ impl Member {
             assignors: vec![self.settings.assignor.clone()],
             topics: self.topics_to_wire(),
             session_timeout_ms: u32::try_from(timeout_ms).unwrap_or(u32::MAX),
+            queue: self.partitions.is_queue(),
         }
     }
 
@@ -385,6 +386,8 @@ impl Member {
             // join confirms nothing, because its coordinator can be deposed.
             self.extend_lease(sent);
         }
+        // A coordinator that has begun anew in the same term lacks them, too.
+        self.partitions.report_all_ends();
         self.send_heartbeat(now);
         true
     }
@@ -406,7 +409,10 @@ impl Member {
     fn extend_lease(&mut self, sent: Instant) {
         let lease = sent + self.session_timeout;
         match self.lease {
-            None => self.partitions.set_lease(lease),
+            None => {
+                self.partitions.set_lease(lease);
+                self.partitions.set_membership(Some((self.id, self.epoch)));
+            }
             Some(present) if present < lease && self.partitions.extend_lease(lease) => {}
             Some(_) => return,
         }
@@ -420,6 +426,7 @@ impl Member {
         let ids: Vec<_> = claims.into_values().filter_map(|claim| claim.id).collect();
         self.complete_generation = None;
         self.partitions.set_complete(false);
+        self.partitions.set_membership(None);
         self.lose(&ids);
         self.close();
         self.epoch += 1;

@@ -53,6 +53,10 @@ pub(crate) type Address = Arc<str>;
 pub(crate) enum Lane {
     Control,
     Produce,
+    /// Conditional appends. Each is a call, and a connection takes only so many at a time.
+    Append,
+    /// Calls that wait for work, for the same reason.
+    Wait,
     /// With a number, because very many subscriptions need several connections.
     Fetch(usize),
 }

@@ -91,12 +91,12 @@ pub fn process(records: &[ConsumedRecord]) -> Context {
 }
 
 /// Runs a handler within the span of its records.
-pub(crate) async fn handle<F>(
+pub(crate) async fn handle<T, F>(
     records: Vec<ConsumedRecord>,
     handler: impl FnOnce(Vec<ConsumedRecord>) -> F,
-) -> Result<(), HandlerError>
+) -> Result<T, HandlerError>
 where
-    F: Future<Output = Result<(), HandlerError>>,
+    F: Future<Output = Result<T, HandlerError>>,
 {
     if TRACER.get().is_none() {
         return handler(records).await;

@@ -2,6 +2,7 @@
 
 use tokio::time::Instant;
 
+use super::loans::Loans;
 use super::partition::Partition;
 use super::{Assignment, AssignmentId, Claim, Commit, Next, Partitions, State};
 use crate::env;
@@ -40,7 +41,8 @@ impl Partitions {
             for assignment in assignments {
                 state.last_id += 1;
                 let id = AssignmentId(state.last_id);
-                let partition = Partition::new(id, assignment);
+                let mut partition = Partition::new(id, assignment);
+                partition.is_watched = self.is_queue;
                 state.partitions.insert(id, partition);
                 state.to_fetch.insert(id);
                 state.enter(id);
@@ -181,6 +183,7 @@ impl Partitions {
         self.update(|state| {
             (state.has_stopped, state.is_closing) = (true, true);
             state.events.clear();
+            state.loans.iter_mut().for_each(Loans::drain);
             state.wake_stream = true;
         });
     }
@@ -188,18 +191,25 @@ impl Partitions {
     /// The program reads no more. What was fetched is dropped.
     pub(crate) fn close(&self) {
         self.begin_close();
-        self.update(|state| state.partitions.clear());
+        self.update(|state| {
+            state.partitions.clear();
+            state.end_loans();
+        });
     }
 
     /// Nothing more is fetched. The program gets this error, unless the stream has ended already.
     pub(crate) fn stop_reading(&self, error: Error) {
-        self.update(|state| state.tell(Next::Stopped(error)));
+        self.update(|state| {
+            state.loans.iter_mut().for_each(Loans::drain);
+            state.tell(Next::Stopped(error));
+        });
     }
 
     /// Nothing more comes, and nothing more is stored. The program gets this error, unless the stream has ended already.
     pub(crate) fn stop(&self, error: Error) {
         self.update(|state| {
             state.has_read_all = false;
+            state.end_loans();
             state.tell(Next::Stopped(error));
         });
     }

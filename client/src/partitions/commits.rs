@@ -83,6 +83,7 @@ impl Partitions {
                 if let Some(partition) = state.partitions.get_mut(&commit.id) {
                     partition.committed(commit);
                 }
+                state.report_end(commit.id);
             }
         });
     }
@@ -128,6 +129,9 @@ impl Partitions {
     /// # Cancel safety
     /// Safe: the session stores it nevertheless.
     pub(crate) async fn commit(&self) -> Result<()> {
+        if self.is_queue {
+            return self.settled().await;
+        }
         let (wanted, had_lost, losses) = {
             let state = self.state.lock();
             let commits = state.partitions.values().filter_map(Partition::commit);

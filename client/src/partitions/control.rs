@@ -59,12 +59,14 @@ impl Partitions {
     /// moves.
     pub(crate) fn seek(&self, targets: &[(AssignmentId, u64)]) -> bool {
         self.update(|state| {
-            if targets
-                .iter()
-                .any(|(id, _)| !state.partitions.contains_key(id))
+            if state.is_transforming
+                || targets
+                    .iter()
+                    .any(|(id, _)| !state.partitions.contains_key(id))
             {
                 return false;
             }
+            state.has_sought = true;
             for &(id, offset) in targets {
                 if let Some(partition) = state.partitions.get_mut(&id) {
                     partition.seek(offset);
@@ -99,20 +101,22 @@ impl Partitions {
     pub(crate) fn progress(&self) -> Vec<(Claim, Progress)> {
         let (state, now) = (self.state.lock(), env::now());
         let partitions = state.partitions.values();
-        let progress = partitions.filter_map(|partition| {
-            let position = partition.position()?;
-            let end = partition.high_watermark().unwrap_or(position);
-            let oldest = partition.oldest_open();
-            let progress = Progress {
-                position,
-                acknowledged: partition.acknowledged(),
-                lag: end.saturating_sub(position),
-                oldest_open: oldest.map(|(offset, since)| (offset, now - since)),
-                committed: partition.last_committed(),
-                claim_epoch: partition.claim().epoch,
-            };
-            Some((partition.claim().clone(), progress))
-        });
+        let progress = partitions
+            .filter(|_| !self.is_queue)
+            .filter_map(|partition| {
+                let position = partition.position()?;
+                let end = partition.high_watermark().unwrap_or(position);
+                let oldest = partition.oldest_open();
+                let progress = Progress {
+                    position,
+                    acknowledged: partition.acknowledged(),
+                    lag: end.saturating_sub(position),
+                    oldest_open: oldest.map(|(offset, since)| (offset, now - since)),
+                    committed: partition.last_committed(),
+                    claim_epoch: partition.claim().epoch,
+                };
+                Some((partition.claim().clone(), progress))
+            });
         progress.collect()
     }
 }

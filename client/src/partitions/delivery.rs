@@ -5,12 +5,14 @@ use std::ops::Range;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use qute_proto::v1::settlement::Outcome;
 use tokio::time::Instant;
 use tracing::warn;
 
+use super::loans::Loans;
 use super::partition::Partition;
 use super::{
-    AssignmentId, Demand, Next, Partitions, Permission, ReturnedRecord, State, WantedBatch,
+    AssignmentId, Claim, Demand, Next, Partitions, Permission, ReturnedRecord, State, WantedBatch,
 };
 use crate::env;
 use crate::error::Error;
@@ -22,6 +24,16 @@ const PAUSE_FIRST: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
 impl State {
+    fn is_open(&self, id: AssignmentId, generation: u64, offset: u64) -> bool {
+        match &self.loans {
+            Some(loans) => loans.is_open(id, offset),
+            None => self
+                .partitions
+                .get(&id)
+                .is_some_and(|it| it.is_open(generation, offset)),
+        }
+    }
+
     /// The partition and the offset of the record that the program has held longest, and since when.
     fn oldest_open(&self) -> Option<(&Partition, u64, Instant)> {
         let open = self.partitions.values();
@@ -64,9 +76,15 @@ impl Partitions {
             // The program reads on, and the records come again here or at another member.
             state.unstored.has_lost = false;
         }
+        if wants_records && state.loans.as_mut().is_some_and(Loans::begin) {
+            self.worker.notify_one();
+        }
         if wants_records
             && state.has_lease()
-            && let Some(next) = state.take_retry().or_else(|| state.take_turn())
+            && let Some(next) = state
+                .take_retry()
+                .or_else(|| state.take_turn())
+                .or_else(|| state.take_lent())
         {
             return Poll::Ready(Some(next));
         }
@@ -145,9 +163,21 @@ impl Partitions {
     /// again: here after a seek, or at another member.
     pub(crate) fn is_wanted(&self, id: AssignmentId, generation: u64, offset: u64) -> bool {
         let state = self.state.lock();
-        state.partitions.get(&id).is_some_and(|partition| {
-            partition.revoked().is_none() && partition.is_open(generation, offset)
-        })
+        let is_revoked = state
+            .partitions
+            .get(&id)
+            .and_then(Partition::revoked)
+            .is_some();
+        !is_revoked && state.is_open(id, generation, offset)
+    }
+
+    /// Waits until an acknowledgement of this record would be too late.
+    ///
+    /// # Cancel safety
+    /// Safe: it changes nothing.
+    pub(crate) async fn lost(&self, id: AssignmentId, generation: u64, offset: u64) {
+        self.wait_for(|state| (!state.is_open(id, generation, offset)).then_some(()))
+            .await;
     }
 
     /// How many of these records, which were collected for a batch, the program still gets. Those that a seek has skipped
@@ -163,6 +193,9 @@ impl Partitions {
         };
         self.update(|state| {
             let delivers = state.has_lease() && !state.is_closing;
+            if self.is_queue {
+                return (delivers && state.is_open(id, generation, first.offset)).into();
+            }
             let Some(partition) = state.partitions.get_mut(&id).filter(|_| delivers) else {
                 return 0;
             };
@@ -208,6 +241,9 @@ impl Partitions {
         range: Range<u64>,
         records: u64,
     ) -> bool {
+        if self.is_queue {
+            return self.settle(id, range.start, Outcome::Done(true));
+        }
         self.update(|state| {
             let (has_lease, is_new) = (state.has_lease(), id.0 > state.unstored.lost_up_to);
             let Some(partition) = state.partitions.get_mut(&id).filter(|_| has_lease) else {
@@ -240,20 +276,16 @@ impl Partitions {
         let doubled = |attempts: u32| PAUSE_FIRST * 2_u32.pow(attempts.clamp(1, 8) - 1);
         let pause = pause.unwrap_or_else(|| doubled(returned.record.attempt).min(PAUSE_MAX));
         let (due, offset) = (env::deadline(pause), returned.record.offset);
+        if self.is_queue {
+            return self.return_lent(id, offset, pause, is_dropped);
+        }
         self.update(|state| {
             let Some(partition) = state.partitions.get_mut(&id) else {
                 return;
             };
             if partition.give_back(returned) {
                 if is_dropped && !std::mem::replace(&mut state.has_dropped, true) {
-                    let claim = partition.claim();
-                    warn!(
-                        target: trace::FETCH,
-                        topic = &*claim.topic,
-                        partition = claim.id.partition,
-                        offset,
-                        "the program dropped a record without an acknowledgement, so it is redelivered"
-                    );
+                    warn_dropped(partition.claim(), offset);
                 }
                 state.wake_session |=
                     partition.revoked().is_some() && partition.held_records() == 0;
@@ -283,7 +315,7 @@ impl Partitions {
         self.wait_for(|state| state.has_lease().then_some(())).await;
     }
 
-    /// Stops or continues delivering, besides what the program's control wants.
+    /// Stops or continues delivering, besides what the program's control wants. Each stop needs its own continuation.
     pub(crate) fn set_crowded(&self, id: AssignmentId, is_crowded: bool) {
         self.change(id, |partition| partition.set_crowded(is_crowded));
         self.update(|state| {
@@ -291,4 +323,14 @@ impl Partitions {
             state.wake_stream = true;
         });
     }
+}
+
+pub(super) fn warn_dropped(claim: &Claim, offset: u64) {
+    warn!(
+        target: trace::FETCH,
+        topic = &*claim.topic,
+        partition = claim.id.partition,
+        offset,
+        "the program dropped a record without an acknowledgement, so it is redelivered"
+    );
 }

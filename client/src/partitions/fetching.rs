@@ -97,6 +97,7 @@ impl Partitions {
     /// The partition has at least so many records.
     pub(crate) fn saw(&self, id: AssignmentId, high_watermark: u64) {
         self.change(id, |partition| partition.saw(high_watermark));
+        self.watch_end(id, None, high_watermark);
     }
 
     /// Queues a batch that was fetched in this generation.
@@ -142,6 +143,10 @@ impl Partitions {
 
     /// The partition cannot be read at present. The program is told once, until it can be read again.
     pub(crate) fn fail(&self, id: AssignmentId, error: Error) {
+        // As long as it stayed, no worker would learn of the partition's new records.
+        if self.is_queue && error.is_denial() {
+            return self.stop_reading(error);
+        }
         self.update(|state| {
             if let Some(partition) = state.partitions.get_mut(&id)
                 && partition.fail()

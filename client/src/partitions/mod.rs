@@ -15,6 +15,8 @@
 //! | `partition.rs` | the rules for one partition, pure |
 //! | `assignment.rs`, `fetching.rs`, `delivery.rs`, `control.rs` | the calls on [`Partitions`], by who makes them |
 //! | `commits.rs` | what a group has to store, and which acknowledgements it has not stored |
+//! | `loans.rs`, `lending.rs` | the records that a queue has lent to this member: the rules (pure), and the calls |
+//! | `plans.rs` | the part of commits that belongs to a transform |
 //! | `credit.rs` | the bytes that brokers may send |
 //! | `progress.rs` | the metadata of a commit |
 //!
@@ -37,7 +39,10 @@ mod control;
 pub(crate) mod credit;
 mod delivery;
 mod fetching;
+mod lending;
+mod loans;
 mod partition;
+mod plans;
 mod progress;
 #[cfg(any(test, fuzzing))]
 pub(crate) use progress::decode as finished_ranges;
@@ -58,6 +63,8 @@ use crate::error::Error;
 use crate::trace::WarningLimit;
 use commits::Unstored;
 use credit::FetchCredit;
+use loans::Loans;
+pub(crate) use loans::{LentRecord, Unread};
 pub(crate) use partition::{
     Assignment, AssignmentId, Claim, Commit, FetchPlan, FetchedBatch, Inserted, Permission,
     ReturnedRecord, WantedBatch,
@@ -72,6 +79,8 @@ pub(crate) enum Next {
     Batch(AssignmentId, Claim, WantedBatch),
     /// A record that the program has returned before.
     Returned(AssignmentId, ReturnedRecord),
+    /// A record of a queue. The interceptors have not seen it.
+    Lent(LentRecord),
     Assigned(Vec<Claim>),
     /// These go to another member, at that time at the latest.
     Revoking(Vec<Claim>, Instant),
@@ -144,6 +153,10 @@ struct State {
     /// No crashed member of the group has unread records.
     is_end_confirmed: bool,
     unstored: Unstored,
+    /// Of a queue. Its `partitions` are only watched.
+    loans: Option<Loans>,
+    has_sought: bool,
+    is_transforming: bool,
     has_stopped: bool,
     /// The program has closed the consumer, and gets no more records.
     is_closing: bool,
@@ -164,6 +177,7 @@ struct State {
 /// See the module header.
 pub(crate) struct Partitions {
     mode: ReadMode,
+    is_queue: bool,
     state: Mutex<State>,
     pub(crate) credit: Arc<FetchCredit>,
     fetcher: Notify,
@@ -171,6 +185,7 @@ pub(crate) struct Partitions {
     commit_wanted: Notify,
     end_reached: Notify,
     watchers: Notify,
+    worker: Notify,
 }
 
 impl State {
@@ -185,6 +200,14 @@ impl State {
 
     /// Nothing comes after the consumer has stopped.
     fn tell(&mut self, event: Next) {
+        let is_of_claims = matches!(
+            event,
+            Next::Assigned(_) | Next::Revoking(..) | Next::Lost(_)
+        );
+        // The claims of a queue's member do not decide which records it gets.
+        if self.loans.is_some() && is_of_claims {
+            return;
+        }
         if !self.has_stopped {
             self.has_stopped = matches!(event, Next::Stopped(_));
             self.events.push_back(event);
@@ -251,6 +274,7 @@ impl Partitions {
         let buffer_bytes = u64::try_from(buffer_bytes).unwrap_or(u64::MAX);
         Self {
             mode,
+            is_queue: false,
             state: Mutex::default(),
             credit: Arc::new(FetchCredit::new(buffer_bytes)),
             fetcher: Notify::new(),
@@ -258,6 +282,7 @@ impl Partitions {
             commit_wanted: Notify::new(),
             end_reached: Notify::new(),
             watchers: Notify::new(),
+            worker: Notify::new(),
         }
     }
 
@@ -270,7 +295,11 @@ impl Partitions {
         let wake_fetcher = !state.to_fetch.is_empty();
         let wake_session = std::mem::take(&mut state.wake_session);
         let wake_watchers = std::mem::take(&mut state.is_watched);
+        let wake_worker = state.loans.as_mut().is_some_and(Loans::take_news);
         drop(state);
+        if wake_worker {
+            self.worker.notify_one();
+        }
         if let Some(stream) = stream {
             stream.wake();
         }

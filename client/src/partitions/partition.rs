@@ -185,8 +185,12 @@ pub(crate) struct Partition {
     finished: Vec<Range<u64>>,
     high_watermark: Option<u64>,
     is_paused: bool,
-    /// Too many of its records wait for a handler. It rests as if it were paused.
-    is_crowded: bool,
+    /// In so many places, too many of its records wait. It rests as if it were paused.
+    crowds: u8,
+    /// A queue only needs its start and its end.
+    pub(super) is_watched: bool,
+    /// Of a watched partition: the leader epoch, and the high watermark in it.
+    pub(super) watched_end: Option<(u64, u64)>,
     /// The program's time to finish its records ends then.
     revoked: Option<Instant>,
     is_undecodable: bool,
@@ -194,6 +198,10 @@ pub(crate) struct Partition {
     reported_failure: bool,
     committed: Option<u64>,
     initial_partitions: Option<u32>,
+    /// What a transform stores with each commit.
+    plan: String,
+    /// The revision in which that has changed last.
+    plan_revision: u64,
     revision: u64,
     committed_revision: u64,
     /// The revision in which the committed offset turned out not to exist.
@@ -232,10 +240,14 @@ impl Partition {
             queue: VecDeque::new(),
             open: BTreeMap::new(),
             returned: BTreeMap::new(),
+            plan: metadata.as_deref().map(progress::plan).unwrap_or_default(),
+            plan_revision: 0,
             finished: metadata.map_or_else(Vec::new, |text| progress::decode(position, &text)),
             high_watermark: None,
             is_paused: false,
-            is_crowded: false,
+            crowds: 0,
+            is_watched: false,
+            watched_end: None,
             revoked: None,
             is_undecodable: false,
             reported_end: false,
@@ -302,7 +314,8 @@ impl Partition {
             Some(Position::Time(_)) => return None,
             _ if self.needs_bounds() => (u64::MAX, true),
             Some(_) => (0, false),
-            None => (self.fetched, !self.exists),
+            // A follower's end can be behind that of an earlier leader.
+            None => (self.fetched, !self.exists || self.is_watched),
         };
         Some(FetchPlan {
             generation: self.generation,
@@ -314,6 +327,7 @@ impl Partition {
 
     fn needs_bounds(&self) -> bool {
         matches!(self.start, Some(Position::End | Position::Tail(_)))
+            || self.is_watched && self.start == Some(Position::Start)
             || self
                 .until
                 .is_some_and(|until| !matches!(until, Position::Time(_)))
@@ -649,6 +663,10 @@ impl Partition {
         Some(returned)
     }
 
+    pub(crate) fn is_returned(&self, offset: u64) -> bool {
+        self.returned.contains_key(&offset)
+    }
+
     pub(crate) fn has_returned(&self) -> bool {
         !self.returned.is_empty()
     }
@@ -656,7 +674,7 @@ impl Partition {
     // What the program asks for.
 
     pub(crate) fn is_paused(&self) -> bool {
-        self.is_paused || self.is_crowded
+        self.is_paused || self.crowds > 0
     }
 
     /// Stops or continues delivering. A paused partition keeps a bounded part of its queue. True if that is a change.
@@ -669,7 +687,9 @@ impl Partition {
     }
 
     pub(crate) fn set_crowded(&mut self, is_crowded: bool) {
-        self.is_crowded = is_crowded;
+        self.crowds = self
+            .crowds
+            .saturating_add_signed(if is_crowded { 1 } else { -1 });
         if is_crowded {
             self.shrink_queue();
         }
@@ -703,6 +723,8 @@ impl Partition {
         self.queue.clear();
         self.begin_at(offset);
         self.finished.clear();
+        // S32: other records can have the same offsets now.
+        self.plan.clear();
         self.returned.split_off(&offset);
         self.open.split_off(&offset);
         if let Some(mut last) = self.open.last_entry() {

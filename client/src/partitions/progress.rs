@@ -6,6 +6,7 @@
 //! unknown are ignored, as are texts of other clients.
 //!
 //! Fields are separated by `;`. `partitions=4` says that the topic had 4 partitions when the group began to read it.
+//! `writer`, `limit` and `out` are the plan of a transform.
 
 use std::fmt::Write as _;
 use std::ops::Range;
@@ -17,6 +18,8 @@ const TEXT_BYTES_MAX: Threshold<usize> =
     Threshold::new("client.progress_bytes_max", 3 * 1024, &[8, 20]);
 const FIELD: &str = "done=";
 const PARTITIONS_FIELD: &str = "partitions=";
+const PLAN_FIELDS: [&str; 3] = ["writer=", "limit=", "out="];
+const METADATA_BYTES_MAX: usize = 4096;
 
 /// Names ranges above `offset`, which are in order. Those that do not fit are left out: their records come again.
 pub(super) fn encode(offset: u64, finished: impl Iterator<Item = Range<u64>>) -> String {
@@ -56,12 +59,31 @@ pub(crate) fn decode(offset: u64, text: &str) -> Vec<Range<u64>> {
 }
 
 /// Appends the number of partitions that the group began with.
-pub(super) fn with_initial_partitions(text: String, partitions: Option<u32>) -> String {
+fn with_initial_partitions(text: String, partitions: Option<u32>) -> String {
     match partitions {
         None => text,
         Some(count) if text.is_empty() => format!("{PARTITIONS_FIELD}{count}"),
         Some(count) => format!("{text};{PARTITIONS_FIELD}{count}"),
     }
+}
+
+/// Joins all fields. If they are too long, the finished ranges are left out.
+pub(super) fn compose(finished: String, partitions: Option<u32>, plan: &str) -> String {
+    let has_finished = !finished.is_empty();
+    let text = match with_initial_partitions(finished, partitions) {
+        text if text.is_empty() || plan.is_empty() => text + plan,
+        text => format!("{text};{plan}"),
+    };
+    match text.len() > METADATA_BYTES_MAX && has_finished {
+        true => compose(String::new(), partitions, plan),
+        false => text,
+    }
+}
+
+/// The fields that are the plan of a transform. Members that do not transform keep them.
+pub(super) fn plan(text: &str) -> String {
+    let is_of_plan = |field: &&str| PLAN_FIELDS.iter().any(|name| field.starts_with(name));
+    Vec::from_iter(text.split(';').filter(is_of_plan)).join(";")
 }
 
 /// The number that [`with_initial_partitions`] has appended.
@@ -115,6 +137,15 @@ mod tests {
         for text in ["", "done=2+3", "partitions=", "partitions=-1"] {
             assert_eq!(initial_partitions(text), None, "{text}");
         }
+    }
+
+    #[test]
+    fn plan_is_kept_at_the_expense_of_the_ranges() {
+        let text = compose("done=2+3".to_owned(), Some(4), "writer=7;limit=9");
+        assert_eq!(text, "done=2+3;partitions=4;writer=7;limit=9");
+        assert_eq!(plan(&text), "writer=7;limit=9");
+        let long = format!("out={}", "0".repeat(4090));
+        assert_eq!(compose("done=2+3".to_owned(), None, &long), long);
     }
 
     proptest! {

@@ -23,6 +23,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::buffer::{Closed, SendBuffer};
+use super::conditional::SpareStamps;
 use super::config::ProducerConfig;
 use super::queue::PartitionQueue;
 use super::result::{Results, Ticket};
@@ -51,6 +52,7 @@ pub(super) struct Inner {
     pub(super) streams: Arc<ProduceStreams>,
     pub(super) results: Arc<Results>,
     pub(super) lookups: Lookups,
+    pub(super) stamps: SpareStamps,
     pub(super) tasks: TaskTracker,
     /// Nothing is accepted any more.
     pub(super) closing: CancellationToken,
@@ -110,6 +112,7 @@ impl Inner {
             results: Arc::new(results),
             config,
             lookups: Lookups::default(),
+            stamps: SpareStamps::default(),
             tasks: TaskTracker::new(),
             closing: CancellationToken::new(),
             stop,

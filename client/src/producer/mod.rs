@@ -12,6 +12,7 @@
 //! | `writer.rs` | per partition, the task that compresses batches and sends them through the window |
 //! | `stream.rs` | per broker, the produce stream |
 //! | `turns.rs` | per broker, which partitions wait and collect more records while it is busy (pure) |
+//! | `conditional.rs` | batches with a condition, which take a way of their own |
 //! | `result.rs` | tickets, and failures that no ticket reports |
 //!
 //! The path of a record: [`Producer::enqueue`] chooses the partition, waits for buffer space and encodes the record into
@@ -22,6 +23,7 @@
 
 mod accept;
 mod buffer;
+pub(crate) mod conditional;
 mod config;
 mod queue;
 mod result;
@@ -45,6 +47,7 @@ use crate::env;
 use crate::error::{Result, SendError, Undelivered};
 use crate::record::{Record, Written};
 use accept::Inner;
+pub use conditional::Append;
 pub use config::{ProducerConfig, TopicTemplate};
 pub use result::Ticket;
 
@@ -215,6 +218,7 @@ mod tests {
             id: TopicId(uuid::Uuid::from_u128(id)),
             internal: false,
             record_bytes_max: 1 << 20,
+            retention_ms: None,
             key_ranges: KeyRanges::equal(1),
             leaders: vec![None],
             voters: Vec::new(),

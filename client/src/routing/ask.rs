@@ -38,13 +38,18 @@ pub(crate) enum Destination {
 pub(crate) trait RoutedRequest: Clone + Send + Sync + 'static {
     type Answer: Send + 'static;
 
+    /// The connection to a leader that it takes.
+    const LANE: Lane = Lane::Control;
+    /// Limit of one answer of a leader.
+    const TIMEOUT: Duration = ANSWER_TIMEOUT;
+
     fn send(self, channel: Channel) -> Answering<Self::Answer>;
 
     /// Why the whole request was refused.
     fn refusal(answer: &Self::Answer) -> Option<&v1::Error>;
 }
 
-type Answering<A> = BoxFuture<'static, Result<Response<A>, Status>>;
+pub(crate) type Answering<A> = BoxFuture<'static, Result<Response<A>, Status>>;
 
 macro_rules! requests {
     ($($client:ident.$call:ident: $request:ident -> $answer:ident, $refusal:expr;)*) => {
@@ -100,6 +105,7 @@ requests! {
     groups_client.describe_group: DescribeGroupRequest -> DescribeGroupResponse, |it| it.error.as_ref();
     groups_client.reset_offsets: ResetOffsetsRequest -> ResetOffsetsResponse, |it| it.error.as_ref();
     groups_client.delete_group: DeleteGroupRequest -> DeleteGroupResponse, |it| it.error.as_ref();
+    groups_client.exchange: ExchangeRequest -> ExchangeResponse, |it| it.error.as_ref();
 }
 
 /// Why nobody has served a request.
@@ -132,24 +138,31 @@ impl Routing {
         request: R,
     ) -> Result<R::Answer, AskError> {
         let mut may_be_done = false;
-        let fail = |error, may_be_done| Err(AskError { error, may_be_done });
+        let answer = self
+            .ask_noting(destination, deadline, request, &mut may_be_done)
+            .await;
+        answer.map_err(|error| AskError { error, may_be_done })
+    }
+
+    /// As [`Self::ask`]. It sets `may_be_done` if an attempt has ended without an answer, even if a later one has one.
+    pub(crate) async fn ask_noting<R: RoutedRequest>(
+        self: &Arc<Self>,
+        destination: &Destination,
+        deadline: Instant,
+        request: R,
+        may_be_done: &mut bool,
+    ) -> Result<R::Answer> {
         if matches!(destination, Destination::Any) {
-            let answer = self.ask_any(deadline, &request).await;
-            return answer.or_else(|error| fail(error, false));
+            return self.ask_any(deadline, &request).await;
         }
         let mut search = LeaderSearch::new(self, destination.clone());
         loop {
-            if let Err(error) = self.connections.check_open() {
-                return fail(error, may_be_done);
-            }
-            let (_, address) = match search.next(deadline).await {
-                Ok(found) => found,
-                Err(error) => return fail(error, may_be_done),
-            };
-            let limit = deadline.min(env::deadline(ANSWER_TIMEOUT));
+            self.connections.check_open()?;
+            let (_, address) = search.next(deadline).await?;
+            let limit = deadline.min(env::deadline(R::TIMEOUT));
             let request = request.clone();
             let send = move |channel| request.send(channel);
-            let asked = self.connections.call(&address, Lane::Control, limit, send);
+            let asked = self.connections.call(&address, R::LANE, limit, send);
             let answer = tokio::select! {
                 answer = asked => answer,
                 () = search.deposed() => Err(FailedCall {
@@ -164,10 +177,10 @@ impl Routing {
                         return Ok(answer);
                     }
                     Some(refusal) if is_final(refusal) => {
-                        return fail(Error::from_wire(refusal), may_be_done);
+                        return Err(Error::from_wire(refusal));
                     }
                     Some(refusal) => {
-                        may_be_done |= refusal.code() == ErrorCode::OutcomeUnknown;
+                        *may_be_done |= refusal.code() == ErrorCode::OutcomeUnknown;
                         search.refused(refusal);
                     }
                 },
@@ -175,10 +188,10 @@ impl Routing {
                 Err(FailedCall { error, .. })
                     if error.exact() == Code::Protocol || error.is_denial() =>
                 {
-                    return fail(error, may_be_done);
+                    return Err(error);
                 }
                 Err(FailedCall { error, unsent }) => {
-                    may_be_done |= !unsent;
+                    *may_be_done |= !unsent;
                     search.failed(error);
                 }
             }

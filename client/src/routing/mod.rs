@@ -53,7 +53,7 @@ use crate::error::{Code, Error, Result};
 use crate::net::{Address, Connections, STAGGER, race};
 use crate::trace;
 
-pub(crate) use ask::{AskError, Destination, RoutedRequest};
+pub(crate) use ask::{Answering, AskError, Destination, RoutedRequest};
 pub(crate) use in_use::TopicsInUse;
 pub(crate) use route::{NextRoute, Replica, RetryCost, Route, choose_replica};
 pub(crate) use search::{GROUPS_TOPIC, LeaderSearch};

@@ -321,6 +321,7 @@ mod tests {
             id: TopicId(uuid::Uuid::from_u128(1)),
             internal: false,
             record_bytes_max: 1 << 20,
+            retention_ms: None,
             key_ranges: KeyRanges::equal(1),
             leaders: vec![None],
             voters: vec![Vec::new()],

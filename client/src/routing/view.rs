@@ -55,6 +55,8 @@ pub(crate) struct Topic {
     pub(crate) key_ranges: KeyRanges,
     /// The size of its largest record: key, value and headers.
     pub(crate) record_bytes_max: usize,
+    /// `None`: records are not deleted by age.
+    pub(crate) retention_ms: Option<u64>,
     /// By partition. Their number never depends on the health of brokers.
     pub(crate) leaders: Vec<Option<Leader>>,
     /// By partition: the brokers with a voting replica.
@@ -70,6 +72,7 @@ impl Topic {
             internal: true,
             key_ranges: KeyRanges::equal(1),
             record_bytes_max: RECORD_BYTES_MAX,
+            retention_ms: None,
             leaders: vec![None],
             voters: vec![Vec::new()],
         }
@@ -441,6 +444,13 @@ fn read_topic(info: &v1::TopicInfo, base: Option<&Topic>) -> Result<Topic> {
             .get("record_bytes_max")
             .and_then(|bytes| bytes.parse().ok())
             .unwrap_or(RECORD_BYTES_MAX),
+        // -1 is no limit.
+        retention_ms: info
+            .config
+            .get("retention_ms")
+            .map_or(Some(qute_proto::topic::RETENTION_MS_DEFAULT), |ms| {
+                ms.parse().ok()
+            }),
         key_ranges: KeyRanges::from_first_hashes(first_hashes)
             .ok_or_else(|| bad("has ranges of keys that overlap"))?,
         leaders,

@@ -115,7 +115,7 @@ impl Cluster {
     }
 
     /// Waits until the group has committed the end of every partition of the topics that it reads. A group that
-    /// has not begun to read has committed nothing.
+    /// has not begun to read has committed nothing. A queue also has to finish its delayed records.
     ///
     /// # Cancel safety
     /// Safe: the call is read-only.
@@ -130,6 +130,14 @@ impl Cluster {
         let partitions = self.brokers.partitions(topic);
         let records = (0..partitions).flat_map(|partition| self.brokers.records(topic, partition));
         records.collect()
+    }
+
+    /// Ends the sessions of all members of a group, as if they had crashed. A queue counts a crash for the records that they
+    /// hold. Consumers that are still open join again.
+    pub fn expire_members(&self, group: &str) {
+        for member in self.brokers.group(group).members {
+            self.brokers.expire(group, &member.join.member_id);
+        }
     }
 
     /// Cuts the connection instead of answering the next writes. `writes` counts batches, not records, and

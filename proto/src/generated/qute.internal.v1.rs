@@ -1882,7 +1882,7 @@ pub struct BootstrapRecord {
 pub struct GroupsCommand {
     #[prost(
         oneof = "groups_command::Command",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12"
     )]
     pub command: ::core::option::Option<groups_command::Command>,
 }
@@ -1912,6 +1912,8 @@ pub mod groups_command {
         Sweep(super::SweepOffsets),
         #[prost(message, tag = "11")]
         ForgetTopics(super::ForgetTopics),
+        #[prost(message, tag = "12")]
+        Exchange(super::ExchangeLoans),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2012,6 +2014,69 @@ pub struct SweepOffsets {
 pub struct ForgetTopics {
     #[prost(bytes = "bytes", repeated, tag = "1")]
     pub topic_ids: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+}
+/// Feature level 3.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ExchangeLoans {
+    /// With the ends that the coordinator has collected from all members.
+    #[prost(message, optional, tag = "1")]
+    pub request: ::core::option::Option<super::super::v1::ExchangeRequest>,
+    /// Cluster time. The time of the entry never falls, so it would stay ahead after a wrong clock.
+    #[prost(uint64, tag = "2")]
+    pub now_ms: u64,
+    /// New records are lent until so many are unfinished.
+    #[prost(uint64, tag = "3")]
+    pub unfinished_max: u64,
+}
+/// A queue in a checkpoint.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct QueueState {
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+    /// By topic id and partition.
+    #[prost(message, repeated, tag = "2")]
+    pub lanes: ::prost::alloc::vec::Vec<QueueLane>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct QueueLane {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub topic_id: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    #[prost(uint64, tag = "3")]
+    pub next: u64,
+    #[prost(uint64, tag = "4")]
+    pub end: u64,
+    #[prost(uint64, tag = "5")]
+    pub leader_epoch: u64,
+    /// The last loan was of this partition.
+    #[prost(bool, tag = "6")]
+    pub had_turn: bool,
+    /// By offset.
+    #[prost(message, repeated, tag = "7")]
+    pub spans: ::prost::alloc::vec::Vec<QueueSpan>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QueueSpan {
+    /// Offsets between the span before it, or 0, and this one.
+    #[prost(uint64, tag = "1")]
+    pub gap: u64,
+    #[prost(uint64, tag = "2")]
+    pub records: u64,
+    #[prost(uint32, tag = "3")]
+    pub attempts: u32,
+    #[prost(uint32, tag = "4")]
+    pub crashes: u32,
+    /// 0: it is not failing.
+    #[prost(uint64, tag = "5")]
+    pub failing_since_ms: u64,
+    #[prost(uint64, tag = "6")]
+    pub due_ms: u64,
+    /// Empty: it is free.
+    #[prost(bytes = "bytes", tag = "7")]
+    pub holder: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "8")]
+    pub grant: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GroupsReply {

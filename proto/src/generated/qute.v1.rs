@@ -3357,6 +3357,10 @@ pub struct Join {
     pub topics: ::prost::alloc::vec::Vec<TopicSubscription>,
     #[prost(uint32, tag = "9")]
     pub session_timeout_ms: u32,
+    /// Makes a group without members a queue, until it is deleted. A queue has only such members, without stable names. Their
+    /// claims oblige them to commit where a new partition starts, and to report its end.
+    #[prost(bool, tag = "10")]
+    pub queue: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Heartbeat {
@@ -3675,6 +3679,43 @@ pub struct GroupListing {
     pub generation: u64,
     #[prost(message, optional, tag = "6")]
     pub assignor: ::core::option::Option<AssignorVersion>,
+    /// Set for a queue.
+    #[prost(message, optional, tag = "7")]
+    pub queue: ::core::option::Option<QueueSummary>,
+}
+/// The records of a queue that were lent and are not done.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QueueSummary {
+    #[prost(uint64, tag = "1")]
+    pub unfinished: u64,
+    /// With so many, the queue lends no new record.
+    #[prost(uint64, tag = "2")]
+    pub unfinished_max: u64,
+    /// Members have them.
+    #[prost(uint64, tag = "3")]
+    pub held: u64,
+    /// They wait for their time, or for their next attempt.
+    #[prost(uint64, tag = "4")]
+    pub delayed: u64,
+    /// A member has crashed with them.
+    #[prost(uint64, tag = "5")]
+    pub suspects: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QueuePartition {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub topic_id: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    /// The first offset that was never lent.
+    #[prost(uint64, tag = "3")]
+    pub next: u64,
+    /// Unfinished records below it that are held or due.
+    #[prost(uint64, tag = "4")]
+    pub active: u64,
+    /// The lowest of these, or else `next`.
+    #[prost(uint64, tag = "5")]
+    pub first_active: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DescribeGroupRequest {
@@ -3698,6 +3739,8 @@ pub struct DescribeGroupResponse {
     pub coordinator_epoch: u64,
     #[prost(message, optional, tag = "7")]
     pub error: ::core::option::Option<Error>,
+    #[prost(message, repeated, tag = "8")]
+    pub queue_partitions: ::prost::alloc::vec::Vec<QueuePartition>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HeldClaim {
@@ -3746,6 +3789,121 @@ pub struct DeleteGroupRequest {
 pub struct DeleteGroupResponse {
     #[prost(message, optional, tag = "1")]
     pub error: ::core::option::Option<Error>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ExchangeRequest {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub member_id: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "3")]
+    pub member_epoch: u64,
+    /// The member is lent records until it holds so many; 4,096 at most.
+    #[prost(uint32, tag = "4")]
+    pub slots: u32,
+    /// Nothing of these partitions is lent.
+    #[prost(message, repeated, tag = "5")]
+    pub skipped: ::prost::alloc::vec::Vec<TopicPartitions>,
+    #[prost(message, repeated, tag = "6")]
+    pub settlements: ::prost::alloc::vec::Vec<Settlement>,
+    /// Of partitions that the member has a claim on. A new coordinator needs them again.
+    #[prost(message, repeated, tag = "7")]
+    pub ends: ::prost::alloc::vec::Vec<PartitionEnd>,
+    /// Of the newest response that the member has. AwaitLoans does not wait if the member has a higher grant.
+    #[prost(uint64, tag = "8")]
+    pub revision: u64,
+}
+/// What became of the offsets `start..end`. It counts only for those that the member holds under this grant.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Settlement {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub topic_id: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    #[prost(uint64, tag = "3")]
+    pub start: u64,
+    #[prost(uint64, tag = "4")]
+    pub end: u64,
+    #[prost(uint64, tag = "5")]
+    pub grant: u64,
+    #[prost(oneof = "settlement::Outcome", tags = "6, 7, 8, 9, 10, 11")]
+    pub outcome: ::core::option::Option<settlement::Outcome>,
+}
+/// Nested message and enum types in `Settlement`.
+pub mod settlement {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Outcome {
+        #[prost(bool, tag = "6")]
+        Done(bool),
+        /// The attempt has failed. The next one follows after this pause.
+        #[prost(uint64, tag = "7")]
+        FailedMs(u64),
+        /// The same, and `failing_ms` begins again.
+        #[prost(uint64, tag = "8")]
+        PostponedMs(u64),
+        /// No attempt was made, and none is before this cluster time (Unix milliseconds).
+        #[prost(uint64, tag = "9")]
+        DueMs(u64),
+        /// No attempt was made.
+        #[prost(bool, tag = "10")]
+        Untouched(bool),
+        /// The log starts at this offset: all records below it are given up, whoever holds them. The rest is untouched.
+        #[prost(uint64, tag = "11")]
+        LogStart(u64),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PartitionEnd {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub topic_id: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    #[prost(uint64, tag = "3")]
+    pub claim_epoch: u64,
+    #[prost(uint64, tag = "4")]
+    pub high_watermark: u64,
+    /// Of the leader that has said so. Only a newer leader can lower the end.
+    #[prost(uint64, tag = "5")]
+    pub leader_epoch: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ExchangeResponse {
+    #[prost(message, optional, tag = "1")]
+    pub error: ::core::option::Option<Error>,
+    /// Everything that the member holds.
+    #[prost(message, repeated, tag = "2")]
+    pub loans: ::prost::alloc::vec::Vec<Loan>,
+    /// A response with a lower one is older. Later loans have higher grants than this.
+    #[prost(uint64, tag = "3")]
+    pub revision: u64,
+    #[prost(uint64, tag = "4")]
+    pub coordinator_epoch: u64,
+    /// Cluster time, Unix milliseconds.
+    #[prost(uint64, tag = "5")]
+    pub time_ms: u64,
+}
+/// The offsets `start..end`, lent to one member. It handles each of them once for each grant.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Loan {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub topic_id: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    #[prost(uint64, tag = "3")]
+    pub start: u64,
+    #[prost(uint64, tag = "4")]
+    pub end: u64,
+    #[prost(uint64, tag = "5")]
+    pub grant: u64,
+    /// Earlier attempts, including crashes.
+    #[prost(uint32, tag = "6")]
+    pub attempts: u32,
+    /// How often a member has lost its session while it held them.
+    #[prost(uint32, tag = "7")]
+    pub crashes: u32,
+    /// The time since the first failure.
+    #[prost(uint64, optional, tag = "8")]
+    pub failing_ms: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -4072,6 +4230,53 @@ pub mod groups_client {
                 .insert(GrpcMethod::new("qute.v1.Groups", "DeleteGroup"));
             self.inner.unary(req, path, codec).await
         }
+        /// For a member of a queue: settles records, then fills its free slots with what is due. Any call may be repeated. Needs
+        /// feature level 3; without a member id, it only checks that.
+        pub async fn exchange(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ExchangeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ExchangeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/qute.v1.Groups/Exchange");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("qute.v1.Groups", "Exchange"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// As Exchange, without settlements. It waits up to 3 s for something to lend.
+        pub async fn await_loans(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ExchangeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ExchangeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/qute.v1.Groups/AwaitLoans",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("qute.v1.Groups", "AwaitLoans"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -4155,6 +4360,29 @@ pub mod groups_server {
             tonic::Response<super::DeleteGroupResponse>,
             tonic::Status,
         >;
+        /// For a member of a queue: settles records, then fills its free slots with what is due. Any call may be repeated. Needs
+        /// feature level 3; without a member id, it only checks that.
+        async fn exchange(
+            &self,
+            request: tonic::Request<super::ExchangeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ExchangeResponse>,
+            tonic::Status,
+        > {
+            let _ = request;
+            Err(tonic::Status::unimplemented(""))
+        }
+        /// As Exchange, without settlements. It waits up to 3 s for something to lend.
+        async fn await_loans(
+            &self,
+            request: tonic::Request<super::ExchangeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ExchangeResponse>,
+            tonic::Status,
+        > {
+            let _ = request;
+            Err(tonic::Status::unimplemented(""))
+        }
     }
     /// Consumer groups. A group lives in one partition of `__groups`, chosen with its name as the key
     /// (`__groups` never grows, so its ranges are equal); the leader of that partition is its coordinator. Every call but
@@ -4596,6 +4824,92 @@ pub mod groups_server {
                     };
                     Box::pin(fut)
                 }
+                "/qute.v1.Groups/Exchange" => {
+                    #[allow(non_camel_case_types)]
+                    struct ExchangeSvc<T: Groups>(pub Arc<T>);
+                    impl<T: Groups> tonic::server::UnaryService<super::ExchangeRequest>
+                    for ExchangeSvc<T> {
+                        type Response = super::ExchangeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ExchangeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Groups>::exchange(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ExchangeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/qute.v1.Groups/AwaitLoans" => {
+                    #[allow(non_camel_case_types)]
+                    struct AwaitLoansSvc<T: Groups>(pub Arc<T>);
+                    impl<T: Groups> tonic::server::UnaryService<super::ExchangeRequest>
+                    for AwaitLoansSvc<T> {
+                        type Response = super::ExchangeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ExchangeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Groups>::await_loans(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AwaitLoansSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 _ => {
                     Box::pin(async move {
                         let mut response = http::Response::new(
@@ -4678,6 +4992,48 @@ pub struct ProduceAck {
     pub duplicate: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AppendIfRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub topic_id: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub batch: ::prost::bytes::Bytes,
+    #[prost(oneof = "append_if_request::Condition", tags = "4, 5")]
+    pub condition: ::core::option::Option<append_if_request::Condition>,
+}
+/// Nested message and enum types in `AppendIfRequest`.
+pub mod append_if_request {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Condition {
+        /// The batch's first record gets this offset. A repeated batch gets its first answer, as with Produce.
+        #[prost(uint64, tag = "4")]
+        Offset(u64),
+        /// The partition has this mark for the batch's producer id; a new id has 0. The batch has the epoch 2^32 - 1, and its
+        /// base sequence is the new mark, which has to be higher.
+        #[prost(uint64, tag = "5")]
+        Mark(u64),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AppendIfResponse {
+    #[prost(message, optional, tag = "1")]
+    pub error: ::core::option::Option<Error>,
+    #[prost(oneof = "append_if_response::Result", tags = "2, 3")]
+    pub result: ::core::option::Option<append_if_response::Result>,
+}
+/// Nested message and enum types in `AppendIfResponse`.
+pub mod append_if_response {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Result {
+        #[prost(message, tag = "2")]
+        Ack(super::ProduceAck),
+        /// The batch is not stored, because the partition has this high watermark, or this mark.
+        #[prost(uint64, tag = "3")]
+        Actual(u64),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FetchRequest {
     #[prost(oneof = "fetch_request::Request", tags = "1, 2, 3")]
     pub request: ::core::option::Option<fetch_request::Request>,
@@ -4712,6 +5068,9 @@ pub struct Subscribe {
     /// (no sign of one for longer than an election takes). A broker that leads serves as the leader.
     #[prost(bool, tag = "5")]
     pub follower: bool,
+    /// Sends no batches, only the high watermark whenever it moves. The offset may be below the log start. Needs feature level 3.
+    #[prost(bool, tag = "6")]
+    pub bounds_only: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Unsubscribe {
@@ -5035,6 +5394,28 @@ pub mod log_client {
             req.extensions_mut().insert(GrpcMethod::new("qute.v1.Log", "Trim"));
             self.inner.unary(req, path, codec).await
         }
+        /// Writes one batch if a condition holds. Needs feature level 3.
+        pub async fn append_if(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AppendIfRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AppendIfResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/qute.v1.Log/AppendIf");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("qute.v1.Log", "AppendIf"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -5087,6 +5468,17 @@ pub mod log_server {
             &self,
             request: tonic::Request<super::TrimRequest>,
         ) -> std::result::Result<tonic::Response<super::TrimResponse>, tonic::Status>;
+        /// Writes one batch if a condition holds. Needs feature level 3.
+        async fn append_if(
+            &self,
+            request: tonic::Request<super::AppendIfRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AppendIfResponse>,
+            tonic::Status,
+        > {
+            let _ = request;
+            Err(tonic::Status::unimplemented(""))
+        }
     }
     /// Records. Every call goes straight to the leader of the partition; a subscription may name a
     /// follower instead.
@@ -5329,6 +5721,49 @@ pub mod log_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = TrimSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/qute.v1.Log/AppendIf" => {
+                    #[allow(non_camel_case_types)]
+                    struct AppendIfSvc<T: Log>(pub Arc<T>);
+                    impl<T: Log> tonic::server::UnaryService<super::AppendIfRequest>
+                    for AppendIfSvc<T> {
+                        type Response = super::AppendIfResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AppendIfRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Log>::append_if(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AppendIfSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -3,6 +3,7 @@
 //! A cause is recorded before its call and a result after it, so the order of the entries holds on any number of
 //! threads. No two entries have the same time.
 
+mod crew;
 mod event;
 mod final_state;
 
@@ -15,6 +16,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+pub use crew::{Crew, CrewKind, DEAD_LETTERS, FIRST_TOPIC};
 pub use event::{
     Change, ChangeId, Claim, Event, Name, Outcome, RecordId, Selection, SendResult, Sent,
     Subscription,
@@ -87,6 +89,11 @@ impl History {
             | Event::Handled { .. }
             | Event::Positioned { .. }
             | Event::Committed { .. }
+            | Event::Expected { .. }
+            | Event::Conflict { .. }
+            | Event::JobBegan { .. }
+            | Event::JobDone(..)
+            | Event::Reached(..)
             | Event::CallBegan { .. }
             | Event::CallEnded(_) => tracing::debug!("{at:.3?} {event:?}"),
             _ => tracing::info!("{at:.3?} {event:?}"),
@@ -116,6 +123,7 @@ impl History {
         let state = &mut *self.state.lock();
         match (&state.changes[id.0], outcome) {
             (_, Outcome::Refused) => {}
+            (Change::CreateTopic { topic, .. }, _) if topic == DEAD_LETTERS => {}
             (
                 Change::CreateTopic {
                     topic, partitions, ..
@@ -176,10 +184,13 @@ impl History {
         let mut totals = Totals::default();
         for entry in &self.state.lock().entries {
             match entry.event {
+                Event::Sent(id, _) if id.is_result() => totals.results += 1,
                 Event::Sent(..) => totals.sent += 1,
                 Event::Resolved(_, SendResult::Written { .. }) => totals.acknowledged += 1,
                 Event::Received { .. } => totals.received += 1,
                 Event::Handled { .. } => totals.handled += 1,
+                Event::Conflict { .. } => totals.conflicts += 1,
+                Event::JobDone(..) => totals.jobs += 1,
                 _ => {}
             }
         }
@@ -194,6 +205,9 @@ pub struct Totals {
     pub acknowledged: u64,
     pub received: u64,
     pub handled: u64,
+    pub conflicts: u64,
+    pub jobs: u64,
+    pub results: u64,
 }
 
 impl fmt::Display for Totals {

@@ -66,6 +66,9 @@ fn counts(cluster: &Cluster) -> std::collections::BTreeMap<String, u64> {
         ("acknowledged", totals.acknowledged),
         ("received", totals.received),
         ("handled", totals.handled),
+        ("conflicts", totals.conflicts),
+        ("jobs", totals.jobs),
+        ("results", totals.results),
     ];
     let mut counts = cluster.counts.lock().clone();
     counts.extend(records.map(|(name, count)| (format!("records.{name}"), count)));
@@ -87,6 +90,11 @@ async fn phases(cluster: &Cluster) -> Result<Vec<Violation>> {
         disturbs: plan.disturbs_clients,
         stresses_groups: plan.has_healthy_brokers,
     };
+    if config.has_queue() {
+        topics::create_dead_letters(cluster)
+            .await
+            .context("creating a topic without any fault")?;
+    }
     let mut work = Work::start(
         Arc::clone(&cluster.deployment),
         cluster.history.clone(),

@@ -29,6 +29,8 @@ pub enum Call {
     Fetch,
     /// Offsets by position or time.
     ListOffsets,
+    /// A conditional append.
+    AppendIf,
     /// Any other call. It is forwarded, and can be counted, delayed and cut.
     Other,
 }
@@ -44,6 +46,7 @@ const PATHS: &[(Call, &str)] = &[
     (Call::Produce, "/qute.v1.Log/Produce"),
     (Call::Fetch, "/qute.v1.Log/Fetch"),
     (Call::ListOffsets, "/qute.v1.Log/ListOffsets"),
+    (Call::AppendIf, "/qute.v1.Log/AppendIf"),
 ];
 
 impl Call {

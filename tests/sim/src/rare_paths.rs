@@ -12,7 +12,7 @@ const MARK: &str = "qute_env::reached(\"";
 pub fn all() -> Result<BTreeSet<String>> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let mut names = BTreeSet::new();
-    for package in ["broker", "client"] {
+    for package in ["broker", "client", "proto/src"] {
         let dir = root.join(package);
         collect(&dir, &mut names).with_context(|| format!("cannot read {}", dir.display()))?;
     }

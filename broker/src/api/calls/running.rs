@@ -37,13 +37,17 @@ impl RunningCall {
 
 impl Drop for RunningCall {
     fn drop(&mut self) {
+        let is_long_poll = self.metrics == CallMetrics::AWAIT_LOANS;
+        if is_long_poll && self.result.is_none() {
+            return;
+        }
         let result = self.result.take().unwrap_or_else(|| {
             Err(Failure {
                 cause: Cause::Unknown,
                 message: "the caller did not wait for the result".to_owned(),
             })
         });
-        if !self.metrics.is_measured_by_item() {
+        if !self.metrics.is_measured_by_item() && !is_long_poll {
             self.metrics.duration().record(self.began.elapsed());
         }
         if let Err(failure) = &result {

@@ -2,6 +2,7 @@
 
 use qute_proto::ids::{MemberId, TopicId};
 use qute_proto::partition::PARTITIONS_MAX;
+use qute_proto::queue::SLOTS_MAX;
 use qute_proto::v1::{self, ErrorCode};
 
 use crate::consumer_groups::GroupLimits;
@@ -100,6 +101,9 @@ pub(super) fn join(join: &v1::Join, limits: &GroupLimits) -> Checked {
             join.session_timeout_ms
         ));
     }
+    if join.queue && !join.instance.is_empty() {
+        return refuse("the members of a queue have no stable names");
+    }
     count("assignors", join.assignors.len(), ASSIGNORS_MAX)?;
     for assignor in &join.assignors {
         text("an assignor's name", &assignor.name)?;
@@ -160,6 +164,29 @@ pub(super) fn commits(offsets: &[v1::OffsetCommit]) -> Checked {
     for one in offsets {
         partition(&one.topic_id, one.partition)?;
         metadata(&one.metadata)?;
+    }
+    Ok(())
+}
+
+/// Checks an exchange with a queue.
+pub(super) fn exchange(request: &v1::ExchangeRequest) -> Checked {
+    member(&request.member_id)?;
+    let slots = usize::try_from(request.slots).unwrap_or(usize::MAX);
+    count("slots", slots, SLOTS_MAX)?;
+    count("settlements", request.settlements.len(), SLOTS_MAX)?;
+    count("ends", request.ends.len(), SLOTS_MAX)?;
+    count("topics", request.skipped.len(), TOPICS_MAX)?;
+    for one in &request.settlements {
+        partition(&one.topic_id, one.partition)?;
+        if one.outcome.is_none() || one.start >= one.end {
+            return refuse("a settlement needs an outcome, and at least one offset");
+        }
+    }
+    for one in &request.ends {
+        partition(&one.topic_id, one.partition)?;
+        if one.high_watermark == u64::MAX {
+            return refuse("no partition can end at the highest offset");
+        }
     }
     Ok(())
 }

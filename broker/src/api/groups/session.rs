@@ -124,6 +124,9 @@ async fn join(
     check::join(&join, service.coordinators.limits())?;
     rights.check(Operation::Read, Resource::Group(&join.group))?;
     let joining = async {
+        if join.queue {
+            service.require_queues().await?;
+        }
         let coordinator = service
             .coordinator_of(&join.group, super::has_members)
             .await?;

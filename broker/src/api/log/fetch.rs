@@ -80,6 +80,8 @@ struct Subscription {
     id: u64,
     partition: PartitionId,
     next: Offset,
+    /// It gets the high watermark and no batches.
+    is_bounds_only: bool,
     /// Set once live.
     live: Option<ServingReplica>,
     /// The high watermark that the client knows.
@@ -142,6 +144,8 @@ struct Fetcher {
     next_generation: Generation,
     events: FuturesUnordered<BoxFuture<'static, Option<(Generation, SubscriptionEvent)>>>,
     ready: VecDeque<Generation>,
+    /// Subscriptions to bounds whose high watermark has moved. They need no credit.
+    moved: VecDeque<Generation>,
     outbox: VecDeque<v1::FetchResponse>,
     credit: i64,
     /// When subscriptions without credit may next be told their high watermark.
@@ -169,6 +173,7 @@ pub(super) async fn run(
         next_generation: 0,
         events: FuturesUnordered::new(),
         ready: VecDeque::new(),
+        moved: VecDeque::new(),
         outbox: VecDeque::new(),
         credit: 0,
         report_at: Instant::now(),
@@ -227,7 +232,9 @@ async fn room<'a>(
 
 impl Fetcher {
     fn has_work(&self) -> bool {
-        !self.outbox.is_empty() || (self.credit > 0 && !self.ready.is_empty())
+        !self.outbox.is_empty()
+            || !self.moved.is_empty()
+            || (self.credit > 0 && !self.ready.is_empty())
     }
 
     /// Whether a client that sends nothing more has yet to get what it asked for.
@@ -321,8 +328,15 @@ impl Fetcher {
             .get::<Replica>(partition)
             .map_err(Error::from);
         let follower = subscribe.follower;
-        let started =
-            async move { SubscriptionEvent::Started(start(replica, next, follower).await) };
+        let is_bounds_only = subscribe.bounds_only;
+        let started = async move {
+            let log_start = replica.as_ref().map(|it| it.bounds().log_start);
+            let next = match log_start {
+                Ok(log_start) if is_bounds_only => next.max(log_start),
+                _ => next,
+            };
+            SubscriptionEvent::Started(start(replica, next, follower).await)
+        };
         let generation = self.next_generation;
         self.next_generation += 1;
         let abort = self.await_event(generation, started);
@@ -330,6 +344,7 @@ impl Fetcher {
             id,
             partition,
             next,
+            is_bounds_only,
             live: None,
             reported_high_watermark: Offset(0),
             abort,
@@ -364,13 +379,20 @@ impl Fetcher {
                     leader_epoch: live.leader_epoch,
                     follower: live.follows,
                 };
-                subscription.live = Some(live);
+                subscription.live = Some(live.clone());
                 subscription.reported_high_watermark = bounds.high_watermark;
                 self.outbox.push_back(v1::FetchResponse {
                     subscription_id: subscription.id,
                     response: Some(v1::fetch_response::Response::Subscribed(subscribed)),
                 });
+                if subscription.is_bounds_only {
+                    subscription.next = bounds.high_watermark;
+                    return self.sleep(generation, live);
+                }
                 self.ready.push_back(generation);
+            }
+            SubscriptionEvent::Woken(Ok(())) if subscription.is_bounds_only => {
+                self.moved.push_back(generation);
             }
             SubscriptionEvent::Woken(Ok(())) => self.ready.push_back(generation),
             SubscriptionEvent::Started(Err(error)) | SubscriptionEvent::Woken(Err(error)) => {
@@ -383,6 +405,9 @@ impl Fetcher {
     async fn next_message(&mut self) -> Option<v1::FetchResponse> {
         if let Some(control) = self.outbox.pop_front() {
             return Some(control);
+        }
+        if let Some(generation) = self.moved.pop_front() {
+            return self.bounds(generation);
         }
         // One subscription, one message, then the next: fair.
         while let Some(generation) = self.ready.pop_front() {
@@ -409,6 +434,23 @@ impl Fetcher {
             }
         }
         None
+    }
+
+    /// The message for a subscription to bounds.
+    fn bounds(&mut self, generation: Generation) -> Option<v1::FetchResponse> {
+        let subscription = self.subscriptions.get_mut(&generation)?;
+        let (id, live) = (subscription.id, subscription.live.clone()?);
+        match live.bounds() {
+            Ok(bounds) => {
+                subscription.next = bounds.high_watermark;
+                self.sleep(generation, live);
+                Some(message(id, Vec::new(), bounds))
+            }
+            Err(error) => {
+                self.end(generation, &error);
+                self.outbox.pop_front()
+            }
+        }
     }
 
     fn batches(

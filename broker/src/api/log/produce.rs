@@ -23,7 +23,7 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use qute_env::Threshold;
 use qute_env::collections::HashMap;
-use qute_proto::ids::PartitionId;
+use qute_proto::ids::{PartitionId, TopicId};
 use qute_proto::v1;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::Instant;
@@ -56,7 +56,7 @@ struct UnansweredBatch {
 }
 
 /// A batch's part of the bytes that its connection and the broker may have unanswered.
-type BudgetShare = (Held, OwnedSemaphorePermit);
+pub(super) type BudgetShare = (Held, OwnedSemaphorePermit);
 
 /// A batch that was given to its partition, or refused before.
 enum Submitted {
@@ -242,37 +242,64 @@ async fn admit(
     caller: &Rights,
     request: v1::ProduceRequest,
 ) -> (v1::ProduceRequest, Option<BudgetShare>) {
-    let bytes = request.batch.len().max(1);
-    // A batch that is larger than the whole budget is admitted alone.
-    let Ok(permits) = u32::try_from(bytes.min(super::PRODUCE_BYTES_MAX.get())) else {
-        return (request, None);
-    };
-    let pause = caller.charge(Used::BytesIn, bytes);
+    let pause = caller.charge(Used::BytesIn, request.batch.len().max(1));
     // A timer takes a millisecond even for no time at all.
     if !pause.is_zero() {
         // The stream is not read meanwhile, which slows its producer down.
         tokio::time::sleep(pause).await;
     }
+    let share = wait_for_budget(shared, usage, request.batch.len()).await;
+    (request, share)
+}
+
+/// Waits until the connection and the broker have space for a batch of this size; `None`: not in time.
+pub(super) async fn wait_for_budget(
+    shared: &Shared,
+    usage: &Usage,
+    bytes: usize,
+) -> Option<BudgetShare> {
+    let bytes = bytes.max(1);
+    // A batch that is larger than the whole budget is admitted alone.
+    let permits = u32::try_from(bytes.min(super::PRODUCE_BYTES_MAX.get())).ok()?;
     let share = async {
         let of_connection = usage.unanswered.wait_hold(bytes).await;
         let of_broker = Arc::clone(&shared.produce_budget).acquire_many_owned(permits);
         of_broker.await.ok().map(|permit| (of_connection, permit))
     };
-    let share = tokio::time::timeout(WAIT_MAX, share).await;
-    (request, share.ok().flatten())
+    tokio::time::timeout(WAIT_MAX, share).await.ok()?
 }
 
 /// The series that each batch adds to, looked up once for a stream.
-struct BatchCounters {
+pub(super) struct BatchCounters {
     batches: metrics::Counter,
     bytes: metrics::Counter,
 }
 
 impl BatchCounters {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         Self {
             batches: qute_metrics::broker::PRODUCE_BATCHES.with([]),
             bytes: qute_metrics::broker::PRODUCE_BYTES.with([]),
+        }
+    }
+
+    /// Counts a stored batch, and gives its acknowledgement.
+    pub(super) fn acknowledge(
+        &self,
+        shared: &Shared,
+        topic: TopicId,
+        volume: Volume,
+        ack: Appended,
+    ) -> v1::ProduceAck {
+        if !ack.duplicate {
+            self.batches.increment(1);
+            self.bytes.increment(volume.bytes);
+            shared.count(topic, |it| it.produced += volume);
+        }
+        v1::ProduceAck {
+            base_offset: ack.base_offset.0,
+            leader_epoch: ack.leader_epoch,
+            duplicate: ack.duplicate,
         }
     }
 }
@@ -281,20 +308,10 @@ fn response(shared: &Shared, counters: &BatchCounters, answered: Answered) -> v1
     let correlation_id = answered.correlation_id;
     match answered.result {
         Ok(ack) => {
-            if !ack.duplicate {
-                counters.batches.increment(1);
-                counters.bytes.increment(answered.volume.bytes);
-                shared.count(answered.partition.topic, |it| {
-                    it.produced += answered.volume
-                });
-            }
+            let ack = counters.acknowledge(shared, answered.partition.topic, answered.volume, ack);
             v1::ProduceResponse {
                 correlation_id,
-                result: Some(v1::produce_response::Result::Ack(v1::ProduceAck {
-                    base_offset: ack.base_offset.0,
-                    leader_epoch: ack.leader_epoch,
-                    duplicate: ack.duplicate,
-                })),
+                result: Some(v1::produce_response::Result::Ack(ack)),
             }
         }
         Err(error) => {

@@ -55,7 +55,7 @@ fn directory(broker: &TestBroker) -> Directory {
 }
 
 pub(super) fn service(broker: &TestBroker) -> LogService {
-    LogService::new(broker.replicas.clone(), Arc::new(directory(broker)))
+    LogService::new(broker.replicas.clone(), Arc::new(directory(broker)), None)
 }
 
 struct Served {
@@ -187,7 +187,7 @@ impl Fetch {
             topic_id: to.topic.to_wire(),
             partition: to.partition,
             offset,
-            follower: false,
+            ..v1::Subscribe::default()
         }))
         .await;
     }

@@ -48,7 +48,10 @@ pub(super) fn refusal(error: &Error, partition: PartitionId, directory: &Directo
         Error::OutOfOrder { .. } => v1::ErrorCode::OutOfOrderSequence,
         Error::Fenced { .. } => v1::ErrorCode::ProducerFenced,
         Error::DuplicateUnknownOffset => v1::ErrorCode::DuplicateSequence,
-        Error::Overlapping => v1::ErrorCode::InvalidArgument,
+        Error::Overlapping | Error::WrongStamp(_) | Error::Conflict { .. } => {
+            v1::ErrorCode::InvalidArgument
+        }
+        Error::TooManyWriters => v1::ErrorCode::GroupLimit,
         Error::OutOfRange { .. } => v1::ErrorCode::OffsetOutOfRange,
     };
     // The answer is about one partition, which the client knows by the name of its topic.

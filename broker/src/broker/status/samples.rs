@@ -198,5 +198,6 @@ fn groups(status: &BrokerStatus, scrape: &mut Scrape) {
     scrape.add(&GROUP_MEMBERS, [], totals.members);
     scrape.add(&GROUP_OFFSETS, [], totals.offsets);
     scrape.add(&GROUP_STATE_BYTES, [], totals.bytes);
+    scrape.add(&QUEUE_UNFINISHED, [], totals.unfinished);
     scrape.add(&GROUP_SESSIONS, [], status.coordinators.session_count());
 }

@@ -48,6 +48,7 @@ impl FetchCall {
             partition: 0,
             offset,
             follower: true,
+            bounds_only: false,
         }))
         .await;
         match self.next().await {

@@ -53,6 +53,24 @@ impl ConfirmedView {
 }
 
 impl Metadata {
+    /// S25: refuses a feature that the cluster's level does not include. The refusal is final, so it needs a confirmed view.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT`, and those of [`Self::confirmed_view`].
+    pub async fn require_level(&self, level: u32, feature: &str) -> Result<(), v1::Error> {
+        if self.view().feature_level >= level {
+            return Ok(());
+        }
+        let present = self.confirmed_view().await?.view.feature_level;
+        if present >= level {
+            return Ok(());
+        }
+        let text = format!(
+            "{feature} needs feature level {level}, and the cluster has {present}: upgrade all brokers, then run `qute cluster finalize`"
+        );
+        Err(v1::Error::new(ErrorCode::InvalidArgument, text))
+    }
+
     /// Asks the controller for its read index, and waits until this broker has applied that.
     ///
     /// # Errors

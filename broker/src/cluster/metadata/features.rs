@@ -9,7 +9,7 @@
 //! | --- | --- |
 //! | 1 | everything up to now |
 //! | 2 | moving replicas |
-//! | 3 | replacing a failed replica of `__cluster`; after a forced recovery, ending renewals, skipping replica ids, and even targets; judging copies by the leader's report; tokens that overlap |
+//! | 3 | replacing a failed replica of `__cluster`; after a forced recovery, ending renewals, skipping replica ids, and even targets; judging copies by the leader's report; tokens that overlap; queues, conditional appends and marks |
 
 use qute_proto::ids::BrokerId;
 use qute_proto::v1::{Error, ErrorCode};
@@ -27,6 +27,8 @@ pub const RECOVERED_PLACEMENTS: u32 = 3;
 pub const LEARNER_REPORTS: u32 = 3;
 /// From this level on, a user can have several tokens.
 pub const TOKEN_OVERLAP: u32 = 3;
+/// From this level on, there are queues, conditional appends and marks.
+pub const QUEUES: u32 = 3;
 
 /// Refuses what needs replicas to be moved.
 ///

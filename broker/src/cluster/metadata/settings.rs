@@ -76,7 +76,7 @@ impl Default for TopicSettings {
             segment_bytes: None,
             segment_ms: 7 * DAY_MS,
             record_bytes_max: MIB,
-            retention_ms: Some(7 * DAY_MS),
+            retention_ms: Some(qute_proto::topic::RETENTION_MS_DEFAULT),
             retention_bytes: None,
             replicas: None,
         }

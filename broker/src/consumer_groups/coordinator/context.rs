@@ -38,6 +38,7 @@ impl CoordinatorContext {
             totals.groups += of_partition.groups;
             totals.members += of_partition.members;
             totals.offsets += of_partition.offsets;
+            totals.unfinished += of_partition.unfinished;
             totals.bytes += of_partition.bytes;
         }
         totals

@@ -111,6 +111,7 @@ pub(super) async fn drive(coordinator: &Arc<Coordinator>, on_loaded: impl FnOnce
             }
             _ = ticker.tick(), if coordinator.needs_ticks() => {
                 is_tick = true;
+                coordinator.offer_all();
                 let expired = coordinator.tick().into_iter();
                 queued_removals.extend(expired.map(|(group, members)| Removal {
                     group,

@@ -21,6 +21,7 @@
 //! | [`stall_tolerant_clock`] | a clock that skips the time in which the broker was stalled |
 //! | [`member_session`] | joining, and the commands of a member |
 //! | [`session_updates`] | the messages to a member |
+//! | `lending` | the exchanges of queues, and members that wait for work |
 //! | `offsets` | calls that need no session |
 //! | `misplaced` | the steps of a migration |
 //! | `cleanup` | removal of expired offsets and deleted topics |
@@ -29,6 +30,7 @@ pub mod assignment_request;
 mod cleanup;
 mod context;
 mod driver;
+mod lending;
 pub mod limits;
 pub mod member_session;
 mod misplaced;
@@ -48,6 +50,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+pub use lending::unfinished_max;
 pub use limits::GroupLimits;
 pub use member_session::{CommandResult, MemberHandle, MemberSession};
 pub use partition::Coordinator;

@@ -19,6 +19,7 @@ use tokio::sync::{Notify, RwLock, oneshot, watch};
 use tokio::time::Instant;
 
 use super::context::CoordinatorContext;
+use super::lending::Lending;
 use super::session_updates::Mailbox;
 use super::sessions::{
     ConfirmationRound, DueWork, GroupChanges, GroupSnapshot, JoinDecision, MemberIdentity,
@@ -91,6 +92,7 @@ pub struct Coordinator {
     state: Mutex<CoordinatorState>,
     /// Commands in flight share it. A migration takes it alone, to propose on the state that it has read.
     pub(super) proposals: RwLock<()>,
+    pub(super) lending: Lending,
     /// Wakes the driver.
     pub(super) work: Notify,
     /// Changes whenever a join that was answered `Busy` may be decided differently.
@@ -123,6 +125,7 @@ impl Coordinator {
                 stopped: None,
             }),
             proposals: RwLock::new(()),
+            lending: Lending::default(),
             work: Notify::new(),
             progress: watch::Sender::new(()),
         }
@@ -143,6 +146,12 @@ impl Coordinator {
     /// Reads the applied state. No command is applied meanwhile, so `look` has to be quick.
     pub fn read<T>(&self, look: impl FnOnce(&Groups) -> T) -> T {
         self.replica.state().read(look)
+    }
+
+    /// Cluster time, in Unix milliseconds.
+    #[must_use]
+    pub fn now_ms(&self) -> u64 {
+        self.context.clock.now_ms()
     }
 
     /// The number of open sessions.
@@ -383,6 +392,7 @@ impl Coordinator {
         state.waiting_joins.clear();
         state.callers.clear();
         drop(state);
+        self.lending.clear();
         self.progress.send_replace(());
     }
 

@@ -165,9 +165,14 @@ impl Group {
         at: AppliedAt,
     ) -> Result<OffsetCommitted, v1::Error> {
         let topic = topic_id(&claim.topic_id)?;
+        let is_queue = self.queue.is_some();
         let claimed = self.claimed(index, topic, claim.partition, claim.claim_epoch)?;
-        let present_offset = claimed.partition.committed().map_or(0, |it| it.offset);
-        let offset = match claim.offset {
+        let present_offset = claimed.partition.committed().map(|it| it.offset);
+        // The members of a queue only say where it starts.
+        let offset = match claim
+            .offset
+            .filter(|_| !is_queue || present_offset.is_none())
+        {
             Some(offset) => {
                 check_offset(offset)?;
                 claimed.partition.holder = None;
@@ -181,7 +186,7 @@ impl Group {
             }
             None => {
                 claimed.partition.holder = None;
-                present_offset
+                present_offset.unwrap_or(0)
             }
         };
         self.mark_changed(index, at);

@@ -16,6 +16,9 @@
 //!            | resets n
 //! ```
 //!
+//! Version 2 is written only while there is a queue. It appends `queues n, (name text, length n, QueueState)...`, the last
+//! in protobuf.
+//!
 //! The flags say which parts are present: 1 holder, 2 target, 4 claim epoch, 8 offset, 16 metadata, 32 resets. A topic
 //! is its number in the table. A holder or target is the number of the member in the order of joining,
 //! from 0. Names, topic ids and partitions are in increasing order.
@@ -24,9 +27,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes};
+use prost::Message as _;
 use qute_proto::batch::varint;
 use qute_proto::group::check_name;
 use qute_proto::ids::{MemberId, TopicId};
+use qute_proto::internal::QueueState;
+use qute_proto::queue::Queue;
 use qute_proto::v1::AssignorVersion;
 
 use super::group::Group;
@@ -36,6 +42,7 @@ use super::{GroupTotals, Groups, Totals};
 use qute_raft::RestoreError;
 
 const VERSION: u8 = 1;
+const VERSION_QUEUES: u8 = 2;
 const HAS_HOLDER: u8 = 1;
 const HAS_TARGET: u8 = 2;
 const HAS_CLAIM_EPOCH: u8 = 4;
@@ -53,7 +60,15 @@ impl Groups {
             topics: &topics,
             time_ms: self.time_ms,
         };
-        writer.out.put_u8(VERSION);
+        let queues = self.groups.iter();
+        let queues: Vec<_> = queues
+            .filter_map(|(name, group)| Some((name, group.queue()?)))
+            .collect();
+        writer.out.put_u8(if queues.is_empty() {
+            VERSION
+        } else {
+            VERSION_QUEUES
+        });
         writer.number(self.time_ms);
         writer.count(topics.len());
         for topic in &topics {
@@ -63,6 +78,15 @@ impl Groups {
         for (name, group) in &self.groups {
             writer.text(name);
             writer.group(group);
+        }
+        if !queues.is_empty() {
+            writer.count(queues.len());
+        }
+        for (name, queue) in queues {
+            let state = queue.to_state().encode_to_vec();
+            writer.text(name);
+            writer.count(state.len());
+            writer.out.put_slice(&state);
         }
         writer.out.into()
     }
@@ -85,9 +109,9 @@ impl Groups {
     pub fn decode(input: &[u8]) -> Result<Self, RestoreError> {
         let mut reader = CheckpointReader { input };
         let version = reader.byte()?;
-        if version != VERSION {
+        if !(VERSION..=VERSION_QUEUES).contains(&version) {
             return Err(RestoreError::new(format!(
-                "version {version}, this broker reads {VERSION}"
+                "version {version}, this broker reads up to {VERSION_QUEUES}"
             )));
         }
         let time_ms = reader.number()?;
@@ -107,13 +131,22 @@ impl Groups {
                 return Err(malformed("group name"));
             }
             let group = reader.group(&topics, time_ms)?;
-            groups
-                .totals
-                .replace(&GroupTotals::default(), &GroupTotals::of(&group));
             groups.groups.insert(Arc::from(name), Box::new(group));
+        }
+        if version == VERSION_QUEUES {
+            for _ in 0..reader.number()? {
+                let group = groups.groups.get_mut(reader.text()?);
+                let group = group.ok_or_else(|| malformed("name of a queue"))?;
+                group.queue = Some(Box::new(reader.queue()?));
+            }
         }
         if !reader.input.is_empty() {
             return Err(malformed("end"));
+        }
+        for group in groups.groups.values() {
+            groups
+                .totals
+                .replace(&GroupTotals::default(), &GroupTotals::of(group));
         }
         Ok(groups)
     }
@@ -265,6 +298,14 @@ impl<'a> CheckpointReader<'a> {
     fn text(&mut self) -> Result<&'a str, RestoreError> {
         let length = usize::try_from(self.number()?).map_err(|_| malformed("length"))?;
         std::str::from_utf8(self.bytes(length)?).map_err(|_| malformed("text"))
+    }
+
+    fn queue(&mut self) -> Result<Queue, RestoreError> {
+        let length = usize::try_from(self.number()?).map_err(|_| malformed("length"))?;
+        let state = QueueState::decode(self.bytes(length)?).ok();
+        state
+            .and_then(Queue::from_state)
+            .ok_or_else(|| malformed("queue"))
     }
 
     fn table(&mut self) -> Result<Vec<TopicId>, RestoreError> {

@@ -84,7 +84,7 @@ impl Group {
 
     /// The group's entry in a list of groups.
     #[must_use]
-    pub fn listing(&self, name: &str) -> GroupListing {
+    pub fn listing(&self, name: &str, now_ms: u64, unfinished_max: u64) -> GroupListing {
         GroupListing {
             group: name.to_owned(),
             state: self.state().into(),
@@ -92,12 +92,13 @@ impl Group {
             offsets: count(self.partitions.committed()),
             generation: self.generation,
             assignor: self.assignor().cloned(),
+            queue: self.queue().map(|it| it.summary(now_ms, unfinished_max)),
         }
     }
 
     /// The full description, without the coordinator.
     #[must_use]
-    pub fn describe(&self, name: &str) -> DescribeGroupResponse {
+    pub fn describe(&self, name: &str, now_ms: u64, unfinished_max: u64) -> DescribeGroupResponse {
         let held_claim = |(topic, partition): (TopicId, &PartitionState)| {
             let holder = self.members.at(partition.holder?)?;
             Some(HeldClaim {
@@ -108,10 +109,13 @@ impl Group {
             })
         };
         DescribeGroupResponse {
-            group: Some(self.listing(name)),
+            group: Some(self.listing(name, now_ms, unfinished_max)),
             members: self.members_to_wire(),
             claims: self.partitions.iter().filter_map(held_claim).collect(),
             offsets: self.offsets().collect(),
+            queue_partitions: self
+                .queue()
+                .map_or_else(Vec::new, |it| it.partitions(now_ms)),
             ..DescribeGroupResponse::default()
         }
     }

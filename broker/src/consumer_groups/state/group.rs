@@ -14,6 +14,7 @@
 
 use qute_proto::internal::{ExpireMembers, GroupsReply, JoinMember, LeaveMember, MemberEpoch};
 use qute_proto::internal::{ForgetTopics, SubscribeMember};
+use qute_proto::queue::{Departure, Queue};
 use qute_proto::v1::{self, AssignorVersion, ErrorCode};
 
 use super::AppliedAt;
@@ -31,6 +32,7 @@ pub struct Group {
     pub(super) empty_since_ms: u64,
     pub(super) members: Members,
     pub(super) partitions: PartitionTable,
+    pub(super) queue: Option<Box<Queue>>,
 }
 
 impl Group {
@@ -100,7 +102,8 @@ impl Group {
 
     /// The approximate size in memory.
     pub(super) fn bytes(&self) -> usize {
-        size_of::<Self>() + self.members.bytes() + self.partitions.bytes()
+        let queue = self.queue().map_or(0, Queue::bytes);
+        size_of::<Self>() + self.members.bytes() + self.partitions.bytes() + queue
     }
 
     // Commands.
@@ -112,6 +115,8 @@ impl Group {
     ) -> Result<GroupsReply, v1::Error> {
         let request = join.join.as_ref();
         let member = Member::from_join(request.unwrap_or(&Default::default()))?;
+        let is_queue = request.is_some_and(|it| it.queue);
+        self.check_kind(is_queue)?;
         if let Some(index) = self.members.index_of(member.id) {
             return self.rejoin(index, member, at);
         }
@@ -135,6 +140,9 @@ impl Group {
                     return refuse(ErrorCode::GroupLimit, "the group has no room for a member");
                 }
                 self.empty_since_ms = 0;
+                if is_queue {
+                    self.become_queue();
+                }
                 self.raise_generation(at);
             }
         }
@@ -179,6 +187,9 @@ impl Group {
         };
         let is_same_epoch = (before.id, before.epoch) == (member.id, member.epoch);
         let is_same_subscription = before.topics == member.topics;
+        if !is_same_epoch {
+            self.free_loans(index, Departure::Crash, at);
+        }
         self.members.replace(index, member);
         if !is_same_epoch {
             // S27: requests with the old claim epochs are refused from now on.
@@ -251,7 +262,7 @@ impl Group {
             .map(|claim| self.release_claim(index, claim, at))
             .map(|released| released.unwrap_or_else(refused_item))
             .collect();
-        self.remove_members(&[index], at);
+        self.remove_members(&[index], Departure::Leave, at);
         Ok(GroupsReply {
             offsets,
             ..GroupsReply::default()
@@ -264,12 +275,12 @@ impl Group {
         let mut expired: Vec<MemberIndex> = expire.members.iter().filter_map(index).collect();
         expired.sort_unstable();
         expired.dedup();
-        self.remove_members(&expired, at);
+        self.remove_members(&expired, Departure::Crash, at);
         GroupsReply::default()
     }
 
     /// `removed` has to be sorted.
-    fn remove_members(&mut self, removed: &[MemberIndex], at: AppliedAt) {
+    fn remove_members(&mut self, removed: &[MemberIndex], how: Departure, at: AppliedAt) {
         if removed.is_empty() {
             return;
         }
@@ -284,6 +295,7 @@ impl Group {
             }
         }
         for index in removed {
+            self.free_loans(*index, how, at);
             self.members.remove(*index);
         }
         if self.members.is_empty() {
@@ -331,6 +343,7 @@ impl Group {
         let had_partitions = deleted.iter().any(|id| self.partitions.has_topic(*id));
         if had_partitions {
             self.partitions.retain(|topic, _| !deleted.contains(&topic));
+            self.forget_lanes(|id| deleted.contains(&id.topic), at);
         }
         if was_subscribed {
             self.raise_generation(at);

@@ -24,6 +24,7 @@
 //! | `assignment` | publishing assignments, granting and releasing claims |
 //! | `offsets` | commits, resets and the expiry of offsets |
 //! | [`partitions`] | what a group knows about each partition |
+//! | `queue` | how a group becomes a queue, and its exchanges |
 //! | `refusal` | why a command was refused |
 //! | `checkpoint` | the format of checkpoints |
 //! | `describe` | the messages that members and tools get |
@@ -35,6 +36,7 @@ pub mod group;
 pub mod members;
 mod offsets;
 pub mod partitions;
+mod queue;
 mod refusal;
 
 use std::collections::BTreeMap;
@@ -49,6 +51,7 @@ use qute_proto::v1::{self, ErrorCode};
 pub use group::Group;
 pub use members::{Member, SubscribedTopic};
 pub use partitions::PartitionState;
+pub use queue::UNFINISHED_MAX;
 use refusal::{refuse, refused_reply};
 
 /// The position and the time of the log entry that is being applied.
@@ -78,6 +81,8 @@ pub struct Totals {
     pub members: usize,
     /// The number of committed offsets.
     pub offsets: usize,
+    /// The number of records that queues have lent, and that are not done.
+    pub unfinished: usize,
     /// The approximate size in memory.
     pub bytes: usize,
 }
@@ -194,6 +199,10 @@ impl Groups {
                 let reset = it.request.unwrap_or_default();
                 self.existing(&reset.group)?;
                 self.edit(&reset.group, changed, |group| group.reset(&reset, at))
+            }
+            Command::Exchange(it) => {
+                let name = it.request.as_ref().map_or("", |request| &request.group);
+                self.edit(name, changed, |group| group.exchange(&it, at))
             }
             Command::Remove(it) => self.remove(&it.group, changed),
             Command::Sweep(it) => {
@@ -335,6 +344,7 @@ struct GroupTotals {
     revision: u64,
     members: usize,
     offsets: usize,
+    unfinished: usize,
     bytes: usize,
 }
 
@@ -344,6 +354,9 @@ impl GroupTotals {
             revision: group.revision,
             members: group.members.len(),
             offsets: group.partitions.committed(),
+            unfinished: group.queue().map_or(0, |it| {
+                usize::try_from(it.unfinished()).unwrap_or(usize::MAX)
+            }),
             bytes: group.bytes(),
         }
     }
@@ -356,6 +369,7 @@ impl Totals {
         };
         put(&mut self.members, before.members, after.members);
         put(&mut self.offsets, before.offsets, after.offsets);
+        put(&mut self.unfinished, before.unfinished, after.unfinished);
         put(&mut self.bytes, before.bytes, after.bytes);
     }
 }

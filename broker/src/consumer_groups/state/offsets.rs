@@ -4,7 +4,9 @@
 //! (`PartitionEntry::commit`). A commit looks at the partitions that it names, and not
 //! at the rest of the group.
 
-use qute_proto::ids::TopicId;
+use std::collections::BTreeSet;
+
+use qute_proto::ids::{PartitionId, TopicId};
 use qute_proto::internal::GroupsReply;
 use qute_proto::v1::{
     self, CommitOffsetsRequest, ErrorCode, OffsetCommit, OffsetCommitted, OffsetReset,
@@ -24,6 +26,12 @@ impl Group {
         at: AppliedAt,
     ) -> Result<GroupsReply, v1::Error> {
         let member = if commit.member_id.is_empty() {
+            if self.queue.is_some() {
+                return refuse(
+                    ErrorCode::InvalidArgument,
+                    "the group is a queue, whose offsets only a reset can set",
+                );
+            }
             if !self.members.is_empty() {
                 return refuse(
                     ErrorCode::GroupNotEmpty,
@@ -56,6 +64,7 @@ impl Group {
     ) -> Result<OffsetCommitted, v1::Error> {
         let topic = topic_id(&one.topic_id)?;
         check_offset(one.offset)?;
+        let is_queue = self.queue.is_some();
         let entry = match member {
             Some(index) => Some(self.claimed(index, topic, one.partition, one.claim_epoch)?),
             None => self.partitions.entry_or_insert(topic, one.partition),
@@ -67,6 +76,10 @@ impl Group {
             metadata: &one.metadata,
         };
         let offset = entry.map_or(0, |entry| {
+            // The members of a queue only say where it starts.
+            if let Some(present) = entry.partition.committed().filter(|_| is_queue) {
+                return present.offset;
+            }
             // Only the holder of a claim can reset its offset by a commit.
             let resets = member.map_or(entry.partition.resets(), |_| one.resets);
             entry.commit(&committed, resets)
@@ -88,6 +101,12 @@ impl Group {
         for one in &reset.offsets {
             resets.push((self.check_reset(one, reset.force)?, one));
         }
+        let places = resets.iter().map(|&(topic, one)| PartitionId {
+            topic,
+            partition: one.partition,
+        });
+        let places: BTreeSet<_> = places.collect();
+        self.forget_lanes(|id| places.contains(&id), at);
         for (topic, one) in resets {
             match one.offset {
                 Some(offset) => {
@@ -108,11 +127,13 @@ impl Group {
                 }
             }
             let partition = self.partitions.get_mut(topic, one.partition);
-            if let Some(partition) = partition
-                && let Some(holder) = partition.holder
-            {
+            // S33: an end that the last holder has reported can still be on its way into a queue.
+            let is_queue = self.queue.is_some();
+            if let Some(partition) = partition.filter(|it| is_queue || it.is_claimed()) {
                 partition.raise_epoch();
-                self.mark_changed(holder, at);
+                if let Some(holder) = partition.holder {
+                    self.mark_changed(holder, at);
+                }
             }
         }
         Ok(GroupsReply::default())
@@ -150,7 +171,15 @@ impl Group {
                 .committed()
                 .is_some_and(|it| !is_expired(it.time_ms))
         };
-        if self.partitions.iter().any(|(_, one)| !is_kept(one)) {
+        let expired = self.partitions.iter().filter(|(_, one)| !is_kept(one));
+        let expired: BTreeSet<_> = expired
+            .map(|(topic, one)| PartitionId {
+                topic,
+                partition: one.number(),
+            })
+            .collect();
+        if !expired.is_empty() {
+            self.forget_lanes(|id| expired.contains(&id), at);
             self.partitions.retain(|_, one| is_kept(one));
         }
     }

@@ -222,6 +222,17 @@ impl PartitionEntry<'_> {
         committed.offset
     }
 
+    /// Moves the committed offset of a queue, and keeps its metadata.
+    pub(super) fn move_offset(self, offset: u64, time_ms: u64) {
+        if ![NO_OFFSET, offset].contains(&self.partition.offset) {
+            (
+                self.partition.offset,
+                self.partition.leader_epoch,
+                self.partition.time_ms,
+            ) = (offset, 0, time_ms);
+        }
+    }
+
     /// Removes the committed offset.
     pub(super) fn remove_offset(self) {
         let Self { partition, totals } = self;
@@ -355,6 +366,12 @@ impl PartitionTable {
                 self.append(it.topic, it.partitions);
             }
         }
+    }
+
+    pub(super) fn clear_metadata(&mut self) {
+        self.iter_mut()
+            .for_each(|(_, partition)| partition.metadata = None);
+        self.totals.metadata_bytes = 0;
     }
 
     pub(super) fn has_topic(&self, topic: TopicId) -> bool {

@@ -11,8 +11,8 @@ use tokio::sync::oneshot;
 use tokio::task::coop::Unconstrained;
 use tokio::time::Instant;
 
-use super::AppendResult;
 use super::in_flight::ProposalId;
+use super::{AppendResult, Condition};
 use crate::records::error::Error;
 use crate::records::producers::SequenceRange;
 use qute_raft::{Admission, Proposal};
@@ -36,6 +36,7 @@ pub(super) struct VerifiedBatch {
 /// A batch in the append queue, and those who wait for its result.
 pub(super) struct QueuedBatch {
     pub(super) batch: VerifiedBatch,
+    pub(super) condition: Option<Condition>,
     /// The first proposal uses it up.
     pub(super) admission: Option<Admission>,
     pub(super) submitted_at: Instant,

@@ -44,7 +44,7 @@ impl QueueState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Decision {
     Propose,
-    /// Check the batch again after the next call of [`InFlightSequences::accepted`].
+    /// Check the batch again after the next acceptance or result.
     Postpone,
     /// The same batch is in flight. Its result answers this one, too.
     ShareResult(ProposalId),
@@ -82,6 +82,16 @@ impl InFlightSequences {
     /// How many producers have batches in flight.
     pub(super) fn producers(&self) -> usize {
         self.by_producer.len()
+    }
+
+    /// Whether nothing is in flight.
+    pub(super) fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+
+    /// Whether this producer has a batch in flight.
+    pub(super) fn has(&self, producer: ProducerId) -> bool {
+        self.by_producer.contains_key(&producer)
     }
 
     /// Checks a batch against the applied batches and those in flight. `None` is a batch without a

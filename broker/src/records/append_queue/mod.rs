@@ -13,7 +13,7 @@
 //!
 //! `queue.rs` is the public side and runs on the tasks of its callers. Everything else runs on one
 //! task per open replica: `AppendWorker::run`, with its steps in `steps.rs`. The pure code in
-//! `in_flight.rs` decides which batches may be proposed.
+//! `in_flight.rs` decides which batches may be proposed, and `condition.rs` adds the conditions.
 //!
 //! Invariants:
 //! - **Every batch is checked before it is proposed (S11)**, and the proposal is valid only in the
@@ -29,6 +29,7 @@
 //!   batches that earlier leaders have stored.
 
 mod batch;
+mod condition;
 mod in_flight;
 mod queue;
 mod steps;
@@ -46,6 +47,7 @@ use tokio_util::sync::CancellationToken;
 use super::machine::RecordsState;
 use crate::clock::Clock;
 use batch::{ProposedBatch, QueuedBatch};
+pub use condition::Condition;
 use in_flight::{InFlightSequences, ProposalId, QueueState};
 pub(crate) use queue::AppendQueue;
 pub use queue::{AppendResult, Appended, PendingAppend};

@@ -14,9 +14,9 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::AppendWorker;
 use super::batch::{QueuedBatch, verify};
 use super::in_flight::InFlightSequences;
+use super::{AppendWorker, Condition};
 use crate::clock::Clock;
 use crate::records::error::Error;
 use crate::records::machine::RecordsState;
@@ -103,6 +103,7 @@ impl AppendQueue {
     pub(crate) fn submit(
         &self,
         batch: Bytes,
+        condition: Option<Condition>,
         record_bytes_max: u64,
     ) -> Result<PendingAppend, Error> {
         let batch = verify(batch, record_bytes_max)?;
@@ -113,6 +114,7 @@ impl AppendQueue {
         let (reply, result) = oneshot::channel();
         let queued = QueuedBatch {
             batch,
+            condition,
             admission: Some(admission),
             submitted_at: Instant::now(),
             reply: Some(reply),

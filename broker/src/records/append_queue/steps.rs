@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::batch::{ProposedBatch, QueuedBatch, VerifiedBatch};
 use super::in_flight::{Decision, ProposalId, QueueState};
-use super::{AppendResult, AppendWorker, Appended};
+use super::{AppendResult, AppendWorker, Appended, Condition};
 use crate::records::error::Error;
 use crate::records::producers::{ProducerTable, SequenceCheck};
 use qute_log::LogEntry;
@@ -83,13 +83,12 @@ impl AppendWorker {
             self.waiting.push_front(batch);
         }
         while let Some(mut next) = self.next_waiting() {
-            let sequences = next.batch.sequences.as_ref();
-            let decide = |table: &ProducerTable| self.in_flight.check(sequences, table);
-            match self.records.with_producers(decide) {
-                Decision::Propose => self.propose(next, term),
-                Decision::ShareResult(id) => self.share_result(id, next),
-                Decision::Answer(check) => next.answer(result_of(check, &next.batch, term)),
-                Decision::Postpone => {
+            match self.decide(&next) {
+                Ok(Decision::Propose) => self.propose(next, term),
+                Ok(Decision::ShareResult(id)) => self.share_result(id, next),
+                Ok(Decision::Answer(check)) => next.answer(result_of(check, &next.batch, term)),
+                Err(error) => next.answer(Err(error)),
+                Ok(Decision::Postpone) => {
                     self.waiting.push_front(next);
                     return self.ask_for_acceptance();
                 }
@@ -113,11 +112,13 @@ impl AppendWorker {
         let now_ms = self.clock.now_ms();
         // S12: a new producer must not displace one that can still send a batch again.
         let in_flight = self.in_flight.producers();
-        let is_table_full = next.batch.sequences.is_some_and(|batch| {
-            let has_room =
-                |table: &ProducerTable| table.has_room(batch.producer, in_flight, now_ms);
-            !self.records.with_producers(has_room)
-        });
+        let moves_mark = matches!(next.condition, Some(Condition::Mark(_)));
+        let is_table_full = !moves_mark
+            && next.batch.sequences.is_some_and(|batch| {
+                let has_room =
+                    |table: &ProducerTable| table.has_room(batch.producer, in_flight, now_ms);
+                !self.records.with_producers(has_room)
+            });
         if is_table_full {
             return next.answer(Err(Error::TooManyProducers));
         }

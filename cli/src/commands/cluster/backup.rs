@@ -143,6 +143,13 @@ async fn read_cluster(client: &Client) -> qute_client::Result<ClusterBackup> {
             Err(error) if error.code() == "unknown_group" => continue,
             described => described?,
         };
+        if let Some(queue) = described.listing.queue.filter(|it| it.unfinished > 0) {
+            say(format_args!(
+                "note: queue {} is saved at the first of its {}; after a restore, the records behind it come again",
+                listed.group,
+                counted(queue.unfinished, "unfinished record")
+            ));
+        }
         let mut offsets = SavedOffsets::new();
         for committed in described.offsets {
             // Nobody can read the partitions of a topic that is gone.

@@ -1,15 +1,20 @@
 //! Asking: everything that the checks go by, from one look at the cluster.
 
 use std::collections::BTreeSet;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use futures::future::join_all;
+use qute_client::group::GroupListing;
 use qute_client::{
     BrokerId, BrokerState, BrokerStatus, Client, ClusterInfo, Error, TopicDescription,
     UnreadyBroker,
 };
+use tokio::time::timeout;
 
 use crate::port::PortOwner;
+
+/// A coordinator that is down must not hold up the report that says so.
+const GROUPS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What one address answered.
 pub(super) struct Answer {
@@ -33,6 +38,8 @@ pub(super) struct Findings {
     pub certificates: Vec<(BrokerId, SystemTime)>,
     /// The topics, those of the cluster itself too; `None` while there is no cluster to ask.
     pub topics: Option<Result<Vec<TopicDescription>, Error>>,
+    /// The groups that the caller may see. Empty if a coordinator is missing, which the check of partitions tells.
+    pub groups: Vec<GroupListing>,
 }
 
 /// Looks. Takes about three seconds for each of its three rounds at most, and the call timeout for the
@@ -44,6 +51,7 @@ pub(super) async fn gather(client: &Client, bootstrap: &[String]) -> Findings {
         unready: Vec::new(),
         certificates: Vec::new(),
         topics: None,
+        groups: Vec::new(),
     };
     let Some(view) = findings.view() else {
         return findings;
@@ -71,7 +79,13 @@ pub(super) async fn gather(client: &Client, bootstrap: &[String]) -> Findings {
     findings.unready = unready;
     findings.certificates = certificates.into_iter().flatten().collect();
     if formed {
-        findings.topics = Some(client.list_all_topics().await);
+        let groups = client.groups();
+        let (topics, groups) = tokio::join!(
+            client.list_all_topics(),
+            timeout(GROUPS_TIMEOUT, groups.list())
+        );
+        findings.topics = Some(topics);
+        findings.groups = groups.ok().and_then(Result::ok).unwrap_or_default();
     }
     findings
 }

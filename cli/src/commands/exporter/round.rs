@@ -58,6 +58,12 @@ async fn add_groups(client: &Client, names: &[String], scrape: &mut Scrape) -> R
 
 fn add_group(group: &str, lag: GroupLag, scrape: &mut Scrape) -> Option<Error> {
     scrape.add(&MEMBERS, [group], lag.members);
+    if let Some(queue) = lag.queue {
+        scrape.add(&QUEUE_UNFINISHED, [group], queue.unfinished);
+        scrape.add(&QUEUE_HELD, [group], queue.held);
+        scrape.add(&QUEUE_DELAYED, [group], queue.delayed);
+        scrape.add(&QUEUE_SUSPECTS, [group], queue.suspects);
+    }
     for it in &lag.partitions {
         let Some(topic) = &it.partition.topic else {
             continue;

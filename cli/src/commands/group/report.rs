@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use qute_client::group::{
     AssignorName, GroupDescription, GroupListing, GroupMember, OffsetMove, PartitionLag,
+    QueueSummary,
 };
 use serde::Serialize;
 
@@ -28,6 +29,36 @@ pub struct ListedGroup {
     pub generation: u64,
     /// What assignments are computed with; null without members.
     pub assignor: Option<Assignor>,
+    /// Only a queue has it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub queue: Option<Queue>,
+}
+
+/// The records of a queue that were lent and are not done.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub struct Queue {
+    /// All of them.
+    pub unfinished: u64,
+    /// With so many, it lends no new ones.
+    pub unfinished_max: u64,
+    /// Those that workers have.
+    pub held: u64,
+    /// Those that are not due.
+    pub delayed: u64,
+    /// Those with which a worker has crashed.
+    pub suspects: u64,
+}
+
+impl From<QueueSummary> for Queue {
+    fn from(it: QueueSummary) -> Self {
+        Self {
+            unfinished: it.unfinished,
+            unfinished_max: it.unfinished_max,
+            held: it.held,
+            delayed: it.delayed,
+            suspects: it.suspects,
+        }
+    }
 }
 
 /// An assignor.
@@ -102,6 +133,9 @@ pub struct Described {
     pub members: Vec<Member>,
     /// Its partitions.
     pub partitions: Vec<PartitionProgress>,
+    /// Only a queue has it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub queue: Option<Queue>,
 }
 
 /// What a reset does to a partition.
@@ -152,6 +186,7 @@ impl From<&GroupListing> for ListedGroup {
             offsets: listing.offsets,
             generation: listing.generation,
             assignor: listing.assignor.as_ref().map(Assignor::from),
+            queue: listing.queue.map(Queue::from),
         }
     }
 }
@@ -203,6 +238,7 @@ impl Described {
             state,
             generation,
             assignor,
+            queue,
             ..
         } = ListedGroup::from(&group.listing);
         Self {
@@ -210,6 +246,7 @@ impl Described {
             state,
             generation,
             assignor,
+            queue,
             coordinator: group.coordinator.to_string(),
             coordinator_address,
             coordinator_epoch: group.coordinator_epoch,
@@ -225,7 +262,7 @@ impl Described {
             Some(address) => format!("{address} (broker {})", self.coordinator),
             None => format!("broker {}", self.coordinator),
         };
-        vec![
+        let mut summary = vec![
             ("group", self.name.clone()),
             ("state", self.state.clone()),
             ("generation", self.generation.to_string()),
@@ -234,7 +271,11 @@ impl Described {
                 "coordinator",
                 format!("{coordinator}, epoch {}", self.coordinator_epoch),
             ),
-        ]
+        ];
+        summary.extend(self.queue.map(|Queue { unfinished, held, delayed, suspects, .. }| {
+            ("queue", format!("{unfinished} unfinished: {held} held, {delayed} delayed, {suspects} suspect"))
+        }));
+        summary
     }
 }
 

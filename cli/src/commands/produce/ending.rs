@@ -47,6 +47,22 @@ pub enum Stop {
     },
 }
 
+impl Stop {
+    /// The error of a run that has sent nothing.
+    pub(super) fn before_sending(self) -> CommandError {
+        let ending = Ending {
+            tally: Tally::default(),
+            stop: self,
+            only: None,
+            elapsed: Duration::ZERO,
+        };
+        ending
+            .result()
+            .err()
+            .unwrap_or_else(|| CommandError::error("nothing was sent"))
+    }
+}
+
 /// Everything that decides the ending.
 #[derive(Debug)]
 pub struct Ending {

@@ -13,24 +13,27 @@
 //! | --- | --- |
 //! | `input.rs` | standard input and files |
 //! | `line_format.rs` | how a line becomes a record |
+//! | `template.rs` | what all records have in common |
+//! | `conditional.rs` | `--expect-offset` |
 //! | `pace.rs` | `--rate` |
 //! | `settle.rs` | the fate of every record, in input order |
 //! | `ending.rs` | exit code and last words |
 
+mod conditional;
 mod ending;
 mod input;
 mod line_format;
 mod pace;
 mod settle;
+mod template;
 
 use std::io::{self, IsTerminal as _};
-use std::os::unix::ffi::OsStrExt as _;
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::FutureExt as _;
-use qute_client::{Client, Payload, Producer, ProducerConfig, Record};
+use qute_client::{Client, Producer, ProducerConfig, Record};
 use qute_proto::batch::RECORD_BYTES_MAX;
 use tokio::sync::mpsc;
 
@@ -47,6 +50,7 @@ use ending::{Ending, Stop};
 use line_format::LineFormat;
 use pace::Pace;
 use settle::{Acks, Pending, Settle};
+use template::Template;
 
 /// How long a record may wait for others to share its batch.
 const LINGER: Duration = Duration::from_millis(5);
@@ -90,6 +94,13 @@ pub async fn run(
         prepared = prepared => prepared?,
         () = interrupt.wait() => return Err(CommandError::error("interrupted before anything was sent")),
     };
+    if let Some((partition, offset)) = args.partition.zip(args.expect_offset) {
+        let (place, records) = (
+            (&*args.topic, partition, offset),
+            (input, Template::new(&args)),
+        );
+        return conditional::run(&producer, place, records, global, interrupt).await;
+    }
     let started = Instant::now();
     let series = match global.output {
         Output::Json => Some(JsonSeries::array()),
@@ -119,7 +130,7 @@ pub async fn run(
     let settling = tokio::spawn(settle.run(pending));
     let pump = Pump {
         producer: &producer,
-        template: template(&args),
+        template: Template::new(&args),
         tickets,
     };
     let sending = async {
@@ -166,6 +177,9 @@ async fn open(args: &Produce, global: &Global) -> Result<(Client, Producer), Com
     if let Err(error) = client.list_offsets(&args.topic, &[]).await {
         return Err(explain(&client, &error).await);
     }
+    if let Some(delay) = args.delay {
+        template::check_delay(&client, &args.topic, delay).await?;
+    }
     let config = ProducerConfig::default()
         .linger(LINGER)
         .compression(args.compression.into())
@@ -176,17 +190,6 @@ async fn open(args: &Produce, global: &Global) -> Result<(Client, Producer), Com
     };
     let producer = client.producer(config).map_err(|error| failure(&error))?;
     Ok((client, producer))
-}
-
-/// What all records have in common.
-fn template(args: &Produce) -> Record {
-    let mut record = Record::to(&args.topic);
-    record.partition = args.partition;
-    record.key = args.key.as_ref().map(|key| key.as_bytes().into_bytes());
-    for (name, value) in &args.headers {
-        record = record.header(name, value);
-    }
-    record
 }
 
 /// What the only record is to be called in an error; `None`: there are lines, and they have numbers.
@@ -209,13 +212,13 @@ enum Input {
 /// Turns input into records and hands them to the client.
 struct Pump<'a> {
     producer: &'a Producer,
-    template: Record,
+    template: Template,
     tickets: mpsc::Sender<Pending>,
 }
 
 impl Pump<'_> {
     async fn one(self, value: Option<Bytes>, interrupt: &Interrupt) -> Result<Stop, CommandError> {
-        let mut record = self.template.clone();
+        let mut record = self.template.record();
         record.value = value;
         let stopped = self.send(1, record, interrupt).await;
         Ok(stopped.err().unwrap_or(Stop::EndOfInput))
@@ -259,7 +262,7 @@ impl Pump<'_> {
                         () = pace.wait() => {}
                     }
                 }
-                let record = match format.record(number, line, self.template.clone()) {
+                let record = match format.record(number, line, self.template.record()) {
                     Ok(Some(record)) => record,
                     Ok(None) => continue,
                     Err(stop) => return Ok(stop),

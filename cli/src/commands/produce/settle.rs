@@ -75,12 +75,21 @@ pub struct Acks {
 }
 
 #[derive(Serialize)]
-struct Ack<'a> {
-    line: u64,
-    topic: &'a str,
-    partition: u32,
+pub(super) struct Ack<'a> {
+    pub(super) line: u64,
+    pub(super) topic: &'a str,
+    pub(super) partition: u32,
     /// Missing if the leader has forgotten it after a retry.
-    offset: Option<u64>,
+    pub(super) offset: Option<u64>,
+}
+
+impl Ack<'_> {
+    pub(super) fn print(&self, series: &mut JsonSeries, out: &mut Vec<u8>) {
+        series.push(out, |out| {
+            // Strings and numbers into a vector: neither can fail.
+            let _ = serde_json::to_writer(out, self);
+        });
+    }
 }
 
 impl Settle {
@@ -165,10 +174,7 @@ impl Settle {
             partition: at.partition,
             offset: at.offset,
         };
-        acks.series.push(&mut self.buffer, |out| {
-            // Strings and numbers into a vector: neither can fail.
-            let _ = serde_json::to_writer(out, &ack);
-        });
+        ack.print(&mut acks.series, &mut self.buffer);
         if self.buffer.len() >= BUFFER_BYTES {
             self.write_acks().await;
         }

@@ -10,6 +10,8 @@
 //! | --- | --- |
 //! | `policy.rs` | the settings, and what follows a failure (pure) |
 //! | `schedule.rs` | which records are handled next (pure) |
+//! | `failure.rs` | retries and dead letters |
+//! | `transform.rs` | handlers with results |
 //!
 //! [`Run`] is polled by the program's task; each job has a task of its own.
 //!
@@ -19,10 +21,12 @@
 //!   partition, and the buffer of the consumer bounds their bytes.
 //! - No handler begins with a record that a seek makes come again, or whose partition goes to another member.
 
+mod failure;
 mod policy;
 mod schedule;
 #[cfg(test)]
 mod tests;
+mod transform;
 
 use std::any::Any;
 use std::future::poll_fn;
@@ -33,7 +37,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use qute_env::random::random;
 use qute_env::task::spawn_in;
 use tokio::task::{JoinError, JoinSet};
@@ -50,8 +54,9 @@ use crate::net::until;
 use crate::partitions::Partitions;
 use crate::producer::{Producer, ProducerConfig};
 use crate::record::{ConsumedRecord, Record};
-use crate::retry::{HandlerError, retry_of};
+use crate::retry::HandlerError;
 use crate::trace::{self, WarningLimit};
+use crate::transform::{Outlet, Output};
 pub use policy::{OrderBy, RunPolicy, RunReport};
 use schedule::{Job, Limits, Schedule};
 
@@ -60,7 +65,10 @@ const LEAVE_LIMIT: Duration = Duration::from_secs(10);
 
 /// Calls the program's handler.
 type Handle =
-    dyn Fn(Vec<ConsumedRecord>) -> BoxFuture<'static, Result<(), HandlerError>> + Send + Sync;
+    dyn Fn(Vec<ConsumedRecord>) -> BoxFuture<'static, Result<Results, HandlerError>> + Send + Sync;
+
+/// What a transform has to store after a handler's success, or why the run has to end.
+type Results = Result<Vec<Output>>;
 
 impl Consumer {
     /// Calls the handler for each record: in order per key, concurrently across keys. A record whose handler fails (by an
@@ -68,7 +76,9 @@ impl Consumer {
     /// partition wait, that partition pauses, with a warning, until half of them are handled. [`RunPolicy`] configures
     /// retries, and a [`crate::Failure`] overrides them.
     ///
-    /// It needs a group. When `stop` ends, it finishes the records that are being handled, commits, and leaves the group. It
+    /// In a [queue](crate::ConsumerBuilder::queue), records have no order, and any worker makes the next attempt.
+    ///
+    /// It needs a group or a queue. When `stop` ends, it finishes the records that are being handled, commits, and leaves the group. It
     /// also ends once everything up to the end that was set is handled.
     ///
     /// A handler with shared state is `async fn charge(self: Arc<Self>, order: ConsumedRecord)`, passed as
@@ -95,10 +105,10 @@ impl Consumer {
         let handle = move |records: Vec<ConsumedRecord>| {
             let called = records.into_iter().next().map(&handler);
             let called = async move {
-                match called {
-                    Some(called) => called.await.map_err(Into::into),
-                    None => Ok(()),
+                if let Some(called) = called {
+                    called.await.map_err(Into::into)?;
                 }
+                Ok(Ok(Vec::new()))
             };
             called.boxed()
         };
@@ -138,7 +148,7 @@ impl Consumer {
     {
         let handle = move |records| {
             let called = handler(records);
-            async move { called.await.map_err(Into::into) }.boxed()
+            async move { called.await.map(|()| Ok(Vec::new())).map_err(Into::into) }.boxed()
         };
         let limits = Limits {
             jobs: policy.concurrency,
@@ -159,6 +169,19 @@ struct OpenRecord {
 }
 
 impl Job<OpenRecord> {
+    /// Completes when no acknowledgement of its records would count.
+    fn lost(&self, partitions: Arc<Partitions>) -> BoxFuture<'static, ()> {
+        let records = self
+            .records()
+            .filter_map(|open| Some((open.delivery.source()?, open.delivery.offset)));
+        let records: Vec<_> = records.collect();
+        Box::pin(async move {
+            for ((id, generation), offset) in records {
+                partitions.lost(id, generation, offset).await;
+            }
+        })
+    }
+
     /// The partition and the offset of the first record, for the log.
     fn place(&self) -> (Option<String>, Option<u64>) {
         let first = self.records().next().map(|open| &*open.delivery);
@@ -183,7 +206,9 @@ struct DeadLetters {
 
 /// How a job ended.
 enum JobResult {
-    Handled,
+    Handled(Results),
+    /// Another member has its records.
+    Lost,
     Failed(HandlerError),
     Written,
     NotWritten(SendError),
@@ -195,6 +220,8 @@ struct Run {
     handle: Arc<Handle>,
     dead_letters: Option<DeadLetters>,
     schedule: Schedule<OpenRecord>,
+    /// Of a transform.
+    outlet: Option<Outlet<Delivery>>,
     tasks: JoinSet<(Job<OpenRecord>, JobResult)>,
     report: RunReport,
     failure_warnings: WarningLimit,
@@ -207,6 +234,8 @@ struct Run {
 
 impl Run {
     fn new(consumer: Consumer, policy: RunPolicy, limits: Limits, handle: Arc<Handle>) -> Self {
+        let slots = limits.jobs.saturating_mul(limits.records);
+        consumer.partitions.lend_to_run(slots, policy.crashes_max);
         let store = |received: &mut OpenRecord| received.delivery.store();
         Self {
             consumer,
@@ -214,6 +243,7 @@ impl Run {
             handle,
             dead_letters: None,
             schedule: Schedule::new(limits, store),
+            outlet: None,
             tasks: JoinSet::new(),
             report: RunReport::default(),
             failure_warnings: WarningLimit::default(),
@@ -232,19 +262,28 @@ impl Run {
         let mut stop = pin!(stop);
         tokio::select! {
             () = &mut stop => return self.consumer.close(LEAVE_LIMIT).await.map(|()| self.report),
-            opened = self.open_dead_letters() => opened?,
+            opened = async { self.open_dead_letters().await?; self.open_outlet().await } => opened?,
         }
         self.take_collected();
         while self.failure.is_none() {
             self.start();
+            if self.failure.is_some() {
+                break;
+            }
             // A record whose claim is lost has to be read again, so the stream ends only after the last job.
-            let may_end = self.schedule.is_empty();
-            let (next_at, wanted) = (self.next_at(), self.schedule.wanted());
+            let may_end =
+                self.schedule.is_empty() && self.outlet.as_ref().is_none_or(Outlet::is_empty);
+            let is_full = self.outlet.as_ref().is_some_and(Outlet::is_full);
+            let (next_at, wanted) = (
+                self.next_at(),
+                if is_full { 0 } else { self.schedule.wanted() },
+            );
             let partitions = &self.consumer.partitions;
             let stream = &mut self.consumer.stream;
             tokio::select! {
                 () = &mut stop => break,
-                Some(done) = self.tasks.join_next() => self.finish(done),
+                Some(done) = self.tasks.join_next() => self.finish_all(done),
+                Some(()) = OptionFuture::from(self.outlet.as_mut().map(Outlet::changed)) => {}
                 () = until(next_at), if next_at.is_some() => {}
                 () = partitions.leased(), if !partitions.has_lease() => {}
                 event = poll_fn(|cx| stream.poll_event(cx, wanted, may_end)) => match event {
@@ -297,30 +336,26 @@ impl Run {
             Ok(Event::Revoking(..) | Event::Lost(_)) => {
                 let is_wanted = |received: &OpenRecord| received.delivery.is_wanted();
                 self.schedule.retain(is_wanted, env::now());
+                self.outlet.iter_mut().for_each(Outlet::on_revocation);
             }
             // Everything else has been logged.
             Ok(_) => {}
-            Err(ReadError::Refused { delivery, cause }) => match &self.dead_letters {
-                Some(to) => {
-                    let letter = Letter {
-                        record: to.topic.record(&delivery, &cause, delivery.attempt),
-                        producer: to.unchanged.clone(),
-                    };
-                    self.push(*delivery, Some(letter));
-                }
-                None => self.fail(failed(&delivery, cause.into(), delivery.attempt)),
-            },
+            Err(ReadError::Refused { delivery, cause }) => self.refuse(*delivery, cause),
             Err(ReadError::Fatal(cause)) => self.fail(cause),
         }
     }
 
     fn push(&mut self, delivery: Delivery, letter: Option<Letter>) {
-        let Some(partition) = delivery.assignment() else {
+        let Some((partition, generation)) = delivery.source() else {
             return;
         };
+        if let Some(outlet) = &mut self.outlet {
+            outlet.expect(partition, generation, delivery.offset);
+        }
         let mut hasher = DefaultHasher::new();
         delivery.topic.hash(&mut hasher);
         let has_key = match self.policy.order_by {
+            _ if self.consumer.partitions.is_queue() => false,
             OrderBy::Key => {
                 delivery.key.hash(&mut hasher);
                 delivery.key.is_some()
@@ -380,15 +415,21 @@ impl Run {
             let (records, handle) = (records.collect(), Arc::clone(&self.handle));
             job.attempts.count = attempts.saturating_add(1);
             let limit = self.policy.attempt_timeout;
+            let watched = self
+                .policy
+                .cancels_when_lost
+                .then(|| Arc::clone(&partitions));
             spawn_in(&mut self.tasks, async move {
-                let outcome = match attempt(&*handle, records, limit).await {
-                    Ok(()) => JobResult::Handled,
-                    Err(error) => JobResult::Failed(error),
+                let outcome = tokio::select! {
+                    biased;
+                    result = attempt(&*handle, records, limit) => result.map_or_else(JobResult::Failed, JobResult::Handled),
+                    Some(()) = OptionFuture::from(watched.map(|it| job.lost(it))) => JobResult::Lost,
                 };
                 (job, outcome)
             });
         }
         self.pause_crowded(&partitions);
+        self.advance_outlet();
     }
 
     fn pause_crowded(&mut self, partitions: &Partitions) {
@@ -406,7 +447,14 @@ impl Run {
         }
     }
 
-    /// Goes on after a job.
+    /// Goes on after a job, and after all others that have ended.
+    fn finish_all(&mut self, first: Result<(Job<OpenRecord>, JobResult), JoinError>) {
+        self.finish(first);
+        while let Some(done) = self.tasks.try_join_next() {
+            self.finish(done);
+        }
+    }
+
     fn finish(&mut self, done: Result<(Job<OpenRecord>, JobResult), JoinError>) {
         let (mut job, outcome) = match done {
             Ok(done) => done,
@@ -416,13 +464,18 @@ impl Run {
             }
         };
         match outcome {
-            JobResult::Handled => {
+            JobResult::Handled(Ok(results)) => {
                 self.report.handled += u64::try_from(job.entries.len()).unwrap_or(u64::MAX);
-                self.acknowledge(job);
+                self.acknowledge(job, results);
             }
+            JobResult::Handled(Err(error)) => {
+                self.schedule.done(job, env::now());
+                self.fail(error);
+            }
+            JobResult::Lost => self.schedule.done(job, env::now()),
             JobResult::Written => {
                 self.report.dead_lettered += 1;
-                self.acknowledge(job);
+                self.acknowledge(job, Vec::new());
             }
             JobResult::Failed(error) => self.try_again(job, error),
             JobResult::NotWritten(error) => {
@@ -440,77 +493,44 @@ impl Run {
         }
     }
 
-    fn acknowledge(&mut self, mut job: Job<OpenRecord>) {
+    /// A transform has one record in each job, and acknowledges it once its results are stored.
+    fn acknowledge(&mut self, mut job: Job<OpenRecord>, mut results: Vec<Output>) {
         for entry in job.entries.drain(..) {
-            // If it does not count any more, the record comes again, here or at another member.
-            entry.record.delivery.ack();
+            let delivery = entry.record.delivery;
+            match self.outlet.as_mut().zip(delivery.source()) {
+                Some((outlet, (id, _))) => {
+                    outlet.add(id, delivery.offset, delivery, std::mem::take(&mut results));
+                }
+                // S32: the outlet has failed, so the results are not stored.
+                None if self.consumer.partitions.is_transforming() => {}
+                // If it does not count any more, the record comes again, here or at another member.
+                None => _ = delivery.ack(),
+            }
         }
         self.schedule.done(job, env::now());
-    }
-
-    fn try_again(&mut self, mut job: Job<OpenRecord>, error: HandlerError) {
-        self.report.failed_attempts += 1;
-        let (now, attempt) = (env::now(), job.attempts.count);
-        let (partition, offset) = job.place();
-        if self.failure_warnings.is_due() {
-            warn!(target: trace::GROUP, partition, offset, attempt, %error, "a handler has failed");
-        } else {
-            debug!(target: trace::GROUP, partition, offset, attempt, %error, "a handler has failed");
-        }
-        let retry = retry_of(&*error);
-        let pause = self.policy.pause(&mut job.attempts, retry, now, random());
-        let is_batch = job.entries.len() > 1;
-        match pause {
-            // The records are left to the next run.
-            _ if self.is_stopping && (pause.is_some() || is_batch) => self.schedule.done(job, now),
-            Some(pause) => self.schedule.retry(job, env::deadline(pause)),
-            None if is_batch => self.schedule.split(job, now),
-            None => self.give_up(job, error),
-        }
-    }
-
-    /// The job's only record has failed for good.
-    fn give_up(&mut self, mut job: Job<OpenRecord>, error: HandlerError) {
-        let (now, attempts) = (env::now(), job.attempts.count);
-        let Some(OpenRecord { delivery, letter }) =
-            job.entries.first_mut().map(|one| &mut one.record)
-        else {
-            return self.schedule.done(job, now);
-        };
-        let Some(to) = &self.dead_letters else {
-            let error = failed(delivery, error, attempts);
-            self.schedule.done(job, now);
-            return self.fail(error);
-        };
-        if self.letter_warnings.is_due() {
-            warn!(
-                target: trace::GROUP, topic = &*delivery.topic, partition = delivery.partition,
-                offset = delivery.offset, attempts, %error, "a record becomes a dead letter"
-            );
-        }
-        *letter = Some(Letter {
-            record: to.topic.record(delivery, &error, attempts),
-            producer: to.producer.clone(),
-        });
-        job.attempts.backoff = None;
-        self.schedule.retry(job, now);
     }
 
     /// Finishes what has begun, within the limit. Everything else is left to the next run.
     async fn finish_begun(&mut self) {
         self.is_stopping = true;
+        self.consumer.partitions.drain_loans();
+        self.outlet.iter_mut().for_each(Outlet::wind_down);
         let is_begun = |received: &OpenRecord| received.letter.is_some();
         self.schedule.retain(is_begun, env::now());
         let deadline = env::deadline(self.policy.stop_timeout);
         loop {
             self.start();
             let next_at = self.next_at();
-            if self.tasks.is_empty() && next_at.is_none() {
+            if self.tasks.is_empty()
+                && next_at.is_none()
+                && !self.outlet.as_ref().is_some_and(Outlet::is_storing)
+            {
                 return;
             }
             tokio::select! {
                 () = sleep_until(deadline) => return self.tasks.abort_all(),
-                Some(done) = self.tasks.join_next() => self.finish(done),
+                Some(done) = self.tasks.join_next() => self.finish_all(done),
+                Some(()) = OptionFuture::from(self.outlet.as_mut().map(Outlet::changed)) => {}
                 () = until(next_at), if next_at.is_some() => {}
             }
         }
@@ -521,7 +541,7 @@ async fn attempt(
     handle: &Handle,
     records: Vec<ConsumedRecord>,
     limit: Duration,
-) -> Result<(), HandlerError> {
+) -> Result<Results, HandlerError> {
     // The call itself can panic, too, before it returns a future.
     let called = AssertUnwindSafe(async { crate::otel::handle(records, handle).await });
     match timeout_at(env::deadline(limit), called.catch_unwind()).await {
@@ -529,15 +549,6 @@ async fn attempt(
         Ok(Err(panic)) => Err(format!("the handler panicked: {}", text_of(&*panic)).into()),
         Err(_) => Err(format!("the handler took longer than {limit:?}").into()),
     }
-}
-
-fn failed(record: &ConsumedRecord, error: HandlerError, attempts: u32) -> Error {
-    let message = format!("the record failed permanently after {attempts} attempts: {error}");
-    let failed = Error::new(Code::HandlerFailed, message).with_boxed_source(error);
-    let failed = failed.at(&record.topic, record.partition);
-    failed
-        .with_offset(record.offset)
-        .with_record(record.clone())
 }
 
 fn text_of(panic: &(dyn Any + Send)) -> &str {

@@ -21,6 +21,8 @@ pub struct RunPolicy {
     pub(super) attempt_timeout: Duration,
     pub(super) stop_timeout: Duration,
     pub(super) dead_letters: Option<Arc<str>>,
+    pub(super) crashes_max: u32,
+    pub(super) cancels_when_lost: bool,
 }
 
 /// Which records are handled one after the other.
@@ -57,6 +59,8 @@ impl Default for RunPolicy {
             attempt_timeout: Duration::from_secs(5 * 60),
             stop_timeout: Duration::from_secs(30),
             dead_letters: None,
+            crashes_max: 3,
+            cancels_when_lost: false,
         }
     }
 }
@@ -70,7 +74,7 @@ impl RunPolicy {
         self
     }
 
-    /// Chooses which records wait for each other. The default is [`OrderBy::Key`].
+    /// Chooses which records wait for each other. The default is [`OrderBy::Key`]. A queue has no order.
     #[must_use]
     pub fn order_by(mut self, order: OrderBy) -> Self {
         self.order_by = order;
@@ -119,6 +123,39 @@ impl RunPolicy {
     pub fn dead_letters(mut self, topic: impl Name) -> Self {
         self.dead_letters = Some(topic.into_name());
         self
+    }
+
+    /// In a queue, a record fails permanently once so many workers have lost their session while they held it. No handler
+    /// or interceptor sees it again. The default is 3, and the least is one.
+    ///
+    /// A crash counts for all records of its worker. So with 1, the neighbours of a poison record fail, too.
+    #[doc(alias = "poison", alias = "max_receive_count")]
+    #[must_use]
+    pub fn crashes_max(mut self, crashes: u32) -> Self {
+        self.crashes_max = crashes.max(1);
+        self
+    }
+
+    /// Drops the future of a handler whose record goes to another member, for example after a lost session. By default
+    /// the handler runs to its end, beside that of the other member.
+    #[must_use]
+    pub fn cancel_when_lost(mut self, cancels: bool) -> Self {
+        self.cancels_when_lost = cancels;
+        self
+    }
+
+    /// The attempts of a queue's record, which may all have been at other workers.
+    pub(super) fn resumed(&self, count: u32, since: Option<Instant>) -> Attempts {
+        let mut attempts = Attempts {
+            count,
+            since,
+            backoff: None,
+        };
+        // The back-off doubles, so it is at its limit by then.
+        for _ in 1..count.min(64) {
+            self.next_pause(&mut attempts, 1.0);
+        }
+        attempts
     }
 
     /// The pause before the next attempt. `None` if the record has failed for good. `draw` is between 0 and 1.

@@ -15,6 +15,8 @@ pub(crate) struct Commit {
     pub(crate) metadata: String,
     /// The stored offset does not exist, so this one replaces it even if it is lower.
     pub(crate) replaces: bool,
+    /// It has a plan that is not known to be stored, which no late commit may undo (S32).
+    pub(crate) has_new_plan: bool,
     /// Counts changes, so that one during the commit is not overlooked.
     revision: u64,
 }
@@ -58,12 +60,31 @@ impl Partition {
             offset,
             metadata: self.metadata(progress::encode(offset, self.finished_above())),
             replaces: self.reset_revision.is_some(),
+            has_new_plan: !self.is_plan_stored(),
             revision: self.revision,
         })
     }
 
     fn metadata(&self, finished: String) -> String {
-        progress::with_initial_partitions(finished, self.initial_partitions)
+        progress::compose(finished, self.initial_partitions, &self.plan)
+    }
+
+    /// The plan of a transform, unless the generation has ended.
+    pub(crate) fn plan(&self, generation: u64) -> Option<&str> {
+        (generation == self.generation).then_some(&self.plan)
+    }
+
+    /// False if the generation has ended.
+    pub(crate) fn set_plan(&mut self, generation: u64, plan: String) -> bool {
+        if generation == self.generation {
+            self.revision += 1;
+            (self.plan, self.plan_revision) = (plan, self.revision);
+        }
+        generation == self.generation
+    }
+
+    pub(crate) fn is_plan_stored(&self) -> bool {
+        self.committed_revision >= self.plan_revision
     }
 
     /// Whether the group has yet to store this commit, or a later one.

@@ -187,7 +187,12 @@ impl Session {
                 None => Some(Err(not_leader(leader, epoch))),
             };
         }
-        if !(partition.log_start..=partition.next_offset).contains(&subscribe.offset) {
+        let lowest = if subscribe.bounds_only {
+            0
+        } else {
+            partition.log_start
+        };
+        if !(lowest..=partition.next_offset).contains(&subscribe.offset) {
             return Some(Err(v1::Error {
                 bounds: Some(v1::OffsetBounds {
                     log_start_offset: partition.log_start,
@@ -236,8 +241,9 @@ impl Session {
             self.refuse(id, error(ErrorCode::ReplicaDamaged));
             return true;
         }
-        let mut starved = false;
-        for (base_offset, batch) in partition.batches_from(subscribe.offset) {
+        let mut starved = subscribe.bounds_only;
+        let batches = partition.batches_from(subscribe.offset).iter();
+        for (base_offset, batch) in batches.take_while(|_| !subscribe.bounds_only) {
             let records = BatchHeader::parse(batch).unwrap().record_count;
             let end = base_offset + u64::from(records);
             let subscribe = self.subscriptions.get_mut(&id).unwrap();

@@ -6,6 +6,7 @@
 //! the cluster index.
 
 mod cluster;
+mod conditional;
 pub mod fetch;
 pub mod groups;
 pub mod proxy;
@@ -91,6 +92,8 @@ pub struct Partition {
     /// Brokers with a voting replica, besides the leader.
     pub followers: Vec<u64>,
     pub tables: HashMap<u64, Table>,
+    /// By writer.
+    pub marks: HashMap<u64, u64>,
 }
 
 pub struct State {
@@ -711,6 +714,13 @@ impl Log for Endpoint {
             .map(&mut answer)
             .collect();
         Ok(Response::new(v1::ListOffsetsResponse { answers }))
+    }
+
+    async fn append_if(
+        &self,
+        request: Request<v1::AppendIfRequest>,
+    ) -> Result<Response<v1::AppendIfResponse>, Status> {
+        self.append_conditionally(request.get_ref()).await
     }
 
     async fn trim(

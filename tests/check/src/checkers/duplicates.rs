@@ -7,7 +7,9 @@ use super::facts::Facts;
 pub(super) fn check(facts: &Facts<'_>) -> Vec<String> {
     let mut firsts = BTreeMap::new();
     let found = facts.observations.iter().filter_map(|seen| {
-        let first = *firsts.entry((seen.era?, seen.record?)).or_insert(seen);
+        // Results have a checker of their own.
+        let record = seen.record.filter(|it| !it.is_result())?;
+        let first = *firsts.entry((seen.era?, record)).or_insert(seen);
         (first.place != seen.place || first.offset != seen.offset)
             .then(|| format!("{seen} repeats {first}"))
     });

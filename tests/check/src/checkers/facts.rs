@@ -15,6 +15,8 @@ pub(super) const NEVER: Duration = Duration::MAX;
 /// S28: a consumer that opens waits at least so long for the controller, before it goes by an old view.
 pub(super) const CONFIRMATION_MIN: Duration = Duration::from_secs(2);
 
+const ACKNOWLEDGEMENT: &str = "acknowledgement";
+
 /// A change that was not refused.
 pub(super) struct Attempt<'a> {
     pub change: &'a Change,
@@ -174,7 +176,7 @@ impl<'a> Facts<'a> {
                 ) => {
                     let Write { sent, began, .. } = self.writes[&id];
                     let place = TopicPartition::new(&sent.topic, partition);
-                    self.observe("acknowledgement", [began, at], place, offset, Some(id));
+                    self.observe(ACKNOWLEDGEMENT, [began, at], place, offset, Some(id));
                 }
                 Event::Received {
                     ref program,
@@ -190,7 +192,11 @@ impl<'a> Facts<'a> {
             }
         }
         for (place, partition) in &self.state.topics {
-            for (offset, record) in &partition.records {
+            // A dead letter can be stored any number of times.
+            let records = partition.records.iter();
+            for (offset, record) in
+                records.filter(|(_, it)| it.and_then(RecordId::of_dead_letter).is_none())
+            {
                 self.observe("final read", [self.end; 2], place.clone(), *offset, *record);
             }
         }
@@ -291,6 +297,22 @@ impl<'a> Facts<'a> {
             matches!(write.result, Some((at, SendResult::Written { .. })) if at < before)
         });
         last.map_or(0, |(offset, _)| offset + 1)
+    }
+
+    /// As [`Self::acknowledged_end`], of the records that were sent after the last forced recovery.
+    pub fn end_since_recovery(&self, place: &TopicPartition, before: Duration) -> u64 {
+        let acknowledged = self.observations.iter().filter(|it| {
+            it.source == ACKNOWLEDGEMENT
+                && it.at < before
+                && it.place == *place
+                && it.era == Some(self.recoveries.len())
+        });
+        acknowledged.map(|it| it.offset + 1).max().unwrap_or(0)
+    }
+
+    /// The record that was first observed there.
+    pub fn record_at(&self, place: &TopicPartition, offset: u64) -> Option<RecordId> {
+        self.logs.get(place)?.get(&offset).copied()
     }
 
     /// A time before which the partition did not exist.

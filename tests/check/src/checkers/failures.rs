@@ -1,4 +1,4 @@
-//! No outage makes a consumer fail. Only a topic that may not exist does.
+//! No outage makes a consumer fail. Only a topic that may not exist does, and a transform whose inputs a forced recovery has lost.
 
 use qute_client::ErrorKind;
 
@@ -23,8 +23,11 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<String> {
                 .any(|it| matches!(it.change, Change::CreateTopic { topic, .. } if topic == name));
             !is_created || !facts.is_judged(None, name, *at)
         });
-        let is_allowed =
-            may_be_absent && matches!(kind, ErrorKind::NotFound | ErrorKind::Recreated);
+        let has_lost_inputs =
+            program.starts_with("transformer") && facts.recoveries.iter().any(|it| it < at);
+        let is_allowed = may_be_absent
+            && matches!(kind, ErrorKind::NotFound | ErrorKind::Recreated)
+            || has_lost_inputs && *kind == ErrorKind::OutOfRange;
         (!is_allowed).then(|| format!("{program} has failed at {at:.3?} with {kind:?}: {message}"))
     });
     found.collect()

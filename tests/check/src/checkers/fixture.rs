@@ -8,8 +8,8 @@ use qute_proto::ids::PartitionId;
 
 use super::facts::Facts;
 use crate::history::{
-    Change, ChangeId, Claim, Entry, Event, FinalPartition, FinalState, Outcome, RecordId,
-    Selection, SendResult, Sent, Subscription,
+    Change, ChangeId, Claim, Crew, CrewKind, Entry, Event, FinalPartition, FinalState, Outcome,
+    RecordId, Selection, SendResult, Sent, Subscription,
 };
 
 pub(super) fn id(sequence: u32) -> RecordId {
@@ -237,6 +237,20 @@ impl Run {
                 offset,
             })
         })
+    }
+
+    pub fn crew(self, kind: CrewKind) -> Self {
+        self.event(Event::Formed(Crew {
+            kind,
+            name: "c".into(),
+            topics: Selection::OneIn(1),
+            crashes_max: 3,
+        }))
+    }
+
+    pub fn reach(self, kind: CrewKind, offset: u64) -> Self {
+        let place = self.place.clone();
+        self.event(Event::Reached(kind, place, offset))
     }
 
     pub fn commit(self, offset: u64) -> Self {

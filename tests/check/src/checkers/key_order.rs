@@ -36,8 +36,9 @@ fn partitioned(facts: &Facts<'_>) -> Vec<String> {
 
 fn stored(facts: &Facts<'_>) -> Vec<String> {
     let sorted = facts.observations.iter().filter_map(|seen| {
+        let record = seen.record.filter(|it| !it.is_result())?;
         Some((
-            ((seen.era?, &seen.place, seen.record?.producer), seen.offset),
+            ((seen.era?, &seen.place, record.producer), seen.offset),
             seen,
         ))
     });

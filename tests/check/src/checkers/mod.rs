@@ -13,6 +13,8 @@ mod bounded_reads;
 mod catch_up;
 mod claims;
 mod commits;
+mod conditions;
+mod crews;
 mod deadlines;
 mod duplicates;
 mod facts;
@@ -23,15 +25,18 @@ mod integrity;
 mod key_order;
 mod not_written;
 mod progress;
+mod queue;
 mod readers;
 mod replicas;
 mod retention;
+mod transform;
 
 use std::time::Duration;
 
 use crate::history::{Entry, FinalState};
 use crate::report::Violation;
 use facts::Facts;
+pub(crate) use queue::CRASHES_UNLIMITED;
 
 /// One fault often breaks a promise for many records, so a checker reports only so many.
 const REPORTED_MAX: usize = 5;
@@ -51,6 +56,10 @@ pub fn check(entries: &[Entry], state: &FinalState, slack: Duration) -> Vec<Viol
         ("commits", commits::check(facts)),
         ("claims", claims::check(facts)),
         ("catch_up", catch_up::check(facts)),
+        ("conditions", conditions::check(facts)),
+        ("queue", queue::check(facts)),
+        ("transform", transform::check(facts)),
+        ("crews", crews::check_catch_up(facts)),
         ("failures", failures::check(facts)),
         ("deadlines", deadlines::check(facts, slack)),
     ];
@@ -67,5 +76,7 @@ pub fn check(entries: &[Entry], state: &FinalState, slack: Duration) -> Vec<Viol
 
 /// Whether the consumers have everything that was acknowledged when the catch-up began.
 pub(crate) fn has_caught_up(entries: &[Entry]) -> bool {
-    catch_up::check(&Facts::new(entries, &FinalState::default())).is_empty()
+    let state = FinalState::default();
+    let facts = Facts::new(entries, &state);
+    catch_up::check(&facts).is_empty() && crews::check_catch_up(&facts).is_empty()
 }

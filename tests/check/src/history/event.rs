@@ -5,7 +5,9 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use qute_client::{ErrorKind, Position, TopicPartition};
+use qute_client::{ErrorKind, Position, TopicPartition, Topics};
+
+use super::crew::{Crew, CrewKind, DEAD_LETTERS};
 
 /// The name of a topic, a group or a program. A program runs once, and has one producer or consumer at most.
 pub type Name = Arc<str>;
@@ -69,6 +71,28 @@ pub enum Event {
         offset: u64,
         asked: Option<Duration>,
     },
+    /// The records of this producer are about to be appended at this offset.
+    Expected {
+        producer: u32,
+        offset: u64,
+    },
+    /// That append was refused, because the partition ends here.
+    Conflict {
+        producer: u32,
+        end: u64,
+    },
+    Formed(Crew),
+    /// A worker of the queue has got a record.
+    JobBegan {
+        program: Name,
+        place: TopicPartition,
+        offset: u64,
+        record: Option<RecordId>,
+    },
+    /// A worker is about to acknowledge the record at this offset.
+    JobDone(TopicPartition, u64),
+    /// The coordinator has answered with this committed offset.
+    Reached(CrewKind, TopicPartition, u64),
     /// The cluster is healed, the producers have ended, and each group gets a member that stays.
     CatchUpBegan,
     /// The consumers have had their time to catch up.
@@ -215,7 +239,16 @@ impl Selection {
     pub(crate) fn contains(&self, topic: &str) -> bool {
         match self {
             Self::Names(names) => names.iter().any(|name| &**name == topic),
-            Self::OneIn(count) => topic.bytes().map(u32::from).sum::<u32>() % count == 0,
+            Self::OneIn(count) => {
+                topic != DEAD_LETTERS && topic.bytes().map(u32::from).sum::<u32>() % count == 0
+            }
+        }
+    }
+
+    pub(crate) fn to_topics(&self) -> Topics {
+        match self.clone() {
+            Self::Names(names) => Topics::from(names),
+            pattern => Topics::matching(move |name| pattern.contains(name)),
         }
     }
 }

@@ -8,11 +8,10 @@ use qute_client::{OffsetSpec, Result, TopicChanges, TopicDescription, TopicSpec}
 
 use crate::cluster::Cluster;
 use crate::dice::Dice;
-use crate::history::{Change, Outcome};
+use crate::history::{Change, DEAD_LETTERS, FIRST_TOPIC, Outcome};
 use crate::plan::TopicOperation;
 use crate::storm::Storm;
 
-const FIRST: &str = "t1";
 const TOPICS_MAX: usize = 4;
 /// No partitions are added to a topic that has so many.
 const PARTITIONS_MAX: u32 = 4;
@@ -25,7 +24,8 @@ pub(super) async fn perform(
     operation: TopicOperation,
 ) -> Result<()> {
     let (client, dice) = (cluster.client(), &cluster.dice);
-    let topics = client.list_topics().await?;
+    let mut topics = client.list_topics().await?;
+    topics.retain(|it| it.name != DEAD_LETTERS);
     let Some(topic) = dice.pick(&topics) else {
         return Ok(());
     };
@@ -40,7 +40,7 @@ pub(super) async fn perform(
         TopicOperation::Create if topics.len() < TOPICS_MAX => {
             create(cluster, dice.within(1..=2)).await
         }
-        TopicOperation::Delete if topics.len() > 2 && name != FIRST => {
+        TopicOperation::Delete if topics.len() > 2 && name != FIRST_TOPIC => {
             let change = Change::DeleteTopic {
                 topic: name.to_owned(),
             };
@@ -72,12 +72,31 @@ pub(super) async fn perform(
 
 /// Creates a topic under a new name.
 pub(crate) async fn create(cluster: &Cluster, partitions: u32) -> Result<()> {
-    let Cluster { dice, plan, .. } = cluster;
     let topic = format!("t{}", cluster.count("topics"));
-    let mut settings = retention(dice, &topic, 50);
+    let retention = retention(&cluster.dice, &topic, 50);
+    create_with(cluster, topic, partitions, retention).await
+}
+
+pub(crate) async fn create_dead_letters(cluster: &Cluster) -> Result<()> {
+    create_with(
+        cluster,
+        DEAD_LETTERS.to_owned(),
+        1,
+        settings([("retention_ms", -1)]),
+    )
+    .await
+}
+
+async fn create_with(
+    cluster: &Cluster,
+    topic: String,
+    partitions: u32,
+    mut settings: Settings,
+) -> Result<()> {
+    let Cluster { dice, plan, .. } = cluster;
     settings.extend(segments(cluster));
     let replicas = match topic.as_str() {
-        FIRST => plan.replicas.first(),
+        FIRST_TOPIC | DEAD_LETTERS => plan.replicas.first(),
         _ => dice.pick(&plan.replicas),
     };
     let spec = TopicSpec {
@@ -141,7 +160,7 @@ async fn trim(cluster: &Cluster, topic: &TopicDescription) -> Result<()> {
         topic
             .partitions
             .iter()
-            .skip(usize::from(topic.name == FIRST)),
+            .skip(usize::from(topic.name == FIRST_TOPIC)),
     ) else {
         return Ok(());
     };
@@ -185,7 +204,7 @@ async fn call<T>(
 }
 
 fn retention(dice: &Dice, topic: &str, short_percent: u32) -> Settings {
-    let (ms, bytes) = if topic != FIRST && dice.percent(short_percent) {
+    let (ms, bytes) = if topic != FIRST_TOPIC && dice.percent(short_percent) {
         dice.one_of([
             (2000, -1),
             (5000, -1),

@@ -1,11 +1,13 @@
 //! What each program has: its client, its random choices, and the phase of the run.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use qute_client::{
     Client, ClientConfig, ConsumedRecord, Consumer, ConsumerBuilder, Delivery, Position, ReadError,
-    Result, Topics,
+    Result,
 };
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -14,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::payload;
 use crate::deployment::Machine;
-use crate::history::{Claim, Event, History, Name, Selection, Subscription};
+use crate::history::{Claim, Event, History, Name, RecordId, Selection, Subscription};
 
 /// The phases of a run, in their order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,6 +39,8 @@ pub(super) struct Shared {
     /// Otherwise programs are only stopped.
     pub kills_and_freezes: bool,
     pub stresses_groups: bool,
+    /// The results that a transform has made so far.
+    pub results: Mutex<BTreeSet<RecordId>>,
     pub phase: watch::Sender<Phase>,
 }
 
@@ -177,12 +181,8 @@ impl Context {
         subscription: Subscription,
         choices: &mut Choices,
     ) -> ConsumerBuilder {
-        let topics = match subscription.topics.clone() {
-            Selection::Names(names) => Topics::from(names),
-            pattern => Topics::matching(move |name| pattern.contains(name)),
-        };
         let mut builder = client
-            .consumer(topics)
+            .consumer(subscription.topics.to_topics())
             .start(subscription.start)
             .nearest_replica(choices.percent(50))
             .buffer_bytes(choices.pick(&[16 << 10, 256 << 10, 32 << 20]));
@@ -202,7 +202,7 @@ impl Context {
             program: self.name.clone(),
             place: record.topic_partition(),
             offset: record.offset,
-            record: payload::identify(record.key.as_deref(), record.value.as_deref()),
+            record: payload::identify(record),
             claim,
         });
     }

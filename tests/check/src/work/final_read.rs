@@ -13,7 +13,7 @@ use qute_proto::batch::BatchView;
 use qute_proto::ids::PartitionId;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::payload::identify;
+use super::payload::{identify, identify_parts};
 use crate::deployment::Deployment;
 use crate::history::{FinalPartition, FinalTopics, RecordId, StoredEntry, StoredReplica};
 
@@ -53,7 +53,7 @@ async fn read_topic(client: &Client, topic: &TopicDescription) -> Result<FinalTo
         match event? {
             Event::Batch(batch) => {
                 for record in batch.iter() {
-                    let id = identify(record.key.as_deref(), record.value.as_deref());
+                    let id = identify(record);
                     records
                         .entry(record.partition)
                         .or_default()
@@ -159,7 +159,7 @@ fn stored_entry(entry: &LogEntry) -> StoredEntry {
         checksum: entry.checksum,
         base_offset: entry.base_offset,
         records: records
-            .map(|it| identify(it.key.as_deref(), it.value.as_deref()))
+            .map(|it| identify_parts(it.key.as_deref(), it.value.as_deref(), &it.headers))
             .collect(),
     }
 }

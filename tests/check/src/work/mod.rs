@@ -6,10 +6,11 @@
 //! | --- | --- |
 //! | `payload.rs` | records that name and verify themselves |
 //! | `context.rs` | what each program has: its client, its random choices, the phase of the run |
-//! | `producer.rs`, `reader.rs`, `member.rs`, `observer.rs` | the programs |
+//! | `producer.rs`, `reader.rs`, `member.rs`, `appender.rs`, `worker.rs`, `observer.rs` | the programs |
 //! | `supervisor.rs` | starts, stops, kills and freezes them |
 //! | `final_read.rs` | reads topics and disks at the end |
 
+mod appender;
 mod context;
 mod final_read;
 mod member;
@@ -18,6 +19,7 @@ mod payload;
 mod producer;
 mod reader;
 mod supervisor;
+mod worker;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +32,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::checkers;
 use crate::deployment::Deployment;
-use crate::history::{Event, History, Name};
+use crate::history::{Crew, CrewKind, Event, History, Name};
 use context::{Choices, Phase, Shared};
 pub use final_read::{read_disks, read_topics, surviving_records};
 use member::Group;
@@ -48,6 +50,13 @@ pub struct Config {
     pub stresses_groups: bool,
 }
 
+impl Config {
+    /// Whether the run has a queue, which needs its topic of dead letters.
+    pub fn has_queue(&self) -> bool {
+        Choices::new(!self.seed).percent(60)
+    }
+}
+
 /// The running programs. Dropping it kills them.
 pub struct Work {
     shared: Arc<Shared>,
@@ -60,19 +69,21 @@ impl Work {
     /// The programs use the topics whose creation is in `history`, now or later.
     pub fn start(deployment: Arc<dyn Deployment>, history: History, config: Config) -> Self {
         let mut choices = Choices::new(config.seed);
-        let (roles, groups) = choose_roles(&mut choices, &history, config);
+        let (mut roles, groups) = choose_roles(&mut choices, &history, config);
+        roles.extend(choose_crews(&mut choices, &history, config));
         let shared = Arc::new(Shared {
             history,
             machines: deployment.machines(),
             batch_interval: Duration::from_secs(1).div_f64(config.batches_per_second),
             kills_and_freezes: config.disturbs,
             stresses_groups: config.stresses_groups,
+            results: Default::default(),
             phase: watch::Sender::new(Phase::Disturbed),
         });
         let (mut producers, mut consumers) = (JoinSet::new(), JoinSet::new());
         for role in roles {
             let set = match role {
-                Role::Producer { .. } => &mut producers,
+                Role::Producer { .. } | Role::Appender => &mut producers,
                 _ => &mut consumers,
             };
             let supervisor = Supervisor::new(&shared, &deployment, role, choices.fork());
@@ -149,7 +160,35 @@ fn choose_roles(
         groups.push(group.name);
     }
     if !groups.is_empty() {
-        roles.push(Role::Observer(groups.clone()));
+        roles.push(Role::Observer(
+            groups.iter().map(|it| (it.clone(), None)).collect(),
+        ));
     }
     (roles, groups)
+}
+
+/// The appenders, the queue and the transform of a run.
+fn choose_crews(choices: &mut Choices, history: &History, config: Config) -> Vec<Role> {
+    let mut roles = vec![Role::Appender; choices.pick(&[0, 1, 2])];
+    let kinds = [
+        config.has_queue().then_some(CrewKind::Queue),
+        choices.percent(60).then_some(CrewKind::Transform),
+    ];
+    for kind in kinds.into_iter().flatten() {
+        let crew = Crew {
+            kind,
+            name: format!("{kind:?}-{}", choices.below(1_000_000_000)).into(),
+            topics: choices.selection(history),
+            crashes_max: choices.pick(&[
+                1,
+                3,
+                checkers::CRASHES_UNLIMITED,
+                checkers::CRASHES_UNLIMITED,
+            ]),
+        };
+        history.record(Event::Formed(crew.clone()));
+        roles.push(Role::Observer(vec![(crew.name.clone(), Some(kind))]));
+        roles.extend(vec![Role::Worker(crew); choices.pick(&[1, 2, 3])]);
+    }
+    roles
 }

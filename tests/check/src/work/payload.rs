@@ -5,7 +5,8 @@
 //! ```
 
 use bytes::{Buf as _, BufMut as _};
-use qute_client::Record;
+use qute_client::{ConsumedRecord, Record};
+use qute_proto::batch::RecordHeader;
 
 use crate::history::{RecordId, Sent};
 
@@ -14,11 +15,38 @@ pub(super) fn record(id: RecordId, sent: &Sent) -> Record {
         Record::to(&sent.topic).value(value(id, sent.key.as_slice(), sent.filler_bytes));
     record.partition = sent.partition;
     record.key = sent.key.map(|key| vec![key].into());
-    record
+    match id.delay() {
+        Some(delay) => record.deliver_at(qute_env::time::wall_clock() + delay),
+        None => record,
+    }
+}
+
+pub(super) fn identify(record: &ConsumedRecord) -> Option<RecordId> {
+    identify_parts(
+        record.key.as_deref(),
+        record.value.as_deref(),
+        &record.headers,
+    )
+}
+
+/// A dead letter has an id of its own.
+pub(super) fn identify_parts(
+    key: Option<&[u8]>,
+    stored: Option<&[u8]>,
+    headers: &[RecordHeader],
+) -> Option<RecordId> {
+    let is_dead_letter = headers.iter().any(|it| it.name == "qute-dead-letter-topic");
+    parse(key, stored).map(|id| {
+        if is_dead_letter {
+            id.to_dead_letter()
+        } else {
+            id
+        }
+    })
 }
 
 /// `None` unless [`record`] makes exactly this key and this value.
-pub(super) fn identify(key: Option<&[u8]>, stored: Option<&[u8]>) -> Option<RecordId> {
+fn parse(key: Option<&[u8]>, stored: Option<&[u8]>) -> Option<RecordId> {
     let mut header = stored?;
     let id = RecordId {
         producer: header.try_get_u32().ok()?,
@@ -51,13 +79,13 @@ mod tests {
             sequence: 9,
         };
         let (key, whole) = (Some(&[7][..]), value(id, &[7], 30));
-        assert_eq!(identify(key, Some(&whole)), Some(id));
-        assert_eq!(identify(None, Some(&whole)), None);
+        assert_eq!(parse(key, Some(&whole)), Some(id));
+        assert_eq!(parse(None, Some(&whole)), None);
         for at in 0..whole.len() {
             let mut changed = whole.clone();
             changed[at] ^= 1;
-            assert_eq!(identify(key, Some(&changed)), None);
-            assert_eq!(identify(key, Some(&whole[..at])), None);
+            assert_eq!(parse(key, Some(&changed)), None);
+            assert_eq!(parse(key, Some(&whole[..at])), None);
         }
     }
 }

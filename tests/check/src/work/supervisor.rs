@@ -9,9 +9,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::context::{Choices, Context, Phase, Shared};
 use super::member::{self, Group};
-use super::{observer, producer, reader};
+use super::{appender, observer, producer, reader, worker};
 use crate::deployment::{Deployment, Program};
-use crate::history::{Event, Name};
+use crate::history::{Crew, CrewKind, Event, Name};
 
 /// More than the limits of all calls that a program makes once it is asked to stop.
 const STOP_LIMIT: Duration = Duration::from_secs(30);
@@ -24,7 +24,9 @@ pub(super) enum Role {
     Reader,
     /// With its stable name.
     Member(Group, Option<String>),
-    Observer(Vec<Name>),
+    Appender,
+    Worker(Crew),
+    Observer(Vec<(Name, Option<CrewKind>)>),
 }
 
 impl Role {
@@ -33,6 +35,9 @@ impl Role {
             Self::Producer { .. } => "producer",
             Self::Reader => "reader",
             Self::Member(..) => "member",
+            Self::Appender => "appender",
+            Self::Worker(crew) if crew.kind == CrewKind::Queue => "worker",
+            Self::Worker(_) => "transformer",
             Self::Observer(_) => "observer",
         }
     }
@@ -47,6 +52,11 @@ impl Role {
             Self::Member(group, instance) => {
                 member::run(context, client, choices, &group, instance.as_deref()).await
             }
+            Self::Appender => appender::run(context, client, choices).await,
+            Self::Worker(crew) => match crew.kind {
+                CrewKind::Queue => worker::work(context, client, choices, &crew).await,
+                CrewKind::Transform => worker::transform(context, client, choices, &crew).await,
+            },
             Self::Observer(groups) => {
                 let observe = observer::run(context, client, choices, &groups);
                 context.stop.run_until_cancelled(observe).await;
@@ -94,17 +104,19 @@ impl Supervisor {
         mut choices: Choices,
     ) -> Self {
         let (uptimes, downtimes): (&[u64], &[u64]) = match role {
-            Role::Producer { .. } => (&[40_000, 150_000, 600_000], &[1_000]),
+            Role::Producer { .. } | Role::Appender => (&[40_000, 150_000, 600_000], &[1_000]),
             Role::Reader => (&[60_000, 600_000], &[20_000]),
             Role::Member(..) if shared.stresses_groups => (&[5_000, 15_000], &[0, 0, 3_000]),
-            Role::Member(..) => (&[10_000, 25_000, 60_000, 600_000], &[0, 3_000, 30_000]),
+            Role::Member(..) | Role::Worker(_) => {
+                (&[10_000, 25_000, 60_000, 600_000], &[0, 3_000, 30_000])
+            }
             Role::Observer(_) => (&[600_000], &[1_000]),
         };
         Self {
             shared: Arc::clone(shared),
             deployment: Arc::clone(deployment),
             aimed_percent: match role {
-                Role::Member(..) | Role::Reader => choices.pick(&[0, 30, 70]),
+                Role::Member(..) | Role::Worker(_) | Role::Reader => choices.pick(&[0, 30, 70]),
                 _ => 0,
             },
             role,
@@ -118,9 +130,9 @@ impl Supervisor {
 
     pub async fn run(mut self) {
         let (starts_before, stops_at) = match self.role {
-            Role::Producer { .. } => (Phase::CatchingUp, Phase::CatchingUp),
+            Role::Producer { .. } | Role::Appender => (Phase::CatchingUp, Phase::CatchingUp),
             Role::Reader => (Phase::CatchingUp, Phase::Over),
-            Role::Member(..) | Role::Observer(_) => (Phase::Over, Phase::Over),
+            Role::Member(..) | Role::Worker(_) | Role::Observer(_) => (Phase::Over, Phase::Over),
         };
         if matches!(self.role, Role::Member(..) | Role::Reader) && self.choices.percent(40) {
             // It finds a backlog.

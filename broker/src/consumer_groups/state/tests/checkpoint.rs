@@ -67,9 +67,9 @@ fn checkpoint_is_restored_to_the_same_bytes() {
 #[test]
 fn checkpoint_of_a_newer_version_is_refused() {
     let mut bytes = log().groups.encode().to_vec();
-    bytes[0] = 2;
+    bytes[0] = 3;
     let error = Groups::decode(&bytes).unwrap_err();
-    assert!(error.to_string().contains("version 2"), "{error}");
+    assert!(error.to_string().contains("version 3"), "{error}");
 }
 
 #[test]

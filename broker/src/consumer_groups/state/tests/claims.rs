@@ -161,9 +161,9 @@ fn assign_task_says_who_has_what() {
 fn description_tells_members_claims_and_offsets() {
     let mut log = CommandLog::with_claims();
     log.does(commits(1, vec![commit(2, 1, 7)]));
-    let described = log.group().describe(GROUP);
+    let described = log.group().describe(GROUP, 0, 0);
     let listing = described.group.unwrap();
-    assert_eq!(listing, log.group().listing(GROUP));
+    assert_eq!(listing, log.group().listing(GROUP, 0, 0));
     assert_eq!((listing.members, listing.offsets), (2, 1));
     assert_eq!(listing.state(), GroupState::Stable);
     assert_eq!(described.members.len(), 2);

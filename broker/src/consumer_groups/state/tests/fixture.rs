@@ -229,6 +229,7 @@ pub fn named(group: &str, command: Command) -> Command {
         Command::Release(it) => &mut it.group,
         Command::Commit(it) => &mut it.request.get_or_insert_default().group,
         Command::Reset(it) => &mut it.request.get_or_insert_default().group,
+        Command::Exchange(it) => &mut it.request.get_or_insert_default().group,
         Command::Remove(it) => &mut it.group,
         Command::Sweep(_) | Command::ForgetTopics(_) => return command,
     };
@@ -304,7 +305,7 @@ impl CommandLog {
 
     /// Partition of topic 0 -> holder and claim epoch.
     pub fn claims(&self) -> BTreeMap<u32, (u8, u64)> {
-        let described = self.group().describe(GROUP);
+        let described = self.group().describe(GROUP, 0, 0);
         let number = |id: &[u8]| id[15];
         described
             .claims

@@ -7,3 +7,4 @@ mod measures;
 mod membership;
 mod offsets;
 mod properties;
+mod queue;

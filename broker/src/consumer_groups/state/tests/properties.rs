@@ -243,7 +243,7 @@ impl Seen {
         let ids = group.members().iter().map(|it| it.id);
         let partitions = || group.partitions().iter().filter(|(id, _)| *id == topic(0));
         Some(Self {
-            described: group.describe(name),
+            described: group.describe(name, 0, 0),
             updates: ids.map(|id| (id, group.update_for(id).unwrap())).collect(),
             epochs: partitions()
                 .map(|(_, it)| (it.number(), it.claim_epoch()))

@@ -4,6 +4,7 @@
 //! `__groups` is made by the first FindCoordinator. A group is with whoever leads its partition
 //! ([`Fake::set_coordinator`]). Nobody expires by time: [`Fake::expire`].
 
+mod queue;
 mod state;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -370,6 +371,21 @@ impl Groups for Endpoint {
             }
         };
         self.group_call(&request.group, refused, done).await
+    }
+
+    async fn exchange(
+        &self,
+        request: Request<v1::ExchangeRequest>,
+    ) -> Result<Response<v1::ExchangeResponse>, Status> {
+        self.lend(request.get_ref()).await
+    }
+
+    async fn await_loans(
+        &self,
+        request: Request<v1::ExchangeRequest>,
+    ) -> Result<Response<v1::ExchangeResponse>, Status> {
+        self.wait_for_work(request.get_ref()).await;
+        self.lend(request.get_ref()).await
     }
 
     async fn delete_group(

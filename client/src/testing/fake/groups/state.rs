@@ -1,5 +1,8 @@
 //! One group of the scripted broker: members, targets, claims, offsets, by the rules of the real one.
 
+use qute_proto::ids::PartitionId;
+use qute_proto::queue::{Departure, Queue, UNFINISHED_MAX};
+
 use super::*;
 
 #[derive(Clone, Debug)]
@@ -27,6 +30,9 @@ pub struct Group {
     pub members: Vec<Member>,
     /// By topic id and number.
     pub slots: BTreeMap<(Bytes, u32), Slot>,
+    pub queue: Option<Queue>,
+    /// Stands for the Raft index of the queue's last change.
+    pub index: u64,
 }
 
 fn refused(code: ErrorCode) -> Result<(), v1::Error> {
@@ -58,6 +64,7 @@ impl Group {
     }
 
     pub(super) fn join(&mut self, join: v1::Join) -> Result<(), v1::Error> {
+        self.check_kind(&join)?;
         self.revision += 1;
         let id = join.member_id.clone();
         let named = |it: &Member| !join.instance.is_empty() && it.join.instance == join.instance;
@@ -82,6 +89,9 @@ impl Group {
                 // S27.
                 slot.claim_epoch += u64::from(!is_resumed);
             }
+        }
+        if !is_resumed {
+            self.free_loans(&id, Departure::Crash);
         }
         if before.topics != join.topics {
             self.generation += 1;
@@ -155,11 +165,15 @@ impl Group {
         claims: &[v1::ClaimRelease],
         commits: &mut Vec<(u32, u64)>,
     ) -> Result<(), v1::Error> {
+        let is_queue = self.queue.is_some();
         for release in claims {
             let (topic, partition) = (&release.topic_id, release.partition);
             if let Some(slot) = self.claim(id, topic, partition, release.claim_epoch) {
                 slot.holder = None;
-                if let Some(offset) = release.offset {
+                if let Some(offset) = release
+                    .offset
+                    .filter(|_| !is_queue || slot.committed.is_none())
+                {
                     slot.commit(topic, partition, offset, &release.metadata, release.resets);
                     commits.push((partition, offset));
                 }
@@ -187,11 +201,13 @@ impl Group {
             return Ok(());
         }
         self.release(id, &leave.claims, commits)?;
+        self.free_loans(id, Departure::Leave);
         self.remove(id);
         Ok(())
     }
 
     pub(super) fn remove(&mut self, id: &[u8]) {
+        self.free_loans(id, Departure::Crash);
         self.members.retain(|it| it.join.member_id != id);
         self.generation += 1;
         for slot in self.slots.values_mut() {
@@ -211,6 +227,7 @@ impl Group {
     ) -> Result<Vec<v1::OffsetCommitted>, v1::Error> {
         let member = (!request.member_id.is_empty()).then_some(&request.member_id);
         match member.map(|id| self.member(id)) {
+            None if self.queue.is_some() => return Err(error(ErrorCode::InvalidArgument)),
             None if !self.members.is_empty() => return Err(error(ErrorCode::GroupNotEmpty)),
             Some(None) => return Err(error(ErrorCode::UnknownMember)),
             Some(Some(member)) if member.join.member_epoch != request.member_epoch => {
@@ -218,7 +235,7 @@ impl Group {
             }
             _ => {}
         }
-        let offsets = request.offsets.iter();
+        let (offsets, is_queue) = (request.offsets.iter(), self.queue.is_some());
         let done = offsets.map(|offset| {
             let (topic, partition) = (&offset.topic_id, offset.partition);
             let slot = match member {
@@ -229,6 +246,13 @@ impl Group {
                 None => v1::OffsetCommitted {
                     offset: 0,
                     error: Some(error(ErrorCode::ClaimFenced)),
+                },
+                Some(Slot {
+                    committed: Some(present),
+                    ..
+                }) if is_queue => v1::OffsetCommitted {
+                    offset: present.offset,
+                    error: None,
                 },
                 Some(slot) => v1::OffsetCommitted {
                     offset: slot.commit(
@@ -255,6 +279,13 @@ impl Group {
         }
         for reset in &request.offsets {
             let (topic, partition) = (&reset.topic_id, reset.partition);
+            if let Some(queue) = &mut self.queue {
+                self.index += 1;
+                queue.forget(
+                    |id| Some(id) == PartitionId::from_wire(topic, partition),
+                    self.index,
+                );
+            }
             let slot = self.slots.entry((topic.clone(), partition)).or_default();
             slot.committed = None;
             if let Some(offset) = reset.offset {
@@ -287,6 +318,10 @@ impl Group {
             offsets: u32::try_from(self.offsets().len()).unwrap(),
             generation: self.generation,
             assignor: self.assignor(),
+            queue: self
+                .queue
+                .as_ref()
+                .map(|it| it.summary(env::unix_ms(), UNFINISHED_MAX)),
         }
     }
 
@@ -342,6 +377,11 @@ impl Group {
             members: self.members_told(),
             claims: self.slots.iter().filter_map(held).collect(),
             offsets: self.offsets(),
+            queue_partitions: self
+                .queue
+                .iter()
+                .flat_map(|it| it.partitions(env::unix_ms()))
+                .collect(),
             ..Default::default()
         }
     }

@@ -1,0 +1,57 @@
+//! `Exchange` and `AwaitLoans`: the calls of a queue's members.
+
+use qute_proto::access::Resource;
+use qute_proto::v1::{self, ErrorCode, Operation};
+use tonic::{Request, Response, Status};
+
+use super::{Inner, check};
+use crate::api::outcome::respond;
+use crate::api::rights::Rights;
+use crate::cluster::metadata::features;
+
+impl Inner {
+    pub(super) async fn require_queues(&self) -> Result<(), v1::Error> {
+        let metadata = self.cluster.metadata();
+        metadata
+            .require_level(features::QUEUES, "a queue or a transform")
+            .await
+    }
+
+    pub(super) async fn answer_exchange(
+        &self,
+        request: Request<v1::ExchangeRequest>,
+        waits: bool,
+    ) -> Result<Response<v1::ExchangeResponse>, Status> {
+        let rights = Rights::of(&request)?;
+        let answer = self.exchange(&rights, request.into_inner(), waits).await;
+        Ok(respond(answer.unwrap_or_else(|error| {
+            v1::ExchangeResponse {
+                error: Some(error),
+                ..v1::ExchangeResponse::default()
+            }
+        })))
+    }
+
+    async fn exchange(
+        &self,
+        rights: &Rights,
+        request: v1::ExchangeRequest,
+        waits: bool,
+    ) -> Result<v1::ExchangeResponse, v1::Error> {
+        rights.check(Operation::Read, Resource::Group(&request.group))?;
+        self.require_queues().await?;
+        if request.member_id.is_empty() {
+            return Ok(v1::ExchangeResponse::default());
+        }
+        check::exchange(&request)?;
+        let coordinator = self.coordinator_of(&request.group, |_| true).await?;
+        match waits {
+            false => coordinator.exchange(request).await,
+            true if request.settlements.is_empty() => coordinator.await_loans(request).await,
+            true => Err(v1::Error::new(
+                ErrorCode::InvalidArgument,
+                "settlements go into an Exchange",
+            )),
+        }
+    }
+}

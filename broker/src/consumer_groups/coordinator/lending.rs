@@ -1,0 +1,239 @@
+//! The exchanges of queues, and the members that wait for work.
+//!
+//! An exchange is proposed only if it settles or lends something, so an idle queue writes nothing. Reported ends stay in
+//! memory until the next proposal of any member takes them along.
+//!
+//! Waiting calls get a turn one at a time, the oldest first, so that a new record leads to one proposal however many
+//! members are idle. Turns are offered after each exchange, and at each tick for what time or an expiry has freed.
+//!
+//! Lock order: `queues` first, then the applied groups.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use qute_proto::ids::PartitionId;
+use qute_proto::internal::ExchangeLoans;
+use qute_proto::internal::groups_command::Command;
+use qute_proto::queue::{Demand, SLOTS_MAX};
+use qute_proto::v1::{self, ErrorCode};
+use tokio::sync::oneshot;
+
+use super::partition::Coordinator;
+use crate::consumer_groups::replica::STATE_BYTES_NEW_MAX;
+use crate::consumer_groups::state::{Group, Groups, UNFINISHED_MAX};
+
+/// Shorter than clients wait for an answer.
+const WAIT_MAX: Duration = Duration::from_secs(3);
+
+type Ends = BTreeMap<PartitionId, v1::PartitionEnd>;
+
+/// What a coordinator knows about its queues besides the applied state.
+#[derive(Default)]
+pub(super) struct Lending {
+    queues: Mutex<BTreeMap<String, Waiting>>,
+}
+
+#[derive(Default)]
+struct Waiting {
+    /// Those that the applied state lacks.
+    ends: Ends,
+    calls: VecDeque<(Arc<v1::ExchangeRequest>, oneshot::Sender<Turn>)>,
+    has_turn: bool,
+}
+
+/// The right of one waiting call to propose. The next one gets it when it is dropped.
+struct Turn(Arc<Coordinator>, String);
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        if let Some(waiting) = self.0.lending.queues.lock().get_mut(&self.1) {
+            waiting.has_turn = false;
+        }
+        self.0.offer(&self.1);
+    }
+}
+
+impl Lending {
+    /// Ends all waiting calls.
+    pub(super) fn clear(&self) {
+        self.queues.lock().clear();
+    }
+}
+
+impl Coordinator {
+    /// Settles records, and fills the member's free slots.
+    ///
+    /// # Errors
+    /// Those of [`Coordinator::command`]; `UNKNOWN_MEMBER`.
+    ///
+    /// # Cancel safety
+    /// A dropped call may have been carried out.
+    pub async fn exchange(
+        self: &Arc<Self>,
+        request: v1::ExchangeRequest,
+    ) -> Result<v1::ExchangeResponse, v1::Error> {
+        self.collect_ends(&request)?;
+        let proposed = self.propose_exchange(&request).await;
+        self.offer(&request.group);
+        proposed.and_then(|()| self.loans(&request))
+    }
+
+    /// The same, once there is something to lend or [`WAIT_MAX`] has passed.
+    ///
+    /// # Errors
+    /// As [`Self::exchange`].
+    ///
+    /// # Cancel safety
+    /// As [`Self::exchange`].
+    pub async fn await_loans(
+        self: &Arc<Self>,
+        request: v1::ExchangeRequest,
+    ) -> Result<v1::ExchangeResponse, v1::Error> {
+        self.collect_ends(&request)?;
+        let held = self.loans(&request)?;
+        // An earlier answer is lost.
+        if held.loans.iter().any(|it| it.grant > request.revision) {
+            return Ok(held);
+        }
+        let (request, (sender, turn)) = (Arc::new(request), oneshot::channel());
+        {
+            let mut queues = self.lending.queues.lock();
+            let calls = &mut queues.entry(request.group.clone()).or_default().calls;
+            calls.push_back((Arc::clone(&request), sender));
+        }
+        self.offer(&request.group);
+        match tokio::time::timeout(WAIT_MAX, turn).await {
+            Ok(Ok(_turn)) => self.propose_exchange(&request).await?,
+            Ok(Err(_)) if self.is_stopped() => return Err(self.stop_reason()),
+            Ok(Err(_)) | Err(_) => {}
+        }
+        self.loans(&request)
+    }
+
+    fn collect_ends(&self, request: &v1::ExchangeRequest) -> Result<(), v1::Error> {
+        let mut queues = self.lending.queues.lock();
+        self.read(|groups| {
+            let group = group_of(groups, request)?;
+            group.worker(request)?;
+            for end in request.ends.iter().filter(|end| group.is_new_end(end)) {
+                let Some(id) = PartitionId::from_wire(&end.topic_id, end.partition) else {
+                    continue;
+                };
+                let ends = &mut queues.entry(request.group.clone()).or_default().ends;
+                let age =
+                    |it: &v1::PartitionEnd| (it.claim_epoch, it.leader_epoch, it.high_watermark);
+                if ends.get(&id).is_none_or(|known| age(known) < age(end)) {
+                    ends.insert(id, end.clone());
+                }
+            }
+            Ok(())
+        })
+    }
+
+    /// Proposes the exchange, unless it would change nothing for its member.
+    async fn propose_exchange(&self, request: &v1::ExchangeRequest) -> Result<(), v1::Error> {
+        let command = {
+            let (queues, none) = (self.lending.queues.lock(), Ends::new());
+            let ends = queues.get(&request.group).map_or(&none, |it| &it.ends);
+            self.read(|groups| {
+                let (group, now_ms) = (groups.get(&request.group)?, self.now_ms());
+                let is_needed =
+                    !request.settlements.is_empty() || has_work(groups, request, ends, now_ms);
+                let ends = ends.values().filter(|end| group.is_new_end(end));
+                is_needed.then(|| ExchangeLoans {
+                    request: Some(v1::ExchangeRequest {
+                        ends: ends.take(SLOTS_MAX).cloned().collect(),
+                        ..request.clone()
+                    }),
+                    now_ms,
+                    unfinished_max: unfinished_max(groups),
+                })
+            })
+        };
+        if let Some(command) = command {
+            qute_metrics::broker::QUEUE_EXCHANGES.increment(1);
+            self.command(Command::Exchange(command)).await?;
+        }
+        Ok(())
+    }
+
+    fn loans(&self, request: &v1::ExchangeRequest) -> Result<v1::ExchangeResponse, v1::Error> {
+        self.read(|groups| {
+            let (queue, member) = group_of(groups, request)?.worker(request)?;
+            Ok(v1::ExchangeResponse {
+                coordinator_epoch: self.term(),
+                ..queue.response(member.id, self.now_ms())
+            })
+        })
+    }
+
+    /// Gives the turn to the oldest waiting call that would get something.
+    fn offer(self: &Arc<Self>, name: &str) {
+        let call = {
+            let mut queues = self.lending.queues.lock();
+            let Some(waiting) = queues.get_mut(name).filter(|it| !it.has_turn) else {
+                return;
+            };
+            waiting.calls.retain(|(_, call)| !call.is_closed());
+            let place = self.read(|groups| {
+                let (group, now_ms) = (groups.get(name), self.now_ms());
+                waiting
+                    .ends
+                    .retain(|_, end| group.is_some_and(|it| it.is_new_end(end)));
+                if waiting.ends.is_empty() && !group?.queue()?.has_work(now_ms) {
+                    return None;
+                }
+                let mut calls = waiting.calls.iter();
+                calls.position(|(request, _)| has_work(groups, request, &waiting.ends, now_ms))
+            });
+            let call = place.and_then(|place| waiting.calls.remove(place));
+            waiting.has_turn = call.is_some();
+            call
+        };
+        if let Some((_, call)) = call {
+            // If the call has ended meanwhile, the turn is dropped here.
+            let _ = call.send(Turn(Arc::clone(self), name.to_owned()));
+        }
+    }
+
+    /// Called at each tick.
+    pub(super) fn offer_all(self: &Arc<Self>) {
+        let names: Vec<String> = {
+            let mut queues = self.lending.queues.lock();
+            queues.retain(|_, it| it.has_turn || !it.calls.is_empty() || !it.ends.is_empty());
+            queues.keys().cloned().collect()
+        };
+        for name in names {
+            self.offer(&name);
+        }
+    }
+}
+
+fn group_of<'a>(groups: &'a Groups, request: &v1::ExchangeRequest) -> Result<&'a Group, v1::Error> {
+    groups.get(&request.group).ok_or_else(|| {
+        let text = format!("there is no group `{}`", request.group);
+        v1::Error::new(ErrorCode::UnknownMember, text)
+    })
+}
+
+/// While the groups of the partition take too much memory, queues only finish what they have begun.
+pub fn unfinished_max(groups: &Groups) -> u64 {
+    match groups.totals().bytes > STATE_BYTES_NEW_MAX {
+        true => 0,
+        false => UNFINISHED_MAX.get(),
+    }
+}
+
+/// Whether an exchange would lend something to this member, or store an end that might.
+fn has_work(groups: &Groups, request: &v1::ExchangeRequest, ends: &Ends, now_ms: u64) -> bool {
+    groups.get(&request.group).is_some_and(|group| {
+        group.worker(request).is_ok_and(|(queue, member)| {
+            let reads = |topic| member.reads(topic);
+            let demand = Demand::new(member.id, request, reads, now_ms, unfinished_max(groups));
+            let moved = ends.iter().filter(|(_, end)| group.is_new_end(end));
+            queue.would_lend(&demand, moved.map(|(id, _)| *id))
+        })
+    })
+}

@@ -1,0 +1,108 @@
+//! A group as a queue. [`Queue`] has the rules; this connects them with members, claims and committed offsets.
+//!
+//! The committed offset of a partition is its lowest unfinished one. A partition has a lane in the queue only while it
+//! has a committed offset.
+
+use qute_env::Threshold;
+use qute_proto::ids::PartitionId;
+use qute_proto::internal::{ExchangeLoans, GroupsReply};
+use qute_proto::queue::{Demand, Departure, Queue};
+use qute_proto::v1::{self, ErrorCode};
+
+use super::AppliedAt;
+use super::group::Group;
+use super::members::{Member, MemberIndex};
+use super::partitions::PartitionTable;
+use super::refusal::refuse;
+
+/// A queue with so many unfinished records lends no new ones.
+pub const UNFINISHED_MAX: Threshold<u64> = Threshold::new(
+    "queue.unfinished_max",
+    qute_proto::queue::UNFINISHED_MAX,
+    &[8, 64],
+);
+
+impl Group {
+    /// `None` for an ordinary group.
+    #[must_use]
+    pub fn queue(&self) -> Option<&Queue> {
+        self.queue.as_deref()
+    }
+
+    /// The queue, and the member that makes this request.
+    ///
+    /// # Errors
+    /// `UNKNOWN_MEMBER`; `INVALID_ARGUMENT` in an ordinary group.
+    pub fn worker(&self, request: &v1::ExchangeRequest) -> Result<(&Queue, &Member), v1::Error> {
+        let index = self.member(&request.member_id, request.member_epoch)?;
+        let found = self.queue().zip(self.members.at(index));
+        found.ok_or_else(|| v1::Error::new(ErrorCode::InvalidArgument, "the group is no queue"))
+    }
+
+    /// Whether this report would change the queue.
+    #[must_use]
+    pub fn is_new_end(&self, end: &v1::PartitionEnd) -> bool {
+        start_of(&self.partitions, end).is_some() && self.queue().is_some_and(|it| it.is_new(end))
+    }
+
+    /// Refuses a member of the other kind.
+    pub(super) fn check_kind(&self, is_queue: bool) -> Result<(), v1::Error> {
+        let text = match (self.queue.is_some(), is_queue) {
+            (true, false) => "the group is a queue: join it as a queue, or delete it first",
+            (false, true) if !self.members.is_empty() => {
+                "the group has ordinary members: it can become a queue once they have left"
+            }
+            _ => return Ok(()),
+        };
+        refuse(ErrorCode::InvalidArgument, text)
+    }
+
+    pub(super) fn become_queue(&mut self) {
+        if self.queue.is_none() {
+            // They name records by their distance from offsets that the queue will move.
+            self.partitions.clear_metadata();
+            self.queue = Some(Box::default());
+        }
+    }
+
+    pub(super) fn exchange(
+        &mut self,
+        command: &ExchangeLoans,
+        at: AppliedAt,
+    ) -> Result<GroupsReply, v1::Error> {
+        let empty = v1::ExchangeRequest::default();
+        let request = command.request.as_ref().unwrap_or(&empty);
+        let id = self.worker(request)?.1.id;
+        if let Some((queue, member)) = self.queue.as_mut().zip(self.members.get(id)) {
+            let reads = |topic| member.reads(topic);
+            let demand = Demand::new(id, request, reads, command.now_ms, command.unfinished_max);
+            let start_of = |end: &v1::PartitionEnd| start_of(&self.partitions, end);
+            for (id, offset) in queue.exchange(request, &demand, start_of, at.index) {
+                if let Some(entry) = self.partitions.entry(id.topic, id.partition) {
+                    entry.move_offset(offset, at.time_ms);
+                }
+            }
+        }
+        Ok(GroupsReply::default())
+    }
+
+    pub(super) fn free_loans(&mut self, index: MemberIndex, how: Departure, at: AppliedAt) {
+        if let Some((queue, member)) = self.queue.as_mut().zip(self.members.at(index)) {
+            queue.free(member.id, how, at.index);
+        }
+    }
+
+    pub(super) fn forget_lanes(&mut self, selects: impl Fn(PartitionId) -> bool, at: AppliedAt) {
+        if let Some(queue) = &mut self.queue {
+            queue.forget(selects, at.index);
+        }
+    }
+}
+
+/// The committed offset, if the end was reported under the partition's latest claim. An older report could undo a reset.
+fn start_of(partitions: &PartitionTable, end: &v1::PartitionEnd) -> Option<u64> {
+    let id = PartitionId::from_wire(&end.topic_id, end.partition)?;
+    let partition = partitions.get(id.topic, id.partition)?;
+    let committed = partition.committed()?;
+    (partition.claim_epoch == end.claim_epoch).then_some(committed.offset)
+}

@@ -1,0 +1,86 @@
+//! Checks a batch against its condition, immediately before its proposal.
+//!
+//! A condition is compared with the applied state, and only while no batch is in flight that could change the answer.
+//! Meanwhile the batch waits at the head of the queue. If Raft refuses its proposal, it is checked again.
+
+use qute_proto::MARK_EPOCH;
+use qute_proto::ids::Offset;
+
+use super::AppendWorker;
+use super::batch::QueuedBatch;
+use super::in_flight::Decision;
+use crate::records::error::Error;
+use crate::records::producers::SequenceRange;
+
+/// When a batch is stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Condition {
+    /// S31: its first record gets this offset.
+    Offset(Offset),
+    /// S32: its writer has this mark.
+    Mark(u64),
+}
+
+impl Condition {
+    /// The offset or the mark.
+    #[must_use]
+    pub fn expected(self) -> u64 {
+        let (Self::Offset(Offset(expected)) | Self::Mark(expected)) = self;
+        expected
+    }
+}
+
+impl AppendWorker {
+    /// What to do with the next batch. An error is its answer.
+    pub(super) fn decide(&self, next: &QueuedBatch) -> Result<Decision, Error> {
+        let sequences = next.batch.sequences.as_ref();
+        let of_writer = sequences.filter(|it| it.epoch == MARK_EPOCH);
+        if let Some(Condition::Mark(expected)) = next.condition {
+            let text = "a batch that moves a mark needs a producer id, the highest epoch, and a higher mark as base sequence";
+            let batch = of_writer.filter(|it| it.base_sequence > expected);
+            return self.check_mark(batch.ok_or(Error::WrongStamp(text))?, expected);
+        }
+        if of_writer.is_some() && self.records.with_marks(|_| ()).is_some() {
+            return Err(Error::WrongStamp(
+                "the highest producer epoch is reserved for marks",
+            ));
+        }
+        // S31: before the table, which then has every batch below this end. A deposed leader applies meanwhile.
+        let end = next
+            .condition
+            .map(|it| (self.raft.applied().next_offset.0, it.expected()));
+        // A repeated batch gets its first answer, although its condition no longer holds.
+        let decision = self
+            .records
+            .with_producers(|table| self.in_flight.check(sequences, table));
+        match (decision, end) {
+            (Decision::Propose, Some(_)) if !self.in_flight.is_empty() => Ok(Decision::Postpone),
+            (Decision::Propose, Some((end, expected))) => compare(end, expected),
+            _ => Ok(decision),
+        }
+    }
+
+    fn check_mark(&self, batch: &SequenceRange, expected: u64) -> Result<Decision, Error> {
+        if self.in_flight.has(batch.producer) {
+            return Ok(Decision::Postpone);
+        }
+        let (writer, in_flight) = (batch.producer, self.in_flight.producers());
+        let now_ms = self.clock.now_ms();
+        let found = self
+            .records
+            .with_marks(|it| (it.get(writer), it.has_room(writer, in_flight, now_ms)));
+        match found {
+            Some((actual, true)) => compare(actual, expected),
+            Some((_, false)) => Err(Error::TooManyWriters),
+            None => Err(Error::Failed("the marks are not enabled".into())),
+        }
+    }
+}
+
+fn compare(actual: u64, expected: u64) -> Result<Decision, Error> {
+    if actual == expected {
+        return Ok(Decision::Propose);
+    }
+    qute_env::reached("append.condition_failed");
+    Err(Error::Conflict { actual })
+}

@@ -1,0 +1,119 @@
+//! `qute work` and `qute redrive` as `clap` reads them.
+
+use std::ffi::OsString;
+use std::time::Duration;
+
+use clap::{ArgGroup, Args};
+
+use crate::text::duration;
+use crate::text::position::{self, StartPosition};
+
+/// `qute work`
+#[derive(Debug, Args)]
+#[command(
+    group(ArgGroup::new("membership").required(true).args(["group", "queue"])),
+    after_help = "The command gets the record's value on standard input, and QUTE_RECORD_TOPIC, _PARTITION, _OFFSET, \
+                  _ATTEMPT, _KEY and _KEY_BASE64 in its environment.\n\
+                  Its exit code 0 acknowledges the record, 65 gives it up, and anything else is retried.\n\
+                  Its process group is killed when it ends, times out or loses its record."
+)]
+pub struct Work {
+    /// The topic to read
+    pub topic: String,
+
+    /// Join this consumer group: records of a key are handled in order
+    #[arg(short, long, value_name = "GROUP")]
+    pub group: Option<String>,
+
+    /// Join this queue: any number of workers, delays, no order
+    #[arg(short, long, value_name = "QUEUE")]
+    pub queue: Option<String>,
+
+    /// How many commands run at the same time
+    #[arg(short, long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=4096))]
+    pub jobs: u16,
+
+    /// Write records that are given up to this topic; without it, such a record ends the worker
+    #[arg(long, value_name = "TOPIC")]
+    pub dead_letters: Option<String>,
+
+    /// With -g: store the command's standard output in this topic exactly once, under the input's key
+    #[arg(long, value_name = "TOPIC", conflicts_with = "queue")]
+    pub to: Option<String>,
+
+    /// Where to start without a committed offset: start, end, an offset N, -N for the last N, or @TIME
+    #[arg(
+        short,
+        long,
+        value_name = "POSITION",
+        default_value = "start",
+        allow_hyphen_values = true,
+        value_parser = position::parse
+    )]
+    pub offset: StartPosition,
+
+    /// With -g: exit at the end offsets seen at startup
+    #[arg(short, long, conflicts_with = "queue")]
+    pub end: bool,
+
+    /// How long a record is retried before it is given up; 0s: one attempt
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = duration::parse)]
+    pub retry_for: Duration,
+
+    /// How long one run of the command may take
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration::parse_limit)]
+    pub attempt_timeout: Duration,
+
+    /// How long the records of a worker that is silent wait for it
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration::parse_limit)]
+    pub session_timeout: Duration,
+
+    /// With -q: give up a record after so many workers have crashed with it
+    #[arg(long, value_name = "N", default_value_t = 3, conflicts_with = "group", value_parser = clap::value_parser!(u32).range(1..))]
+    pub crashes_max: u32,
+
+    /// The program and its arguments; no shell is involved
+    #[arg(last = true, required = true, value_name = "COMMAND")]
+    pub command: Vec<OsString>,
+}
+
+/// `qute redrive`
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Each dead letter is written at least once, by its key. All groups of its topic see it again."
+)]
+pub struct Redrive {
+    /// The topic of dead letters
+    pub topic: String,
+
+    /// The group that remembers what was redriven
+    #[arg(short, long, value_name = "GROUP", default_value = "qute-redrive")]
+    pub group: String,
+
+    /// Write to this topic instead of each record's origin
+    #[arg(long, value_name = "TOPIC")]
+    pub to: Option<String>,
+
+    /// Do it; without this, only show what would be written
+    #[arg(long)]
+    pub execute: bool,
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::args::tests::assert_usage_errors;
+
+    #[test]
+    fn wrong_values_are_usage_errors() {
+        assert_usage_errors(&[
+            &["work", "t", "--", "true"],
+            &["work", "t", "-g", "g"],
+            &["work", "t", "-g", "g", "-q", "q", "--", "true"],
+            &["work", "t", "-q", "q", "--to", "u", "--", "true"],
+            &["work", "t", "-q", "q", "-e", "--", "true"],
+            &["work", "t", "-q", "q", "-j", "0", "--", "true"],
+            &["work", "t", "-g", "g", "--crashes-max", "2", "--", "true"],
+            &["produce", "t", "--expect-offset", "1"],
+        ]);
+    }
+}

@@ -1,0 +1,253 @@
+//! `qute work`, `qute redrive`, and the flags of `qute produce` that go with them.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use qute_testkit::Cluster;
+
+use crate::{finish, one, qute, run, run_with, signal, until};
+
+async fn with_topics(input: &[u8]) -> Cluster {
+    let cluster = one().await;
+    for topic in ["in", "out", "dead"] {
+        cluster.create_topic(topic, 1).await.unwrap();
+    }
+    run_with(&cluster, &["produce", "in", "-K", ":"], input)
+        .await
+        .expect(0);
+    cluster
+}
+
+/// `qute work in FLAGS -- sh -c SCRIPT`
+fn work<'a>(flags: &'a str, script: &'a str) -> Vec<&'a str> {
+    let words = ["work", "in"].into_iter().chain(flags.split(' '));
+    words.chain(["--", "sh", "-c", script]).collect()
+}
+
+async fn eventually(what: &str, holds: impl Fn() -> bool) {
+    let end = Instant::now() + Duration::from_secs(60);
+    while !holds() {
+        assert!(Instant::now() < end, "waited in vain for {what}");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
+/// Waits until the process whose id is in this file has ended.
+async fn has_ended(file: &Path) {
+    let stat = format!(
+        "/proc/{}/stat",
+        std::fs::read_to_string(file).unwrap().trim()
+    );
+    eventually("the end of the child", || {
+        std::fs::read_to_string(&stat).map_or(true, |it| it.contains(") Z "))
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn record_reaches_the_command_as_data_and_its_output_is_stored_byte_for_byte() {
+    let cluster = with_topics(b"$(exit 9);x:`exit 9`\0\xff'\"\nn\0l:b\nsilent:\n").await;
+    let large = format!("{}:{}\n", "k".repeat(200_000), "v".repeat(300_000));
+    run_with(&cluster, &["produce", "in", "-K", ":"], large.as_bytes())
+        .await
+        .expect(0);
+    let script = r#"[ "$QUTE_RECORD_KEY" != silent ] || exit 0
+        printf '%s|%s|%s/%s@%s#%s|%s|' "${QUTE_RECORD_KEY-none}" "${QUTE_RECORD_KEY_BASE64-none}" "$QUTE_RECORD_TOPIC" \
+            "$QUTE_RECORD_PARTITION" "$QUTE_RECORD_OFFSET" "$QUTE_RECORD_ATTEMPT" "$#"; head -c 20"#;
+    for done in ["4 records done", "0 records done"] {
+        run(&cluster, &work("-g g -e -j 3 --to out", script))
+            .await
+            .expect(0)
+            .says(done);
+    }
+    let stored = run(&cluster, &["consume", "out", "-e"]).await.out;
+    let expected: &[u8] =
+        b"$(exit 9);x|JChleGl0IDkpO3g=|in/0@0#1|0|`exit 9`\0\xff'\"\nnone|bgBs|in/0@1#1|0|b\n\
+        none|none|in/0@3#1|0|vvvvvvvvvvvvvvvvvvvv\n";
+    assert_eq!(stored, expected, "{}", String::from_utf8_lossy(&stored));
+    let keys = run(&cluster, &["consume", "out", "-n", "2", "-f", "%k,"]).await;
+    assert_eq!(keys.out, b"$(exit 9);x,n\0l,");
+}
+
+#[tokio::test]
+async fn exit_codes_decide_and_redrive_brings_dead_letters_back_once() {
+    let cluster = with_topics(b"a:good\nb:bad\nc:flaky\n").await;
+    let script = r#"case $(cat)$QUTE_RECORD_ATTEMPT in bad*) exit 65;; flaky1) exit 1;; esac"#;
+    run(&cluster, &work("-g strict -e", script))
+        .await
+        .expect(1)
+        .says("--dead-letters");
+    let done = run(&cluster, &work("-g g -e --dead-letters dead", script)).await;
+    done.expect(0)
+        .says("2 records done, 2 failed attempts, 1 dead letter");
+    run_with(&cluster, &["produce", "dead"], b"no letter\n")
+        .await
+        .expect(0);
+
+    for (flags, executed) in [(&[][..], false), (&["--execute"], true)] {
+        let report = run(
+            &cluster,
+            &[&["redrive", "dead", "--output", "json"], flags].concat(),
+        )
+        .await;
+        let report = report.expect(0).says("skipped 1 record").json();
+        let cause = &report["causes"][0];
+        assert_eq!(
+            (&report["executed"], &cause["topic"], &cause["records"]),
+            (&executed.into(), &"in".into(), &1.into())
+        );
+        assert!(cause["error"].as_str().unwrap().contains("65"), "{cause}");
+    }
+    run(&cluster, &["redrive", "dead"])
+        .await
+        .expect(0)
+        .says("0 dead letters");
+    run(&cluster, &["redrive", "dead", "--execute"])
+        .await
+        .expect(0)
+        .says("0 dead letters");
+    let again = run(&cluster, &["consume", "in", "-e", "-o", "3", "-f", "%k:%v"]).await;
+    assert_eq!(again.text(), "b:bad");
+
+    run(&cluster, &["topic", "delete", "in"]).await.expect(0);
+    run(&cluster, &["redrive", "dead", "-g", "other", "--execute"])
+        .await
+        .expect(1)
+        .says("--to");
+    let elsewhere = ["redrive", "dead", "-g", "other", "--execute", "--to", "out"];
+    run(&cluster, &elsewhere)
+        .await
+        .expect(0)
+        .says("1 dead letter");
+}
+
+#[tokio::test]
+async fn command_that_cannot_start_ends_the_worker_and_gives_nothing_up() {
+    let cluster = with_topics(b"a\n").await;
+    let words = "work in -q q --dead-letters dead --retry-for 0s -- /no/such/program";
+    run(&cluster, &Vec::from_iter(words.split(' ')))
+        .await
+        .expect(1)
+        .says("can't start /no/such/program");
+    assert_eq!(run(&cluster, &["consume", "dead", "-e"]).await.text(), "");
+    run(&cluster, &work("-g g --to in", "cat")).await.expect(2);
+    run(&cluster, &work("-g g --to outt", "cat"))
+        .await
+        .expect(1)
+        .says("'outt' does not exist");
+}
+
+#[tokio::test]
+async fn no_child_outlives_a_time_limit_or_a_second_signal() {
+    let (cluster, dir) = (with_topics(b"a\n").await, tempfile::tempdir().unwrap());
+    let script = "sleep 300 & echo $! > pid.new; mv pid.new pid; wait";
+    let start = |flags| {
+        qute(&cluster, &work(flags, script))
+            .current_dir(&dir)
+            .spawn()
+            .unwrap()
+    };
+    let pid = dir.path().join("pid");
+    finish(start("-g g --attempt-timeout 2s --retry-for 0s"))
+        .await
+        .expect(1)
+        .says("longer than");
+    has_ended(&pid).await;
+
+    std::fs::remove_file(&pid).unwrap();
+    let worker = start("-q q");
+    eventually("the child", || pid.exists()).await;
+    signal(&worker, "TERM");
+    signal(&worker, "INT");
+    finish(worker).await.expect(1);
+    has_ended(&pid).await;
+}
+
+#[tokio::test]
+async fn signal_lets_the_job_finish_and_tools_show_the_queue() {
+    let (cluster, dir) = (with_topics(b"now\n").await, tempfile::tempdir().unwrap());
+    run_with(&cluster, &["produce", "in", "--delay", "1h"], b"later\n")
+        .await
+        .expect(0);
+    run_with(&cluster, &["produce", "in", "--delay", "30d"], b"never\n")
+        .await
+        .expect(1)
+        .says("before they are due");
+    let script = "touch began; until [ -e go ]; do sleep 0.05; done; cat";
+    let worker = qute(&cluster, &work("-q q -j 2", script))
+        .current_dir(&dir)
+        .spawn()
+        .unwrap();
+    until(&cluster, &["group", "describe", "q"], |it| {
+        it["queue"]["held"] == 1 && it["queue"]["delayed"] == 1
+    })
+    .await;
+    eventually("the job", || dir.path().join("began").exists()).await;
+    let described = run(&cluster, &["group", "describe", "q"]).await;
+    assert!(
+        described
+            .text()
+            .contains("2 unfinished: 1 held, 1 delayed, 0 suspect"),
+        "{described:?}"
+    );
+    let doctor = run(&cluster, &["doctor"]).await;
+    assert!(
+        doctor
+            .text()
+            .contains("2 of at most 100000 records are unfinished"),
+        "{doctor:?}"
+    );
+    signal(&worker, "TERM");
+    std::fs::write(dir.path().join("go"), "").unwrap();
+    assert_eq!(
+        finish(worker).await.expect(0).says("1 record done").text(),
+        "now"
+    );
+
+    let backup = run(&cluster, &["cluster", "backup"])
+        .await
+        .expect(0)
+        .says("queue q is saved at the first of its 1");
+    assert_eq!(backup.json()["groups"]["q"]["in"]["0"], 1);
+}
+
+#[tokio::test]
+async fn expected_offset_stores_all_lines_or_none() {
+    let cluster = with_topics(b"a\n").await;
+    let at = |offset| {
+        [
+            "produce",
+            "in",
+            "-p",
+            "0",
+            "--expect-offset",
+            offset,
+            "--output",
+            "json",
+        ]
+    };
+    run_with(&cluster, &at("0"), b"x\n")
+        .await
+        .expect(1)
+        .says("ends at offset 1, not at 0");
+    run_with(&cluster, &at("1"), b"")
+        .await
+        .expect(1)
+        .says("no record");
+    run_with(&cluster, &at("1"), &b"0123456789\n".repeat(500_000))
+        .await
+        .expect(1)
+        .says("nothing was stored");
+    let acks = run_with(&cluster, &at("1"), b"\xef\xbb\xbfb\r\nc")
+        .await
+        .expect(0)
+        .json();
+    assert_eq!(
+        (&acks[1]["line"], &acks[1]["offset"]),
+        (&2.into(), &2.into())
+    );
+    assert_eq!(
+        run(&cluster, &["consume", "in", "-e"]).await.text(),
+        "a\nb\nc\n"
+    );
+}

@@ -1,0 +1,153 @@
+//! A run whose handler returns records, which are stored exactly once.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+
+use super::schedule::Limits;
+use super::{Consumer, Results, Run, RunPolicy, RunReport};
+use crate::admin::unknown_partition;
+use crate::client::Shared;
+use crate::consumer::builder::find_topic;
+use crate::env;
+use crate::error::{Code, Error, Result};
+use crate::producer::conditional::{PreparedRecord, check_batch};
+use crate::queue::require_level;
+use crate::record::{ConsumedRecord, Record};
+use crate::retry::{Failure, HandlerError};
+use crate::transform::{Outlet, Output};
+
+impl Consumer {
+    /// As [`Self::run`], for a handler that returns records. The results of each input are stored exactly once, through
+    /// crashes, rebalances and new leaders. Those of one input partition keep its order.
+    ///
+    /// After a crash, handlers and their side effects run again. **For the same input, a handler must choose the same
+    /// topics, keys and partitions**; values may differ. An input that keeps failing holds up its partition. Dead letters
+    /// are at least once. It needs a group, and feature level 3.
+    ///
+    /// ```no_run
+    /// # use qute_client::{Client, ConsumedRecord, HandlerError, Record, Result, RunPolicy, shutdown_signal};
+    /// async fn invoice(order: ConsumedRecord) -> Result<Option<Record>, HandlerError> {
+    ///     Ok(order.key.is_some().then(|| order.copy_to("invoices")))
+    /// }
+    /// # async fn example(client: Client) -> Result<()> {
+    /// let orders = client.consumer("orders").group("invoicing").open().await?;
+    /// orders.transform(RunPolicy::default(), invoice, shutdown_signal()).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// As [`Self::run`]. [`crate::ErrorKind::Invalid`] in a queue, after a seek, or while records that were received before
+    /// are open. An output topic that is missing, recreated or denied ends the run. Results that are too large make their
+    /// input fail permanently.
+    ///
+    /// # Cancel safety
+    /// As [`Self::run`]. No result is stored twice.
+    #[doc(alias = "exactly_once", alias = "transaction", alias = "map")]
+    pub async fn transform<H, F, R, E>(
+        self,
+        policy: RunPolicy,
+        handler: H,
+        stop: impl Future<Output = ()>,
+    ) -> Result<RunReport>
+    where
+        H: Fn(ConsumedRecord) -> F + Send + Sync + 'static,
+        F: Future<Output = Result<R, E>> + Send + 'static,
+        R: IntoIterator<Item = Record>,
+        E: Into<HandlerError>,
+    {
+        if self.partitions.is_queue() || !self.partitions.begin_transform() {
+            let cause = "a transform needs all records in their order: no queue, no seek, and no unacknowledged record before it";
+            return Err(Error::new(Code::InvalidArgument, cause));
+        }
+        let shared = Arc::clone(&self.shared);
+        let handle = move |records: Vec<ConsumedRecord>| {
+            let (called, shared) = (
+                records.into_iter().next().map(&handler),
+                Arc::clone(&shared),
+            );
+            let called = async move {
+                let results = match called {
+                    Some(called) => Vec::from_iter(called.await.map_err(Into::into)?),
+                    None => Vec::new(),
+                };
+                prepare(&shared, results).await
+            };
+            called.boxed()
+        };
+        let limits = Limits {
+            jobs: policy.concurrency,
+            records: 1,
+            wait: Duration::ZERO,
+        };
+        let outlet = Outlet::new(Arc::clone(&self.shared), Arc::clone(&self.partitions));
+        let mut run = Run::new(self, policy, limits, Arc::new(handle));
+        run.outlet = Some(outlet);
+        run.until(stop).await
+    }
+}
+
+/// Finds the topics of an input's results. What is wrong with the results is a failure of the input.
+async fn prepare(shared: &Shared, results: Vec<Record>) -> Result<Results, HandlerError> {
+    let mut outputs = Vec::with_capacity(results.len());
+    for record in results {
+        let record =
+            PreparedRecord::new(record, &shared.config.hooks).map_err(Failure::never_retry)?;
+        let name = &record.record.topic;
+        let mut topic = match shared.routing.known_topic(name) {
+            Some(topic) => topic,
+            // Boxed: this future exists for each record, and few have to wait.
+            None => match Box::pin(find_topic(shared, name)).await {
+                Ok(topic) => topic,
+                Err(error) => return Ok(Err(error)),
+            },
+        };
+        if let Some(partition) = record
+            .record
+            .partition
+            .filter(|it| *it >= topic.partitions())
+        {
+            let deadline = env::deadline(shared.config.call_timeout);
+            topic = Box::pin(shared.routing.topic_by_controller(name, deadline)).await?;
+            if partition >= topic.partitions() {
+                return Err(Failure::never_retry(unknown_partition(&topic, partition)).into());
+            }
+        }
+        record.check_size(&topic).map_err(Failure::never_retry)?;
+        outputs.push(Output { topic, record });
+    }
+    let bytes = outputs.iter().map(|it| it.record.bytes).sum();
+    check_batch(shared, bytes).map_err(Failure::never_retry)?;
+    Ok(Ok(outputs))
+}
+
+impl Run {
+    pub(super) async fn open_outlet(&mut self) -> Result<()> {
+        match self
+            .consumer
+            .group
+            .as_ref()
+            .filter(|_| self.outlet.is_some())
+        {
+            Some(group) => require_level(&self.consumer.shared, group, "a transform").await,
+            None => Ok(()),
+        }
+    }
+
+    /// Sends what may leave, and acknowledges the inputs whose results are stored.
+    pub(super) fn advance_outlet(&mut self) {
+        let Some(outlet) = &mut self.outlet else {
+            return;
+        };
+        let advanced = outlet.advance();
+        for delivery in outlet.take_stored() {
+            delivery.ack();
+        }
+        if let Err(error) = advanced {
+            self.outlet = None;
+            self.fail(error);
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! The plan of a transform, which is a part of each commit: called by its outlet.
+
+use super::partition::Partition;
+use super::{AssignmentId, Partitions};
+
+impl Partitions {
+    /// False if the program has sought, or has unfinished records: a transform needs its inputs in their order.
+    pub(crate) fn begin_transform(&self) -> bool {
+        let mut state = self.state.lock();
+        let has_open = state
+            .partitions
+            .values()
+            .any(|it| it.oldest_open().is_some());
+        state.is_transforming = !state.has_sought && !has_open;
+        state.is_transforming
+    }
+
+    pub(crate) fn is_transforming(&self) -> bool {
+        self.state.lock().is_transforming
+    }
+
+    /// The plan that the claim has begun with. `None` if the claim or the generation has ended.
+    pub(crate) fn plan(&self, id: AssignmentId, generation: u64) -> Option<String> {
+        let state = self.state.lock();
+        state
+            .partitions
+            .get(&id)?
+            .plan(generation)
+            .map(str::to_owned)
+    }
+
+    /// The offset that the next commit has at least.
+    pub(crate) fn acknowledged(&self, id: AssignmentId) -> Option<u64> {
+        self.state
+            .lock()
+            .partitions
+            .get(&id)
+            .map(Partition::acknowledged)
+    }
+
+    /// Commits another plan, and waits until it is stored. False if the claim or the generation has ended before.
+    ///
+    /// # Cancel safety
+    /// Once polled, the plan is stored nevertheless.
+    pub(crate) async fn store_plan(&self, id: AssignmentId, generation: u64, plan: String) -> bool {
+        if self.change(id, |partition| partition.set_plan(generation, plan)) != Some(true) {
+            return false;
+        }
+        self.commit_wanted.notify_one();
+        self.wait_for(|state| match state.partitions.get(&id) {
+            Some(partition) if partition.plan(generation).is_some() => {
+                partition.is_plan_stored().then_some(true)
+            }
+            _ => Some(false),
+        })
+        .await
+    }
+
+    /// Whether the partition goes to another member, or has gone.
+    pub(crate) fn is_revoked(&self, id: AssignmentId) -> bool {
+        let state = self.state.lock();
+        state
+            .partitions
+            .get(&id)
+            .is_none_or(|it| it.revoked().is_some())
+    }
+
+    /// Whether the record was dropped without an acknowledgement.
+    pub(crate) fn is_returned(&self, id: AssignmentId, offset: u64) -> bool {
+        let state = self.state.lock();
+        state
+            .partitions
+            .get(&id)
+            .is_some_and(|it| it.is_returned(offset))
+    }
+}

@@ -1,0 +1,295 @@
+//! Fetches the records that are lent, from the leaders of their partitions.
+//!
+//! Each partition has one read under way at most. If that fails or is slow, the partition counts as unreadable until the
+//! read or the pause after it has ended.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use qute_env::Threshold;
+use qute_proto::ids::PartitionId;
+use qute_proto::v1::{self, fetch_request::Request, fetch_response::Response};
+use tokio::time::{Instant, sleep};
+use tonic::transport::Channel;
+use tracing::warn;
+
+use super::WorkerConfig;
+use super::cache::BatchCache;
+use crate::client::Shared;
+use crate::env;
+use crate::error::{Code, Error, Result};
+use crate::net::{Lane, log_client, until};
+use crate::partitions::{Claim, Partitions, Unread};
+use crate::routing::{Answering, Destination, RoutedRequest, Topic};
+use crate::trace;
+
+/// The records of a read that takes longer go back to the queue.
+const SLOW_AFTER: Duration = Duration::from_secs(2);
+const FAILURE_PAUSE: Duration = Duration::from_secs(1);
+const CACHE_BYTES_MAX: Threshold<usize> =
+    Threshold::new("queue.cache_bytes_max", 8 << 20, &[0, 4096]);
+const READ_BYTES_MAX: u64 = 1 << 20;
+
+/// A fetch stream that ends at the high watermark, or with its credit.
+#[derive(Clone)]
+struct ReadOnce {
+    id: PartitionId,
+    offset: u64,
+    bytes: u64,
+}
+
+type Fetched = Result<Vec<v1::FetchedBatch>, v1::Error>;
+
+impl RoutedRequest for ReadOnce {
+    type Answer = Fetched;
+
+    const LANE: Lane = Lane::Fetch(0);
+    /// A quota or a slow link can hold a batch up. A leader that is deposed is left before.
+    const TIMEOUT: Duration = Duration::from_secs(30);
+
+    fn send(self, channel: Channel) -> Answering<Fetched> {
+        let subscribe = v1::Subscribe {
+            topic_id: self.id.topic.to_wire(),
+            partition: self.id.partition,
+            offset: self.offset,
+            ..v1::Subscribe::default()
+        };
+        let requests = [
+            Request::Subscribe(subscribe),
+            Request::Credit(v1::Credit { bytes: self.bytes }),
+        ];
+        let requests = requests.map(|request| v1::FetchRequest {
+            request: Some(request),
+        });
+        Box::pin(async move {
+            let mut responses = log_client(channel)
+                .fetch(tokio_stream::iter(requests))
+                .await?
+                .into_inner();
+            let mut batches = Vec::new();
+            while let Some(message) = responses.message().await? {
+                match message.response {
+                    Some(Response::Batches(more)) => batches.extend(more.batches),
+                    Some(Response::Error(error)) if batches.is_empty() => {
+                        return Ok(tonic::Response::new(Err(error)));
+                    }
+                    _ => {}
+                }
+            }
+            // Lent offsets exist, so this leader is behind its successor.
+            let behind = || {
+                v1::Error::new(
+                    v1::ErrorCode::NotReady,
+                    "the broker does not have the record yet",
+                )
+            };
+            let has_first = batches
+                .first()
+                .is_some_and(|it: &v1::FetchedBatch| it.base_offset <= self.offset);
+            Ok(tonic::Response::new(if has_first {
+                Ok(batches)
+            } else {
+                Err(behind())
+            }))
+        })
+    }
+
+    fn refusal(answer: &Fetched) -> Option<&v1::Error> {
+        answer.as_ref().err()
+    }
+}
+
+enum ReadEvent {
+    /// With the leader epoch at its beginning, and the offset that was asked for.
+    Read(u64, u64, Result<Vec<v1::FetchedBatch>>),
+    PauseOver,
+}
+
+/// See the module header.
+pub(super) struct Reader {
+    shared: Arc<Shared>,
+    partitions: Arc<Partitions>,
+    fails_out_of_range: bool,
+    cache: BatchCache,
+    /// Partitions with a read or a pause, and when a read counts as slow.
+    busy: BTreeMap<PartitionId, Option<Instant>>,
+    events: FuturesUnordered<BoxFuture<'static, (Claim, ReadEvent)>>,
+    /// The program knows that these cannot be read.
+    reported: BTreeSet<PartitionId>,
+    /// As stored, on average in the last read.
+    record_bytes: u64,
+}
+
+impl Reader {
+    pub(super) fn new(
+        shared: Arc<Shared>,
+        partitions: Arc<Partitions>,
+        config: &WorkerConfig,
+    ) -> Self {
+        Self {
+            shared,
+            partitions,
+            fails_out_of_range: config.fails_out_of_range,
+            cache: BatchCache::new(config.cache_bytes.min(CACHE_BYTES_MAX.get())),
+            busy: BTreeMap::new(),
+            events: FuturesUnordered::new(),
+            reported: BTreeSet::new(),
+            record_bytes: 1,
+        }
+    }
+
+    /// Gives the loans what the cache has, and asks for the rest.
+    pub(super) fn fill(&mut self) {
+        let view = self.shared.routing.view();
+        for unread in self.partitions.unread() {
+            let claim = unread.claim.clone();
+            let filled = match view.topic_by_id(&claim.topic, claim.id.topic) {
+                Some(topic) => self.fill_loan(topic, unread),
+                None => Err(Error::new(Code::UnknownTopic, "the topic is not known")),
+            };
+            if let Err(error) = filled {
+                self.fail(claim, error);
+            }
+        }
+        self.cache.trim();
+    }
+
+    fn fill_loan(
+        &mut self,
+        topic: &Arc<Topic>,
+        Unread {
+            id,
+            claim,
+            mut offsets,
+        }: Unread,
+    ) -> Result<()> {
+        let epoch = topic
+            .leader(claim.id.partition)
+            .map_or(0, |leader| leader.epoch);
+        while !offsets.is_empty() {
+            let records = self
+                .cache
+                .read(&claim.topic, claim.id, epoch, &offsets)
+                .map_err(|error| {
+                    self.cache.clear();
+                    Error::batch(&error).with_offset(offsets.start)
+                })?;
+            let Some(last) = records.last() else { break };
+            offsets.start = last.offset + 1;
+            self.partitions.fill(id, records, topic.retention_ms);
+        }
+        if offsets.is_empty() || self.busy.contains_key(&claim.id) {
+            return Ok(());
+        }
+        let request = ReadOnce {
+            id: claim.id,
+            offset: offsets.start,
+            // Other workers get the records behind these, so little is read ahead.
+            bytes: (offsets.end - offsets.start)
+                .saturating_mul(2 * self.record_bytes)
+                .min(READ_BYTES_MAX),
+        };
+        self.busy.insert(claim.id, Some(env::deadline(SLOW_AFTER)));
+        let (shared, leader) = (
+            Arc::clone(&self.shared),
+            Destination::Leader(Arc::clone(topic), claim.id.partition),
+        );
+        self.events.push(Box::pin(async move {
+            let deadline = env::deadline(shared.config.call_timeout.max(ReadOnce::TIMEOUT));
+            let read = shared.routing.ask(&leader, deadline, request).await;
+            let read = read.map(Result::unwrap_or_default).map_err(Error::from);
+            (claim, ReadEvent::Read(epoch, offsets.start, read))
+        }));
+        Ok(())
+    }
+
+    /// Waits until a read has ended or is slow.
+    ///
+    /// # Cancel safety
+    /// Safe: nothing is lost.
+    pub(super) async fn changed(&mut self) {
+        let slow_at = self.busy.values().flatten().min().copied();
+        tokio::select! {
+            biased;
+            Some((claim, event)) = self.events.next() => {
+                self.busy.remove(&claim.id);
+                self.partitions.set_unreadable(claim.id, false);
+                if let ReadEvent::Read(epoch, offset, read) = event
+                    && let Err(error) = read.and_then(|batches| self.keep(claim.id, epoch, offset, batches))
+                {
+                    self.on_error(claim, error.with_offset(offset));
+                }
+            }
+            () = until(slow_at), if slow_at.is_some() => {
+                for (id, at) in &mut self.busy {
+                    if at.take_if(|at| Some(*at) <= slow_at).is_some() {
+                        qute_env::reached("queue.partition_skipped");
+                        self.partitions.set_unreadable(*id, true);
+                    }
+                }
+            }
+            else => std::future::pending().await,
+        }
+    }
+
+    fn keep(
+        &mut self,
+        id: PartitionId,
+        epoch: u64,
+        offset: u64,
+        batches: Vec<v1::FetchedBatch>,
+    ) -> Result<()> {
+        for (number, batch) in batches.into_iter().enumerate() {
+            let (base, bytes) = (batch.base_offset, batch.batch.len());
+            let records = self
+                .cache
+                .insert(id, epoch, batch)
+                .map_err(|error| Error::batch(&error))?;
+            if number == 0 && base.saturating_add(records.into()) <= offset {
+                return Err(Error::new(
+                    Code::Protocol,
+                    "the broker sent other records than it was asked for",
+                ));
+            }
+            self.shared.stats.fetched(records, bytes);
+            self.record_bytes = u64::try_from(bytes)
+                .unwrap_or(1)
+                .div_ceil(records.max(1).into());
+        }
+        self.reported.remove(&id);
+        Ok(())
+    }
+
+    fn on_error(&mut self, claim: Claim, error: Error) {
+        let log_start = error.bounds().map(|bounds| bounds.log_start_offset);
+        let Some(log_start) = log_start.filter(|start| Some(*start) > error.offset()) else {
+            return self.fail(claim, error);
+        };
+        let error = error.at(&claim.topic, claim.id.partition);
+        if self.fails_out_of_range {
+            self.partitions.stop_reading(error);
+        } else if self.partitions.give_up_deleted(claim, log_start) {
+            warn!(target: trace::FETCH, %error, "records of the queue were deleted before they were done");
+        }
+    }
+
+    fn fail(&mut self, claim: Claim, error: Error) {
+        self.partitions.set_unreadable(claim.id, true);
+        if self.reported.insert(claim.id) {
+            let error = error.at(&claim.topic, claim.id.partition);
+            self.partitions.report_unreadable(claim.clone(), error);
+        }
+        // A read that is under way ends the pause in its place.
+        self.busy.entry(claim.id).or_insert_with(|| {
+            self.events.push(Box::pin(async move {
+                sleep(FAILURE_PAUSE).await;
+                (claim, ReadEvent::PauseOver)
+            }));
+            None
+        });
+    }
+}

@@ -1,0 +1,232 @@
+//! The inputs of one claim, from their delivery until their results are stored. No task, no I/O.
+//!
+//! ```text
+//!  expect --> handling --add--> ready --route, in order--> in pipes --marks--> stored
+//! ```
+//!
+//! Invariants (S32):
+//! - Results leave in the order of their inputs. A dead letter is stored before its input stops being handled.
+//! - A result leaves only under a plan that is stored, and only if the plan being stored sends it to the same place.
+//! - Added partitions are used only for inputs that no holder can have routed: behind this one's last, and behind the
+//!   limit of its predecessors.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use qute_env::Threshold;
+use qute_proto::ids::{PartitionId, TopicId};
+use tokio::time::Instant;
+
+use super::Output;
+use super::pipe::Pipe;
+use super::plan::{Plan, Spread};
+use super::topics::OutputTopics;
+
+/// The limit is at least so far ahead of the inputs.
+const MARGIN_MIN: Threshold<u64> = Threshold::new("transform.margin_min", 1024, &[2, 16]);
+/// The margin doubles if half of it lasts for less than this, and shrinks if it lasts twice as long.
+const MARGIN_TIME: Duration = Duration::from_secs(2);
+/// A partition pauses with so many inputs or bytes behind one that is being handled.
+const WAITING_MAX: Threshold<usize> = Threshold::new("transform.waiting_max", 16 * 1024, &[4, 16]);
+const WAITING_BYTES_MAX: usize = 4 << 20;
+
+/// See the module header. `T` is what the input is acknowledged with.
+pub(super) struct Lane<T> {
+    pub(super) generation: u64,
+    /// The number of the input partition.
+    partition: u32,
+    /// Inputs that are not routed. `None` while one is handled.
+    order: BTreeMap<u64, Option<(T, Vec<Output>)>>,
+    order_bytes: usize,
+    /// Routed inputs, with the number of their results that are not stored.
+    routed: BTreeMap<u64, (T, usize)>,
+    pub(super) pipes: BTreeMap<PartitionId, Pipe>,
+    /// The bytes of all results here.
+    pub(super) bytes: usize,
+    stored: Plan,
+    /// The plan that is being committed.
+    proposed: Option<Plan>,
+    /// No holder has routed an input from here on.
+    routed_end: u64,
+    /// Behind the last input that has a result.
+    input_end: u64,
+    topics: BTreeSet<TopicId>,
+    margin: u64,
+    raised_at: Instant,
+    pub(super) is_crowded: bool,
+}
+
+impl<T> Lane<T> {
+    pub(super) fn new(partition: u32, generation: u64, plan: Plan, now: Instant) -> Self {
+        Self {
+            generation,
+            partition,
+            order: BTreeMap::new(),
+            order_bytes: 0,
+            routed: BTreeMap::new(),
+            pipes: BTreeMap::new(),
+            bytes: 0,
+            routed_end: plan.limit,
+            stored: plan,
+            proposed: None,
+            input_end: 0,
+            topics: BTreeSet::new(),
+            margin: MARGIN_MIN.get(),
+            raised_at: now,
+            is_crowded: false,
+        }
+    }
+
+    pub(super) fn plan(&self) -> &Plan {
+        &self.stored
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.order.is_empty() && self.routed.is_empty()
+    }
+
+    /// Whether anything can be stored without another handler.
+    pub(super) fn is_storing(&self) -> bool {
+        !self.routed.is_empty() || self.order.values().next().is_some_and(Option::is_some)
+    }
+
+    /// The input that all others wait for, while it is handled.
+    pub(super) fn blocked_by(&self) -> Option<u64> {
+        let (input, ready) = self.order.first_key_value()?;
+        ready.is_none().then_some(*input)
+    }
+
+    pub(super) fn wants_pause(&self) -> bool {
+        let share = if self.is_crowded { 2 } else { 1 };
+        let is_long = self.order.len() >= WAITING_MAX.get() / share
+            || self.order_bytes >= WAITING_BYTES_MAX / share;
+        is_long && self.blocked_by().is_some()
+    }
+
+    pub(super) fn expect(&mut self, input: u64) {
+        self.order.insert(input, None);
+    }
+
+    /// Takes the results of an input. Returns the input if it has none; one that is not expected is dropped.
+    pub(super) fn add(&mut self, input: u64, ack: T, results: Vec<Output>) -> Option<T> {
+        if results.is_empty() {
+            self.order.remove(&input);
+            return Some(ack);
+        }
+        let place = self.order.get_mut(&input)?;
+        for result in &results {
+            self.topics.insert(result.topic.id);
+            self.order_bytes += result.record.bytes;
+            self.bytes += result.record.bytes;
+        }
+        self.input_end = self.input_end.max(input + 1);
+        *place = Some((ack, results));
+        None
+    }
+
+    /// Drops all inputs that are not routed, because the first one will have no results here.
+    pub(super) fn cut(&mut self) {
+        self.order.clear();
+        self.bytes -= std::mem::take(&mut self.order_bytes);
+    }
+
+    /// The plan to commit now, if the stored one will not do for long. No commit is below `acknowledged`.
+    pub(super) fn propose(
+        &mut self,
+        topics: &OutputTopics,
+        acknowledged: impl FnOnce() -> u64,
+        now: Instant,
+    ) -> Option<&Plan> {
+        let is_short = self.input_end > 0 && self.input_end + self.margin / 2 > self.stored.limit;
+        let has_changed = |id: &TopicId| {
+            let spread = self.stored.topics.get(id);
+            spread.is_none_or(|it| it.next.is_none() && it.partitions < topics.partitions(*id))
+        };
+        if self.proposed.is_some() || !(is_short || self.topics.iter().any(has_changed)) {
+            return None;
+        }
+        let (mut plan, acknowledged) = (self.stored.clone(), acknowledged());
+        for id in &self.topics {
+            let partitions = topics.partitions(*id);
+            let spread = plan.topics.entry(*id).or_insert(Spread {
+                partitions,
+                next: None,
+            });
+            if let Some((_, partitions)) = spread.next.take_if(|(from, _)| *from <= acknowledged) {
+                spread.partitions = partitions;
+            }
+            if spread.next.is_none() && spread.partitions < partitions {
+                qute_env::reached("transform.partitions_added");
+                spread.next = Some((self.routed_end, partitions));
+            }
+        }
+        if is_short {
+            self.margin = match now - std::mem::replace(&mut self.raised_at, now) {
+                lasted if lasted < MARGIN_TIME && plan.limit > 0 => self.margin.saturating_mul(2),
+                lasted if lasted > 2 * MARGIN_TIME => MARGIN_MIN.get().max(self.margin / 2),
+                _ => self.margin,
+            };
+            plan.limit = plan.limit.max(self.input_end.saturating_add(self.margin));
+        }
+        Some(self.proposed.insert(plan))
+    }
+
+    pub(super) fn plan_stored(&mut self) {
+        if let Some(plan) = self.proposed.take() {
+            self.stored = plan;
+        }
+    }
+
+    /// Moves the results that may leave into their pipes, and calls `touched` with each of those. Returns a topic of which
+    /// a predecessor knew more partitions than this client does.
+    pub(super) fn route(
+        &mut self,
+        topics: &mut OutputTopics,
+        mut touched: impl FnMut(PartitionId, &mut Pipe),
+    ) -> Option<TopicId> {
+        let mut places = Vec::new();
+        while let Some(first) = self.order.first_entry() {
+            let input = *first.key();
+            places.clear();
+            for result in &first.get().as_ref()?.1 {
+                let topic = result.topic.id;
+                let partitions = self.stored.partitions(topic, input)?;
+                if self
+                    .proposed
+                    .as_ref()
+                    .is_some_and(|it| it.partitions(topic, input) != Some(partitions))
+                {
+                    return None;
+                }
+                let record = &result.record.record;
+                let Some(partition) =
+                    topics.partition_of(topic, partitions, record, (self.partition, input))
+                else {
+                    return Some(topic);
+                };
+                places.push(PartitionId { topic, partition });
+            }
+            let (ack, results) = first.remove()?;
+            self.routed_end = self.routed_end.max(input + 1);
+            self.routed.insert(input, (ack, results.len()));
+            for (result, place) in results.into_iter().zip(&places) {
+                self.order_bytes -= result.record.bytes;
+                let pipe = self.pipes.entry(*place).or_default();
+                pipe.push(input, result.record);
+                touched(*place, pipe);
+            }
+        }
+        None
+    }
+
+    /// One result of an input is stored. Returns the input if that was its last one.
+    pub(super) fn result_stored(&mut self, input: u64, bytes: usize) -> Option<T> {
+        self.bytes -= bytes;
+        let (_, left) = self.routed.get_mut(&input)?;
+        *left -= 1;
+        (*left == 0)
+            .then(|| self.routed.remove(&input))
+            .flatten()
+            .map(|(ack, _)| ack)
+    }
+}

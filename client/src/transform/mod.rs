@@ -1,0 +1,434 @@
+//! Stores the results of a transform exactly once (S32).
+//!
+//! Each input partition has a writer id. An output partition keeps a mark for each writer: its results of all inputs below
+//! the mark are stored. A batch moves the mark by compare-and-set. No fencing is needed, because a former holder of the
+//! input can only store what is missing.
+//!
+//! | file | owns |
+//! | --- | --- |
+//! | `mod.rs` | the [`Outlet`]: the calls for all inputs, and their pace |
+//! | `lane.rs` | one input partition: the order, and when its plan changes |
+//! | `plan.rs` | what commits store |
+//! | `pipe.rs` | one pair of an input and an output partition |
+//! | `topics.rs` | the output topics, and the partition of a result |
+
+mod lane;
+mod pipe;
+mod plan;
+mod topics;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use qute_env::Threshold;
+use qute_env::random::random;
+use qute_env::task::spawn_in;
+use qute_proto::MARK_EPOCH;
+use qute_proto::batch::ProducerStamp;
+use qute_proto::ids::{PartitionId, ProducerId, TopicId};
+use qute_proto::v1::AppendIfRequest;
+use qute_proto::v1::append_if_request::Condition;
+use qute_proto::v1::append_if_response::Result as Answer;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+use tracing::warn;
+
+use crate::client::Shared;
+use crate::env;
+use crate::error::{Code, Error, Result};
+use crate::net::until;
+use crate::partitions::{AssignmentId, Partitions};
+use crate::producer::conditional::{ConditionalBatch, PreparedRecord, encode};
+use crate::routing::{RoutedRequest as _, Topic};
+use crate::trace;
+use lane::Lane;
+use plan::{Plan, TOPICS_MAX};
+use topics::OutputTopics;
+
+/// With so many bytes of results that are not stored, no more inputs are read.
+const BYTES_MAX: Threshold<usize> = Threshold::new("transform.bytes_max", 16 << 20, &[1, 4096]);
+/// Under load, batches that are not full leave at this interval. Each pair of partitions has batches of its own, and many
+/// small ones would keep the brokers busy.
+const PACE: Duration = Duration::from_millis(4);
+/// After a quiet time, so many leave at once.
+const BURST: u32 = 16;
+/// No result waits longer for the pace.
+const LINGER_MAX: Duration = Duration::from_millis(200);
+/// Between two questions for partitions that this client does not know yet.
+const LOOKUP_PAUSE: Duration = Duration::from_millis(100);
+
+/// One result of an input.
+#[derive(Debug)]
+pub(crate) struct Output {
+    pub(crate) topic: Arc<Topic>,
+    pub(crate) record: PreparedRecord,
+}
+
+/// A lane, for as long as it has this generation.
+type LaneId = (AssignmentId, u64);
+
+enum Finding {
+    /// The mark of a pipe, and the offset of its batch if this call has stored it. `None`: the claim has ended.
+    Mark(LaneId, PartitionId, Option<Result<(u64, Option<u64>)>>),
+    /// Whether the plan is stored.
+    Plan(LaneId, bool),
+    Topic(TopicId, Result<Arc<Topic>>),
+}
+
+/// See the module header. `T` is what an input is acknowledged with.
+pub(crate) struct Outlet<T> {
+    shared: Arc<Shared>,
+    partitions: Arc<Partitions>,
+    lanes: BTreeMap<AssignmentId, Lane<T>>,
+    /// Lanes that may be able to go on.
+    changed: BTreeSet<AssignmentId>,
+    /// Lanes whose inputs can be dropped without results.
+    ending: BTreeSet<AssignmentId>,
+    topics: OutputTopics,
+    looked_up: BTreeSet<TopicId>,
+    /// Pipes that wait for their turn, and since when.
+    turns: VecDeque<(Instant, AssignmentId, PartitionId)>,
+    next_turn: Instant,
+    tasks: JoinSet<Finding>,
+    bytes: usize,
+    stored: Vec<T>,
+    failure: Option<Error>,
+}
+
+impl<T> Outlet<T> {
+    pub(crate) fn new(shared: Arc<Shared>, partitions: Arc<Partitions>) -> Self {
+        Self {
+            shared,
+            partitions,
+            lanes: BTreeMap::new(),
+            changed: BTreeSet::new(),
+            ending: BTreeSet::new(),
+            topics: OutputTopics::default(),
+            looked_up: BTreeSet::new(),
+            turns: VecDeque::new(),
+            next_turn: env::now(),
+            tasks: JoinSet::new(),
+            bytes: 0,
+            stored: Vec::new(),
+            failure: None,
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.bytes == 0
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.bytes >= BYTES_MAX.get()
+    }
+
+    /// Whether anything can still be stored without another handler.
+    pub(crate) fn is_storing(&self) -> bool {
+        self.lanes.values().any(Lane::is_storing)
+    }
+
+    /// The inputs whose results are all stored.
+    pub(crate) fn take_stored(&mut self) -> impl Iterator<Item = T> {
+        self.stored.drain(..)
+    }
+
+    /// An input was delivered. The calls for a partition are in the order of its offsets.
+    pub(crate) fn expect(&mut self, id: AssignmentId, generation: u64, input: u64) {
+        if let Some(lane) = self.lanes.get_mut(&id) {
+            if lane.generation == generation {
+                return lane.expect(input);
+            }
+            if !lane.is_empty() {
+                return self.fail_truncated(id);
+            }
+        }
+        // Without a lane, the input's results are dropped, and it is not acknowledged.
+        if let Some((claim, plan)) = self
+            .partitions
+            .claim(id)
+            .zip(self.partitions.plan(id, generation))
+        {
+            let plan =
+                Plan::parse(&plan).unwrap_or_else(|| Plan::new(ProducerId(random::<u64>().max(1))));
+            let mut lane = Lane::new(claim.id.partition, generation, plan, env::now());
+            lane.expect(input);
+            self.lanes.insert(id, lane);
+        } else {
+            self.fail_truncated(id);
+        }
+    }
+
+    /// Ends the run, unless the claim has ended anyway.
+    fn fail_truncated(&mut self, id: AssignmentId) {
+        if let Some(claim) = self.partitions.claim(id) {
+            let cause = "the partition has lost records that were being transformed: start again";
+            let error =
+                Error::new(Code::OffsetOutOfRange, cause).at(&claim.topic, claim.id.partition);
+            self.failure.get_or_insert(error);
+        }
+    }
+
+    /// An input is handled, or its dead letter is stored.
+    pub(crate) fn add(&mut self, id: AssignmentId, input: u64, ack: T, results: Vec<Output>) {
+        for result in &results {
+            if let Err(error) = self.topics.learn(&result.topic, &self.shared.routing) {
+                self.failure.get_or_insert(error);
+            }
+        }
+        if let Some(lane) = self.lanes.get_mut(&id) {
+            let before = lane.bytes;
+            self.stored.extend(lane.add(input, ack, results));
+            self.bytes += lane.bytes - before;
+            self.changed.insert(id);
+        }
+    }
+
+    /// Partitions are revoked or lost.
+    pub(crate) fn on_revocation(&mut self) {
+        let revoked = self
+            .lanes
+            .keys()
+            .filter(|id| self.partitions.is_revoked(**id));
+        self.ending.extend(revoked);
+    }
+
+    /// The run stops.
+    pub(crate) fn wind_down(&mut self) {
+        self.ending.extend(self.lanes.keys());
+    }
+
+    /// Sends what may leave.
+    ///
+    /// # Errors
+    /// The run has to end, and nothing more may be sent.
+    pub(crate) fn advance(&mut self) -> Result<()> {
+        let now = env::now();
+        while self.failure.is_none()
+            && let Some(id) = self.changed.pop_first()
+        {
+            self.advance_lane(id, now);
+        }
+        for id in self.ending.clone() {
+            self.end_lane(id);
+        }
+        while self.failure.is_none()
+            && self.turn_at().is_some_and(|at| at <= now)
+            && let Some((_, id, place)) = self.turns.pop_front()
+        {
+            let rested = now.checked_sub(PACE * BURST).unwrap_or(now);
+            self.next_turn = (self.next_turn.max(rested) + PACE).min(now + PACE);
+            self.send(id, place);
+        }
+        self.failure.take().map_or(Ok(()), Err)
+    }
+
+    fn turn_at(&self) -> Option<Instant> {
+        self.turns
+            .front()
+            .map(|(since, ..)| self.next_turn.min(*since + LINGER_MAX))
+    }
+
+    /// Lets go of what can no longer be stored, so that the partition can be released.
+    fn end_lane(&mut self, id: AssignmentId) {
+        let Some(lane) = self.lanes.get_mut(&id) else {
+            return;
+        };
+        self.bytes -= lane.bytes;
+        if self.partitions.claim(id).is_none() {
+            self.lanes.remove(&id);
+            self.ending.remove(&id);
+            return;
+        }
+        if lane
+            .blocked_by()
+            .is_some_and(|input| self.partitions.is_returned(id, input))
+        {
+            lane.cut();
+        }
+        self.bytes += lane.bytes;
+    }
+
+    fn advance_lane(&mut self, id: AssignmentId, now: Instant) {
+        let Some(lane) = self.lanes.get_mut(&id) else {
+            return;
+        };
+        let (lane_id, acknowledged) = ((id, lane.generation), || {
+            self.partitions.acknowledged(id).unwrap_or(0)
+        });
+        if let Some(plan) = lane.propose(&self.topics, acknowledged, now) {
+            if plan.topics.len() > TOPICS_MAX {
+                let cause = format!(
+                    "a transform can write to {TOPICS_MAX} topics; deleted ones count until its group is reset"
+                );
+                self.failure = Some(Error::new(Code::GroupLimit, cause));
+                return;
+            }
+            let (partitions, text) = (Arc::clone(&self.partitions), plan.to_string());
+            spawn_in(&mut self.tasks, async move {
+                Finding::Plan(lane_id, partitions.store_plan(id, lane_id.1, text).await)
+            });
+        }
+        let mut woken = Vec::new();
+        let unknown = lane.route(&mut self.topics, |place, pipe| {
+            if !std::mem::replace(&mut pipe.is_busy, true) {
+                woken.push(place);
+            }
+        });
+        if lane.wants_pause() != lane.is_crowded {
+            lane.is_crowded = !lane.is_crowded;
+            self.partitions.set_crowded(id, lane.is_crowded);
+        }
+        for place in woken {
+            self.settle(id, place, None);
+        }
+        if let Some(topic) = unknown
+            .filter(|id| self.looked_up.insert(*id))
+            .and_then(|id| self.topics.get(id))
+        {
+            let (shared, topic) = (Arc::clone(&self.shared), Arc::clone(topic));
+            spawn_in(&mut self.tasks, async move {
+                sleep(LOOKUP_PAUSE).await;
+                let deadline = env::deadline(shared.config.call_timeout);
+                Finding::Topic(
+                    topic.id,
+                    shared
+                        .routing
+                        .topic_by_controller(&topic.name, deadline)
+                        .await,
+                )
+            });
+        }
+    }
+
+    /// For a pipe without a batch in flight: counts what lies below its mark as stored, and has the rest sent.
+    fn settle(&mut self, id: AssignmentId, place: PartitionId, mut offset: Option<u64>) {
+        let Some(lane) = self.lanes.get_mut(&id) else {
+            return;
+        };
+        while let Some((input, record)) =
+            lane.pipes.get_mut(&place).and_then(pipe::Pipe::pop_stored)
+        {
+            self.bytes -= record.bytes;
+            self.stored.extend(lane.result_stored(input, record.bytes));
+            record.stored(place.partition, offset, &self.shared.config.hooks);
+            offset = offset.map(|offset| offset.saturating_add(1));
+        }
+        match lane.pipes.get_mut(&place) {
+            Some(pipe) if pipe.is_empty() => pipe.is_busy = false,
+            Some(pipe) if pipe.is_full() => self.send(id, place),
+            _ => self.turns.push_back((env::now(), id, place)),
+        }
+    }
+
+    fn send(&mut self, id: AssignmentId, place: PartitionId) {
+        let Some((lane, topic)) = self.lanes.get(&id).zip(self.topics.get(place.topic)) else {
+            return;
+        };
+        let Some(pipe) = lane.pipes.get(&place) else {
+            return;
+        };
+        let (records, mark) = pipe.next_batch();
+        let batch = match encode(records) {
+            Ok(batch) => batch,
+            Err(error) => return self.failure = Some(error),
+        };
+        let batch = ConditionalBatch {
+            topic: Arc::clone(topic),
+            partition: place.partition,
+            records: batch.record_count(),
+            batch: batch.seal(ProducerStamp {
+                producer_id: lane.plan().writer,
+                epoch: MARK_EPOCH,
+                base_sequence: mark,
+            }),
+            condition: Condition::Mark(pipe.mark),
+        };
+        let (shared, partitions, lane_id) = (
+            Arc::clone(&self.shared),
+            Arc::clone(&self.partitions),
+            (id, lane.generation),
+        );
+        spawn_in(&mut self.tasks, async move {
+            while partitions.claim(id).is_some() {
+                let found = match batch
+                    .send(
+                        &shared,
+                        env::deadline(shared.config.call_timeout.max(AppendIfRequest::TIMEOUT)),
+                    )
+                    .await
+                {
+                    Ok((Answer::Ack(ack), _)) => Ok((mark, Some(ack.base_offset))),
+                    Ok((Answer::Actual(mark), _)) => {
+                        qute_env::reached("transform.mark_learned");
+                        Ok((mark, None))
+                    }
+                    Err(failed)
+                        if failed.error.is_retriable()
+                            || failed.error.exact() == Code::Internal =>
+                    {
+                        warn!(target: trace::PRODUCE, error = %failed.error, "results cannot be stored at present: retrying");
+                        continue;
+                    }
+                    Err(failed) => Err(failed.error),
+                };
+                return Finding::Mark(lane_id, place, Some(found));
+            }
+            Finding::Mark(lane_id, place, None)
+        });
+    }
+
+    /// Waits until [`Self::advance`] has something to do.
+    ///
+    /// # Cancel safety
+    /// Safe: nothing is lost.
+    pub(crate) async fn changed(&mut self) {
+        let turn_at = self.turn_at();
+        tokio::select! {
+            Some(finding) = self.tasks.join_next() => match finding {
+                Ok(finding) => self.take(finding),
+                Err(error) => self.failure = Some(Error::closed("runtime of the transform").with_cause(&error)),
+            },
+            () = until(turn_at), if turn_at.is_some() => {}
+            else => std::future::pending().await,
+        }
+    }
+
+    fn take(&mut self, finding: Finding) {
+        let lane_id = match &finding {
+            Finding::Mark(lane_id, ..) | Finding::Plan(lane_id, _) => Some(*lane_id),
+            Finding::Topic(..) => None,
+        };
+        let lane = lane_id.and_then(|(id, generation)| {
+            self.lanes
+                .get_mut(&id)
+                .filter(|it| it.generation == generation)
+        });
+        match (finding, lane) {
+            (Finding::Mark((id, _), place, Some(Ok((mark, offset)))), Some(lane)) => {
+                lane.pipes.entry(place).or_default().mark = mark;
+                self.settle(id, place, offset);
+            }
+            (Finding::Mark(.., Some(Err(error))), Some(_)) => self.failure = Some(error),
+            (Finding::Plan((id, _), true), Some(lane)) => {
+                lane.plan_stored();
+                self.changed.insert(id);
+            }
+            (Finding::Mark((id, _), _, None) | Finding::Plan((id, _), false), Some(_)) => {
+                self.ending.insert(id);
+                self.fail_truncated(id);
+            }
+            (Finding::Topic(id, found), _) => {
+                self.looked_up.remove(&id);
+                self.changed.extend(self.lanes.keys());
+                let learned =
+                    found.and_then(|topic| self.topics.learn(&topic, &self.shared.routing));
+                self.failure = self
+                    .failure
+                    .take()
+                    .or(learned.err().filter(|error| !error.is_retriable()));
+            }
+            (_, None) => {}
+        }
+    }
+}
