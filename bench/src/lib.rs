@@ -16,6 +16,8 @@
 //! | [`idle`] | what replicas cost while nothing happens |
 //! | [`scrape`] | time and size of `/metrics` |
 //! | [`groups`] | what consumer groups cost their coordinators |
+//! | [`queue`] | how busy the workers of a queue are, and what delayed records cost |
+//! | [`transform`] | exactly once against a plain loop |
 //! | [`rebalance`] | how long a group takes to share its partitions out |
 //! | [`workload`] | workload files of the OpenMessaging Benchmark |
 //! | [`instructions`] | fixed work on the hot paths, for `bench/instructions` |
@@ -38,9 +40,11 @@ pub mod idle;
 pub mod instructions;
 pub mod load;
 pub mod many_topics;
+pub mod queue;
 pub mod readers;
 pub mod rebalance;
 pub mod restart;
 pub mod scrape;
 pub mod target;
+pub mod transform;
 pub mod workload;

@@ -13,13 +13,14 @@ use qute_bench::groups::{CommitsArgs, GroupsArgs};
 use qute_bench::instructions::Case;
 use qute_bench::load::LoadArgs;
 use qute_bench::many_topics::ManyTopicsArgs;
+use qute_bench::queue::QueueArgs;
 use qute_bench::readers::ReadersArgs;
 use qute_bench::rebalance::RebalanceArgs;
 use qute_bench::target::{Target, TargetArgs};
 use qute_bench::workload::WorkloadArgs;
 use qute_bench::{
     abuse, client, connections, disk, failing_key, failover, frozen, groups, idle, instructions,
-    load, many_topics, readers, rebalance, restart, scrape, workload,
+    load, many_topics, queue, readers, rebalance, restart, scrape, transform, workload,
 };
 use qute_client::ClientConfig;
 use serde_json::Value;
@@ -108,6 +109,23 @@ enum Command {
     Groups(GroupsArgs),
     /// Commits per second, one in flight per member
     Commits(CommitsArgs),
+    /// How busy the workers of a queue with one partition are
+    Queue(QueueArgs),
+    /// Memory and checkpoint size of a queue with delayed records
+    Delayed {
+        /// Delayed records, in rising order
+        #[arg(long, value_delimiter = ',', default_value = "1000,10000,100000")]
+        records: Vec<u64>,
+    },
+    /// Key the flights anew, in turn by a plain loop and by `transform`
+    Transform {
+        /// How often each is measured
+        #[arg(long, default_value_t = 5)]
+        pairs: usize,
+        /// How often the input has the flights
+        #[arg(long, default_value_t = 3)]
+        copies: usize,
+    },
     /// Join a group at once, then kill members: how long until every partition has an owner
     Rebalance(RebalanceArgs),
     /// Client cost on one core, with a broker that acknowledges at once: the producer's records per second and
@@ -186,6 +204,9 @@ fn main() -> Result<()> {
         Command::Scrape { partitions } => scrape::measure(&partitions),
         Command::Groups(args) => groups::measure(&args),
         Command::Commits(args) => groups::commits(&args),
+        Command::Queue(args) => queue::busy(&args),
+        Command::Delayed { records } => queue::delayed(&records),
+        Command::Transform { pairs, copies } => transform::measure(pairs, copies),
         Command::Rebalance(args) => rebalance::measure(&args),
         Command::Client {
             records,

@@ -22,7 +22,7 @@ pub const RATE: f64 = 5_000.0;
 /// Records that are read at most.
 const READ_MAX: u64 = 500_000;
 /// Until the servers have formed a cluster.
-const READY: Duration = Duration::from_secs(60);
+pub const READY: Duration = Duration::from_secs(60);
 
 /// Servers, each with a replica of every partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,6 +5,7 @@
 //! | [`servers`] | the processes of the system under test, and what they use |
 //! | [`cases`] | the loads, and running them on one system |
 //! | [`nats`] | the load on NATS; `qute-load` has it for Qute |
+//! | [`queues`] | work queues on both |
 //! | [`disk_limit`] | what the disk takes without any server |
 //! | [`document`] | `docs/PERFORMANCE.md`, from the results |
 //! | [`plot`] | its pictures |
@@ -20,6 +21,7 @@ mod plot;
 #[allow(dead_code)]
 #[path = "../../../tests/src/procfs.rs"]
 mod procfs;
+mod queues;
 mod servers;
 
 use std::path::{Path, PathBuf};
@@ -48,6 +50,9 @@ struct Args {
     /// Only write the document anew, from the results of the last run
     #[arg(long)]
     document_only: bool,
+    /// Compare work queues instead, and print the figures as JSON
+    #[arg(long, conflicts_with_all = ["document_only", "records"])]
+    queues: bool,
     /// Directory of qute-broker, built for release
     #[arg(long, value_name = "DIR")]
     qute: PathBuf,
@@ -64,6 +69,11 @@ struct Args {
 
 fn main() -> Result<()> {
     let args = Args::parse();
+    if args.queues {
+        let (limit, programs) = (Duration::from_secs(args.seconds), prepare(&args)?);
+        let measured = queues::measure(args.rounds, limit, &programs, &args.data_dir);
+        return tokio::runtime::Runtime::new()?.block_on(measured);
+    }
     let results = args.docs.join("performance/results.jsonl");
     if !args.document_only {
         measure(&args, &results)?;
@@ -78,9 +88,7 @@ fn main() -> Result<()> {
     document::write(&args.docs, &machine, &measured)
 }
 
-/// Runs everything. After each round, the file of results has all complete ones: the machine in the first line, then the
-/// figures.
-fn measure(args: &Args, results: &Path) -> Result<()> {
+fn prepare(args: &Args) -> Result<Programs> {
     let programs = Programs {
         qute_broker: args.qute.join("qute-broker"),
         nats_server: args.nats_server.clone(),
@@ -89,6 +97,13 @@ fn measure(args: &Args, results: &Path) -> Result<()> {
         ensure!(program.is_file(), "there is no {}", program.display());
     }
     std::fs::create_dir_all(&args.data_dir)?;
+    Ok(programs)
+}
+
+/// Runs everything. After each round, the file of results has all complete ones: the machine in the first line, then the
+/// figures.
+fn measure(args: &Args, results: &Path) -> Result<()> {
+    let programs = prepare(args)?;
     std::fs::create_dir_all(args.docs.join("performance"))?;
     let mut machine = Machine::of_this_run(&programs, &args.data_dir, args.seconds)?;
     let mut lines = String::new();

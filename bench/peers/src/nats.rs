@@ -284,7 +284,7 @@ async fn read(partition: &NatsStream, records_max: u64) -> Result<(u64, u64)> {
     Ok((records, bytes))
 }
 
-async fn connect(server: &str) -> Result<Context> {
+pub async fn connect(server: &str) -> Result<Context> {
     let client = async_nats::connect(format!("nats://{server}")).await?;
     Ok(ContextBuilder::new().timeout(TIMEOUT).build(client))
 }

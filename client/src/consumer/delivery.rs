@@ -132,6 +132,13 @@ impl Delivery {
     }
 
     /// A value that is dropped cannot be taken apart, so its fields are taken out of it.
+    pub(super) fn into_batch(mut self) -> Batch {
+        let origin = self.origin.take();
+        origin.map_or_else(Batch::default, |origin| {
+            Batch::new(vec![self.take_record()], origin)
+        })
+    }
+
     fn take_record(&mut self) -> ConsumedRecord {
         let record = &mut self.record;
         ConsumedRecord {
@@ -220,6 +227,14 @@ impl Batch {
             let mut held = self.origins.iter().filter_map(|(_, it)| it.held.as_ref());
             held.any(|held| held.stream() == stream)
         })
+    }
+
+    /// As [`Delivery::source`], if all records have the same one.
+    pub(super) fn source(&self) -> Option<(AssignmentId, u64)> {
+        let [(_, origin)] = &self.origins[..] else {
+            return None;
+        };
+        Some((origin.id, origin.generation))
     }
 
     pub(super) fn append(&mut self, mut other: Self) {

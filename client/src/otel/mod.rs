@@ -90,6 +90,10 @@ pub fn process(records: &[ConsumedRecord]) -> Context {
     parent.with_span(span)
 }
 
+pub(crate) fn is_enabled() -> bool {
+    TRACER.get().is_some()
+}
+
 /// Runs a handler within the span of its records.
 pub(crate) async fn handle<T, F>(
     records: Vec<ConsumedRecord>,

@@ -22,3 +22,7 @@ impl SendSpan {
     #[inline]
     pub(crate) fn end(&mut self, _: Result<&Written, &SendError>) {}
 }
+
+pub(crate) const fn is_enabled() -> bool {
+    false
+}

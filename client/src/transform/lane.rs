@@ -35,7 +35,7 @@ pub(super) struct Lane<T> {
     pub(super) generation: u64,
     /// The number of the input partition.
     partition: u32,
-    /// Inputs that are not routed. `None` while one is handled.
+    /// Inputs that are not routed; neighbours can share an entry, under the first one. `None` while one is handled.
     order: BTreeMap<u64, Option<(T, Vec<Output>)>>,
     order_bytes: usize,
     /// Routed inputs, with the number of their results that are not stored.
@@ -115,11 +115,13 @@ impl<T> Lane<T> {
         }
         let place = self.order.get_mut(&input)?;
         for result in &results {
-            self.topics.insert(result.topic.id);
+            if self.topics.last() != Some(&result.topic.id) {
+                self.topics.insert(result.topic.id);
+            }
+            self.input_end = self.input_end.max(result.input + 1);
             self.order_bytes += result.record.bytes;
             self.bytes += result.record.bytes;
         }
-        self.input_end = self.input_end.max(input + 1);
         *place = Some((ack, results));
         None
     }
@@ -186,10 +188,10 @@ impl<T> Lane<T> {
     ) -> Option<TopicId> {
         let mut places = Vec::new();
         while let Some(first) = self.order.first_entry() {
-            let input = *first.key();
+            let first_input = *first.key();
             places.clear();
             for result in &first.get().as_ref()?.1 {
-                let topic = result.topic.id;
+                let (topic, input) = (result.topic.id, result.input);
                 let partitions = self.stored.partitions(topic, input)?;
                 if self
                     .proposed
@@ -207,12 +209,12 @@ impl<T> Lane<T> {
                 places.push(PartitionId { topic, partition });
             }
             let (ack, results) = first.remove()?;
-            self.routed_end = self.routed_end.max(input + 1);
-            self.routed.insert(input, (ack, results.len()));
+            self.routed.insert(first_input, (ack, results.len()));
             for (result, place) in results.into_iter().zip(&places) {
                 self.order_bytes -= result.record.bytes;
                 let pipe = self.pipes.entry(*place).or_default();
-                pipe.push(input, result.record);
+                self.routed_end = self.routed_end.max(result.input + 1);
+                pipe.push(result.input, result.record);
                 touched(*place, pipe);
             }
         }
@@ -222,10 +224,10 @@ impl<T> Lane<T> {
     /// One result of an input is stored. Returns the input if that was its last one.
     pub(super) fn result_stored(&mut self, input: u64, bytes: usize) -> Option<T> {
         self.bytes -= bytes;
-        let (_, left) = self.routed.get_mut(&input)?;
+        let (&first, (_, left)) = self.routed.range_mut(..=input).next_back()?;
         *left -= 1;
         (*left == 0)
-            .then(|| self.routed.remove(&input))
+            .then(|| self.routed.remove(&first))
             .flatten()
             .map(|(ack, _)| ack)
     }

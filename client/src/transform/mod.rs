@@ -61,6 +61,8 @@ const LOOKUP_PAUSE: Duration = Duration::from_millis(100);
 /// One result of an input.
 #[derive(Debug)]
 pub(crate) struct Output {
+    /// The offset of its input.
+    pub(crate) input: u64,
     pub(crate) topic: Arc<Topic>,
     pub(crate) record: PreparedRecord,
 }
@@ -169,9 +171,13 @@ impl<T> Outlet<T> {
         }
     }
 
-    /// An input is handled, or its dead letter is stored.
+    /// An input is handled, or its dead letter is stored. `ack` and `results` can also be those of the inputs right behind it,
+    /// which then are not expected.
     pub(crate) fn add(&mut self, id: AssignmentId, input: u64, ack: T, results: Vec<Output>) {
-        for result in &results {
+        for result in results
+            .chunk_by(|a, b| Arc::ptr_eq(&a.topic, &b.topic))
+            .filter_map(<[_]>::first)
+        {
             if let Err(error) = self.topics.learn(&result.topic, &self.shared.routing) {
                 self.failure.get_or_insert(error);
             }
@@ -224,9 +230,14 @@ impl<T> Outlet<T> {
     }
 
     fn turn_at(&self) -> Option<Instant> {
+        // With so much waiting, batches are large, and the pace would hold up the inputs.
+        let linger = match self.bytes >= BYTES_MAX.get() / 2 {
+            true => Duration::ZERO,
+            false => LINGER_MAX,
+        };
         self.turns
             .front()
-            .map(|(since, ..)| self.next_turn.min(*since + LINGER_MAX))
+            .map(|(since, ..)| self.next_turn.min(*since + linger))
     }
 
     /// Lets go of what can no longer be stored, so that the partition can be released.

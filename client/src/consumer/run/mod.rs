@@ -12,6 +12,7 @@
 //! | `schedule.rs` | which records are handled next (pure) |
 //! | `failure.rs` | retries and dead letters |
 //! | `transform.rs` | handlers with results |
+//! | `inline.rs` | quick ones of these, without a task |
 //!
 //! [`Run`] is polled by the program's task; each job has a task of its own.
 //!
@@ -22,6 +23,7 @@
 //! - No handler begins with a record that a seek makes come again, or whose partition goes to another member.
 
 mod failure;
+mod inline;
 mod policy;
 mod schedule;
 #[cfg(test)]
@@ -45,7 +47,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use tracing::{debug, warn};
 
 use super::builder::find_topic;
-use super::{Consumer, Delivery, Event, ReadError};
+use super::{Batch, Consumer, Delivery, Event, ReadError};
 use crate::client::Client;
 use crate::dead_letter::DeadLetter;
 use crate::env;
@@ -57,6 +59,7 @@ use crate::record::{ConsumedRecord, Record};
 use crate::retry::HandlerError;
 use crate::trace::{self, WarningLimit};
 use crate::transform::{Outlet, Output};
+use inline::Inline;
 pub use policy::{OrderBy, RunPolicy, RunReport};
 use schedule::{Job, Limits, Schedule};
 
@@ -64,8 +67,8 @@ use schedule::{Job, Limits, Schedule};
 const LEAVE_LIMIT: Duration = Duration::from_secs(10);
 
 /// Calls the program's handler.
-type Handle =
-    dyn Fn(Vec<ConsumedRecord>) -> BoxFuture<'static, Result<Results, HandlerError>> + Send + Sync;
+type Handle = dyn Fn(Vec<ConsumedRecord>) -> Called + Send + Sync;
+type Called = BoxFuture<'static, Result<Results, HandlerError>>;
 
 /// What a transform has to store after a handler's success, or why the run has to end.
 type Results = Result<Vec<Output>>;
@@ -221,7 +224,8 @@ struct Run {
     dead_letters: Option<DeadLetters>,
     schedule: Schedule<OpenRecord>,
     /// Of a transform.
-    outlet: Option<Outlet<Delivery>>,
+    outlet: Option<Outlet<Batch>>,
+    inline: Inline,
     tasks: JoinSet<(Job<OpenRecord>, JobResult)>,
     report: RunReport,
     failure_warnings: WarningLimit,
@@ -244,6 +248,7 @@ impl Run {
             dead_letters: None,
             schedule: Schedule::new(limits, store),
             outlet: None,
+            inline: Inline::default(),
             tasks: JoinSet::new(),
             report: RunReport::default(),
             failure_warnings: WarningLimit::default(),
@@ -273,11 +278,7 @@ impl Run {
             // A record whose claim is lost has to be read again, so the stream ends only after the last job.
             let may_end =
                 self.schedule.is_empty() && self.outlet.as_ref().is_none_or(Outlet::is_empty);
-            let is_full = self.outlet.as_ref().is_some_and(Outlet::is_full);
-            let (next_at, wanted) = (
-                self.next_at(),
-                if is_full { 0 } else { self.schedule.wanted() },
-            );
+            let (next_at, wanted) = (self.next_at(), self.wanted());
             let partitions = &self.consumer.partitions;
             let stream = &mut self.consumer.stream;
             tokio::select! {
@@ -290,6 +291,11 @@ impl Run {
                     Some(event) => self.take(event),
                     None => break,
                 },
+            }
+            if wanted > self.policy.concurrency && self.outlet.is_some() && self.schedule.is_empty()
+            {
+                // Inline handlers never wait, and the fetcher may share this thread.
+                tokio::task::yield_now().await;
             }
         }
         self.finish_begun().await;
@@ -329,7 +335,7 @@ impl Run {
     fn take(&mut self, event: Result<Event, ReadError>) {
         match event {
             Ok(Event::Batch(batch)) => {
-                for delivery in batch {
+                for delivery in self.handle_inline(batch) {
                     self.push(delivery, None);
                 }
             }
@@ -415,6 +421,13 @@ impl Run {
             let (records, handle) = (records.collect(), Arc::clone(&self.handle));
             job.attempts.count = attempts.saturating_add(1);
             let limit = self.policy.attempt_timeout;
+            let first = job.records().next().map(|it| &it.delivery);
+            let first = first.and_then(|it| Some((it.source()?.0, it.offset)));
+            let begun = self
+                .inline
+                .begun
+                .take_if(|(of, _)| Some(*of) == first)
+                .map(|(_, called)| called);
             let watched = self
                 .policy
                 .cancels_when_lost
@@ -422,12 +435,13 @@ impl Run {
             spawn_in(&mut self.tasks, async move {
                 let outcome = tokio::select! {
                     biased;
-                    result = attempt(&*handle, records, limit) => result.map_or_else(JobResult::Failed, JobResult::Handled),
+                    result = attempt(&*handle, records, begun, limit) => result.map_or_else(JobResult::Failed, JobResult::Handled),
                     Some(()) = OptionFuture::from(watched.map(|it| job.lost(it))) => JobResult::Lost,
                 };
                 (job, outcome)
             });
         }
+        self.inline.begun = None;
         self.pause_crowded(&partitions);
         self.advance_outlet();
     }
@@ -499,7 +513,12 @@ impl Run {
             let delivery = entry.record.delivery;
             match self.outlet.as_mut().zip(delivery.source()) {
                 Some((outlet, (id, _))) => {
-                    outlet.add(id, delivery.offset, delivery, std::mem::take(&mut results));
+                    outlet.add(
+                        id,
+                        delivery.offset,
+                        delivery.into_batch(),
+                        std::mem::take(&mut results),
+                    );
                 }
                 // S32: the outlet has failed, so the results are not stored.
                 None if self.consumer.partitions.is_transforming() => {}
@@ -540,19 +559,22 @@ impl Run {
 async fn attempt(
     handle: &Handle,
     records: Vec<ConsumedRecord>,
+    begun: Option<Called>,
     limit: Duration,
 ) -> Result<Results, HandlerError> {
     // The call itself can panic, too, before it returns a future.
-    let called = AssertUnwindSafe(async { crate::otel::handle(records, handle).await });
+    let called = AssertUnwindSafe(async {
+        crate::otel::handle(records, |records| begun.unwrap_or_else(|| handle(records))).await
+    });
     match timeout_at(env::deadline(limit), called.catch_unwind()).await {
         Ok(Ok(result)) => result,
-        Ok(Err(panic)) => Err(format!("the handler panicked: {}", text_of(&*panic)).into()),
+        Ok(Err(panic)) => Err(panicked(&*panic)),
         Err(_) => Err(format!("the handler took longer than {limit:?}").into()),
     }
 }
 
-fn text_of(panic: &(dyn Any + Send)) -> &str {
+fn panicked(panic: &(dyn Any + Send)) -> HandlerError {
     let text = panic.downcast_ref::<&'static str>().copied();
     let text = text.or_else(|| panic.downcast_ref::<String>().map(String::as_str));
-    text.unwrap_or("no text")
+    format!("the handler panicked: {}", text.unwrap_or("no text")).into()
 }

@@ -22,6 +22,8 @@ impl Consumer {
     /// As [`Self::run`], for a handler that returns records. The results of each input are stored exactly once, through
     /// crashes, rebalances and new leaders. Those of one input partition keep its order.
     ///
+    /// Handlers that finish at once are called one after the other, in the task that awaits this.
+    ///
     /// After a crash, handlers and their side effects run again. **For the same input, a handler must choose the same
     /// topics, keys and partitions**; values may differ. An input that keeps failing holds up its partition. Dead letters
     /// are at least once. It needs a group, and feature level 3.
@@ -64,16 +66,17 @@ impl Consumer {
         }
         let shared = Arc::clone(&self.shared);
         let handle = move |records: Vec<ConsumedRecord>| {
-            let (called, shared) = (
-                records.into_iter().next().map(&handler),
+            let (input, shared) = (
+                records.first().map_or(0, |it| it.offset),
                 Arc::clone(&shared),
             );
+            let called = records.into_iter().next().map(&handler);
             let called = async move {
                 let results = match called {
                     Some(called) => Vec::from_iter(called.await.map_err(Into::into)?),
                     None => Vec::new(),
                 };
-                prepare(&shared, results).await
+                prepare(&shared, input, results).await
             };
             called.boxed()
         };
@@ -90,7 +93,11 @@ impl Consumer {
 }
 
 /// Finds the topics of an input's results. What is wrong with the results is a failure of the input.
-async fn prepare(shared: &Shared, results: Vec<Record>) -> Result<Results, HandlerError> {
+async fn prepare(
+    shared: &Shared,
+    input: u64,
+    results: Vec<Record>,
+) -> Result<Results, HandlerError> {
     let mut outputs = Vec::with_capacity(results.len());
     for record in results {
         let record =
@@ -116,7 +123,11 @@ async fn prepare(shared: &Shared, results: Vec<Record>) -> Result<Results, Handl
             }
         }
         record.check_size(&topic).map_err(Failure::never_retry)?;
-        outputs.push(Output { topic, record });
+        outputs.push(Output {
+            input,
+            topic,
+            record,
+        });
     }
     let bytes = outputs.iter().map(|it| it.record.bytes).sum();
     check_batch(shared, bytes).map_err(Failure::never_retry)?;
@@ -142,8 +153,8 @@ impl Run {
             return;
         };
         let advanced = outlet.advance();
-        for delivery in outlet.take_stored() {
-            delivery.ack();
+        for inputs in outlet.take_stored() {
+            inputs.ack();
         }
         if let Err(error) = advanced {
             self.outlet = None;
