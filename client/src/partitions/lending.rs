@@ -241,6 +241,12 @@ impl Partitions {
             .is_some_and(|it| !it.moved.is_empty())
     }
 
+    /// The next exchange has to wait until then.
+    pub(crate) fn lingers_until(&self) -> Option<Instant> {
+        let until = self.state.lock().loans.as_ref()?.lingers_until();
+        until.filter(|until| env::now() < *until)
+    }
+
     /// The next exchange, if there is anything to say, and the number for [`Self::receive_loans`]. Without `ends_alone`,
     /// ends only go along with settlements.
     pub(crate) fn take_exchange(&self, ends_alone: bool) -> Option<(v1::ExchangeRequest, u64)> {

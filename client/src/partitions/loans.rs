@@ -25,6 +25,9 @@ use crate::error::{Code, Error};
 use crate::record::ConsumedRecord;
 
 const SLOTS_DEFAULT: usize = 16;
+/// After a response, settlements wait so long for the other records. Otherwise the first quick job would get an exchange of
+/// its own.
+const LINGER: Duration = Duration::from_millis(1);
 
 /// A member's id and epoch.
 pub(crate) type Membership = (MemberId, u64);
@@ -219,6 +222,15 @@ impl Loans {
             revision: self.held.revision,
             ..v1::ExchangeRequest::default()
         })
+    }
+
+    /// Until when the settlements wait for more.
+    pub(super) fn lingers_until(&self) -> Option<Instant> {
+        let is_partial = !self.held.settlements.is_empty() && !self.held.loans.is_empty();
+        self.held
+            .clock
+            .filter(|_| is_partial)
+            .map(|(_, at)| at + LINGER)
     }
 
     /// Takes the oldest settlements, with neighbours joined. Also returns what `confirmed` is once they are stored.

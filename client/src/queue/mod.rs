@@ -121,10 +121,15 @@ impl Worker {
                     return self.partitions.set_membership(None);
                 }
             }
-            let may_exchange = self.call() && self.exchange.is_none();
+            let lingers_until = self.partitions.lingers_until();
+            let may_exchange = lingers_until.is_none() && self.call() && self.exchange.is_none();
             let ends_at =
                 (may_exchange && self.partitions.has_moved_ends()).then_some(self.ends_at);
-            let due = ends_at.into_iter().chain(give_up_at).min();
+            let due = ends_at
+                .into_iter()
+                .chain(give_up_at)
+                .chain(lingers_until)
+                .min();
             tokio::select! {
                 biased;
                 Some(response) = OptionFuture::from(self.exchange.as_mut().map(|it| &mut it.response)) => {
