@@ -430,9 +430,10 @@ async fn fetch_offsets(
     places: &[PartitionId],
     limit: Duration,
 ) -> Result<CommittedOffsets> {
-    let (coordinator, deadline) = (Destination::Coordinator(group.into()), env::deadline(limit));
+    let coordinator = Destination::Coordinator(group.into());
     let mut offsets = Vec::new();
     for some in places.chunks(OFFSETS_MAX.get()) {
+        let deadline = env::deadline(limit);
         let partitions = some.iter().map(|place| v1::TopicPartitions {
             topic_id: place.topic.to_wire(),
             partitions: vec![place.partition],

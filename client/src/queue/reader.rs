@@ -27,7 +27,8 @@ use crate::partitions::{Claim, Partitions, Unread};
 use crate::routing::{Answering, Destination, RoutedRequest, Topic};
 use crate::trace;
 
-/// The records of a read that takes longer go back to the queue.
+/// The records of a read that takes longer go back to the queue. After a slow read, the next one gets twice its time:
+/// otherwise a worker on a slow link would never start a record.
 const SLOW_AFTER: Duration = Duration::from_secs(2);
 const FAILURE_PAUSE: Duration = Duration::from_secs(1);
 const CACHE_BYTES_MAX: Threshold<usize> =
@@ -104,8 +105,14 @@ impl RoutedRequest for ReadOnce {
 }
 
 enum ReadEvent {
-    /// With the leader epoch at its beginning, and the offset that was asked for.
-    Read(u64, u64, Result<Vec<v1::FetchedBatch>>),
+    Read {
+        /// The leader epoch at its beginning.
+        epoch: u64,
+        /// What was asked for.
+        offset: u64,
+        began: Instant,
+        read: Result<Vec<v1::FetchedBatch>>,
+    },
     PauseOver,
 }
 
@@ -117,6 +124,8 @@ pub(super) struct Reader {
     cache: BatchCache,
     /// Partitions with a read or a pause, and when a read counts as slow.
     busy: BTreeMap<PartitionId, Option<Instant>>,
+    /// How long the last read has taken, where that was slow and has succeeded.
+    slow: BTreeMap<PartitionId, Duration>,
     events: FuturesUnordered<BoxFuture<'static, (Claim, ReadEvent)>>,
     /// The program knows that these cannot be read.
     reported: BTreeSet<PartitionId>,
@@ -136,6 +145,7 @@ impl Reader {
             fails_out_of_range: config.fails_out_of_range,
             cache: BatchCache::new(config.cache_bytes.min(CACHE_BYTES_MAX.get())),
             busy: BTreeMap::new(),
+            slow: BTreeMap::new(),
             events: FuturesUnordered::new(),
             reported: BTreeSet::new(),
             record_bytes: 1,
@@ -193,7 +203,9 @@ impl Reader {
                 .saturating_mul(2 * self.record_bytes)
                 .min(READ_BYTES_MAX),
         };
-        self.busy.insert(claim.id, Some(env::deadline(SLOW_AFTER)));
+        let limit = self.slow.remove(&claim.id).map_or(SLOW_AFTER, |it| 2 * it);
+        self.busy.insert(claim.id, Some(env::deadline(limit)));
+        let began = env::now();
         let (shared, leader) = (
             Arc::clone(&self.shared),
             Destination::Leader(Arc::clone(topic), claim.id.partition),
@@ -202,7 +214,16 @@ impl Reader {
             let deadline = env::deadline(shared.config.call_timeout.max(ReadOnce::TIMEOUT));
             let read = shared.routing.ask(&leader, deadline, request).await;
             let read = read.map(Result::unwrap_or_default).map_err(Error::from);
-            (claim, ReadEvent::Read(epoch, offsets.start, read))
+            let offset = offsets.start;
+            (
+                claim,
+                ReadEvent::Read {
+                    epoch,
+                    offset,
+                    began,
+                    read,
+                },
+            )
         }));
         Ok(())
     }
@@ -218,10 +239,13 @@ impl Reader {
             Some((claim, event)) = self.events.next() => {
                 self.busy.remove(&claim.id);
                 self.partitions.set_unreadable(claim.id, false);
-                if let ReadEvent::Read(epoch, offset, read) = event
-                    && let Err(error) = read.and_then(|batches| self.keep(claim.id, epoch, offset, batches))
-                {
-                    self.on_error(claim, error.with_offset(offset));
+                if let ReadEvent::Read { epoch, offset, began, read } = event {
+                    let took = env::now() - began;
+                    match read.and_then(|batches| self.keep(claim.id, epoch, offset, batches)) {
+                        Ok(()) if 2 * took > SLOW_AFTER => _ = self.slow.insert(claim.id, took),
+                        Ok(()) => {}
+                        Err(error) => self.on_error(claim, error.with_offset(offset)),
+                    }
                 }
             }
             () = until(slow_at), if slow_at.is_some() => {

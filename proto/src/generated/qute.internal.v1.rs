@@ -2036,6 +2036,9 @@ pub struct QueueState {
     /// By topic id and partition.
     #[prost(message, repeated, tag = "2")]
     pub lanes: ::prost::alloc::vec::Vec<QueueLane>,
+    /// The latest cluster time at which a pause began.
+    #[prost(uint64, tag = "3")]
+    pub paused_ms: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct QueueLane {

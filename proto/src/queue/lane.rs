@@ -18,6 +18,14 @@ impl Span {
     pub(super) fn until(self, end: u64) -> Self {
         Self { end, ..self }
     }
+
+    /// The same history under a clock that was set back.
+    pub(super) fn set_back(mut self, by_ms: u64) -> Self {
+        if self.failing_since_ms > 0 {
+            self.failing_since_ms = self.failing_since_ms.saturating_sub(by_ms).max(1);
+        }
+        self
+    }
 }
 
 /// Free spans by their due time and their first offset.
@@ -48,6 +56,18 @@ impl Lane {
         self.starts.insert(start);
         self.spans_mut(span.crashes > 0)
             .insert((due_ms, start), span);
+    }
+
+    /// Makes all times earlier.
+    pub(super) fn set_back(&mut self, by_ms: u64) {
+        for spans in [&mut self.ordinary, &mut self.suspects] {
+            let earlier = std::mem::take(spans)
+                .into_iter()
+                .map(|((due_ms, start), span)| {
+                    ((due_ms.saturating_sub(by_ms), start), span.set_back(by_ms))
+                });
+            *spans = earlier.collect();
+        }
     }
 
     fn spans_mut(&mut self, are_suspects: bool) -> &mut FreeSpans {

@@ -29,6 +29,8 @@ pub const SLOTS_MAX: usize = 4096;
 pub const UNFINISHED_MAX: u64 = 100_000;
 /// The memory of a span, with the unused half of the trees' nodes.
 const SPAN_BYTES: usize = 104;
+/// The clocks of two coordinators can be so far apart (S19).
+const SKEW_MAX_MS: u64 = 10_000;
 
 /// How a member stops holding its records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -99,6 +101,8 @@ pub struct Queue {
     revision: u64,
     /// The partition of the last loan.
     turn: Option<PartitionId>,
+    /// The latest time at which a pause began.
+    paused_ms: u64,
 }
 
 impl Queue {
@@ -129,12 +133,27 @@ impl Queue {
     #[must_use]
     pub fn has_work(&self, now_ms: u64) -> bool {
         let has_due = |lane: &Lane| lane.has_due(false, now_ms) || lane.has_due(true, now_ms);
-        self.lanes
-            .values()
-            .any(|lane| lane.next < lane.end || has_due(lane))
+        let mut lanes = self.lanes.values();
+        self.is_ahead_of(now_ms) || lanes.any(|lane| lane.next < lane.end || has_due(lane))
     }
 
-    /// Whether an exchange would lend something, supposing that the `moved` partitions have new records.
+    /// Whether a pause began under a clock that has been set back since.
+    fn is_ahead_of(&self, now_ms: u64) -> bool {
+        self.paused_ms > now_ms.saturating_add(SKEW_MAX_MS)
+    }
+
+    /// Moves all times back with the clock, so that pauses keep their length. A record with a `deliver_at` is then lent
+    /// early, and its worker returns it with that time.
+    fn follow_clock(&mut self, now_ms: u64) {
+        qute_env::reached("queue.clock_set_back");
+        let by_ms = std::mem::replace(&mut self.paused_ms, now_ms) - now_ms;
+        self.lanes.values_mut().for_each(|it| it.set_back(by_ms));
+        for (span, _) in self.holders.values_mut().flat_map(Loans::values_mut) {
+            *span = span.set_back(by_ms);
+        }
+    }
+
+    /// Whether an exchange would lend something or follow the clock, supposing that the `moved` partitions have new records.
     pub fn would_lend(
         &self,
         demand: &Demand<impl Fn(TopicId) -> bool>,
@@ -147,10 +166,11 @@ impl Queue {
                 || room.new_records > 0 && lane.next < lane.end
         };
         room.records > 0
-            && (self
-                .lanes
-                .iter()
-                .any(|(id, lane)| has_work(lane) && demand.wants(*id))
+            && (self.is_ahead_of(now_ms)
+                || self
+                    .lanes
+                    .iter()
+                    .any(|(id, lane)| has_work(lane) && demand.wants(*id))
                 || room.new_records > 0 && moved.any(|id| demand.wants(id)))
     }
 
@@ -176,6 +196,9 @@ impl Queue {
         index: u64,
     ) -> Vec<(PartitionId, u64)> {
         self.revision = index;
+        if self.is_ahead_of(demand.now_ms) {
+            self.follow_clock(demand.now_ms);
+        }
         let mut changed = BTreeSet::new();
         for end in &request.ends {
             if let Some(id) = PartitionId::from_wire(&end.topic_id, end.partition)
@@ -247,6 +270,9 @@ impl Queue {
                 Some((span, due_ms)) => lane.put_free(settled.start, span, due_ms),
                 None => self.unfinished -= settled.end - settled.start,
             }
+        }
+        if matches!(outcome, Outcome::FailedMs(_) | Outcome::PostponedMs(_)) {
+            self.paused_ms = self.paused_ms.max(now_ms);
         }
         if let Outcome::LogStart(log_start) = outcome
             && !granted.is_empty()
@@ -344,6 +370,9 @@ impl Queue {
             self.clip(id, 0..0);
             self.lanes.remove(&id);
             self.turn.take_if(|turn| *turn == id);
+        }
+        if self.lanes.is_empty() {
+            self.paused_ms = 0;
         }
         self.holders.retain(|_, loans| !loans.is_empty());
     }

@@ -126,6 +126,7 @@ impl Queue {
         QueueState {
             revision: self.revision,
             lanes: lanes.collect(),
+            paused_ms: self.paused_ms,
         }
     }
 
@@ -134,6 +135,7 @@ impl Queue {
     pub fn from_state(state: QueueState) -> Option<Self> {
         let mut queue = Self {
             revision: state.revision,
+            paused_ms: state.paused_ms,
             ..Self::default()
         };
         for stored in state.lanes {

@@ -293,3 +293,42 @@ fn partitions_take_turns_and_skipped_ones_have_none() {
         [(0, 0, 1), (1, 0, 1), (0, 1, 2), (1, 1, 2), (1, 2, 5)]
     );
 }
+
+#[test]
+fn pause_that_began_under_a_wrong_clock_ends_in_time() {
+    const DAY_MS: u64 = 86_400_000;
+    let mut model = Model {
+        now_ms: 9 * DAY_MS,
+        ..Model::default()
+    };
+    model.take(Step::Grow {
+        partition: 0,
+        records: 1,
+    });
+    model.take(Step::Exchange {
+        member: 0,
+        slots: 1,
+    });
+    model.take(Step::Settle {
+        loan: 0,
+        skip: 0,
+        records: 1,
+        outcome: Outcome::FailedMs(500),
+    });
+    let mut queue = Queue::from_state(model.queue.to_state()).unwrap();
+    let request = v1::ExchangeRequest {
+        slots: 1,
+        ..Default::default()
+    };
+    let mut lent_at = |now_ms| {
+        let demand = Demand::new(member(0), &request, |_| true, now_ms, LIMIT);
+        if queue.has_work(now_ms) && queue.would_lend(&demand, std::iter::empty()) {
+            queue.exchange(&request, &demand, |_| Some(0), 99);
+        }
+        let loans = queue.response(member(0), now_ms).loans;
+        loans.first().map(|it| it.failing_ms)
+    };
+    assert_eq!(lent_at(DAY_MS), None);
+    assert_eq!(lent_at(DAY_MS + 499), None);
+    assert_eq!(lent_at(DAY_MS + 500), Some(Some(500)));
+}

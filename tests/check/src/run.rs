@@ -11,6 +11,7 @@
 //!
 //! Healing restarts no broker that runs, because a restart would hide a broker that hangs.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ use futures::{FutureExt as _, try_join};
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::{Cluster, Hold};
-use crate::deployment::Deployment;
+use crate::deployment::{Deployment, Status};
 use crate::faults::schedule::{self, Minority};
 use crate::faults::{aim, damage};
 use crate::history::FinalState;
@@ -215,7 +216,13 @@ async fn check_majority(cluster: &Cluster, minority: &Minority<'_>) -> Result<()
         return Ok(());
     }
     cluster.count("check.writes_with_broken_minority");
-    observer::expect_writes(cluster).await?;
+    if let Err(violation) = observer::expect_writes(cluster).await {
+        if !has_lost_a_vote(cluster, &broken).await {
+            return Err(violation.into());
+        }
+        cluster.count("check.minority_amid_replacement");
+        return Ok(());
+    }
     if !minority.impaired.is_empty() || !unreliable.is_empty() {
         return Ok(());
     }
@@ -229,6 +236,20 @@ async fn check_majority(cluster: &Cluster, minority: &Minority<'_>) -> Result<()
         settle(cluster).await?;
     }
     Ok(())
+}
+
+/// Whether I/O errors have cost a further broker its vote in `__cluster`, and its new replica has none yet (S9).
+async fn has_lost_a_vote(cluster: &Cluster, broken: &BTreeSet<usize>) -> bool {
+    for machine in cluster.all().filter(|it| !broken.contains(it)) {
+        let had_eio = cluster.truth.lock().machines[machine].had_eio;
+        if had_eio
+            && let Status::Running { waits } = cluster.deployment.status(machine).await
+            && waits.iter().any(|it| it.contains("lacks a voter"))
+        {
+            return true;
+        }
+    }
+    false
 }
 
 /// Changes that the dead brokers miss.

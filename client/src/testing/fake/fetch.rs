@@ -30,6 +30,8 @@ pub struct Script {
     pub followers: BTreeMap<u64, Follower>,
     /// Brokers whose streams are open and silent.
     pub frozen: BTreeSet<u64>,
+    /// How long a new stream is silent.
+    pub delay: std::time::Duration,
     /// Fetch streams that are open.
     pub sessions: usize,
     /// Every subscription, with the broker that was asked.
@@ -92,6 +94,10 @@ impl Session {
     pub(super) async fn run(mut self, mut requests: Streaming<v1::FetchRequest>) {
         let mut changed = self.endpoint.fake.changed.subscribe();
         let cuts = self.endpoint.fake.state.lock().fetch_cuts;
+        let delay = self.endpoint.fake.state.lock().fetch.delay;
+        if !delay.is_zero() {
+            tokio::time::sleep(delay).await;
+        }
         let mut subscribed = false;
         loop {
             if !self.send_all() {

@@ -112,3 +112,12 @@ async fn close_that_nobody_answers_ends_by_its_limit() {
     let error = member.close(Duration::from_millis(100)).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Timeout);
 }
+
+#[tokio::test(start_paused = true)]
+async fn each_request_for_offsets_has_its_own_time_limit() {
+    let fake = Fake::start(1, 1_100).await;
+    let client = fake.client().await;
+    fake.change(|state| state.groups.delay = 2 * SECOND);
+    let mut member = group(&client).start(Position::End).open().await.unwrap();
+    assert!(matches!(next(&mut member).await, Event::Assigned(_)));
+}

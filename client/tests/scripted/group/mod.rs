@@ -7,6 +7,7 @@ mod batches;
 mod close;
 mod coordinator;
 mod lost;
+mod queue;
 mod rebalance;
 mod start;
 mod topics;

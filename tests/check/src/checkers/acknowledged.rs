@@ -17,7 +17,8 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<String> {
         };
         let was_on_no_survivor = facts.changes.iter().any(|it| match it.change {
             Change::ForcedRecovery { surviving } => {
-                write.began < it.began && !surviving.contains(id)
+                let offsets = (*id, offset.unwrap_or(0))..=(*id, offset.unwrap_or(u64::MAX));
+                write.began < it.began && surviving.range(offsets).next().is_none()
             }
             _ => false,
         });
@@ -125,6 +126,15 @@ mod tests {
         let run = Run::with(20).set("retention_bytes", 100_000, Done);
         run.clone().delete(10).passes(check);
         run.delete(12).fails(check, "offset 11");
+    }
+
+    #[test]
+    fn s24_copy_at_another_offset_is_not_the_acknowledged_one() {
+        let surviving = [(super::super::fixture::id(2), 0)].into();
+        Run::with(3)
+            .change(Change::ForcedRecovery { surviving })
+            .stored(&[2])
+            .passes(check);
     }
 
     #[test]

@@ -101,7 +101,7 @@ impl Run {
 
     pub fn recover(self, surviving: u32) -> Self {
         self.change(Change::ForcedRecovery {
-            surviving: (0..surviving).map(id).collect(),
+            surviving: (0..surviving).map(|it| (id(it), it.into())).collect(),
         })
     }
 

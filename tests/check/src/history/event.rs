@@ -154,7 +154,8 @@ pub enum Change {
     },
     /// S24: of the records so far, only those on the survivors' disks have to stay.
     ForcedRecovery {
-        surviving: BTreeSet<RecordId>,
+        /// Each with its offset there. An uncommitted copy can have another one than was acknowledged.
+        surviving: BTreeSet<(RecordId, u64)>,
     },
 }
 

@@ -120,7 +120,7 @@ pub async fn read_disks(
 pub async fn surviving_records(
     deployment: &dyn Deployment,
     machines: &[usize],
-) -> Result<BTreeSet<RecordId>> {
+) -> Result<BTreeSet<(RecordId, u64)>> {
     let replicas = read_disks(deployment, machines).await?;
     // What follows a gap can be part of a torn tail.
     let whole = replicas
@@ -128,9 +128,8 @@ pub async fn surviving_records(
         .filter_map(|it| it.entries.chunk_by(|a, b| a.index + 1 == b.index).next());
     Ok(whole
         .flatten()
-        .flat_map(|it| &it.records)
-        .flatten()
-        .copied()
+        .flat_map(|it| it.records.iter().zip(it.base_offset..))
+        .filter_map(|(id, offset)| Some(((*id)?, offset)))
         .collect())
 }
 

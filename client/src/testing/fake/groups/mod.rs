@@ -32,6 +32,8 @@ pub struct Script {
     pub cut_calls: usize,
     /// Calls are never answered by this broker.
     pub silent: Option<u64>,
+    /// How long each call takes, except those of sessions.
+    pub delay: std::time::Duration,
     /// Groups of a page of the list.
     pub page: usize,
     /// Calls but those of sessions, by broker.
@@ -62,6 +64,7 @@ pub struct Script {
 impl Default for Script {
     fn default() -> Self {
         Self {
+            delay: std::time::Duration::ZERO,
             groups: BTreeMap::new(),
             partitions: 4,
             created_leader: (1, 1),
@@ -192,6 +195,10 @@ impl Endpoint {
     ) -> Result<Response<R>, Status> {
         if self.fake.state.lock().groups.silent == Some(self.broker) {
             std::future::pending::<()>().await;
+        }
+        let delay = self.fake.state.lock().groups.delay;
+        if !delay.is_zero() {
+            tokio::time::sleep(delay).await;
         }
         self.fake.change(|state| {
             state.groups.calls.push(self.broker);
