@@ -21,8 +21,6 @@ const RECORDS_MAX: Threshold<usize> = Threshold::new("transform.inline_records_m
 const RECORD_TIME_MAX: Duration = Duration::from_micros(20);
 /// The thread can also be preempted.
 const SLACK: Duration = Duration::from_millis(5);
-/// The clock is read after 1, 2, 4.. records, and then after each so many.
-const CLOCK_INTERVAL: u32 = 64;
 /// After slow handlers, none is called inline for so many times as long as they took.
 const PAUSE_FACTOR: u32 = 20;
 
@@ -31,6 +29,8 @@ pub(super) struct Inline {
     /// How many records to read. It doubles with each batch that is handled whole.
     records: usize,
     paused_until: Option<Instant>,
+    /// Handlers have run since the run's task last yielded.
+    pub(super) has_run: bool,
     /// The call that its job has to continue.
     pub(super) begun: Option<((AssignmentId, u64), Called)>,
 }
@@ -83,12 +83,10 @@ impl Run {
             }
             let has_ended = self.inline.begun.is_some();
             handled += usize::from(!has_ended);
-            if has_ended || count.is_power_of_two() || count % CLOCK_INTERVAL == 0 {
-                let took = env::now() - began;
-                if took > SLACK + RECORD_TIME_MAX * count {
-                    self.inline.paused_until = Some(env::deadline(took * PAUSE_FACTOR));
-                    break;
-                }
+            let took = env::now() - began;
+            if took > SLACK + RECORD_TIME_MAX * count {
+                self.inline.paused_until = Some(env::deadline(took * PAUSE_FACTOR));
+                break;
             }
             if has_ended {
                 break;
@@ -103,6 +101,7 @@ impl Run {
         };
         if let Some(outlet) = self.outlet.as_mut().filter(|_| handled > 0) {
             self.report.handled += u64::try_from(handled).unwrap_or(u64::MAX);
+            self.inline.has_run = true;
             outlet.expect(id, generation, first);
             outlet.add(id, first, batch, outputs);
         }

@@ -292,8 +292,7 @@ impl Run {
                     None => break,
                 },
             }
-            if wanted > self.policy.concurrency && self.outlet.is_some() && self.schedule.is_empty()
-            {
+            if std::mem::take(&mut self.inline.has_run) {
                 // Inline handlers never wait, and the fetcher may share this thread.
                 tokio::task::yield_now().await;
             }
@@ -393,11 +392,12 @@ impl Run {
     /// Starts what can start.
     fn start(&mut self) {
         let (partitions, now) = (Arc::clone(&self.consumer.partitions), env::now());
-        while partitions.has_lease()
+        // A call that has begun inline belongs to the first job, which goes on like any that runs.
+        while (partitions.has_lease() || self.inline.begun.is_some())
             && let Some(mut job) = self.schedule.next(now)
         {
             job.entries
-                .retain(|entry| entry.record.delivery.is_wanted());
+                .retain(|entry| self.inline.begun.is_some() || entry.record.delivery.is_wanted());
             if job.entries.is_empty() {
                 self.schedule.done(job, now);
                 continue;

@@ -22,7 +22,8 @@ impl Consumer {
     /// As [`Self::run`], for a handler that returns records. The results of each input are stored exactly once, through
     /// crashes, rebalances and new leaders. Those of one input partition keep its order.
     ///
-    /// Handlers that finish at once are called one after the other, in the task that awaits this.
+    /// Handlers that finish at once are called one after the other, in the task that awaits this. One that blocks holds up
+    /// all partitions and `stop`: use `spawn_blocking`.
     ///
     /// After a crash, handlers and their side effects run again. **For the same input, a handler must choose the same
     /// topics, keys and partitions**; values may differ. An input that keeps failing holds up its partition. Dead letters

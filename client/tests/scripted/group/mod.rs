@@ -11,6 +11,7 @@ mod queue;
 mod rebalance;
 mod start;
 mod topics;
+mod transform;
 mod until;
 
 use std::collections::BTreeMap;
