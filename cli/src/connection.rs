@@ -305,7 +305,7 @@ fn hint_of(error: &Error) -> Option<String> {
         }
         "unknown_group" => "`qute group list` shows what there is".to_owned(),
         "unknown_member" | "claim_fenced" | "stale_generation" => {
-            "another member has taken over meanwhile: run the command again to rejoin".to_owned()
+            "its coordinator was out of reach, or another member has taken over: run the command again to rejoin".to_owned()
         }
         "inconsistent_assignor" => "let all members of the group run the same version".to_owned(),
         "group_not_empty" => "`qute group describe` shows its members: stop them first".to_owned(),

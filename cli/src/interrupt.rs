@@ -2,11 +2,17 @@
 
 use std::io;
 use std::sync::OnceLock;
+use std::time::Duration;
 
+use futures::future::select_all;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::exit::{CommandError, Exit};
+
+/// `timeout` signals its child and then its process group. So soon, the same signal is no second one.
+const ECHO: Duration = Duration::from_millis(250);
 
 static BEFORE_EXIT: OnceLock<fn()> = OnceLock::new();
 
@@ -22,12 +28,29 @@ impl Interrupt {
     /// # Errors
     /// The signals can't be watched.
     pub fn listen() -> Result<Self, CommandError> {
-        let watch_failed =
-            |error: io::Error| CommandError::error(format!("can't watch for signals: {error}"));
-        let interrupt = signal(SignalKind::interrupt()).map_err(watch_failed)?;
-        let terminate = signal(SignalKind::terminate()).map_err(watch_failed)?;
+        Self::listen_to(&[SignalKind::interrupt(), SignalKind::terminate()])
+    }
+
+    /// Also takes over SIGHUP, unless it is ignored, as under `nohup`.
+    pub(crate) fn listen_with_hang_up() -> Result<Self, CommandError> {
+        let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+        let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+        match ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()) {
+            Some(mask) if mask & 1 == 0 => Self::listen_to(&[
+                SignalKind::interrupt(),
+                SignalKind::terminate(),
+                SignalKind::hangup(),
+            ]),
+            _ => Self::listen(),
+        }
+    }
+
+    fn listen_to(kinds: &[SignalKind]) -> Result<Self, CommandError> {
+        let signals: io::Result<_> = kinds.iter().copied().map(signal).collect();
+        let signals = signals
+            .map_err(|error| CommandError::error(format!("can't watch for signals: {error}")))?;
         let (tell, seen) = watch::channel(false);
-        tokio::spawn(watch_signals(interrupt, terminate, tell));
+        tokio::spawn(watch_signals(signals, tell));
         Ok(Self { seen })
     }
 
@@ -55,13 +78,12 @@ impl Interrupt {
     }
 }
 
-async fn watch_signals(mut interrupt: Signal, mut terminate: Signal, tell: watch::Sender<bool>) {
+async fn watch_signals(mut signals: Vec<Signal>, tell: watch::Sender<bool>) {
+    let mut first = None;
     loop {
-        tokio::select! {
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
-        }
-        if tell.send_replace(true) {
+        let (_, kind, _) = select_all(signals.iter_mut().map(|it| Box::pin(it.recv()))).await;
+        let (first_kind, at) = *first.get_or_insert((kind, Instant::now()));
+        if tell.send_replace(true) && (kind != first_kind || at.elapsed() > ECHO) {
             // The user has asked twice and wants no more waiting.
             if let Some(clean_up) = BEFORE_EXIT.get() {
                 clean_up();

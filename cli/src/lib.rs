@@ -122,7 +122,9 @@ async fn connected(command: Command, global: &Global) -> Result<Exit, CommandErr
         Command::Partition(command) => commands::partition::run(command, global).await,
         Command::Produce(args) => commands::produce::run(args, global, &interrupt()?).await,
         Command::Consume(args) => commands::consume::run(args, global, &interrupt()?).await,
-        Command::Work(args) => commands::work::run(args, global, &interrupt()?).await,
+        Command::Work(args) => {
+            commands::work::run(args, global, &Interrupt::listen_with_hang_up()?).await
+        }
         Command::Redrive(args) => commands::redrive::run(args, global, &interrupt()?).await,
         Command::Mirror(args) => commands::mirror::run(&args, global, &interrupt()?).await,
         Command::Exporter(args) => commands::exporter::run(&args, global, &interrupt()?).await,

@@ -179,7 +179,7 @@ async fn signal_lets_the_job_finish_and_tools_show_the_queue() {
         .spawn()
         .unwrap();
     until(&cluster, &["group", "describe", "q"], |it| {
-        it["queue"]["held"] == 1 && it["queue"]["delayed"] == 1
+        it["queue"]["held"] == 1 && it["queue"]["delayed"] == 1 && it["members"][0]["held"] == 1
     })
     .await;
     eventually("the job", || dir.path().join("began").exists()).await;
@@ -250,4 +250,43 @@ async fn expected_offset_stores_all_lines_or_none() {
         run(&cluster, &["consume", "in", "-e"]).await.text(),
         "a\nb\nc\n"
     );
+}
+
+#[tokio::test]
+async fn hang_up_and_the_echo_of_a_signal_let_the_job_finish() {
+    let (cluster, dir) = (with_topics(b"a\n").await, tempfile::tempdir().unwrap());
+    let script = "touch began; sleep 1";
+    let worker = qute(&cluster, &work("-q q", script))
+        .current_dir(&dir)
+        .spawn()
+        .unwrap();
+    eventually("the child", || dir.path().join("began").exists()).await;
+    let pid = rustix::process::Pid::from_raw(worker.id().unwrap().cast_signed()).unwrap();
+    for _ in 0..2 {
+        rustix::process::kill_process(pid, rustix::process::Signal::HUP).unwrap();
+        std::thread::sleep(Duration::from_millis(1));
+    }
+    finish(worker).await.expect(0).says("1 record done");
+}
+
+#[tokio::test]
+async fn closed_output_ends_the_worker_and_gives_up_no_record() {
+    let cluster = with_topics(b"a\n").await;
+    let flags = "-g g -e --retry-for 0s --dead-letters dead";
+    let (reader, writer) = std::io::pipe().unwrap();
+    drop(reader);
+    let worker = qute(&cluster, &work(flags, "cat")).stdout(writer).spawn();
+    let ended = finish(worker.unwrap()).await;
+    ended.expect(1).says("standard output is closed");
+    assert_eq!(run(&cluster, &["consume", "dead", "-e"]).await.out, b"");
+}
+
+#[tokio::test]
+async fn dead_letter_that_does_not_fit_names_its_record() {
+    let cluster = with_topics(&[&vec![b'x'; (1 << 20) - 20][..], b"\n"].concat()).await;
+    run(&cluster, &work("-q q --dead-letters dead", "exit 65"))
+        .await
+        .expect(1)
+        .says("topic in partition 0 offset 0")
+        .says("dead letter");
 }

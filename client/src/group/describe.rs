@@ -162,6 +162,8 @@ pub struct GroupMember {
     pub targets: Vec<GroupPartition>,
     /// Its claims.
     pub claims: Vec<GroupPartition>,
+    /// In a queue, how many records it holds. Its claims are then only watched for new records.
+    pub held: Option<u64>,
 }
 
 /// A topic that a member reads.
@@ -396,6 +398,7 @@ impl GroupMember {
             targets: partitions(&told.targets, topics)?,
             claims: partitions(&told.claims, topics)?,
             instance: (!told.instance.is_empty()).then_some(told.instance),
+            held: told.held,
             rack: told.rack,
             client: told.client,
             assignors: told.assignors.into_iter().map(AssignorName::told).collect(),

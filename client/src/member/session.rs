@@ -350,6 +350,10 @@ impl Session {
         if self.commit_at <= now {
             self.commit_at = env::deadline(self.commit_interval);
             self.member.commit();
+            let has_joined = matches!(*self.state.borrow(), SessionState::Joined);
+            if has_joined && !self.member.has_session() && self.wait_warnings.is_due() {
+                warn!(target: trace::GROUP, group = self.group, "the member has lost its session, and waits for a coordinator");
+            }
             if self.member.has_waited_long(now) && self.wait_warnings.is_due() {
                 warn!(target: trace::GROUP, group = self.group, "the member waits for its partitions: one that has crashed keeps them until its session expires");
             }

@@ -25,6 +25,8 @@ use crate::error::{Code, Error};
 use crate::record::ConsumedRecord;
 
 const SLOTS_DEFAULT: usize = 16;
+/// A worker that meets delayed records asks for up to so many more than it has slots, so that it gets past them quickly.
+const SURPLUS_MAX: usize = 1024;
 /// After a response, settlements wait so long for the other records. Otherwise the first quick job would get an exchange of
 /// its own.
 const LINGER: Duration = Duration::from_millis(1);
@@ -78,6 +80,8 @@ struct Held {
     /// The cluster time in the newest response, and when that has arrived.
     clock: Option<(u64, Instant)>,
     loans: BTreeMap<AssignmentId, Loan>,
+    /// How many records in a row were not due.
+    surplus: usize,
     ready: VecDeque<LentRecord>,
     /// Those that no exchange has taken: the partition, the grant and the offsets.
     settlements: Vec<(PartitionId, u64, Range<u64>, Outcome)>,
@@ -186,7 +190,7 @@ impl Loans {
 
     fn slots(&self) -> usize {
         match self.has_begun && !self.is_draining {
-            true => self.slots.unwrap_or(SLOTS_DEFAULT),
+            true => (self.slots.unwrap_or(SLOTS_DEFAULT) + self.held.surplus).min(SLOTS_MAX),
             false => 0,
         }
     }
@@ -312,6 +316,9 @@ impl Loans {
             .loans
             .extract_if(.., |_, it| !listed.contains(&(it.claim.id, it.claim.epoch)));
         let ended = ended.map(|(_, loan)| loan.claim).collect();
+        if self.held.loans.is_empty() && self.confirmed == self.settled {
+            self.held.surplus = 0;
+        }
         self.return_unwanted();
         ended
     }
@@ -366,6 +373,8 @@ impl Loans {
         let now_ms = self.held.clock.map_or(0, |(time_ms, at)| {
             time_ms.saturating_add(u64::try_from((now - at).as_millis()).unwrap_or(0))
         });
+        let open: usize = self.held.loans.values().map(|it| it.open.len()).sum();
+        let mut free = self.slots.unwrap_or(SLOTS_DEFAULT).saturating_sub(open);
         for mut record in records {
             let loan = self.held.loans.get_mut(&id);
             let Some(loan) =
@@ -386,10 +395,18 @@ impl Loans {
                 }
                 Some(due_ms) => {
                     qute_env::reached("queue.record_not_due");
+                    self.held.surplus = SURPLUS_MAX.min(self.held.surplus + 1);
                     self.settle(id, record.offset, Outcome::DueMs(due_ms));
                     continue;
                 }
             };
+            self.held.surplus = 0;
+            if free == 0 {
+                qute_env::reached("queue.surplus_returned");
+                self.settle(id, record.offset, Outcome::Untouched(true));
+                continue;
+            }
+            free -= 1;
             self.held.ready.push_back(LentRecord {
                 id,
                 record,

@@ -3572,6 +3572,9 @@ pub struct GroupMember {
     /// Its claims.
     #[prost(message, repeated, tag = "9")]
     pub claims: ::prost::alloc::vec::Vec<TopicPartitions>,
+    /// In a queue, the records that it holds. Its claims are the partitions that it watches for new records.
+    #[prost(uint64, optional, tag = "10")]
+    pub held: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CommitOffsetsRequest {

@@ -175,14 +175,11 @@ impl Queue {
     }
 
     fn room(&self, demand: &Demand<impl Fn(TopicId) -> bool>) -> Room {
-        let loans = || self.holders.get(&demand.member).into_iter().flatten();
-        let held = loans()
-            .map(|((_, start), (span, _))| span.end - start)
-            .sum();
+        let mut loans = self.holders.get(&demand.member).into_iter().flatten();
         Room {
-            records: demand.slots.saturating_sub(held),
+            records: demand.slots.saturating_sub(self.held_by(demand.member)),
             new_records: demand.unfinished_max.saturating_sub(self.unfinished),
-            suspect: loans().all(|(_, (span, _))| span.crashes == 0),
+            suspect: loans.all(|(_, (span, _))| span.crashes == 0),
         }
     }
 

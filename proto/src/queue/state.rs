@@ -32,6 +32,13 @@ impl Queue {
         }
     }
 
+    /// How many records a member holds.
+    #[must_use]
+    pub fn held_by(&self, member: MemberId) -> u64 {
+        let loans = self.holders.get(&member).into_iter().flatten();
+        loans.map(|((_, start), (span, _))| span.end - start).sum()
+    }
+
     /// Counts the unfinished records. Iterates over all spans.
     #[must_use]
     pub fn summary(&self, now_ms: u64, unfinished_max: u64) -> v1::QueueSummary {

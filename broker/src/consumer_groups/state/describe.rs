@@ -144,6 +144,7 @@ impl Group {
             .map(|(index, member)| GroupMember {
                 targets: take(&mut targets, index),
                 claims: take(&mut claims, index),
+                held: self.queue().map(|it| it.held_by(member.id)),
                 ..member_to_wire(member)
             })
             .collect()
@@ -190,6 +191,7 @@ fn member_to_wire(member: &Member) -> GroupMember {
         session_timeout_ms: member.session_timeout_ms,
         targets: Vec::new(),
         claims: Vec::new(),
+        held: None,
     }
 }
 

@@ -48,7 +48,9 @@ impl Group {
     /// Refuses a member of the other kind.
     pub(super) fn check_kind(&self, is_queue: bool) -> Result<(), v1::Error> {
         let text = match (self.queue.is_some(), is_queue) {
-            (true, false) => "the group is a queue: join it as a queue, or delete it first",
+            (true, false) => {
+                "the group is a queue: join it as one (`qute work -q`), or use another name"
+            }
             (false, true) if !self.members.is_empty() => {
                 "the group has ordinary members: it can become a queue once they have left"
             }

@@ -110,6 +110,9 @@ pub struct Member {
     pub targets: Vec<String>,
     /// What it holds, as `topic/partition`.
     pub claims: Vec<String>,
+    /// How many records it holds. Only the worker of a queue has it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub held: Option<u64>,
 }
 
 /// A group, as `group describe` shows it.
@@ -222,6 +225,7 @@ impl From<&GroupMember> for Member {
             topics: member.topics.iter().map(topic).collect(),
             targets: member.targets.iter().map(ToString::to_string).collect(),
             claims: member.claims.iter().map(ToString::to_string).collect(),
+            held: member.held,
         }
     }
 }
@@ -377,10 +381,11 @@ impl Report for Vec<Member> {
     fn rows(&self) -> Vec<Vec<String>> {
         let row = |member: &Member| {
             let claims = member.claims.join(", ");
-            let holds = match member.claims.len() {
-                0 => "nothing".to_owned(),
+            let holds = match (member.held, member.claims.len()) {
+                (Some(0), _) | (None, 0) => "nothing".to_owned(),
+                (Some(records), _) => counted(records, "record"),
                 // The table of partitions has the names.
-                many if claims.len() > HOLDS_MAX => counted(many, "partition"),
+                (_, many) if claims.len() > HOLDS_MAX => counted(many, "partition"),
                 _ => claims,
             };
             vec![
@@ -502,6 +507,7 @@ mod tests {
             session_timeout_ms: 10_000,
             topics: vec![],
             targets: vec![],
+            held: None,
             claims: (0..4)
                 .map(|number| format!("customer-orders-2026/{number}"))
                 .collect(),

@@ -12,6 +12,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use qute_client::{ConsumedRecord, Failure, HandlerError};
 use qute_proto::batch::RECORD_BYTES_MAX;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::{Child, ChildStdout, Command};
@@ -92,7 +93,7 @@ impl Program {
         }
     }
 
-    /// Completes when the command could not start.
+    /// Completes when the command could not start, or has nowhere to print.
     pub(super) async fn has_failed(&self) {
         self.failed.cancelled().await;
     }
@@ -111,11 +112,12 @@ impl Program {
     ) -> Result<Vec<u8>, HandlerError> {
         let (mut child, group) =
             ProcessGroup::spawn(&mut self.command(&record)).map_err(|error| {
-                let message = format!("can't start {}: {error}", self.name.display());
-                self.failure.get_or_init(|| CommandError::error(&message));
-                self.failed.cancel();
-                // It is not the record's fault, so the record is never given up.
-                Failure::retry_after(Duration::from_secs(1), message)
+                let name = self.name.display();
+                let hint = match name.to_string().contains(' ') {
+                    true => "; no shell is involved: write sh -c '...'",
+                    false => "",
+                };
+                self.fail(format!("can't start {name}: {error}{hint}"))
             })?;
         let (stdin, stdout) = (child.stdin.take(), child.stdout.take());
         let feed = async {
@@ -138,9 +140,19 @@ impl Program {
         let cause = format!("the command has ended with {status}");
         match status.code() {
             Some(0) => Ok(output),
+            _ if !self.keeps_output && is_output_closed() => {
+                Err(self.fail("standard output is closed".to_owned()).into())
+            }
             Some(EXIT_GIVE_UP) => Err(Failure::never_retry(cause).into()),
             _ => Err(cause.into()),
         }
+    }
+
+    /// Ends the worker. It is not the record's fault, so the record is never given up.
+    fn fail(&self, message: String) -> Failure {
+        self.failure.get_or_init(|| CommandError::error(&message));
+        self.failed.cancel();
+        Failure::retry_after(Duration::from_secs(1), message)
     }
 
     fn command(&self, record: &ConsumedRecord) -> Command {
@@ -165,6 +177,13 @@ impl Program {
         }
         command
     }
+}
+
+fn is_output_closed() -> bool {
+    let stdout = io::stdout();
+    let mut fds = [PollFd::new(&stdout, PollFlags::empty())];
+    // Asked for nothing, poll reports errors and hang-ups only.
+    poll(&mut fds, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
 }
 
 async fn read_output(stdout: Option<ChildStdout>) -> Result<Vec<u8>, HandlerError> {

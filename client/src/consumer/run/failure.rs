@@ -8,7 +8,7 @@ use tracing::{debug, warn};
 use super::schedule::Job;
 use super::{Delivery, Letter, OpenRecord, Run};
 use crate::env;
-use crate::error::{Code, Error};
+use crate::error::{Code, Error, ErrorKind};
 use crate::record::ConsumedRecord;
 use crate::retry::{HandlerError, Retry, retry_of};
 use crate::trace;
@@ -119,8 +119,21 @@ fn attempts_of(open: &OpenRecord, job: &Job<OpenRecord>) -> u32 {
         .saturating_add(job.attempts.count)
 }
 
+/// Why a dead letter is not stored. If it is too large, the error names the record that holds up the run.
+pub(super) fn not_set_aside(error: Error, record: Option<&Delivery>) -> Error {
+    let Some(record) = record.filter(|_| error.kind() == ErrorKind::TooLarge) else {
+        return error;
+    };
+    let message = "the record has failed, and is too large for a dead letter with its headers";
+    let named = Error::new(error.exact(), message).with_cause(&error);
+    let named = named.at(&record.topic, record.partition);
+    named.with_offset(record.offset)
+}
+
 fn failed(record: &ConsumedRecord, error: HandlerError, attempts: u32) -> Error {
-    let message = format!("the record failed permanently after {attempts} attempts: {error}");
+    let plural = if attempts == 1 { "" } else { "s" };
+    let message =
+        format!("the record failed permanently after {attempts} attempt{plural}: {error}");
     let failed = Error::new(Code::HandlerFailed, message).with_boxed_source(error);
     let failed = failed.at(&record.topic, record.partition);
     failed

@@ -500,8 +500,10 @@ impl Run {
                     let pause = self.policy.next_pause(&mut job.attempts, random());
                     self.schedule.retry(job, env::deadline(pause));
                 } else {
+                    let first = job.records().next().map(|it| &it.delivery);
+                    let error = failure::not_set_aside(error.into(), first);
                     self.schedule.done(job, env::now());
-                    self.fail(error.into());
+                    self.fail(error);
                 }
             }
         }

@@ -359,6 +359,11 @@ impl Group {
             session_timeout_ms: join.session_timeout_ms,
             targets: self.partitions_of(&join.member_id, |slot| &slot.target),
             claims: self.partitions_of(&join.member_id, |slot| &slot.holder),
+            held: self
+                .queue
+                .as_ref()
+                .zip(qute_proto::ids::MemberId::from_wire(&join.member_id))
+                .map(|(queue, id)| queue.held_by(id)),
         };
         self.members.iter().map(tell).collect()
     }
