@@ -290,3 +290,15 @@ async fn dead_letter_that_does_not_fit_names_its_record() {
         .says("topic in partition 0 offset 0")
         .says("dead letter");
 }
+
+#[tokio::test]
+async fn command_gets_its_whole_input_although_its_worker_is_killed() {
+    let cluster = with_topics(&[&vec![b'x'; 300_000][..], b"\n"].concat()).await;
+    let dir = tempfile::tempdir().unwrap();
+    let script = "kill -KILL $PPID; wc -c > bytes.new; mv bytes.new bytes";
+    let mut worker = qute(&cluster, &work("-q q", script));
+    worker.current_dir(&dir).status().await.unwrap();
+    let bytes = dir.path().join("bytes");
+    eventually("the command", || bytes.exists()).await;
+    assert_eq!(std::fs::read_to_string(bytes).unwrap().trim(), "300000");
+}

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
+use std::fs::File;
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::FileExt as _;
 use std::process::Stdio;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
@@ -13,8 +15,9 @@ use base64::engine::general_purpose::STANDARD;
 use qute_client::{ConsumedRecord, Failure, HandlerError};
 use qute_proto::batch::RECORD_BYTES_MAX;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::process::{Pid, Signal, kill_process_group};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::AsyncReadExt as _;
 use tokio::process::{Child, ChildStdout, Command};
 use tokio_util::sync::CancellationToken;
 
@@ -110,28 +113,19 @@ impl Program {
         self: Arc<Self>,
         record: ConsumedRecord,
     ) -> Result<Vec<u8>, HandlerError> {
-        let (mut child, group) =
-            ProcessGroup::spawn(&mut self.command(&record)).map_err(|error| {
-                let name = self.name.display();
-                let hint = match name.to_string().contains(' ') {
-                    true => "; no shell is involved: write sh -c '...'",
-                    false => "",
-                };
-                self.fail(format!("can't start {name}: {error}{hint}"))
-            })?;
-        let (stdin, stdout) = (child.stdin.take(), child.stdout.take());
-        let feed = async {
-            if let Some((mut stdin, value)) = stdin.zip(record.value) {
-                // A command need not read its input.
-                let _ = stdin.write_all(&value).await;
-            }
-            std::future::pending().await
-        };
-        let exit = async {
-            let status = tokio::select! {
-                status = child.wait() => status?,
-                never = feed => never,
+        let started = input(record.value.as_deref().unwrap_or_default())
+            .and_then(|input| ProcessGroup::spawn(self.command(&record).stdin(input)));
+        let (mut child, group) = started.map_err(|error| {
+            let name = self.name.display();
+            let hint = match name.to_string().contains(' ') {
+                true => "; no shell is involved: write sh -c '...'",
+                false => "",
             };
+            self.fail(format!("can't start {name}: {error}{hint}"))
+        })?;
+        let stdout = child.stdout.take();
+        let exit = async {
+            let status = child.wait().await?;
             // What it has left in the background would keep the output open.
             drop(group);
             Ok::<_, HandlerError>(status)
@@ -159,7 +153,6 @@ impl Program {
         let mut command = Command::new(&self.name);
         command
             .args(&self.arguments)
-            .stdin(Stdio::piped())
             .env("QUTE_RECORD_TOPIC", &*record.topic)
             .env("QUTE_RECORD_PARTITION", record.partition.to_string())
             .env("QUTE_RECORD_OFFSET", record.offset.to_string())
@@ -177,6 +170,13 @@ impl Program {
         }
         command
     }
+}
+
+/// A file in memory. With a pipe, a command whose worker is killed would take a part of the value for all of it.
+fn input(value: &[u8]) -> io::Result<File> {
+    let file = File::from(memfd_create("record", MemfdFlags::CLOEXEC)?);
+    file.write_all_at(value, 0)?;
+    Ok(file)
 }
 
 fn is_output_closed() -> bool {
