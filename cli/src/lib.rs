@@ -134,6 +134,7 @@ async fn connected(command: Command, global: &Global) -> Result<Exit, CommandErr
         Command::Acl(command) => commands::access::acl(command, global).await,
         Command::Group(command) => commands::group::run(command, global).await,
         Command::Top(args) => commands::top::run(args, global, &interrupt()?).await,
+        Command::Console(args) => commands::console::run(&args, global, &interrupt()?).await,
         Command::Bench(command) => commands::bench::run(command, global, &interrupt()?).await,
         Command::Doctor => commands::doctor::run(global).await,
         Command::Cert(command) => commands::cert::run(command),

@@ -18,6 +18,10 @@ pub struct Dev {
     /// Port of the first broker
     #[arg(long, value_name = "PORT", default_value_t = 7700, value_parser = clap::value_parser!(u16).range(1..=65_300))]
     pub port: u16,
+
+    /// Also serve the web console, on a free port
+    #[arg(long)]
+    pub console: bool,
 }
 
 #[cfg(test)]

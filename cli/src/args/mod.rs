@@ -6,6 +6,7 @@ mod access;
 mod bench;
 mod cert;
 mod cluster;
+mod console;
 mod consume;
 mod context;
 mod dev;
@@ -33,6 +34,7 @@ pub use access::{AclCommand, QuotaCommand, Rule, TokenOptions, UserCommand};
 pub use bench::{BenchCommand, BenchLoad};
 pub use cert::{CertCommand, CertificateFiles, Credentials};
 pub use cluster::{ClusterCommand, Restore};
+pub use console::Console;
 pub use consume::Consume;
 pub use context::ContextCommand;
 pub use dev::Dev;
@@ -45,6 +47,7 @@ pub use partition_of::PartitionOf;
 pub use produce::{Compression, Delimiter, InputForm, KeyPartitioner, Produce, RecordInput};
 pub use top::Top;
 pub use topic::TopicCommand;
+pub(crate) use work::REDRIVE_GROUP;
 pub use work::{Redrive, Work};
 
 /// The address of a broker that runs with its defaults.
@@ -189,6 +192,8 @@ pub enum Command {
     Group(GroupCommand),
     /// Monitor brokers, topics and groups live
     Top(Top),
+    /// Serve a web console on this machine
+    Console(Console),
     /// Export consumer group lag to Prometheus
     Exporter(Exporter),
     /// Benchmark throughput and latency

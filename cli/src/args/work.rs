@@ -8,6 +8,8 @@ use clap::{ArgGroup, Args};
 use crate::text::duration;
 use crate::text::position::{self, StartPosition};
 
+pub(crate) const REDRIVE_GROUP: &str = "qute-redrive";
+
 /// `qute work`
 #[derive(Debug, Args)]
 #[command(
@@ -87,7 +89,7 @@ pub struct Redrive {
     pub topic: String,
 
     /// The group that remembers what was redriven
-    #[arg(short, long, value_name = "GROUP", default_value = "qute-redrive")]
+    #[arg(short, long, value_name = "GROUP", default_value = REDRIVE_GROUP)]
     pub group: String,
 
     /// Write to this topic instead of each record's origin

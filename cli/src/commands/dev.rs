@@ -2,7 +2,7 @@
 //!
 //! Broker i keeps its data in `<data dir>/broker-<i>`, so that the same command finds the same
 //! cluster again. Standard output gets one line, `ready <bootstrap list>`, once every broker
-//! serves; SIGINT or SIGTERM stops them all in order.
+//! serves, and with `--console` a second one; SIGINT or SIGTERM stops them all in order.
 
 use std::path::Path;
 use std::time::Duration;
@@ -11,15 +11,18 @@ use futures::future::join_all;
 use qute_broker::Config;
 use qute_broker::{Broker, StartError};
 
-use crate::args::{Dev, Global, Output};
+use crate::args::{Console, Credentials, Dev, Global, Output};
+use crate::connection::failure;
 use crate::exit::{CommandError, Exit};
 use crate::interrupt::Interrupt;
 use crate::output::{print_text, say};
+use crate::target::{Target, TargetOrigin};
 
 /// How far HTTP ports are from the gRPC ones.
 const HTTP_PORT_OFFSET: u16 = 80;
 /// How long the brokers may take to form the cluster, without `--timeout`.
 const FORM_TIMEOUT: Duration = Duration::from_secs(60);
+const CONSOLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs the command until a signal comes.
 ///
@@ -44,9 +47,21 @@ pub async fn run(args: &Dev, global: &Global, interrupt: &Interrupt) -> Result<E
         () = interrupt.wait() => return Ok(Exit::Done),
     };
     let timeout = global.timeout.unwrap_or(FORM_TIMEOUT);
+    let serving = async {
+        tokio::select! {
+            formed = form(&brokers, timeout, global.output) => formed?,
+            () = interrupt.wait() => return Ok(Exit::Done),
+        };
+        if args.console {
+            return serve_console(&brokers, global, interrupt).await;
+        }
+        interrupt.wait().await;
+        Ok(Exit::Done)
+    };
     let ended = tokio::select! {
-        ended = serve(&brokers, timeout, global.output) => ended,
-        () = interrupt.wait() => Ok(Exit::Done),
+        biased;
+        failure = any_fatal(&brokers) => Err(failure),
+        ended = serving => ended,
     };
     join_all(brokers.into_iter().map(Broker::shutdown)).await;
     if let Some(dir) = temporary
@@ -115,17 +130,9 @@ fn not_started(error: &StartError) -> CommandError {
     }
 }
 
-/// Waits until all serve, says so, and returns only if that or a broker fails.
-async fn serve(
-    brokers: &[Broker],
-    timeout: Duration,
-    output: Output,
-) -> Result<Exit, CommandError> {
-    let forming = join_all(brokers.iter().map(|broker| broker.ready(timeout)));
-    let ready = tokio::select! {
-        ready = forming => ready,
-        failure = any_fatal(brokers) => return Err(failure),
-    };
+/// Waits until all serve, and says so.
+async fn form(brokers: &[Broker], timeout: Duration, output: Output) -> Result<Exit, CommandError> {
+    let ready = join_all(brokers.iter().map(|broker| broker.ready(timeout))).await;
     let waits: Vec<String> = brokers
         .iter()
         .zip(ready)
@@ -147,8 +154,30 @@ async fn serve(
     print_text(&match output {
         Output::Json | Output::Jsonl => format!("{}\n", serde_json::json!({ "ready": addresses })),
         Output::Table | Output::Raw => format!("ready {}\n", addresses.join(",")),
-    })?;
-    Err(any_fatal(brokers).await)
+    })
+}
+
+/// For these brokers, whatever cluster the flags or a context name.
+async fn serve_console(
+    brokers: &[Broker],
+    global: &Global,
+    interrupt: &Interrupt,
+) -> Result<Exit, CommandError> {
+    let addresses: Vec<&str> = brokers.iter().map(Broker::address).collect();
+    let target = Target {
+        bootstrap: addresses
+            .join(",")
+            .parse()
+            .map_err(|error| failure(&error))?,
+        credentials: Credentials::default(),
+        source: TargetOrigin::Flag,
+    };
+    let args = Console {
+        port: 0,
+        read_only: false,
+        interval: CONSOLE_INTERVAL,
+    };
+    super::console::serve(&args, target, global, interrupt).await
 }
 
 async fn any_fatal(brokers: &[Broker]) -> CommandError {
@@ -171,6 +200,7 @@ mod tests {
             brokers,
             data_dir: None,
             port: 7700,
+            console: false,
         }
     }
 

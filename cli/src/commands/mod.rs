@@ -4,6 +4,7 @@ pub mod access;
 pub mod bench;
 pub mod cert;
 pub mod cluster;
+pub mod console;
 pub mod consume;
 pub mod context;
 pub mod dev;

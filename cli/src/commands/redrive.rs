@@ -33,7 +33,7 @@ struct Cause {
 
 /// What is printed. Scripts depend on the JSON shape.
 #[derive(Debug, Serialize)]
-struct Redriven {
+pub(super) struct Redriven {
     executed: bool,
     /// Records without the headers of a dead letter.
     skipped: u64,
@@ -74,10 +74,36 @@ pub async fn run(
         client = connect(global) => client?,
         () = interrupt.wait() => return Err(interrupted()),
     };
+    let report = redrive(&args, client, global.delivery_timeout(), interrupt).await?;
+    if report.skipped > 0 {
+        let records = counted(report.skipped, "record");
+        say(format_args!(
+            "warning: skipped {records} without the headers of a dead letter"
+        ));
+    }
+    output::print(&report, global.output)?;
+    let letters = counted(
+        report.causes.iter().map(|it| it.records).sum::<u64>(),
+        "dead letter",
+    );
+    match args.execute {
+        true => say(format_args!("wrote {letters} back")),
+        false => say(format_args!("dry run: --execute writes {letters} back")),
+    }
+    Ok(Exit::Done)
+}
+
+/// `patience` limits each wait for records and each write.
+pub(super) async fn redrive(
+    args: &Redrive,
+    client: Client,
+    patience: Duration,
+    interrupt: &Interrupt,
+) -> Result<Redriven, CommandError> {
     let mut redriving = Redriving {
-        args: &args,
+        args,
         client,
-        patience: global.delivery_timeout(),
+        patience,
         topics: BTreeSet::new(),
         counts: BTreeMap::new(),
         skipped: 0,
@@ -101,14 +127,8 @@ pub async fn run(
         }
         return Err(error);
     }
-    if redriving.skipped > 0 {
-        let records = counted(redriving.skipped, "record");
-        say(format_args!(
-            "warning: skipped {records} without the headers of a dead letter"
-        ));
-    }
     let causes = redriving.counts.into_iter();
-    let report = Redriven {
+    Ok(Redriven {
         executed: args.execute,
         skipped: redriving.skipped,
         causes: causes
@@ -118,13 +138,7 @@ pub async fn run(
                 records,
             })
             .collect(),
-    };
-    output::print(&report, global.output)?;
-    match args.execute {
-        true => say(format_args!("wrote {letters} back")),
-        false => say(format_args!("dry run: --execute writes {letters} back")),
-    }
-    Ok(Exit::Done)
+    })
 }
 
 fn interrupted() -> CommandError {

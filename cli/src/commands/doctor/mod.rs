@@ -17,7 +17,7 @@ mod queues;
 mod reach;
 mod report;
 
-use qute_client::Client;
+use qute_client::{BrokerStatus, Client};
 
 use crate::args::Global;
 use crate::connection::{config_for, failure};
@@ -36,21 +36,7 @@ use report::Diagnosis;
 pub async fn run(global: &Global) -> Result<Exit, CommandError> {
     let target = Target::resolve(global)?;
     let client = Client::lazy(config_for(&target, global)?).map_err(|error| failure(&error))?;
-    let asked = gather::gather(&client, target.bootstrap.addresses());
-    let both = futures::future::join(MixedClusters::find(&client, &target), asked);
-    let diagnosis = Diagnosis::of(match waiting("looking at the cluster", both).await {
-        // Of two clusters, nobody knows which is meant.
-        (Some(mixed), _) => {
-            let advice = mixed_clusters::advice(&target);
-            vec![checks::fail(
-                "bootstrap",
-                &mixed.minority,
-                mixed.message(),
-                advice,
-            )]
-        }
-        (None, findings) => checks::all(&findings, &target),
-    });
+    let (diagnosis, _) = waiting("looking at the cluster", diagnose(&client, &target)).await;
     diagnosis.print(global.output)?;
     say(format_args!(
         "{}{}",
@@ -61,4 +47,27 @@ pub async fn run(global: &Global) -> Result<Exit, CommandError> {
         0 => Exit::Done,
         _ => Exit::Error,
     })
+}
+
+/// Also returns what each broker has said about itself.
+pub(super) async fn diagnose(client: &Client, target: &Target) -> (Diagnosis, Vec<BrokerStatus>) {
+    let asked = gather::gather(client, target.bootstrap.addresses());
+    let (mixed, findings) = futures::future::join(MixedClusters::find(client, target), asked).await;
+    let checks = match mixed {
+        // Of two clusters, nobody knows which is meant.
+        Some(mixed) => {
+            let advice = mixed_clusters::advice(target);
+            vec![checks::fail(
+                "bootstrap",
+                &mixed.minority,
+                mixed.message(),
+                advice,
+            )]
+        }
+        None => checks::all(&findings, target),
+    };
+    (
+        Diagnosis::of(checks),
+        findings.brokers().into_iter().cloned().collect(),
+    )
 }

@@ -15,7 +15,7 @@ const INDENT: usize = 6;
 /// How a check went.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Status {
+pub(crate) enum Status {
     /// It is well.
     Ok,
     /// It works and may need a look.
@@ -44,7 +44,7 @@ impl Status {
 
 /// One thing that was looked at.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(super) struct Check {
+pub(crate) struct Check {
     /// What kind of thing: `bootstrap`, `cluster`, `broker`, `version`, `clock`, `disk`, `replicas`,
     /// `partitions`, `fault`.
     pub check: &'static str,
@@ -60,7 +60,7 @@ pub(super) struct Check {
 
 /// All checks, counted.
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct Diagnosis {
+pub(crate) struct Diagnosis {
     /// The worst of them.
     pub status: Status,
     /// How many are well.

@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | `report.rs` | what is printed |
 
-mod report;
+pub(super) mod report;
 
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -232,7 +232,7 @@ fn plan(args: &Reset) -> Result<ResetPlan, CommandError> {
     Ok(plan)
 }
 
-fn target(to: ResetTarget) -> ResetTo {
+pub(super) fn target(to: ResetTarget) -> ResetTo {
     match to {
         ResetTarget::Start => ResetTo::Start,
         ResetTarget::End => ResetTo::End,

@@ -87,6 +87,9 @@ pub struct PartitionProgress {
     pub high_watermark: Option<u64>,
     /// Records that are there and that the group has yet to read; null if the ends are not known.
     pub lag: Option<u64>,
+    /// The age of the oldest of them, if it was asked for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lag_ms: Option<u128>,
     /// Who holds it.
     pub member: Option<String>,
 }
@@ -204,6 +207,7 @@ impl From<&PartitionLag> for PartitionProgress {
             log_start_offset: lag.bounds.map(|bounds| bounds.log_start_offset),
             high_watermark: lag.bounds.map(|bounds| bounds.high_watermark),
             lag: lag.lag,
+            lag_ms: lag.age.map(|age| age.as_millis()),
             member: lag.member.map(|member| member.to_string()),
         }
     }
@@ -474,6 +478,7 @@ mod tests {
             log_start_offset: Some(0),
             high_watermark: Some(50),
             lag: Some(50_u64.saturating_sub(committed.unwrap_or(0))),
+            lag_ms: None,
             member: None,
         }
     }

@@ -249,6 +249,7 @@ mod tests {
             records: Some(1_000 * number),
             in_per_s: Some(number as f64),
             out_per_s: None,
+            ..TopicRow::default()
         };
         let group = |name: &str, lag| GroupRow {
             name: name.to_owned(),
@@ -257,6 +258,7 @@ mod tests {
             partitions: 6,
             lag: Some(lag),
             out_per_s: Some(7.5),
+            ..GroupRow::default()
         };
         Picture {
             cluster: Some("c".to_owned()),

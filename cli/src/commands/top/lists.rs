@@ -238,6 +238,7 @@ mod tests {
             records: Some(5),
             in_per_s,
             out_per_s: None,
+            ..TopicRow::default()
         }
     }
 
@@ -279,6 +280,7 @@ mod tests {
                 partitions: 2,
                 lag: Some(3),
                 out_per_s: Some(0.25),
+                ..GroupRow::default()
             }],
             ..Picture::default()
         };

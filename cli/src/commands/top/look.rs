@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use futures::future::join_all;
-use qute_client::group::{GroupListing, GroupPartition};
+use futures::future::OptionFuture;
+use qute_client::group::{GroupLag, GroupListing, PartitionLag};
 use qute_client::{Client, OffsetBounds, OffsetQuery, OffsetSpec, Result, TopicDescription};
 use tokio::time::Instant;
 
@@ -18,6 +18,8 @@ const GROUPS_AT_ONCE: usize = 64;
 #[derive(Debug)]
 pub struct Looker {
     client: Client,
+    /// Without it, a caller who may not see them causes no refusal.
+    pub asks_for_brokers: bool,
     /// As far as known; offsets may be some looks old.
     groups: BTreeMap<String, GroupSample>,
     /// The last group whose offsets were asked for.
@@ -29,6 +31,7 @@ impl Looker {
     pub fn new(client: Client) -> Self {
         Self {
             client,
+            asks_for_brokers: true,
             groups: BTreeMap::new(),
             turn: String::new(),
         }
@@ -44,7 +47,7 @@ impl Looker {
     pub async fn look(&mut self) -> Result<Sample> {
         let groups = self.client.groups();
         let (info, topics, listed) = tokio::join!(
-            self.client.cluster_info(),
+            OptionFuture::from(self.asks_for_brokers.then(|| self.client.cluster_info())),
             self.client.list_topics(),
             groups.list()
         );
@@ -60,14 +63,15 @@ impl Looker {
         }
         let ends = self.ends(&topics, &mut trouble).await;
         let (cluster, controller, brokers) = match info {
-            Ok(info) => {
+            None => (None, None, Vec::new()),
+            Some(Ok(info)) => {
                 let unsettled = unsettled(&info).into_iter();
                 let unsettled = unsettled.map(|it| format!("{}: {}", it.partition, it.describe()));
                 trouble.extend(info.faults.into_iter().chain(info.waits).chain(unsettled));
                 let cluster = info.cluster_id.map(|id| id.to_string());
                 (cluster, info.controller, info.brokers)
             }
-            Err(error) => {
+            Some(Err(error)) => {
                 trouble.push(error.to_string());
                 (None, None, Vec::new())
             }
@@ -89,6 +93,7 @@ impl Looker {
         for group in listed {
             let mut sample = known.remove(&group.group).unwrap_or_default();
             sample.state = group.state.to_string();
+            sample.is_queue = group.queue.is_some();
             sample.members = u64::from(group.members);
             self.groups.insert(group.group, sample);
         }
@@ -96,21 +101,21 @@ impl Looker {
 
     /// Offsets of the groups whose turn it is.
     async fn take_offsets(&mut self, trouble: &mut Vec<String>) {
+        if self.groups.is_empty() {
+            return;
+        }
         let after = (Bound::Excluded(self.turn.clone()), Bound::Unbounded);
         let names = self.groups.range(after).chain(&self.groups);
         let count = self.groups.len().min(GROUPS_AT_ONCE);
         let names: Vec<String> = names.take(count).map(|(name, _)| name.clone()).collect();
-        let groups = self.client.groups();
-        let asked = names.iter().map(|name| groups.offsets(name));
-        let answers = join_all(asked).await;
+        let asked = Vec::from_iter(names.iter().map(String::as_str));
+        let answers = match self.client.groups().lags(&asked).await {
+            Ok(answers) => answers,
+            Err(error) => return trouble.push(format!("groups: {error}")),
+        };
         for (name, answer) in names.iter().zip(answers) {
             match (answer, self.groups.get_mut(name)) {
-                (Ok(offsets), Some(sample)) => {
-                    let key = |at: &GroupPartition| (at.topic_id, at.partition);
-                    let offsets = offsets.into_iter();
-                    sample.offsets = offsets.map(|it| (key(&it.partition), it.offset)).collect();
-                    sample.told_at = Some(Instant::now());
-                }
+                (Ok(lag), Some(sample)) => take_lag(sample, &lag),
                 (Err(error), _) => trouble.push(format!("group {name}: {error}")),
                 (Ok(_), None) => {}
             }
@@ -159,4 +164,23 @@ impl Looker {
         }
         ends
     }
+}
+
+fn take_lag(sample: &mut GroupSample, lag: &GroupLag) {
+    let key = |it: &PartitionLag| (it.partition.topic_id, it.partition.partition);
+    let of = |value: fn(&PartitionLag) -> Option<u64>| {
+        let partitions = lag.partitions.iter();
+        partitions
+            .filter_map(|it| Some((key(it), value(it)?)))
+            .collect()
+    };
+    sample.offsets = of(|it| it.committed);
+    sample.lags = of(|it| it.lag);
+    let existing = lag
+        .partitions
+        .iter()
+        .filter(|it| it.partition.topic.is_some());
+    let ages: Option<Vec<_>> = existing.map(|it| it.age).collect();
+    sample.age = ages.and_then(|ages| ages.into_iter().max());
+    sample.told_at = Some(Instant::now());
 }

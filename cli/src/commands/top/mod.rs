@@ -30,8 +30,8 @@ use crate::exit::{CommandError, Exit};
 use crate::interrupt::Interrupt;
 use crate::target::Target;
 use crate::terminal;
-use look::Looker;
-use picture::Picture;
+pub(super) use look::Looker;
+pub(super) use picture::Picture;
 
 /// A leader that does not answer holds a look up by this much at most.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);

@@ -23,6 +23,12 @@ pub struct GroupSample {
     pub told_at: Option<Instant>,
     /// Committed offsets.
     pub offsets: BTreeMap<PartitionKey, u64>,
+    /// The lag of its partitions at that time. That of a queue does not follow from its offsets.
+    pub lags: BTreeMap<PartitionKey, u64>,
+    /// The age of its oldest unread record at that time.
+    pub age: Option<Duration>,
+    /// It is a queue.
+    pub is_queue: bool,
 }
 
 /// One look at the cluster.
@@ -87,7 +93,7 @@ pub struct BrokerRow {
 }
 
 /// A topic.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Default, Serialize)]
 pub struct TopicRow {
     /// Name.
     pub name: String,
@@ -101,10 +107,12 @@ pub struct TopicRow {
     pub in_per_s: Option<f64>,
     /// Offsets committed by groups a second, over all groups.
     pub out_per_s: Option<f64>,
+    /// The largest lag that a group has in it.
+    pub lag: Option<u64>,
 }
 
 /// A group.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Default, Serialize)]
 pub struct GroupRow {
     /// Name.
     pub name: String,
@@ -119,6 +127,12 @@ pub struct GroupRow {
     pub lag: Option<u64>,
     /// Offsets committed a second.
     pub out_per_s: Option<f64>,
+    /// The age of its oldest unread record.
+    pub lag_ms: Option<u128>,
+    /// What it reads.
+    pub topics: Vec<String>,
+    /// It is a queue.
+    pub is_queue: bool,
 }
 
 impl Picture {
@@ -127,9 +141,14 @@ impl Picture {
     pub fn between(before: Option<&Sample>, now: &Sample) -> Self {
         let written = before.map(|before| written(before, now));
         let committed = committed(before, now);
+        let mut lag_of: BTreeMap<TopicId, Option<u64>> = BTreeMap::new();
         let groups = now.groups.iter().map(|(name, group)| {
-            let rates = committed.get(name.as_str());
-            group_row(name, group, now, rates)
+            let lags = lags(group, now);
+            for (topic, lag) in &lags {
+                let largest = lag_of.entry(topic.id).or_default();
+                *largest = (*largest).max(*lag);
+            }
+            group_row(name, group, &lags, committed.get(name.as_str()))
         });
         let groups: Vec<_> = groups.collect();
         let mut out_of: BTreeMap<TopicId, f64> = BTreeMap::new();
@@ -140,7 +159,10 @@ impl Picture {
             let into = written
                 .as_ref()
                 .and_then(|written| written.get(&topic.id).copied());
-            topic_row(topic, now, into, out_of.get(&topic.id).copied())
+            TopicRow {
+                lag: lag_of.get(&topic.id).copied().flatten(),
+                ..topic_row(topic, now, into, out_of.get(&topic.id).copied())
+            }
         });
         let topics: Vec<_> = topics.collect();
         Self {
@@ -225,34 +247,53 @@ fn committed<'a>(
     rates
 }
 
-fn group_row(
-    name: &str,
-    group: &GroupSample,
-    now: &Sample,
-    rates: Option<&BTreeMap<TopicId, f64>>,
-) -> GroupRow {
-    let read: BTreeSet<TopicId> = group.offsets.keys().map(|key| key.0).collect();
-    // Of a topic that is gone nothing is left to read; of the others all partitions count.
-    let topics = now.topics.iter().filter(|topic| read.contains(&topic.id));
-    let keys = topics.flat_map(|topic| {
-        let partitions = topic.partitions.iter();
-        partitions.map(|partition| (topic.id, partition.partition))
-    });
+/// The topics that a group reads, each with its lag. That is unknown as long as the lag of one partition is.
+fn lags<'a>(group: &GroupSample, now: &'a Sample) -> Vec<(&'a TopicDescription, Option<u64>)> {
+    let read: BTreeSet<TopicId> = group
+        .offsets
+        .keys()
+        .chain(group.lags.keys())
+        .map(|key| key.0)
+        .collect();
     let left = |key: PartitionKey| {
+        if let Some(lag) = group.lags.get(&key).filter(|_| group.is_queue) {
+            return Some(*lag);
+        }
         let ends = now.ends.get(&key)?;
         let committed = group.offsets.get(&key).copied().unwrap_or(0);
         let next = committed.max(ends.log_start_offset);
         Some(ends.high_watermark.saturating_sub(next))
     };
-    // Unknown as long as one of them is.
-    let lag = group.told_at.and_then(|_| keys.map(left).sum());
+    // Of a topic that is gone nothing is left to read; of the others all partitions count.
+    let topics = now.topics.iter().filter(|topic| read.contains(&topic.id));
+    let lag = |topic: &TopicDescription| {
+        topic
+            .partitions
+            .iter()
+            .map(|it| left((topic.id, it.partition)))
+            .sum()
+    };
+    topics.map(|topic| (topic, lag(topic))).collect()
+}
+
+fn group_row(
+    name: &str,
+    group: &GroupSample,
+    lags: &[(&TopicDescription, Option<u64>)],
+    rates: Option<&BTreeMap<TopicId, f64>>,
+) -> GroupRow {
     GroupRow {
         name: name.to_owned(),
         state: group.state.clone(),
         members: group.members,
         partitions: group.offsets.len(),
-        lag,
+        lag: group
+            .told_at
+            .and_then(|_| lags.iter().map(|(_, lag)| *lag).sum()),
         out_per_s: rates.map(|rates| rates.values().sum()),
+        lag_ms: group.age.map(|age| age.as_millis()),
+        topics: lags.iter().map(|(topic, _)| topic.name.clone()).collect(),
+        is_queue: group.is_queue,
     }
 }
 
@@ -279,6 +320,7 @@ fn topic_row(
         }),
         in_per_s,
         out_per_s,
+        lag: None,
     }
 }
 
@@ -370,6 +412,7 @@ pub(super) mod tests {
             members: 2,
             told_at,
             offsets: offsets.iter().copied().collect(),
+            ..GroupSample::default()
         }
     }
 
@@ -432,6 +475,22 @@ pub(super) mod tests {
         // Without one of the ends the lag is not known.
         now.ends.remove(&(id(1), 1));
         assert_eq!(Picture::between(Some(&before), &now).groups[0].lag, None);
+    }
+
+    #[test]
+    fn lag_of_a_queue_is_its_backlog_and_that_of_a_topic_the_largest() {
+        let (_, mut now) = looks();
+        now.ends = [((id(1), 0), ends(0, 100)), ((id(1), 1), ends(0, 0))].into();
+        let queue = GroupSample {
+            is_queue: true,
+            lags: [((id(1), 0), 3)].into(),
+            ..group(Some(now.at), &[((id(1), 0), 0)])
+        };
+        let group = group(Some(now.at), &[((id(1), 0), 90)]);
+        now.groups = [("g".to_owned(), group), ("q".to_owned(), queue)].into();
+        let picture = Picture::between(None, &now);
+        assert_eq!(picture.groups[1].lag, Some(3));
+        assert_eq!(picture.topics[0].lag, Some(10));
     }
 
     #[test]

@@ -139,6 +139,7 @@ mod tests {
                 records: Some(12),
                 in_per_s: Some(3.0),
                 out_per_s: None,
+                ..TopicRow::default()
             }],
             ..Picture::default()
         }

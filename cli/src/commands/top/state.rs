@@ -98,6 +98,7 @@ mod tests {
             records: None,
             in_per_s: None,
             out_per_s: None,
+            ..TopicRow::default()
         };
         List::all(&Picture {
             topics: (0..topics).map(topic).collect(),

@@ -4,7 +4,8 @@ mod settings;
 mod trim;
 
 use qute_client::{
-    BrokerId, Client, KeyRanges, ReplicaDescription, ReplicaRole, TopicDescription, TopicSpec,
+    BrokerId, Client, ClusterInfo, KeyRanges, ReplicaDescription, ReplicaRole, TopicDescription,
+    TopicSpec,
 };
 use qute_proto::topic::check_name;
 use serde::Serialize;
@@ -15,6 +16,7 @@ use crate::exit::{CommandError, Exit};
 use crate::output::{self, Partition, Replica, Report, Topic, TopicSummary, say};
 use crate::progress::waiting;
 use crate::text::counted;
+pub(super) use settings::settings_of;
 
 /// Runs the command.
 ///
@@ -214,12 +216,15 @@ fn summary(topic: &TopicDescription) -> TopicSummary {
 /// The topic with the names of its brokers and how they fare.
 async fn described(client: &Client, topic: TopicDescription) -> Topic {
     // Without them ids and addresses have to do.
-    let info = optional_cluster_info(client).await;
+    shape(topic, optional_cluster_info(client).await.as_ref())
+}
+
+pub(super) fn shape(topic: TopicDescription, info: Option<&ClusterInfo>) -> Topic {
     let brokers = info.iter().flat_map(|info| &info.brokers);
     let known = |id: BrokerId| brokers.clone().find(|broker| broker.id == id);
     let name = topic.name.clone();
     let in_step = |partition: u32, replica: &ReplicaDescription| {
-        let info = info.as_ref().filter(|info| info.controller.is_some())?;
+        let info = info.filter(|info| info.controller.is_some())?;
         let mut unsettled = info.unsettled.iter();
         let status = unsettled.find(|it| it.topic == name && it.partition == partition);
         let is_behind = status.is_some_and(|it| it.behind.contains(&replica.broker));

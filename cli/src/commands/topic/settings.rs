@@ -20,7 +20,7 @@ use crate::suggest;
 
 /// One setting of a topic, as `topic config` shows it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-struct Setting {
+pub(crate) struct Setting {
     name: String,
     value: String,
     /// What it is where it is not given; null if the brokers do not know the setting.
@@ -174,7 +174,10 @@ async fn refused(client: &Client, name: &str, error: &Error) -> CommandError {
 }
 
 /// All settings of the topic, by name, also those that have no default.
-fn settings_of(topic: &TopicDescription, defaults: &BTreeMap<String, String>) -> Vec<Setting> {
+pub(crate) fn settings_of(
+    topic: &TopicDescription,
+    defaults: &BTreeMap<String, String>,
+) -> Vec<Setting> {
     let names: BTreeSet<&str> = topic
         .config
         .keys()

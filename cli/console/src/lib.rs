@@ -1,0 +1,81 @@
+//! The web server and the pages of `qute console`. It is no part of the stable API.
+//!
+//! ```text
+//! page --POST /api/watch----> guard --Call--> the command line, which asks the cluster
+//!      <--server-sent events--      <--JSON--
+//! ```
+//!
+//! This crate knows no cluster: its caller answers each [`Call`].
+//!
+//! | file | owns |
+//! | --- | --- |
+//! | `call.rs` | what a page can ask for |
+//! | `guard.rs` | who may ask |
+//! | `api.rs` | calls over HTTP |
+//! | `pages.rs` | the embedded files, whose sources are in `web/` |
+
+mod api;
+mod call;
+mod guard;
+mod pages;
+#[cfg(test)]
+mod tests;
+
+use std::io;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::middleware::{from_fn, from_fn_with_state};
+use axum::serve::ListenerExt as _;
+use tokio::net::TcpListener;
+use tokio::sync::mpsc;
+
+pub use call::{Answer, Call, Change, Failure, FailureKind, Scan, Search, View};
+
+/// A port on loopback, and the token for it.
+#[derive(Debug)]
+pub struct Console {
+    listener: TcpListener,
+    port: u16,
+    token: Arc<str>,
+}
+
+impl Console {
+    /// Listens on 127.0.0.1. Port 0 stands for a free one.
+    ///
+    /// # Errors
+    /// The port is taken or not allowed.
+    pub async fn bind(port: u16) -> io::Result<Self> {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await?;
+        Ok(Self {
+            port: listener.local_addr()?.port(),
+            listener,
+            // 122 bits from the operating system's generator.
+            token: uuid::Uuid::new_v4().simple().to_string().into(),
+        })
+    }
+
+    /// What a browser has to open. It contains the token.
+    #[must_use]
+    pub fn address(&self) -> String {
+        format!("http://127.0.0.1:{}/#token={}", self.port, self.token)
+    }
+
+    /// Serves until it is dropped. With `is_read_only`, no [`Call::Change`] is passed on.
+    ///
+    /// # Errors
+    /// The listener has failed.
+    pub async fn serve(self, calls: mpsc::Sender<Call>, is_read_only: bool) -> io::Result<()> {
+        // Otherwise small events wait for the acknowledgement of the one before.
+        let listener = self.listener.tap_io(|socket| _ = socket.set_nodelay(true));
+        axum::serve(listener, router(self.token, calls, is_read_only)).await
+    }
+}
+
+fn router(token: Arc<str>, calls: mpsc::Sender<Call>, is_read_only: bool) -> Router {
+    api::router(calls, is_read_only)
+        .layer(from_fn_with_state(token, guard::check_caller))
+        .merge(pages::router())
+        .layer(from_fn(guard::check_host))
+}

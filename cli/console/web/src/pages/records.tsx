@@ -1,0 +1,206 @@
+// The records of a topic: its live tail, a page from a position, or a search. The link holds the question.
+
+import type { VNode } from "preact";
+import { useState } from "preact/hooks";
+import { count, counted, size, time } from "../format";
+import { useWatch } from "../hooks";
+import { Preview } from "../parts/bytes";
+import { Field } from "../parts/dialog";
+import { Alert, Shown } from "../parts/states";
+import { Table, type Column } from "../parts/table";
+import { link, recordLink } from "../route";
+import type { Positions, Scan, Search, StoredRecord, Tail } from "../shapes";
+
+const TAIL_ROWS = 100;
+
+interface Place {
+  topic: string;
+  partition: number | null;
+}
+
+function RecordTable({ rows, empty }: { rows: StoredRecord[]; empty: string }): VNode {
+  const place = (it: StoredRecord): string => `${it.partition} / ${it.offset}`;
+  const error: Column<StoredRecord> = {
+    title: "Error",
+    class: "wide",
+    cell: (it) => <bdi>{it.dead_letter?.error}</bdi>,
+  };
+  return (
+    <Table
+      name="Records"
+      rows={rows}
+      id={place}
+      empty={empty}
+      columns={[
+        { title: "Partition / offset", class: "tight", cell: (it) => <a href={recordLink(it)}>{place(it)}</a> },
+        { title: "Stored", class: "tight", cell: (it) => <span class="faint">{time(it.broker_time_ms)}</span> },
+        {
+          title: "Key",
+          class: "tight",
+          cell: (it) => (
+            <div class="key">
+              <Preview bytes={it.key} />
+            </div>
+          ),
+        },
+        { title: "Value", class: "wide", cell: (it) => <Preview bytes={it.value} /> },
+        ...(rows.some((it) => it.dead_letter) ? [error] : []),
+        { title: "Size", class: "number", cell: (it) => size(it.value_bytes) },
+      ]}
+    />
+  );
+}
+
+function Waiting({ reason }: { reason?: string | null }): VNode | null {
+  return reason ? <p class="note">Waiting: {reason}</p> : null;
+}
+
+function LiveTail(place: Place): VNode {
+  const [isPaused, setPaused] = useState(false);
+  const [{ rows, skipped }, setShown] = useState({ rows: [] as StoredRecord[], skipped: 0 });
+  const each = ({ records, skipped: more }: Tail): void =>
+    setShown((old) => {
+      // A stream that begins anew repeats the last records.
+      const isKnown = (it: StoredRecord): boolean =>
+        old.rows.some((row) => row.partition === it.partition && row.offset >= it.offset);
+      const added = records.filter((it) => !isKnown(it)).reverse();
+      if (isPaused) return { rows: old.rows, skipped: old.skipped + more + added.length };
+      return { rows: [...added, ...old.rows].slice(0, TAIL_ROWS), skipped: old.skipped + more };
+    });
+  const tail = useWatch("tail", place, { each });
+  return (
+    <Shown watched={tail}>
+      {({ waiting }) => (
+        <>
+          <div class="bar status">
+            <span class={`badge ${isPaused ? "warn" : "ok"}`}>{isPaused ? "paused" : "live"}</span>
+            <span class="grow faint">
+              Newest first.
+              {skipped > 0 && ` Skipped ${counted(skipped, "record")} that came too fast to show, or during a pause.`}
+            </span>
+            <button onClick={() => setPaused(!isPaused)}>{isPaused ? "Resume" : "Pause"}</button>
+          </div>
+          <Waiting reason={waiting} />
+          <RecordTable rows={rows} empty="No records yet. New ones appear here." />
+        </>
+      )}
+    </Shown>
+  );
+}
+
+interface PageProps extends Place {
+  from: string;
+  search: Search | null;
+}
+
+function ScanPage({
+  onNext,
+  ...scan
+}: PageProps & { next: Positions | null; onNext: (next: Positions) => void }): VNode {
+  const [isCancelled, setCancelled] = useState(false);
+  const [found, setFound] = useState<Scan>();
+  const each = (more: Scan): void =>
+    setFound((old) => {
+      const records = [...(old?.records ?? []), ...more.records];
+      return { ...more, records: records.sort((a, b) => a.broker_time_ms - b.broker_time_ms) };
+    });
+  const { failure, hasEnded } = useWatch("scan", isCancelled ? null : scan, { once: true, each });
+  const { records = [], scanned = 0, total = 0, next } = found ?? {};
+  const isRunning = !isCancelled && !hasEnded && !failure;
+  const progress = scan.search
+    ? `Found ${counted(records.length, "record")} in ${count(scanned)} of ${count(total)}`
+    : counted(records.length, "record");
+  return (
+    <>
+      <Alert failure={failure} />
+      {(found || !failure) && (
+        <div class="bar status">
+          {isRunning && <progress aria-label="Progress" value={scanned} max={total || 1} />}
+          <span class="grow faint" role="status">
+            {isCancelled ? `Cancelled. ${progress}` : found ? progress : "Loading…"}
+          </span>
+          {isRunning && <button onClick={() => setCancelled(true)}>Cancel</button>}
+          {next && <button onClick={() => onNext(next)}>{scan.search ? "Search on" : "Later records"}</button>}
+        </div>
+      )}
+      <Waiting reason={isRunning ? found?.waiting : null} />
+      {(records.length > 0 || (hasEnded && !failure)) && (
+        <RecordTable
+          rows={records}
+          empty={scan.search ? "No record matches." : "There are no records from there on."}
+        />
+      )}
+    </>
+  );
+}
+
+function Pages(props: PageProps): VNode {
+  const [next, setNext] = useState<Positions | null>(null);
+  return <ScanPage key={JSON.stringify(next)} {...props} next={next} onNext={setNext} />;
+}
+
+interface FormProps {
+  topic: string;
+  query: URLSearchParams;
+  partitions: number;
+  onRepeat: () => void;
+}
+
+function Question({ topic, query, partitions, onRepeat }: FormProps): VNode {
+  const [form, setForm] = useState({ partition: "", from: "", in: "key", text: "", ...Object.fromEntries(query) });
+  const submit = (event: Event): void => {
+    event.preventDefault();
+    const from = form.from.trim() || (form.text ? "" : "start");
+    const target = link(["topics", topic, "records"], { ...form, from, in: form.text && form.in });
+    if (target === location.hash) onRepeat();
+    else location.assign(target);
+  };
+  return (
+    <form class="bar question" onSubmit={submit}>
+      <label>
+        <span>Partition</span>
+        <select value={form.partition} onChange={(event) => setForm({ ...form, partition: event.currentTarget.value })}>
+          <option value="">all</option>
+          {Array.from({ length: partitions }, (_, it) => (
+            <option value={`${it}`}>{it}</option>
+          ))}
+        </select>
+      </label>
+      <Field
+        label="From offset or time"
+        placeholder="1200, -10, @-1h, @2026-01-31"
+        value={form.from}
+        onInput={(from) => setForm({ ...form, from })}
+      />
+      <label>
+        <span>Search by</span>
+        <select value={form.in} onChange={(event) => setForm({ ...form, in: event.currentTarget.value })}>
+          <option value="key">whole key</option>
+          <option value="text">text anywhere</option>
+        </select>
+      </label>
+      <Field label="Search for" value={form.text} onInput={(text) => setForm({ ...form, text })} />
+      <button class="primary">Find</button>
+      <a class="button" href={link(["topics", topic, "records"], { partition: form.partition })}>
+        Live tail
+      </a>
+    </form>
+  );
+}
+
+export function RecordsTab({ topic, query, partitions }: Omit<FormProps, "onRepeat">): VNode {
+  const [repeats, setRepeats] = useState(0);
+  const [partition, from, text] = [query.get("partition"), query.get("from"), query.get("text")];
+  const place = { topic, partition: partition ? Number(partition) : null };
+  const search: Search | null = text ? { in: query.get("in") === "text" ? "text" : "key", text } : null;
+  return (
+    <div key={query.toString()}>
+      <Question topic={topic} query={query} partitions={partitions} onRepeat={() => setRepeats(repeats + 1)} />
+      {from || search ? (
+        <Pages key={repeats} {...place} from={from ?? "start"} search={search} />
+      ) : (
+        <LiveTail {...place} />
+      )}
+    </div>
+  );
+}

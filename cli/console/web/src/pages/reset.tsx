@@ -1,0 +1,92 @@
+// Resets a group's offsets in two steps. The second one sets exactly the offsets that the plan has shown.
+
+import type { VNode } from "preact";
+import { useState } from "preact/hooks";
+import { count } from "../format";
+import { useChange, useWatch } from "../hooks";
+import { Confirmation, Dialog, Field } from "../parts/dialog";
+import { Shown } from "../parts/states";
+import { numbers, Table } from "../parts/table";
+import type { Plan } from "../shapes";
+
+function effect({ from, to, clamped }: Plan["moves"][number]): string {
+  const by = from === null || to === null ? null : to - from;
+  const text = by === null ? "" : by > 0 ? `skips ${count(by)}` : by < 0 ? `repeats ${count(-by)}` : "same offset";
+  return clamped ? `${text} (nearest offset)` : text;
+}
+
+export function Reset({ group, topics, onClose }: { group: string; topics: string[]; onClose: () => void }): VNode {
+  const [form, setForm] = useState({ to: "start", topic: "" });
+  const [isAsked, setAsked] = useState(false);
+  const [confirm, setConfirm] = useState("");
+  const [force, setForce] = useState(false);
+  const plan = useWatch("reset_plan", isAsked ? { group, to: form.to.trim(), topic: form.topic || null } : null, {
+    once: true,
+  });
+  const resetting = useChange("reset", onClose);
+  const moves = plan.data?.moves;
+  const isHeld = moves?.some((it) => it.member !== null) ?? false;
+  const edit = (changed: Partial<typeof form>): void => {
+    setForm({ ...form, ...changed });
+    setAsked(false);
+    plan.retry();
+  };
+  const submit = (): void => {
+    if (!moves) return setAsked(true);
+    const offsets = moves.flatMap(({ topic, partition, to }): [string, number, number][] =>
+      topic === null || to === null ? [] : [[topic, partition, to]],
+    );
+    resetting.run({ group, offsets, force: force && isHeld, confirm });
+  };
+  return (
+    <Dialog
+      title="Reset offsets"
+      action={moves ? "Reset" : "Show the plan"}
+      isDangerous={Boolean(moves)}
+      isReady={!moves || (confirm === group && (force || !isHeld))}
+      changing={resetting}
+      onSubmit={submit}
+      onClose={onClose}
+    >
+      <Field
+        label="To: start, end, an offset, +N, -N, @-1h or @2026-01-31"
+        value={form.to}
+        onInput={(to) => edit({ to })}
+      />
+      <label>
+        <span>Topic</span>
+        <select value={form.topic} onChange={(event) => edit({ topic: event.currentTarget.value })}>
+          <option value="">all that it reads</option>
+          {topics.map((it) => (
+            <option value={it}>{it}</option>
+          ))}
+        </select>
+      </label>
+      {isAsked && (
+        <Shown watched={plan}>
+          {({ moves: rows }) => (
+            <Table<Plan["moves"][number]>
+              name="Plan"
+              rows={rows}
+              id={(it) => `${it.topic}/${it.partition}`}
+              empty="There is nothing to reset."
+              columns={[
+                { title: "Partition", cell: (it) => `${it.topic}/${it.partition}` },
+                numbers("From", (it) => it.from),
+                numbers("To", (it) => it.to),
+                { title: "Effect", cell: effect },
+              ]}
+            />
+          )}
+        </Shown>
+      )}
+      {isHeld && (
+        <label class="check">
+          <input type="checkbox" checked={force} onChange={(event) => setForce(event.currentTarget.checked)} />
+          Members are running: restart them at the new offsets
+        </label>
+      )}
+      {moves && <Confirmation name={group} value={confirm} onInput={setConfirm} />}
+    </Dialog>
+  );
+}

@@ -1,0 +1,42 @@
+// The head of a page that lists things by name.
+
+import type { VNode } from "preact";
+import { useState } from "preact/hooks";
+import { counted } from "../format";
+
+const TROUBLE_MAX = 10;
+
+interface Props<T> {
+  title: string;
+  rows: T[];
+  trouble: string[];
+  children: (found: T[]) => VNode;
+}
+
+export function Listing<T extends { name: string }>({ title, rows, trouble, children }: Props<T>): VNode {
+  const [text, setText] = useState("");
+  const label = `Search ${title.toLowerCase()}`;
+  return (
+    <>
+      <div class="bar title">
+        <h1 class="grow">{title}</h1>
+        <input
+          type="search"
+          aria-label={label}
+          placeholder="Search"
+          value={text}
+          onInput={(event) => setText(event.currentTarget.value)}
+        />
+      </div>
+      {trouble.length > 0 && (
+        <details class="note">
+          <summary>Figures may be missing: {counted(trouble.length, "problem")}</summary>
+          {trouble.slice(0, TROUBLE_MAX).map((it) => (
+            <div>{it}</div>
+          ))}
+        </details>
+      )}
+      {children(rows.filter((it) => it.name.toLowerCase().includes(text.trim().toLowerCase())))}
+    </>
+  );
+}

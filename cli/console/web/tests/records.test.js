@@ -1,0 +1,132 @@
+import { expect } from "@playwright/test";
+import { flights } from "./cluster.js";
+import { button, figure, link, open, rows, screenshot, test } from "./fixtures.js";
+
+test("search by key finds the flights of N14228, each with a link", async ({ page, address, context }) => {
+  const lines = flights().split("\n");
+  const expected = lines.filter((it) => it.startsWith("N14228\t")).map((it) => it.split("\t")[1]);
+  await open(page, address, "topics");
+  await link(page, "flights").click();
+  await expect(figure(page, "Records")).toHaveText("336,776");
+  await expect(rows(page, "Partitions")).toHaveCount(6);
+  await expect(rows(page, "Settings").filter({ hasText: "retention_ms" })).toContainText("default");
+  await screenshot(page, "topic");
+
+  await link(page, "Records").click();
+  await page.getByLabel("Search for").fill("N14228");
+  await page.keyboard.press("Enter");
+  await expect(page.getByRole("status")).toHaveText("Found 111 records in 336,776 of 336,776");
+  const values = () => rows(page, "Records").locator("td:nth-child(4)").allInnerTexts();
+  const first = await values();
+  await screenshot(page, "search");
+  await button(page, "Next").click();
+  await expect(rows(page, "Records")).toHaveCount(11);
+  expect([...first, ...(await values())]).toEqual(expected);
+
+  const target = await rows(page, "Records")
+    .last()
+    .getByRole("link")
+    .evaluate((it) => it.href);
+  expect(target).not.toContain("token");
+  const tab = await context.newPage();
+  await tab.goto(target);
+  await expect(tab.getByRole("region", { name: "Value" })).toContainText(expected.at(-1));
+});
+
+test("search by text goes on after its limit, and can be cancelled", async ({ page, address, cluster }) => {
+  await open(page, address, "topics/flights/records?in=text&text=,VX,");
+  await expect(page.getByRole("status")).toContainText("Found 1,000 records");
+  for (let found = 1000; found < 5162; found += 1000) {
+    await button(page, "Search on").click();
+  }
+  await expect(page.getByRole("status")).toContainText("Found 162 records");
+  await expect(button(page, "Search on")).toHaveCount(0);
+
+  await cluster.run("user add slow --save slow.token");
+  await cluster.run("acl add slow read topic:flights");
+  await cluster.run("quota set slow --out 200KiB");
+  const slow = await cluster.console(undefined, ["--token-file", "slow.token"]);
+  await open(page, slow.address, "topics/flights/records?in=text&text=N14228");
+  await expect(page.getByRole("status")).toContainText(/ in [1-9][\d,]* of 336,776/);
+  await screenshot(page, "searching");
+  await button(page, "Cancel").click();
+  await expect(page.getByRole("status")).toContainText("Cancelled");
+  await expect(page.getByRole("progressbar")).toHaveCount(0);
+  slow.kill();
+});
+
+test("jump goes to an offset or a time, and says what is wrong with others", async ({ page, address, cluster }) => {
+  const jump = async (from) => {
+    await page.getByLabel("From offset or time").fill(from);
+    await button(page, "Find").click();
+  };
+  await open(page, address, "topics/flights/records?partition=2");
+  await jump("1200");
+  await expect(rows(page, "Records").first()).toContainText("2 / 1200");
+  await button(page, "Later records").click();
+  await expect(rows(page, "Records").first()).toContainText("2 / 1300");
+  await jump("soon");
+  await expect(page.getByRole("alert")).toContainText("write start, end");
+  await open(page, address, "topics/flights/records/2/9999999");
+  await expect(page.getByRole("alert")).toContainText("is not written yet");
+
+  await cluster.run("topic create times --partitions 2");
+  await cluster.run("produce times -p 0", "early\n");
+  const time = new Date(Date.now() + 100);
+  await expect.poll(() => Date.now()).toBeGreaterThan(time.getTime() + 100);
+  await cluster.run("produce times -p 1", "late\n");
+  await open(page, address, "topics/times/records");
+  await jump(`@${time.toISOString()}`);
+  await expect(rows(page, "Records")).toHaveText([/late/]);
+  await cluster.run("topic trim times --before end");
+  await open(page, address, "topics/times/records/0/0");
+  await expect(page.getByRole("alert")).toContainText("was deleted");
+});
+
+test("live tail shows new records, pauses, and counts what it skips", async ({ page, address, cluster }) => {
+  await cluster.run("topic create live --partitions 1");
+  await open(page, address, "topics/live/records");
+  await expect(page.getByText("No records yet")).toBeVisible();
+  await cluster.run("produce live", "one\n");
+  await expect(rows(page, "Records")).toHaveText([/one/]);
+  await button(page, "Pause").click();
+  await cluster.run("produce live", "unseen\n".repeat(200_000));
+  await expect(page.getByText("Skipped 200,000 records")).toBeVisible();
+  await button(page, "Resume").click();
+  await cluster.run("produce live", "two\n");
+  await expect(rows(page, "Records")).toHaveText([/two/, /one/]);
+  await screenshot(page, "tail");
+});
+
+test("script tags stay text; JSON is a tree, and binary is hex", async ({ page, address, cluster }) => {
+  const script = "<script>alert(1)</script><img src=x onerror=alert(2)>";
+  await cluster.run("topic create odd --partitions 1");
+  await open(page, address, "topics/odd");
+  await button(page, "Produce a record").click();
+  await page.getByLabel("Key").fill(script);
+  await page.getByLabel("Value").fill(`{"id": 12345678901234567890, "${script}": {"list": ["${script}", null]}}`);
+  await page.getByLabel("Headers").fill(`<b>name</b>=${script}`);
+  await page.getByRole("textbox", { name: "Partition" }).fill("7");
+  await button(page, "Produce").click();
+  await expect(page.getByRole("dialog").getByRole("alert")).toContainText("partition");
+  await screenshot(page, "produce");
+  await page.getByRole("textbox", { name: "Partition" }).fill("");
+  await button(page, "Produce").click();
+
+  const value = page.getByRole("region", { name: "Value" });
+  await expect(page.getByRole("region", { name: "Key" }).locator("pre")).toHaveText(script);
+  await expect(value.getByText("12345678901234567890")).toBeVisible();
+  await expect(value.getByText(`"${script}"`)).toBeVisible();
+  await expect(rows(page, "Headers").locator("td")).toHaveText(["<b>name</b>", script]);
+  await expect(page.locator("main :is(script, img, b)")).toHaveCount(0);
+  await screenshot(page, "record");
+  await value.getByText("list:").click();
+  await expect(value.getByText(`"${script}"`)).toHaveCount(0);
+
+  await cluster.run("produce odd --input jsonl", '{"value": {"base64": "AP9RdXRl"}}\n{"key": "gone", "value": null}\n');
+  await link(page, "Records").click();
+  await expect(rows(page, "Records")).toHaveText([/gonenone/, /00 ff 51 75 74 65/, /<script>alert\(1\)/]);
+  await expect(page.locator("main :is(script, img, b)")).toHaveCount(0);
+  await link(page, "0 / 1").click();
+  await expect(value).toContainText(/000000\s+00 ff 51 75 74 65\s+\.\.Qute/);
+});

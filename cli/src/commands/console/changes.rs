@@ -1,0 +1,93 @@
+//! What writes, and the plans that are shown before.
+
+use qute_client::group::{ResetPlan, ResetTo};
+use qute_client::{ProducerConfig, Record};
+use qute_console::{Answer, Change};
+use serde_json::{Value, json};
+
+use super::{Backend, failed, invalid, json};
+use crate::args;
+use crate::commands::group::report::{Move, Planned};
+use crate::commands::{group, redrive};
+use crate::text::{record_json, reset_target};
+
+impl Backend {
+    pub(super) async fn change(&self, change: Change) -> Answer {
+        let done = match change {
+            Change::Produce { topic, record } => return self.produce(&topic, &record).await,
+            Change::Redrive { topic, to } => return self.redrive(topic, to, true).await,
+            Change::Reset {
+                group,
+                offsets,
+                force,
+                ..
+            } => {
+                let offsets = offsets
+                    .into_iter()
+                    .map(|(topic, partition, offset)| ((topic, partition), offset));
+                let plan = ResetPlan::new(ResetTo::Offsets(offsets.collect()));
+                let planned = self
+                    .explained(self.client.groups().reset(&group, plan).await)
+                    .await?;
+                match force {
+                    true => planned.force().execute().await,
+                    false => planned.execute().await,
+                }
+            }
+            Change::DeleteTopic { topic, .. } => self.client.delete_topic(&topic).await,
+            Change::DeleteGroup { group, .. } => self.client.groups().delete(&group).await,
+        };
+        json(self.explained(done).await?)
+    }
+
+    async fn produce(&self, topic: &str, record: &Value) -> Answer {
+        let parsed = record_json::parse(record.to_string().as_bytes()).map_err(invalid)?;
+        // A producer could create a topic that was deleted since the page has shown it.
+        self.explained(self.client.describe_topic(topic).await)
+            .await?;
+        let mut record = Record::to(topic);
+        (record.key, record.value, record.headers) = (parsed.key, parsed.value, parsed.headers);
+        (record.partition, record.timestamp) = (parsed.partition, parsed.timestamp);
+        let config = ProducerConfig::default().delivery_timeout(self.client.config().call_timeout);
+        let producer = self.explained(self.client.producer(config)).await?;
+        let written = self
+            .explained(producer.send(record).await.map_err(Into::into))
+            .await?;
+        Ok(json!({ "partition": written.partition, "offset": written.offset }))
+    }
+
+    pub(super) async fn reset_plan(&self, name: &str, to: &str, topic: Option<String>) -> Answer {
+        let to = group::target(reset_target::parse(to).map_err(invalid)?);
+        if to == ResetTo::Forget {
+            return Err(invalid(
+                "only `qute group reset` forgets offsets".to_owned(),
+            ));
+        }
+        let plan = topic.into_iter().fold(ResetPlan::new(to), ResetPlan::topic);
+        let planned = self
+            .explained(self.client.groups().reset(name, plan).await)
+            .await?;
+        json(Planned {
+            group: name.to_owned(),
+            executed: false,
+            moves: planned.moves().iter().map(Move::from).collect(),
+        })
+    }
+
+    pub(super) async fn redrive(&self, topic: String, to: Option<String>, execute: bool) -> Answer {
+        self.explained(self.client.describe_topic(&topic).await)
+            .await?;
+        let args = args::Redrive {
+            topic,
+            group: args::REDRIVE_GROUP.to_owned(),
+            to,
+            execute,
+        };
+        let patience = 3 * self.client.config().call_timeout;
+        json(
+            redrive::redrive(&args, self.client.clone(), patience, &self.interrupt)
+                .await
+                .map_err(failed)?,
+        )
+    }
+}

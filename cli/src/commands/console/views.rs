@@ -1,0 +1,93 @@
+//! The views that repeat. They show what the commands find, in the shapes of their JSON.
+
+use std::collections::BTreeMap;
+
+use qute_console::{Answer, FailureKind};
+use serde_json::json;
+use tokio::time::sleep;
+
+use super::{Answers, Backend, json};
+use crate::commands::cluster::unsettled;
+use crate::commands::group::report::Described;
+use crate::commands::top::{Looker, Picture};
+use crate::commands::{doctor, topic};
+use crate::connection::optional_cluster_info;
+
+impl Backend {
+    /// Returns the first denial: asking on would fill the audit log.
+    pub(super) async fn repeat(
+        &self,
+        answers: &Answers,
+        mut look: impl AsyncFnMut() -> Answer,
+    ) -> Answer {
+        loop {
+            match look().await {
+                Err(failure) if failure.kind == FailureKind::Denied => return Err(failure),
+                answer => _ = answers.send(answer).await,
+            }
+            sleep(self.interval).await;
+        }
+    }
+
+    pub(super) async fn overview(&self, answers: &Answers) -> Answer {
+        let (mut looker, mut before) = (Looker::new(self.quick.clone()), None);
+        let look = async || {
+            let greeting = self.explained(self.quick.greeting(None).await).await?;
+            looker.asks_for_brokers = greeting.may_describe_cluster;
+            let now = self.explained(looker.look().await).await?;
+            let mut message = json(Picture::between(before.as_ref(), &now))?;
+            before = Some(now);
+            message["target"] =
+                format!("{}{}", self.target.bootstrap, self.target.source.place()).into();
+            message["principal"] = greeting.principal.into();
+            message["read_only"] = self.is_read_only.into();
+            Ok(message)
+        };
+        self.repeat(answers, look).await
+    }
+
+    pub(super) async fn cluster(&self) -> Answer {
+        let info = match self.explained(self.quick.cluster_info().await).await {
+            Err(failure) if failure.kind == FailureKind::Denied => return Err(failure),
+            // The findings say why there is none.
+            info => info.ok(),
+        };
+        let (diagnosis, brokers) = doctor::diagnose(&self.quick, &self.target).await;
+        let disks = brokers.iter().filter_map(|broker| {
+            let space = broker.storage.as_ref()?;
+            let disk = json!({ "total_bytes": space.total_bytes, "available_bytes": space.available_bytes });
+            Some((broker.id.to_string(), disk))
+        });
+        Ok(json!({
+            "checks": diagnosis.checks,
+            "disks": BTreeMap::from_iter(disks),
+            "unsettled": info.as_ref().map(unsettled).unwrap_or_default(),
+        }))
+    }
+
+    pub(super) async fn topic(&self, name: &str) -> Answer {
+        let (described, info) = tokio::join!(
+            self.quick.describe_topic(name),
+            optional_cluster_info(&self.quick)
+        );
+        let described = self.explained(described).await?;
+        let defaults = info.as_ref().map(|it| it.topic_defaults.clone());
+        let settings = topic::settings_of(&described, &defaults.unwrap_or_default());
+        let mut message = json(topic::shape(described, info.as_ref()))?;
+        message["settings"] = json(settings)?;
+        Ok(message)
+    }
+
+    pub(super) async fn group(&self, name: &str) -> Answer {
+        let (groups, names) = (self.quick.groups(), [name]);
+        let (described, lags) = self
+            .explained(tokio::try_join!(groups.describe(name), groups.lags(&names)))
+            .await?;
+        let lag = self.explained(lags.into_iter().next().transpose()).await?;
+        json(Described::new(
+            &described,
+            &lag.map(|it| it.partitions).unwrap_or_default(),
+            None,
+        ))
+    }
+}
