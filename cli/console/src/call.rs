@@ -83,10 +83,9 @@ pub enum Change {
         topic: String,
         record: Value,
     },
-    /// Each offset comes with its topic and partition.
     Reset {
         group: String,
-        offsets: Vec<(String, u32, u64)>,
+        moves: Vec<PlannedMove>,
         force: bool,
         confirm: String,
     },
@@ -102,6 +101,16 @@ pub enum Change {
         group: String,
         confirm: String,
     },
+}
+
+/// A line of the plan that the page has shown.
+#[derive(Debug, Deserialize)]
+pub struct PlannedMove {
+    pub topic: String,
+    pub topic_id: String,
+    pub partition: u32,
+    pub from: Option<u64>,
+    pub to: u64,
 }
 
 impl Change {

@@ -31,7 +31,7 @@ use axum::serve::ListenerExt as _;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 
-pub use call::{Answer, Call, Change, Failure, FailureKind, Scan, Search, View};
+pub use call::{Answer, Call, Change, Failure, FailureKind, PlannedMove, Scan, Search, View};
 
 /// A port on loopback, and the token for it.
 #[derive(Debug)]

@@ -110,7 +110,7 @@ async fn call_without_the_right_host_origin_and_token_is_refused() {
 #[tokio::test]
 async fn change_needs_its_name_and_a_console_that_is_not_read_only() {
     for change in ["delete_topic", "delete_group", "reset"] {
-        let body = |confirm| json!({"change": change, "topic": "a", "group": "a", "offsets": [], "force": false, "confirm": confirm});
+        let body = |confirm| json!({"change": change, "topic": "a", "group": "a", "moves": [], "force": false, "confirm": confirm});
         for (confirm, is_read_only, expected) in
             [("a", false, 200), ("b", false, 400), ("a", true, 403)]
         {

@@ -55,6 +55,7 @@ struct Redriving<'a> {
     args: &'a Redrive,
     client: Client,
     patience: Duration,
+    checks_destinations: bool,
     /// Destinations that are known to exist.
     topics: BTreeSet<String>,
     counts: BTreeMap<(String, String), u64>,
@@ -74,7 +75,7 @@ pub async fn run(
         client = connect(global) => client?,
         () = interrupt.wait() => return Err(interrupted()),
     };
-    let report = redrive(&args, client, global.delivery_timeout(), interrupt).await?;
+    let report = redrive(&args, client, global.delivery_timeout(), true, interrupt).await?;
     if report.skipped > 0 {
         let records = counted(report.skipped, "record");
         say(format_args!(
@@ -93,17 +94,20 @@ pub async fn run(
     Ok(Exit::Done)
 }
 
-/// `patience` limits each wait for records and each write.
+/// `patience` limits each wait for records and each write. Without `checks_destinations`, a dry run lists all dead letters
+/// that are not back in their own topic.
 pub(super) async fn redrive(
     args: &Redrive,
     client: Client,
     patience: Duration,
+    checks_destinations: bool,
     interrupt: &Interrupt,
 ) -> Result<Redriven, CommandError> {
     let mut redriving = Redriving {
         args,
         client,
         patience,
+        checks_destinations: checks_destinations || args.execute,
         topics: BTreeSet::new(),
         counts: BTreeMap::new(),
         skipped: 0,
@@ -209,7 +213,7 @@ impl Redriving<'_> {
                 .iter()
                 .filter_map(|record| Some((record, self.destination(record)?))),
         );
-        for (_, (topic, _)) in &letters {
+        for (_, (topic, _)) in letters.iter().filter(|_| self.checks_destinations) {
             if *topic == self.args.topic {
                 return Err(CommandError::error(format!(
                     "the dead letters of {topic} would go to {topic} itself"
@@ -244,7 +248,8 @@ impl Redriving<'_> {
 
     /// The topic and the error of a dead letter.
     fn destination(&self, record: &ConsumedRecord) -> Option<(String, String)> {
-        let origin = record.dead_letter_origin()?;
+        let origin = record.dead_letter_origin();
+        let origin = origin.filter(|it| self.checks_destinations || it.topic != self.args.topic)?;
         Some((self.args.to.clone().unwrap_or(origin.topic), origin.error))
     }
 

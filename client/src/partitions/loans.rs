@@ -404,7 +404,7 @@ impl Loans {
             if free == 0 {
                 qute_env::reached("queue.surplus_returned");
                 self.settle(id, record.offset, Outcome::Untouched(true));
-                continue;
+                return self.settle_unread(id, Outcome::Untouched(true));
             }
             free -= 1;
             self.held.ready.push_back(LentRecord {

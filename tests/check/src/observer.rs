@@ -96,11 +96,31 @@ async fn try_writes(cluster: &Cluster, probes: &mut writes::Probes) -> Result<()
 /// may be dead.
 pub(crate) async fn expect_settled(cluster: &Cluster) -> Result<(), Violation> {
     tracing::info!("check: settled");
-    let deadline = Deadline::new(cluster, SETTLE_LIMIT);
+    let mut deadline = Deadline::new(cluster, SETTLE_LIMIT);
+    let mut is_extended = false;
     while let Err(violation) = check_settled(cluster).await {
+        if !is_extended && deadline.began.elapsed() >= deadline.limit && is_copying(cluster).await {
+            is_extended = true;
+            deadline.limit += SETTLE_LIMIT;
+        }
         deadline.retry(cluster, violation).await?;
     }
     Ok(())
+}
+
+/// Whether new replicas get on. At the lowest `copy_bytes_per_second`, a large partition needs more than the limit.
+async fn is_copying(cluster: &Cluster) -> bool {
+    let copied = async || {
+        let info = cluster.client().cluster_info().await.ok()?;
+        let copies = info.unsettled.iter().flat_map(|it| &it.copies);
+        Some(copies.map(|it| it.copied_bytes).sum::<u64>())
+    };
+    let before = copied().await;
+    sleep(Duration::from_secs(30)).await;
+    let after = copied().await;
+    before
+        .zip(after)
+        .is_some_and(|(before, after)| after > before + (1 << 20))
 }
 
 async fn check_settled(cluster: &Cluster) -> Result<(), Violation> {

@@ -8,7 +8,7 @@ const UNKNOWN = "–";
 const WHOLE = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
 
 export function count(value: Figure): string {
-  return value == null ? UNKNOWN : WHOLE.format(value);
+  return value == null ? UNKNOWN : WHOLE.format(value || 0);
 }
 
 export function counted(value: number, noun: string): string {

@@ -1,6 +1,6 @@
 // Views and changes as the state of a component.
 
-import { useEffect, useRef, useState } from "preact/hooks";
+import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { change, watch } from "./api";
 import type { Changes, Failure, Views } from "./shapes";
 
@@ -9,7 +9,7 @@ const RECONNECT_MS = 1000;
 /** A browser has six connections to a server, so hidden tabs must not keep theirs. */
 function useVisible(): boolean {
   const [isVisible, setVisible] = useState(!document.hidden);
-  useEffect(() => {
+  useLayoutEffect(() => {
     const update = (): void => setVisible(!document.hidden);
     document.addEventListener("visibilitychange", update);
     return () => document.removeEventListener("visibilitychange", update);

@@ -1,7 +1,7 @@
 // The frame around all pages. It follows the overview, which is the picture of `qute top`.
 
 import { render, type VNode } from "preact";
-import { useEffect, useRef, useState } from "preact/hooks";
+import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { takeToken } from "./api";
 import { remember } from "./history";
 import { useWatch } from "./hooks";
@@ -54,8 +54,8 @@ function App(): VNode {
   const [route, setRoute] = useState(currentRoute);
   const main = useRef<HTMLElement>(null);
   const overview = useWatch("overview", {}, { each: remember });
-  useEffect(() => {
-    addEventListener("hashchange", () => (takeToken() ? location.reload() : setRoute(currentRoute())));
+  useLayoutEffect(() => {
+    addEventListener("hashchange", ({ oldURL }) => (takeToken(oldURL) ? location.reload() : setRoute(currentRoute())));
   }, []);
   useEffect(() => {
     document.title = `${route.path[1] ?? (route.path[0] || "cluster")} · Qute`;

@@ -34,7 +34,7 @@ export interface GroupRow {
   members: number;
   topics: string[];
   lag: number | null;
-  lag_ms: number | null;
+  lag_ms?: number;
   out_per_s: number | null;
 }
 
@@ -143,12 +143,15 @@ export interface Scan {
 export interface Tail {
   records: StoredRecord[];
   skipped: number;
+  /** What came before does not lead up to these records. */
+  is_first: boolean;
   waiting: string | null;
 }
 
 export interface Plan {
   moves: {
     topic: string | null;
+    topic_id: string;
     partition: number;
     from: number | null;
     to: number | null;
@@ -186,7 +189,7 @@ export interface Views {
 /** Each change with its parameters and its answer. */
 export interface Changes {
   produce: [{ topic: string; record: object }, { partition: number; offset: number | null }];
-  reset: [{ group: string; offsets: [string, number, number][]; force: boolean; confirm: string }, null];
+  reset: [{ group: string; moves: Plan["moves"]; force: boolean; confirm: string }, null];
   redrive: [{ topic: string; to: string | null }, DeadLetters];
   delete_topic: [{ topic: string; confirm: string }, null];
   delete_group: [{ group: string; confirm: string }, null];

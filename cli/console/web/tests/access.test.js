@@ -1,4 +1,5 @@
 import { expect } from "@playwright/test";
+import { randomInt } from "node:crypto";
 import { createServer } from "node:net";
 import { button, link, open, rows, screenshot, test } from "./fixtures.js";
 
@@ -15,7 +16,7 @@ test("limited user sees its own, and is refused the rest", async ({ page, cluste
   await link(page, "flights").click();
   await expect(rows(page, "Partitions")).toHaveCount(6);
   await link(page, "Records").click();
-  await expect(rows(page, "Records")).toHaveCount(25);
+  await expect(rows(page, "Records").nth(24)).toBeVisible();
   await button(page, "Produce a record").click();
   await button(page, "Produce").click();
   await expect(page.getByRole("dialog").getByRole("alert")).toContainText(/Denied.*write/);
@@ -57,7 +58,7 @@ test("page says when it lacks the token or its server", async ({ page, cluster }
   await expect(page.getByRole("alert")).toContainText(/Disconnected.*out of date/);
   await screenshot(page, "disconnected");
   const next = await cluster.console(`console --port ${port}`);
-  await expect(page.getByRole("alert")).toContainText("No valid token");
+  await expect(page.getByRole("alert").first()).toContainText("No valid token");
   next.kill();
 });
 
@@ -79,5 +80,26 @@ async function freeDevPort() {
       const server = createServer().on("error", () => resolve(false));
       server.listen(port, "127.0.0.1", () => server.close(() => resolve(true)));
     });
-  for (let port = 6100; ; port++) if ((await isFree(port)) && (await isFree(port + 80))) return port;
+  for (let port = randomInt(2000, 5000); ; port++) if ((await isFree(port)) && (await isFree(port + 80))) return port;
 }
+
+test("change that gets no connection is refused instead of being sent later", async ({
+  page,
+  address,
+  cluster,
+  context,
+}) => {
+  await cluster.run("topic create windows --partitions 1");
+  const windows = [page, await context.newPage(), await context.newPage()];
+  for (const window of windows) {
+    await open(window, address, "topics/windows");
+    await expect(rows(window, "Partitions")).toHaveCount(1);
+  }
+  await button(page, "Produce a record").click();
+  await button(page, "Produce").click();
+  await expect(page.getByRole("dialog").getByRole("alert")).toContainText("Nothing was changed");
+  await windows[2].close();
+  await button(page, "Produce").click();
+  await expect(page.getByRole("region", { name: "Value" })).toBeVisible();
+  expect(await cluster.run("consume windows -e")).toBe("\n");
+});

@@ -36,9 +36,13 @@ test("reset shows its plan first, and sets those offsets", async ({ page, addres
   await cluster.run("group reset audit --to 2000 --execute");
   await page.getByLabel("to confirm").fill("audit");
   await button(page, "Reset").click();
+  await expect(page.getByRole("dialog").getByRole("alert")).toContainText("nothing was reset");
+  await button(page, "Show the plan").click();
+  await page.getByLabel("to confirm").fill("audit");
+  await button(page, "Reset").click();
   await expect(page.getByRole("dialog")).toHaveCount(0);
-  await expect(rows(page, "Partitions").first()).toContainText("750");
-  expect(await committed()).toEqual(Array(6).fill(750));
+  await expect(rows(page, "Partitions").first()).toContainText("1,750");
+  expect(await committed()).toEqual(Array(6).fill(1750));
 
   await button(page, "Delete group").click();
   await page.getByLabel("to confirm").fill("audit");
@@ -83,4 +87,30 @@ test("queue shows what workers hold, and its dead letters are redriven once", as
   await screenshot(page, "groups");
   worker.kill();
   await worker.ended;
+
+  await open(page, address, "topics/jobs/dead-letters");
+  await expect(page.getByText("No dead letter waits")).toBeVisible();
+  await cluster.run("produce jobs-dead --input jsonl", await cluster.run("consume jobs-dead -n 1 --output jsonl"));
+  await cluster.run("topic delete jobs");
+  await open(page, address, "topics/jobs-dead/dead-letters");
+  await expect(rows(page, "Dead letters")).toHaveText([/^jobs1/]);
+});
+
+test("reset is refused if its topic was created again since the plan", async ({ page, address, cluster }) => {
+  const fill = async () => {
+    await cluster.run("topic create again --partitions 1");
+    await cluster.run("produce again", "a\nb\n");
+  };
+  await fill();
+  await cluster.run("group reset late --topic again --topic flights --to start --execute");
+  await open(page, address, "groups/late");
+  await button(page, "Reset offsets").click();
+  await page.getByLabel("To:").fill("end");
+  await button(page, "Show the plan").click();
+  await page.getByLabel("to confirm").fill("late");
+  await cluster.run("topic delete again");
+  await fill();
+  await button(page, "Reset").click();
+  await expect(page.getByRole("dialog").getByRole("alert")).toContainText(/was deleted|nothing was reset/);
+  expect((await cluster.json("group lag late")).filter((it) => it.committed > 0)).toEqual([]);
 });

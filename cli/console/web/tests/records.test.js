@@ -37,7 +37,11 @@ test("search by text goes on after its limit, and can be cancelled", async ({ pa
   await open(page, address, "topics/flights/records?in=text&text=,VX,");
   await expect(page.getByRole("status")).toContainText("Found 1,000 records");
   for (let found = 1000; found < 5162; found += 1000) {
+    const status = await page.getByRole("status").innerText();
     await button(page, "Search on").click();
+    await expect(page.getByRole("status")).not.toHaveText(status);
+    await expect(page.getByRole("status")).toContainText("further ones");
+    await expect(page.getByRole("progressbar")).toHaveCount(0);
   }
   await expect(page.getByRole("status")).toContainText("Found 162 records");
   await expect(button(page, "Search on")).toHaveCount(0);
@@ -91,11 +95,38 @@ test("live tail shows new records, pauses, and counts what it skips", async ({ p
   await expect(rows(page, "Records")).toHaveText([/one/]);
   await button(page, "Pause").click();
   await cluster.run("produce live", "unseen\n".repeat(200_000));
-  await expect(page.getByText("Skipped 200,000 records")).toBeVisible();
+  await expect(page.getByText("since the pause: 200,000 records")).toBeVisible();
+  await expect(rows(page, "Records")).toHaveText([/one/]);
   await button(page, "Resume").click();
+  await expect(page.getByText(/Skipped 19\d,\d{3} records/)).toBeVisible();
   await cluster.run("produce live", "two\n");
-  await expect(rows(page, "Records")).toHaveText([/two/, /one/]);
+  await expect(rows(page, "Records").first()).toContainText("two");
   await screenshot(page, "tail");
+
+  await cluster.run("topic delete live");
+  await expect(page.getByRole("alert")).toContainText("live");
+  await cluster.run("topic create live --partitions 1");
+  await cluster.run("produce live", "again\n");
+  await expect(rows(page, "Records")).toHaveText([/again/]);
+});
+
+test("next page begins where the last one ended, whatever was written meanwhile", async ({
+  page,
+  address,
+  cluster,
+}) => {
+  await cluster.run("topic create pages --partitions 2");
+  await cluster.run("produce pages -p 0", "old\n".repeat(200));
+  await open(page, address, "topics/pages/records?from=-150");
+  await expect(rows(page, "Records").last()).toContainText("0 / 149");
+  await cluster.run("produce pages -p 0", "new\n".repeat(500));
+  await cluster.run("produce pages -p 1", "other\n");
+  await button(page, "Later records").click();
+  await expect(rows(page, "Records").first()).toContainText("0 / 150");
+  await expect(rows(page, "Records").last()).toContainText("other");
+  await link(page, "0 / 150").click();
+  await page.goBack();
+  await expect(rows(page, "Records").first()).toContainText("0 / 150");
 });
 
 test("script tags stay text; JSON is a tree, and binary is hex", async ({ page, address, cluster }) => {

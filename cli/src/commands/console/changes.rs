@@ -1,8 +1,10 @@
 //! What writes, and the plans that are shown before.
 
-use qute_client::group::{ResetPlan, ResetTo};
+use std::collections::BTreeMap;
+
+use qute_client::group::{PlannedReset, ResetPlan, ResetTo};
 use qute_client::{ProducerConfig, Record};
-use qute_console::{Answer, Change};
+use qute_console::{Answer, Change, Failure, PlannedMove};
 use serde_json::{Value, json};
 
 use super::{Backend, failed, invalid, json};
@@ -18,17 +20,11 @@ impl Backend {
             Change::Redrive { topic, to } => return self.redrive(topic, to, true).await,
             Change::Reset {
                 group,
-                offsets,
+                moves,
                 force,
                 ..
             } => {
-                let offsets = offsets
-                    .into_iter()
-                    .map(|(topic, partition, offset)| ((topic, partition), offset));
-                let plan = ResetPlan::new(ResetTo::Offsets(offsets.collect()));
-                let planned = self
-                    .explained(self.client.groups().reset(&group, plan).await)
-                    .await?;
+                let planned = self.planned_again(&group, &moves).await?;
                 match force {
                     true => planned.force().execute().await,
                     false => planned.execute().await,
@@ -38,6 +34,39 @@ impl Backend {
             Change::DeleteGroup { group, .. } => self.client.groups().delete(&group).await,
         };
         json(self.explained(done).await?)
+    }
+
+    /// Refuses moves that no longer mean what they did. Retention and running members may have gone on meanwhile.
+    async fn planned_again(
+        &self,
+        group: &str,
+        moves: &[PlannedMove],
+    ) -> Result<PlannedReset, Failure> {
+        let offsets = moves
+            .iter()
+            .map(|it| ((it.topic.clone(), it.partition), it.to));
+        let plan = ResetPlan::new(ResetTo::Offsets(offsets.collect()));
+        let planned = self
+            .explained(self.client.groups().reset(group, plan).await)
+            .await?;
+        let shown = BTreeMap::from_iter(
+            moves
+                .iter()
+                .map(|it| ((it.topic_id.clone(), it.partition), it)),
+        );
+        let is_as_shown = planned.moves().iter().map(Move::from).all(|now| {
+            let shown = shown.get(&(now.topic_id, now.partition));
+            shown.is_some_and(|it| {
+                Some(it.to) <= now.to && (it.from == now.from || now.member.is_some())
+            })
+        });
+        if planned.creates_group() || !is_as_shown {
+            return Err(invalid(
+                "the group or a topic has changed since the plan was shown: nothing was reset"
+                    .to_owned(),
+            ));
+        }
+        Ok(planned)
     }
 
     async fn produce(&self, topic: &str, record: &Value) -> Answer {
@@ -85,7 +114,7 @@ impl Backend {
         };
         let patience = 3 * self.client.config().call_timeout;
         json(
-            redrive::redrive(&args, self.client.clone(), patience, &self.interrupt)
+            redrive::redrive(&args, self.client.clone(), patience, false, &self.interrupt)
                 .await
                 .map_err(failed)?,
         )

@@ -33,7 +33,7 @@ use crate::interrupt::Interrupt;
 use crate::output::print_text;
 use crate::target::Target;
 
-/// A leader that does not answer holds a view up by this much.
+/// A leader that does not answer holds each call of a view up by this much.
 const VIEW_TIMEOUT: Duration = Duration::from_secs(3);
 const CALLS_MAX: usize = 16;
 
@@ -62,7 +62,7 @@ pub async fn run(
     serve(args, Target::resolve(global)?, global, interrupt).await
 }
 
-/// The same for these brokers. After a signal, it finishes the changes that have begun.
+/// The same for these brokers. After a signal, it waits for the changes that have begun; a redrive commits what it has written.
 pub(super) async fn serve(
     args: &args::Console,
     target: Target,
@@ -130,7 +130,10 @@ impl Backend {
                 View::Cluster => self.repeat(to, async || self.cluster().await).await,
                 View::Topic { topic } => self.repeat(to, async || self.topic(&topic).await).await,
                 View::Group { group } => self.repeat(to, async || self.group(&group).await).await,
-                View::Tail { topic, partition } => self.tail(&topic, partition, to).await,
+                View::Tail { topic, partition } => {
+                    self.repeat(to, async || self.tail(&topic, partition, to).await)
+                        .await
+                }
                 View::Scan(scan) => self.scan(scan, to).await,
                 View::Record {
                     topic,
@@ -159,9 +162,7 @@ impl Backend {
             ErrorKind::NotFound => FailureKind::NotFound,
             _ => FailureKind::Other,
         };
-        let mut told = explain(&self.quick, &error).await;
-        // That one points to `--help`.
-        told.hint.take_if(|_| error.code() == "invalid_argument");
+        let told = explain(&self.quick, &error).await;
         Err(Failure {
             kind,
             ..failed(told)
@@ -171,7 +172,10 @@ impl Backend {
 
 fn failed(error: CommandError) -> Failure {
     Failure {
-        hint: error.hint,
+        // Flags mean nothing on a page, unless they come with their command.
+        hint: error
+            .hint
+            .filter(|it| !it.contains("--") || it.contains('`')),
         ..invalid(error.message)
     }
 }

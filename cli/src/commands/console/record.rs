@@ -54,7 +54,11 @@ fn with_fields(record: &ConsumedRecord, fields: &Fields<'_>) -> Value {
     let mut shown: Value = serde_json::from_slice(&line).unwrap_or_default();
     shown["broker_time_ms"] = record.broker_time_ms.into();
     shown["value_bytes"] = record.value.as_ref().map(|it| it.len()).into();
-    shown["dead_letter"] = record.dead_letter_origin().map(|it| {
+    // One that was redriven keeps these headers.
+    let origin = record
+        .dead_letter_origin()
+        .filter(|it| it.topic != *record.topic);
+    shown["dead_letter"] = origin.map(|it| {
         json!({ "topic": it.topic, "partition": it.partition, "offset": it.offset, "error": it.error, "attempts": it.attempts })
     }).into();
     shown

@@ -26,6 +26,8 @@ const BUFFER_BYTES: usize = 4 << 20;
 
 /// Offsets by partition.
 type Ranges = BTreeMap<u32, Range<u64>>;
+/// Why partitions cannot be read at present.
+pub(super) type Waiting = BTreeMap<u32, String>;
 
 impl Backend {
     /// The offsets from a position to the present ends.
@@ -85,18 +87,20 @@ impl Backend {
         self.explained(builder.open().await).await
     }
 
-    /// Fails if waiting cannot help. Otherwise `waiting` says why the last partition cannot be read, until records come.
+    /// Fails if waiting cannot help.
     pub(super) async fn check(
         &self,
         event: Option<Result<Event, Error>>,
-        waiting: &mut Option<String>,
+        waiting: &mut Waiting,
     ) -> Result<Event, Failure> {
         let event = event.ok_or_else(|| invalid("the reader has stopped".to_owned()))?;
         let event = self.explained(event).await?;
         match &event {
-            Event::Failed(_, error) if error.is_retriable() => *waiting = Some(error.to_string()),
+            Event::Failed(at, error) if error.is_retriable() => {
+                _ = waiting.insert(at.partition, error.to_string())
+            }
             Event::Failed(_, error) => return self.explained(Err(error.clone())).await,
-            Event::Batch(_) => *waiting = None,
+            Event::Batch(batch) => _ = batch.first().and_then(|it| waiting.remove(&it.partition)),
             _ => {}
         }
         Ok(event)
@@ -119,7 +123,7 @@ impl Backend {
             let next = tokio::time::timeout(self.client.config().call_timeout, async {
                 loop {
                     if let Event::Batch(batch) = self
-                        .check(next_event(&mut consumer).await, &mut None)
+                        .check(next_event(&mut consumer).await, &mut Waiting::new())
                         .await?
                     {
                         return Ok::<_, Failure>(
@@ -142,18 +146,20 @@ impl Backend {
 
     /// Sends progress and what it finds. Returns the last message, which says where the next page begins.
     pub(super) async fn scan(&self, scan: Scan, answers: &Answers) -> Answer {
-        let from = position::parse(&scan.from).map_err(invalid)?;
+        let from = match scan.next {
+            // A position such as `-1000` would have moved on.
+            Some(_) => StartPosition::Start,
+            None => position::parse_no_compact_date(&scan.from).map_err(invalid)?,
+        };
         let mut ranges = self.ranges(&scan.topic, scan.partition, from).await?;
         if let Some(next) = scan.next.map(BTreeMap::from_iter) {
-            ranges.retain(|partition, _| next.contains_key(partition));
-            for (range, offset) in ranges
-                .iter_mut()
-                .filter_map(|(it, range)| Some((range, next.get(it)?)))
-            {
-                range.start = range.start.max(*offset);
+            for (partition, range) in &mut ranges {
+                range.start = next
+                    .get(partition)
+                    .map_or(range.start, |it| range.start.max(*it));
+                range.end = range.end.max(range.start);
             }
         }
-        ranges.retain(|_, range| !range.is_empty());
         let mut page = Page::new(ranges, scan.search.as_ref());
         if !page.is_done() {
             let partitions = Topics::partitions(page.left.keys().map(|it| (&scan.topic, *it)));
@@ -177,8 +183,7 @@ impl Backend {
             }
         }
         let mut message = page.message();
-        let next = page.next();
-        message["next"] = json!((!next.is_empty()).then_some(next));
+        message["next"] = json!(page.next());
         Ok(message)
     }
 }
@@ -217,12 +222,14 @@ struct Page<'a> {
     filter: Filter<'a>,
     /// What this page has not read yet.
     left: Ranges,
-    /// Partitions that have more behind this page, and where that begins.
-    behind: BTreeMap<u32, u64>,
+    /// Where this page ends in each partition.
+    ends: BTreeMap<u32, u64>,
+    /// There are records behind these.
+    has_more: bool,
     total: u64,
     found: usize,
     unsent: Vec<Value>,
-    waiting: Option<String>,
+    waiting: Waiting,
 }
 
 impl<'a> Page<'a> {
@@ -231,26 +238,28 @@ impl<'a> Page<'a> {
             None => (
                 Filter::All,
                 PAGE_RECORDS
-                    / u64::try_from(left.len())
+                    / u64::try_from(left.values().filter(|it| !it.is_empty()).count())
                         .unwrap_or(0)
                         .clamp(1, PAGE_RECORDS),
             ),
             Some(Search::Key(key)) => (Filter::Key(key.as_bytes()), u64::MAX),
             Some(Search::Text(text)) => (Filter::Text(Box::new(Finder::new(text))), u64::MAX),
         };
-        let mut behind = BTreeMap::new();
-        for (partition, range) in left.iter_mut().filter(|(_, it)| it.end - it.start > each) {
-            range.end = range.start + each;
-            behind.insert(*partition, range.end);
+        let mut has_more = false;
+        for range in left.values_mut().filter(|it| it.end - it.start > each) {
+            (range.end, has_more) = (range.start + each, true);
         }
+        let ends = left.iter().map(|(it, range)| (*it, range.end)).collect();
+        left.retain(|_, range| !range.is_empty());
         Self {
             filter,
             total: records(&left),
             left,
-            behind,
+            ends,
+            has_more,
             found: 0,
             unsent: Vec::new(),
-            waiting: None,
+            waiting: Waiting::new(),
         }
     }
 
@@ -299,17 +308,18 @@ impl<'a> Page<'a> {
             "records": std::mem::take(&mut self.unsent),
             "scanned": self.total - records(&self.left),
             "total": self.total,
-            "waiting": self.waiting,
+            "waiting": self.waiting.values().next(),
         })
     }
 
-    fn next(mut self) -> Vec<(u32, u64)> {
-        self.behind.extend(
+    fn next(mut self) -> Option<Vec<(u32, u64)>> {
+        let has_more = self.has_more || !self.left.is_empty();
+        self.ends.extend(
             self.left
                 .into_iter()
                 .map(|(partition, range)| (partition, range.start)),
         );
-        self.behind.into_iter().collect()
+        has_more.then(|| self.ends.into_iter().collect())
     }
 }
 

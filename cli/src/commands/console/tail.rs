@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::record::preview;
-use super::scan::{MESSAGE_INTERVAL, next_event};
+use super::scan::{MESSAGE_INTERVAL, Waiting, next_event};
 use super::{Answers, Backend};
 use crate::text::position::StartPosition;
 
@@ -42,16 +42,22 @@ impl Backend {
                 .map(|(it, range)| (it, range.end))
                 .collect(),
         );
-        let (control, mut waiting) = (consumer.control(), None);
+        let (control, mut waiting) = (consumer.control(), Waiting::new());
         let mut ticks = interval(MESSAGE_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         ticks.reset();
+        let mut is_first = true;
         loop {
             tokio::select! {
                 biased;
                 _ = ticks.tick() => {
                     let (records, skipped) = newest.take();
-                    let message = json!({ "records": records, "skipped": skipped, "waiting": waiting });
+                    let message = json!({
+                        "records": records,
+                        "skipped": skipped,
+                        "is_first": std::mem::take(&mut is_first),
+                        "waiting": waiting.values().next(),
+                    });
                     let _ = answers.send(Ok(message)).await;
                     for (place, at) in control.partitions().into_iter().filter(|(_, it)| it.lag > LAG_MAX) {
                         let to = Position::Offset(at.position + at.lag - last);
@@ -59,8 +65,15 @@ impl Backend {
                     }
                 }
                 event = next_event(&mut consumer) => {
-                    if let Event::Batch(batch) = self.check(event, &mut waiting).await? {
-                        newest.add(&batch);
+                    match self.check(event, &mut waiting).await? {
+                        Event::Batch(batch) => newest.add(&batch),
+                        // After a forced recovery, other records get the same offsets.
+                        Event::OffsetReset { partition, from, to } if to < from => {
+                            newest.take();
+                            newest.counted.insert(partition.partition, to);
+                            is_first = true;
+                        }
+                        _ => {}
                     }
                     // All views share this task.
                     tokio::task::yield_now().await;

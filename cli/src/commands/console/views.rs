@@ -31,6 +31,7 @@ impl Backend {
 
     pub(super) async fn overview(&self, answers: &Answers) -> Answer {
         let (mut looker, mut before) = (Looker::new(self.quick.clone()), None);
+        looker.asks_for_ages = true;
         let look = async || {
             let greeting = self.explained(self.quick.greeting(None).await).await?;
             looker.asks_for_brokers = greeting.may_describe_cluster;

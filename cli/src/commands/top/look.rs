@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use futures::future::OptionFuture;
-use qute_client::group::{GroupLag, GroupListing, PartitionLag};
+use futures::future::{OptionFuture, join_all};
+use qute_client::group::{CommittedOffset, GroupLag, GroupListing, GroupPartition, PartitionLag};
 use qute_client::{Client, OffsetBounds, OffsetQuery, OffsetSpec, Result, TopicDescription};
 use tokio::time::Instant;
 
@@ -20,6 +20,8 @@ pub struct Looker {
     client: Client,
     /// Without it, a caller who may not see them causes no refusal.
     pub asks_for_brokers: bool,
+    /// With it, a partition without a leader holds a look up.
+    pub asks_for_ages: bool,
     /// As far as known; offsets may be some looks old.
     groups: BTreeMap<String, GroupSample>,
     /// The last group whose offsets were asked for.
@@ -32,6 +34,7 @@ impl Looker {
         Self {
             client,
             asks_for_brokers: true,
+            asks_for_ages: false,
             groups: BTreeMap::new(),
             turn: String::new(),
         }
@@ -101,21 +104,39 @@ impl Looker {
 
     /// Offsets of the groups whose turn it is.
     async fn take_offsets(&mut self, trouble: &mut Vec<String>) {
-        if self.groups.is_empty() {
-            return;
-        }
         let after = (Bound::Excluded(self.turn.clone()), Bound::Unbounded);
         let names = self.groups.range(after).chain(&self.groups);
         let count = self.groups.len().min(GROUPS_AT_ONCE);
         let names: Vec<String> = names.take(count).map(|(name, _)| name.clone()).collect();
-        let asked = Vec::from_iter(names.iter().map(String::as_str));
-        let answers = match self.client.groups().lags(&asked).await {
-            Ok(answers) => answers,
-            Err(error) => return trouble.push(format!("groups: {error}")),
-        };
-        for (name, answer) in names.iter().zip(answers) {
+        let (measured, plain): (Vec<&str>, Vec<&str>) =
+            names.iter().map(String::as_str).partition(|name| {
+                self.asks_for_ages || self.groups.get(*name).is_some_and(|it| it.is_queue)
+            });
+        let groups = self.client.groups();
+        let (lags, offsets) = tokio::join!(
+            OptionFuture::from((!measured.is_empty()).then(|| groups.lags(&measured))),
+            join_all(plain.iter().map(|name| groups.offsets(name)))
+        );
+        let lags = lags
+            .transpose()
+            .inspect_err(|error| trouble.push(format!("groups: {error}")));
+        let lags = lags
+            .ok()
+            .flatten()
+            .into_iter()
+            .flatten()
+            .map(|it| it.map(measured_sample));
+        let offsets = offsets.into_iter().map(|it| it.map(plain_sample));
+        for (name, answer) in measured
+            .into_iter()
+            .zip(lags)
+            .chain(plain.into_iter().zip(offsets))
+        {
             match (answer, self.groups.get_mut(name)) {
-                (Ok(lag), Some(sample)) => take_lag(sample, &lag),
+                (Ok(told), Some(sample)) => {
+                    (sample.offsets, sample.lags, sample.age) = (told.offsets, told.lags, told.age);
+                    sample.told_at = Some(Instant::now());
+                }
                 (Err(error), _) => trouble.push(format!("group {name}: {error}")),
                 (Ok(_), None) => {}
             }
@@ -166,21 +187,36 @@ impl Looker {
     }
 }
 
-fn take_lag(sample: &mut GroupSample, lag: &GroupLag) {
-    let key = |it: &PartitionLag| (it.partition.topic_id, it.partition.partition);
+fn key(at: &GroupPartition) -> PartitionKey {
+    (at.topic_id, at.partition)
+}
+
+fn plain_sample(offsets: Vec<CommittedOffset>) -> GroupSample {
+    GroupSample {
+        offsets: offsets
+            .iter()
+            .map(|it| (key(&it.partition), it.offset))
+            .collect(),
+        ..GroupSample::default()
+    }
+}
+
+fn measured_sample(lag: GroupLag) -> GroupSample {
     let of = |value: fn(&PartitionLag) -> Option<u64>| {
         let partitions = lag.partitions.iter();
         partitions
-            .filter_map(|it| Some((key(it), value(it)?)))
+            .filter_map(|it| Some((key(&it.partition), value(it)?)))
             .collect()
     };
-    sample.offsets = of(|it| it.committed);
-    sample.lags = of(|it| it.lag);
     let existing = lag
         .partitions
         .iter()
         .filter(|it| it.partition.topic.is_some());
     let ages: Option<Vec<_>> = existing.map(|it| it.age).collect();
-    sample.age = ages.and_then(|ages| ages.into_iter().max());
-    sample.told_at = Some(Instant::now());
+    GroupSample {
+        offsets: of(|it| it.committed),
+        lags: of(|it| it.lag),
+        age: ages.and_then(|ages| ages.into_iter().max()),
+        ..GroupSample::default()
+    }
 }

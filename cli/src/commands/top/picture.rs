@@ -127,7 +127,8 @@ pub struct GroupRow {
     pub lag: Option<u64>,
     /// Offsets committed a second.
     pub out_per_s: Option<f64>,
-    /// The age of its oldest unread record.
+    /// The age of its oldest unread record, if it was asked for.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub lag_ms: Option<u128>,
     /// What it reads.
     pub topics: Vec<String>,
@@ -256,8 +257,8 @@ fn lags<'a>(group: &GroupSample, now: &'a Sample) -> Vec<(&'a TopicDescription, 
         .map(|key| key.0)
         .collect();
     let left = |key: PartitionKey| {
-        if let Some(lag) = group.lags.get(&key).filter(|_| group.is_queue) {
-            return Some(*lag);
+        if group.is_queue {
+            return group.lags.get(&key).copied();
         }
         let ends = now.ends.get(&key)?;
         let committed = group.offsets.get(&key).copied().unwrap_or(0);
@@ -483,7 +484,7 @@ pub(super) mod tests {
         now.ends = [((id(1), 0), ends(0, 100)), ((id(1), 1), ends(0, 0))].into();
         let queue = GroupSample {
             is_queue: true,
-            lags: [((id(1), 0), 3)].into(),
+            lags: [((id(1), 0), 3), ((id(1), 1), 0)].into(),
             ..group(Some(now.at), &[((id(1), 0), 0)])
         };
         let group = group(Some(now.at), &[((id(1), 0), 90)]);

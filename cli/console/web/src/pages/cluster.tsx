@@ -66,6 +66,10 @@ function Findings({ checks }: { checks: Check[] }): VNode {
   );
 }
 
+function isInternal({ partition }: Unsettled): number {
+  return Number(partition.startsWith("__"));
+}
+
 function Lack({ partition: { led, behind, copies } }: { partition: Unsettled }): VNode {
   return (
     <>
@@ -93,7 +97,7 @@ export function ClusterPage({ overview }: { overview: Overview }): VNode {
         of={{
           "Brokers alive": brokers.length > 0 ? `${alive.length} of ${brokers.length}` : count(null),
           Topics: count(overview.topics.length),
-          Groups: count(overview.groups.length),
+          Groups: count(overview.groups.length || (overview.trouble.length > 0 ? null : 0)),
           Written: rate(overview.in_per_s),
           Committed: rate(overview.out_per_s),
         }}
@@ -121,7 +125,7 @@ export function ClusterPage({ overview }: { overview: Overview }): VNode {
             <h2>Moves and replicas</h2>
             <Table
               name="Moves and replicas"
-              rows={unsettled.toSorted((a, b) => b.copies.length - a.copies.length)}
+              rows={unsettled.toSorted((a, b) => b.copies.length - a.copies.length || isInternal(a) - isInternal(b))}
               id={(it) => it.partition}
               empty="No replica is reported as moving or behind."
               columns={[

@@ -35,7 +35,10 @@ function Redrive({ topic, plan, onDone, onClose }: RedriveProps): VNode {
       onSubmit={() => redriving.run({ topic, to: to.trim() || null })}
       onClose={onClose}
     >
-      <p>This writes {letters(plan)} back, and any that have come since. All groups of their topics see them again.</p>
+      <p>
+        This writes {letters(plan)} back, and any that have come since. All groups of their topics see them again. It
+        goes on if you close this tab.
+      </p>
       <Field label="To topic" placeholder="where each came from" value={to} onInput={setTo} />
     </Dialog>
   );

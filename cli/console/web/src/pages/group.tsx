@@ -103,7 +103,9 @@ export function GroupPage({ name, overview }: { name: string; overview: Overview
         <span class="grow" />
         {!overview.read_only && state && (
           <>
-            <Opener label="Reset offsets">{(close) => <Reset group={name} topics={topics} onClose={close} />}</Opener>
+            <Opener label="Reset offsets">
+              {(close) => <Reset group={name} topics={topics} isQueue={Boolean(queue)} onClose={close} />}
+            </Opener>
             <Opener label="Delete group">{(close) => <Deletion kind="group" name={name} onClose={close} />}</Opener>
           </>
         )}

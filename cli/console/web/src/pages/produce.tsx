@@ -21,8 +21,7 @@ export function Produce({ topic, onClose }: { topic: string; onClose: () => void
     key: form.key || null,
     value: form.value,
     headers: form.headers.split("\n").filter(Boolean).map(header),
-    // The server says what is wrong with anything but a number.
-    partition: /^\d+$/.test(form.partition) ? Number(form.partition) : form.partition || null,
+    partition: form.partition ? Number(form.partition) : null,
   };
   return (
     <Dialog
@@ -43,7 +42,8 @@ export function Produce({ topic, onClose }: { topic: string; onClose: () => void
       />
       <Field
         label="Partition"
-        placeholder="by its key"
+        placeholder="a number; by its key if empty"
+        pattern="\d{1,9}"
         value={form.partition}
         onInput={(partition) => setForm({ ...form, partition })}
       />

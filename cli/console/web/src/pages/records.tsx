@@ -6,10 +6,10 @@ import { count, counted, size, time } from "../format";
 import { useWatch } from "../hooks";
 import { Preview } from "../parts/bytes";
 import { Field } from "../parts/dialog";
-import { Alert, Shown } from "../parts/states";
+import { Alert, Badge, Shown } from "../parts/states";
 import { Table, type Column } from "../parts/table";
 import { link, recordLink } from "../route";
-import type { Positions, Scan, Search, StoredRecord, Tail } from "../shapes";
+import type { Positions, Scan, Search, StoredRecord, Tail, Views } from "../shapes";
 
 const TAIL_ROWS = 100;
 
@@ -55,17 +55,24 @@ function Waiting({ reason }: { reason?: string | null }): VNode | null {
   return reason ? <p class="note">Waiting: {reason}</p> : null;
 }
 
+interface Seen {
+  rows: StoredRecord[];
+  skipped: number;
+  /** Shown or not. */
+  count: number;
+}
+
+const NOTHING: Seen = { rows: [], skipped: 0, count: 0 };
+
 function LiveTail(place: Place): VNode {
-  const [isPaused, setPaused] = useState(false);
-  const [{ rows, skipped }, setShown] = useState({ rows: [] as StoredRecord[], skipped: 0 });
-  const each = ({ records, skipped: more }: Tail): void =>
-    setShown((old) => {
-      // A stream that begins anew repeats the last records.
-      const isKnown = (it: StoredRecord): boolean =>
-        old.rows.some((row) => row.partition === it.partition && row.offset >= it.offset);
-      const added = records.filter((it) => !isKnown(it)).reverse();
-      if (isPaused) return { rows: old.rows, skipped: old.skipped + more + added.length };
-      return { rows: [...added, ...old.rows].slice(0, TAIL_ROWS), skipped: old.skipped + more };
+  const [live, setLive] = useState(NOTHING);
+  const [paused, setPaused] = useState<Seen>();
+  const each = ({ records, skipped, is_first }: Tail): void =>
+    setLive((last) => {
+      const old = is_first ? NOTHING : last;
+      const rows = [...records.toReversed(), ...old.rows].sort((a, b) => b.broker_time_ms - a.broker_time_ms);
+      const count = last.count + skipped + (is_first ? 0 : records.length);
+      return { rows: rows.slice(0, TAIL_ROWS), skipped: old.skipped + skipped, count };
     });
   const tail = useWatch("tail", place, { each });
   return (
@@ -73,30 +80,27 @@ function LiveTail(place: Place): VNode {
       {({ waiting }) => (
         <>
           <div class="bar status">
-            <span class={`badge ${isPaused ? "warn" : "ok"}`}>{isPaused ? "paused" : "live"}</span>
+            <Badge state={paused ? "paused" : waiting || tail.failure ? "waiting" : "live"} />
             <span class="grow faint">
-              Newest first.
-              {skipped > 0 && ` Skipped ${counted(skipped, "record")} that came too fast to show, or during a pause.`}
+              {paused ? `New since the pause: ${counted(live.count - paused.count, "record")}.` : "Newest first."}
+              {!paused && live.skipped > 0 && ` Skipped ${counted(live.skipped, "record")} that came too fast to show.`}
             </span>
-            <button onClick={() => setPaused(!isPaused)}>{isPaused ? "Resume" : "Pause"}</button>
+            <button onClick={() => setPaused(paused ? undefined : live)}>{paused ? "Resume" : "Pause"}</button>
           </div>
           <Waiting reason={waiting} />
-          <RecordTable rows={rows} empty="No records yet. New ones appear here." />
+          <RecordTable rows={(paused ?? live).rows} empty="No records yet. New ones appear here." />
         </>
       )}
     </Shown>
   );
 }
 
-interface PageProps extends Place {
-  from: string;
-  search: Search | null;
+/** Positions in a link, such as `0:150,1:0`. */
+function parsePositions(text: string): Positions {
+  return Array.from(text.matchAll(/(\d+):(\d+)/g), ([, partition, offset]) => [Number(partition), Number(offset)]);
 }
 
-function ScanPage({
-  onNext,
-  ...scan
-}: PageProps & { next: Positions | null; onNext: (next: Positions) => void }): VNode {
+function ScanPage({ onNext, ...scan }: Views["scan"][0] & { onNext: (next: Positions) => void }): VNode {
   const [isCancelled, setCancelled] = useState(false);
   const [found, setFound] = useState<Scan>();
   const each = (more: Scan): void =>
@@ -108,7 +112,7 @@ function ScanPage({
   const { records = [], scanned = 0, total = 0, next } = found ?? {};
   const isRunning = !isCancelled && !hasEnded && !failure;
   const progress = scan.search
-    ? `Found ${counted(records.length, "record")} in ${count(scanned)} of ${count(total)}`
+    ? `Found ${counted(records.length, "record")} in ${count(scanned)} of ${count(total)}${scan.next ? " further ones" : ""}`
     : counted(records.length, "record");
   return (
     <>
@@ -134,11 +138,6 @@ function ScanPage({
   );
 }
 
-function Pages(props: PageProps): VNode {
-  const [next, setNext] = useState<Positions | null>(null);
-  return <ScanPage key={JSON.stringify(next)} {...props} next={next} onNext={setNext} />;
-}
-
 interface FormProps {
   topic: string;
   query: URLSearchParams;
@@ -150,8 +149,8 @@ function Question({ topic, query, partitions, onRepeat }: FormProps): VNode {
   const [form, setForm] = useState({ partition: "", from: "", in: "key", text: "", ...Object.fromEntries(query) });
   const submit = (event: Event): void => {
     event.preventDefault();
-    const from = form.from.trim() || (form.text ? "" : "start");
-    const target = link(["topics", topic, "records"], { ...form, from, in: form.text && form.in });
+    const from = form.from.trim().replace(/^\d{4}-/, "@$&") || (form.text ? "" : "start");
+    const target = link(["topics", topic, "records"], { ...form, at: "", from, in: form.text && form.in });
     if (target === location.hash) onRepeat();
     else location.assign(target);
   };
@@ -191,13 +190,25 @@ function Question({ topic, query, partitions, onRepeat }: FormProps): VNode {
 export function RecordsTab({ topic, query, partitions }: Omit<FormProps, "onRepeat">): VNode {
   const [repeats, setRepeats] = useState(0);
   const [partition, from, text] = [query.get("partition"), query.get("from"), query.get("text")];
+  const at = query.get("at");
+  const onNext = (next: Positions): void =>
+    location.assign(
+      link(["topics", topic, "records"], { ...Object.fromEntries(query), at: next.map((it) => it.join(":")).join() }),
+    );
   const place = { topic, partition: partition ? Number(partition) : null };
   const search: Search | null = text ? { in: query.get("in") === "text" ? "text" : "key", text } : null;
   return (
     <div key={query.toString()}>
       <Question topic={topic} query={query} partitions={partitions} onRepeat={() => setRepeats(repeats + 1)} />
       {from || search ? (
-        <Pages key={repeats} {...place} from={from ?? "start"} search={search} />
+        <ScanPage
+          key={repeats}
+          {...place}
+          from={from ?? "start"}
+          search={search}
+          next={at ? parsePositions(at) : null}
+          onNext={onNext}
+        />
       ) : (
         <LiveTail {...place} />
       )}

@@ -1,7 +1,7 @@
 // Resets a group's offsets in two steps. The second one sets exactly the offsets that the plan has shown.
 
 import type { VNode } from "preact";
-import { useState } from "preact/hooks";
+import { useEffect, useState } from "preact/hooks";
 import { count } from "../format";
 import { useChange, useWatch } from "../hooks";
 import { Confirmation, Dialog, Field } from "../parts/dialog";
@@ -15,7 +15,14 @@ function effect({ from, to, clamped }: Plan["moves"][number]): string {
   return clamped ? `${text} (nearest offset)` : text;
 }
 
-export function Reset({ group, topics, onClose }: { group: string; topics: string[]; onClose: () => void }): VNode {
+interface Props {
+  group: string;
+  topics: string[];
+  isQueue: boolean;
+  onClose: () => void;
+}
+
+export function Reset({ group, topics, isQueue, onClose }: Props): VNode {
   const [form, setForm] = useState({ to: "start", topic: "" });
   const [isAsked, setAsked] = useState(false);
   const [confirm, setConfirm] = useState("");
@@ -29,14 +36,14 @@ export function Reset({ group, topics, onClose }: { group: string; topics: strin
   const edit = (changed: Partial<typeof form>): void => {
     setForm({ ...form, ...changed });
     setAsked(false);
+    setConfirm("");
+    setForce(false);
     plan.retry();
   };
+  useEffect(() => resetting.failure && edit({}), [resetting.failure]);
   const submit = (): void => {
     if (!moves) return setAsked(true);
-    const offsets = moves.flatMap(({ topic, partition, to }): [string, number, number][] =>
-      topic === null || to === null ? [] : [[topic, partition, to]],
-    );
-    resetting.run({ group, offsets, force: force && isHeld, confirm });
+    resetting.run({ group, moves: moves.filter((it) => it.topic !== null), force: force && isHeld, confirm });
   };
   return (
     <Dialog
@@ -74,7 +81,10 @@ export function Reset({ group, topics, onClose }: { group: string; topics: strin
                 { title: "Partition", cell: (it) => `${it.topic}/${it.partition}` },
                 numbers("From", (it) => it.from),
                 numbers("To", (it) => it.to),
-                { title: "Effect", cell: effect },
+                {
+                  title: "Effect",
+                  cell: (it) => (isQueue ? "repeats all from there on, also finished ones" : effect(it)),
+                },
               ]}
             />
           )}

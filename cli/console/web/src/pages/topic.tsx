@@ -121,7 +121,7 @@ export function TopicPage({ name, route, overview }: { name: string; route: Rout
     <>
       <div class="bar title">
         <h1 class="grow">{name}</h1>
-        {!overview.read_only && (
+        {!overview.read_only && overview.topics.some((it) => it.name === name) && (
           <>
             <Opener label="Produce a record">{(close) => <Produce topic={name} onClose={close} />}</Opener>
             <Opener label="Delete topic">{(close) => <Deletion kind="topic" name={name} onClose={close} />}</Opener>
@@ -136,7 +136,7 @@ export function TopicPage({ name, route, overview }: { name: string; route: Rout
         ))}
       </nav>
       {tab === "records" ? (
-        offset ? (
+        /^\d+\/\d+$/.test(`${partition}/${offset}`) ? (
           <RecordTab key={route.path.join()} topic={name} partition={Number(partition)} offset={Number(offset)} />
         ) : (
           <RecordsTab

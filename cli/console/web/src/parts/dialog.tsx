@@ -1,4 +1,4 @@
-// Forms that change something.
+// Forms that change something. They stay open until the outcome is known.
 
 import type { ComponentChildren, VNode } from "preact";
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
@@ -41,14 +41,18 @@ export function Dialog({
     onSubmit();
   };
   return (
-    <dialog ref={dialog} onCancel={onClose} aria-label={title}>
+    <dialog
+      ref={dialog}
+      onClose={() => (changing?.isBusy ? dialog.current?.showModal() : onClose())}
+      aria-label={title}
+    >
       <form onSubmit={submit}>
         <h2>{title}</h2>
         {children}
         <Alert failure={changing?.failure} />
         <div class="bar end">
-          <button type="button" onClick={onClose}>
-            {changing?.isBusy ? "Close" : "Cancel"}
+          <button type="button" disabled={changing?.isBusy} onClick={onClose}>
+            Cancel
           </button>
           <button class={isDangerous ? "danger" : "primary"} disabled={!isReady || changing?.isBusy}>
             {changing?.isBusy ? "Working…" : action}
@@ -75,6 +79,7 @@ interface FieldProps {
   value: string;
   onInput: (value: string) => void;
   placeholder?: string;
+  pattern?: string;
   rows?: number;
 }
 

@@ -73,6 +73,9 @@ const TONES: Record<string, string> = {
   alive: "ok",
   stable: "ok",
   ok: "ok",
+  live: "ok",
+  paused: "warn",
+  waiting: "warn",
   suspect: "warn",
   draining: "warn",
   rebalancing: "warn",
@@ -81,7 +84,7 @@ const TONES: Record<string, string> = {
   fail: "fail",
 };
 
-/** The state of a broker, a group or a check. */
+/** The state of a broker, a group, a check or a tail. */
 export function Badge({ state }: { state: string }): VNode {
   return <span class={`badge ${TONES[state] ?? ""}`}>{state}</span>;
 }
