@@ -21,6 +21,8 @@ const RECORDS_MAX: Threshold<usize> = Threshold::new("transform.inline_records_m
 const RECORD_TIME_MAX: Duration = Duration::from_micros(20);
 /// The thread can also be preempted.
 const SLACK: Duration = Duration::from_millis(5);
+/// The clock is read after 1, 2 and 4 records, and then after each so many.
+const CLOCK_INTERVAL: u32 = 8;
 /// After slow handlers, none is called inline for so many times as long as they took.
 const PAUSE_FACTOR: u32 = 20;
 
@@ -83,10 +85,12 @@ impl Run {
             }
             let has_ended = self.inline.begun.is_some();
             handled += usize::from(!has_ended);
-            let took = env::now() - began;
-            if took > SLACK + RECORD_TIME_MAX * count {
-                self.inline.paused_until = Some(env::deadline(took * PAUSE_FACTOR));
-                break;
+            if has_ended || count.is_power_of_two() || count % CLOCK_INTERVAL == 0 {
+                let took = env::now() - began;
+                if took > SLACK + RECORD_TIME_MAX * count {
+                    self.inline.paused_until = Some(env::deadline(took * PAUSE_FACTOR));
+                    break;
+                }
             }
             if has_ended {
                 break;
