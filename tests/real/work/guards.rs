@@ -1,5 +1,6 @@
 //! What stands between a caller and these features: the feature level and the rules.
 
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
@@ -40,6 +41,13 @@ fn upgrades_refuse_all_three_below_level_3_and_older_clients_read_their_records(
     cluster.start_all()?;
     cluster.create_topic("in", 1, 1)?;
     cluster.create_topic("out", 1, 1)?;
+    let bootstrap = cluster.bootstrap();
+    let run_by = |program: &Path, line: &str| {
+        Qute::new(program)
+            .args(["-b", &bootstrap])
+            .args(line.split(' '))
+    };
+    let new = |line: &str| run_by(&bins().qute, line);
     for has_restarted in [false, true] {
         if has_restarted {
             let node = cluster.node(0)?;
@@ -49,31 +57,20 @@ fn upgrades_refuse_all_three_below_level_3_and_older_clients_read_their_records(
             node.wait_ready()?;
         }
         for line in [APPEND, QUEUE, TRANSFORM] {
-            qute(&cluster, line)
+            new(line)
                 .run_with(b"a\n")?
                 .expect(1)?
                 .says("feature level 3")?;
         }
     }
-    ensure!(
-        qute(&cluster, "consume in -e")
-            .run()?
-            .ok()?
-            .stdout
-            .is_empty()
-    );
-    qute(&cluster, "group describe q").run()?.expect(1)?;
+    ensure!(new("consume in -e").run()?.ok()?.stdout.is_empty());
+    new("group describe q").run()?.expect(1)?;
 
-    qute(&cluster, "cluster finalize").run()?.ok()?;
-    qute(&cluster, APPEND).run_with(b"a\n")?.ok()?;
-    qute(&cluster, TRANSFORM).run()?.ok()?;
-    assert_eq!(work_once(&cluster, qute(&cluster, QUEUE))?, "a");
-    let old = |line: &str| {
-        Qute::new(&release.programs.qute)
-            .args(["-b", &cluster.bootstrap()])
-            .args(line.split(' '))
-            .run()
-    };
+    new("cluster finalize").run()?.ok()?;
+    new(APPEND).run_with(b"a\n")?.ok()?;
+    new(TRANSFORM).run()?.ok()?;
+    assert_eq!(work_once(&cluster, new(QUEUE))?, "a");
+    let old = |line: &str| run_by(&release.programs.qute, line).run();
     assert_eq!(old("consume in -e")?.ok()?.text(), "a\n");
     assert_eq!(old("consume out -e")?.ok()?.text(), "A\n");
     old("group describe q")?.ok()?;
