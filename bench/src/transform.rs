@@ -39,7 +39,10 @@ async fn plain(client: &Client, mut flights: Consumer, to: std::sync::Arc<str>) 
             event = flights.next_event() => event,
         };
         match event.transpose()? {
-            None => return Ok(flights.close(std::time::Duration::from_secs(10)).await?),
+            None => {
+                while sent.next().await.transpose()?.is_some() {}
+                return Ok(flights.close(std::time::Duration::from_secs(10)).await?);
+            }
             Some(Event::Batch(batch)) => {
                 let mut tickets = Vec::with_capacity(batch.len());
                 for flight in batch.iter() {

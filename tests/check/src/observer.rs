@@ -97,10 +97,9 @@ async fn try_writes(cluster: &Cluster, probes: &mut writes::Probes) -> Result<()
 pub(crate) async fn expect_settled(cluster: &Cluster) -> Result<(), Violation> {
     tracing::info!("check: settled");
     let mut deadline = Deadline::new(cluster, SETTLE_LIMIT);
-    let mut is_extended = false;
     while let Err(violation) = check_settled(cluster).await {
-        if !is_extended && deadline.began.elapsed() >= deadline.limit && is_copying(cluster).await {
-            is_extended = true;
+        let is_up = deadline.began.elapsed() >= deadline.limit;
+        if is_up && deadline.limit < 4 * SETTLE_LIMIT && is_copying(cluster).await {
             deadline.limit += SETTLE_LIMIT;
         }
         deadline.retry(cluster, violation).await?;
