@@ -55,6 +55,7 @@ mod moves;
 mod peers;
 mod placement;
 mod programs;
+mod queues;
 mod readiness;
 mod recorded;
 mod recovery;
@@ -66,7 +67,6 @@ mod stale_settings;
 mod transfer;
 mod upgrades;
 mod wire;
-mod work;
 mod writing;
 
 use qute_e2e::binaries::Binaries;
