@@ -5,6 +5,7 @@
 //! out byte for byte; one that is absent prints nothing.
 
 use jiff::Timestamp;
+use qute_client::ConsumedRecord;
 use qute_proto::batch::RecordHeader;
 
 use super::escape;
@@ -26,6 +27,20 @@ pub struct Fields<'a> {
     pub timestamp_ms: i64,
     /// Headers, in the order of the record.
     pub headers: &'a [RecordHeader],
+}
+
+impl<'a> From<&'a ConsumedRecord> for Fields<'a> {
+    fn from(record: &'a ConsumedRecord) -> Self {
+        Self {
+            topic: &record.topic,
+            partition: record.partition,
+            offset: record.offset,
+            key: record.key.as_deref(),
+            value: record.value.as_deref(),
+            timestamp_ms: record.timestamp_ms,
+            headers: &record.headers,
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -10,12 +10,12 @@ use crate::text::record_json;
 const PREVIEW_BYTES: usize = 240;
 
 pub(super) fn whole(record: &ConsumedRecord) -> Value {
-    with_fields(record, &fields(record))
+    with_fields(record, &Fields::from(record))
 }
 
 /// For lists: without headers, and with the beginning of key and value.
 pub(super) fn preview(record: &ConsumedRecord) -> Value {
-    let whole = fields(record);
+    let whole = Fields::from(record);
     let short = Fields {
         key: whole.key.map(beginning),
         value: whole.value.map(beginning),
@@ -33,18 +33,6 @@ fn beginning(bytes: &[u8]) -> &[u8] {
     match std::str::from_utf8(cut) {
         Err(error) if error.error_len().is_none() => &cut[..error.valid_up_to()],
         _ => cut,
-    }
-}
-
-fn fields(record: &ConsumedRecord) -> Fields<'_> {
-    Fields {
-        topic: &record.topic,
-        partition: record.partition,
-        offset: record.offset,
-        key: record.key.as_deref(),
-        value: record.value.as_deref(),
-        timestamp_ms: record.timestamp_ms,
-        headers: &record.headers,
     }
 }
 

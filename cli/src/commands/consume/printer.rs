@@ -42,15 +42,7 @@ impl Printer {
 
     /// Appends the record to `out`.
     pub fn print(&mut self, record: &ConsumedRecord, out: &mut Vec<u8>) {
-        let fields = Fields {
-            topic: &record.topic,
-            partition: record.partition,
-            offset: record.offset,
-            key: record.key.as_deref(),
-            value: record.value.as_deref(),
-            timestamp_ms: record.timestamp_ms,
-            headers: &record.headers,
-        };
+        let fields = Fields::from(record);
         match &mut self.form {
             Form::Format(format) => format.render(&fields, out),
             Form::Json(series) => series.push(out, |out| record_json::render(&fields, out)),
