@@ -52,3 +52,9 @@ pub mod wait;
 pub mod writing;
 
 pub use qute_testkit::ports;
+
+/// Whether tests take their full-size inputs, as in `tests/long`, which sets `TEST_QUTE_FULL=1`.
+#[must_use]
+pub fn full_size() -> bool {
+    std::env::var_os("TEST_QUTE_FULL").is_some_and(|value| value == "1")
+}
