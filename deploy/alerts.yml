@@ -3,7 +3,7 @@ groups:
   - name: qute
     rules:
       - alert: QuteNoController
-        # A broker of release f1082da can be the controller without saying so.
+        # A broker of the level-2 release can be the controller without saying so.
         expr: >-
           (max by (cluster) (qute_controller) == 0 unless sum by (cluster) (up{job="qute"}) > count by (cluster) (qute_controller))
           or max by (cluster) (up{job="qute"}) == 0
