@@ -11,20 +11,19 @@
 //! entries. The relay writes each entry with its number in a header, an entry's partition by its key, the
 //! next one of a partition only after the one before is acknowledged. So the numbers of a partition rise, and
 //! the last one *is* the relay's position: it keeps none of its own, and a relay that starts reads it back
-//! from the topic. Nothing is written twice, as long as one relay runs at a time.
+//! from the topic. So the topic's retention has to keep the last record of each partition.
 //!
-//! A write that is in flight when the relay dies may land after its successor has read the position. A reader
-//! that skips numbers at or below the last one seen in the partition ([`read`]) still sees every entry
-//! exactly once.
+//! Each write is a conditional append at the offset after that record. If a dead relay's write lands late, or two
+//! relays run at once, only one of the writes gets the offset, so no entry is stored twice.
 
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use futures::future::try_join_all;
 use qute_client::{
-    Client, ConsumedRecord, Position, Producer, ProducerConfig, Record, partition_of,
+    Append, Client, ConsumedRecord, Position, Producer, ProducerConfig, Record, partition_of,
 };
 use qute_examples::Playground;
 
@@ -36,6 +35,15 @@ const NUMBER: &str = "outbox-number";
 struct Entry {
     number: u64,
     customer: String,
+}
+
+/// How far a partition is written.
+#[derive(Clone, Copy, Default)]
+struct Progress {
+    /// The number of its last entry.
+    number: u64,
+    /// The offset after that entry.
+    end: u64,
 }
 
 #[tokio::main]
@@ -97,18 +105,19 @@ fn entries(store: &Path) -> Result<Vec<Entry>> {
 /// after the given number in each.
 async fn relay(client: &Client, topic: &str, store: &Path, lives: usize) -> Result<usize> {
     let positions = positions(client, topic).await?;
+    let progress = |partition: u32| positions.get(&partition).copied().unwrap_or_default();
     let mut rest = BTreeMap::<u32, Vec<Entry>>::new();
     for entry in entries(store)? {
         let partition = partition_of(entry.customer.as_bytes(), PARTITIONS);
-        if entry.number > positions.get(&partition).copied().unwrap_or(0) {
+        if entry.number > progress(partition).number {
             rest.entry(partition).or_default().push(entry);
         }
     }
     let producer = client.producer(ProducerConfig::default())?;
     let written = rest.into_iter().map(async |(partition, entries)| {
         let mut written = 0;
-        for entry in entries.iter().take(lives) {
-            write(&producer, topic, partition, entry).await?;
+        for (offset, entry) in (progress(partition).end..).zip(entries.iter().take(lives)) {
+            write(&producer, (topic, partition), offset, entry).await?;
             written += 1;
         }
         anyhow::Ok(written)
@@ -118,14 +127,15 @@ async fn relay(client: &Client, topic: &str, store: &Path, lives: usize) -> Resu
 }
 
 /// An error ends the relay; the next one checks whether the entry was written.
-async fn write(producer: &Producer, topic: &str, partition: u32, entry: &Entry) -> Result<()> {
-    let record = Record::to(topic).partition(partition);
-    let record = record.key(entry.customer.clone());
-    let record = record.value(format!("order of {}", entry.customer));
-    producer
-        .send(record.header(NUMBER, entry.number.to_string()))
-        .await?;
-    Ok(())
+async fn write(producer: &Producer, to: (&str, u32), offset: u64, entry: &Entry) -> Result<()> {
+    let record = Record::to(to.0)
+        .key(entry.customer.clone())
+        .value(format!("order of {}", entry.customer))
+        .header(NUMBER, entry.number.to_string());
+    match producer.append_at(to, offset, [record]).await? {
+        Append::Stored { .. } => Ok(()),
+        Append::Conflict { end } => bail!("another relay has written up to offset {end}"),
+    }
 }
 
 fn number(record: &ConsumedRecord) -> Result<u64> {
@@ -135,8 +145,8 @@ fn number(record: &ConsumedRecord) -> Result<u64> {
     Ok(std::str::from_utf8(value)?.parse()?)
 }
 
-/// The number of the last entry of each partition.
-async fn positions(client: &Client, topic: &str) -> Result<BTreeMap<u32, u64>> {
+/// Reads the last entry of each partition.
+async fn positions(client: &Client, topic: &str) -> Result<BTreeMap<u32, Progress>> {
     let mut positions = BTreeMap::new();
     let last = client
         .consumer(topic)
@@ -145,24 +155,18 @@ async fn positions(client: &Client, topic: &str) -> Result<BTreeMap<u32, u64>> {
     let mut records = last.open().await?;
     while let Some(record) = records.next().await {
         let record = record?;
-        positions.insert(record.partition, number(&record)?);
+        let (number, end) = (number(&record)?, record.offset + 1);
+        positions.insert(record.partition, Progress { number, end });
     }
     Ok(positions)
 }
 
-/// All entries, each once.
+/// The numbers of all records of the topic.
 async fn read(client: &Client, topic: &str) -> Result<Vec<u64>> {
-    let mut last = BTreeMap::<u32, u64>::new();
     let mut numbers = Vec::new();
     let mut records = client.consumer(topic).until(Position::End).open().await?;
     while let Some(record) = records.next().await {
-        let record = record?;
-        let number = number(&record)?;
-        let seen = last.entry(record.partition).or_default();
-        if number > *seen {
-            *seen = number;
-            numbers.push(number);
-        }
+        numbers.push(number(&record?)?);
     }
     Ok(numbers)
 }
