@@ -464,7 +464,7 @@ impl PartitionWriter {
         match error.code() {
             ErrorCode::NotLeader => {
                 let partition = self.queue.partition.partition;
-                // S28, promise 3: taken in only if it is newer than what is known.
+                // S28: taken in only if it is newer than what is known.
                 self.shared
                     .routing
                     .learn(&self.topic, partition, error.leader_hint.as_ref());

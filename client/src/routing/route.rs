@@ -9,7 +9,7 @@
 //!     '--------------------- on_time: the pause is over -------------'
 //! ```
 //!
-//! Rules (promise 3 of the client):
+//! Rules, by which retries neither circle between brokers nor flood them:
 //! - a leader is left at once only for one of a newer epoch whose address is known;
 //! - otherwise a pause with full jitter. One that follows a request which failed is charged to the
 //!   client's retry budget; with the budget used up it is longer, so that an outage does not multiply

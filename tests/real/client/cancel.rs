@@ -1,4 +1,4 @@
-//! Every public future, dropped after k polls for each k until it completes (promise 7): no record
+//! Every public future, dropped after k polls for each k until it completes: no record
 //! that was acknowledged is lost, none comes twice, no sequence has a hole, no handle is stuck.
 //!
 //! Each call is made again and again, with one poll more each time before it is dropped, until it

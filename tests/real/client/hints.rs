@@ -1,4 +1,4 @@
-//! Wrong hints (promise 3): a hint is obeyed only if its epoch is newer, so no two brokers can play
+//! Wrong hints: a hint is obeyed only if its epoch is newer, so no two brokers can play
 //! ball with a client, and no lie holds it up for longer than it is told.
 
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! A slow reader of what compresses well (promise 5): memory is bounded by what batches are once
+//! A slow reader of what compresses well: memory is bounded by what batches are once
 //! decompressed, not by what they were on the way.
 
 use std::io::Read;
