@@ -2,6 +2,8 @@
 FROM docker.io/library/rust:1.95.0-bookworm AS build
 WORKDIR /src
 COPY . .
+# The context has no .git. For `--version`, add --build-arg BUILD_QUTE_COMMIT="$(git rev-parse HEAD)".
+ARG BUILD_QUTE_COMMIT
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target \
     cargo build --profile dist --locked --package qute-broker-daemon --package qute-cli \
     && install -D --target-directory /out target/dist/qute-broker target/dist/qute

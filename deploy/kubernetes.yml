@@ -64,7 +64,7 @@ spec:
             matchLabels: { app.kubernetes.io/name: qute }
       containers:
         - name: broker
-          image: registry.example/qute:0.1.0
+          image: registry.example/qute:0.1.1
           args:
             - --name=$(POD_NAME)
             - --listen=0.0.0.0:7700

@@ -55,7 +55,9 @@ fn least(production: u64, simulated: u64) -> u64 {
     }
 }
 
-/// The settings of one broker.
+/// The settings of one broker. Name those that you change, and take the others from `..Config::default()`.
+// A program may also name all fields, so another field would break it, as would `non_exhaustive`. A new setting needs a second
+// type with private fields, and a way to start a broker with both.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Config {

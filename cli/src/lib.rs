@@ -25,6 +25,10 @@
 //!
 //! Data goes to standard output, everything else to standard error. A command returns its exit
 //! code or a [`exit::CommandError`], which is printed here and nowhere else.
+//!
+//! This library is internal to Qute. Programs use `qute-client`.
+
+#![cfg_attr(not(qute_internal_docs), doc(hidden))]
 
 pub mod args;
 pub mod commands;
@@ -48,7 +52,7 @@ pub mod whole_file;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use clap::CommandFactory as _;
+use clap::{CommandFactory as _, FromArgMatches as _};
 use futures::future::LocalBoxFuture;
 
 use args::{Cli, Command, Global};
@@ -58,15 +62,16 @@ use output::capture::{Captured, capture};
 
 /// Runs `qute` with these arguments, the program's name first.
 pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
-    let cli = match Cli::read(args) {
-        Ok(cli) => cli,
+    let matches = Cli::command().try_get_matches_from(args);
+    let (cli, matches) = match matches.and_then(|it| Ok((Cli::from_arg_matches(&it)?, it))) {
+        Ok(read) => read,
         Err(error) => {
             // Help and version come this way too, with exit code 0. A closed output is no news.
             let _ = error.print();
             return u8::try_from(error.exit_code()).map_or(ExitCode::FAILURE, ExitCode::from);
         }
     };
-    run(cli).unwrap_or_else(report).into()
+    run(cli, &matches).unwrap_or_else(report).into()
 }
 
 /// Runs an administrative command in the caller's task, and returns what it has printed. The simulation uses it.
@@ -84,7 +89,7 @@ fn report(failure: CommandError) -> Exit {
     failure.exit
 }
 
-fn run(cli: Cli) -> Result<Exit, CommandError> {
+fn run(cli: Cli, matches: &clap::ArgMatches) -> Result<Exit, CommandError> {
     match cli.command {
         Command::Completion { shell } => completion(shell),
         Command::Cert(command) => commands::cert::run(command),
@@ -105,7 +110,11 @@ fn run(cli: Cli) -> Result<Exit, CommandError> {
                 .map_err(|error| {
                     CommandError::error(format!("can't start the runtime: {error}"))
                 })?;
-            let result = runtime.block_on(connected(command, &cli.global));
+            let result = if args::allows_unready(matches) {
+                runtime.block_on(commands::cluster::info(&cli.global, true))
+            } else {
+                runtime.block_on(connected(command, &cli.global))
+            };
             // Nothing that is still running matters to the answer.
             runtime.shutdown_background();
             result

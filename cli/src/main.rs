@@ -6,5 +6,6 @@ use std::process::ExitCode;
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
+    qute_env::build::set_commit(qute_commit::commit!());
     qute_cli::main(std::env::args_os())
 }

@@ -3,7 +3,7 @@
 //! | module | holds |
 //! | --- | --- |
 //! | [`v1`] | the public gRPC messages and services |
-//! | [`internal`] | broker-to-broker messages and services |
+//! | `internal` | broker-to-broker messages and services, which programs do not need |
 //! | [`access`] | ACL evaluation |
 //! | [`group`] | group name validation |
 //! | [`ids`] | a newtype for each id and offset |
@@ -48,6 +48,7 @@ pub mod v1 {
 }
 
 /// Broker to broker, package `qute.internal.v1`.
+#[cfg_attr(not(qute_internal_docs), doc(hidden))]
 pub mod internal {
     pub use v1::*;
 

@@ -15,6 +15,7 @@
 //! | [`groups`] | members of a group with the real client, and a writer |
 //! | [`writing`] | a producer and a consumer that run meanwhile |
 //! | [`flights`] | the flights data, its published table, and the checks against both |
+//! | `commit` | the test that programs name the commit that they are built from |
 //! | `documents` | the test that files named in documents exist |
 //! | `layers` | the test that keeps the layers of `broker/src` |
 //! | `protocol` | the test that messages of the previous release keep their meaning |
@@ -30,6 +31,8 @@ pub mod abuse;
 pub mod binaries;
 pub mod cluster;
 pub mod command;
+#[cfg(test)]
+mod commit;
 #[cfg(test)]
 mod documents;
 pub mod fleet;

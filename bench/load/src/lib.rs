@@ -17,6 +17,10 @@
 //! latency counts from the call.
 //!
 //! Nothing here prints, starts brokers or creates topics.
+//!
+//! This library is internal to Qute. Programs use `qute-client`.
+
+#![cfg_attr(not(qute_internal_docs), doc(hidden))]
 
 pub mod control;
 pub mod latency;

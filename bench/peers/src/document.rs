@@ -98,11 +98,11 @@ fn file_system(dir: &Path) -> Result<String> {
     Ok(kind.to_owned())
 }
 
-/// The last word of what `--version` prints.
+/// The word after the program's name in what `--version` prints.
 fn version(program: &Path) -> Result<String> {
     let output = Command::new(program).arg("--version").output()?;
     let text = String::from_utf8(output.stdout)?;
-    let word = text.split_whitespace().last().context("no version")?;
+    let word = text.split_whitespace().nth(1).context("no version")?;
     Ok(word.trim_start_matches('v').to_owned())
 }
 

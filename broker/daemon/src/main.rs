@@ -24,6 +24,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 /// a cluster of one on 127.0.0.1:7700. Exit codes: 0 clean stop, 1 fatal error, 2 wrong settings.
 #[derive(Parser)]
 #[command(name = "qute-broker", version, args_conflicts_with_subcommands = true)]
+#[command(long_version = qute_env::build::long_version())]
 struct Args {
     #[command(subcommand)]
     command: Option<Command>,
@@ -157,6 +158,7 @@ fn check(dir: &Path) -> ExitCode {
 }
 
 fn main() -> ExitCode {
+    qute_env::build::set_commit(qute_commit::commit!());
     let mut args = Args::parse();
     match &args.command {
         Some(Command::Check { dir }) => return check(dir),

@@ -20,7 +20,10 @@
 //! - Frames that are not stable yet are in memory: whoever reads finds them.
 //! - Only the flusher's thread writes to segment files and the meta log, apart from the background
 //!   thread's zeros behind the write position and the trimming of closed segments.
+//!
+//! This library is internal to Qute. Programs use `qute-client`.
 
+#![cfg_attr(not(qute_internal_docs), doc(hidden))]
 #![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types))]
 
 mod disk;

@@ -190,8 +190,8 @@ declare! {
         QUEUE_UNFINISHED: Sampled Gauge = "qute_queue_unfinished_records";
     }
     "Process" {
-        /// always 1; the labels are the release and broker identity
-        BUILD_INFO: Sampled Gauge = "qute_build_info" [version, name, id, rack];
+        /// always 1; the labels are the version, the broker's identity, and the commit if it is known
+        BUILD: Sampled Gauge = "qute_build_info" [version, name, id, rack, commit];
         /// CPU time, user and system
         PROCESS_CPU_SECONDS: Sampled Counter = "process_cpu_seconds_total";
         /// resident memory
@@ -206,3 +206,10 @@ declare! {
         PROCESS_START_TIME_SECONDS: Sampled Gauge = "process_start_time_seconds";
     }
 }
+
+/// [`BUILD`] without the label `commit`.
+#[deprecated(since = "0.1.1", note = "use `BUILD`")]
+pub static BUILD_INFO: crate::Sampled<4> = crate::Sampled::new(crate::Declaration {
+    labels: &["version", "name", "id", "rack"],
+    ..BUILD.declaration
+});

@@ -5,6 +5,10 @@
 //! | --- | --- |
 //! | [`Counter`], [`Histogram`] | in the recorder of the `metrics` crate, which forgets no series: their labels have few values |
 //! | [`Sampled`] | nowhere: each [`Scrape`] reads them off, so the series of a deleted topic or group go with it |
+//!
+//! This library is internal to Qute. Programs use `qute-client`.
+
+#![cfg_attr(not(qute_internal_docs), doc(hidden))]
 
 #[macro_use]
 mod metric;

@@ -19,7 +19,10 @@
 //! follower. There `groups::dispatch` puts it into the queue of its replica (`replica::inbound`), whose task
 //! reserves space (S4) and hands it to that replica's openraft. The answer comes back when the follower has
 //! synced. A quorum of syncs commits it, `storage::machine` applies it, and the proposal resolves.
+//!
+//! This library is internal to Qute. Programs use `qute-client`.
 
+#![cfg_attr(not(qute_internal_docs), doc(hidden))]
 #![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types))]
 
 mod codec;

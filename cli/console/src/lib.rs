@@ -1,4 +1,4 @@
-//! The web server and the pages of `qute console`. It is no part of the stable API.
+//! The web server and the pages of `qute console`.
 //!
 //! ```text
 //! page --POST /api/watch----> guard --Call--> the command line, which asks the cluster
@@ -13,6 +13,10 @@
 //! | `guard.rs` | who may ask |
 //! | `api.rs` | calls over HTTP |
 //! | `pages.rs` | the embedded files, whose sources are in `web/` |
+//!
+//! This library is internal to Qute. Programs use `qute-client`.
+
+#![cfg_attr(not(qute_internal_docs), doc(hidden))]
 
 mod api;
 mod call;

@@ -2,12 +2,30 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, Subcommand};
+use clap::{Arg, ArgAction, ArgMatches, Args, Subcommand};
+
+const ALLOW_UNREADY: &str = "allow-unready";
+
+/// This flag is no field, because [`ClusterCommand::Info`] is released as a unit variant.
+fn allow_unready() -> Arg {
+    Arg::new(ALLOW_UNREADY)
+        .long(ALLOW_UNREADY)
+        .action(ArgAction::SetTrue)
+        .help("Exit 0 whenever the cluster answers, even with dead brokers or without a controller")
+}
+
+/// Whether the whole command line is a `qute cluster info --allow-unready`.
+pub(crate) fn allows_unready(matches: &ArgMatches) -> bool {
+    let cluster = matches.subcommand_matches("cluster");
+    let info = cluster.and_then(|it| it.subcommand_matches("info"));
+    info.is_some_and(|it| it.get_flag(ALLOW_UNREADY))
+}
 
 /// `qute cluster ...`
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
-    /// Show cluster status; exit 0 only if formed, with a controller
+    /// Show cluster status; exit 0 only if it has a controller and all brokers are ready
+    #[command(arg = allow_unready())]
     Info,
     /// List the brokers
     Brokers,

@@ -33,6 +33,7 @@ use crate::text::duration;
 pub use access::{AclCommand, QuotaCommand, Rule, TokenOptions, UserCommand};
 pub use bench::{BenchCommand, BenchLoad};
 pub use cert::{CertCommand, CertificateFiles, Credentials};
+pub(crate) use cluster::allows_unready;
 pub use cluster::{ClusterCommand, Restore};
 pub use console::Console;
 pub use consume::Consume;
@@ -69,6 +70,7 @@ const EVERYWHERE: &str = "Options of every command";
 #[command(
     name = "qute",
     version,
+    long_version = qute_env::build::long_version(),
     arg_required_else_help = true,
     after_help = "Data goes to standard output, everything else to standard error.\n\
                   Encrypted clusters: -b qutes://HOST,.. --tls-ca FILE; see `qute cert --help`.\n\

@@ -25,7 +25,7 @@ pub struct PartitionOf {
     #[arg(short = 'n', long, value_name = "N", conflicts_with = "topic",
         value_parser = clap::value_parser!(u32).range(1..=i64::from(PARTITIONS_MAX)))]
     pub partitions: Option<u32>,
-    /// Key partitioner: ranges, or remainder for topics written by release 6d508cb
+    /// Key partitioner: ranges, or remainder for topics written by 0.1.0 at feature level 1
     #[arg(
         long,
         value_name = "RULE",

@@ -73,7 +73,7 @@ pub struct Produce {
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     pub delay: Option<Duration>,
 
-    /// Key partitioner: ranges, or remainder for topics written by release 6d508cb
+    /// Key partitioner: ranges, or remainder for topics written by 0.1.0 at feature level 1
     #[arg(
         long,
         value_name = "RULE",

@@ -1,4 +1,4 @@
-//! What brokers and clients take from their environment. It is an internal crate of Qute.
+//! What brokers and clients take from their environment.
 //!
 //! Each function uses the operating system, unless its caller runs in a simulated process
 //! ([`simulation`]). So the simulation runs the code that is shipped, without a feature or a `cfg`.
@@ -11,11 +11,15 @@
 //! | [`collections`] | the hash maps of `std` |
 //! | [`task`] | `tokio::spawn`, `spawn_blocking`, hyper's `TokioExecutor` |
 //! | [`net`] | the sockets and the resolver of tokio and `std` |
+//! | [`build`] | a commit that is compiled into libraries |
 //! | [`Threshold`] | a constant that only long or large runs reach |
 //!
 //! Tokio's `Instant` and timers are used directly, because the simulation pauses tokio's clock. Files are
 //! behind `qute_log::fs`.
+//!
+//! This library is internal to Qute. Programs use `qute-client`.
 
+#![cfg_attr(not(qute_internal_docs), doc(hidden))]
 #![warn(missing_docs)]
 #![allow(
     clippy::disallowed_methods,
@@ -23,6 +27,7 @@
     reason = "this crate wraps them"
 )]
 
+pub mod build;
 pub mod collections;
 pub mod net;
 pub mod random;

@@ -35,11 +35,8 @@ fn broker(status: &BrokerStatus, scrape: &mut Scrape) {
         &status.cluster.me().name,
         status.store.identity().to_string(),
     );
-    scrape.add(
-        &BUILD_INFO,
-        [env!("CARGO_PKG_VERSION"), name, &id, &status.rack],
-        1,
-    );
+    let (version, commit) = (env!("CARGO_PKG_VERSION"), qute_env::build::commit());
+    scrape.add(&BUILD, [version, name, &id, &status.rack, commit], 1);
     let is_ready = status.cluster.readiness().waits().is_empty();
     scrape.add(&READY, [], u8::from(is_ready));
     scrape.add(&CONNECTIONS, [], status.connections.open());

@@ -28,7 +28,7 @@ const ASK_AGAIN: Duration = Duration::from_millis(100);
 /// Nobody answers, the cluster refuses, or (for `info`) it is not complete or not ready.
 pub async fn run(command: args::ClusterCommand, global: &Global) -> Result<Exit, CommandError> {
     match command {
-        args::ClusterCommand::Info => info(global).await,
+        args::ClusterCommand::Info => info(global, false).await,
         args::ClusterCommand::Brokers => list_brokers(global).await,
         args::ClusterCommand::Rebalance { leaders: true, .. } => spread_leaders(global).await,
         args::ClusterCommand::Rebalance { execute, .. } => {
@@ -49,7 +49,7 @@ pub async fn run(command: args::ClusterCommand, global: &Global) -> Result<Exit,
     }
 }
 
-async fn info(global: &Global) -> Result<Exit, CommandError> {
+pub(crate) async fn info(global: &Global, allows_unready: bool) -> Result<Exit, CommandError> {
     let (target, client) = lazy(global)?;
     let info = match waiting("asking the brokers", client.cluster_info()).await {
         Ok(info) => info,
@@ -58,6 +58,9 @@ async fn info(global: &Global) -> Result<Exit, CommandError> {
     check_cluster(&client, &target).await?;
     let unready = waiting("asking the brokers", client.unready_brokers(&info.brokers)).await;
     output::print(&described(&info, &unready), global.output)?;
+    if allows_unready {
+        return Ok(Exit::Done);
+    }
     complete(&info)?;
     if unready.is_empty() {
         return Ok(Exit::Done);
