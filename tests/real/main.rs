@@ -15,7 +15,8 @@
 //! | `backup` | topics and committed offsets are saved and restored |
 //! | `placement` | the cluster places its replicas by itself |
 //! | `upgrades` | two releases in one cluster, feature levels (S25) |
-//! | `recorded` | data directories of the previous release (S25) |
+//! | `recorded` | data directories of earlier releases (S25) |
+//! | `interface` | released flags, settings, JSON fields, metrics and exit codes stay |
 //! | `peers` | brokers of another protocol version |
 //! | `access` | users, certificates and rules |
 //! | `administration` | the commands of access, refusals and the audit log |
@@ -50,6 +51,7 @@ mod groups;
 mod identity;
 mod impaired;
 mod input;
+mod interface;
 mod metrics;
 mod moves;
 mod peers;

@@ -1,15 +1,17 @@
 //! Data directories that earlier releases have written: this one finds exactly the same in them.
 //!
-//! `tests/record-releases` writes them again. They do not age: their topics and users never expire, and the broker that opens
-//! them keeps offsets for 1,000 years.
+//! `tests/record-releases` writes them again. They do not age: their topics and users never expire, a delayed job is due
+//! in 500 years, and the broker that opens them keeps offsets for 1,000 years.
 
 mod recording;
+mod work;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
+use qute_e2e::binaries::Binaries;
 use qute_e2e::cluster::Cluster;
 use serde_json::Value;
 
@@ -68,8 +70,8 @@ fn compare(expected: &str, found: &str) -> Result<()> {
 
 /// A broker of this release, not yet started, with a recorded data directory.
 fn unpack(release: &str, history: History) -> Result<Cluster> {
-    if let Some(programs) = std::env::var_os("TEST_QUTE_RECORD") {
-        recording::record(Path::new(&programs), release, history)?;
+    if let Some(programs) = Binaries::from_env("TEST_QUTE_RECORD") {
+        recording::record(&programs, release, history)?;
     }
     let mut cluster = Cluster::prepare(&bins(), 1)?;
     let keep_offsets = ["env", "QUTE_GROUP_OFFSETS_RETENTION_MS=31536000000000"];
@@ -169,6 +171,23 @@ fn s25_data_of_f1082da_open_whole_after_a_clean_stop() -> Result<()> {
 fn s25_data_of_f1082da_open_whole_after_a_crash_with_a_journal() -> Result<()> {
     let mut cluster = unpack("f1082da", History::Killed)?;
     ensure!(cluster.node(0)?.dir().join("journal").read_dir()?.count() > 0);
+    open_and_check(&mut cluster, "ranges")?;
+    cluster.stop()
+}
+
+#[test]
+fn s25_data_of_38f9075_open_whole_after_a_clean_stop() -> Result<()> {
+    let mut cluster = unpack("38f9075", History::Stopped)?;
+    work::open_and_finish(&mut cluster)?;
+    open_and_check(&mut cluster, "ranges")?;
+    cluster.stop()
+}
+
+#[test]
+fn s25_data_of_38f9075_open_whole_after_a_crash_with_a_journal() -> Result<()> {
+    let mut cluster = unpack("38f9075", History::Killed)?;
+    ensure!(cluster.node(0)?.dir().join("journal").read_dir()?.count() > 0);
+    work::open_and_finish(&mut cluster)?;
     open_and_check(&mut cluster, "ranges")?;
     cluster.stop()
 }

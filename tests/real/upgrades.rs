@@ -39,11 +39,12 @@ fn previous_programs() -> Option<Binaries> {
     Binaries::from_env("TEST_QUTE_PREVIOUS_RELEASE")
 }
 
+/// A release that knows a lower feature level than this one.
 pub(crate) fn older() -> Release {
     match previous_programs() {
         Some(programs) => Release {
             programs,
-            wrap: &[],
+            wrap: &["env", "TEST_QUTE_FEATURE_LEVEL=2"],
             level: 2,
         },
         None => Release {
@@ -52,6 +53,21 @@ pub(crate) fn older() -> Release {
             level: 1,
         },
     }
+}
+
+/// The previous release with all its features, which can be those of this one. Without its programs, [`older`].
+fn previous() -> Result<Release> {
+    let Some(programs) = previous_programs() else {
+        return Ok(older());
+    };
+    let alone = Cluster::start(&programs, 1)?;
+    let [level, _] = levels(&alone)?;
+    alone.stop()?;
+    Ok(Release {
+        programs,
+        wrap: &[],
+        level: serde_json::from_value(level)?,
+    })
 }
 
 fn newer() -> Release {
@@ -195,9 +211,25 @@ fn use_client(cluster: &Cluster, release: &Release) -> Result<()> {
     let read = qute(&["consume", "short", "-e", "-g", "short", "-f", r"%k:%v\n"]);
     let read = read.run()?.ok()?;
     ensure!(read.stdout == input, "{}", read.text());
+    if levels(cluster)?[0].as_u64() >= Some(3) {
+        use_work(|line| qute(&[]).args(line.split(' ')))?;
+    }
     qute(&["group", "delete", "short"]).run()?.ok()?;
     qute(&["topic", "delete", "short"]).run()?.ok()?;
     Ok(())
+}
+
+/// A conditional append, a transform and a queue, on the topic of [`use_client`].
+fn use_work(qute: impl Fn(&str) -> Qute) -> Result<()> {
+    let run = |line| anyhow::Ok(qute(line).run_with(b"3\n")?.ok()?.text());
+    run("topic create results --partitions 1")?;
+    run("produce short -p 0 --expect-offset 2")?;
+    run("work short -g short -e --to results -- tr 3 c")?;
+    ensure!(run("consume results -e")? == "c\n");
+    let worker = qute("work results -q jobs -- sh -c").args(["cat; kill $PPID"]);
+    ensure!(worker.run()?.ok()?.text() == "c");
+    run("group delete jobs")?;
+    run("topic delete results").map(drop)
 }
 
 /// Stops the brokers once each of them has all records, and compares their replicas.
@@ -240,11 +272,14 @@ fn finalize(cluster: &mut Cluster, older: &Release, newer: &Release) -> Result<(
     finalized.says("feature level 3")?;
     cluster.qute(moved).run()?.ok()?;
 
-    // There is no way back.
+    // There is a way back only if the level has not risen.
     let node = cluster.node(0)?;
     node.terminate()?;
     node.set_wrap(older.wrap);
     node.start(&older.programs)?;
+    if older.level == newer.level {
+        return node.wait_ready();
+    }
     node.wait_end(LONG)?;
     let log = node.log()?;
     ensure!(log.contains("install the release"), "{log}");
@@ -254,7 +289,7 @@ fn finalize(cluster: &mut Cluster, older: &Release, newer: &Release) -> Result<(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn s25_upgrade_downgrade_upgrade_and_finalize() -> Result<()> {
-    let (older, newer) = (older(), newer());
+    let (older, newer) = (previous()?, newer());
     let mut cluster = Cluster::prepare(&newer.programs, 3)?;
     for node in &mut cluster.nodes {
         node.set_wrap(older.wrap);
@@ -276,7 +311,7 @@ async fn s25_upgrade_downgrade_upgrade_and_finalize() -> Result<()> {
 
 #[test]
 fn s25_two_releases_found_a_cluster_that_both_can_run() -> Result<()> {
-    let (older, newer) = (older(), newer());
+    let (older, newer) = (previous()?, newer());
     let mut cluster = Cluster::prepare(&newer.programs, 3)?;
     let node = cluster.node(2)?;
     node.set_wrap(older.wrap);

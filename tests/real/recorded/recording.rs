@@ -1,16 +1,15 @@
 //! Lets the programs of an earlier release write a data directory, and packs it.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::process::{Command, Stdio};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use qute_e2e::binaries::Binaries;
 use qute_e2e::cluster::Cluster;
 use qute_e2e::command::Qute;
 use qute_e2e::wait;
 
-use super::{ANSWERS, History, KEYS, archive, keyed_lines, produce, run};
+use super::{ANSWERS, History, KEYS, archive, keyed_lines, produce, run, work};
 
 /// Writes records of all kinds, and changes what `__cluster` and `__groups` store. Returns commands that show the result.
 fn fill(cluster: &Cluster) -> Result<Vec<String>> {
@@ -86,7 +85,8 @@ fn fill_since_f1082da(cluster: &Cluster) -> Result<Vec<String>> {
 }
 
 /// f1082da does not find the offsets of group `again`, which therefore commits a lower one.
-fn use_with_f1082da(cluster: &mut Cluster, programs: &Binaries) -> Result<()> {
+fn use_with_f1082da(cluster: &mut Cluster) -> Result<()> {
+    let programs = &Binaries::from_env("TEST_QUTE_SUCCESSOR").context("no f1082da")?;
     cluster.node(0)?.start(programs)?;
     cluster.node(0)?.wait_ready()?;
     let qute = Qute::new(&programs.qute).args(["-b", &cluster.bootstrap()]);
@@ -95,13 +95,13 @@ fn use_with_f1082da(cluster: &mut Cluster, programs: &Binaries) -> Result<()> {
     cluster.node(0)?.terminate()
 }
 
-/// `programs` has a folder for each release.
-pub(super) fn record(programs: &Path, release: &str, history: History) -> Result<()> {
-    let programs_of = |release: &str| Binaries {
-        broker: programs.join(release).join("qute-broker"),
-        qute: programs.join(release).join("qute"),
-    };
-    let mut cluster = Cluster::start(&programs_of(release), 1)?;
+pub(super) fn record(programs: &Binaries, release: &str, history: History) -> Result<()> {
+    let mut cluster = Cluster::start(programs, 1)?;
+    let has_work = !["6d508cb", "f1082da"].contains(&release);
+    // It holds a job until the broker has ended.
+    let _worker = has_work
+        .then(|| work::fill(&cluster, history))
+        .transpose()?;
     let mut questions = fill(&cluster)?;
     if release != "6d508cb" {
         questions.extend(fill_since_f1082da(&cluster)?);
@@ -117,14 +117,14 @@ pub(super) fn record(programs: &Path, release: &str, history: History) -> Result
             .qute(["consume", "single", "-g", "running"])
             .spawn()?;
         wait::until_true("a member with a claim", wait::LONG, || {
-            Ok(run(&cluster, "group list")?.contains("stable"))
+            Ok(run(&cluster, "group describe running")?.contains("stable"))
         })?;
         cluster.node(0)?.kill()?;
     } else {
         cluster.node(0)?.terminate()?;
     }
     if history == History::Upgraded {
-        use_with_f1082da(&mut cluster, &programs_of("f1082da"))?;
+        use_with_f1082da(&mut cluster)?;
     }
     let mut tar = Command::new("tar");
     tar.arg("-C").arg(cluster.dir());

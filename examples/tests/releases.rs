@@ -1,4 +1,4 @@
-//! Compiles the examples of release f1082da against the present client. If this fails, fix the client, not the copies.
+//! Compiles the examples of earlier releases against the present client. If this fails, fix the client, not the copies.
 //!
 //! As unused modules of one target they are type-checked, but take no time for code generation.
 
@@ -33,4 +33,14 @@ mod frozen {
     pub mod until_end;
     pub mod web_handler;
     pub mod worker;
+}
+
+/// Its other examples, and its quickstart, have the same code as those of f1082da.
+#[rustfmt::skip]
+#[path = "../../tests/data/releases/38f9075/examples"]
+mod added_in_38f9075 {
+    pub mod append_at;
+    pub mod otlp;
+    pub mod queue;
+    pub mod transform;
 }

@@ -1,0 +1,116 @@
+//! A queue and a transform that an earlier release leaves half done, and that this one finishes.
+
+use anyhow::{Context, Result, ensure};
+use qute_client::Client;
+use qute_client::group::OffsetCommit;
+use qute_e2e::cluster::Cluster;
+use qute_e2e::command::{Qute, Running};
+use qute_e2e::wait;
+use qute_proto::partition::partition_of;
+use rustix::process::Signal;
+use serde_json::Value;
+
+use super::{History, produce, run};
+
+const QUEUE: &str = "jobs -q queue";
+const TRANSFORM: &str = "inputs -g transform -e --to results";
+
+fn worker(cluster: &Cluster, role: &str, script: &str) -> Qute {
+    let line = format!("work {role} -- sh -c");
+    cluster.qute(line.split(' ')).args([script])
+}
+
+fn describe(cluster: &Cluster, group: &str) -> Result<Value> {
+    Ok(run(cluster, &format!("group describe {group} --output json"))?.parse()?)
+}
+
+/// Waits until the queue has so many unfinished, held and delayed jobs, and this lag.
+fn wait_for_queue(cluster: &Cluster, jobs: [u64; 3], lag: u64) -> Result<()> {
+    wait::until("the queue", wait::LONG, || {
+        let group = describe(cluster, "queue")?;
+        let found = ["unfinished", "held", "delayed"].map(|it| group["queue"][it].clone());
+        ensure!(
+            found == jobs && group["partitions"][0]["lag"] == lag,
+            "{group}"
+        );
+        Ok(Some(()))
+    })
+}
+
+/// Returns the worker that holds the job `open`.
+pub(super) fn fill(cluster: &Cluster, history: History) -> Result<Running> {
+    let settings = "--partitions 1 --config retention_ms=-1 --config segment_bytes=65536";
+    for topic in ["jobs", "inputs", "results"] {
+        run(cluster, &format!("topic create {topic} {settings}"))?;
+    }
+    let crashing = |role, script| worker(cluster, &format!("{role} --session-timeout 2s"), script);
+
+    // The transform dies before it commits `b` and `c`, so only the mark says that their results are stored.
+    let script = "v=$(cat); [ $v != d ] || { sleep 0.3; kill -9 $PPID; }; printf old-$v";
+    for inputs in ["a\n", "b\nc\nd\n"] {
+        produce(cluster, "produce inputs", inputs)?;
+        crashing(TRANSFORM, script).run()?;
+    }
+
+    // The first worker stops in the second attempt of `retried`. The second one fails the third, and then takes `open`.
+    produce(cluster, "produce jobs --delay 182500d", "delayed\n")?;
+    produce(cluster, "produce jobs", "done\nretried\n")?;
+    let script = "case $(cat)$QUTE_RECORD_ATTEMPT in
+        retried2) kill $PPID; sleep 0.3; false ;;
+        retried*) false ;;
+        open*) while kill -0 $PPID; do sleep 0.1; done ;;
+    esac";
+    crashing(QUEUE, script).run()?.ok()?;
+    wait_for_queue(cluster, [2, 0, 1], 1)?;
+    produce(cluster, "produce jobs", "open\nnew\n")?;
+    let holder = crashing(QUEUE, script).spawn()?;
+    wait_for_queue(cluster, [3, 1, 1], 3)?;
+    // So one directory has the state in checkpoints, and the other one only in logs.
+    if history == History::Stopped {
+        force_checkpoints(cluster)?;
+    }
+    Ok(holder)
+}
+
+/// Fills segments of `results` with blanks, and the queue's partition of `__groups` with the commits of another group.
+#[tokio::main(flavor = "current_thread")]
+async fn force_checkpoints(cluster: &Cluster) -> Result<()> {
+    for _ in 0..3 {
+        produce(cluster, "produce results", &" ".repeat(65536))?;
+    }
+    let place = |group: &str| partition_of(group.as_bytes(), 16);
+    let mut names = (0..1000).map(|it| format!("filler{it}"));
+    let filler = names
+        .find(|it| place(it) == place("queue"))
+        .context("no name")?;
+    let client = Client::connect(&cluster.bootstrap()).await?;
+    for _ in 0..300 {
+        let commit = OffsetCommit::new("jobs", 0, 0).metadata(" ".repeat(4096));
+        client.groups().commit(&filler, [commit]).await?;
+    }
+    run(cluster, &format!("group delete {filler}")).map(drop)
+}
+
+/// Starts the broker, lets both groups go on, and deletes them.
+pub(super) fn open_and_finish(cluster: &mut Cluster) -> Result<()> {
+    cluster.start_all()?;
+    let transform = describe(cluster, "transform")?;
+    ensure!(transform["partitions"][0]["committed"] == 1, "{transform}");
+    worker(cluster, TRANSFORM, "printf new-; cat").run()?.ok()?;
+    let results = run(cluster, "consume results -e")?;
+    let results = Vec::from_iter(results.split_whitespace());
+    ensure!(
+        results == ["old-a", "old-b", "old-c", "new-d"],
+        "{results:?}"
+    );
+
+    let mut running = worker(cluster, QUEUE, "echo $(cat) $QUTE_RECORD_ATTEMPT").spawn()?;
+    wait_for_queue(cluster, [1, 0, 1], 0)?;
+    running.signal(Signal::TERM)?;
+    let attempts = running.finish()?.ok()?.text();
+    let mut attempts = Vec::from_iter(attempts.lines());
+    attempts.sort_unstable();
+    ensure!(attempts == ["new 1", "open 2", "retried 4"], "{attempts:?}");
+    run(cluster, "group delete queue")?;
+    run(cluster, "group delete transform").map(drop)
+}
