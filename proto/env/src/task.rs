@@ -16,7 +16,7 @@ pub fn spawn<F>(future: F) -> JoinHandle<F::Output>
 where
     F: Future<Output: Send> + Send + 'static,
 {
-    tokio::spawn(bind(future))
+    tokio::spawn(bind(erase(future)))
 }
 
 /// Starts a task on `runtime`.
@@ -25,7 +25,7 @@ pub fn spawn_on<F>(runtime: &Handle, future: F) -> JoinHandle<F::Output>
 where
     F: Future<Output: Send> + Send + 'static,
 {
-    runtime.spawn(bind(future))
+    runtime.spawn(bind(erase(future)))
 }
 
 /// Starts a task that `tracker` can wait for.
@@ -43,7 +43,19 @@ pub fn spawn_in<F>(set: &mut JoinSet<F::Output>, future: F) -> AbortHandle
 where
     F: Future<Output: Send> + Send + 'static,
 {
-    set.spawn(bind(future))
+    set.spawn(bind(erase(future)))
+}
+
+/// tokio's task code is compiled again for each type of future. Debug builds spend an allocation to compile it once for each
+/// type of output.
+#[cfg(debug_assertions)]
+fn erase<F: Future + Send + 'static>(future: F) -> Pin<Box<dyn Future<Output = F::Output> + Send>> {
+    Box::pin(future)
+}
+
+#[cfg(not(debug_assertions))]
+fn erase<F>(future: F) -> F {
+    future
 }
 
 /// Runs `work` on a thread that may block. A simulation runs it in one piece after the latency of its disk, so

@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::Stream;
+use futures::future::BoxFuture;
 use qute_log::Store;
 use qute_proto::ids::{PartitionId, ReplicaId};
 use qute_proto::internal::PeerMessage;
@@ -77,17 +78,28 @@ impl RaftGroups {
         spec: GroupSpec,
         state: Box<dyn StateMachine>,
     ) -> Result<RaftReplica, OpenError> {
+        let table = &self.inner.table;
+        table.check_absent(spec.id)?;
+        let built = self.build(spec, state).await?;
+        // Built, then registered, then run: requests find it before it can stand for election.
+        table.insert(built.open.clone())?;
+        Ok(built.run())
+    }
+
+    /// An `async fn` is compiled in the crate that awaits it. Boxed, openraft's core is compiled here, with this crate's
+    /// profile.
+    fn build(
+        &self,
+        spec: GroupSpec,
+        state: Box<dyn StateMachine>,
+    ) -> BoxFuture<'_, Result<BuiltReplica, OpenError>> {
         let Inner {
             store,
             peers,
             surveys,
-            table,
+            ..
         } = &*self.inner;
-        table.check_absent(spec.id)?;
-        let built = BuiltReplica::new(store, peers, surveys, spec, state).await?;
-        // Built, then registered, then run: requests find it before it can stand for election.
-        table.insert(built.open.clone())?;
-        Ok(built.run())
+        Box::pin(BuiltReplica::new(store, peers, surveys, spec, state))
     }
 
     /// Stops a replica and waits until openraft has let go of its log; it can be opened again once
