@@ -1,10 +1,9 @@
 //! Partitions that have lost most of their replicas for good, and go on with what is left (S24).
 
-use std::process::Command;
-
 use anyhow::{Context, Result, ensure};
 use qute_client::Client;
 use qute_e2e::cluster::Cluster;
+use qute_e2e::command::Qute;
 use qute_e2e::wait;
 use tokio::runtime::Runtime;
 
@@ -16,14 +15,9 @@ const PARTITIONS: usize = 3;
 
 /// What `qute-broker recover` does to the first broker, and what it says.
 fn recover(cluster: &Cluster, words: &[&str]) -> Result<(Option<i32>, String)> {
-    let mut command = Command::new(bins().broker);
-    command
-        .arg("recover")
-        .args(words)
-        .arg(cluster.nodes[0].dir());
-    let done = command.output()?;
-    let said = [done.stdout, done.stderr].concat();
-    Ok((done.status.code(), String::from_utf8(said)?))
+    let command = Qute::new(&bins().broker).args(["recover"]).args(words);
+    let done = command.args([cluster.nodes[0].dir()]).run()?;
+    Ok((done.code, done.text() + &done.stderr))
 }
 
 fn produce(cluster: &Cluster, numbers: std::ops::Range<usize>) -> Result<()> {

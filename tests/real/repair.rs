@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use qute_e2e::cluster::Cluster;
+use qute_e2e::command::Qute;
 use qute_e2e::wait;
 
 use crate::impaired::{leader, produce, segments, three, verify};
@@ -56,10 +57,9 @@ fn damage(dir: &Path) -> Result<()> {
 
 /// What `qute-broker check` finds in the directory of a stopped broker.
 fn check(dir: &Path) -> Result<(Option<i32>, String)> {
-    let mut command = std::process::Command::new(crate::bins().broker);
-    let checked = command.arg("check").arg(dir).output()?;
-    let said = [checked.stdout, checked.stderr].concat();
-    Ok((checked.status.code(), String::from_utf8(said)?))
+    let command = Qute::new(&crate::bins().broker).args(["check"]);
+    let checked = command.args([dir]).run()?;
+    Ok((checked.code, checked.text() + &checked.stderr))
 }
 
 /// The digests of the largest partition on each stopped broker.
@@ -175,9 +175,8 @@ fn s6_only_replica_goes_on_without_its_journal_and_a_proven_loss_takes_a_command
         (&["--unsafe", replica], 0),
     ] {
         ensure!(check(&dir)?.0 == Some(1));
-        let mut command = std::process::Command::new(crate::bins().broker);
-        let output = command.arg("truncate").arg(&dir).args(words).output()?;
-        ensure!(output.status.code() == Some(code), "{output:?}");
+        let command = Qute::new(&crate::bins().broker).args(["truncate"]);
+        command.args([&dir]).args(words).run()?.expect(code)?;
     }
     cluster.start_all()?;
     produce(&cluster, 1..4)?;

@@ -175,7 +175,7 @@ async fn group_with_members_is_refused_by_name_and_the_others_are_restored() {
         let now = backup(&cluster).await;
         now["groups"]["live"]["orders"]["0"] == 10
     };
-    while !is_live().await {}
+    crate::within("a commit", async { while !is_live().await {} }).await;
     let mut saved = backup(&cluster).await;
     saved["groups"]["live"]["orders"]["0"] = json!(3);
     saved["groups"]["new"] = json!({"orders": {"0": 7, "9": 1}});

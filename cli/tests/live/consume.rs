@@ -5,7 +5,7 @@ use std::time::Duration;
 use qute_testkit::Cluster;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
-use crate::{Output, finish, one, qute, run, run_with, signal, until};
+use crate::{Output, finish, next_line, one, qute, run, run_with, signal, until};
 
 /// One broker with this many lines in a topic of so many partitions.
 async fn with_lines(partitions: u32, lines: u32) -> Cluster {
@@ -125,12 +125,12 @@ async fn group_member_ended_by_a_signal_commits_what_it_printed() {
             .unwrap();
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
         for _ in 0..40 {
-            lines.next_line().await.unwrap().unwrap();
+            next_line(&mut lines).await.unwrap();
         }
         signal(&child, name);
         let output = finish(child).await.expect(0);
         assert_eq!(output.err, "");
-        assert_eq!(lines.next_line().await.unwrap(), None);
+        assert_eq!(next_line(&mut lines).await, None);
         let rest = run(&cluster, &["consume", "t", "-g", &group, "-e"]).await;
         assert_eq!(rest.expect(0).text(), "");
     }
@@ -156,7 +156,7 @@ async fn group_member_whose_reader_leaves_commits_nothing_that_was_not_written()
     let mut seen = std::collections::BTreeSet::new();
     let number = |line: &str| line.split(' ').next().unwrap().parse::<u32>().unwrap();
     for _ in 0..3 {
-        seen.insert(number(&lines.next_line().await.unwrap().unwrap()));
+        seen.insert(number(&next_line(&mut lines).await.unwrap()));
     }
     drop(lines);
     finish(child).await.expect(0);
@@ -180,7 +180,7 @@ async fn group_members_share_the_partitions_and_read_each_record_once() {
     let mut told = BufReader::new(first.stderr.take().unwrap()).lines();
     // Rebalances are told: one member has them all, then gives some to the other.
     let mut wait_for = async |what: &str| {
-        while let Some(line) = told.next_line().await.unwrap() {
+        while let Some(line) = next_line(&mut told).await {
             if line.contains(what) {
                 return;
             }
@@ -359,7 +359,7 @@ async fn start_without_a_majority_fails_or_says_what_it_waits_for() {
         let args = ["consume", "t", "-g", "g", "--timeout", "5s"];
         let mut member = qute(&cluster, &args).spawn().unwrap();
         let mut told = BufReader::new(member.stderr.take().unwrap()).lines();
-        let note = told.next_line().await.unwrap().unwrap();
+        let note = next_line(&mut told).await.unwrap();
         signal(&member, "TERM");
         finish(member).await.expect(0);
         note

@@ -208,7 +208,10 @@ async fn reset_and_delete_of_a_group_with_members_are_refused_until_forced_or_en
     ];
     run(&cluster, &args).await.expect(0);
     // The member begins anew there.
-    while committed(&cluster).await != 15 {}
+    crate::within("a commit", async {
+        while committed(&cluster).await != 15 {}
+    })
+    .await;
     signal(&member, "TERM");
     let printed = crate::finish(member).await.expect(0);
     let printed: Vec<&str> = printed.text().lines().collect();

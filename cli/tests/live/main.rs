@@ -20,8 +20,21 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use qute_testkit::Cluster;
-use tokio::io::AsyncWriteExt as _;
+use tokio::io::{AsyncBufRead, AsyncWriteExt as _, Lines};
 use tokio::process::{Child, Command};
+
+/// How long a test waits for anything.
+const LIMIT: Duration = Duration::from_secs(120);
+
+async fn within<T>(what: &str, waiting: impl Future<Output = T>) -> T {
+    let waited = tokio::time::timeout(LIMIT, waiting).await;
+    waited.unwrap_or_else(|_| panic!("waited {LIMIT:?} in vain for {what}"))
+}
+
+/// The next line that a command prints, or `None` at its end.
+async fn next_line(lines: &mut Lines<impl AsyncBufRead + Unpin>) -> Option<String> {
+    within("a line", lines.next_line()).await.unwrap()
+}
 
 /// One broker.
 async fn one() -> Cluster {
@@ -30,8 +43,14 @@ async fn one() -> Cluster {
 
 /// `qute ARGS` against this cluster, not yet started.
 fn qute(cluster: &Cluster, args: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_qute"));
+    qute_with_signals("--default-signal", cluster, args)
+}
+
+/// `signals` is a flag of `env`. Without one, the command would ignore what the test ignores, as under `nohup`.
+fn qute_with_signals(signals: &str, cluster: &Cluster, args: &[&str]) -> Command {
+    let mut command = Command::new("env");
     command
+        .args([signals, env!("CARGO_BIN_EXE_qute")])
         .args(args)
         .env("QUTE_BOOTSTRAP", cluster.bootstrap())
         .env("QUTE_CONTEXTS", "/nowhere/contexts.toml")
@@ -75,7 +94,9 @@ impl Output {
 
 /// Waits for the end of a command.
 async fn finish(child: Child) -> Output {
-    let output = child.wait_with_output().await.unwrap();
+    let output = within("the end of a command", child.wait_with_output())
+        .await
+        .unwrap();
     Output {
         code: output.status.code().unwrap_or(-1),
         out: output.stdout,
@@ -111,6 +132,7 @@ async fn until(cluster: &Cluster, args: &[&str], is_expected: impl Fn(&serde_jso
             return;
         }
         assert!(Instant::now() < end, "{args:?} still gives {output:?}");
+        tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 

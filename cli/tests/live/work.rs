@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use qute_testkit::Cluster;
 
-use crate::{finish, one, qute, run, run_with, signal, until};
+use crate::{finish, one, qute, qute_with_signals, run, run_with, signal, until};
 
 async fn with_topics(input: &[u8]) -> Cluster {
     let cluster = one().await;
@@ -270,6 +270,17 @@ async fn hang_up_and_the_echo_of_a_signal_let_the_job_finish() {
 }
 
 #[tokio::test]
+async fn worker_under_nohup_goes_on_after_a_hang_up() {
+    let cluster = with_topics(b"a\nb\n").await;
+    let words = work("-g g -e", "kill -HUP $PPID; sleep 0.3");
+    let worker = qute_with_signals("--ignore-signal=HUP", &cluster, &words).spawn();
+    finish(worker.unwrap())
+        .await
+        .expect(0)
+        .says("2 records done");
+}
+
+#[tokio::test]
 async fn closed_output_ends_the_worker_and_gives_up_no_record() {
     let cluster = with_topics(b"a\n").await;
     let flags = "-g g -e --retry-for 0s --dead-letters dead";
@@ -297,7 +308,7 @@ async fn command_gets_its_whole_input_although_its_worker_is_killed() {
     let dir = tempfile::tempdir().unwrap();
     let script = "kill -KILL $PPID; wc -c > bytes.new; mv bytes.new bytes";
     let mut worker = qute(&cluster, &work("-q q", script));
-    worker.current_dir(&dir).status().await.unwrap();
+    finish(worker.current_dir(&dir).spawn().unwrap()).await;
     let bytes = dir.path().join("bytes");
     eventually("the command", || bytes.exists()).await;
     assert_eq!(std::fs::read_to_string(bytes).unwrap().trim(), "300000");

@@ -30,7 +30,7 @@ fn is_clean(dir: &TempDir) -> Result<bool> {
     Ok(fs::read_dir(dir.path().join("tmp"))?.next().is_none())
 }
 
-fn wait_until(what: &str, condition: impl Fn() -> bool) -> Result<()> {
+fn wait_until(what: &str, mut condition: impl FnMut() -> bool) -> Result<()> {
     let start = Instant::now();
     while !condition() {
         ensure!(start.elapsed() < Duration::from_secs(60), "never: {what}");
@@ -76,8 +76,10 @@ fn signal_leaves_no_broker_behind() -> Result<()> {
         let pids = || fs::read_to_string(dir.path().join("pids")).unwrap_or_default();
         let started = wait_until("a broker runs", || !pids().is_empty());
         kill_process(Pid::from_child(&run), signal)?;
+        let ended = wait_until("it ends", || !matches!(run.try_wait(), Ok(None)));
+        run.kill()?;
         let status = run.wait()?;
-        started?;
+        started.and(ended)?;
         // A zombie has no program.
         let runs = |pid| Path::new(&format!("/proc/{pid}/exe")).exists();
         wait_until("no broker runs", || {
