@@ -147,7 +147,7 @@ fn every_record_that_retention_keeps_is_there_once_and_in_key_order() -> Result<
     }
 
     let rest = qute(&cluster, &format!("{as_group} -e"))?;
-    flights::verify((first + &rest).as_bytes())?;
+    flights::verify(&flights::lines()?, (first + &rest).as_bytes())?;
     let mut expected = records(&cluster, "kept")?;
     expected.retain(|(partition, offset, _)| *offset >= starts[*partition]);
     let cut = records(&cluster, "cut")?;

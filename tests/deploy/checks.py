@@ -1,10 +1,28 @@
 """What each kind of installation has to show."""
 
+import functools
+import itertools
 import json
+import lzma
+import os
 
-from hosts import until
+from hosts import ROOT, until
 
-FLIGHTS = "xz -dc tests/data/flights.tsv.xz"
+FILE = "tests/data/flights.tsv.xz"
+FLIGHTS = f"xz -dc {FILE}"
+LINES = 336_776 if os.environ.get("TEST_QUTE_FULL") == "1" else 33_677
+
+
+@functools.cache
+def packed_flights():
+    with lzma.open(ROOT / FILE) as lines:
+        return lzma.compress(b"".join(itertools.islice(lines, LINES)), preset=0)
+
+
+def put_flights(host):
+    """Where the README has them."""
+    host.path(FILE).parent.mkdir(parents=True)
+    host.path(FILE).write_bytes(packed_flights())
 
 
 def wait_until_ready(client, prefix=""):
@@ -21,9 +39,10 @@ def racks(client, prefix=""):
 
 def carry_flights(client, fault, prefix=""):
     """Calls `fault` while the flights are being written."""
+    put_flights(client)
     client.sh(f"{prefix}qute topic create flights --partitions 6 --replicas 3")
-    producer = client.start(f"{prefix}{FLIGHTS} | qute produce flights -K '\\t' --rate 40000")
-    client.until(f"{prefix}qute consume flights -o start -n 20000 > /dev/null")
+    producer = client.start(f"{prefix}{FLIGHTS} | qute produce flights -K '\\t' --rate {LINES // 8}")
+    client.until(f"{prefix}qute consume flights -o start -n {LINES // 16} > /dev/null")
     fault()
     assert producer.wait(300) == 0
     check_flights(client, prefix)

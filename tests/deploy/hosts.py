@@ -13,7 +13,7 @@ NUMBERS = itertools.count(2)
 
 
 def run(*words):
-    subprocess.run(words, check=True)
+    subprocess.run(words, check=True, timeout=120)
 
 
 def until(what, condition, seconds=120):
@@ -78,11 +78,11 @@ class Host:
         self.pid = until(f"init of {self.name}", init)
         self.until("systemctl is-active sysinit.target")
         self.sh(f"ip link set host0 up; ip address add {self.address}/24 dev host0")
-        self.sh("ln -s /mnt/repository/deploy /mnt/repository/tests .")
+        self.sh("ln -s /mnt/repository/deploy .")
 
     def close(self):
         self.nspawn.terminate()
-        self.nspawn.wait()
+        self.nspawn.wait(60)
         for cgroup in self.cgroups:
             for path, _, _ in os.walk(cgroup, topdown=False):
                 os.rmdir(path)

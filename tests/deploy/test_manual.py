@@ -4,6 +4,7 @@ import json
 import re
 from pathlib import Path
 
+from checks import LINES, put_flights
 from manual import BLOCKS
 
 NOT_RUN_HERE = {
@@ -24,8 +25,9 @@ def test_every_block_has_a_test_or_a_reason():
 
 def test_three_brokers_by_hand(boot):
     (host,) = boot("laptop")
-    output = host.sh("".join(BLOCKS["README#Three brokers by hand"]))
-    assert "\n336776\n" in output and "planners" in output
+    put_flights(host)
+    output = host.sh("".join(BLOCKS["README#Three brokers by hand"]).replace("-n 100000", f"-n {LINES // 3}"))
+    assert f"\n{LINES}\n" in output and "planners" in output
     host.start("exec 2> monitoring.log\n" + BLOCKS["MONITORING#Prometheus and Grafana"][0])
 
     host.sh("qute topic create orders --partitions 3; qute topic create orders-copy")

@@ -13,16 +13,23 @@ use qute_e2e::{flights, wait};
 use crate::bins;
 
 const TOPIC: &str = "flights";
-const LINES_PER_SECOND: usize = 10_000;
 const PRODUCE_LIMIT: Duration = Duration::from_secs(240);
 const CONSUME_LIMIT: Duration = Duration::from_secs(120);
 
-/// Writes all lines: at once up to `wanted`, and beyond that at the fixed rate. Counts what has been fed.
-fn feed(mut stdin: ChildStdin, fed: &AtomicUsize, wanted: &AtomicUsize) -> Result<()> {
+/// Writes all lines: at once up to `wanted`, and a fifth more within seven seconds. The rest is kept for the next fault,
+/// however long this one takes. Counts what has been fed.
+fn feed(
+    mut stdin: ChildStdin,
+    lines: &[&[u8]],
+    fed: &AtomicUsize,
+    wanted: &AtomicUsize,
+) -> Result<()> {
     const TICK: Duration = Duration::from_millis(10);
-    const LINES_PER_TICK: usize = LINES_PER_SECOND / 100;
 
-    for chunk in flights::lines()?.chunks(LINES_PER_TICK) {
+    for chunk in lines.chunks(lines.len() / 3300) {
+        wait::until_true("the next fault", PRODUCE_LIMIT, || {
+            Ok(fed.load(Ordering::Relaxed) < wanted.load(Ordering::Relaxed) + lines.len() / 5)
+        })?;
         let mut bytes = chunk.join(&b'\n');
         bytes.push(b'\n');
         stdin
@@ -50,11 +57,12 @@ fn produce_while(
     disturb: impl FnOnce(&dyn Fn(usize) -> Result<()>) -> Result<()>,
 ) -> Result<()> {
     let (fed, wanted) = (AtomicUsize::new(0), AtomicUsize::new(0));
+    let input = flights::sample()?;
     let stdin = producer.stdin().context("no standard input")?;
     std::thread::scope(|scope| {
-        let feeder = scope.spawn(|| feed(stdin, &fed, &wanted));
+        let feeder = scope.spawn(|| feed(stdin, &input, &fed, &wanted));
         let wait_percent = |percent: usize| {
-            let lines = flights::LINES * percent / 100;
+            let lines = input.len() * percent / 100;
             wanted.store(lines, Ordering::Relaxed);
             let what = format!("{percent}% of the lines to be fed");
             wait::until_true(&what, PRODUCE_LIMIT, || {
@@ -63,7 +71,7 @@ fn produce_while(
             })
         };
         let disturbed = disturb(&wait_percent);
-        wanted.store(flights::LINES, Ordering::Relaxed);
+        wanted.store(input.len(), Ordering::Relaxed);
         let fed = feeder.join().ok().context("the feeder panicked")?;
         disturbed.and(fed)
     })?;
@@ -88,6 +96,7 @@ fn verify(cluster: &Cluster) -> Result<()> {
         r"%p %o %k\t%v\n",
     ];
     let output = cluster.qute(words).limit(CONSUME_LIMIT).run()?.ok()?;
+    let input = flights::sample()?;
     let (mut next, mut records) = ([0_u64; 6], String::new());
     for line in output.text().split_inclusive('\n') {
         let (partition, rest) = line.split_once(' ').with_context(|| line.to_owned())?;
@@ -104,10 +113,10 @@ fn verify(cluster: &Cluster) -> Result<()> {
         *expected += 1;
     }
     ensure!(
-        next.iter().sum::<u64>() == flights::LINES as u64,
+        next.iter().sum::<u64>() == input.len() as u64,
         "end offsets {next:?}"
     );
-    flights::verify(records.as_bytes())
+    flights::verify(&input, records.as_bytes())
 }
 
 #[test]

@@ -27,7 +27,6 @@ use tonic::{Request, Response, Status};
 
 use crate::bins;
 
-const ORDERS: usize = 60_000;
 const LOAD_LIMIT: Duration = Duration::from_secs(240);
 
 /// A program of `examples/`.
@@ -78,6 +77,7 @@ fn charged(worker: &Process) -> Result<BTreeMap<usize, usize>> {
 /// anew meanwhile.
 #[test]
 fn loader_and_worker_go_on_while_leaders_are_killed() -> Result<()> {
+    let total = qute_e2e::sized(12_000, 60_000);
     let mut cluster = Cluster::start(&bins(), 3)?;
     cluster.create_topic("orders", 6, 3)?;
     cluster.create_topic("orders-failed", 1, 3)?;
@@ -85,11 +85,11 @@ fn loader_and_worker_go_on_while_leaders_are_killed() -> Result<()> {
     let loader = Qute::new(&example("batch_loader")?).limit(LOAD_LIMIT);
     let mut loader = loader.env("QUTE_BOOTSTRAP", &cluster.bootstrap()).spawn()?;
     let mut input = loader.stdin().context("no standard input")?;
-    let orders = (0..ORDERS).map(|id| format!("customer-{}\t{{\"id\": \"{id}\"}}\n", id % 997));
+    let orders = (0..total).map(|id| format!("customer-{}\t{{\"id\": \"{id}\"}}\n", id % 997));
     let orders: Vec<String> = orders.collect();
     std::thread::scope(|scope| {
         let feeder = scope.spawn(move || {
-            for some in orders.chunks(100) {
+            for some in orders.chunks(total / 600) {
                 input.write_all(some.concat().as_bytes())?;
                 std::thread::sleep(Duration::from_millis(10));
             }
@@ -98,7 +98,7 @@ fn loader_and_worker_go_on_while_leaders_are_killed() -> Result<()> {
         for share in [5, 2] {
             let what = format!("a part of the orders to be charged: 1/{share}");
             wait::until_true(&what, LOAD_LIMIT, || {
-                Ok(charged(&worker)?.len() > ORDERS / share)
+                Ok(charged(&worker)?.len() > total / share)
             })?;
             let leader = cluster.busiest_leader("orders")?;
             let place = cluster.place_of(&leader)?;
@@ -112,7 +112,7 @@ fn loader_and_worker_go_on_while_leaders_are_killed() -> Result<()> {
     })?;
     let loaded = loader.finish()?.ok()?;
     ensure!(
-        loaded.text().contains(&format!("{ORDERS} records stored")),
+        loaded.text().contains(&format!("{total} records stored")),
         "{}",
         loaded.text()
     );
@@ -121,12 +121,12 @@ fn loader_and_worker_go_on_while_leaders_are_killed() -> Result<()> {
     let stored = stored.text();
     let mut lines: Vec<&str> = stored.lines().collect();
     lines.sort_unstable();
-    ensure!(lines.len() == ORDERS, "{} orders are stored", lines.len());
+    ensure!(lines.len() == total, "{} orders are stored", lines.len());
     lines.dedup();
-    ensure!(lines.len() == ORDERS, "some orders are stored twice");
+    ensure!(lines.len() == total, "some orders are stored twice");
 
     wait::until_true("all orders to be charged", LOAD_LIMIT, || {
-        Ok(charged(&worker)?.len() == ORDERS)
+        Ok(charged(&worker)?.len() == total)
     })?;
     // Without a claim that has begun anew, there is no reason to charge an order twice.
     let has_moved = Runtime::new()?.block_on(async {

@@ -17,7 +17,7 @@ const TIME: &str = "\"timestamp_ms\":";
 
 /// The flights as they are exported, from the time on. That is the number of the line.
 fn records() -> Result<Vec<String>> {
-    let lines = flights::lines()?.into_iter().enumerate();
+    let lines = flights::sample()?.into_iter().enumerate();
     let records = lines.map(|(number, line)| {
         let (key, value) = std::str::from_utf8(line)?
             .split_once('\t')
@@ -94,7 +94,7 @@ fn flights_stay_the_same_through_import_export_and_a_mirror_that_is_killed() -> 
             .limit(LIMIT);
         std::thread::scope(|scope| {
             let importing = scope.spawn(|| import.run_with(&input)?.ok());
-            let enough = copied()? + 30_000.0;
+            let enough = copied()? + part.len() as f64 / 4.0;
             wait::until_true("the mirror to be under way", LIMIT, || {
                 ensure!(running.runs()?, "mirror {kill} has ended");
                 Ok(copied()? > enough)
@@ -105,10 +105,10 @@ fn flights_stay_the_same_through_import_export_and_a_mirror_that_is_killed() -> 
     }
     mirror(&["-e"]).run()?.ok()?;
     let (original, count) = exported(&source, &records)?;
-    ensure!(count == flights::LINES);
+    ensure!(count == records.len());
     let (copy, count) = exported(&destination, &records)?;
     ensure!(copy == original, "partitions have changed");
-    eprintln!("{} records were copied twice", count - flights::LINES);
+    eprintln!("{} records were copied twice", count - records.len());
     source.stop()?;
     destination.stop()
 }

@@ -4,7 +4,7 @@
 //! lines are equal, so a line is its own identity: one that is missing, doubled or out of its
 //! key's order shows.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::io::BufReader;
 use std::path::Path;
 use std::sync::OnceLock;
@@ -63,8 +63,6 @@ fn unpack() -> Result<Vec<u8>> {
     lzma_rs::xz_decompress(&mut BufReader::new(file), &mut text)
         .with_context(|| path.display().to_string())?;
     ensure!(text.len() == SIZE_BYTES, "{} bytes unpacked", text.len());
-    let lines = text.iter().filter(|&&byte| byte == b'\n').count();
-    ensure!(lines == LINES, "{lines} lines unpacked");
     Ok(text)
 }
 
@@ -73,9 +71,20 @@ fn unpack() -> Result<Vec<u8>> {
 /// # Errors
 /// As [`text`].
 pub fn lines() -> Result<Vec<&'static [u8]>> {
-    let text = text()?;
-    let text = text.strip_suffix(b"\n").unwrap_or(text);
-    Ok(text.split(|&byte| byte == b'\n').collect())
+    first(usize::MAX)
+}
+
+/// The first tenth of the lines, or all of them at [full size](crate::full_size).
+///
+/// # Errors
+/// As [`text`].
+pub fn sample() -> Result<Vec<&'static [u8]>> {
+    first(crate::sized(LINES / 10, LINES))
+}
+
+fn first(count: usize) -> Result<Vec<&'static [u8]>> {
+    let lines = std::str::from_utf8(text()?)?.lines();
+    Ok(lines.take(count).map(str::as_bytes).collect())
 }
 
 /// The key of a line.
@@ -84,32 +93,13 @@ pub fn key(line: &[u8]) -> &[u8] {
     line.split(|&byte| byte == b'\t').next().unwrap_or(line)
 }
 
-/// Number of lines by carrier, column 10 of the value.
-///
-/// # Errors
-/// When a line has no such column.
-pub fn carriers(text: &[u8]) -> Result<BTreeMap<String, usize>> {
-    let mut table = BTreeMap::new();
-    for line in text
-        .split(|&byte| byte == b'\n')
-        .filter(|line| !line.is_empty())
-    {
-        let column = line.split(|&byte| byte == b',').nth(9);
-        let carrier = column.with_context(|| format!("no carrier in {}", show(line)))?;
-        *table
-            .entry(String::from_utf8_lossy(carrier).into_owned())
-            .or_default() += 1;
-    }
-    Ok(table)
-}
-
 /// Holds consumed lines (`key \t value \n` each) against the input: each line of it exactly
-/// once, nothing else, each key's lines in input order, the carriers as published.
+/// once, nothing else, each key's lines in input order.
 ///
 /// # Errors
 /// What is wrong, with counts and an example.
-pub fn verify(consumed: &[u8]) -> Result<()> {
-    let input = lines()?;
+pub fn verify(input: &[&[u8]], consumed: &[u8]) -> Result<()> {
+    let expected = input.len();
     let mut place_of: HashMap<&[u8], usize> = HashMap::with_capacity(input.len());
     for (place, line) in input.iter().enumerate() {
         place_of.insert(line, place);
@@ -141,16 +131,16 @@ pub fn verify(consumed: &[u8]) -> Result<()> {
     }
     let missing = seen.iter().filter(|&&seen| !seen).count();
     ensure!(
-        count == LINES
+        count == expected
             && missing == 0
             && foreign.is_empty()
             && doubled.is_empty()
             && misordered.is_empty(),
-        "{count} records consumed of {LINES}: {missing} missing (the first: {:?}), \
+        "{count} records consumed of {expected}: {missing} missing (the first: {:?}), \
          {} foreign (the first: {:?}), {} doubled (the first: {:?}), \
          {} out of their key's order (the first: {:?})",
         seen.iter()
-            .zip(&input)
+            .zip(input)
             .find(|(seen, _)| !**seen)
             .map(|(_, line)| show(line)),
         foreign.len(),
@@ -160,18 +150,7 @@ pub fn verify(consumed: &[u8]) -> Result<()> {
         misordered.len(),
         misordered.first(),
     );
-    ensure!(
-        carriers(consumed)? == published(),
-        "the table of carriers differs"
-    );
     Ok(())
-}
-
-fn published() -> BTreeMap<String, usize> {
-    CARRIERS
-        .iter()
-        .map(|&(carrier, count)| (carrier.to_owned(), count))
-        .collect()
 }
 
 fn show(line: &[u8]) -> String {
@@ -184,28 +163,28 @@ mod tests {
 
     #[test]
     fn flights_match_their_published_tables() {
-        assert_eq!(carriers(text().unwrap()).unwrap(), published());
+        let (mut keys, mut carriers) = (HashMap::new(), HashMap::new());
+        let lines = lines().unwrap();
+        for line in &lines {
+            let carrier = line.split(|&byte| byte == b',').nth(9).unwrap();
+            *carriers.entry(carrier).or_insert(0) += 1;
+            *keys.entry(key(line)).or_insert(0) += 1;
+        }
+        assert_eq!(lines.len(), LINES);
+        let published = CARRIERS.map(|(name, count)| (name.as_bytes(), count));
+        assert_eq!(carriers, published.into());
         for (name, count) in KEYS {
-            let of_key = |line: &&&[u8]| key(line) == name.as_bytes();
-            assert_eq!(
-                lines().unwrap().iter().filter(of_key).count(),
-                count,
-                "{name}"
-            );
+            assert_eq!(keys[name.as_bytes()], count, "{name}");
         }
     }
 
     #[test]
-    fn verification_of_the_input_itself_passes() {
-        verify(text().unwrap()).unwrap();
-    }
-
-    #[test]
-    fn verification_of_a_changed_stream_names_the_fault() {
-        let whole = lines().unwrap();
+    fn verification_passes_the_input_and_names_each_change() {
+        let whole = sample().unwrap();
         let join = |lines: &[&[u8]]| [lines.join(&b'\n'), b"\n".to_vec()].concat();
-        let fault = |lines: &[&[u8]]| verify(&join(lines)).unwrap_err().to_string();
+        let fault = |lines: &[&[u8]]| verify(&whole, &join(lines)).unwrap_err().to_string();
 
+        verify(&whole, &join(&whole)).unwrap();
         assert!(fault(&whole[1..]).contains("1 missing"));
         assert!(fault(&[&whole[..1], &whole[..]].concat()).contains("1 doubled"));
         assert!(fault(&[&whole[..], &[b"N1\tx".as_slice()]].concat()).contains("1 foreign"));

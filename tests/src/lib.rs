@@ -61,3 +61,8 @@ pub use qute_testkit::ports;
 pub fn full_size() -> bool {
     std::env::var_os("TEST_QUTE_FULL").is_some_and(|value| value == "1")
 }
+
+/// `full` at [`full_size`], else `quick`.
+pub fn sized<T>(quick: T, full: T) -> T {
+    if full_size() { full } else { quick }
+}

@@ -8,7 +8,8 @@ use anyhow::{Context, Result, bail};
 /// other tests at the same time.
 pub const LONG: Duration = Duration::from_secs(60);
 
-const PAUSE: Duration = Duration::from_millis(20);
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+const PAUSE_MAX: Duration = Duration::from_millis(250);
 
 /// Asks `check` again and again until it answers `Some`.
 ///
@@ -23,6 +24,7 @@ pub fn until<T>(
 ) -> Result<T> {
     let deadline = Instant::now() + within;
     loop {
+        let asked = Instant::now();
         let last = match check() {
             Ok(Some(value)) => return Ok(value),
             Ok(None) => None,
@@ -35,7 +37,8 @@ pub fn until<T>(
                 None => bail!(waited),
             };
         }
-        std::thread::park_timeout(PAUSE);
+        // A check that starts a program would otherwise take a core from the brokers that it waits for.
+        std::thread::park_timeout((2 * asked.elapsed()).clamp(PAUSE_MIN, PAUSE_MAX));
     }
 }
 

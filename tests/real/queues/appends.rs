@@ -11,11 +11,10 @@ use tokio::time::timeout;
 use super::suite::{read, values};
 
 const WRITERS: usize = 8;
-const COUNT: u64 = 1000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn s31_eight_writers_count_to_a_thousand_through_lost_answers_and_new_leaders() -> Result<()>
-{
+async fn s31_eight_writers_count_through_lost_answers_and_new_leaders() -> Result<()> {
+    let count: u64 = qute_e2e::sized(200, 1000);
     let mut cluster = Cluster::start(3).await?;
     cluster.create_topic("count", 1).await?;
     let client = cluster.client().await?;
@@ -23,7 +22,7 @@ async fn s31_eight_writers_count_to_a_thousand_through_lost_answers_and_new_lead
     let writers = (0..WRITERS).map(async |writer| {
         let producer = client.producer(ProducerConfig::default())?;
         let (mut next, mut won) = (0, Vec::new());
-        while next < COUNT {
+        while next < count {
             let value = format!("{next} by {writer}");
             next = match producer
                 .append_at(
@@ -46,7 +45,9 @@ async fn s31_eight_writers_count_to_a_thousand_through_lost_answers_and_new_lead
     let faults = async {
         let mut lost = Vec::new();
         for step in 0..9 {
-            progress.wait_for(|reached| *reached >= step * 100).await?;
+            progress
+                .wait_for(|reached| *reached >= step * count / 10)
+                .await?;
             let leader = cluster.leader_of("count", 0).await?;
             lost.push(
                 cluster
@@ -70,7 +71,7 @@ async fn s31_eight_writers_count_to_a_thousand_through_lost_answers_and_new_lead
     won.sort();
     assert_eq!(
         Vec::from_iter(won.iter().map(|it| it.0)),
-        Vec::from_iter(0..COUNT)
+        Vec::from_iter(0..count)
     );
     assert_eq!(
         values(&read(&client, "count").await?),

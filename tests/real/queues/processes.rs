@@ -118,7 +118,7 @@ fn s32_flights_are_transformed_once_while_workers_and_leaders_die_and_partitions
     let mut cluster = Cluster::start(&bins(), 3)?;
     cluster.create_topic("flights", 4, 3)?;
     cluster.create_topic(OUTPUT, 2, 3)?;
-    let lines = flights::lines()?;
+    let lines = flights::sample()?;
     let mut workers = vec![start(&cluster, "transform")?, start(&cluster, "transform")?];
     let results = |cluster: &Cluster| {
         let topic = cluster
@@ -134,7 +134,7 @@ fn s32_flights_are_transformed_once_while_workers_and_leaders_die_and_partitions
     };
     // Each fault comes while a part is on its way.
     let mut before = 0;
-    for (step, part) in lines.chunks(flights::LINES.div_ceil(6)).enumerate() {
+    for (step, part) in lines.chunks(lines.len().div_ceil(6)).enumerate() {
         let produce = cluster
             .qute(["produce", "flights", "-K", "\t"])
             .limit(LIMIT);
@@ -169,7 +169,7 @@ fn s32_flights_are_transformed_once_while_workers_and_leaders_die_and_partitions
             ensure!(worker.ended()?.is_none(), "{}", worker.output()?);
         }
         wait::rest_until(Instant::now() + Duration::from_millis(200));
-        Ok(committed(&describe(&cluster, "by-carrier")?) == flights::LINES as u64)
+        Ok(committed(&describe(&cluster, "by-carrier")?) == lines.len() as u64)
     })?;
     let stored = cluster
         .qute(["consume", OUTPUT, "-e", "-f", r"%k\t%v\n"])
@@ -177,20 +177,23 @@ fn s32_flights_are_transformed_once_while_workers_and_leaders_die_and_partitions
         .run()?
         .ok()?
         .text();
-    assert_eq!(stored.lines().count(), 336_776);
-    assert_eq!(
-        stored.lines().filter(|it| it.starts_with("UA\t")).count(),
-        58_665
+    let mut expected = Vec::new();
+    for line in lines {
+        let (_, flight) = std::str::from_utf8(line)?
+            .split_once('\t')
+            .context("no key")?;
+        let carrier = flight.split(',').nth(9).context("no carrier")?;
+        expected.push(format!("{carrier}\t{flight}"));
+    }
+    let mut stored = Vec::from_iter(stored.lines());
+    stored.sort_unstable();
+    expected.sort_unstable();
+    ensure!(
+        stored == expected,
+        "{} results of {}",
+        stored.len(),
+        expected.len()
     );
-    let sorted_values = |text: &str| {
-        let mut values = Vec::from_iter(
-            text.lines()
-                .filter_map(|it| Some(it.split_once('\t')?.1.to_owned())),
-        );
-        values.sort_unstable();
-        values
-    };
-    ensure!(sorted_values(&stored) == sorted_values(std::str::from_utf8(flights::text()?)?));
     drop(workers);
     cluster.stop()
 }
