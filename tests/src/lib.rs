@@ -11,7 +11,6 @@
 //! | [`http`] | `GET` against a broker's HTTP port, and its metrics as numbers |
 //! | [`fleet`] | many groups at once |
 //! | [`member`] | a member of a consumer group in raw gRPC |
-//! | [`oracle`] | what members of a group saw, held against what they were promised |
 //! | [`groups`] | members of a group with the real client, and a writer |
 //! | [`writing`] | a producer and a consumer that run meanwhile |
 //! | [`flights`] | the flights data, its published table, and the checks against both |
@@ -42,7 +41,6 @@ pub mod http;
 #[cfg(test)]
 mod layers;
 pub mod member;
-pub mod oracle;
 #[cfg(test)]
 mod packaging;
 pub mod poll;

@@ -21,7 +21,9 @@ pub use event::{
     Change, ChangeId, Claim, Event, Name, Outcome, RecordId, Selection, SendResult, Sent,
     Subscription,
 };
-pub use final_state::{FinalPartition, FinalState, FinalTopics, StoredEntry, StoredReplica};
+pub use final_state::{
+    FinalPartition, FinalState, FinalTopics, StoredEntry, StoredReplica, Written,
+};
 
 /// An event, and its time since the run began.
 #[derive(Clone, Debug)]
@@ -79,7 +81,7 @@ impl History {
         state.entries.iter().cloned().chain([present]).collect()
     }
 
-    pub(crate) fn record(&self, event: Event) {
+    pub fn record(&self, event: Event) {
         let mut state = self.state.lock();
         let at = self.tick(&mut state);
         match event {

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use qute_client::TopicPartition;
 use qute_e2e::cluster::Cluster;
 use qute_e2e::groups::{Crew, Writer};
-use qute_e2e::oracle::Place;
 use qute_e2e::poll::{self, LONG};
 use qute_e2e::process::Process;
 use rustix::process::Signal;
@@ -23,7 +23,7 @@ const STOP: Duration = Duration::from_secs(30);
 struct Reader(Process);
 
 /// What it has printed: partition and offset, in order.
-type Printed = Vec<(Place, u64)>;
+type Printed = Vec<(TopicPartition, u64)>;
 
 impl Reader {
     fn start(cluster: &Cluster, name: &str) -> Result<Self> {
@@ -43,13 +43,13 @@ impl Reader {
         let whole = text.rsplit_once('\n').map_or("", |(whole, _)| whole);
         let record = |line: &str| {
             let (partition, offset) = line.split_once(' ')?;
-            let place = Place::new(TOPIC, partition.parse().ok()?);
+            let place = TopicPartition::new(TOPIC, partition.parse().ok()?);
             Some((place, offset.parse().ok()?))
         };
         Ok(whole.lines().filter_map(record).collect())
     }
 
-    fn partitions(&self) -> Result<BTreeSet<Place>> {
+    fn partitions(&self) -> Result<BTreeSet<TopicPartition>> {
         Ok(self
             .printed()?
             .into_iter()
@@ -71,8 +71,10 @@ impl Reader {
 }
 
 /// How often each offset was printed, by place.
-fn times<'a>(all: impl IntoIterator<Item = &'a Printed>) -> BTreeMap<Place, BTreeMap<u64, usize>> {
-    let mut times: BTreeMap<Place, BTreeMap<u64, usize>> = BTreeMap::new();
+fn times<'a>(
+    all: impl IntoIterator<Item = &'a Printed>,
+) -> BTreeMap<TopicPartition, BTreeMap<u64, usize>> {
+    let mut times: BTreeMap<TopicPartition, BTreeMap<u64, usize>> = BTreeMap::new();
     for (place, offset) in all.into_iter().flatten() {
         *times
             .entry(place.clone())
@@ -102,15 +104,7 @@ async fn wait_printed(crew: &Crew, readers: &[&Reader]) -> Result<()> {
 /// Waits until all that is written is committed.
 async fn wait_committed(crew: &Crew) -> Result<()> {
     let written = crew.ends(TOPIC, PARTITIONS).await?;
-    poll::until_true("everything to be committed", LONG, async || {
-        let committed = crew.offsets().await?;
-        let all = written
-            .iter()
-            .all(|(place, offsets)| committed.get(place) == Some(&offsets.end));
-        ensure!(all, "{committed:?} of {written:?}");
-        Ok(true)
-    })
-    .await
+    crew.wait_committed(&written).await.map(drop)
 }
 
 struct Scene {

@@ -1,17 +1,17 @@
 //! The members of one group, and what is asked about it.
 
-use std::collections::BTreeMap;
-use std::ops::Range;
-use std::sync::{Arc, Mutex};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use qute_check::checkers::check_group;
+use qute_check::history::{Event, History, Written};
 use qute_client::group::{GroupDescription, GroupState, MemberId};
-use qute_client::{Client, ClientConfig, OffsetSpec};
+use qute_client::{Client, ClientConfig, OffsetSpec, TopicPartition};
 use tokio::sync::oneshot;
 
-use super::member::{Joining, Member, Plan, Spot, lock};
-use crate::oracle::{Place, Ranges, Step, Story, Trace};
+use super::member::{Joining, Member, Plan, Shared};
 use crate::poll::{self, LONG};
 
 /// How often somebody asks for the committed offsets.
@@ -20,37 +20,45 @@ const LOOK: Duration = Duration::from_millis(500);
 /// The members of one group.
 pub struct Crew {
     pub group: String,
-    pub trace: Trace,
+    pub history: History,
     pub client: Client,
     bootstrap: String,
-    handled: Arc<Mutex<BTreeMap<Place, Ranges>>>,
     watch: Option<(oneshot::Sender<()>, tokio::task::JoinHandle<()>)>,
 }
 
 /// Who holds a partition: its member, and the epoch of its claim.
-pub type Claims = BTreeMap<Place, (MemberId, u64)>;
+pub type Claims = BTreeMap<TopicPartition, (MemberId, u64)>;
+
+/// What happened, in numbers.
+#[derive(Debug, Default)]
+pub struct Story {
+    /// Records that were delivered again, under a later epoch.
+    pub redelivered: u64,
+    /// Claims under which anything was delivered.
+    pub claims: u64,
+}
 
 impl Crew {
     pub async fn new(bootstrap: &str, group: &str) -> Result<Self> {
         let client = connect(bootstrap, "crew").await?;
         Ok(Self {
             group: group.to_owned(),
-            trace: Trace::default(),
+            history: History::default(),
             client,
             bootstrap: bootstrap.to_owned(),
-            handled: Arc::default(),
             watch: None,
         })
     }
 
     /// A member begins to join.
     pub fn begin(&self, name: &str, plan: Plan) -> Joining {
-        let spot = Spot {
+        let shared = Shared {
             name: name.into(),
-            trace: self.trace.clone(),
-            handled: Arc::clone(&self.handled),
+            group: self.group.as_str().into(),
+            history: self.history.clone(),
+            seen: Mutex::default(),
         };
-        Joining::begin(spot, &self.bootstrap, &self.client, &self.group, plan)
+        Joining::begin(shared, &self.bootstrap, &self.client, plan)
     }
 
     /// A member joins.
@@ -89,34 +97,45 @@ impl Crew {
     }
 
     /// What the group has committed.
-    pub async fn offsets(&self) -> Result<BTreeMap<Place, u64>> {
+    pub async fn offsets(&self) -> Result<BTreeMap<TopicPartition, u64>> {
         offsets(&self.client, &self.group).await
     }
 
     /// Where the partitions of a topic end.
-    pub async fn ends(&self, topic: &str, partitions: u32) -> Result<BTreeMap<Place, Range<u64>>> {
+    pub async fn ends(&self, topic: &str, partitions: u32) -> Result<Written> {
         let queries: Vec<_> = (0..partitions).map(|p| (p, OffsetSpec::End)).collect();
         let listed = self.client.list_offsets(topic, &queries);
         let listed = listed.await?;
         let end = |(partition, listed): (u32, qute_client::ListedOffset)| {
-            (Place::new(topic, partition), 0..listed.offset)
+            (TopicPartition::new(topic, partition), 0..listed.offset)
         };
         Ok((0..partitions).zip(listed).map(end).collect())
     }
 
     /// Waits until all of it is acknowledged.
-    pub async fn wait_handled(&self, written: &BTreeMap<Place, Range<u64>>) -> Result<()> {
+    pub async fn wait_handled(&self, written: &Written) -> Result<()> {
         poll::until_true("every record to be handled", LONG, async || {
-            let handled = lock(&self.handled);
+            let entries = self.history.entries();
+            let handled = BTreeSet::from_iter(entries.iter().filter_map(|it| match &it.event {
+                Event::Handled { place, offset, .. } => Some((place, *offset)),
+                _ => None,
+            }));
             for (place, offsets) in written {
-                let done = handled.get(place);
-                let hole = match done {
-                    Some(done) => done.holes(offsets.clone()).next(),
-                    None => Some(offsets.clone()).filter(|offsets| !offsets.is_empty()),
-                };
-                ensure!(hole.is_none(), "{place}: {hole:?} are missing");
+                let open = offsets.clone().find(|it| !handled.contains(&(place, *it)));
+                ensure!(open.is_none(), "{place}: {open:?} is missing");
             }
             Ok(true)
+        })
+        .await
+    }
+
+    /// Waits until the group has committed the end of each of these partitions, and nothing else. Returns the offsets.
+    pub async fn wait_committed(&self, written: &Written) -> Result<BTreeMap<TopicPartition, u64>> {
+        let ends = BTreeMap::from_iter(written.iter().map(|(place, it)| (place.clone(), it.end)));
+        poll::until("everything to be committed", LONG, async || {
+            let committed = self.offsets().await?;
+            ensure!(committed == ends, "{committed:?} of {ends:?}");
+            Ok(Some(committed))
         })
         .await
     }
@@ -124,19 +143,19 @@ impl Crew {
     /// Somebody asks for the committed offsets from now on, again and again.
     pub fn watch_offsets(&mut self) {
         let (stop, mut stopped) = oneshot::channel();
-        let (client, group, trace) = (self.client.clone(), self.group.clone(), self.trace.clone());
+        let (client, group) = (self.client.clone(), self.group.clone());
+        let history = self.history.clone();
         let task = qute_env::task::spawn(async move {
             while stopped.try_recv().is_err() {
-                let asked = trace.len();
-                if let Ok(offsets) = offsets(&client, &group).await {
-                    let mut steps = trace.lock();
-                    for (place, offset) in offsets {
-                        steps.push(Step::Seen {
-                            place,
-                            offset,
-                            asked,
-                        });
-                    }
+                let asked = Some(history.now());
+                for (place, offset) in offsets(&client, &group).await.unwrap_or_default() {
+                    history.record(Event::Committed {
+                        group: group.as_str().into(),
+                        place,
+                        offset,
+                        epoch: None,
+                        asked,
+                    });
                 }
                 tokio::time::sleep(LOOK).await;
             }
@@ -145,12 +164,29 @@ impl Crew {
     }
 
     /// Holds everything that happened against the rules.
-    pub async fn check(&mut self, written: &BTreeMap<Place, Range<u64>>) -> Result<Story> {
+    pub async fn check(&mut self, written: &Written) -> Result<Story> {
         if let Some((stop, task)) = self.watch.take() {
             let _ = stop.send(());
             task.await?;
         }
-        self.trace.check(written)
+        let entries = self.history.entries();
+        let violations = check_group(&entries, &self.group, written);
+        ensure!(violations.is_empty(), "{violations:#?}");
+        let (mut story, mut records, mut claims) =
+            (Story::default(), BTreeSet::new(), BTreeSet::new());
+        for entry in &entries {
+            if let Event::Received {
+                place,
+                offset,
+                claim,
+                ..
+            } = &entry.event
+            {
+                story.redelivered += u64::from(!records.insert((place, offset)));
+                story.claims += u64::from(claims.insert((place, claim.map(|it| it.epoch))));
+            }
+        }
+        Ok(story)
     }
 }
 
@@ -160,10 +196,10 @@ pub async fn connect(bootstrap: &str, name: &str) -> Result<Client> {
     Ok(Client::connect_with(config).await?)
 }
 
-async fn offsets(client: &Client, group: &str) -> Result<BTreeMap<Place, u64>> {
+async fn offsets(client: &Client, group: &str) -> Result<BTreeMap<TopicPartition, u64>> {
     let committed = client.groups().offsets(group).await?;
     let known = committed.into_iter().filter_map(|it| {
-        let place = Place::new(it.partition.topic?, it.partition.partition);
+        let place = TopicPartition::new(it.partition.topic?, it.partition.partition);
         Some((place, it.offset))
     });
     Ok(known.collect())
@@ -172,7 +208,7 @@ async fn offsets(client: &Client, group: &str) -> Result<BTreeMap<Place, u64>> {
 pub fn claims_of(seen: &GroupDescription) -> Claims {
     let claims = seen.claims.iter().filter_map(|claim| {
         let topic = claim.partition.topic.clone()?;
-        let place = Place::new(topic, claim.partition.partition);
+        let place = TopicPartition::new(topic, claim.partition.partition);
         Some((place, (claim.member, claim.claim_epoch)))
     });
     claims.collect()

@@ -5,14 +5,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use qute_check::history::{History, Name};
 use qute_client::group::MemberId;
-use qute_client::{Client, ConsumerBuilder, Error};
+use qute_client::{Client, ConsumerBuilder, Error, TopicPartition};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::worker;
-use crate::oracle::{Name, Place, Ranges, Trace};
 use crate::poll::{self, LONG};
 
 const LEAVE: Duration = Duration::from_secs(30);
@@ -73,13 +73,13 @@ pub const SESSION: Duration = Duration::from_secs(6);
 #[derive(Default)]
 pub struct Seen {
     /// Since they were assigned, and until they were revoked or lost.
-    pub assigned: BTreeSet<Place>,
-    pub lost: Vec<Place>,
-    pub revoked: Vec<Place>,
+    pub assigned: BTreeSet<TopicPartition>,
+    pub lost: Vec<TopicPartition>,
+    pub revoked: Vec<TopicPartition>,
     pub failed: Vec<Error>,
     pub records: u64,
     /// By place: epoch, and where that claim began.
-    pub began: BTreeMap<Place, (u64, u64)>,
+    pub began: BTreeMap<TopicPartition, (u64, u64)>,
     /// Commits by hand that were confirmed.
     pub commits: u64,
     pub commit_errors: Vec<Error>,
@@ -87,16 +87,10 @@ pub struct Seen {
     pub ended: bool,
 }
 
-/// Who it is, and where it puts down what happens.
-pub struct Spot {
-    pub name: Name,
-    pub trace: Trace,
-    /// What was acknowledged, by all members together.
-    pub handled: Arc<Mutex<BTreeMap<Place, Ranges>>>,
-}
-
 pub struct Shared {
-    pub spot: Spot,
+    pub name: Name,
+    pub group: Name,
+    pub history: History,
     pub seen: Mutex<Seen>,
 }
 
@@ -117,26 +111,15 @@ pub struct Joining {
     member: Unjoined,
     /// Knows the members by the names of their clients.
     observer: Client,
-    group: String,
 }
 
 impl Joining {
-    pub(super) fn begin(
-        spot: Spot,
-        bootstrap: &str,
-        observer: &Client,
-        group: &str,
-        plan: Plan,
-    ) -> Self {
+    pub(super) fn begin(shared: Shared, bootstrap: &str, observer: &Client, plan: Plan) -> Self {
         let (orders, received) = mpsc::unbounded_channel();
         let (told, joined) = oneshot::channel();
-        let shared = Arc::new(Shared {
-            spot,
-            seen: Mutex::default(),
-        });
+        let shared = Arc::new(shared);
         let worker = Arc::clone(&shared);
-        let (bootstrap, joined_group) = (bootstrap.to_owned(), group.to_owned());
-        let life = worker::work(bootstrap, joined_group, plan, worker, received, told);
+        let life = worker::work(bootstrap.to_owned(), plan, worker, received, told);
         let task = qute_env::task::spawn(life);
         Joining {
             joined,
@@ -146,7 +129,6 @@ impl Joining {
                 task,
             },
             observer: observer.clone(),
-            group: group.to_owned(),
         }
     }
 
@@ -160,8 +142,8 @@ impl Joining {
             return Err(ended.err().context("a member ended before it joined")?);
         };
         let described = self.observer.groups();
-        let described = described.describe(&self.group).await?;
-        let name = &*self.member.shared.spot.name;
+        let described = described.describe(&self.member.shared.group).await?;
+        let name = &*self.member.shared.name;
         let mut members = described.members.iter();
         let id = members.find(|member| member.client == name);
         let id = id.with_context(|| format!("{name} is no member"))?.id;
@@ -184,7 +166,7 @@ pub struct Member {
 
 impl Member {
     pub fn name(&self) -> &str {
-        &self.shared.spot.name
+        &self.shared.name
     }
 
     /// Looks at what it has seen.
@@ -219,6 +201,6 @@ impl Member {
         let left = timeout(LEAVE, self.task)
             .await
             .context("a member does not leave")??;
-        left.with_context(|| self.shared.spot.name.to_string())
+        left.with_context(|| self.shared.name.to_string())
     }
 }

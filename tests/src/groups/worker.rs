@@ -1,43 +1,43 @@
 //! The life of a member under test: a task with a client of its own.
-//!
-//! What it receives is noted under the trace's lock, so the order of the trace is the order of the deliveries.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
-use std::pin::pin;
 use std::sync::{Arc, Mutex};
-use std::task::{Poll, ready};
 use std::time::Duration;
 
 use anyhow::Result;
-use futures::future::poll_fn;
-use qute_client::{Batch, Consumer, ConsumerControl, ErrorKind, Event, ReadError, TopicPartition};
+use qute_check::history::{self, Claim, Selection, Subscription};
+use qute_client::{
+    Batch, Consumer, ConsumerControl, ErrorKind, Event, Position, ReadError, TopicPartition,
+};
 use tokio::sync::{mpsc, oneshot};
 
 use super::crew::connect;
 use super::member::{Order, Plan, Shared, lock};
-use crate::oracle::{Place, Step, Trace};
 
 /// How often it looks at what is confirmed to be committed.
 const LOOK: Duration = Duration::from_millis(50);
 const COMMIT_PAUSE: Duration = Duration::from_millis(10);
 const LEAVE: Duration = Duration::from_secs(30);
 
-fn place(partition: &TopicPartition) -> Place {
-    Place::new(Arc::clone(&partition.topic), partition.partition)
-}
-
 /// A member's life.
 pub async fn work(
     bootstrap: String,
-    group: String,
     plan: Plan,
     shared: Arc<Shared>,
     mut orders: mpsc::UnboundedReceiver<Order>,
     joined: oneshot::Sender<()>,
 ) -> Result<()> {
-    let client = connect(&bootstrap, &shared.spot.name).await?;
-    let builder = client.consumer(&plan.topic).group(group);
+    let client = connect(&bootstrap, &shared.name).await?;
+    let subscription = Subscription {
+        group: Some(shared.group.clone()),
+        topics: Selection::Names(vec![plan.topic.as_str().into()]),
+        start: Position::Start,
+        is_bounded: false,
+        orders_keys: false,
+    };
+    let subscribed = history::Event::Subscribed(shared.name.clone(), subscription);
+    shared.history.record(subscribed);
+    let builder = client.consumer(&plan.topic).group(&shared.group);
     let consumer = (plan.build)(builder).open().await?;
     let _ = joined.send(());
     let mut worker = Worker {
@@ -70,8 +70,9 @@ pub async fn work(
                     return Ok(());
                 }
             },
-            event = worker.next(consumer.as_mut()) => match event {
-                Some(event) => worker.take(event),
+            event = next(consumer.as_mut()) => match event {
+                Some(Ok(event)) => worker.take(event),
+                Some(Err(error)) => lock(&worker.shared.seen).failed.push(error.into()),
                 None => {
                     lock(&worker.shared.seen).ended = true;
                     consumer = None;
@@ -82,36 +83,20 @@ pub async fn work(
     }
 }
 
+async fn next(consumer: Option<&mut Consumer>) -> Option<Result<Event, ReadError>> {
+    match consumer {
+        Some(consumer) => consumer.next_event().await,
+        None => std::future::pending().await,
+    }
+}
+
 /// By place: the epoch of the last batch, and the last confirmed commit of that claim.
-type Latest = Arc<Mutex<BTreeMap<Place, (u64, Option<u64>)>>>;
+type Latest = Arc<Mutex<BTreeMap<TopicPartition, (u64, Option<u64>)>>>;
 
 /// Records of one partition, and the epoch of the claim under which they came.
 struct ReceivedBatch {
     epoch: u64,
     batch: Batch,
-}
-
-impl ReceivedBatch {
-    fn place(&self) -> Option<Place> {
-        let first = self.batch.first()?;
-        Some(Place::new(Arc::clone(&first.topic), first.partition))
-    }
-
-    /// The offsets without those that did not come, because they had been handled before a restart.
-    fn runs(&self) -> Vec<Range<u64>> {
-        let follows = |a: &qute_client::ConsumedRecord, b: &qute_client::ConsumedRecord| {
-            a.offset + 1 == b.offset
-        };
-        let runs = self.batch.chunk_by(follows);
-        let runs = runs.filter_map(|run| Some(run.first()?.offset..run.last()?.offset + 1));
-        runs.collect()
-    }
-}
-
-enum MemberEvent {
-    Batch(ReceivedBatch),
-    Other(Event),
-    Failed(ReadError),
 }
 
 struct Worker {
@@ -123,137 +108,80 @@ struct Worker {
 }
 
 impl Worker {
-    /// The next event, noted before anybody else is given one.
-    async fn next(&self, consumer: Option<&mut Consumer>) -> Option<MemberEvent> {
-        let Some(consumer) = consumer else {
-            return std::future::pending().await;
+    fn take(&mut self, event: Event) {
+        let Shared { name, history, .. } = &*self.shared;
+        let unassign = |place: &TopicPartition| {
+            history.record(history::Event::Unassigned(name.clone(), place.clone()));
+            lock(&self.shared.seen).assigned.remove(place);
         };
-        poll_fn(|cx| {
-            let mut steps = self.shared.spot.trace.lock();
-            let next = pin!(consumer.next_event());
-            let seen = match ready!(next.poll(cx)) {
-                None => return Poll::Ready(None),
-                Some(Err(error)) => MemberEvent::Failed(error),
-                Some(Ok(Event::Batch(batch))) => MemberEvent::Batch(self.received(batch)),
-                Some(Ok(event)) => MemberEvent::Other(event),
-            };
-            self.note(&mut steps, &seen);
-            Poll::Ready(Some(seen))
-        })
-        .await
-    }
-
-    /// The session's task is on the same thread, so the claim has not changed since the batch came.
-    fn received(&self, batch: Batch) -> ReceivedBatch {
-        let partition = batch
-            .first()
-            .map(|first| TopicPartition::from((&first.topic, first.partition)));
-        let progress = self.control.partitions();
-        let progress = partition.and_then(|partition| progress.get(&partition));
-        ReceivedBatch {
-            epoch: progress.map_or(0, |progress| progress.claim_epoch),
-            batch,
-        }
-    }
-
-    fn note(&self, steps: &mut Vec<Step>, seen: &MemberEvent) {
-        let member = &self.shared.spot.name;
-        let gone = |partition: &TopicPartition| Step::Gone {
-            member: Arc::clone(member),
-            place: place(partition),
-        };
-        match seen {
-            MemberEvent::Other(Event::Assigned(partitions)) => {
-                steps.extend(partitions.iter().map(|partition| Step::Granted {
-                    member: Arc::clone(member),
-                    place: place(partition),
-                }));
-            }
-            MemberEvent::Other(Event::Revoking(partitions, _) | Event::Lost(partitions)) => {
-                steps.extend(partitions.iter().map(gone));
-            }
-            MemberEvent::Batch(received) => {
-                let Some(place) = received.place() else {
-                    return;
-                };
-                for offsets in received.runs() {
-                    steps.push(Step::Delivered {
-                        member: Arc::clone(member),
-                        place: place.clone(),
-                        epoch: received.epoch,
-                        offsets,
-                    });
+        match event {
+            Event::Assigned(partitions) => {
+                for place in partitions {
+                    history.record(history::Event::Assigned(name.clone(), place.clone()));
+                    lock(&self.shared.seen).assigned.insert(place);
                 }
             }
+            Event::Revoking(partitions, _) => {
+                partitions.iter().for_each(unassign);
+                lock(&self.shared.seen).revoked.extend(partitions);
+            }
+            Event::Lost(partitions) => {
+                partitions.iter().for_each(unassign);
+                lock(&self.shared.seen).lost.extend(partitions);
+            }
+            Event::Failed(_, error) => lock(&self.shared.seen).failed.push(error),
+            Event::Batch(batch) => self.receive(batch),
             _ => {}
         }
     }
 
-    fn take(&mut self, event: MemberEvent) {
+    /// No other task has run since the batch came: its claim is the same, and no other member has got a record.
+    fn receive(&mut self, batch: Batch) {
+        let Some(first) = batch.first() else { return };
+        let (place, progress) = (first.topic_partition(), self.control.partitions());
+        let epoch = progress.get(&place).map_or(0, |it| it.claim_epoch);
         let mut seen = lock(&self.shared.seen);
-        match event {
-            MemberEvent::Other(Event::Assigned(partitions)) => {
-                seen.assigned.extend(partitions.iter().map(place));
-            }
-            MemberEvent::Other(Event::Revoking(partitions, _)) => {
-                for place in partitions.iter().map(place) {
-                    seen.assigned.remove(&place);
-                    seen.revoked.push(place);
-                }
-            }
-            MemberEvent::Other(Event::Lost(partitions)) => {
-                for place in partitions.iter().map(place) {
-                    seen.assigned.remove(&place);
-                    seen.lost.push(place);
-                }
-            }
-            MemberEvent::Other(Event::Failed(_, error)) => seen.failed.push(error),
-            MemberEvent::Failed(error) => seen.failed.push(error.into()),
-            MemberEvent::Batch(received) => {
-                let epoch = received.epoch;
-                let (Some(place), Some(first)) = (received.place(), received.batch.first()) else {
-                    return;
-                };
-                seen.records += u64::try_from(received.batch.len()).unwrap_or(u64::MAX);
-                let known = seen.began.get(&place);
-                if known.is_none_or(|(known, _)| *known < epoch) {
-                    seen.began.insert(place.clone(), (epoch, first.offset));
-                }
-                drop(seen);
-                let mut latest = lock(&self.latest);
-                if latest.get(&place).is_none_or(|known| known.0 < epoch) {
-                    latest.insert(place, (epoch, None));
-                }
-                drop(latest);
-                match &mut self.held_back {
-                    Some(held_back) => held_back.push(received),
-                    None => self.handle(received),
-                }
-            }
-            MemberEvent::Other(_) => {}
+        for record in batch.iter() {
+            seen.records += 1;
+            self.shared.history.record(history::Event::Received {
+                program: self.shared.name.clone(),
+                place: place.clone(),
+                offset: record.offset,
+                record: None,
+                claim: Some(Claim {
+                    epoch,
+                    polled: self.shared.history.now(),
+                    is_retry: false,
+                }),
+            });
+        }
+        if seen.began.get(&place).is_none_or(|known| known.0 < epoch) {
+            seen.began.insert(place.clone(), (epoch, first.offset));
+            lock(&self.latest).insert(place, (epoch, None));
+        }
+        let received = ReceivedBatch { epoch, batch };
+        match &mut self.held_back {
+            Some(held_back) => held_back.push(received),
+            None => self.handle(received),
         }
     }
 
     /// Is done with a batch.
     fn handle(&self, received: ReceivedBatch) {
-        let Some(place) = received.place() else {
-            return;
-        };
-        for offsets in received.runs() {
-            self.shared.spot.trace.put(Step::Acknowledged {
-                place: place.clone(),
-                epoch: received.epoch,
-                offsets: offsets.clone(),
+        for record in received.batch.iter() {
+            self.shared.history.record(history::Event::Handled {
+                program: self.shared.name.clone(),
+                place: record.topic_partition(),
+                offset: record.offset,
+                epoch: Some(received.epoch),
             });
-            let mut handled = lock(&self.shared.spot.handled);
-            handled.entry(place.clone()).or_default().insert(offsets);
         }
         received.batch.ack();
     }
 
     /// Notes what is confirmed to be committed.
     fn look(&self) {
-        look(&self.shared.spot.trace, &self.control, &self.latest);
+        look(&self.shared, &self.control, &self.latest);
     }
 
     /// Commits again and again, and counts what the coordinator has confirmed.
@@ -264,7 +192,7 @@ impl Worker {
             let mut last = 0;
             loop {
                 let result = control.commit().await;
-                look(&shared.spot.trace, &control, &latest);
+                look(&shared, &control, &latest);
                 let progress = control.partitions();
                 let committed = progress.values().filter_map(|progress| progress.committed);
                 let committed: u64 = committed.sum();
@@ -285,10 +213,9 @@ impl Worker {
 }
 
 /// What the member knows to be committed under its present claims.
-fn look(trace: &Trace, control: &ConsumerControl, latest: &Latest) {
+fn look(shared: &Shared, control: &ConsumerControl, latest: &Latest) {
     let mut latest = lock(latest);
-    for (partition, progress) in control.partitions() {
-        let place = place(&partition);
+    for (place, progress) in control.partitions() {
         let Some((epoch, last)) = latest.get_mut(&place) else {
             continue;
         };
@@ -297,10 +224,12 @@ fn look(trace: &Trace, control: &ConsumerControl, latest: &Latest) {
             && *epoch == progress.claim_epoch
         {
             *last = Some(offset);
-            trace.put(Step::Committed {
+            shared.history.record(history::Event::Committed {
+                group: shared.group.clone(),
                 place,
-                epoch: *epoch,
                 offset,
+                epoch: Some(*epoch),
+                asked: None,
             });
         }
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::facts::Facts;
 use super::progress::{Key, Progress};
 use super::retention::allowed_start;
-use crate::history::Event;
+use crate::history::{Event, Written};
 
 pub(super) fn check(facts: &Facts<'_>) -> Vec<String> {
     let time_of = |is: fn(&Event) -> bool| Some(facts.entries.iter().rfind(|it| is(&it.event))?.at);
@@ -66,6 +66,17 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<String> {
         );
     }
     found
+}
+
+/// For a history without producers: the group has handled these records.
+pub(super) fn check_handled(facts: &Facts<'_>, group: &str, written: &Written) -> Vec<String> {
+    let progress = Progress::new(facts);
+    let found = written.iter().filter_map(|(place, offsets)| {
+        let mut open = progress.unhandled((group, place), offsets.clone(), facts.end);
+        let offset = open.next()?;
+        Some(format!("{place}: {group} has not handled offset {offset}"))
+    });
+    found.collect()
 }
 
 fn lag_of_group<'a>(

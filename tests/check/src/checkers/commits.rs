@@ -16,6 +16,7 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<String> {
             ref place,
             offset,
             asked,
+            ..
         } = event
         else {
             continue;

@@ -255,6 +255,8 @@ impl<'a> Facts<'a> {
         self.entries.iter().filter_map(|Entry { at, event }| {
             let (group, place) = match event {
                 Event::Positioned { program, place, .. }
+                | Event::Assigned(program, place)
+                | Event::Unassigned(program, place)
                 | Event::Received { program, place, .. }
                 | Event::Handled { program, place, .. } => (
                     self.consumers[&**program].subscription.group.as_deref(),

@@ -229,13 +229,18 @@ impl Run {
     }
 
     pub fn handle(self, program: &str, offsets: &[u64]) -> Self {
-        offsets.iter().fold(self, |run, &offset| {
-            let (program, place) = (program.into(), run.place.clone());
-            run.event(Event::Handled {
-                program,
-                place,
-                offset,
-            })
+        offsets
+            .iter()
+            .fold(self, |run, offset| run.handle_under(program, 1, *offset))
+    }
+
+    pub fn handle_under(self, program: &str, epoch: u64, offset: u64) -> Self {
+        let (program, place) = (program.into(), self.place.clone());
+        self.event(Event::Handled {
+            program,
+            place,
+            offset,
+            epoch: Some(epoch),
         })
     }
 
@@ -264,6 +269,7 @@ impl Run {
             group: "g".into(),
             place,
             offset,
+            epoch: None,
             asked: Some(asked),
         })
     }

@@ -68,7 +68,7 @@ fn handled(facts: &Facts<'_>) -> Vec<String> {
     }
     let progress = Progress::new(facts);
     let found = facts.positions().filter_map(|(at, group, event)| {
-        let Event::Handled { program, place, offset } = event else {
+        let Event::Handled { program, place, offset, .. } = event else {
             return None;
         };
         let (key, previous) = ((group?, place), *predecessors.get(&(place, *offset))?);

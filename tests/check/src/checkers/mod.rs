@@ -21,6 +21,7 @@ mod facts;
 mod failures;
 #[cfg(test)]
 mod fixture;
+mod handover;
 mod integrity;
 mod key_order;
 mod not_written;
@@ -33,7 +34,7 @@ mod transform;
 
 use std::time::Duration;
 
-use crate::history::{Entry, FinalState};
+use crate::history::{Entry, FinalState, Written};
 use crate::report::Violation;
 use facts::Facts;
 pub(crate) use queue::CRASHES_UNLIMITED;
@@ -41,10 +42,10 @@ pub(crate) use queue::CRASHES_UNLIMITED;
 /// One fault often breaks a promise for many records, so a checker reports only so many.
 const REPORTED_MAX: usize = 5;
 
-/// Runs all checkers. A call may end `slack` after its deadline.
+/// Runs all checkers of random work. A call may end `slack` after its deadline.
 pub fn check(entries: &[Entry], state: &FinalState, slack: Duration) -> Vec<Violation> {
     let facts = &Facts::new(entries, state);
-    let found = [
+    violations([
         ("acknowledged", acknowledged::check(facts)),
         ("not_written", not_written::check(facts)),
         ("integrity", integrity::check(facts)),
@@ -62,7 +63,22 @@ pub fn check(entries: &[Entry], state: &FinalState, slack: Duration) -> Vec<Viol
         ("crews", crews::check_catch_up(facts)),
         ("failures", failures::check(facts)),
         ("deadlines", deadlines::check(facts, slack)),
-    ];
+    ])
+}
+
+/// Judges the group of a written test, which has to handle all of `written`. `handover.rs` says how its members work.
+pub fn check_group(entries: &[Entry], group: &str, written: &Written) -> Vec<Violation> {
+    let state = FinalState::default();
+    let facts = &Facts::new(entries, &state);
+    violations([
+        ("commits", commits::check(facts)),
+        ("claims", claims::check(facts)),
+        ("handover", handover::check(facts)),
+        ("catch_up", catch_up::check_handled(facts, group, written)),
+    ])
+}
+
+fn violations(found: impl IntoIterator<Item = (&'static str, Vec<String>)>) -> Vec<Violation> {
     let mut violations = Vec::new();
     for (checker, mut messages) in found {
         if messages.len() > REPORTED_MAX {

@@ -46,6 +46,10 @@ pub enum Event {
         offset: u64,
         asked: Duration,
     },
+    /// A member was told that it reads the partition. Only the members of written tests record this.
+    Assigned(Name, TopicPartition),
+    /// That partition was revoked or lost.
+    Unassigned(Name, TopicPartition),
     Received {
         program: Name,
         place: TopicPartition,
@@ -60,6 +64,8 @@ pub enum Event {
         program: Name,
         place: TopicPartition,
         offset: u64,
+        /// The epoch of the claim that delivered it, if the member keeps track.
+        epoch: Option<u64>,
     },
     /// The program's stream or run has reached its end without an error.
     ReachedEnd(Name),
@@ -69,6 +75,8 @@ pub enum Event {
         group: Name,
         place: TopicPartition,
         offset: u64,
+        /// The epoch of the claim under which a member has learned it, if the member keeps track.
+        epoch: Option<u64>,
         asked: Option<Duration>,
     },
     /// The records of this producer are about to be appended at this offset.

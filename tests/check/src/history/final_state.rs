@@ -1,6 +1,7 @@
 //! What a cluster holds at the end of a run.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use qute_client::TopicPartition;
 use qute_proto::ids::PartitionId;
@@ -13,6 +14,9 @@ pub struct FinalState {
     /// Empty if the disks were not read.
     pub replicas: Vec<StoredReplica>,
 }
+
+/// The offsets of the records in each partition.
+pub type Written = BTreeMap<TopicPartition, Range<u64>>;
 
 /// What a consumer reads from all topics.
 pub type FinalTopics = BTreeMap<TopicPartition, FinalPartition>;

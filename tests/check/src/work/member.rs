@@ -104,6 +104,7 @@ fn handled(context: &Context, record: &ConsumedRecord) {
         program: context.name.clone(),
         place: record.topic_partition(),
         offset: record.offset,
+        epoch: None,
     });
 }
 
@@ -300,6 +301,7 @@ impl StreamMember<'_> {
                     group: self.group.clone(),
                     place,
                     offset,
+                    epoch: None,
                     asked: None,
                 });
             }

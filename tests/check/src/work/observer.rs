@@ -40,6 +40,7 @@ pub(super) async fn run(
                         group: group.clone(),
                         place,
                         offset,
+                        epoch: None,
                         asked,
                     },
                 });

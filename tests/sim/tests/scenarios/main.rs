@@ -20,7 +20,7 @@
 //! | `moves` | kills at each step of a move |
 //! | `placement` | the cluster places its replicas by itself |
 //! | `outages` | the deadlines of a client without brokers |
-//! | `groups` | consumer groups on bad days, against an oracle |
+//! | `groups` | consumer groups on bad days, and their gRPC service |
 
 mod bootstrap;
 mod check_quorum;

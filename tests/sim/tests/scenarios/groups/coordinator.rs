@@ -1,6 +1,5 @@
 //! Coordinators that die in the middle of commits, and clusters that go down as a whole.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -83,14 +82,7 @@ fn coordinator_killed_twenty_times_mid_commit_loses_no_committed_offset() -> Res
         writer.stop().await?;
         let written = crew.ends(TOPIC, PARTITIONS).await?;
         crew.wait_handled(&written).await?;
-        let ends: BTreeMap<_, _> = written
-            .iter()
-            .map(|(place, it)| (place.clone(), it.end))
-            .collect();
-        poll::until_true("everything to be committed", LONG, async || {
-            Ok(crew.offsets().await? == ends)
-        })
-        .await?;
+        crew.wait_committed(&written).await?;
         for member in members {
             member.leave().await?;
         }
@@ -127,14 +119,7 @@ fn all_brokers_killed_at_once_keep_offsets_members_and_claims() -> Result<()> {
         writer.stop().await?;
         let written = crew.ends(TOPIC, PARTITIONS).await?;
         crew.wait_handled(&written).await?;
-        let offsets: BTreeMap<_, _> = written
-            .iter()
-            .map(|(place, it)| (place.clone(), it.end))
-            .collect();
-        poll::until_true("everything to be committed", LONG, async || {
-            Ok(crew.offsets().await? == offsets)
-        })
-        .await?;
+        let offsets = crew.wait_committed(&written).await?;
         for member in members {
             member.leave().await?;
         }

@@ -1,5 +1,5 @@
-//! Consumer groups on bad days: members that are killed, frozen, cut off or restarted, and
-//! an oracle (`qute_e2e::oracle`) that holds what they saw against at-least-once.
+//! Consumer groups on bad days: members that are killed, frozen, cut off or restarted. The checkers of
+//! `qute-check` judge their history.
 //!
 //! | module | shows |
 //! | --- | --- |

@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use qute_check::history::Event;
+use qute_client::TopicPartition;
 use qute_client::group::{GroupDescription, GroupState};
-use qute_e2e::oracle::{Place, Step};
 
 use super::crew::{Claims, Crew, Member, Plan, Writer, claims_of};
 use crate::harness::*;
@@ -15,7 +16,7 @@ const PACE: Duration = Duration::from_millis(500);
 
 /// What stays with whoever has it, by place.
 fn kept(before: &Claims, after: &Claims) -> Claims {
-    let same = |place: &Place, claim: &_| after.get(place) == Some(claim);
+    let same = |place: &TopicPartition, claim: &_| after.get(place) == Some(claim);
     let kept = before.iter().filter(|(place, claim)| same(place, claim));
     kept.map(|(place, claim)| (place.clone(), *claim)).collect()
 }
@@ -94,7 +95,7 @@ fn twenty_members_join_at_once_and_partitions_not_concerned_never_pause() -> Res
         );
         // All but the partitions that the slow one is to give up flow on, those that have moved as well.
         let slow = members.get("steady-0").context("no member")?.id;
-        let (claims, at) = (claims_of(&between), crew.trace.len());
+        let (claims, at) = (claims_of(&between), crew.history.now());
         let flowing: Claims = claims
             .into_iter()
             .filter(|(_, (id, _))| *id != slow)
@@ -102,11 +103,10 @@ fn twenty_members_join_at_once_and_partitions_not_concerned_never_pause() -> Res
         ensure!(flowing.len() > PARTITIONS as usize / 2, "{flowing:?}");
         writer.wait_more(3).await?;
         poll::until_true("records in the midst of it", LONG, async || {
-            let steps = crew.trace.lock();
-            let mut got: BTreeSet<(Place, u64)> = BTreeSet::new();
-            for step in steps.iter().skip(at) {
-                if let Step::Delivered { place, epoch, .. } = step {
-                    got.insert((place.clone(), *epoch));
+            let mut got = BTreeSet::new();
+            for entry in crew.history.entries().into_iter().filter(|it| it.at > at) {
+                if let Event::Received { place, claim, .. } = entry.event {
+                    got.extend(claim.map(|it| (place, it.epoch)));
                 }
             }
             let missing = flowing
@@ -189,7 +189,7 @@ fn member_killed_costs_only_its_own_partitions_a_move() -> Result<()> {
     })
 }
 
-fn of_member(claims: &Claims, member: &Member) -> BTreeSet<Place> {
+fn of_member(claims: &Claims, member: &Member) -> BTreeSet<TopicPartition> {
     let theirs = claims.iter().filter(|(_, (id, _))| *id == member.id);
     theirs.map(|(place, _)| place.clone()).collect()
 }

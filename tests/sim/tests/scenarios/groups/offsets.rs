@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
+use qute_client::TopicPartition;
 use qute_client::group::OffsetCommit;
-use qute_e2e::oracle::Place;
 
 use super::crew::{Crew, Plan, Writer};
 use crate::harness::*;
@@ -19,9 +19,9 @@ async fn write(cluster: &Cluster, rounds: u64) -> Result<()> {
     writer.stop().await
 }
 
-fn all_at(offset: u64) -> BTreeMap<Place, u64> {
+fn all_at(offset: u64) -> BTreeMap<TopicPartition, u64> {
     (0..PARTITIONS)
-        .map(|p| (Place::new(TOPIC, p), offset))
+        .map(|p| (TopicPartition::new(TOPIC, p), offset))
         .collect()
 }
 
@@ -50,14 +50,7 @@ fn offsets_of_a_group_without_members_expire_and_those_of_a_living_one_stay() ->
             .await?;
         let written = living.ends(TOPIC, PARTITIONS).await?;
         living.wait_handled(&written).await?;
-        let offsets: BTreeMap<_, _> = written
-            .into_iter()
-            .map(|(place, it)| (place, it.end))
-            .collect();
-        poll::until_true("commits", LONG, async || {
-            Ok(living.offsets().await? == offsets)
-        })
-        .await?;
+        let offsets = living.wait_committed(&written).await?;
 
         commit(&idle, 5).await?;
         ensure!(idle.offsets().await? == all_at(5));

@@ -1,11 +1,9 @@
 //! Groups whose topics change under them.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use qute_client::TopicSpec;
-use qute_e2e::oracle::Place;
+use qute_client::{TopicPartition, TopicSpec};
 
 use super::crew::{Crew, Plan, Writer};
 use crate::harness::*;
@@ -61,11 +59,7 @@ fn topic_made_anew_is_read_from_its_start() -> Result<()> {
             ensure!(!old_ids.contains(&claim.partition.topic_id), "{claim:?}");
         }
         // The old one's offsets are forgotten.
-        let all: BTreeMap<_, _> = ends
-            .into_iter()
-            .map(|(place, it)| (place, it.end))
-            .collect();
-        poll::until_true("commits", LONG, async || Ok(crew.offsets().await? == all)).await?;
+        crew.wait_committed(&ends).await?;
         member.leave().await?;
 
         // While nobody is there, too.
@@ -111,7 +105,7 @@ fn partitions_added_are_shared_out_and_read_from_their_start() -> Result<()> {
         let written = crew.ends(TOPIC, more).await?;
         crew.wait_handled(&written).await?;
         for partition in PARTITIONS..more {
-            let place = Place::new(TOPIC, partition);
+            let place = TopicPartition::new(TOPIC, partition);
             let began = members
                 .iter()
                 .find_map(|m| m.seen(|seen| seen.began.get(&place).copied()));
