@@ -5,10 +5,11 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use futures::stream::{self, StreamExt, TryStreamExt};
-use qute_proto::v1::{AssignorVersion, FetchOffsetsRequest, Join, TopicSubscription};
-use tokio::time::Instant;
+use qute_proto::v1::{CommitOffsetsRequest, FetchOffsetsRequest, Join, TopicSubscription};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, MissedTickBehavior};
 
-use crate::member::{Coordinators, WireMember};
+use crate::member::{self, Coordinators, WireMember, response};
 use crate::wait;
 
 /// Calls under way at once.
@@ -18,7 +19,39 @@ const POLL: Duration = Duration::from_millis(20);
 /// One member of each group; they go on until it is dropped, or their broker is gone.
 #[derive(Debug)]
 pub struct Fleet {
-    members: Vec<WireMember>,
+    members: Vec<Running>,
+}
+
+#[derive(Debug)]
+struct Running {
+    /// A commit for all partitions, whose offsets are to be filled in.
+    commit: CommitOffsetsRequest,
+    session: JoinHandle<Result<()>>,
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.session.abort();
+    }
+}
+
+/// Sends heartbeats and answers requests for an assignment until the session ends.
+async fn keep_alive(mut member: WireMember) -> Result<()> {
+    let period = Duration::from_millis(member.join.session_timeout_ms.into()) / 3;
+    let (mut ticker, mut sequence) = (tokio::time::interval(period), 0);
+    ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        tokio::select! {
+            _ = ticker.tick() => {
+                sequence += 1;
+                member.beat(sequence);
+            }
+            received = member.receive() => received?,
+        }
+        if member.update.assign.is_some() {
+            member.take_all().await?;
+        }
+    }
 }
 
 /// Name of a group of the fleet.
@@ -43,23 +76,17 @@ impl Fleet {
             let topic = topic.clone();
             async move {
                 let join = Join {
-                    group: group(number),
                     member_id: Bytes::from((number as u128 + 1).to_be_bytes().to_vec()),
-                    member_epoch: 1,
                     client: "fleet".to_owned(),
-                    assignors: vec![AssignorVersion {
-                        name: "dealt".to_owned(),
-                        version: 1,
-                    }],
-                    topics: vec![topic.clone()],
-                    session_timeout_ms,
-                    ..Join::default()
+                    ..member::join(&group(number), topic, session_timeout_ms)
                 };
-                let mut coordinator = coordinators.of(&join.group).await?;
-                let mut member = WireMember::join(&mut coordinator, join).await?;
-                let all = topic.partitions as usize;
-                member.until(|update| update.claims.len() == all).await?;
-                anyhow::Ok(member)
+                let coordinator = coordinators.of(&join.group).await?;
+                let mut member = WireMember::open(coordinator, join).await?;
+                member.take_all().await?;
+                let offsets = Vec::from_iter(member.claims().iter().map(|it| (it.0, it.1, 0)));
+                let commit = member.commit_request(&offsets);
+                let session = tokio::spawn(keep_alive(member));
+                anyhow::Ok(Running { commit, session })
             }
         };
         let joined = stream::iter(0..groups).map(join).buffered(AT_ONCE);
@@ -89,12 +116,13 @@ impl Fleet {
         offset: u64,
     ) -> Result<()> {
         let member = self.members.get(number).context("no such group")?;
-        let mut coordinator = coordinators.briefly(&member.group).await?;
-        let answer = coordinator.commit_offsets(member.commit(offset)).await?;
-        let answer = answer.into_inner();
+        let mut coordinator = coordinators.briefly(&member.commit.group).await?;
+        let mut request = member.commit.clone();
+        request.offsets.iter_mut().for_each(|it| it.offset = offset);
+        let answer = response(coordinator.commit_offsets(request)).await?;
         let refused = answer.results.iter().filter_map(|it| it.error.as_ref());
         let refused = answer.error.iter().chain(refused).next();
-        ensure!(refused.is_none(), "{}: {refused:?}", member.group);
+        ensure!(refused.is_none(), "{}: {refused:?}", member.commit.group);
         Ok(())
     }
 
@@ -103,7 +131,7 @@ impl Fleet {
     pub fn ended(&self) -> usize {
         self.members
             .iter()
-            .filter(|member| member.has_ended())
+            .filter(|member| member.session.is_finished())
             .count()
     }
 }
@@ -147,7 +175,7 @@ async fn verify_now(
                 group: group.clone(),
                 partitions: Vec::new(),
             };
-            let answer = coordinator.fetch_offsets(request).await?.into_inner();
+            let answer = response(coordinator.fetch_offsets(request)).await?;
             ensure!(answer.error.is_none(), "{group}: {:?}", answer.error);
             let right = answer.offsets.iter().all(|it| it.offset == offset);
             ensure!(

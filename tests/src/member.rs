@@ -2,8 +2,7 @@
 //! no well-behaved client does.
 //!
 //! [`Coordinators`] knows the way to a group's coordinator and keeps the connections; [`WireMember`] is
-//! one membership: a task that sends heartbeats, deals partitions out when it is asked to, and releases
-//! claims that are no targets any more. It does not survive the end of its stream.
+//! one session, which sends and reads only when it is told to.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -11,16 +10,13 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
+use qute_proto::ids::MemberId;
 use qute_proto::v1::groups_client::GroupsClient;
 use qute_proto::v1::session_request::Request;
 use qute_proto::v1::session_response::Response;
-use qute_proto::v1::{
-    AssignTask, ClaimRelease, CommitOffsetsRequest, FindCoordinatorRequest, GroupUpdate, Heartbeat,
-    Join, Leave, MemberAssignment, OffsetCommit, Publish, Release, SessionRequest, TopicPartitions,
-};
-use tokio::sync::{Mutex, mpsc, watch};
-use tokio::task::JoinHandle;
-use tokio::time::{Instant, MissedTickBehavior, timeout};
+use qute_proto::v1::{self, FindCoordinatorRequest};
+use tokio::sync::{Mutex, mpsc};
+use tokio::time::{Instant, timeout, timeout_at};
 use tonic::transport::{Channel, Endpoint};
 
 use crate::wait;
@@ -28,7 +24,6 @@ use crate::wait;
 /// Long-lived streams that share a connection: a broker allows 200.
 const STREAMS_PER_CONNECTION: usize = 100;
 const POLL: Duration = Duration::from_millis(20);
-const QUEUED_MAX: usize = 16;
 
 /// The way to coordinators. Cheap to clone; all clones share the connections.
 #[derive(Clone, Debug)]
@@ -147,243 +142,286 @@ async fn channel(address: &str) -> Result<Channel> {
     connected?.with_context(|| address.to_owned())
 }
 
-/// A membership; ends when it is dropped, without a word to the coordinator.
-#[derive(Debug)]
+/// Awaits a call with a deadline.
+pub async fn response<T>(
+    call: impl Future<Output = tonic::Result<tonic::Response<T>>>,
+) -> Result<T> {
+    Ok(timeout(wait::LONG, call).await??.into_inner())
+}
+
+pub fn assignor(version: u32) -> v1::AssignorVersion {
+    let name = "sticky".to_owned();
+    v1::AssignorVersion { name, version }
+}
+
+/// A join of a new member.
+pub fn join(group: &str, topic: v1::TopicSubscription, session_timeout_ms: u32) -> v1::Join {
+    v1::Join {
+        group: group.to_owned(),
+        member_id: MemberId::random().to_wire(),
+        member_epoch: 1,
+        assignors: vec![assignor(1)],
+        topics: vec![topic],
+        session_timeout_ms,
+        ..v1::Join::default()
+    }
+}
+
+/// Each item is a partition, a claim epoch and an offset.
+pub fn offset_commits(topic_id: &Bytes, offsets: &[(u32, u64, u64)]) -> Vec<v1::OffsetCommit> {
+    let commit = |(partition, claim_epoch, offset)| v1::OffsetCommit {
+        topic_id: topic_id.clone(),
+        partition,
+        claim_epoch,
+        offset,
+        ..v1::OffsetCommit::default()
+    };
+    offsets.iter().copied().map(commit).collect()
+}
+
+/// A partition, a claim epoch and perhaps a final offset.
+type Release = (u32, u64, Option<u64>);
+
+/// One session of a member that reads one topic. Dropping it ends the stream without a word to the coordinator.
+///
+/// Commands return the coordinator's refusal as a value. They fail if the session ends first, or no answer comes in time.
 pub struct WireMember {
-    /// The group's name.
-    pub group: String,
-    /// The member's id.
-    pub id: Bytes,
-    /// Its epoch.
-    pub epoch: u64,
-    requests: mpsc::Sender<SessionRequest>,
-    updates: watch::Receiver<GroupUpdate>,
-    task: JoinHandle<Result<()>>,
+    pub join: v1::Join,
+    pub joined: Option<v1::Joined>,
+    /// The last update.
+    pub update: v1::GroupUpdate,
+    pub updates: usize,
+    /// The last acknowledged heartbeat.
+    pub acked: u64,
+    pub error: Option<v1::Error>,
+    is_over: bool,
+    client: GroupsClient<Channel>,
+    requests: mpsc::UnboundedSender<v1::SessionRequest>,
+    answers: tonic::Streaming<v1::SessionResponse>,
+    correlation_id: u64,
+    results: BTreeMap<u64, v1::Done>,
 }
 
 impl WireMember {
-    /// Joins, and returns once the coordinator has taken the member.
-    ///
-    /// # Errors
-    /// When it is refused.
-    pub async fn join(client: &mut GroupsClient<Channel>, join: Join) -> Result<Self> {
-        let (requests, mut received) = mpsc::channel(QUEUED_MAX);
-        let (group, id) = (join.group.clone(), join.member_id.clone());
-        let (epoch, session_ms) = (join.member_epoch, join.session_timeout_ms);
-        send(&requests, Request::Join(join)).await?;
-        let answers = client
-            .session(futures::stream::poll_fn(move |cx| received.poll_recv(cx)))
-            .await?;
-        let mut answers = answers.into_inner();
-        let first = answers.message().await?.and_then(|answer| answer.response);
-        match first {
-            Some(Response::Joined(_)) => {}
-            Some(Response::Error(error)) => bail!("{group}: {:?}: {}", error.code(), error.message),
-            other => bail!("{group}: no member, but {other:?}"),
-        }
-        let (told, updates) = watch::channel(GroupUpdate::default());
-        let session = Session {
-            requests: requests.clone(),
-            told,
-            correlation: 0,
-            released: 0,
-        };
-        let period = Duration::from_millis(u64::from(session_ms) / 3);
-        let task = tokio::spawn(session.run(answers, period));
+    /// Asks to join, and does not wait for the answer.
+    pub async fn open(mut client: GroupsClient<Channel>, join: v1::Join) -> Result<Self> {
+        let (requests, mut outgoing) = mpsc::unbounded_channel();
+        let request = Some(Request::Join(join.clone()));
+        requests.send(v1::SessionRequest { request })?;
+        let outgoing = futures::stream::poll_fn(move |cx| outgoing.poll_recv(cx));
+        let answers = response(client.session(outgoing)).await?;
         Ok(Self {
-            group,
-            id,
-            epoch,
+            join,
+            joined: None,
+            update: v1::GroupUpdate::default(),
+            updates: 0,
+            acked: 0,
+            error: None,
+            is_over: false,
+            client,
             requests,
-            updates,
-            task,
+            answers,
+            correlation_id: 0,
+            results: BTreeMap::new(),
         })
     }
 
-    /// The last update.
-    #[must_use]
-    pub fn update(&self) -> GroupUpdate {
-        self.updates.borrow().clone()
+    pub fn send(&self, request: Request) {
+        let request = Some(request);
+        // If the session is over, its answers say why.
+        let _ = self.requests.send(v1::SessionRequest { request });
     }
 
-    /// Whether the session is over.
-    #[must_use]
-    pub fn has_ended(&self) -> bool {
-        self.task.is_finished()
+    pub fn beat(&self, sequence: u64) {
+        self.send(Request::Heartbeat(v1::Heartbeat { sequence }));
     }
 
-    /// Waits for an update that is as wanted.
-    ///
-    /// # Errors
-    /// When the session ends first, or none comes in time.
-    pub async fn until(&mut self, is_it: impl Fn(&GroupUpdate) -> bool) -> Result<GroupUpdate> {
-        let found = timeout(wait::LONG, self.updates.wait_for(|update| is_it(update))).await;
-        let found = found.with_context(|| format!("no such update of {}", self.group))?;
-        Ok(found.context("the session has ended")?.clone())
-    }
-
-    /// A commit of this offset for all that it holds.
-    #[must_use]
-    pub fn commit(&self, offset: u64) -> CommitOffsetsRequest {
-        let update = self.updates.borrow();
-        let commits = update.claims.iter().map(|claim| OffsetCommit {
-            topic_id: claim.topic_id.clone(),
-            partition: claim.partition,
-            claim_epoch: claim.claim_epoch,
-            offset,
-            ..OffsetCommit::default()
-        });
-        CommitOffsetsRequest {
-            group: self.group.clone(),
-            member_id: self.id.clone(),
-            member_epoch: self.epoch,
-            offsets: commits.collect(),
-        }
-    }
-
-    /// Leaves the group; returns once the stream has ended.
-    ///
-    /// # Errors
-    /// When the session has ended before.
-    pub async fn leave(mut self) -> Result<()> {
-        let leave = Leave {
-            correlation_id: u64::MAX,
-            ..Leave::default()
+    /// Takes in the next answer, or the end of the stream. It has no deadline, and is cancel-safe.
+    pub async fn receive(&mut self) -> Result<()> {
+        ensure!(!self.is_over, "the session is over: {:?}", self.error);
+        let Ok(Some(answer)) = self.answers.message().await else {
+            self.is_over = true;
+            return Ok(());
         };
-        send(&self.requests, Request::Leave(leave)).await?;
-        timeout(wait::LONG, &mut self.task).await??
+        match answer.response.context("an answer without content")? {
+            Response::Joined(joined) => self.joined = Some(joined),
+            Response::Heartbeat(ack) => self.acked = ack.sequence,
+            Response::Update(update) => {
+                ensure!(self.joined.is_some(), "an update before the session lives");
+                ensure!(update.revision >= self.update.revision);
+                self.update = update;
+                self.updates += 1;
+            }
+            Response::Done(done) => _ = self.results.insert(done.correlation_id, done),
+            Response::Error(error) => self.error = Some(error),
+        }
+        Ok(())
     }
-}
 
-impl Drop for WireMember {
-    fn drop(&mut self) {
-        self.task.abort();
+    /// Takes in answers until `check` holds.
+    pub async fn until(&mut self, check: impl Fn(&Self) -> bool) -> Result<()> {
+        let deadline = Instant::now() + wait::LONG;
+        while !check(self) {
+            let received = timeout_at(deadline, self.receive()).await;
+            received.with_context(|| format!("waited in vain, with {:?}", self.update))??;
+            ensure!(self.error.is_none(), "refused: {:?}", self.error);
+        }
+        Ok(())
     }
-}
 
-async fn send(requests: &mpsc::Sender<SessionRequest>, request: Request) -> Result<()> {
-    let request = SessionRequest {
-        request: Some(request),
-    };
-    requests.send(request).await.ok().context("no stream")
-}
+    /// Waits for the end of the stream, and returns the error that came before it.
+    pub async fn ended(&mut self) -> Result<Option<v1::Error>> {
+        let deadline = Instant::now() + wait::LONG;
+        while !self.is_over {
+            timeout_at(deadline, self.receive()).await??;
+        }
+        Ok(self.error.clone())
+    }
 
-struct Session {
-    requests: mpsc::Sender<SessionRequest>,
-    told: watch::Sender<GroupUpdate>,
-    correlation: u64,
-    /// The revision that claims were last released for.
-    released: u64,
-}
+    /// Sends the command that `make` builds from a new correlation id, and returns that id.
+    pub fn begin(&mut self, make: impl FnOnce(u64) -> Request) -> u64 {
+        self.correlation_id += 1;
+        self.send(make(self.correlation_id));
+        self.correlation_id
+    }
 
-impl Session {
-    async fn run(
-        mut self,
-        mut answers: tonic::Streaming<qute_proto::v1::SessionResponse>,
-        period: Duration,
-    ) -> Result<()> {
-        let mut ticker = tokio::time::interval(period);
-        ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut sequence = 0;
+    pub async fn result(&mut self, id: u64) -> Result<v1::Done> {
+        self.until(|it| it.results.contains_key(&id)).await?;
+        self.results.remove(&id).context("no result")
+    }
+
+    async fn command(&mut self, make: impl FnOnce(u64) -> Request) -> Result<Option<v1::Error>> {
+        let id = self.begin(make);
+        Ok(self.result(id).await?.error)
+    }
+
+    /// Waits until it is asked for the assignment of a group of so many members.
+    pub async fn asked_about(&mut self, members: usize) -> Result<v1::AssignTask> {
+        let asked = |it: &Self| Some(it.update.assign.as_ref()?.members.len());
+        self.until(|it| asked(it) == Some(members)).await?;
+        self.update.assign.clone().context("not asked")
+    }
+
+    /// Publishes which member gets which partitions.
+    pub async fn publish(
+        &mut self,
+        generation: u64,
+        shares: &[(&Bytes, &[u32])],
+    ) -> Result<Option<v1::Error>> {
+        let share = |(id, partitions): &(&Bytes, &[u32])| v1::MemberAssignment {
+            member_id: Bytes::clone(id),
+            partitions: vec![v1::TopicPartitions {
+                topic_id: self.topic_id(),
+                partitions: partitions.to_vec(),
+            }],
+        };
+        let assignment = shares.iter().map(share).collect();
+        self.command(|correlation_id| {
+            Request::Publish(v1::Publish {
+                correlation_id,
+                generation,
+                assignment,
+            })
+        })
+        .await
+    }
+
+    /// Assigns all partitions to itself whenever it is asked, until it holds them.
+    pub async fn take_all(&mut self) -> Result<()> {
+        let id = self.join.member_id.clone();
+        let all = Vec::from_iter(0..self.join.topics[0].partitions);
         loop {
-            tokio::select! {
-                _ = ticker.tick() => {
-                    sequence += 1;
-                    send(&self.requests, Request::Heartbeat(Heartbeat { sequence })).await?;
-                }
-                answer = answers.message() => {
-                    let Some(answer) = answer? else { return Ok(()) };
-                    match answer.response {
-                        Some(Response::Update(update)) => self.take(update).await?,
-                        Some(Response::Error(error)) => bail!("{:?}: {}", error.code(), error.message),
-                        Some(Response::Done(done)) => {
-                            // A second publication is harmless, and so is a release that came twice.
-                            if done.correlation_id == u64::MAX {
-                                ensure!(done.error.is_none(), "{:?}", done.error);
-                                return Ok(());
-                            }
-                        }
-                        Some(Response::Joined(_) | Response::Heartbeat(_)) | None => {}
-                    }
-                }
+            self.until(|it| it.update.assign.is_some() || it.update.claims.len() == all.len())
+                .await?;
+            let Some(task) = self.update.assign.take() else {
+                return Ok(());
+            };
+            if let Some(error) = self.publish(task.generation, &[(&id, &all)]).await? {
+                ensure!(error.code() == v1::ErrorCode::StaleGeneration, "{error:?}");
             }
         }
     }
 
-    async fn take(&mut self, update: GroupUpdate) -> Result<()> {
-        if let Some(task) = &update.assign {
-            self.correlation += 1;
-            let publish = Publish {
-                correlation_id: self.correlation,
-                generation: task.generation,
-                assignment: deal(task),
-            };
-            send(&self.requests, Request::Publish(publish)).await?;
-        }
-        let claims = not_targets(&update);
-        if !claims.is_empty() && update.revision > self.released {
-            self.released = update.revision;
-            self.correlation += 1;
-            let release = Release {
-                correlation_id: self.correlation,
+    pub async fn subscribe(&mut self, partitions: u32) -> Result<Option<v1::Error>> {
+        self.join.topics[0].partitions = partitions;
+        let topics = self.join.topics.clone();
+        self.command(|correlation_id| {
+            Request::Topics(v1::session_request::Subscribed {
+                correlation_id,
+                topics,
+            })
+        })
+        .await
+    }
+
+    /// The partitions that it holds, in order, with the epochs of their claims.
+    pub fn claims(&self) -> Vec<(u32, u64)> {
+        let claims = self.update.claims.iter();
+        let mut claims: Vec<_> = claims.map(|it| (it.partition, it.claim_epoch)).collect();
+        claims.sort_unstable();
+        claims
+    }
+
+    pub async fn until_claims(&mut self, claims: &[(u32, u64)]) -> Result<()> {
+        self.until(|it| it.claims() == claims).await
+    }
+
+    pub async fn release(&mut self, claims: &[Release]) -> Result<Option<v1::Error>> {
+        let claims = self.releases(claims);
+        self.command(|correlation_id| {
+            Request::Release(v1::Release {
+                correlation_id,
                 claims,
-            };
-            send(&self.requests, Request::Release(release)).await?;
-        }
-        self.told.send_replace(update);
-        Ok(())
-    }
-}
-
-/// Every partition, to one member after the other.
-fn deal(task: &AssignTask) -> Vec<MemberAssignment> {
-    let mut partitions: BTreeMap<&Bytes, u32> = BTreeMap::new();
-    for topic in task.members.iter().flat_map(|member| &member.topics) {
-        let count = partitions.entry(&topic.topic_id).or_default();
-        *count = topic.partitions.max(*count);
-    }
-    let mut hands: Vec<BTreeMap<&Bytes, Vec<u32>>> = vec![BTreeMap::new(); task.members.len()];
-    let all = partitions
-        .iter()
-        .flat_map(|(topic, count)| (0..*count).map(move |p| (*topic, p)));
-    for (turn, (topic, partition)) in all.enumerate() {
-        let hand = turn % hands.len().max(1);
-        if let Some(hand) = hands.get_mut(hand) {
-            hand.entry(topic).or_default().push(partition);
-        }
-    }
-    let given = |hand: BTreeMap<&Bytes, Vec<u32>>| {
-        let topics = hand.into_iter().map(|(topic, partitions)| TopicPartitions {
-            topic_id: topic.clone(),
-            partitions,
-        });
-        topics.collect()
-    };
-    let members = task.members.iter().zip(hands);
-    members
-        .map(|(member, hand)| MemberAssignment {
-            member_id: member.member_id.clone(),
-            partitions: given(hand),
+            })
         })
-        .collect()
-}
+        .await
+    }
 
-fn not_targets(update: &GroupUpdate) -> Vec<ClaimRelease> {
-    let is_target = |topic: &Bytes, partition: u32| {
-        let mut of_topic = update
-            .targets
-            .iter()
-            .filter(|target| target.topic_id == topic);
-        of_topic.any(|target| target.partitions.contains(&partition))
-    };
-    let claims = update.claims.iter();
-    claims
-        .filter(|claim| !is_target(&claim.topic_id, claim.partition))
-        .map(|claim| ClaimRelease {
-            topic_id: claim.topic_id.clone(),
-            partition: claim.partition,
-            claim_epoch: claim.claim_epoch,
-            ..ClaimRelease::default()
-        })
-        .collect()
+    /// Leaves, and waits until the stream ends without an error.
+    pub async fn leave(
+        mut self,
+        claims: &[Release],
+        keep_place: bool,
+    ) -> Result<Option<v1::Error>> {
+        let claims = self.releases(claims);
+        let leave = |correlation_id| v1::Leave {
+            correlation_id,
+            claims,
+            keep_place,
+        };
+        let refusal = self.command(|id| Request::Leave(leave(id))).await?;
+        ensure!(self.ended().await?.is_none(), "{:?}", self.error);
+        Ok(refusal)
+    }
+
+    /// A commit in this member's name, with the items of [`offset_commits`].
+    pub fn commit_request(&self, offsets: &[(u32, u64, u64)]) -> v1::CommitOffsetsRequest {
+        v1::CommitOffsetsRequest {
+            group: self.join.group.clone(),
+            member_id: self.join.member_id.clone(),
+            member_epoch: self.join.member_epoch,
+            offsets: offset_commits(&self.topic_id(), offsets),
+        }
+    }
+
+    /// Commits by a call beside the session's stream.
+    pub async fn commit(&self, offsets: &[(u32, u64, u64)]) -> Result<v1::CommitOffsetsResponse> {
+        let request = self.commit_request(offsets);
+        response(self.client.clone().commit_offsets(request)).await
+    }
+
+    fn topic_id(&self) -> Bytes {
+        self.join.topics[0].topic_id.clone()
+    }
+
+    fn releases(&self, claims: &[Release]) -> Vec<v1::ClaimRelease> {
+        let release = |(partition, claim_epoch, offset)| v1::ClaimRelease {
+            topic_id: self.topic_id(),
+            partition,
+            claim_epoch,
+            offset,
+            ..v1::ClaimRelease::default()
+        };
+        claims.iter().copied().map(release).collect()
+    }
 }

@@ -2,8 +2,8 @@
 
 mod cluster;
 mod following;
-mod groups;
 mod groups_topic;
+mod migration;
 mod partitions;
 mod placement;
 mod settings;

@@ -4,6 +4,8 @@
 //! | module | shows |
 //! | --- | --- |
 //! | `crew` | (members as simulated processes) |
+//! | `wire` | (the `Groups` service in raw gRPC) |
+//! | `members`, `calls`, `failover` | raw gRPC: sessions, the calls beside them, and changes of the coordinator |
 //! | `sessions` | raw gRPC to a coordinator that is frozen, or is sent nonsense |
 //! | `moves` | members that join, die and come back: who has to move, and who never pauses |
 //! | `freeze` | members and coordinators that stand still and wake up |
@@ -12,11 +14,15 @@
 //! | `topics` | topics made anew, partitions added |
 //! | `offsets` | offsets that expire, are reset and deleted |
 
+mod calls;
 mod coordinator;
 mod crew;
 mod deposed;
+mod failover;
 mod freeze;
+mod members;
 mod moves;
 mod offsets;
 mod sessions;
 mod topics;
+mod wire;

@@ -36,7 +36,7 @@ async fn commit(crew: &Crew, offset: u64) -> Result<()> {
 #[test]
 fn offsets_of_a_group_without_members_expire_and_those_of_a_living_one_stay() -> Result<()> {
     scenario(async |world| {
-        let cluster = Cluster::prepare(&world, 1);
+        let cluster = Cluster::prepare(&world, 3);
         cluster.set("group_offsets_retention_ms", "2000");
         cluster.start_all().await?;
         cluster.create_topic(TOPIC, PARTITIONS, 1).await?;
@@ -58,6 +58,8 @@ fn offsets_of_a_group_without_members_expire_and_those_of_a_living_one_stay() ->
             Ok(idle.offsets().await?.is_empty())
         })
         .await?;
+        let gone = idle.client.groups().describe("idle").await;
+        ensure!(gone.is_err_and(|error| error.code() == "unknown_group"));
         // Those of the living one are older.
         ensure!(living.offsets().await? == offsets);
         member.leave().await?;

@@ -1,7 +1,0 @@
-//! Consumer groups over whole brokers, through a raw gRPC client.
-
-mod client;
-mod coordinators;
-mod members;
-mod migration;
-mod offsets;
