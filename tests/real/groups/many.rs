@@ -13,11 +13,11 @@ use crate::bins;
 const TOPIC: &str = "t";
 const PARTITIONS: u32 = 10;
 
-/// The full size is a bench: `qute-bench groups`.
+/// `qute-bench groups` measures this with many more.
 #[test]
-fn five_hundred_groups_of_ten_partitions_survive_a_kill_with_what_they_committed() -> Result<()> {
-    const GROUPS: usize = 500;
+fn many_groups_of_ten_partitions_survive_a_kill_with_what_they_committed() -> Result<()> {
     const COMMITS: u64 = 3;
+    let groups = if qute_e2e::full_size() { 500 } else { 50 };
     let mut cluster = Cluster::start(&bins(), 1)?;
     cluster.create_topic(TOPIC, PARTITIONS, 1)?;
     let runtime = Runtime::new()?;
@@ -30,7 +30,7 @@ fn five_hundred_groups_of_ten_partitions_survive_a_kill_with_what_they_committed
             partitions: PARTITIONS,
         };
         let coordinators = Coordinators::connect(&address).await?;
-        let fleet = Fleet::join(&coordinators, &topic, GROUPS, 60_000).await?;
+        let fleet = Fleet::join(&coordinators, &topic, groups, 60_000).await?;
         for offset in 1..=COMMITS {
             fleet.commit(&coordinators, offset).await?;
         }
@@ -40,10 +40,10 @@ fn five_hundred_groups_of_ten_partitions_survive_a_kill_with_what_they_committed
     cluster.start_all()?;
     runtime.block_on(async {
         let coordinators = Coordinators::connect(&address).await?;
-        fleet::verify(&coordinators, GROUPS, PARTITIONS, COMMITS).await?;
+        fleet::verify(&coordinators, groups, PARTITIONS, COMMITS).await?;
         let client = Client::connect(&address).await?;
         let listed = client.groups().list().await?;
-        ensure!(listed.len() == GROUPS, "{} groups", listed.len());
+        ensure!(listed.len() == groups, "{} groups", listed.len());
         let held =
             |it: &qute_client::group::GroupListing| it.members == 1 && it.offsets == PARTITIONS;
         ensure!(listed.iter().all(held), "{:?}", listed.first());

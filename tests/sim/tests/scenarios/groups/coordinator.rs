@@ -34,9 +34,9 @@ async fn wait_commits(members: &[Member]) -> Result<()> {
 
 /// S26, S27: no committed offset is lost or goes back, and the members go on as they were.
 #[test]
-fn coordinator_killed_twenty_times_mid_commit_loses_no_committed_offset() -> Result<()> {
+fn coordinator_killed_repeatedly_mid_commit_loses_no_committed_offset() -> Result<()> {
     scenario(async |world| {
-        const KILLS: u64 = 20;
+        let kills = if qute_e2e::full_size() { 20 } else { 4 };
         let cluster = Cluster::start(&world, 3).await?;
         cluster.create_topic(TOPIC, PARTITIONS, 3).await?;
         let mut crew = Crew::new(&cluster, "g").await?;
@@ -51,7 +51,7 @@ fn coordinator_killed_twenty_times_mid_commit_loses_no_committed_offset() -> Res
         }
         let before = crew.wait_stable(4, PARTITIONS as usize).await?;
         let writer = Writer::start(&cluster.bootstrap(), TOPIC, PARTITIONS, PACE);
-        for kill in 0..KILLS {
+        for kill in 0..kills {
             let place = coordinator_of(&crew, &cluster).await?;
             // A commit follows each record within 10 ms. The kills meet it at each of its stages.
             let records = || members[0].seen(|seen| seen.records);
@@ -60,7 +60,7 @@ fn coordinator_killed_twenty_times_mid_commit_loses_no_committed_offset() -> Res
                 ensure!(since.elapsed() < LONG, "no records");
                 sleep(Duration::from_millis(1)).await;
             }
-            sleep(Duration::from_millis(kill * 2 / 3)).await;
+            sleep(Duration::from_millis(kill * 13 / kills)).await;
             cluster.machines[place].kill();
             wait_commits(&members).await?;
             cluster.machines[place].start()?;
@@ -156,7 +156,7 @@ fn all_brokers_killed_at_once_keep_offsets_members_and_claims() -> Result<()> {
 #[test]
 fn members_and_brokers_killed_at_random_handle_everything_at_least_once() -> Result<()> {
     scenario(async |world| {
-        const ROUNDS: usize = 12;
+        let rounds = if qute_e2e::full_size() { 12 } else { 6 };
         let mut rng = qute_env::random::rng();
         let cluster = Cluster::start(&world, 3).await?;
         cluster.create_topic(TOPIC, PARTITIONS, 3).await?;
@@ -178,7 +178,7 @@ fn members_and_brokers_killed_at_random_handle_everything_at_least_once() -> Res
         crew.wait_stable(4, PARTITIONS as usize).await?;
         let writer = Writer::start(&cluster.bootstrap(), TOPIC, PARTITIONS, PACE);
         let mut frozen = Vec::new();
-        for _ in 0..ROUNDS {
+        for _ in 0..rounds {
             writer.wait_more(rng.random_range(1..4)).await?;
             let deed = rng.random_range(0..10);
             match deed {

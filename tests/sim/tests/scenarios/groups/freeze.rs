@@ -152,7 +152,8 @@ fn coordinator_frozen_and_thawed_expires_nobody() -> Result<()> {
         }
         let before = crew.wait_stable(3, PARTITIONS as usize).await?;
         let writer = Writer::start(&cluster.bootstrap(), TOPIC, PARTITIONS, PACE);
-        for _ in 0..3 {
+        let freezes = if qute_e2e::full_size() { 3 } else { 1 };
+        for _ in 0..freezes {
             let coordinator = crew.describe().await?.coordinator;
             let place = cluster.place_of(coordinator)?;
             for member in &members {
