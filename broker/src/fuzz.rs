@@ -1,11 +1,11 @@
 //! What `tests/fuzz` calls with arbitrary bytes. Nothing here may panic.
 
+use qute_proto::group_state::Groups;
 use qute_proto::ids::{BrokerId, ClusterId};
 use tokio::sync::watch;
 
 use crate::api::calls;
 use crate::cluster::metadata::state::ClusterState;
-use crate::consumer_groups::state::Groups;
 use crate::gossip::{GossipCipher, GossipKey};
 use crate::records::machine::RecordsCommand;
 use crate::records::producers::ProducerTable;

@@ -23,6 +23,8 @@ mod error;
 #[doc(hidden)]
 pub mod fuzz;
 pub mod group;
+#[doc(hidden)]
+pub mod group_state;
 pub mod ids;
 pub mod partition;
 #[doc(hidden)]

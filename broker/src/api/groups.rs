@@ -18,6 +18,7 @@ use prost::Message as _;
 use qute_env::Threshold;
 use qute_proto::access::Resource;
 use qute_proto::group::check_name;
+use qute_proto::group_state::Group;
 use qute_proto::ids::{PartitionId, TopicId};
 use qute_proto::partition::partition_of;
 use qute_proto::v1::groups_server::{Groups, GroupsServer};
@@ -34,7 +35,6 @@ use super::server::MESSAGE_BYTES_MAX;
 use crate::cluster::Cluster;
 use crate::consumer_groups::coordinator::unfinished_max;
 use crate::consumer_groups::migration::{GroupMigration, LIST_MISPLACED_HEADER};
-use crate::consumer_groups::state::Group;
 use crate::consumer_groups::{Coordinator, Coordinators};
 
 /// How long the creation of `__groups` may take.

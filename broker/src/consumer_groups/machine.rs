@@ -12,11 +12,11 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use prost::Message as _;
 use qute_env::Threshold;
+use qute_proto::group_state::{AppliedAt, Groups};
 use qute_proto::internal::{GroupsCommand, GroupsReply};
 use qute_proto::v1::ErrorCode;
 use tokio::sync::Notify;
 
-use super::state::{AppliedAt, Groups};
 use qute_log::{EntryKind, LogEntry};
 use qute_raft::{RestoreError, StateMachine, UnknownCommand};
 
@@ -165,7 +165,7 @@ impl StateMachine for GroupsMachine {
         let restored = if checkpoint.is_empty() {
             Groups::default()
         } else {
-            Groups::decode(checkpoint)?
+            Groups::decode(checkpoint).map_err(|error| RestoreError::new(error.to_string()))?
         };
         *self.shared.groups.write() = restored;
         self.shared.change(|changed| *changed = ChangedGroups::All);

@@ -2,11 +2,10 @@
 //!
 //! Members, generations, assignments, claims and committed offsets are replicated. Sessions and their
 //! deadlines are not: they belong to the coordinator (S26). A member of the group, not the broker,
-//! computes the assignment.
+//! computes the assignment. The replicated state and its rules are in `qute_proto::group_state`.
 //!
 //! | module | holds |
 //! | --- | --- |
-//! | [`state`] | groups, members, claims and offsets; pure |
 //! | [`machine`] | the state machine of one `__groups` partition, and read access to its state |
 //! | [`replica`] | [`replica::GroupReplica`]: one replica: commands, ReadIndex rounds, applied state |
 //! | [`coordinator`] | [`coordinator::Coordinators`]: sessions, expiries, requests for assignments |
@@ -16,7 +15,6 @@ pub mod coordinator;
 pub mod machine;
 pub mod migration;
 pub mod replica;
-pub mod state;
 
 pub use coordinator::{
     CommandResult, Coordinator, Coordinators, GroupLimits, MemberHandle, MemberSession,

@@ -8,13 +8,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use qute_env::Threshold;
+use qute_proto::group_state::{Group, PartitionState};
 use qute_proto::ids::TopicId;
 use qute_proto::internal::groups_command::Command;
 use qute_proto::internal::{ForgetTopics, SweepOffsets};
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::partition::Coordinator;
-use crate::consumer_groups::state::{Group, PartitionState};
 
 const PERIOD_MIN: Duration = Duration::from_millis(200);
 const PERIOD_MAX: Threshold<Duration> = Threshold::new(
@@ -46,18 +46,11 @@ pub(super) async fn run(coordinator: &Coordinator) {
     }
 }
 
-/// The topics that members read or that have offsets or claims.
-fn topics_of(group: &Group) -> impl Iterator<Item = TopicId> {
-    let subscribed = group.members().iter().flat_map(|member| &member.topics);
-    let with_partitions = group.partitions().iter().map(|(topic, _)| topic);
-    subscribed.map(|one| one.topic).chain(with_partitions)
-}
-
 async fn remove_deleted_topics(coordinator: &Coordinator) {
     let known = &coordinator.context.directory.topics;
     let topics: BTreeSet<TopicId> = coordinator.read(|groups| {
         let groups = groups.iter_after("");
-        groups.flat_map(|(_, group)| topics_of(group)).collect()
+        groups.flat_map(|(_, group)| group.topics()).collect()
     });
     let mut deleted = topics
         .into_iter()
@@ -118,12 +111,12 @@ async fn remove_expired_offsets(coordinator: &Coordinator, retention: Duration) 
 
 #[cfg(test)]
 mod tests {
+    use qute_proto::group_state::{AppliedAt, Groups};
     use qute_proto::ids::MemberId;
     use qute_proto::internal::{JoinMember, LeaveMember};
     use qute_proto::v1;
 
     use super::*;
-    use crate::consumer_groups::state::{AppliedAt, Groups};
 
     #[test]
     fn group_without_partitions_expires_when_it_has_been_empty_for_the_retention_time() {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use qute_proto::group_state::Totals;
 use qute_proto::ids::PartitionId;
 use qute_proto::v1::{self, ErrorCode};
 use tokio::sync::watch;
@@ -10,7 +11,6 @@ use tokio::sync::watch;
 use super::limits::GroupLimits;
 use super::partition::Coordinator;
 use crate::clock::Clock;
-use crate::consumer_groups::state::Totals;
 use crate::directory::Directory;
 use qute_raft::Refused;
 

@@ -13,17 +13,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use qute_env::Threshold;
+use qute_proto::group_state::{Group, Groups};
 use qute_proto::ids::PartitionId;
 use qute_proto::internal::ExchangeLoans;
 use qute_proto::internal::groups_command::Command;
-use qute_proto::queue::{Demand, SLOTS_MAX};
+use qute_proto::queue::SLOTS_MAX;
 use qute_proto::v1::{self, ErrorCode};
 use tokio::sync::oneshot;
 
 use super::partition::Coordinator;
 use crate::consumer_groups::replica::STATE_BYTES_NEW_MAX;
-use crate::consumer_groups::state::{Group, Groups, UNFINISHED_MAX};
 
+/// A queue with so many unfinished records lends no new ones.
+const UNFINISHED_MAX: Threshold<u64> = Threshold::new(
+    "queue.unfinished_max",
+    qute_proto::queue::UNFINISHED_MAX,
+    &[8, 64],
+);
 /// Shorter than clients wait for an answer.
 const WAIT_MAX: Duration = Duration::from_secs(3);
 
@@ -226,14 +233,7 @@ pub fn unfinished_max(groups: &Groups) -> u64 {
     }
 }
 
-/// Whether an exchange would lend something to this member, or store an end that might.
 fn has_work(groups: &Groups, request: &v1::ExchangeRequest, ends: &Ends, now_ms: u64) -> bool {
-    groups.get(&request.group).is_some_and(|group| {
-        group.worker(request).is_ok_and(|(queue, member)| {
-            let reads = |topic| member.reads(topic);
-            let demand = Demand::new(member.id, request, reads, now_ms, unfinished_max(groups));
-            let moved = ends.iter().filter(|(_, end)| group.is_new_end(end));
-            queue.would_lend(&demand, moved.map(|(id, _)| *id))
-        })
-    })
+    let group = groups.get(&request.group);
+    group.is_some_and(|it| it.would_lend(request, ends, now_ms, unfinished_max(groups)))
 }

@@ -5,11 +5,11 @@
 
 use std::time::Duration;
 
+use qute_proto::group_state::Group;
 use qute_proto::ids::{MemberId, TopicId};
 use qute_proto::v1::{self, ErrorCode};
 
 use super::partition::Coordinator;
-use crate::consumer_groups::state::Group;
 
 /// The most topics that the members of a group may read. A topic counts once for each member.
 const SUBSCRIPTIONS_MAX: usize = 100_000;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use qute_proto::group_state::{Member, final_offset};
 use qute_proto::ids::MemberId;
 use qute_proto::internal::groups_command::Command;
 use qute_proto::internal::{
@@ -17,7 +18,6 @@ use qute_proto::v1::{self, ErrorCode};
 use super::partition::{Coordinator, JoinStep, WaitResult};
 use super::session_updates::Mailbox;
 use super::sessions::{JoinDecision, MemberIdentity, SessionId, WaiterId};
-use crate::consumer_groups::state;
 use qute_raft::Refused;
 
 /// A join that was answered `Busy` is decided again after this time at the latest.
@@ -197,7 +197,7 @@ impl Coordinator {
 
     /// Whether the join contains the same subscription and settings as the applied state.
     fn is_unchanged(&self, member: &MemberIdentity, join: &v1::Join) -> bool {
-        let Ok(joining) = state::Member::from_join(join) else {
+        let Ok(joining) = Member::from_join(join) else {
             // The state machine refuses it and says why.
             return false;
         };
@@ -400,16 +400,4 @@ fn displaced(member: &MemberIdentity) -> v1::Error {
         member.instance
     );
     v1::Error::new(ErrorCode::NotReady, text)
-}
-
-fn final_offset(claim: v1::ClaimRelease) -> Option<v1::OffsetCommit> {
-    Some(v1::OffsetCommit {
-        offset: claim.offset?,
-        topic_id: claim.topic_id,
-        partition: claim.partition,
-        claim_epoch: claim.claim_epoch,
-        leader_epoch: claim.leader_epoch,
-        metadata: claim.metadata,
-        resets: claim.resets,
-    })
 }

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use prost::Message as _;
+use qute_proto::group_state::Group;
 use qute_proto::ids::TopicId;
 use qute_proto::internal::groups_command::Command;
 use qute_proto::internal::{CommitClaims, ExpireMembers, MemberEpoch, ResetClaims};
 use qute_proto::v1::{self, ErrorCode};
 
 use super::partition::Coordinator;
-use crate::consumer_groups::state::Group;
 
 /// A page of offsets becomes one command.
 const PAGE_BYTES_MAX: usize = 512 << 10;

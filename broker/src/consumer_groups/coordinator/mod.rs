@@ -45,6 +45,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use qute_env::collections::HashMap;
+use qute_proto::group_state::Totals;
 use qute_proto::v1::{self, ErrorCode};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -56,7 +57,6 @@ pub use member_session::{CommandResult, MemberHandle, MemberSession};
 pub use partition::Coordinator;
 
 use super::replica::{GroupReplica, partition_id};
-use super::state::Totals;
 use crate::clock::Clock;
 use crate::directory::Directory;
 use crate::replicas::Replicas;

@@ -1,5 +1,6 @@
 //! Calls that need no session: commits and resets of offsets, and the removal of groups.
 
+use qute_proto::group_state::commit_of;
 use qute_proto::internal::groups_command::Command;
 use qute_proto::internal::{CommitClaims, RemoveGroup, ResetClaims};
 use qute_proto::v1::{self, ErrorCode};
@@ -63,23 +64,6 @@ impl Coordinator {
     pub async fn remove(&self, group: String) -> Result<(), v1::Error> {
         let command = Command::Remove(RemoveGroup { group });
         self.command(command).await.map(|_| ())
-    }
-}
-
-/// A commit without membership of the offsets that the reset sets.
-fn commit_of(reset: &v1::ResetOffsetsRequest) -> v1::CommitOffsetsRequest {
-    let set = reset.offsets.iter().filter_map(|one| {
-        Some(v1::OffsetCommit {
-            topic_id: one.topic_id.clone(),
-            partition: one.partition,
-            offset: one.offset?,
-            ..v1::OffsetCommit::default()
-        })
-    });
-    v1::CommitOffsetsRequest {
-        group: reset.group.clone(),
-        offsets: set.collect(),
-        ..v1::CommitOffsetsRequest::default()
     }
 }
 

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use qute_env::collections::HashMap;
+use qute_proto::group_state::{Group, Groups};
 use qute_proto::ids::{MemberId, PartitionId};
 use qute_proto::internal::GroupsReply;
 use qute_proto::internal::groups_command::Command;
@@ -26,7 +27,6 @@ use super::sessions::{
     MemberSnapshot, SessionId, Sessions, SharedName, WaiterId,
 };
 use crate::consumer_groups::replica::{self, GroupReplica};
-use crate::consumer_groups::state::{Group, Groups};
 use qute_raft::Refused;
 
 /// Why a join no longer waits for its stable name.

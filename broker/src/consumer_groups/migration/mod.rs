@@ -24,13 +24,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use qute_proto::group_state::Group;
 use qute_proto::ids::TopicId;
 use qute_proto::partition::{partition_of, remainder_partition_of};
 use qute_proto::v1::{self, ErrorCode};
 
 pub use sources::LIST_MISPLACED_HEADER;
 
-use super::state::Group;
 use super::{Coordinator, Coordinators};
 use crate::cluster::Cluster;
 use sources::SourceClient;

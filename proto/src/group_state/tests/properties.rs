@@ -3,16 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
-use qute_proto::ids::MemberId;
-use qute_proto::internal::groups_command::Command;
-use qute_proto::internal::{GroupsReply, JoinMember};
-use qute_proto::v1::{
-    ClaimRelease, DescribeGroupResponse, GroupUpdate, Join, MemberAssignment, OffsetCommit,
-    TopicPartitions,
-};
 
 use super::super::{AppliedAt, Groups};
 use super::fixture::*;
+use crate::ids::MemberId;
+use crate::internal::groups_command::Command;
+use crate::internal::{GroupsReply, JoinMember};
+use crate::v1::{
+    ClaimRelease, DescribeGroupResponse, GroupUpdate, Join, MemberAssignment, OffsetCommit,
+    TopicPartitions,
+};
 
 const MEMBERS: u8 = 4;
 const PARTITIONS: u32 = 4;
@@ -345,7 +345,7 @@ impl Checker {
         for member in group.members().iter() {
             let update = &seen.updates[&member.id];
             for list in &update.targets {
-                let id = qute_proto::ids::TopicId::from_wire(&list.topic_id).unwrap();
+                let id = crate::ids::TopicId::from_wire(&list.topic_id).unwrap();
                 assert!(member.reads(id));
                 for partition in &list.partitions {
                     assert!(targeted.insert((id, *partition)), "assigned twice");

@@ -3,9 +3,8 @@
 //! A broker can have many of these, so they are small. The topic id is stored once for all partitions
 //! of a topic, members are numbers, and each partition takes 56 bytes. Lookups are binary searches.
 
-use qute_proto::ids::TopicId;
-
 use super::members::MemberIndex;
+use crate::ids::TopicId;
 
 /// Stands for "no committed offset". No record can have this offset.
 const NO_OFFSET: u64 = u64::MAX;
@@ -258,7 +257,7 @@ pub struct PartitionTable {
 impl PartitionTable {
     /// The number of partitions, with and without a committed offset.
     #[must_use]
-    pub fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.totals.partitions
     }
 

@@ -12,15 +12,15 @@
 //! generation stays in force for the remaining members until the next one is published, so that no member
 //! pauses.
 
-use qute_proto::internal::{ExpireMembers, GroupsReply, JoinMember, LeaveMember, MemberEpoch};
-use qute_proto::internal::{ForgetTopics, SubscribeMember};
-use qute_proto::queue::{Departure, Queue};
-use qute_proto::v1::{self, AssignorVersion, ErrorCode};
-
 use super::AppliedAt;
 use super::members::{Member, MemberIndex, Members, member_id, subscribed_topics, topic_id};
 use super::partitions::PartitionTable;
 use super::refusal::{refuse, refused_item};
+use crate::ids::TopicId;
+use crate::internal::{ExpireMembers, GroupsReply, JoinMember, LeaveMember, MemberEpoch};
+use crate::internal::{ForgetTopics, SubscribeMember};
+use crate::queue::{Departure, Queue};
+use crate::v1::{self, AssignorVersion, ErrorCode};
 
 /// One group.
 #[derive(Debug, Clone, Default)]
@@ -58,7 +58,6 @@ impl Group {
 
     /// The Raft index of the last entry that changed more than offsets. It never decreases, not even if
     /// the group was removed and created again.
-    #[cfg(test)]
     #[must_use]
     pub fn revision(&self) -> u64 {
         self.revision
@@ -82,8 +81,14 @@ impl Group {
         &self.partitions
     }
 
+    /// The topics that members read or that have offsets or claims, with repetitions.
+    pub fn topics(&self) -> impl Iterator<Item = TopicId> {
+        let subscribed = self.members.iter().flat_map(|member| &member.topics);
+        let with_partitions = self.partitions.iter().map(|(topic, _)| topic);
+        subscribed.map(|one| one.topic).chain(with_partitions)
+    }
+
     /// The member that has a stable name.
-    #[cfg(test)]
     #[must_use]
     pub fn instance(&self, instance: &str) -> Option<&Member> {
         self.members.by_instance(instance).map(|(_, member)| member)

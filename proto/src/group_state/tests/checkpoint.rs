@@ -1,10 +1,10 @@
 //! The bytes of a checkpoint.
 
 use proptest::prelude::*;
-use qute_proto::v1::Join;
 
 use super::super::Groups;
 use super::fixture::*;
+use crate::v1::Join;
 
 /// Two groups: one with members, claims and every part of a state, one with an offset only.
 fn log() -> CommandLog {

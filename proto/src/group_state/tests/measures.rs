@@ -1,6 +1,6 @@
 //! How much memory and how many bytes many groups take; times are printed, not judged.
 //!
-//! `cargo test -p qute-broker --lib groups::state::tests::measures -- --nocapture`. Optimized, on
+//! `cargo test -p qute-proto --lib group_state::tests::measures -- --nocapture`. Optimized, on
 //! two shared cores: see docs/BENCH.md.
 
 use std::time::Instant;
@@ -39,6 +39,7 @@ fn many() -> Groups {
 }
 
 #[test]
+#[allow(clippy::disallowed_methods, reason = "it measures real time")]
 fn ten_thousand_groups_with_ten_partitions_each_are_small() {
     let start = Instant::now();
     let groups = many();

@@ -28,18 +28,17 @@ use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes};
 use prost::Message as _;
-use qute_proto::batch::varint;
-use qute_proto::group::check_name;
-use qute_proto::ids::{MemberId, TopicId};
-use qute_proto::internal::QueueState;
-use qute_proto::queue::Queue;
-use qute_proto::v1::AssignorVersion;
 
 use super::group::Group;
 use super::members::{Member, MemberIndex, SubscribedTopic};
 use super::partitions::{Committed, PartitionState, RestoredClaim};
 use super::{GroupTotals, Groups, Totals};
-use qute_raft::RestoreError;
+use crate::batch::varint;
+use crate::group::check_name;
+use crate::ids::{MemberId, TopicId};
+use crate::internal::QueueState;
+use crate::queue::Queue;
+use crate::v1::AssignorVersion;
 
 const VERSION: u8 = 1;
 const VERSION_QUEUES: u8 = 2;
@@ -49,6 +48,11 @@ const HAS_CLAIM_EPOCH: u8 = 4;
 const HAS_OFFSET: u8 = 8;
 const HAS_METADATA: u8 = 16;
 const HAS_RESETS: u8 = 32;
+
+/// Why a checkpoint cannot be read.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct CheckpointError(String);
 
 impl Groups {
     /// Encodes the state.
@@ -106,11 +110,11 @@ impl Groups {
     ///
     /// # Errors
     /// The bytes are malformed, or have another version.
-    pub fn decode(input: &[u8]) -> Result<Self, RestoreError> {
+    pub fn decode(input: &[u8]) -> Result<Self, CheckpointError> {
         let mut reader = CheckpointReader { input };
         let version = reader.byte()?;
         if !(VERSION..=VERSION_QUEUES).contains(&version) {
-            return Err(RestoreError::new(format!(
+            return Err(CheckpointError(format!(
                 "version {version}, this broker reads up to {VERSION_QUEUES}"
             )));
         }
@@ -264,8 +268,8 @@ impl CheckpointWriter<'_> {
     }
 }
 
-fn malformed(what: &'static str) -> RestoreError {
-    RestoreError::new(format!("malformed {what}"))
+fn malformed(what: &'static str) -> CheckpointError {
+    CheckpointError(format!("malformed {what}"))
 }
 
 /// Allocates memory only for items that it has read, whatever the counts say.
@@ -274,19 +278,19 @@ struct CheckpointReader<'a> {
 }
 
 impl<'a> CheckpointReader<'a> {
-    fn byte(&mut self) -> Result<u8, RestoreError> {
+    fn byte(&mut self) -> Result<u8, CheckpointError> {
         self.input.try_get_u8().map_err(|_| malformed("end"))
     }
 
-    fn number(&mut self) -> Result<u64, RestoreError> {
+    fn number(&mut self) -> Result<u64, CheckpointError> {
         varint::take(&mut self.input).ok_or_else(|| malformed("number"))
     }
 
-    fn short(&mut self, what: &'static str) -> Result<u32, RestoreError> {
+    fn short(&mut self, what: &'static str) -> Result<u32, CheckpointError> {
         u32::try_from(self.number()?).map_err(|_| malformed(what))
     }
 
-    fn bytes(&mut self, length: usize) -> Result<&'a [u8], RestoreError> {
+    fn bytes(&mut self, length: usize) -> Result<&'a [u8], CheckpointError> {
         let (bytes, rest) = self
             .input
             .split_at_checked(length)
@@ -295,12 +299,12 @@ impl<'a> CheckpointReader<'a> {
         Ok(bytes)
     }
 
-    fn text(&mut self) -> Result<&'a str, RestoreError> {
+    fn text(&mut self) -> Result<&'a str, CheckpointError> {
         let length = usize::try_from(self.number()?).map_err(|_| malformed("length"))?;
         std::str::from_utf8(self.bytes(length)?).map_err(|_| malformed("text"))
     }
 
-    fn queue(&mut self) -> Result<Queue, RestoreError> {
+    fn queue(&mut self) -> Result<Queue, CheckpointError> {
         let length = usize::try_from(self.number()?).map_err(|_| malformed("length"))?;
         let state = QueueState::decode(self.bytes(length)?).ok();
         state
@@ -308,7 +312,7 @@ impl<'a> CheckpointReader<'a> {
             .ok_or_else(|| malformed("queue"))
     }
 
-    fn table(&mut self) -> Result<Vec<TopicId>, RestoreError> {
+    fn table(&mut self) -> Result<Vec<TopicId>, CheckpointError> {
         let mut topics: Vec<TopicId> = Vec::new();
         for _ in 0..self.number()? {
             let id = TopicId::from_wire(self.bytes(16)?).ok_or_else(|| malformed("topic id"))?;
@@ -320,7 +324,7 @@ impl<'a> CheckpointReader<'a> {
         Ok(topics)
     }
 
-    fn topic(&mut self, topics: &[TopicId]) -> Result<TopicId, RestoreError> {
+    fn topic(&mut self, topics: &[TopicId]) -> Result<TopicId, CheckpointError> {
         let number = usize::try_from(self.number()?).map_err(|_| malformed("topic"))?;
         topics
             .get(number)
@@ -328,12 +332,12 @@ impl<'a> CheckpointReader<'a> {
             .ok_or_else(|| malformed("topic"))
     }
 
-    fn past(&mut self, time_ms: u64) -> Result<u64, RestoreError> {
+    fn past(&mut self, time_ms: u64) -> Result<u64, CheckpointError> {
         let age = self.number()?;
         time_ms.checked_sub(age).ok_or_else(|| malformed("time"))
     }
 
-    fn group(&mut self, topics: &[TopicId], time_ms: u64) -> Result<Group, RestoreError> {
+    fn group(&mut self, topics: &[TopicId], time_ms: u64) -> Result<Group, CheckpointError> {
         let mut group = Group {
             generation: self.number()?,
             assigned_generation: self.number()?,
@@ -367,7 +371,7 @@ impl<'a> CheckpointReader<'a> {
         Ok(group)
     }
 
-    fn member(&mut self, topics: &[TopicId]) -> Result<Member, RestoreError> {
+    fn member(&mut self, topics: &[TopicId]) -> Result<Member, CheckpointError> {
         let id = MemberId::from_wire(self.bytes(16)?).ok_or_else(|| malformed("member id"))?;
         let mut member = Member {
             id,
@@ -401,7 +405,7 @@ impl<'a> CheckpointReader<'a> {
         &mut self,
         indexes: &[MemberIndex],
         time_ms: u64,
-    ) -> Result<Vec<PartitionState>, RestoreError> {
+    ) -> Result<Vec<PartitionState>, CheckpointError> {
         let count = self.number()?;
         if count == 0 {
             return Err(malformed("topic without partitions"));
@@ -426,7 +430,7 @@ impl<'a> CheckpointReader<'a> {
         number: u32,
         indexes: &[MemberIndex],
         time_ms: u64,
-    ) -> Result<PartitionState, RestoreError> {
+    ) -> Result<PartitionState, CheckpointError> {
         let flags = self.byte()?;
         let has = |flag: u8| flags & flag != 0;
         let is_known = flags < HAS_RESETS << 1;

@@ -1,11 +1,10 @@
-//! A group as a queue. The rules of loans have their tests beside [`qute_proto::queue::Queue`].
-
-use qute_proto::internal::ExchangeLoans;
-use qute_proto::internal::groups_command::Command;
-use qute_proto::v1::{ErrorCode, ExchangeRequest, Join, Loan, PartitionEnd};
+//! A group as a queue. The rules of loans have their tests beside [`crate::queue::Queue`].
 
 use super::super::Groups;
 use super::fixture::*;
+use crate::internal::ExchangeLoans;
+use crate::internal::groups_command::Command;
+use crate::v1::{ErrorCode, ExchangeRequest, Join, Loan, PartitionEnd};
 
 fn works(number: u8) -> Command {
     joins(Join {

@@ -1,4 +1,5 @@
 //! The state of one partition of `__groups`: the groups with their members, claims and offsets.
+//! Brokers and the cluster in memory of `qute-client` apply the same commands to it.
 //!
 //! Pure code, and a function of the log alone (S13). Time is the time of the log entries. Sessions are
 //! unknown here: the coordinator proposes a command when members have expired. This module keeps these
@@ -19,11 +20,11 @@
 //!
 //! | file | holds |
 //! | --- | --- |
-//! | [`group`] | one group; joining and leaving |
-//! | [`members`] | the members of a group |
+//! | `group` | one group; joining and leaving |
+//! | `members` | the members of a group |
 //! | `assignment` | publishing assignments, granting and releasing claims |
 //! | `offsets` | commits, resets and the expiry of offsets |
-//! | [`partitions`] | what a group knows about each partition |
+//! | `partitions` | what a group knows about each partition |
 //! | `queue` | how a group becomes a queue, and its exchanges |
 //! | `refusal` | why a command was refused |
 //! | `checkpoint` | the format of checkpoints |
@@ -32,10 +33,10 @@
 mod assignment;
 mod checkpoint;
 mod describe;
-pub mod group;
-pub mod members;
+mod group;
+mod members;
 mod offsets;
-pub mod partitions;
+mod partitions;
 mod queue;
 mod refusal;
 
@@ -43,15 +44,16 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use qute_proto::group::check_name;
-use qute_proto::internal::GroupsReply;
-use qute_proto::internal::groups_command::Command;
-use qute_proto::v1::{self, ErrorCode};
+use crate::group::check_name;
+use crate::internal::GroupsReply;
+use crate::internal::groups_command::Command;
+use crate::v1::{self, ErrorCode};
 
+pub use checkpoint::CheckpointError;
 pub use group::Group;
 pub use members::{Member, SubscribedTopic};
+pub use offsets::{commit_of, final_offset};
 pub use partitions::PartitionState;
-pub use queue::UNFINISHED_MAX;
 use refusal::{refuse, refused_reply};
 
 /// The position and the time of the log entry that is being applied.
@@ -113,14 +115,12 @@ impl Groups {
     }
 
     /// The number of groups.
-    #[cfg(test)]
     #[must_use]
     pub fn len(&self) -> usize {
         self.groups.len()
     }
 
     /// Whether there are no groups.
-    #[cfg(test)]
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.groups.is_empty()
@@ -136,7 +136,6 @@ impl Groups {
     }
 
     /// The highest time of an applied entry, in Unix milliseconds.
-    #[cfg(test)]
     #[must_use]
     pub fn time_ms(&self) -> u64 {
         self.time_ms

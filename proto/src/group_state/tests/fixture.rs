@@ -3,19 +3,19 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use qute_proto::ids::{MemberId, TopicId};
-use qute_proto::internal::groups_command::Command;
-use qute_proto::internal::{
-    CommitClaims, ExpireMembers, ForgetTopics, GroupsReply, JoinMember, LeaveMember, MemberEpoch,
-    PublishAssignment, ReleaseClaims, RemoveGroup, ResetClaims, SubscribeMember, SweepOffsets,
-};
-use qute_proto::v1::{
-    AssignorVersion, ClaimRelease, CommitOffsetsRequest, ErrorCode, Join, MemberAssignment,
-    OffsetCommit, OffsetReset, ResetOffsetsRequest, TopicPartitions, TopicSubscription,
-};
 use uuid::Uuid;
 
 use super::super::{AppliedAt, Group, Groups};
+use crate::ids::{MemberId, TopicId};
+use crate::internal::groups_command::Command;
+use crate::internal::{
+    CommitClaims, ExpireMembers, ForgetTopics, GroupsReply, JoinMember, LeaveMember, MemberEpoch,
+    PublishAssignment, ReleaseClaims, RemoveGroup, ResetClaims, SubscribeMember, SweepOffsets,
+};
+use crate::v1::{
+    AssignorVersion, ClaimRelease, CommitOffsetsRequest, ErrorCode, Join, MemberAssignment,
+    OffsetCommit, OffsetReset, ResetOffsetsRequest, TopicPartitions, TopicSubscription,
+};
 
 pub const GROUP: &str = "billing";
 

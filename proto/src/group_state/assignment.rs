@@ -6,16 +6,15 @@
 
 use std::collections::BTreeMap;
 
-use qute_proto::ids::TopicId;
-use qute_proto::internal::{GroupsReply, PublishAssignment, ReleaseClaims};
-use qute_proto::v1::{self, ClaimRelease, ErrorCode, OffsetCommitted};
-
 use super::AppliedAt;
 use super::group::{Group, unknown_member};
 use super::members::{MemberIndex, member_id, topic_id};
 use super::offsets::{check_offset, claim_fenced};
 use super::partitions::{Committed, PartitionEntry};
 use super::refusal::{refuse, refused_item};
+use crate::ids::TopicId;
+use crate::internal::{GroupsReply, PublishAssignment, ReleaseClaims};
+use crate::v1::{self, ClaimRelease, ErrorCode, OffsetCommitted};
 
 /// The most partitions that a group may know. Partitions that were ever assigned are kept as long as the
 /// group has members, because of their claim epochs; this limits how many a member can invent.

@@ -1,7 +1,7 @@
 //! Refusals by the state machine. They are part of the reply, so they do not fail the command's entry.
 
-use qute_proto::internal::GroupsReply;
-use qute_proto::v1::{self, ErrorCode};
+use crate::internal::GroupsReply;
+use crate::v1::{self, ErrorCode};
 
 pub(super) fn refuse<T>(code: ErrorCode, message: impl Into<String>) -> Result<T, v1::Error> {
     Err(v1::Error::new(code, message))

@@ -6,18 +6,17 @@
 
 use std::collections::BTreeSet;
 
-use qute_proto::ids::{PartitionId, TopicId};
-use qute_proto::internal::GroupsReply;
-use qute_proto::v1::{
-    self, CommitOffsetsRequest, ErrorCode, OffsetCommit, OffsetCommitted, OffsetReset,
-    ResetOffsetsRequest,
-};
-
 use super::AppliedAt;
 use super::group::Group;
 use super::members::{MemberIndex, topic_id};
 use super::partitions::{Committed, PartitionState};
 use super::refusal::{refuse, refused_item};
+use crate::ids::{PartitionId, TopicId};
+use crate::internal::GroupsReply;
+use crate::v1::{
+    self, CommitOffsetsRequest, ErrorCode, OffsetCommit, OffsetCommitted, OffsetReset,
+    ResetOffsetsRequest,
+};
 
 impl Group {
     pub(super) fn commit(
@@ -182,6 +181,36 @@ impl Group {
             self.forget_lanes(|id| expired.contains(&id), at);
             self.partitions.retain(|_, one| is_kept(one));
         }
+    }
+}
+
+/// The commit of a member that leaves and keeps this claim for its successor.
+pub fn final_offset(claim: v1::ClaimRelease) -> Option<OffsetCommit> {
+    Some(OffsetCommit {
+        offset: claim.offset?,
+        topic_id: claim.topic_id,
+        partition: claim.partition,
+        claim_epoch: claim.claim_epoch,
+        leader_epoch: claim.leader_epoch,
+        metadata: claim.metadata,
+        resets: claim.resets,
+    })
+}
+
+/// A commit without membership of the offsets that the reset sets.
+pub fn commit_of(reset: &ResetOffsetsRequest) -> CommitOffsetsRequest {
+    let set = reset.offsets.iter().filter_map(|one| {
+        Some(OffsetCommit {
+            topic_id: one.topic_id.clone(),
+            partition: one.partition,
+            offset: one.offset?,
+            ..OffsetCommit::default()
+        })
+    });
+    CommitOffsetsRequest {
+        group: reset.group.clone(),
+        offsets: set.collect(),
+        ..CommitOffsetsRequest::default()
     }
 }
 

@@ -1,8 +1,7 @@
 //! Commits, resets and sweeps.
 
-use qute_proto::v1::{ClaimRelease, ErrorCode, OffsetCommit};
-
 use super::fixture::*;
+use crate::v1::{ClaimRelease, ErrorCode, OffsetCommit};
 
 #[test]
 fn commit_of_a_holder_is_taken() {

@@ -1,9 +1,8 @@
 //! Members come, go, come back and succeed each other.
 
-use qute_proto::v1::{ErrorCode, GroupState, Join};
-
 use super::fixture::*;
-use crate::consumer_groups::state::Member;
+use crate::group_state::Member;
+use crate::v1::{ErrorCode, GroupState, Join};
 
 #[test]
 fn member_joins_and_the_group_waits_for_an_assignment() {

@@ -1,8 +1,7 @@
 //! The assignment, and the claims that follow from it.
 
-use qute_proto::v1::{ErrorCode, GroupState};
-
 use super::fixture::*;
+use crate::v1::{ErrorCode, GroupState};
 
 #[test]
 fn published_assignment_grants_what_nobody_holds() {
@@ -144,7 +143,7 @@ fn assign_task_says_who_has_what() {
     let task = log.group().assign_task().unwrap();
     let of = |at: usize| {
         let member = &task.members[at];
-        let partitions = |lists: &[qute_proto::v1::TopicPartitions]| {
+        let partitions = |lists: &[crate::v1::TopicPartitions]| {
             lists
                 .first()
                 .map_or(Vec::new(), |one| one.partitions.clone())

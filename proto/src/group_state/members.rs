@@ -7,10 +7,9 @@
 
 use std::num::NonZeroU16;
 
-use qute_proto::ids::{MemberId, TopicId};
-use qute_proto::v1::{self, AssignorVersion, ErrorCode};
-
 use super::refusal::refuse;
+use crate::ids::{MemberId, TopicId};
+use crate::v1::{self, AssignorVersion, ErrorCode};
 
 /// Refers to a member of one group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,7 +60,7 @@ pub struct Member {
 
 impl Member {
     /// Reads a join request.
-    pub(in crate::consumer_groups) fn from_join(join: &v1::Join) -> Result<Self, v1::Error> {
+    pub fn from_join(join: &v1::Join) -> Result<Self, v1::Error> {
         if join.assignors.is_empty() {
             return refuse(
                 ErrorCode::InconsistentAssignor,
@@ -90,7 +89,7 @@ impl Member {
     }
 
     /// Whether the two are equal apart from the revision.
-    pub(in crate::consumer_groups) fn is_same_join(&self, other: &Self) -> bool {
+    pub fn is_same_join(&self, other: &Self) -> bool {
         let Self {
             id,
             epoch,

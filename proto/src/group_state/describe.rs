@@ -1,14 +1,13 @@
 //! Converts a group to the messages that members and tools get.
 
-use qute_proto::ids::{MemberId, TopicId};
-use qute_proto::v1::{
-    AssignTask, Claim, CommittedOffset, DescribeGroupResponse, GroupListing, GroupMember,
-    GroupState, GroupUpdate, HeldClaim, TopicPartitions, TopicSubscription,
-};
-
 use super::group::Group;
 use super::members::{Member, MemberIndex};
 use super::partitions::PartitionState;
+use crate::ids::{MemberId, TopicId};
+use crate::v1::{
+    AssignTask, Claim, CommittedOffset, DescribeGroupResponse, GroupListing, GroupMember,
+    GroupState, GroupUpdate, HeldClaim, TopicPartitions, TopicSubscription,
+};
 
 impl Group {
     /// The member's targets and claims, without a request for an assignment. `None`: it is not a member.

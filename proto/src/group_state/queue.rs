@@ -3,24 +3,17 @@
 //! The committed offset of a partition is its lowest unfinished one. A partition has a lane in the queue only while it
 //! has a committed offset.
 
-use qute_env::Threshold;
-use qute_proto::ids::PartitionId;
-use qute_proto::internal::{ExchangeLoans, GroupsReply};
-use qute_proto::queue::{Demand, Departure, Queue};
-use qute_proto::v1::{self, ErrorCode};
+use std::collections::BTreeMap;
 
 use super::AppliedAt;
 use super::group::Group;
 use super::members::{Member, MemberIndex};
 use super::partitions::PartitionTable;
 use super::refusal::refuse;
-
-/// A queue with so many unfinished records lends no new ones.
-pub const UNFINISHED_MAX: Threshold<u64> = Threshold::new(
-    "queue.unfinished_max",
-    qute_proto::queue::UNFINISHED_MAX,
-    &[8, 64],
-);
+use crate::ids::PartitionId;
+use crate::internal::{ExchangeLoans, GroupsReply};
+use crate::queue::{Demand, Departure, Queue};
+use crate::v1::{self, ErrorCode};
 
 impl Group {
     /// `None` for an ordinary group.
@@ -43,6 +36,22 @@ impl Group {
     #[must_use]
     pub fn is_new_end(&self, end: &v1::PartitionEnd) -> bool {
         start_of(&self.partitions, end).is_some() && self.queue().is_some_and(|it| it.is_new(end))
+    }
+
+    /// Whether an exchange would lend something to this member, or store one of `ends` that might.
+    pub fn would_lend(
+        &self,
+        request: &v1::ExchangeRequest,
+        ends: &BTreeMap<PartitionId, v1::PartitionEnd>,
+        now_ms: u64,
+        unfinished_max: u64,
+    ) -> bool {
+        self.worker(request).is_ok_and(|(queue, member)| {
+            let reads = |topic| member.reads(topic);
+            let demand = Demand::new(member.id, request, reads, now_ms, unfinished_max);
+            let moved = ends.iter().filter(|(_, end)| self.is_new_end(end));
+            queue.would_lend(&demand, moved.map(|(id, _)| *id))
+        })
     }
 
     /// Refuses a member of the other kind.
