@@ -2,25 +2,39 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
+use parking_lot::Mutex;
 use qute_proto::group_state::Totals;
 use qute_proto::ids::PartitionId;
 use qute_proto::v1::{self, ErrorCode};
-use tokio::sync::watch;
 
-use super::limits::GroupLimits;
-use super::partition::Coordinator;
 use crate::clock::Clock;
+use crate::consumer_groups::machine::GroupsState;
 use crate::directory::Directory;
 use qute_raft::Refused;
 
-/// See the module.
+/// The limits that the broker's configuration sets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct GroupLimits {
+    /// Groups that one broker coordinates.
+    pub groups_max: usize,
+    /// Members of one group.
+    pub members_max: usize,
+    /// Committed offsets of one group.
+    pub offsets_max: usize,
+    /// How long the offsets of a group without members are kept.
+    pub offsets_retention: Duration,
+    /// The shortest session timeout that a member may ask for.
+    pub session_timeout_min: Duration,
+}
+
 pub(super) struct CoordinatorContext {
     pub(super) limits: GroupLimits,
     pub(super) directory: Arc<Directory>,
     pub(super) clock: Arc<dyn Clock>,
-    /// The running coordinators, by partition number.
-    pub(super) coordinators: watch::Sender<BTreeMap<u32, Arc<Coordinator>>>,
+    /// The applied state of each running coordinator, by partition number. Locked before the groups.
+    pub(super) states: Mutex<BTreeMap<u32, GroupsState>>,
 }
 
 impl CoordinatorContext {
@@ -31,9 +45,8 @@ impl CoordinatorContext {
 
     /// The totals of all groups that this broker coordinates.
     pub(super) fn totals(&self) -> Totals {
-        let coordinators = self.coordinators.borrow();
         let mut totals = Totals::default();
-        for one in coordinators.values() {
+        for one in self.states.lock().values() {
             let of_partition = one.read(|groups| groups.totals());
             totals.groups += of_partition.groups;
             totals.members += of_partition.members;

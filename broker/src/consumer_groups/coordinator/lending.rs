@@ -8,11 +8,9 @@
 //!
 //! Lock order: `queues` first, then the applied groups.
 
-use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use qute_env::Threshold;
 use qute_proto::group_state::{Group, Groups};
 use qute_proto::ids::PartitionId;
@@ -23,6 +21,7 @@ use qute_proto::v1::{self, ErrorCode};
 use tokio::sync::oneshot;
 
 use super::partition::Coordinator;
+use super::waiting_calls::{Ends, Turn};
 use crate::consumer_groups::replica::STATE_BYTES_NEW_MAX;
 
 /// A queue with so many unfinished records lends no new ones.
@@ -33,41 +32,6 @@ const UNFINISHED_MAX: Threshold<u64> = Threshold::new(
 );
 /// Shorter than clients wait for an answer.
 const WAIT_MAX: Duration = Duration::from_secs(3);
-
-type Ends = BTreeMap<PartitionId, v1::PartitionEnd>;
-
-/// What a coordinator knows about its queues besides the applied state.
-#[derive(Default)]
-pub(super) struct Lending {
-    queues: Mutex<BTreeMap<String, Waiting>>,
-}
-
-#[derive(Default)]
-struct Waiting {
-    /// Those that the applied state lacks.
-    ends: Ends,
-    calls: VecDeque<(Arc<v1::ExchangeRequest>, oneshot::Sender<Turn>)>,
-    has_turn: bool,
-}
-
-/// The right of one waiting call to propose. The next one gets it when it is dropped.
-struct Turn(Arc<Coordinator>, String);
-
-impl Drop for Turn {
-    fn drop(&mut self) {
-        if let Some(waiting) = self.0.lending.queues.lock().get_mut(&self.1) {
-            waiting.has_turn = false;
-        }
-        self.0.offer(&self.1);
-    }
-}
-
-impl Lending {
-    /// Ends all waiting calls.
-    pub(super) fn clear(&self) {
-        self.queues.lock().clear();
-    }
-}
 
 impl Coordinator {
     /// Settles records, and fills the member's free slots.
@@ -106,7 +70,7 @@ impl Coordinator {
         }
         let (request, (sender, turn)) = (Arc::new(request), oneshot::channel());
         {
-            let mut queues = self.lending.queues.lock();
+            let mut queues = self.queues.lock();
             let calls = &mut queues.entry(request.group.clone()).or_default().calls;
             calls.push_back((Arc::clone(&request), sender));
         }
@@ -120,7 +84,7 @@ impl Coordinator {
     }
 
     fn collect_ends(&self, request: &v1::ExchangeRequest) -> Result<(), v1::Error> {
-        let mut queues = self.lending.queues.lock();
+        let mut queues = self.queues.lock();
         self.read(|groups| {
             let group = group_of(groups, request)?;
             group.worker(request)?;
@@ -142,7 +106,7 @@ impl Coordinator {
     /// Proposes the exchange, unless it would change nothing for its member.
     async fn propose_exchange(&self, request: &v1::ExchangeRequest) -> Result<(), v1::Error> {
         let command = {
-            let (queues, none) = (self.lending.queues.lock(), Ends::new());
+            let (queues, none) = (self.queues.lock(), Ends::new());
             let ends = queues.get(&request.group).map_or(&none, |it| &it.ends);
             self.read(|groups| {
                 let (group, now_ms) = (groups.get(&request.group)?, self.now_ms());
@@ -179,7 +143,7 @@ impl Coordinator {
     /// Gives the turn to the oldest waiting call that would get something.
     fn offer(self: &Arc<Self>, name: &str) {
         let call = {
-            let mut queues = self.lending.queues.lock();
+            let mut queues = self.queues.lock();
             let Some(waiting) = queues.get_mut(name).filter(|it| !it.has_turn) else {
                 return;
             };
@@ -200,15 +164,23 @@ impl Coordinator {
             call
         };
         if let Some((_, call)) = call {
+            let (coordinator, name) = (Arc::clone(self), name.to_owned());
             // If the call has ended meanwhile, the turn is dropped here.
-            let _ = call.send(Turn(Arc::clone(self), name.to_owned()));
+            let _ = call.send(Turn(Box::new(move || coordinator.pass_turn(&name))));
         }
+    }
+
+    fn pass_turn(self: &Arc<Self>, name: &str) {
+        if let Some(waiting) = self.queues.lock().get_mut(name) {
+            waiting.has_turn = false;
+        }
+        self.offer(name);
     }
 
     /// Called at each tick.
     pub(super) fn offer_all(self: &Arc<Self>) {
         let names: Vec<String> = {
-            let mut queues = self.lending.queues.lock();
+            let mut queues = self.queues.lock();
             queues.retain(|_, it| it.has_turn || !it.calls.is_empty() || !it.ends.is_empty());
             queues.keys().cloned().collect()
         };

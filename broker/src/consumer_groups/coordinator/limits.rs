@@ -1,9 +1,7 @@
-//! The limits on what groups may contain, and their checks.
+//! The checks of the limits on what groups may contain.
 //!
 //! A check comes before the proposal and compares with the applied state. Calls that run at the same
 //! time can therefore exceed a limit by a few items.
-
-use std::time::Duration;
 
 use qute_proto::group_state::Group;
 use qute_proto::ids::{MemberId, TopicId};
@@ -13,21 +11,6 @@ use super::partition::Coordinator;
 
 /// The most topics that the members of a group may read. A topic counts once for each member.
 const SUBSCRIPTIONS_MAX: usize = 100_000;
-
-/// The limits that the broker's configuration sets.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct GroupLimits {
-    /// Groups that one broker coordinates.
-    pub groups_max: usize,
-    /// Members of one group.
-    pub members_max: usize,
-    /// Committed offsets of one group.
-    pub offsets_max: usize,
-    /// How long the offsets of a group without members are kept.
-    pub offsets_retention: Duration,
-    /// The shortest session timeout that a member may ask for.
-    pub session_timeout_min: Duration,
-}
 
 fn exceeded(text: String) -> v1::Error {
     v1::Error::new(ErrorCode::GroupLimit, text)

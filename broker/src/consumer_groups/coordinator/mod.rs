@@ -14,14 +14,15 @@
 //! | --- | --- |
 //! | [`partition`] | [`Coordinator`]: the coordinator of one partition in one term |
 //! | `context` | what all coordinators of the broker share |
-//! | [`limits`] | the limits on what groups may contain |
+//! | `limits` | the checks of the limits on what groups may contain |
 //! | `driver` | the task of a coordinator |
 //! | [`sessions`] | leases, deadlines and waiting joins; pure |
 //! | [`assignment_request`] | which member computes the assignment, and when; pure |
 //! | [`stall_tolerant_clock`] | a clock that skips the time in which the broker was stalled |
 //! | [`member_session`] | joining, and the commands of a member |
 //! | [`session_updates`] | the messages to a member |
-//! | `lending` | the exchanges of queues, and members that wait for work |
+//! | `lending` | the exchanges of queues |
+//! | `waiting_calls` | the members of queues that wait for work |
 //! | `offsets` | calls that need no session |
 //! | `misplaced` | the steps of a migration |
 //! | `cleanup` | removal of expired offsets and deleted topics |
@@ -31,7 +32,7 @@ mod cleanup;
 mod context;
 mod driver;
 mod lending;
-pub mod limits;
+mod limits;
 pub mod member_session;
 mod misplaced;
 mod offsets;
@@ -39,11 +40,13 @@ pub mod partition;
 pub mod session_updates;
 pub mod sessions;
 pub mod stall_tolerant_clock;
+mod waiting_calls;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use qute_env::collections::HashMap;
 use qute_proto::group_state::Totals;
 use qute_proto::v1::{self, ErrorCode};
@@ -51,8 +54,8 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+pub use context::GroupLimits;
 pub use lending::unfinished_max;
-pub use limits::GroupLimits;
 pub use member_session::{CommandResult, MemberHandle, MemberSession};
 pub use partition::Coordinator;
 
@@ -68,11 +71,15 @@ const START_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause after a coordinator has stopped, in which Raft may report the change of leadership.
 const RESTART_PAUSE: Duration = Duration::from_millis(20);
 
+/// The running coordinators, by partition number.
+type Running = watch::Sender<BTreeMap<u32, Arc<Coordinator>>>;
+
 /// The coordinators of one broker. Cheap to clone.
 #[derive(Clone)]
 pub struct Coordinators {
     replicas: Replicas,
     context: Arc<CoordinatorContext>,
+    running: Running,
     stop: CancellationToken,
     tasks: TaskTracker,
     fatal: watch::Sender<Option<String>>,
@@ -93,8 +100,9 @@ impl Coordinators {
                 limits,
                 directory,
                 clock,
-                coordinators: watch::Sender::new(BTreeMap::new()),
+                states: Mutex::default(),
             }),
+            running: Running::default(),
             stop: CancellationToken::new(),
             tasks: TaskTracker::new(),
             fatal: watch::Sender::new(None),
@@ -129,7 +137,7 @@ impl Coordinators {
         if let Err(error) = replica.group().wait_serving(START_TIMEOUT).await {
             return refused(error);
         }
-        let mut coordinators = self.context.coordinators.subscribe();
+        let mut coordinators = self.running.subscribe();
         let is_running = |all: &BTreeMap<u32, Arc<Coordinator>>| {
             all.get(&partition).is_some_and(|it| it.is_leader())
         };
@@ -143,7 +151,7 @@ impl Coordinators {
     }
 
     pub(super) fn running(&self, partition: u32) -> Option<Arc<Coordinator>> {
-        let coordinators = self.context.coordinators.borrow();
+        let coordinators = self.running.borrow();
         let found = coordinators.get(&partition);
         found.filter(|it| it.is_leader()).cloned()
     }
@@ -157,7 +165,7 @@ impl Coordinators {
     /// The number of members that have a session with this broker.
     #[must_use]
     pub fn session_count(&self) -> usize {
-        let coordinators = self.context.coordinators.borrow();
+        let coordinators = self.running.borrow();
         coordinators.values().map(|it| it.session_count()).sum()
     }
 
@@ -250,7 +258,7 @@ impl Coordinators {
         let context = Arc::clone(&self.context);
         let coordinator = Arc::new(Coordinator::new(Arc::clone(replica), term, context));
         let guard = LeadershipGuard {
-            context: &self.context,
+            running: &self.running,
             number,
             coordinator: &coordinator,
         };
@@ -266,25 +274,28 @@ impl Coordinators {
 
 /// Keeps a coordinator among the running ones, and removes it when the guard is dropped.
 struct LeadershipGuard<'a> {
-    context: &'a CoordinatorContext,
+    running: &'a Running,
     number: u32,
     coordinator: &'a Arc<Coordinator>,
 }
 
 impl LeadershipGuard<'_> {
     fn publish(&self) {
-        self.context.coordinators.send_modify(|all| {
+        self.running.send_modify(|all| {
             all.insert(self.number, Arc::clone(self.coordinator));
+            let mut states = self.coordinator.context.states.lock();
+            states.insert(self.number, self.coordinator.replica.state().clone());
         });
     }
 }
 
 impl Drop for LeadershipGuard<'_> {
     fn drop(&mut self) {
-        self.context.coordinators.send_modify(|all| {
+        self.running.send_modify(|all| {
             let is_this = |it: &Arc<Coordinator>| Arc::ptr_eq(it, self.coordinator);
             if all.get(&self.number).is_some_and(is_this) {
                 all.remove(&self.number);
+                self.coordinator.context.states.lock().remove(&self.number);
             }
         });
         // Has no effect unless the task was dropped, which happens when the broker stops.

@@ -6,6 +6,7 @@
 //!
 //! Lock order: `state` first, then the applied groups. `state` is never held across an await.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,12 +21,12 @@ use tokio::sync::{Notify, RwLock, oneshot, watch};
 use tokio::time::Instant;
 
 use super::context::CoordinatorContext;
-use super::lending::Lending;
 use super::session_updates::Mailbox;
 use super::sessions::{
     ConfirmationRound, DueWork, GroupChanges, GroupSnapshot, JoinDecision, MemberIdentity,
     MemberSnapshot, SessionId, Sessions, SharedName, WaiterId,
 };
+use super::waiting_calls::WaitingCalls;
 use crate::consumer_groups::replica::{self, GroupReplica};
 use qute_raft::Refused;
 
@@ -92,7 +93,7 @@ pub struct Coordinator {
     state: Mutex<CoordinatorState>,
     /// Commands in flight share it. A migration takes it alone, to propose on the state that it has read.
     pub(super) proposals: RwLock<()>,
-    pub(super) lending: Lending,
+    pub(super) queues: Mutex<BTreeMap<String, WaitingCalls>>,
     /// Wakes the driver.
     pub(super) work: Notify,
     /// Changes whenever a join that was answered `Busy` may be decided differently.
@@ -125,7 +126,7 @@ impl Coordinator {
                 stopped: None,
             }),
             proposals: RwLock::new(()),
-            lending: Lending::default(),
+            queues: Mutex::default(),
             work: Notify::new(),
             progress: watch::Sender::new(()),
         }
@@ -392,7 +393,7 @@ impl Coordinator {
         state.waiting_joins.clear();
         state.callers.clear();
         drop(state);
-        self.lending.clear();
+        self.queues.lock().clear();
         self.progress.send_replace(());
     }
 

@@ -1,0 +1,28 @@
+//! What a coordinator knows about its queues besides the applied state: calls that wait for work, and reported ends.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use qute_proto::ids::PartitionId;
+use qute_proto::v1;
+use tokio::sync::oneshot;
+
+pub(super) type Ends = BTreeMap<PartitionId, v1::PartitionEnd>;
+
+/// The calls of one queue. Dropping them ends their wait.
+#[derive(Default)]
+pub(super) struct WaitingCalls {
+    /// Those that the applied state lacks.
+    pub(super) ends: Ends,
+    pub(super) calls: VecDeque<(Arc<v1::ExchangeRequest>, oneshot::Sender<Turn>)>,
+    pub(super) has_turn: bool,
+}
+
+/// The right of one waiting call to propose. When it is dropped, the function passes it to the next call.
+pub(super) struct Turn(pub(super) Box<dyn Fn() + Send + Sync>);
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        (self.0)();
+    }
+}
