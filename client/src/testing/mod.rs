@@ -135,9 +135,7 @@ impl Cluster {
     /// Ends the sessions of all members of a group, as if they had crashed. A queue counts a crash for the records that they
     /// hold. Consumers that are still open join again.
     pub fn expire_members(&self, group: &str) {
-        for member in self.brokers.group(group).members {
-            self.brokers.expire(group, &member.join.member_id);
-        }
+        self.brokers.expire_all(group);
     }
 
     /// Cuts the connection instead of answering the next writes. `writes` counts batches, not records, and

@@ -35,25 +35,23 @@ fn at(partition: u32, offset: u64) -> OffsetCommit {
 /// A member that holds both partitions.
 fn join(fake: &Fake, group: &str) -> MemberId {
     let id = MemberId::random();
-    fake.change(|state| {
-        let topic_id = state.topics[TOPIC].0.to_wire();
-        let group = state.groups.groups.entry(group.to_owned()).or_default();
-        let member = v1::Join {
-            member_id: id.to_wire(),
-            instance: "worker-1".to_owned(),
-            topics: vec![v1::TopicSubscription {
-                topic_id: topic_id.clone(),
-                partitions: 2,
-            }],
-            assignors: vec![v1::AssignorVersion {
-                name: "sticky".to_owned(),
-                version: 1,
-            }],
-            session_timeout_ms: 10_000,
-            ..Default::default()
-        };
-        group.seat(member, &topic_id, 0..2);
-    });
+    let topic_id = fake.state.lock().topics[TOPIC].0.to_wire();
+    let member = v1::Join {
+        group: group.to_owned(),
+        member_id: id.to_wire(),
+        instance: "worker-1".to_owned(),
+        topics: vec![v1::TopicSubscription {
+            topic_id,
+            partitions: 2,
+        }],
+        assignors: vec![v1::AssignorVersion {
+            name: "sticky".to_owned(),
+            version: 1,
+        }],
+        session_timeout_ms: 10_000,
+        ..Default::default()
+    };
+    crate::group::seat(fake, &member, 0..2);
     id
 }
 

@@ -1,5 +1,8 @@
 //! The `Cluster` service of the scripted broker: views, topics, who leads `__cluster`.
 
+use qute_proto::internal::ForgetTopics;
+use qute_proto::internal::groups_command::Command;
+
 use super::*;
 
 #[tonic::async_trait]
@@ -371,6 +374,9 @@ impl Cluster for Endpoint {
             let wanted = |id: &TopicId| topic_id.is_empty() || id.to_wire() == topic_id;
             let found = state.topics.get(&name).is_some_and(|(id, _)| wanted(id));
             let gone = found.then(|| state.topics.remove(&name)).flatten();
+            let topic_ids = gone.iter().map(|(id, _)| id.to_wire()).collect();
+            let forget = Command::ForgetTopics(ForgetTopics { topic_ids });
+            state.apply(forget).unwrap();
             if let Some((_, partitions)) = &gone
                 && std::mem::take(&mut state.recreate_after_delete)
             {

@@ -56,12 +56,7 @@ async fn close_fails_if_the_last_acknowledgement_came_too_late() {
 async fn close_fails_if_the_last_commit_is_refused() {
     let (fake, _client, member) = uncommitted("one").await;
     // The member gets no update before it commits.
-    for group in fake.state.lock().groups.groups.values_mut() {
-        group
-            .slots
-            .values_mut()
-            .for_each(|slot| slot.claim_epoch += 1);
-    }
+    force_reset(&mut fake.state.lock(), 0, Some(0));
     assert_eq!(
         member.close(HOUR).await.unwrap_err().kind(),
         ErrorKind::Fenced
@@ -79,7 +74,7 @@ async fn close_succeeds_if_only_the_answer_to_the_last_commit_is_lost() {
 #[tokio::test(start_paused = true)]
 async fn close_succeeds_after_the_records_of_a_lost_session_were_read_again() {
     let (fake, _client, mut member) = uncommitted("").await;
-    fake.expire(GROUP, &fake.group(GROUP).members[0].join.member_id);
+    fake.expire_all(GROUP);
     sleep(SECOND).await;
     acknowledge(&mut member, 10).await;
     member.close(LIMIT).await.unwrap();
@@ -103,7 +98,7 @@ async fn commit_fails_if_the_session_is_lost_before_or_meanwhile() {
 async fn cancelled_close_commits_in_the_background() {
     let (fake, _client, member) = uncommitted("").await;
     assert!(member.close(LIMIT).now_or_never().is_none());
-    until("it has left", || fake.group(GROUP).members.is_empty()).await;
+    until("it has left", || fake.group(GROUP).members().is_empty()).await;
     assert_eq!(fake.committed(GROUP, 0), Some(3));
 }
 
@@ -159,7 +154,7 @@ async fn client_closes_its_consumers_and_refuses_later_requests() {
             .unwrap()
             .unwrap();
         assert_eq!(fake.committed(GROUP, 0), Some(3));
-        assert!(fake.group(GROUP).members.is_empty());
+        assert!(fake.group(GROUP).members().is_empty());
         if let Some(mut member) = member {
             assert!(member.next().await.is_none());
         }
@@ -209,7 +204,7 @@ async fn client_flushes_and_closes_its_producers() {
 async fn commit_reports_lost_acknowledgements_once_unless_they_were_repeated() {
     for (repeated, expected) in [(1, Err(ErrorKind::Fenced)), (3, Ok(()))] {
         let (fake, _client, mut member) = uncommitted("").await;
-        fake.expire(GROUP, &fake.group(GROUP).members[0].join.member_id);
+        fake.expire_all(GROUP);
         sleep(SECOND).await;
         acknowledge(&mut member, repeated).await;
         let control = member.control();

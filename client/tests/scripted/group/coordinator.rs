@@ -37,7 +37,7 @@ async fn member_follows_a_coordinator_that_moves_and_loses_nothing() {
     let is_same =
         |join: &qute_proto::v1::Join| (join.member_epoch, &join.member_id) == (1, &first.member_id);
     assert!(joins.iter().all(is_same));
-    assert_eq!(fake.group(GROUP).generation, 1);
+    assert_eq!(fake.group(GROUP).generation(), 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -91,7 +91,7 @@ async fn close_is_carried_out_over_a_stream_that_breaks() {
     fake.cut_sessions();
     member.close(LIMIT).await.unwrap();
     assert_eq!(fake.committed(GROUP, 0), Some(3));
-    assert!(fake.group(GROUP).members.is_empty());
+    assert!(fake.group(GROUP).members().is_empty());
 }
 
 #[tokio::test(start_paused = true)]

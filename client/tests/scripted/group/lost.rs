@@ -47,11 +47,10 @@ async fn member_that_was_expelled_loses_its_partitions_and_joins_anew() {
     let client = fake.client().await;
     let mut member = join(&client).await;
     next(&mut member).await;
-    let id = fake.group(GROUP).members[0].join.member_id.clone();
-    fake.expire(GROUP, &id);
+    fake.expire_all(GROUP);
     assert_eq!(next_lost(&mut member).await, partitions(0..2));
     assert_eq!(assigned(next(&mut member).await), partitions(0..2));
-    assert_eq!(fake.group(GROUP).members[0].join.member_epoch, 2);
+    assert_eq!(fake.group(GROUP).members().iter().next().unwrap().epoch, 2);
 }
 
 #[tokio::test(start_paused = true)]
@@ -77,18 +76,7 @@ async fn claim_that_is_reset_by_force_is_lost_and_read_from_where_it_was_set() {
     while held.len() < 20 {
         held.push(member.next().await.unwrap().unwrap());
     }
-    fake.change(|state| {
-        let group = state.groups.groups.get_mut(GROUP).unwrap();
-        let ((topic_id, partition), slot) = group.slots.iter_mut().next().unwrap();
-        slot.claim_epoch += 1;
-        slot.committed = Some(qute_proto::v1::CommittedOffset {
-            topic_id: topic_id.clone(),
-            partition: *partition,
-            offset: 15,
-            ..Default::default()
-        });
-        group.revision += 1;
-    });
+    fake.change(|state| force_reset(state, 0, Some(15)));
     assert_eq!(next_lost(&mut member).await, partitions([0]));
     assert!(held.into_iter().all(|record| !record.ack()));
     assert_eq!(member.next().await.unwrap().unwrap().offset, 15);

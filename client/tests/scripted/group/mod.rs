@@ -23,6 +23,9 @@ use qute_client::{
     Batch, Client, ConsumedRecord, Consumer, ConsumerBuilder, ErrorKind, Event, HandlerError,
     Interceptor, Position, ProducerConfig, ReadError, Received, Record, TopicPartition,
 };
+use qute_proto::internal::groups_command::Command;
+use qute_proto::internal::{JoinMember, PublishAssignment, ResetClaims};
+use qute_proto::v1;
 use tokio::time::{sleep, timeout};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -38,6 +41,43 @@ fn group(client: &Client) -> ConsumerBuilder {
 
 async fn join(client: &Client) -> Consumer {
     group(client).open().await.unwrap()
+}
+
+/// Adds a member without a stream, which holds these partitions of its first topic.
+pub(crate) fn seat(fake: &Fake, join: &v1::Join, partitions: std::ops::Range<u32>) {
+    let apply = |command| fake.change(|state| state.apply(command)).unwrap();
+    apply(Command::Join(JoinMember {
+        join: Some(join.clone()),
+        ..Default::default()
+    }));
+    apply(Command::Publish(PublishAssignment {
+        group: join.group.clone(),
+        member_id: join.member_id.clone(),
+        generation: fake.group(&join.group).generation(),
+        assignment: vec![v1::MemberAssignment {
+            member_id: join.member_id.clone(),
+            partitions: vec![v1::TopicPartitions {
+                topic_id: join.topics[0].topic_id.clone(),
+                partitions: partitions.collect(),
+            }],
+        }],
+    }));
+}
+
+/// Sets or removes a committed offset. A claim on the partition gets a new epoch.
+fn force_reset(state: &mut fake::State, partition: u32, offset: Option<u64>) {
+    let request = Some(v1::ResetOffsetsRequest {
+        group: GROUP.to_owned(),
+        offsets: vec![v1::OffsetReset {
+            topic_id: state.topics[TOPIC].0.to_wire(),
+            partition,
+            offset,
+        }],
+        force: true,
+    });
+    state
+        .apply(Command::Reset(ResetClaims { request }))
+        .unwrap();
 }
 
 /// The next event, which has to come.
@@ -190,7 +230,7 @@ async fn group_reads_everything_once_and_goes_on_where_it_has_committed() {
             assert!(batch.ack());
         }
         member.close(LIMIT).await.unwrap();
-        assert!(fake.group(GROUP).members.is_empty());
+        assert!(fake.group(GROUP).members().is_empty());
         for (&partition, &offset) in &next_offset {
             assert_eq!(fake.committed(GROUP, partition), Some(offset));
         }
@@ -212,7 +252,7 @@ async fn group_starts_where_it_is_told_and_commits_that_it_did() {
     })
     .await;
     drop(first);
-    until("it has left", || fake.group(GROUP).members.is_empty()).await;
+    until("it has left", || fake.group(GROUP).members().is_empty()).await;
     fill(&client, 1, 100..110).await;
     let mut second = builder.open().await.unwrap();
     assert_eq!(next_batch(&mut second).await[0].offset, 100);
@@ -232,7 +272,7 @@ async fn wrong_settings_of_a_member_are_refused() {
     );
     let single = client.consumer((TOPIC, 0)).group(GROUP);
     assert_eq!(code(single).await, "invalid_argument");
-    assert!(fake.group(GROUP).members.is_empty());
+    assert!(fake.group(GROUP).members().is_empty());
     fake.change(|state| {
         let mut refusal = fake::error(qute_proto::v1::ErrorCode::InconsistentAssignor);
         refusal.message = "the group uses sticky 1, the member has sticky 2".to_owned();
@@ -279,7 +319,7 @@ async fn open_that_is_dropped_leaves_no_member_behind() {
     until("all have left", || {
         let state = fake.state.lock();
         let members = state.groups.groups.get(GROUP);
-        members.map_or(0, |it| it.members.len()) == 0 && state.groups.sessions == 0
+        members.map_or(0, |it| it.members().len()) == 0 && state.groups.sessions == 0
     })
     .await;
 }
@@ -311,14 +351,23 @@ async fn member_with_a_name_keeps_its_place_and_its_successor_has_it_at_once() {
     fill(&client, 2, 0..20).await;
     let mut first = group(&client).instance("one").open().await.unwrap();
     assert!(first.next().await.unwrap().unwrap().ack());
-    let generation = fake.group(GROUP).generation;
+    let generation = fake.group(GROUP).generation();
     first.close(LIMIT).await.unwrap();
     assert!(fake.state.lock().groups.leaves[0].keep_place);
     let commits = fake.state.lock().groups.commits.clone();
     assert!(commits.contains(&(0, 1)), "{commits:?}");
     let mut second = group(&client).instance("one").open().await.unwrap();
     assert_eq!(assigned(next(&mut second).await), partitions(0..2));
-    assert_eq!(fake.group(GROUP).generation, generation);
+    assert_eq!(fake.group(GROUP).generation(), generation);
+}
+
+#[tokio::test(start_paused = true)]
+async fn deleted_topic_takes_its_committed_offsets_along() {
+    let (fake, client) = filled(1).await;
+    let commit = [qute_client::group::OffsetCommit::new(TOPIC, 0, 1)];
+    client.groups().commit(GROUP, commit).await.unwrap();
+    client.delete_topic(TOPIC).await.unwrap();
+    assert_eq!(fake.committed(GROUP, 0), None);
 }
 
 #[tokio::test(start_paused = true)]
@@ -520,6 +569,6 @@ async fn member_with_an_end_ends_once_it_has_read_all_that_it_is_to_read() {
     let mut seen: Vec<u32> = records.collect().await;
     seen.sort_unstable();
     assert_eq!(seen, (0..30).collect::<Vec<_>>());
-    until("it has left", || fake.group(GROUP).members.is_empty()).await;
+    until("it has left", || fake.group(GROUP).members().is_empty()).await;
     assert_eq!(bounded().await.unwrap().count().await, 0);
 }

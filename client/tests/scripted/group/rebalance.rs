@@ -188,22 +188,15 @@ async fn many_members_settle_with_each_partition_in_one_hand() {
         }));
     }
     let settled = |fake: &Fake| {
-        let group = fake.group(GROUP);
-        let mut counts: BTreeMap<Vec<u8>, usize> = BTreeMap::new();
-        for slot in group.slots.values() {
-            if slot.holder == slot.target
-                && let Some(holder) = &slot.holder
-            {
-                *counts.entry(holder.to_vec()).or_default() += 1;
-            }
-        }
-        counts.len() == 5
-            && counts.values().sum::<usize>() == 12
-            && counts.values().all(|it| *it >= 2)
+        let members = fake.group(GROUP).describe(GROUP, 0, 0).members;
+        let settled = members.iter().filter(|it| it.claims == it.targets);
+        let claims = settled.flat_map(|it| &it.claims);
+        let counts: Vec<_> = claims.map(|it| it.partitions.len()).collect();
+        counts.len() == 5 && counts.iter().sum::<usize>() == 12 && counts.iter().all(|it| *it >= 2)
     };
     until("two or three each", || settled(&fake)).await;
     for member in members {
         member.abort();
     }
-    until("all have left", || fake.group(GROUP).members.is_empty()).await;
+    until("all have left", || fake.group(GROUP).members().is_empty()).await;
 }

@@ -28,10 +28,7 @@ async fn grow(fake: &Fake) {
 
 /// As if the member had crashed before its first commit of partition 1.
 fn forget_second_offset(fake: &Fake) {
-    fake.change(|state| {
-        let group = state.groups.groups.get_mut(GROUP).unwrap();
-        group.slots.values_mut().nth(1).unwrap().committed = None;
-    });
+    fake.change(|state| force_reset(state, 1, None));
 }
 
 #[tokio::test(start_paused = true)]

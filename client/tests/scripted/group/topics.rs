@@ -64,9 +64,7 @@ async fn deleted_topic_is_given_up_and_the_others_go_on() {
         state.topics.remove("other");
     });
     until("the group has given it up", || {
-        let group = fake.group(GROUP);
-        let held = group.slots.values().filter(|slot| slot.holder.is_some());
-        held.count() == 2
+        fake.group(GROUP).describe(GROUP, 0, 0).claims.len() == 2
     })
     .await;
     write(&client, 0, 1).await;

@@ -11,28 +11,9 @@ async fn bounded(client: &Client) -> Consumer {
 /// Adds a member that holds partition 0 and does nothing. Returns its id.
 async fn seat_silent_member(fake: &Fake, client: &Client) -> Vec<u8> {
     join(client).await.close(LIMIT).await.unwrap();
-    fake.change(|state| {
-        let join = state.groups.joins[0].clone();
-        let (id, topic) = (join.member_id.to_vec(), join.topics[0].topic_id.clone());
-        let group = state.groups.groups.get_mut(GROUP).unwrap();
-        group.seat(join, &topic, 0..1);
-        id
-    })
-}
-
-/// A member with an end, which computes the assignment in place of the silent one.
-async fn bounded_beside_silent_member(fake: &Fake, client: &Client) -> Consumer {
-    let member = bounded(client).await;
-    fake.change(|state| {
-        state
-            .groups
-            .groups
-            .get_mut(GROUP)
-            .unwrap()
-            .members
-            .reverse()
-    });
-    member
+    let join = fake.state.lock().groups.joins[0].clone();
+    seat(fake, &join, 0..1);
+    join.member_id.to_vec()
 }
 
 #[tokio::test(start_paused = true)]
@@ -56,7 +37,7 @@ async fn member_waits_for_the_partitions_of_a_crashed_member() {
         let client = fake.client().await;
         fill(&client, partitions, 0..10).await;
         let crashed = seat_silent_member(&fake, &client).await;
-        let member = bounded_beside_silent_member(&fake, &client).await;
+        let member = bounded(&client).await;
         let reading = tokio::spawn(read_to_end(member));
         sleep(10 * SECOND).await;
         fake.expire(GROUP, &crashed);
@@ -70,7 +51,7 @@ async fn wait_for_a_crashed_member_begins_again_with_a_new_coordinator() {
     let client = fake.client().await;
     fill(&client, 1, 0..10).await;
     let crashed = seat_silent_member(&fake, &client).await;
-    let member = bounded_beside_silent_member(&fake, &client).await;
+    let member = bounded(&client).await;
     let reading = tokio::spawn(read_to_end(member));
     sleep(9 * SECOND).await;
     fake.set_coordinator(GROUP, 2, 7);
@@ -89,7 +70,7 @@ async fn member_does_not_wait_for_partitions_without_unread_records() {
             read_to_end(bounded(&client).await).await;
         }
         seat_silent_member(&fake, &client).await;
-        let member = bounded_beside_silent_member(&fake, &client).await;
+        let member = bounded(&client).await;
         assert!(
             timeout(SECOND, read_to_end(member))
                 .await
@@ -142,7 +123,7 @@ async fn run_handles_a_record_whose_claim_is_lost_before_its_retry() {
     let member = bounded(&client).await;
     let run = tokio::spawn(member.run(RunPolicy::default(), handler, std::future::pending()));
     sleep(2 * SECOND).await;
-    fake.expire(GROUP, &fake.group(GROUP).members[0].join.member_id);
+    fake.expire_all(GROUP);
     let report = timeout(3 * LIMIT, run).await.expect("the run ends");
     assert_eq!(report.unwrap().unwrap().handled, 1);
     assert_eq!(fake.committed(GROUP, 0), Some(1));
@@ -164,7 +145,7 @@ async fn caught_up_does_not_succeed_by_a_lost_session_or_a_close() {
     let control = member.control();
     let waiting = tokio::spawn(async move { control.caught_up().await });
     sleep(SECOND).await;
-    fake.expire(GROUP, &fake.group(GROUP).members[0].join.member_id);
+    fake.expire_all(GROUP);
     sleep(5 * SECOND).await;
     assert!(!waiting.is_finished());
     member.close(LIMIT).await.unwrap();

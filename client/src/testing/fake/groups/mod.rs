@@ -1,28 +1,32 @@
-//! The `Groups` service of the scripted broker: coordinators that keep the rules that members lean on, and
-//! a script that says what goes wrong.
+//! The `Groups` service of the scripted broker: its coordinators apply the commands of real ones to the same
+//! state machine, and a script says what goes wrong.
 //!
 //! `__groups` is made by the first FindCoordinator. A group is with whoever leads its partition
 //! ([`Fake::set_coordinator`]). Nobody expires by time: [`Fake::expire`].
 
 mod queue;
-mod state;
+mod session;
 
-use std::collections::{BTreeSet, VecDeque};
-
+pub use qute_proto::group_state::Group;
+use qute_proto::group_state::{self, AppliedAt, commit_of};
+use qute_proto::ids::MemberId;
+use qute_proto::internal::groups_command::Command;
+use qute_proto::internal::{CommitClaims, ExpireMembers, MemberEpoch, RemoveGroup, ResetClaims};
 use qute_proto::partition::partition_of;
+use qute_proto::queue::UNFINISHED_MAX;
 use qute_proto::v1::groups_server::Groups;
-use qute_proto::v1::session_request::Request as Asked;
-use qute_proto::v1::session_response::Response as Told;
-use tokio::sync::mpsc::UnboundedSender;
 
 use super::*;
-pub use state::Group;
 
 pub const GROUPS: &str = "__groups";
 
 /// The script, and what has happened.
 pub struct Script {
-    pub groups: BTreeMap<String, Group>,
+    pub groups: group_state::Groups,
+    /// Stands for the Raft index of the last command.
+    index: u64,
+    /// The number of open streams, by member id.
+    streams: BTreeMap<Bytes, usize>,
     /// Partitions of `__groups`, and who leads them when they are made.
     pub partitions: usize,
     pub created_leader: (u64, u64),
@@ -65,7 +69,9 @@ impl Default for Script {
     fn default() -> Self {
         Self {
             delay: std::time::Duration::ZERO,
-            groups: BTreeMap::new(),
+            groups: group_state::Groups::default(),
+            index: 0,
+            streams: BTreeMap::new(),
             partitions: 4,
             created_leader: (1, 1),
             refuse: VecDeque::new(),
@@ -106,10 +112,25 @@ impl Fake {
 
     /// The member's session has expired.
     pub fn expire(&self, group: &str, member: &[u8]) {
-        self.change(|state| {
-            let group = state.groups.groups.get_mut(group).unwrap();
-            group.remove(member);
+        let known = self.group(group);
+        let members = known
+            .members()
+            .iter()
+            .filter(|it| it.id.to_wire() == member);
+        let members = members.map(|it| MemberEpoch {
+            member_id: it.id.to_wire(),
+            member_epoch: it.epoch,
         });
+        let (group, members) = (group.to_owned(), members.collect());
+        let expiry = Command::Expire(ExpireMembers { group, members });
+        self.change(|state| state.apply(expiry)).unwrap();
+    }
+
+    /// The sessions of all members have expired.
+    pub fn expire_all(&self, group: &str) {
+        for member in self.group(group).members().iter() {
+            self.expire(group, &member.id.to_wire());
+        }
     }
 
     /// Ends all sessions without a word.
@@ -123,14 +144,13 @@ impl Fake {
         let Some(group) = state.groups.groups.get(group) else {
             return false;
         };
-        let read: BTreeSet<Bytes> = group.topics().collect();
+        let read: BTreeSet<TopicId> = group.topics().collect();
         let topics = state.topics.values();
-        let mut topics = topics.filter(|(id, _)| read.contains(&id.to_wire()[..]));
+        let mut topics = topics.filter(|(id, _)| read.contains(id));
         !read.is_empty()
             && topics.all(|(id, partitions)| {
                 (0..).zip(partitions).all(|(number, partition)| {
-                    let slot = group.slots.get(&(id.to_wire(), number));
-                    let committed = slot.and_then(|slot| slot.committed.as_ref());
+                    let committed = group.offset(*id, number);
                     committed.map_or(partition.log_start, |it| it.offset) >= partition.next_offset
                 })
             })
@@ -138,13 +158,32 @@ impl Fake {
 
     pub fn committed(&self, group: &str, partition: u32) -> Option<u64> {
         let group = self.group(group);
-        let mut slots = group.slots.iter();
-        let (_, slot) = slots.find(|((_, number), _)| *number == partition)?;
-        slot.committed.as_ref().map(|it| it.offset)
+        let committed = group.offsets().find(|it| it.partition == partition);
+        committed.map(|it| it.offset)
     }
 }
 
 impl State {
+    /// Applies a command of `__groups`, and returns the result of each of its offsets.
+    pub fn apply(&mut self, command: Command) -> Result<Vec<v1::OffsetCommitted>, v1::Error> {
+        self.groups.index += 1;
+        let at = AppliedAt {
+            index: self.groups.index,
+            time_ms: self.clock_ms.unwrap_or_else(env::unix_ms),
+        };
+        let offsets = offsets_of(&command);
+        let reply = self.groups.groups.apply(at, command).reply;
+        if reply.code != 0 {
+            return Err(v1::Error::new(reply.code(), reply.message));
+        }
+        for ((partition, offset), result) in offsets.into_iter().zip(&reply.offsets) {
+            if let (Some(offset), None) = (offset, &result.error) {
+                self.groups.commits.push((partition, offset));
+            }
+        }
+        Ok(reply.offsets)
+    }
+
     fn make_groups(&mut self) {
         if !self.topics.contains_key(GROUPS) {
             self.cluster_index += 1;
@@ -162,26 +201,23 @@ impl State {
         &mut self.topics.get_mut(GROUPS).unwrap().1
     }
 
-    fn groups_partition(&mut self, group: &str) -> usize {
-        let partitions = u32::try_from(self.groups_topic().len()).unwrap();
-        partition_of(group.as_bytes(), partitions) as usize
+    fn groups_partition(&self, group: &str) -> usize {
+        let partitions = self.topics.get(GROUPS).map_or(1, |it| it.1.len());
+        partition_of(group.as_bytes(), partitions as u32) as usize
     }
 
-    /// Why this broker does not coordinate what is in this partition of `__groups`.
-    fn not_coordinator(&mut self, broker: u64, partition: usize) -> Option<v1::Error> {
-        if !self.topics.contains_key(GROUPS) {
-            return Some(error(ErrorCode::NotLeader));
+    /// The epoch in which this broker leads a partition of `__groups`.
+    fn leads(&self, broker: u64, partition: usize) -> Result<u64, v1::Error> {
+        match self.topics.get(GROUPS).map(|it| it.1[partition].leader) {
+            Some((leader, epoch)) if leader == broker => Ok(epoch),
+            Some((leader, epoch)) => Err(not_leader(leader, epoch)),
+            None => Err(error(ErrorCode::NotLeader)),
         }
-        let (leader, epoch) = self.groups_topic()[partition].leader;
-        (leader != broker).then(|| not_leader(leader, epoch))
     }
 
-    fn coordinates(&mut self, broker: u64, group: &str) -> Option<v1::Error> {
-        if !self.topics.contains_key(GROUPS) {
-            return Some(error(ErrorCode::NotLeader));
-        }
-        let partition = self.groups_partition(group);
-        self.not_coordinator(broker, partition)
+    /// The epoch in which this broker coordinates the group.
+    fn coordinates(&self, broker: u64, group: &str) -> Result<u64, v1::Error> {
+        self.leads(broker, self.groups_partition(group))
     }
 }
 
@@ -191,7 +227,7 @@ impl Endpoint {
         &self,
         group: &str,
         refused: impl FnOnce(v1::Error) -> R,
-        done: impl FnOnce(&mut State) -> R,
+        done: impl FnOnce(&mut State) -> Result<R, v1::Error>,
     ) -> Result<Response<R>, Status> {
         if self.fake.state.lock().groups.silent == Some(self.broker) {
             std::future::pending::<()>().await;
@@ -203,11 +239,11 @@ impl Endpoint {
         self.fake.change(|state| {
             state.groups.calls.push(self.broker);
             let scripted = state.groups.refuse.pop_front();
-            let elsewhere = || state.coordinates(self.broker, group);
+            let elsewhere = || state.coordinates(self.broker, group).err();
             if let Some(error) = scripted.or_else(elsewhere) {
                 return Ok(Response::new(refused(error)));
             }
-            let answer = done(state);
+            let answer = done(state).unwrap_or_else(refused);
             if state.groups.cut_calls > 0 {
                 state.groups.cut_calls -= 1;
                 return Err(Status::unavailable("cut"));
@@ -250,17 +286,8 @@ impl Groups for Endpoint {
         &self,
         request: Request<Streaming<v1::SessionRequest>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
-        let (answers, stream) = mpsc::unbounded_channel();
-        let session = Session {
-            endpoint: self.clone(),
-            answers,
-            member: None,
-            told: None,
-        };
-        tokio::spawn(session.run(request.into_inner()));
-        Ok(Response::new(Box::pin(UnboundedReceiverStream::new(
-            stream,
-        ))))
+        let stream = session::open(self.clone(), request.into_inner());
+        Ok(Response::new(stream))
     }
 
     async fn commit_offsets(
@@ -272,14 +299,18 @@ impl Groups for Endpoint {
             error: Some(error),
             ..Default::default()
         };
-        if self.fake.state.lock().groups.mute_commits {
-            let _ = self
-                .group_call(&request.group, refused, |state| commit(state, &request))
-                .await;
+        let done = |state: &mut State| {
+            Ok(v1::CommitOffsetsResponse {
+                results: state.apply(commit_command(request.clone()))?,
+                error: None,
+            })
+        };
+        let is_mute = self.fake.state.lock().groups.mute_commits;
+        let answer = self.group_call(&request.group, refused, done).await;
+        if is_mute {
             std::future::pending::<()>().await;
         }
-        let done = |state: &mut State| commit(state, &request);
-        self.group_call(&request.group, refused, done).await
+        answer
     }
 
     async fn fetch_offsets(
@@ -291,10 +322,12 @@ impl Groups for Endpoint {
             error: Some(error),
             ..Default::default()
         };
-        let done = |state: &mut State| v1::FetchOffsetsResponse {
-            offsets: (state.groups.groups.get(&request.group))
-                .map_or_else(Vec::new, Group::offsets),
-            error: None,
+        let done = |state: &mut State| {
+            let group = state.groups.groups.get(&request.group);
+            Ok(v1::FetchOffsetsResponse {
+                offsets: group.into_iter().flat_map(Group::offsets).collect(),
+                error: None,
+            })
         };
         self.group_call(&request.group, refused, done).await
     }
@@ -308,7 +341,7 @@ impl Groups for Endpoint {
         } = request.into_inner();
         self.fake.change(|state| {
             state.groups.calls.push(self.broker);
-            let error = state.not_coordinator(self.broker, partition as usize);
+            let error = state.leads(self.broker, partition as usize).err();
             if error.is_some() {
                 return Ok(Response::new(v1::ListGroupsResponse {
                     error,
@@ -316,17 +349,13 @@ impl Groups for Endpoint {
                 }));
             }
             let page = state.groups.page;
-            let names: Vec<String> = state.groups.groups.keys().cloned().collect();
-            let mut here: Vec<_> = names
-                .into_iter()
-                .filter(|name| *name > after)
-                .filter(|name| state.groups_partition(name) == partition as usize)
-                .collect();
+            let mut here: Vec<_> = state.groups.groups.iter_after(&after).collect();
+            here.retain(|(name, _)| state.groups_partition(name) == partition as usize);
             let more = here.len() > page;
             here.truncate(page);
             let groups = here
                 .iter()
-                .map(|name| state.groups.groups[name].listing(name));
+                .map(|(name, group)| group.listing(name, env::unix_ms(), UNFINISHED_MAX));
             Ok(Response::new(v1::ListGroupsResponse {
                 groups: groups.collect(),
                 more,
@@ -344,18 +373,14 @@ impl Groups for Endpoint {
             error: Some(error),
             ..Default::default()
         };
-        let broker = self.broker;
         let done = |state: &mut State| {
-            let partition = state.groups_partition(&name);
-            let coordinator_epoch = state.groups_topic()[partition].leader.1;
-            match state.groups.groups.get(&name) {
-                None => refused(error(ErrorCode::UnknownGroup)),
-                Some(group) => v1::DescribeGroupResponse {
-                    coordinator: broker,
-                    coordinator_epoch,
-                    ..group.describe(&name)
-                },
-            }
+            let group = state.groups.groups.get(&name);
+            let group = group.ok_or_else(|| error(ErrorCode::UnknownGroup))?;
+            Ok(v1::DescribeGroupResponse {
+                coordinator: self.broker,
+                coordinator_epoch: state.coordinates(self.broker, &name)?,
+                ..group.describe(&name, env::unix_ms(), UNFINISHED_MAX)
+            })
         };
         self.group_call(&name, refused, done).await
     }
@@ -367,15 +392,13 @@ impl Groups for Endpoint {
         let request = request.into_inner();
         let refused = |error| v1::ResetOffsetsResponse { error: Some(error) };
         let done = |state: &mut State| {
-            let groups = &mut state.groups.groups;
-            let sets_offset = request.offsets.iter().any(|it| it.offset.is_some());
-            if !sets_offset && !groups.contains_key(&request.group) {
-                return refused(error(ErrorCode::UnknownGroup));
+            if state.groups.groups.get(&request.group).is_none() {
+                // A reset needs a group that exists, and a commit creates one.
+                state.apply(commit_command(commit_of(&request)))?;
             }
-            let group = groups.entry(request.group.clone()).or_default();
-            v1::ResetOffsetsResponse {
-                error: group.reset(&request).err(),
-            }
+            let request = Some(request.clone());
+            state.apply(Command::Reset(ResetClaims { request }))?;
+            Ok(v1::ResetOffsetsResponse::default())
         };
         self.group_call(&request.group, refused, done).await
     }
@@ -402,240 +425,29 @@ impl Groups for Endpoint {
         let name = request.into_inner().group;
         let refused = |error| v1::DeleteGroupResponse { error: Some(error) };
         let done = |state: &mut State| {
-            let found = state.groups.groups.get(&name);
-            let error = match found.map(|group| group.members.is_empty()) {
-                None => Some(error(ErrorCode::UnknownGroup)),
-                Some(false) => Some(error(ErrorCode::GroupNotEmpty)),
-                Some(true) => None,
-            };
-            if error.is_none() {
-                state.groups.groups.remove(&name);
-            }
-            v1::DeleteGroupResponse { error }
+            let group = name.clone();
+            state.apply(Command::Remove(RemoveGroup { group }))?;
+            Ok(v1::DeleteGroupResponse::default())
         };
         self.group_call(&name, refused, done).await
     }
 }
 
-fn commit(state: &mut State, request: &v1::CommitOffsetsRequest) -> v1::CommitOffsetsResponse {
-    let script = &mut state.groups;
-    let is_member = !request.member_id.is_empty();
-    if is_member && !script.groups.contains_key(&request.group) {
-        return v1::CommitOffsetsResponse {
-            error: Some(error(ErrorCode::UnknownMember)),
-            ..Default::default()
-        };
-    }
-    let group = script.groups.entry(request.group.clone()).or_default();
-    match group.commit(request) {
-        Err(error) => v1::CommitOffsetsResponse {
-            error: Some(error),
-            ..Default::default()
-        },
-        Ok(results) => {
-            let taken = request.offsets.iter().zip(&results);
-            let taken = taken.filter(|(_, result)| result.error.is_none());
-            script
-                .commits
-                .extend(taken.map(|(offset, _)| (offset.partition, offset.offset)));
-            v1::CommitOffsetsResponse {
-                results,
-                error: None,
-            }
-        }
-    }
+fn commit_command(request: v1::CommitOffsetsRequest) -> Command {
+    let request = Some(request);
+    Command::Commit(CommitClaims { request })
 }
 
-/// A stream of a member.
-struct Session {
-    endpoint: Endpoint,
-    answers: UnboundedSender<Result<v1::SessionResponse, Status>>,
-    /// Group and id, once joined.
-    member: Option<(String, Bytes)>,
-    /// The last update sent.
-    told: Option<v1::GroupUpdate>,
-}
-
-impl Session {
-    async fn run(mut self, mut requests: Streaming<v1::SessionRequest>) {
-        let fake = self.endpoint.fake.clone();
-        let cuts = {
-            let mut state = fake.state.lock();
-            state.groups.sessions += 1;
-            state.groups.session_cuts
-        };
-        let mut changed = fake.changed.subscribe();
-        loop {
-            tokio::select! {
-                request = requests.next() => match request {
-                    Some(Ok(v1::SessionRequest { request: Some(request) })) => {
-                        if !self.serve(request) {
-                            break;
-                        }
-                    }
-                    _ => break,
-                },
-                _ = changed.changed() => {
-                    if fake.state.lock().groups.session_cuts > cuts {
-                        let _ = self.answers.send(Err(Status::unavailable("cut")));
-                        break;
-                    }
-                    if !self.update() {
-                        break;
-                    }
-                }
-            }
+/// The partition and the offset of each item of a commit, a release or a leave.
+fn offsets_of(command: &Command) -> Vec<(u32, Option<u64>)> {
+    let released = |it: &v1::ClaimRelease| (it.partition, it.offset);
+    match command {
+        Command::Commit(it) => {
+            let offsets = it.request.iter().flat_map(|it| &it.offsets);
+            offsets.map(|it| (it.partition, Some(it.offset))).collect()
         }
-        fake.change(|state| state.groups.sessions -= 1);
+        Command::Release(it) => it.claims.iter().map(released).collect(),
+        Command::Leave(it) => it.claims.iter().map(released).collect(),
+        _ => Vec::new(),
     }
-
-    fn tell(&self, response: Told) {
-        let _ = self.answers.send(Ok(v1::SessionResponse {
-            response: Some(response),
-        }));
-    }
-
-    /// False: the session has ended.
-    fn serve(&mut self, request: Asked) -> bool {
-        let (endpoint, member) = (self.endpoint.clone(), self.member.clone());
-        let told = endpoint.fake.change(|state| {
-            let broker = endpoint.broker;
-            if let Some((group, _)) = &member
-                && let Some(error) = state.coordinates(broker, group)
-            {
-                return Err(error);
-            }
-            match (request, &member) {
-                (Asked::Join(join), None) => {
-                    state.groups.joins.push(join.clone());
-                    let scripted = state.groups.refuse_join.pop_front();
-                    let elsewhere = || state.coordinates(broker, &join.group);
-                    if let Some(error) = scripted.or_else(elsewhere) {
-                        return Err(error);
-                    }
-                    self.member = Some((join.group.clone(), join.member_id.clone()));
-                    let partition = state.groups_partition(&join.group);
-                    let coordinator_epoch = state.groups_topic()[partition].leader.1;
-                    let session_timeout_ms = join.session_timeout_ms;
-                    let groups = &mut state.groups.groups;
-                    let group = groups.entry(join.group.clone()).or_default();
-                    group.join(join)?;
-                    Ok(Some(Told::Joined(v1::Joined {
-                        coordinator_epoch,
-                        session_timeout_ms,
-                    })))
-                }
-                (Asked::Heartbeat(v1::Heartbeat { sequence }), Some(_)) => {
-                    state.groups.heartbeats += 1;
-                    let ack = Told::Heartbeat(v1::HeartbeatAck { sequence });
-                    Ok((!state.groups.mute_heartbeats).then_some(ack))
-                }
-                (Asked::Commit(asked), Some((name, id))) => {
-                    let group = state.groups.groups.get(name);
-                    let member = group.and_then(|group| group.member(id));
-                    let request = v1::CommitOffsetsRequest {
-                        group: name.clone(),
-                        member_id: id.clone(),
-                        member_epoch: member.map_or(0, |it| it.join.member_epoch),
-                        offsets: asked.offsets,
-                    };
-                    let committed = commit(state, &request);
-                    let first_refusal = committed.results.iter().find_map(|it| it.error.clone());
-                    let done = Told::Done(v1::Done {
-                        correlation_id: asked.correlation_id,
-                        error: committed.error.or(first_refusal),
-                        offsets: committed.results,
-                    });
-                    Ok((!state.groups.mute_commits).then_some(done))
-                }
-                (request, Some((name, id))) => {
-                    let script = &mut state.groups;
-                    let Some(group) = script.groups.get_mut(name) else {
-                        return Err(error(ErrorCode::UnknownMember));
-                    };
-                    let mute = script.mute_commits;
-                    let (correlation_id, result) = match request {
-                        Asked::Topics(it) => (it.correlation_id, group.subscribe(id, it.topics)),
-                        Asked::Publish(it) if script.ignore_publish => (it.correlation_id, Ok(())),
-                        Asked::Publish(it) => (it.correlation_id, group.publish(&it)),
-                        Asked::Release(it) => {
-                            let result = group.release(id, &it.claims, &mut script.commits);
-                            if mute {
-                                return Ok(None);
-                            }
-                            (it.correlation_id, result)
-                        }
-                        Asked::Leave(it) => {
-                            script.leaves.push(it.clone());
-                            let result = group.leave(id, &it, &mut script.commits);
-                            (it.correlation_id, result)
-                        }
-                        Asked::Join(_) | Asked::Heartbeat(_) | Asked::Commit(_) => {
-                            return Err(error(ErrorCode::InvalidArgument));
-                        }
-                    };
-                    Ok(Some(Told::Done(v1::Done {
-                        correlation_id,
-                        error: result.err(),
-                        offsets: Vec::new(),
-                    })))
-                }
-                (_, None) => Err(error(ErrorCode::InvalidArgument)),
-            }
-        });
-        match told {
-            Ok(told) => {
-                if let Some(told) = told {
-                    self.tell(told);
-                }
-                self.update()
-            }
-            Err(error) => {
-                self.tell(Told::Error(error));
-                false
-            }
-        }
-    }
-
-    /// Sends what has changed for the member; false if it is none any more.
-    fn update(&mut self) -> bool {
-        let Some((name, id)) = &self.member else {
-            return true;
-        };
-        let mut state = self.endpoint.fake.state.lock();
-        if let Some(error) = state.coordinates(self.endpoint.broker, name) {
-            drop(state);
-            self.tell(Told::Error(error));
-            return false;
-        }
-        let group = state.groups.groups.get(name);
-        let update = group.and_then(|group| group.update_for(id));
-        let update = update.map(|update| match state.groups.omit_metadata {
-            true => without_metadata(update),
-            false => update,
-        });
-        drop(state);
-        match update {
-            None => {
-                self.tell(Told::Error(error(ErrorCode::UnknownMember)));
-                false
-            }
-            Some(update) => {
-                if self.told.as_ref() != Some(&update) {
-                    self.told = Some(update.clone());
-                    self.tell(Told::Update(update));
-                }
-                true
-            }
-        }
-    }
-}
-
-fn without_metadata(mut update: v1::GroupUpdate) -> v1::GroupUpdate {
-    update.metadata_omitted = true;
-    let committed = update.claims.iter_mut();
-    for offset in committed.filter_map(|claim| claim.committed.as_mut()) {
-        offset.metadata.clear();
-    }
-    update
 }
