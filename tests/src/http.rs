@@ -1,8 +1,6 @@
 //! `GET` against a broker's HTTP port, and its metrics as numbers.
 
 use std::collections::BTreeMap;
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -23,29 +21,18 @@ pub struct Answer {
 /// # Errors
 /// When nothing answers within five seconds.
 pub fn get(address: &str, path: &str) -> Result<Answer> {
-    let socket: SocketAddr = address.parse()?;
-    let mut stream = TcpStream::connect_timeout(&socket, LIMIT)
-        .with_context(|| format!("connect to {address}"))?;
-    stream.set_read_timeout(Some(LIMIT))?;
-    stream.set_write_timeout(Some(LIMIT))?;
-    write!(
-        stream,
-        "GET {path} HTTP/1.0\r\nHost: {address}\r\nConnection: close\r\n\r\n"
-    )?;
-    let mut text = String::new();
-    stream
-        .read_to_string(&mut text)
-        .with_context(|| format!("read {path} from {address}"))?;
-    let (head, body) = text
-        .split_once("\r\n\r\n")
-        .with_context(|| format!("no HTTP header in {text:?}"))?;
-    let status = head
-        .split(' ')
-        .nth(1)
-        .and_then(|code| code.parse().ok())
-        .with_context(|| format!("no status in {head:?}"))?;
-    // HTTP/1.0 has no chunks.
-    let body = body.to_owned();
+    let url = format!("http://{address}{path}");
+    let request = ureq::get(&url)
+        .config()
+        .proxy(None)
+        .max_redirects(0)
+        .http_status_as_error(false)
+        .timeout_connect(Some(LIMIT))
+        .timeout_per_read(Some(LIMIT))
+        .timeout_per_write(Some(LIMIT));
+    let answer = request.build().call().with_context(|| url.clone())?;
+    let status = answer.status().as_u16();
+    let body = std::io::read_to_string(answer.into_body().into_reader()).context(url)?;
     Ok(Answer { status, body })
 }
 

@@ -5,13 +5,15 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use procfs::process::Process;
+use rustix::fs::makedev;
 
 /// Resident memory, in bytes.
 ///
 /// # Errors
 /// When the process is gone.
 pub fn resident_bytes(pid: u32) -> Result<u64> {
-    Ok(field(&format!("/proc/{pid}/status"), "VmRSS:")? * 1024)
+    Ok(process(pid)?.status()?.vmrss.context("it has exited")? * 1024)
 }
 
 /// The most that resident memory has been, in bytes.
@@ -19,7 +21,7 @@ pub fn resident_bytes(pid: u32) -> Result<u64> {
 /// # Errors
 /// When the process is gone.
 pub fn peak_resident_bytes(pid: u32) -> Result<u64> {
-    Ok(field(&format!("/proc/{pid}/status"), "VmHWM:")? * 1024)
+    Ok(process(pid)?.status()?.vmhwm.context("it has exited")? * 1024)
 }
 
 /// CPU time used so far, user and system.
@@ -27,18 +29,9 @@ pub fn peak_resident_bytes(pid: u32) -> Result<u64> {
 /// # Errors
 /// When the process is gone.
 pub fn cpu_time(pid: u32) -> Result<Duration> {
-    let path = format!("/proc/{pid}/stat");
-    let text = std::fs::read_to_string(&path).with_context(|| path.clone())?;
-    // The name in parentheses may hold blanks; utime and stime are fields 14 and 15.
-    let (_, after) = text.rsplit_once(')').context("stat without a name")?;
-    let ticks: u64 = after
-        .split_whitespace()
-        .skip(11)
-        .take(2)
-        .filter_map(|field| field.parse::<u64>().ok())
-        .sum();
-    // USER_HZ, which Linux never changes.
-    Ok(Duration::from_millis(ticks * 10))
+    let stat = process(pid)?.stat()?;
+    let millis = (stat.utime + stat.stime) * 1000 / procfs::ticks_per_second();
+    Ok(Duration::from_millis(millis))
 }
 
 /// Bytes that the device has taken that holds this directory, from all programs. Where the file system does not name its device,
@@ -49,16 +42,13 @@ pub fn cpu_time(pid: u32) -> Result<Duration> {
 pub fn written_bytes(dir: &Path, processes: &[u32]) -> Result<u64> {
     const SECTOR: u64 = 512;
     let device = std::fs::metadata(dir)?.dev();
-    let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
-    let Ok(device) = std::fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/stat")) else {
-        let counts = processes.iter();
-        return counts
-            .map(|pid| field(&format!("/proc/{pid}/io"), "write_bytes:"))
-            .sum();
-    };
-    let sectors = device.split_whitespace().nth(6);
-    let sectors = sectors.context("a device without a count of written sectors")?;
-    Ok(sectors.parse::<u64>()? * SECTOR)
+    let id = |major: i32, minor: i32| makedev(major.cast_unsigned(), minor.cast_unsigned());
+    let disks = procfs::diskstats().unwrap_or_default();
+    let written_by = |pid: &u32| Ok(process(*pid)?.io()?.write_bytes);
+    match disks.iter().find(|it| id(it.major, it.minor) == device) {
+        Some(disk) => Ok(disk.sectors_written * SECTOR),
+        None => processes.iter().map(written_by).sum(),
+    }
 }
 
 /// How often the threads that it has now have stopped running, to wait or for another thread.
@@ -66,23 +56,14 @@ pub fn written_bytes(dir: &Path, processes: &[u32]) -> Result<u64> {
 /// # Errors
 /// When the process is gone.
 pub fn context_switches(pid: u32) -> Result<u64> {
-    let mut switches = 0;
-    for thread in std::fs::read_dir(format!("/proc/{pid}/task"))? {
-        let status = thread?.path().join("status").display().to_string();
-        // A thread may have ended meanwhile.
-        let of = |name| field(&status, name).unwrap_or(0);
-        switches += of("voluntary_ctxt_switches:") + of("nonvoluntary_ctxt_switches:");
-    }
-    Ok(switches)
+    // A thread may end meanwhile.
+    let threads = process(pid)?.tasks()?.flat_map(|it| it?.status());
+    let counts = threads.flat_map(|it| [it.voluntary_ctxt_switches, it.nonvoluntary_ctxt_switches]);
+    Ok(counts.flatten().sum())
 }
 
-fn field(path: &str, name: &str) -> Result<u64> {
-    let text = std::fs::read_to_string(path).with_context(|| path.to_owned())?;
-    text.lines()
-        .find_map(|line| line.strip_prefix(name))
-        .and_then(|rest| rest.split_whitespace().next())
-        .and_then(|number| number.parse().ok())
-        .with_context(|| format!("no {name} in {path}"))
+fn process(pid: u32) -> Result<Process> {
+    Ok(Process::new(pid.try_into()?)?)
 }
 
 /// Size of all files below a directory.

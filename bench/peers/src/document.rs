@@ -5,6 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
+use procfs::{CpuInfo, Current as _, Meminfo};
 use serde::{Deserialize, Serialize};
 
 use crate::cases::{FEW_PARTITIONS, LoadCase, Measured, SETUPS, Setup};
@@ -31,18 +32,14 @@ pub struct Machine {
 impl Machine {
     /// Asks the system and the programs.
     pub fn of_this_run(programs: &Programs, data_dir: &Path, seconds: u64) -> Result<Self> {
-        let processors = std::fs::read_to_string("/proc/cpuinfo")?;
-        let memory = std::fs::read_to_string("/proc/meminfo")?;
-        let memory_kb: u64 = value_of(&memory, "MemTotal")
-            .and_then(|value| value.trim_end_matches(" kB").parse().ok())
-            .context("no MemTotal in /proc/meminfo")?;
         Ok(Self {
             date: jiff::Zoned::now().strftime("%-d %B %Y").to_string(),
-            processor: value_of(&processors, "model name")
+            processor: CpuInfo::current()?
+                .model_name(0)
                 .unwrap_or("unknown processor")
                 .to_owned(),
             cores: std::thread::available_parallelism()?.get(),
-            memory_gb: memory_kb.div_ceil(1 << 20),
+            memory_gb: Meminfo::current()?.mem_total.div_ceil(1 << 30),
             file_system: file_system(data_dir)?,
             qute: version(&programs.qute_broker)?,
             nats: version(&programs.nats_server)?,
@@ -75,27 +72,16 @@ impl Machine {
     }
 }
 
-/// The value of the first line `name : value`.
-fn value_of<'a>(text: &'a str, name: &str) -> Option<&'a str> {
-    let mut pairs = text.lines().filter_map(|line| line.split_once(':'));
-    let (_, value) = pairs.find(|(key, _)| key.trim() == name)?;
-    Some(value.trim())
-}
-
 /// The type of the file system that holds a directory.
 fn file_system(dir: &Path) -> Result<String> {
     let dir = dir.canonicalize()?;
-    let mounts = std::fs::read_to_string("/proc/self/mounts")?;
-    let mounts = mounts.lines().filter_map(|line| {
-        let mut fields = line.split(' ').skip(1);
-        Some((fields.next()?, fields.next()?))
-    });
+    let mounts = procfs::mounts()?.into_iter();
     // The last mount of the longest path is the one that is seen.
-    let holds = mounts.filter(|(path, _)| dir.starts_with(path));
-    let (_, kind) = holds
-        .max_by_key(|(path, _)| path.len())
-        .context("no mount holds the data directory")?;
-    Ok(kind.to_owned())
+    let holds = mounts.filter(|it| dir.starts_with(&it.fs_file));
+    let seen = holds.max_by_key(|it| it.fs_file.len());
+    Ok(seen
+        .context("no mount holds the data directory")?
+        .fs_vfstype)
 }
 
 /// The word after the program's name in what `--version` prints.

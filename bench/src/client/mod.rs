@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
+use procfs::{FromRead as _, process::Schedstat};
 use qute_client::{Client, Producer, ProducerConfig, Record, partition_of};
 use serde_json::{Value, json};
 use tikv_jemallocator::Jemalloc;
@@ -136,9 +137,8 @@ fn path(case: SendMode, records: u32, partitions: u32, record_bytes: usize) -> R
 /// Time that this thread has run, which a busy machine does not stretch; `None` where the system does
 /// not tell.
 fn on_cpu() -> Option<Duration> {
-    let told = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?;
-    let nanos = told.split_whitespace().next()?.parse().ok()?;
-    Some(Duration::from_nanos(nanos))
+    let stat = Schedstat::from_file("/proc/thread-self/schedstat").ok()?;
+    Some(Duration::from_nanos(stat.sum_exec_runtime))
 }
 
 pub(crate) async fn write(

@@ -1,36 +1,9 @@
-//! A histogram of durations in atomics: 240 buckets, eight to each power of two of microseconds, so
-//! that a quantile is at most an eighth too high. Never locks, never allocates.
+//! A histogram of durations, in microseconds with one significant digit. It grows with the longest one, to 464 counters at most.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-/// Buckets to each power of two.
-const STEPS: u64 = 8;
-const STEP_BITS: u32 = STEPS.trailing_zeros();
 /// What lasts longer (about 71 minutes) counts as this.
 const MICROS_MAX: u64 = u32::MAX as u64;
-const BUCKETS: usize = bucket_of(MICROS_MAX) + 1;
-
-/// The bucket of a duration in microseconds.
-#[allow(clippy::cast_possible_truncation, reason = "at most 240")]
-const fn bucket_of(micros: u64) -> usize {
-    if micros < STEPS {
-        return micros as usize;
-    }
-    let exponent = micros.ilog2();
-    let step = (micros >> (exponent - STEP_BITS)) & (STEPS - 1);
-    ((exponent - STEP_BITS + 1) as u64 * STEPS + step) as usize
-}
-
-/// The greatest duration of a bucket, in microseconds.
-const fn last_of(bucket: usize) -> u64 {
-    let bucket = bucket as u64;
-    if bucket < STEPS {
-        return bucket;
-    }
-    let (power, step) = (bucket / STEPS - 1, bucket % STEPS);
-    ((STEPS + step + 1) << power) - 1
-}
 
 /// A latency summary over the life of a client. Single samples are not kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -48,56 +21,41 @@ pub struct LatencyStats {
     pub p99: Duration,
 }
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct Histogram {
-    counts: [AtomicU64; BUCKETS],
-    sum_micros: AtomicU64,
-    max_micros: AtomicU64,
+    counts: hdrhistogram::Histogram<u64>,
+    // These two are exact, while the library's are rounded to its buckets.
+    sum: Duration,
+    max: Duration,
 }
 
 impl Default for Histogram {
+    #[allow(clippy::expect_used, reason = "the argument is a constant")]
     fn default() -> Self {
         Self {
-            counts: std::array::from_fn(|_| AtomicU64::new(0)),
-            sum_micros: AtomicU64::new(0),
-            max_micros: AtomicU64::new(0),
+            counts: hdrhistogram::Histogram::new(1).expect("one digit is a valid precision"),
+            sum: Duration::ZERO,
+            max: Duration::ZERO,
         }
     }
 }
 
 impl Histogram {
-    pub(crate) fn record(&self, duration: Duration) {
-        let micros = u64::try_from(duration.as_micros()).unwrap_or(MICROS_MAX);
-        let micros = micros.min(MICROS_MAX);
-        if let Some(count) = self.counts.get(bucket_of(micros)) {
-            count.fetch_add(1, Relaxed);
-        }
-        self.sum_micros.fetch_add(micros, Relaxed);
-        self.max_micros.fetch_max(micros, Relaxed);
+    pub(crate) fn record(&mut self, duration: Duration) {
+        let micros = u32::try_from(duration.as_micros()).map_or(MICROS_MAX, u64::from);
+        self.counts += micros;
+        self.sum += Duration::from_micros(micros);
+        self.max = self.max.max(Duration::from_micros(micros));
     }
 
     pub(crate) fn stats(&self) -> LatencyStats {
-        let counts = self.counts.each_ref().map(|count| count.load(Relaxed));
-        let count: u64 = counts.iter().sum();
-        let max_micros = self.max_micros.load(Relaxed);
-        let quantile = |per_cent: u64| {
-            // The smallest rank that has this share at or below it.
-            let rank = (count * per_cent).div_ceil(100);
-            let mut seen = 0;
-            let bucket = counts.iter().position(|count| {
-                seen += count;
-                seen >= rank
-            });
-            let micros = bucket.map_or(max_micros, last_of);
-            Duration::from_micros(micros.min(max_micros))
-        };
+        let quantile = |share| Duration::from_micros(self.counts.value_at_quantile(share));
         LatencyStats {
-            count,
-            sum: Duration::from_micros(self.sum_micros.load(Relaxed)),
-            max: Duration::from_micros(max_micros),
-            p50: quantile(50),
-            p99: quantile(99),
+            count: self.counts.len(),
+            sum: self.sum,
+            max: self.max,
+            p50: quantile(0.5).min(self.max),
+            p99: quantile(0.99).min(self.max),
         }
     }
 }
@@ -109,16 +67,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn buckets_are_contiguous_and_narrow() {
-        let mut next = 0;
-        for bucket in 0..BUCKETS {
-            let last = last_of(bucket);
-            assert_eq!(bucket_of(next), bucket, "{next}");
-            assert_eq!(bucket_of(last), bucket, "{last}");
-            assert!(last - next <= next / STEPS, "{next}..={last}");
-            next = last + 1;
-        }
-        assert_eq!(next, MICROS_MAX + 1);
+    fn longest_duration_takes_few_counters() {
+        let mut histogram = Histogram::default();
+        histogram.record(Duration::MAX);
+        assert_eq!(histogram.stats().p50, Duration::from_micros(MICROS_MAX));
+        assert_eq!(histogram.counts.distinct_values(), 464);
     }
 
     #[test]
@@ -131,7 +84,7 @@ mod tests {
         fn quantiles_are_at_most_an_eighth_too_high(
             mut micros in prop::collection::vec(0..10_000_000_u64, 1..200),
         ) {
-            let histogram = Histogram::default();
+            let mut histogram = Histogram::default();
             for &micros in &micros {
                 histogram.record(Duration::from_micros(micros));
             }
@@ -142,7 +95,7 @@ mod tests {
             prop_assert_eq!(stats.max, Duration::from_micros(micros[micros.len() - 1]));
             for (told, per_cent) in [(stats.p50, 50), (stats.p99, 99)] {
                 let exact = micros[(micros.len() * per_cent).div_ceil(100) - 1];
-                let highest = Duration::from_micros(exact + exact / STEPS);
+                let highest = Duration::from_micros(exact + exact / 8);
                 prop_assert!((Duration::from_micros(exact)..=highest).contains(&told));
             }
         }

@@ -24,7 +24,8 @@ macro_rules! counters {
         #[derive(Debug)]
         pub(crate) struct Stats {
             $(pub(crate) $field: Counter,)+
-            ack_latency: Histogram,
+            /// Locked once for each batch.
+            ack_latency: Mutex<Histogram>,
             exported_ack_latency: export::Histogram,
             buffers: Buffers,
         }
@@ -33,7 +34,7 @@ macro_rules! counters {
             fn default() -> Self {
                 Self {
                     $($field: Counter::new($name, concat!($($doc),+)),)+
-                    ack_latency: Histogram::default(),
+                    ack_latency: Mutex::default(),
                     exported_ack_latency: export::Histogram::new(
                         "qute_client_ack_seconds",
                         "Time from accepting a batch's first record to its acknowledgement.",
@@ -67,7 +68,7 @@ macro_rules! counters {
                 ClientStats {
                     $($field: self.$field.get(),)+
                     buffer_bytes: self.buffers.used(),
-                    ack_latency: self.ack_latency.stats(),
+                    ack_latency: self.ack_latency.lock().stats(),
                 }
             }
         }
@@ -165,7 +166,7 @@ impl Stats {
     pub(crate) fn acked(&self, records: u32, after: Duration) {
         self.batches_acked.increment();
         self.records_acked.add(records.into());
-        self.ack_latency.record(after);
+        self.ack_latency.lock().record(after);
         self.exported_ack_latency.record(after);
     }
 

@@ -1,8 +1,7 @@
 //! The process of one broker across its restarts, and its log.
 
 use std::fs::File;
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
 use std::process::{Child, Command};
@@ -142,16 +141,17 @@ impl Drop for Broker {
 
 /// What `/readyz` waits for.
 pub fn ask_readiness(http: SocketAddr) -> Result<Vec<String>> {
-    let mut stream = TcpStream::connect_timeout(&http, HTTP_TIMEOUT)?;
-    stream.set_read_timeout(Some(HTTP_TIMEOUT))?;
-    stream.write_all(b"GET /readyz HTTP/1.0\r\n\r\n")?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    let (head, body) = answer.split_once("\r\n\r\n").context("no HTTP header")?;
-    match head.split(' ').nth(1) {
-        Some("200") => Ok(Vec::new()),
-        Some("503") if !body.is_empty() => Ok(body.lines().map(str::to_owned).collect()),
-        _ => anyhow::bail!("/readyz has answered {head}"),
+    let request = ureq::get(format!("http://{http}/readyz")).config();
+    let request = request
+        .proxy(None)
+        .max_redirects(0)
+        .http_status_as_error(false);
+    let mut answer = request.timeout_global(Some(HTTP_TIMEOUT)).build().call()?;
+    let body = answer.body_mut().read_to_string()?;
+    match answer.status().as_u16() {
+        200 => Ok(Vec::new()),
+        503 if !body.is_empty() => Ok(body.lines().map(str::to_owned).collect()),
+        status => anyhow::bail!("/readyz has answered {status}"),
     }
 }
 
