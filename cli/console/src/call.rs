@@ -163,4 +163,8 @@ impl Failure {
             hint: None,
         }
     }
+
+    pub(crate) fn stopping() -> Self {
+        Self::new(FailureKind::Other, "the console is stopping")
+    }
 }

@@ -30,9 +30,16 @@ const HEADERS: [(&str, &str); 5] = [
     ("cache-control", "no-store"),
 ];
 
-fn text_of(request: &Request, name: HeaderName) -> &str {
+pub(crate) fn text_of(request: &Request, name: HeaderName) -> &str {
     let value = request.headers().get(name);
     value.and_then(|it| it.to_str().ok()).unwrap_or_default()
+}
+
+/// The list of subprotocols is the only header of a WebSocket's handshake that a page can set.
+fn token_of(request: &Request) -> Option<&str> {
+    let bearer = text_of(request, header::AUTHORIZATION).strip_prefix("Bearer ");
+    let mut protocols = text_of(request, header::SEC_WEBSOCKET_PROTOCOL).split(',');
+    bearer.or_else(|| protocols.find_map(|it| it.trim().strip_prefix("token.")))
 }
 
 /// Any port, because an SSH tunnel can have another one.
@@ -76,8 +83,7 @@ pub(crate) async fn check_caller(
             "the request does not come from a page of the console",
         );
     }
-    let given = text_of(&request, header::AUTHORIZATION).strip_prefix("Bearer ");
-    if !given.is_some_and(|it| it.as_bytes().ct_eq(token.as_bytes()).into()) {
+    if !token_of(&request).is_some_and(|it| it.as_bytes().ct_eq(token.as_bytes()).into()) {
         return refusal(
             StatusCode::UNAUTHORIZED,
             FailureKind::Token,

@@ -1,8 +1,8 @@
 //! The web server and the pages of `qute console`.
 //!
 //! ```text
-//! page --POST /api/watch----> guard --Call--> the command line, which asks the cluster
-//!      <--server-sent events--      <--JSON--
+//! page --WebSocket--> guard --> session --Call--> the command line, which asks the cluster
+//!      <--JSON-----------------         <--JSON--
 //! ```
 //!
 //! This crate knows no cluster: its caller answers each [`Call`].
@@ -11,7 +11,9 @@
 //! | --- | --- |
 //! | `call.rs` | what a page can ask for |
 //! | `guard.rs` | who may ask |
-//! | `api.rs` | calls over HTTP |
+//! | `api.rs` | the routes, and single calls over HTTP |
+//! | `socket.rs` | the handshake of a WebSocket |
+//! | `session/` | the calls of one page, over its WebSocket |
 //! | `pages.rs` | the embedded files, whose sources are in `web/` |
 //!
 //! This library is internal to Qute. Programs use `qute-client`.
@@ -22,6 +24,8 @@ mod api;
 mod call;
 mod guard;
 mod pages;
+mod session;
+mod socket;
 #[cfg(test)]
 mod tests;
 

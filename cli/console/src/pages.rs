@@ -7,7 +7,7 @@ use axum::routing::get;
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 const STYLE: &str = "text/css; charset=utf-8";
 
-const FILES: [(&str, &str, &str); 7] = [
+const FILES: [(&str, &str, &str); 4] = [
     (
         "/",
         "text/html; charset=utf-8",
@@ -20,21 +20,6 @@ const FILES: [(&str, &str, &str); 7] = [
     ),
     ("/style.css", STYLE, include_str!("../web/src/style.css")),
     ("/app.js", SCRIPT, include_str!("../web/dist/app.js")),
-    (
-        "/libraries.js",
-        SCRIPT,
-        include_str!("../web/dist/libraries.js"),
-    ),
-    (
-        "/libraries.css",
-        STYLE,
-        include_str!("../web/dist/libraries.css"),
-    ),
-    (
-        "/licences.txt",
-        "text/plain; charset=utf-8",
-        include_str!("../web/dist/licences.txt"),
-    ),
 ];
 
 pub(crate) fn router() -> Router {

@@ -14,22 +14,26 @@ const PAGE: [(&str, &str); 4] = [
     ("content-type", "application/json"),
 ];
 
-/// The status, the body, and whether the call was passed on. An empty value removes a header.
-async fn post(
-    path: &str,
-    changed: &[(&'static str, &'static str)],
-    body: &Value,
-    is_read_only: bool,
-) -> (u16, String, bool) {
-    let mut request = Request::post(path)
-        .body(Body::from(body.to_string()))
-        .unwrap();
+/// An empty value removes a header.
+fn with_headers(mut request: Request<Body>, changed: &[(&'static str, &str)]) -> Request<Body> {
     for (name, value) in PAGE.iter().chain(changed) {
         match *value {
             "" => request.headers_mut().remove(*name),
             _ => request.headers_mut().insert(*name, value.parse().unwrap()),
         };
     }
+    request
+}
+
+/// The status, the body, and whether the call was passed on.
+async fn post(
+    path: &str,
+    changed: &[(&'static str, &'static str)],
+    body: &Value,
+    is_read_only: bool,
+) -> (u16, String, bool) {
+    let request = Request::post(path).body(Body::from(body.to_string()));
+    let request = with_headers(request.unwrap(), changed);
     let (sender, mut calls) = mpsc::channel(1);
     let asked = async {
         let response = router("secret".into(), sender, is_read_only)
@@ -104,6 +108,37 @@ async fn call_without_the_right_host_origin_and_token_is_refused() {
             let (status, _, is_passed) = post(path, changed, &body, false).await;
             assert_eq!((status, is_passed), (expected, false), "{path} {changed:?}");
         }
+    }
+}
+
+#[tokio::test]
+async fn socket_needs_the_right_host_origin_token_and_handshake() {
+    let handshake = [
+        ("authorization", ""),
+        ("upgrade", "websocket"),
+        ("sec-websocket-version", "13"),
+        ("sec-websocket-key", "AAAAAAAAAAAAAAAAAAAAAA=="),
+        ("sec-websocket-protocol", "qute, token.secret"),
+    ];
+    let cases: [(&[_], u16); 10] = [
+        (&[], 101),
+        (&[("host", "a.test"), ("origin", "http://a.test")], 403),
+        (&[("origin", "http://127.0.0.1:8000")], 403),
+        (&[("origin", "null")], 403),
+        (&[("origin", "")], 403),
+        (&[("sec-websocket-protocol", "")], 401),
+        (&[("sec-websocket-protocol", "qute, token.")], 401),
+        (&[("sec-websocket-protocol", "qute, token.secre")], 401),
+        (&[("sec-websocket-version", "8")], 400),
+        (&[("upgrade", "")], 400),
+    ];
+    for (changed, expected) in cases {
+        let request = Request::get("/api/socket?token=secret").body(Body::empty());
+        let request = with_headers(request.unwrap(), &[&handshake, changed].concat());
+        let router = router("secret".into(), mpsc::channel(1).0, false);
+        let response = router.oneshot(request).await.unwrap();
+        assert_eq!(response.status(), expected, "{changed:?}");
+        assert!(!format!("{response:?}").contains("secret"));
     }
 }
 

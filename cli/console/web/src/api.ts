@@ -1,13 +1,9 @@
-// The two calls of the server. Events come through `fetch`, because `EventSource` cannot send the token in a header.
+// The two kinds of call: views and changes.
 
-import { createParser } from "eventsource-parser";
 import type { Changes, Failure, Views } from "./shapes";
+import { connect, CONNECT_MAX_MS, DISCONNECTED, Socket, type Reply } from "./socket";
 
-/** The server sends something every 15 s. */
-const SILENCE_MAX_MS = 35_000;
-const CONNECT_MAX_MS = 10_000;
 const CHANGE_MAX_MS = 120_000;
-const DISCONNECTED: Failure = { kind: "disconnected", message: "The console's server does not answer." };
 
 /** Moves the token from the printed address to storage that only this origin can read. A cookie would go to all ports. */
 export function takeToken(page = "#/"): boolean {
@@ -16,11 +12,6 @@ export function takeToken(page = "#/"): boolean {
   localStorage.setItem("token", token);
   history.replaceState(null, "", page);
   return true;
-}
-
-function post(path: string, body: object, signal: AbortSignal): Promise<Response> {
-  const headers = { "content-type": "application/json", authorization: `Bearer ${localStorage.getItem("token")}` };
-  return fetch(path, { method: "POST", headers, body: JSON.stringify(body), signal });
 }
 
 export interface Listener<T> {
@@ -35,55 +26,32 @@ export async function watch<V extends keyof Views>(
   listener: Listener<Views[V][1]>,
   signal: AbortSignal,
 ): Promise<boolean> {
-  let hasEnded = false;
-  const parser = createParser({
-    onEvent({ event, data }) {
-      if (event === "end") hasEnded = true;
-      else if (event === "failure") listener.failure(JSON.parse(data) as Failure);
-      else listener.data(JSON.parse(data) as Views[V][1]);
-    },
-  });
-  const silent = new AbortController();
-  const wait = (): number => setTimeout(() => silent.abort(), SILENCE_MAX_MS);
-  let timer = wait();
-  try {
-    const response = await post("/api/watch", { view, ...parameters }, AbortSignal.any([signal, silent.signal]));
-    if (!response.ok || !response.body) {
-      listener.failure((await response.json()) as Failure);
-      return true;
-    }
-    const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
-    for (let read = await reader.read(); !read.done && !signal.aborted; read = await reader.read()) {
-      clearTimeout(timer);
-      timer = wait();
-      parser.feed(read.value);
-    }
-  } catch {
-    // Reported below, like a stream that just stops.
-  } finally {
-    clearTimeout(timer);
-  }
-  if (!hasEnded && !signal.aborted) listener.failure(DISCONNECTED);
-  return hasEnded;
+  if (signal.aborted) return false;
+  const tell = ({ data, failure }: Reply): void => {
+    if (failure) listener.failure(failure);
+    else if (data !== undefined) listener.data(data as Views[V][1]);
+  };
+  const socket = await connect();
+  const last = socket instanceof Socket ? await socket.call("watch", { view, ...parameters }, signal, tell) : { failure: socket };
+  if (!signal.aborted) tell(last);
+  return last.failure !== DISCONNECTED;
 }
 
 export type Outcome<T> = { done: T } | { failure: Failure };
 
+/** Sends a change once, and only to a server that has just answered: one that hangs would make it at some later time. */
 export async function change<C extends keyof Changes>(
   name: C,
   parameters: Changes[C][0],
 ): Promise<Outcome<Changes[C][1]>> {
-  try {
-    // Without a free connection, the browser would send the change at some later time.
-    await fetch("/icon.svg", { method: "HEAD", signal: AbortSignal.timeout(CONNECT_MAX_MS) });
-  } catch {
-    return { failure: { ...DISCONNECTED, hint: "Nothing was changed. If other windows show the console, close one." } };
-  }
-  try {
-    const response = await post("/api/change", { change: name, ...parameters }, AbortSignal.timeout(CHANGE_MAX_MS));
-    const body: unknown = await response.json();
-    return response.ok ? { done: body as Changes[C][1] } : { failure: body as Failure };
-  } catch {
-    return { failure: { ...DISCONNECTED, hint: "The change may have been made, or still go on." } };
-  }
+  const unsent = (failure: Failure): Outcome<never> => ({ failure: { ...failure, hint: "Nothing was changed." } });
+  // Timers stand still while the machine sleeps, and the date does not.
+  const [signal, deadline] = [AbortSignal.timeout(CONNECT_MAX_MS), Date.now() + CONNECT_MAX_MS];
+  const socket = await connect();
+  if (!(socket instanceof Socket)) return unsent(socket);
+  if ((await socket.call("ping", {}, signal)).failure || Date.now() > deadline) return unsent(DISCONNECTED);
+  const body = { change: name, ...parameters };
+  const { data, failure } = await socket.call("change", body, AbortSignal.timeout(CHANGE_MAX_MS));
+  if (failure === DISCONNECTED) return { failure: { ...failure, hint: "The change may have been made, or still go on." } };
+  return failure ? { failure } : { done: data as Changes[C][1] };
 }

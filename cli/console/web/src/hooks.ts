@@ -1,15 +1,15 @@
 // Views and changes as the state of a component.
 
-import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { change, watch } from "./api";
 import type { Changes, Failure, Views } from "./shapes";
+import { useEffect, useRef, useState } from "./ui";
 
 const RECONNECT_MS = 1000;
 
-/** A browser has six connections to a server, so hidden tabs must not keep theirs. */
+/** A hidden tab must not put load on the cluster. */
 function useVisible(): boolean {
   const [isVisible, setVisible] = useState(!document.hidden);
-  useLayoutEffect(() => {
+  useEffect(() => {
     const update = (): void => setVisible(!document.hidden);
     document.addEventListener("visibilitychange", update);
     return () => document.removeEventListener("visibilitychange", update);
@@ -78,10 +78,14 @@ export interface Changing<C extends keyof Changes> {
 
 export function useChange<C extends keyof Changes>(name: C, onDone: (answer: Changes[C][1]) => void): Changing<C> {
   const [state, setState] = useState<Omit<Changing<C>, "run">>({ isBusy: false });
+  // The state would tell a second submit only after the next rendering.
+  const isRunning = useRef(false);
   const run = (parameters: Changes[C][0]): void => {
-    if (state.isBusy) return;
+    if (isRunning.current) return;
+    isRunning.current = true;
     setState({ isBusy: true });
     void change(name, parameters).then((outcome) => {
+      isRunning.current = false;
       setState({ isBusy: false, failure: "failure" in outcome ? outcome.failure : undefined });
       if ("done" in outcome) onDone(outcome.done);
     });

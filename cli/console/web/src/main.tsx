@@ -1,7 +1,5 @@
 // The frame around all pages. It follows the overview, which is the picture of `qute top`.
 
-import { render, type VNode } from "preact";
-import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { takeToken } from "./api";
 import { remember } from "./history";
 import { useWatch } from "./hooks";
@@ -13,6 +11,7 @@ import { TopicsPage } from "./pages/topics";
 import { Empty, Shown } from "./parts/states";
 import { currentRoute, link, type Route } from "./route";
 import type { Overview } from "./shapes";
+import { render, useEffect, useRef, useState, type VNode } from "./ui";
 
 const SECTIONS = { cluster: "Cluster", topics: "Topics", groups: "Groups" };
 
@@ -51,10 +50,10 @@ function ThemeChoice(): VNode {
 }
 
 function App(): VNode {
-  const [route, setRoute] = useState(currentRoute);
+  const [route, setRoute] = useState(currentRoute());
   const main = useRef<HTMLElement>(null);
   const overview = useWatch("overview", {}, { each: remember });
-  useLayoutEffect(() => {
+  useEffect(() => {
     addEventListener("hashchange", ({ oldURL }) => (takeToken(oldURL) ? location.reload() : setRoute(currentRoute())));
   }, []);
   useEffect(() => {

@@ -82,24 +82,3 @@ async function freeDevPort() {
     });
   for (let port = randomInt(2000, 5000); ; port++) if ((await isFree(port)) && (await isFree(port + 80))) return port;
 }
-
-test("change that gets no connection is refused instead of being sent later", async ({
-  page,
-  address,
-  cluster,
-  context,
-}) => {
-  await cluster.run("topic create windows --partitions 1");
-  const windows = [page, await context.newPage(), await context.newPage()];
-  for (const window of windows) {
-    await open(window, address, "topics/windows");
-    await expect(rows(window, "Partitions")).toHaveCount(1);
-  }
-  await button(page, "Produce a record").click();
-  await button(page, "Produce").click();
-  await expect(page.getByRole("dialog").getByRole("alert")).toContainText("Nothing was changed");
-  await windows[2].close();
-  await button(page, "Produce").click();
-  await expect(page.getByRole("region", { name: "Value" })).toBeVisible();
-  expect(await cluster.run("consume windows -e")).toBe("\n");
-});

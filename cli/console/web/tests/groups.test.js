@@ -1,17 +1,18 @@
 import { expect } from "@playwright/test";
 import { writeFileSync } from "node:fs";
-import { button, figure, link, number, open, rows, screenshot, test } from "./fixtures.js";
+import { button, count, figure, link, number, open, rows, screenshot, test } from "./fixtures.js";
 
-test("lag falls by itself until it is gone", async ({ page, address, cluster }) => {
+test("lag falls by itself until it is gone", async ({ page, address, cluster, flights }) => {
   await cluster.run("group reset planners --topic flights --to start --execute");
   await open(page, address, "groups");
-  await expect(rows(page, "Groups").filter({ hasText: "planners" })).toContainText("336,776");
+  await expect(rows(page, "Groups").filter({ hasText: "planners" })).toContainText(count(flights.length));
   await link(page, "planners").click();
   await expect(figure(page, "Gone in")).toHaveText("not falling");
   await expect(figure(page, "Lag in time")).toHaveText(/^\d+ (s|min)$/);
 
-  await cluster.run("consume flights -g planners -n 100000");
-  await expect(figure(page, "Lag")).toHaveText("236,776");
+  const third = Math.floor(flights.length / 3);
+  await cluster.run(`consume flights -g planners -n ${third}`);
+  await expect(figure(page, "Lag")).toHaveText(count(flights.length - third));
   await expect(figure(page, "Gone in")).toHaveText(/^\d+ (s|min)$/);
   const member = cluster.start("consume flights -g planners");
   await expect(rows(page, "Members")).toContainText("flights/0, flights/1");

@@ -1,13 +1,12 @@
 import { expect } from "@playwright/test";
-import { flights } from "./cluster.js";
-import { button, figure, link, open, rows, screenshot, test } from "./fixtures.js";
+import { button, count, figure, link, open, rows, screenshot, test } from "./fixtures.js";
 
-test("search by key finds the flights of N14228, each with a link", async ({ page, address, context }) => {
-  const lines = flights().split("\n");
-  const expected = lines.filter((it) => it.startsWith("N14228\t")).map((it) => it.split("\t")[1]);
+test("search by key finds the flights of N14228, each with a link", async ({ page, address, context, flights }) => {
+  const all = count(flights.length);
+  const expected = flights.filter((it) => it.startsWith("N14228\t")).map((it) => it.split("\t")[1]);
   await open(page, address, "topics");
   await link(page, "flights").click();
-  await expect(figure(page, "Records")).toHaveText("336,776");
+  await expect(figure(page, "Records")).toHaveText(all);
   await expect(rows(page, "Partitions")).toHaveCount(6);
   await expect(rows(page, "Settings").filter({ hasText: "retention_ms" })).toContainText("default");
   await screenshot(page, "topic");
@@ -15,7 +14,7 @@ test("search by key finds the flights of N14228, each with a link", async ({ pag
   await link(page, "Records").click();
   await page.getByLabel("Search for").fill("N14228");
   await page.keyboard.press("Enter");
-  await expect(page.getByRole("status")).toHaveText("Found 111 records in 336,776 of 336,776");
+  await expect(page.getByRole("status")).toHaveText(`Found 111 records in ${all} of ${all}`);
   const values = () => rows(page, "Records").locator("td:nth-child(4)").allInnerTexts();
   const first = await values();
   await screenshot(page, "search");
@@ -33,7 +32,7 @@ test("search by key finds the flights of N14228, each with a link", async ({ pag
   await expect(tab.getByRole("region", { name: "Value" })).toContainText(expected.at(-1));
 });
 
-test("search by text goes on after its limit, and can be cancelled", async ({ page, address, cluster }) => {
+test("search by text goes on after its limit, and can be cancelled", async ({ page, address, cluster, flights }) => {
   await open(page, address, "topics/flights/records?in=text&text=,VX,");
   await expect(page.getByRole("status")).toContainText("Found 1,000 records");
   for (let found = 1000; found < 5162; found += 1000) {
@@ -48,10 +47,10 @@ test("search by text goes on after its limit, and can be cancelled", async ({ pa
 
   await cluster.run("user add slow --save slow.token");
   await cluster.run("acl add slow read topic:flights");
-  await cluster.run("quota set slow --out 200KiB");
+  await cluster.run(`quota set slow --out ${Math.ceil(flights.length / 1700)}KiB`);
   const slow = await cluster.console(undefined, ["--token-file", "slow.token"]);
   await open(page, slow.address, "topics/flights/records?in=text&text=N14228");
-  await expect(page.getByRole("status")).toContainText(/ in [1-9][\d,]* of 336,776/);
+  await expect(page.getByRole("status")).toContainText(new RegExp(` in [1-9][\\d,]* of ${count(flights.length)}`));
   await screenshot(page, "searching");
   await button(page, "Cancel").click();
   await expect(page.getByRole("status")).toContainText("Cancelled");

@@ -1,6 +1,5 @@
 // Brokers by rack, moves, and the findings of `qute doctor`.
 
-import type { VNode } from "preact";
 import { count, counted, rate, size } from "../format";
 import { series } from "../history";
 import { useWatch } from "../hooks";
@@ -8,6 +7,7 @@ import { Graph } from "../parts/graph";
 import { Badge, Figures, Message, Shown } from "../parts/states";
 import { Table } from "../parts/table";
 import type { BrokerRow, Check, Disk, Overview, Unsettled } from "../shapes";
+import type { VNode } from "../ui";
 
 function Broker({ broker, disk }: { broker: BrokerRow; disk?: Disk }): VNode {
   return (

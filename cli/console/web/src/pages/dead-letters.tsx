@@ -1,7 +1,5 @@
 // The dead letters of a topic that were not redriven yet, as `qute redrive` shows them.
 
-import type { VNode } from "preact";
-import { useState } from "preact/hooks";
 import { counted } from "../format";
 import { useChange, useWatch } from "../hooks";
 import { Dialog, Field, Opener } from "../parts/dialog";
@@ -9,6 +7,7 @@ import { Shown } from "../parts/states";
 import { numbers, Table } from "../parts/table";
 import { link } from "../route";
 import type { DeadLetters } from "../shapes";
+import { useState, type VNode } from "../ui";
 
 function letters({ causes }: DeadLetters): string {
   return counted(

@@ -1,7 +1,5 @@
 // One group or queue.
 
-import type { VNode } from "preact";
-import { useState } from "preact/hooks";
 import { count, counted, duration, rate } from "../format";
 import { msUntilGone, series } from "../history";
 import { useWatch } from "../hooks";
@@ -11,6 +9,7 @@ import { Badge, Figures, Shown } from "../parts/states";
 import { numbers, Table } from "../parts/table";
 import { link } from "../route";
 import type { Group, Overview } from "../shapes";
+import { useState, type VNode } from "../ui";
 import { untilGone } from "./groups";
 import { Reset } from "./reset";
 

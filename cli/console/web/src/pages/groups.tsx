@@ -1,6 +1,5 @@
 // All groups and queues.
 
-import type { VNode } from "preact";
 import { duration } from "../format";
 import { msUntilGone, series } from "../history";
 import { Spark } from "../parts/graph";
@@ -9,6 +8,7 @@ import { Badge } from "../parts/states";
 import { numbers, Table, type Column } from "../parts/table";
 import { link } from "../route";
 import type { GroupRow, Overview } from "../shapes";
+import type { VNode } from "../ui";
 
 export function untilGone(ms: number | null | undefined): string {
   return ms === Infinity ? "not falling" : ms === 0 ? "caught up" : duration(ms);

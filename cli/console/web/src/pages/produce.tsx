@@ -1,10 +1,9 @@
 // Writes one record, and goes to it.
 
-import type { VNode } from "preact";
-import { useState } from "preact/hooks";
 import { useChange } from "../hooks";
 import { Dialog, Field } from "../parts/dialog";
 import { recordLink } from "../route";
+import { useState, type VNode } from "../ui";
 
 function header(line: string): { name: string; value: string | null } {
   const at = line.indexOf("=");

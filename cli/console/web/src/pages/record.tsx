@@ -1,12 +1,12 @@
 // One whole record.
 
-import type { VNode } from "preact";
 import { counted, time } from "../format";
 import { useWatch } from "../hooks";
 import { BytesView, Preview } from "../parts/bytes";
 import { Figures, Shown } from "../parts/states";
 import { Table } from "../parts/table";
 import { link, recordLink } from "../route";
+import type { VNode } from "../ui";
 
 export function RecordTab(at: { topic: string; partition: number; offset: number }): VNode {
   const record = useWatch("record", at, { once: true });

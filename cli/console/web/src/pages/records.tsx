@@ -1,7 +1,5 @@
 // The records of a topic: its live tail, a page from a position, or a search. The link holds the question.
 
-import type { VNode } from "preact";
-import { useState } from "preact/hooks";
 import { count, counted, size, time } from "../format";
 import { useWatch } from "../hooks";
 import { Preview } from "../parts/bytes";
@@ -10,6 +8,7 @@ import { Alert, Badge, Shown } from "../parts/states";
 import { Table, type Column } from "../parts/table";
 import { link, recordLink } from "../route";
 import type { Positions, Scan, Search, StoredRecord, Tail, Views } from "../shapes";
+import { useState, type VNode } from "../ui";
 
 const TAIL_ROWS = 100;
 

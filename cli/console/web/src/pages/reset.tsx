@@ -1,13 +1,12 @@
 // Resets a group's offsets in two steps. The second one sets exactly the offsets that the plan has shown.
 
-import type { VNode } from "preact";
-import { useEffect, useState } from "preact/hooks";
 import { count } from "../format";
 import { useChange, useWatch } from "../hooks";
 import { Confirmation, Dialog, Field } from "../parts/dialog";
 import { Shown } from "../parts/states";
 import { numbers, Table } from "../parts/table";
 import type { Plan } from "../shapes";
+import { useEffect, useState, type VNode } from "../ui";
 
 function effect({ from, to, clamped }: Plan["moves"][number]): string {
   const by = from === null || to === null ? null : to - from;

@@ -1,6 +1,5 @@
 // One topic: its partitions and settings, and the tabs for its records and dead letters.
 
-import type { VNode } from "preact";
 import { count, rate } from "../format";
 import { series } from "../history";
 import { useWatch } from "../hooks";
@@ -10,6 +9,7 @@ import { Figures, Shown } from "../parts/states";
 import { numbers, Table } from "../parts/table";
 import { link, type Route } from "../route";
 import type { Overview, Partition } from "../shapes";
+import type { VNode } from "../ui";
 import { DeadLettersTab } from "./dead-letters";
 import { GroupTable } from "./groups";
 import { Produce } from "./produce";

@@ -1,6 +1,5 @@
 // All topics.
 
-import type { VNode } from "preact";
 import { count, rate } from "../format";
 import { series } from "../history";
 import { Spark } from "../parts/graph";
@@ -8,6 +7,7 @@ import { Listing } from "../parts/listing";
 import { numbers, Table, type Column } from "../parts/table";
 import { link } from "../route";
 import type { Overview, TopicRow } from "../shapes";
+import type { VNode } from "../ui";
 
 const COLUMNS: Column<TopicRow>[] = [
   {

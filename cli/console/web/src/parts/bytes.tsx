@@ -1,9 +1,8 @@
 // Keys, values and headers: as text, as a JSON tree, or as hex.
 
-import type { VNode } from "preact";
-import { useMemo, useState } from "preact/hooks";
 import { count, hex, octets, size } from "../format";
 import type { Bytes } from "../shapes";
+import { useMemo, useState, type VNode } from "../ui";
 
 const CHILDREN_STEP = 200;
 const HEX_BYTES_STEP = 4096;

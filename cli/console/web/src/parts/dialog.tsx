@@ -1,10 +1,9 @@
 // Forms that change something. They stay open until the outcome is known.
 
-import type { ComponentChildren, VNode } from "preact";
-import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import { useChange } from "../hooks";
 import { link } from "../route";
 import type { Failure } from "../shapes";
+import { useEffect, useRef, useState, type Children, type VNode } from "../ui";
 import { Alert } from "./states";
 
 interface Props {
@@ -16,7 +15,7 @@ interface Props {
   changing?: { isBusy: boolean; failure?: Failure };
   onSubmit: () => void;
   onClose: () => void;
-  children: ComponentChildren;
+  children: Children;
 }
 
 export function Dialog({
@@ -30,7 +29,7 @@ export function Dialog({
   children,
 }: Props): VNode {
   const dialog = useRef<HTMLDialogElement>(null);
-  useLayoutEffect(() => {
+  useEffect(() => {
     const element = dialog.current;
     element?.showModal();
     // That gives the focus back.
@@ -75,7 +74,7 @@ export function Opener({ label, children }: { label: string; children: (close: (
 }
 
 interface FieldProps {
-  label: ComponentChildren;
+  label: Children;
   value: string;
   onInput: (value: string) => void;
   placeholder?: string;

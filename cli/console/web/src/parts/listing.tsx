@@ -1,8 +1,7 @@
 // The head of a page that lists things by name.
 
-import type { VNode } from "preact";
-import { useState } from "preact/hooks";
 import { counted } from "../format";
+import { useState, type VNode } from "../ui";
 
 const TROUBLE_MAX = 10;
 

@@ -1,8 +1,8 @@
 // What stands in place of data: loading, empty, denied, disconnected.
 
-import type { ComponentChildren, VNode } from "preact";
 import type { Watched } from "../hooks";
 import type { Failure } from "../shapes";
+import type { Children, VNode } from "../ui";
 
 const TITLES: Record<Failure["kind"], string> = {
   denied: "Denied",
@@ -25,7 +25,7 @@ export function Message({ text }: { text: string }): VNode {
   return <bdi>{text.split(/`([^`]+)`/).map((part, index) => (index % 2 ? <code>{part}</code> : part))}</bdi>;
 }
 
-export function Alert({ failure, children }: { failure?: Failure; children?: ComponentChildren }): VNode | null {
+export function Alert({ failure, children }: { failure?: Failure; children?: Children }): VNode | null {
   if (!failure) return null;
   return (
     <div class="alert" role="alert">
@@ -44,7 +44,7 @@ interface ShownProps<T> {
   watched: Watched<T>;
   /** Of the views that reconnect, only the frame says that the server is gone. */
   isFrame?: boolean;
-  children: (data: T) => ComponentChildren;
+  children: (data: T) => Children;
 }
 
 export function Shown<T>({ watched: { data, failure, hasEnded, retry }, isFrame, children }: ShownProps<T>): VNode {
@@ -89,7 +89,7 @@ export function Badge({ state }: { state: string }): VNode {
   return <span class={`badge ${TONES[state] ?? ""}`}>{state}</span>;
 }
 
-export function Figures({ of }: { of: Record<string, ComponentChildren> }): VNode {
+export function Figures({ of }: { of: Record<string, Children> }): VNode {
   return (
     <dl class="figures">
       {Object.entries(of).map(([name, value]) => (

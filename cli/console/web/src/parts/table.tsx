@@ -1,8 +1,7 @@
 // A table that sorts, and shows a page of rows at a time.
 
-import type { ComponentChildren, VNode } from "preact";
-import { useState } from "preact/hooks";
 import { count } from "../format";
+import { useState, type Children, type VNode } from "../ui";
 import { Empty } from "./states";
 
 const PAGE_ROWS = 100;
@@ -12,7 +11,7 @@ type Sortable = string | number | null | undefined;
 
 export interface Column<T> {
   title: string;
-  cell: (row: T) => ComponentChildren;
+  cell: (row: T) => Children;
   sort?: (row: T) => Sortable;
   class?: "number" | "wide" | "tight";
 }
