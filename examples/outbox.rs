@@ -166,7 +166,8 @@ async fn read(client: &Client, topic: &str) -> Result<Vec<u64>> {
     let mut numbers = Vec::new();
     let mut records = client.consumer(topic).until(Position::End).open().await?;
     while let Some(record) = records.next().await {
-        numbers.push(number(&record?)?);
+        let record = record?;
+        numbers.push(number(&record)?);
     }
     Ok(numbers)
 }
