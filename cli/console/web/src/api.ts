@@ -32,7 +32,8 @@ export async function watch<V extends keyof Views>(
     else if (data !== undefined) listener.data(data as Views[V][1]);
   };
   const socket = await connect();
-  const last = socket instanceof Socket ? await socket.call("watch", { view, ...parameters }, signal, tell) : { failure: socket };
+  const last =
+    socket instanceof Socket ? await socket.call("watch", { view, ...parameters }, signal, tell) : { failure: socket };
   if (!signal.aborted) tell(last);
   return last.failure !== DISCONNECTED;
 }
@@ -52,6 +53,7 @@ export async function change<C extends keyof Changes>(
   if ((await socket.call("ping", {}, signal)).failure || Date.now() > deadline) return unsent(DISCONNECTED);
   const body = { change: name, ...parameters };
   const { data, failure } = await socket.call("change", body, AbortSignal.timeout(CHANGE_MAX_MS));
-  if (failure === DISCONNECTED) return { failure: { ...failure, hint: "The change may have been made, or still go on." } };
+  if (failure === DISCONNECTED)
+    return { failure: { ...failure, hint: "The change may have been made, or still go on." } };
   return failure ? { failure } : { done: data as Changes[C][1] };
 }

@@ -54,7 +54,12 @@ export class Socket {
   }
 
   /** Resolves to the last reply. That is the failure `DISCONNECTED` if the socket or the signal has ended the call. */
-  call(verb: "watch" | "change" | "ping", body: object, signal: AbortSignal, each?: (reply: Reply) => void): Promise<Reply> {
+  call(
+    verb: "watch" | "change" | "ping",
+    body: object,
+    signal: AbortSignal,
+    each?: (reply: Reply) => void,
+  ): Promise<Reply> {
     return new Promise((resolve) => {
       const id = ++this.lastId;
       const request = JSON.stringify({ id, verb, body });

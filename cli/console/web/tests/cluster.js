@@ -23,8 +23,14 @@ export const IS_FULL = process.env.TEST_QUTE_FULL === "1";
 
 /** The lines of the flights that tests search for, and of each 20th other one. With TEST_QUTE_FULL=1, all lines. */
 export function flights() {
-  const all = execFileSync("xz", ["-dc", `${ROOT}/tests/data/flights.tsv.xz`], { maxBuffer: 1 << 26, encoding: "utf8" });
-  return all.trimEnd().split("\n").filter((it, index) => IS_FULL || index % 20 === 0 || /^N14228|,VX,/.test(it));
+  const all = execFileSync("xz", ["-dc", `${ROOT}/tests/data/flights.tsv.xz`], {
+    maxBuffer: 1 << 26,
+    encoding: "utf8",
+  });
+  return all
+    .trimEnd()
+    .split("\n")
+    .filter((it, index) => IS_FULL || index % 20 === 0 || /^N14228|,VX,/.test(it));
 }
 
 /** A string is split into words. */

@@ -4,7 +4,8 @@ import { expect, test } from "@playwright/test";
 import { bundle } from "../bundle.js";
 import { button } from "./fixtures.js";
 
-const bundled = (contents) => bundle({ stdin: { contents, loader: "tsx", resolveDir: "." }, jsx: "automatic", jsxImportSource: "./src/ui" });
+const bundled = (contents) =>
+  bundle({ stdin: { contents, loader: "tsx", resolveDir: "." }, jsx: "automatic", jsxImportSource: "./src/ui" });
 
 /** Renders a component with this body, and returns the function that sets its `state`. */
 async function mount(page, initial, body, declarations = "") {
@@ -73,9 +74,16 @@ test("effect is cleaned up once, while its element is there, even if another com
       useEffect(() => (note("start "), () => note("stop ")), [input]);
       return <p ref={ref} />;
     }`;
-  const set = await mount(page, "a1", "state ? <div><Child key={state[0]} input={state[1]} /></div> : <Failing />", parts);
+  const set = await mount(
+    page,
+    "a1",
+    "state ? <div><Child key={state[0]} input={state[1]} /></div> : <Failing />",
+    parts,
+  );
   for (const state of ["a1 again", "a2", "b2", "", "b3"]) await set(state);
-  expect(await page.evaluate(() => window.log.join())).toBe("start 1,stop 1,start 2,stop 2,start 2,error,stop 2,start 3");
+  expect(await page.evaluate(() => window.log.join())).toBe(
+    "start 1,stop 1,start 2,stop 2,start 2,error,stop 2,start 3",
+  );
 });
 
 test("graph has axes, gaps, values under the pointer, and lines that can be hidden", async ({ page }) => {

@@ -17,7 +17,9 @@ const test = base.extend({
       for (const it of [near, far]) ends.push(it.on("error", () => {}));
       near.pipe(far);
       // It breaks in the middle of the first reply that contains the text `cutAt`.
-      far.on("data", (data) => (tunnel.cutAt && data.includes(tunnel.cutAt) ? near.end(data.subarray(0, 5)) : near.write(data)));
+      far.on("data", (data) =>
+        tunnel.cutAt && data.includes(tunnel.cutAt) ? near.end(data.subarray(0, 5)) : near.write(data),
+      );
     });
     await once(server.listen(0, "127.0.0.1"), "listening");
     await use(Object.assign(tunnel, { address: `http://localhost:${server.address().port}/${hash}` }));
@@ -87,7 +89,11 @@ test("change is sent neither late nor twice", async ({ page, tunnel, cluster }) 
   expect(await cluster.run("consume once -e")).toBe("unanswered\nsubmitted twice\n");
 });
 
-test("tail recovers from a broken or silent connection, and a search says that it was cut", async ({ page, tunnel, cluster }) => {
+test("tail recovers from a broken or silent connection, and a search says that it was cut", async ({
+  page,
+  tunnel,
+  cluster,
+}) => {
   await cluster.run("topic create cut --partitions 1");
   await cluster.run("produce cut", "one\n");
   await page.clock.install();
@@ -116,7 +122,8 @@ test("tail recovers from a broken or silent connection, and a search says that i
 test("page cancels the views that it leaves, and all while it is hidden", async ({ page, address, cluster }) => {
   await cluster.run("topic create idle --partitions 1");
   const views = new Map();
-  const note = ({ id, verb, body }) => (verb === "watch" ? views.set(id, body.view) : verb === "cancel" && views.delete(id));
+  const note = ({ id, verb, body }) =>
+    verb === "watch" ? views.set(id, body.view) : verb === "cancel" && views.delete(id);
   page.on("websocket", (socket) => socket.on("framesent", (it) => note(JSON.parse(it.payload))));
   await open(page, address, "topics/flights/records");
   await expect(link(page, "Live tail")).toBeVisible();
@@ -141,7 +148,7 @@ test("page beyond the limit says so, and works when others are closed", async ({
   await open(other, server.address, "topics");
   await expect(link(other, "flights")).toBeVisible();
   const opened = await other.evaluate(async () => {
-    for (window.all = []; window.all.length < 100; ) {
+    for (window.all = []; window.all.length < 100;) {
       const socket = new WebSocket("/api/socket", ["qute", `token.${localStorage.token}`]);
       const { type } = await new Promise((resolve) => (socket.onopen = socket.onclose = resolve));
       if (type === "close") return window.all.length;

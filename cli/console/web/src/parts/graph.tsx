@@ -85,24 +85,44 @@ export function Graph({ title, lines }: { title: string; lines: Record<string, S
   return (
     <figure ref={figure} class="card graph">
       <figcaption>{title}</figcaption>
-      <svg role="img" aria-label={title} height={HEIGHT}
+      <svg
+        role="img"
+        aria-label={title}
+        height={HEIGHT}
         onPointerMove={(event) => setPointer(event.clientX - event.currentTarget.getBoundingClientRect().left)}
         onPointerLeave={() => setPointer(undefined)}
       >
         <path class="grid" d={[...columns.map(vertical), ...rows.map((it) => `M${LEFT},${y(it)}h${span}`)].join("")} />
-        {columns.map((at) => <text class="time" x={x(at)} y={BOTTOM + 18}>{clock(at)}</text>)}
-        {rows.map((value) => <text class="value" x={LEFT - 8} y={y(value) + 4}>{SHORT.format(value)}</text>)}
+        {columns.map((at) => (
+          <text class="time" x={x(at)} y={BOTTOM + 18}>
+            {clock(at)}
+          </text>
+        ))}
+        {rows.map((value) => (
+          <text class="value" x={LEFT - 8} y={y(value) + 4}>
+            {SHORT.format(value)}
+          </text>
+        ))}
         {marked >= 0 && <path class="cursor" d={vertical(time)} />}
         {all.map(([name, values], number) => (
           <g class={`series-${number}`}>
-            {!hidden[name] && <Line points={times.map((at, it) => (values[it] == null ? null : [x(at), y(values[it])]))} marked={marked} />}
+            {!hidden[name] && (
+              <Line
+                points={times.map((at, it) => (values[it] == null ? null : [x(at), y(values[it])]))}
+                marked={marked}
+              />
+            )}
           </g>
         ))}
       </svg>
       <div class="bar legend">
         <span class="faint">{clock(time)}</span>
         {all.map(([name, values], number) => (
-          <button class={`series-${number}`} aria-pressed={!hidden[name]} onClick={() => setHidden({ ...hidden, [name]: !hidden[name] })}>
+          <button
+            class={`series-${number}`}
+            aria-pressed={!hidden[name]}
+            onClick={() => setHidden({ ...hidden, [name]: !hidden[name] })}
+          >
             {name}: {count(values.at(marked))}
           </button>
         ))}

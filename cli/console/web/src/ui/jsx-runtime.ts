@@ -22,8 +22,12 @@ type Common<E> = { key?: Key; ref?: { current: E | null }; class?: string; child
   [N in EventName as `on${N}`]?: (event: HTMLElementEventMap[Lowercase<N>] & { currentTarget: E }) => void;
 };
 type Attributes<E> = { [N in keyof E as E[N] extends string | number | boolean | null ? N : never]?: E[N] };
-type Html = { [T in keyof HTMLElementTagNameMap]: Common<HTMLElementTagNameMap[T]> & Attributes<HTMLElementTagNameMap[T]> };
-type Shape = Partial<Record<"cx" | "cy" | "d" | "height" | "points" | "r" | "role" | "viewBox" | "x" | "y", string | number>>;
+type Html = {
+  [T in keyof HTMLElementTagNameMap]: Common<HTMLElementTagNameMap[T]> & Attributes<HTMLElementTagNameMap[T]>;
+};
+type Shape = Partial<
+  Record<"cx" | "cy" | "d" | "height" | "points" | "r" | "role" | "viewBox" | "x" | "y", string | number>
+>;
 type Svg = Record<"circle" | "g" | "path" | "polyline" | "svg" | "text", Common<SVGElement> & Shape>;
 
 // eslint-disable-next-line @typescript-eslint/no-namespace -- TypeScript looks for this namespace.
