@@ -1,4 +1,4 @@
-//! Promise 5 by what the system counts: a slow program over many highly compressed partitions, in a
+//! A consumer's memory, as the system counts it: a slow program over many highly compressed partitions, in a
 //! process of its own.
 
 #![allow(

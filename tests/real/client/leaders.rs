@@ -12,7 +12,7 @@ use super::rig::{Rig, check_numbered, numbered, read_all, until};
 
 const TOPIC: &str = "t";
 
-/// Promises 1 and 7: every acknowledged record once, per key in order.
+/// Every acknowledged record once, per key in order.
 #[test]
 fn leader_killed_amid_a_burst_loses_doubles_and_reorders_nothing() -> Result<()> {
     const RECORDS: u64 = 100_000;
@@ -57,7 +57,7 @@ fn leader_killed_amid_a_burst_loses_doubles_and_reorders_nothing() -> Result<()>
     rig.stop()
 }
 
-/// Promise 1: a retry is no second record.
+/// A retry is no second record.
 #[test]
 fn reply_lost_after_the_commit_gives_one_record_with_its_first_offset() -> Result<()> {
     let rig = Rig::start(1)?;
@@ -93,7 +93,7 @@ fn reply_lost_after_the_commit_gives_one_record_with_its_first_offset() -> Resul
     rig.stop()
 }
 
-/// Promises 2 and 3: nothing fails while there is time, and nothing hammers.
+/// Nothing fails while there is time, and nothing hammers.
 #[test]
 fn five_seconds_without_a_leader_delay_records_and_lose_none() -> Result<()> {
     const OUTAGE: Duration = Duration::from_secs(5);
@@ -136,7 +136,7 @@ fn five_seconds_without_a_leader_delay_records_and_lose_none() -> Result<()> {
     rig.stop()
 }
 
-/// Promise 3: one refresh in flight, however many callers fail.
+/// One refresh in flight, however many callers fail.
 #[test]
 fn thousand_stale_routes_share_one_metadata_call() -> Result<()> {
     const CALLERS: u64 = 1000;

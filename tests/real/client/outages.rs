@@ -21,7 +21,7 @@ async fn send_to(producer: &Producer, partition: u32, value: &'static str) -> Re
     Ok(producer.send(record).await?.offset)
 }
 
-/// Promises 8 and 9: a frozen broker costs only its own partitions, and keyless records avoid it.
+/// A frozen broker costs only its own partitions, and keyless records avoid it.
 #[test]
 fn broker_frozen_costs_only_its_own_partitions_and_keyless_records_avoid_it() -> Result<()> {
     // A replica each, so that nobody takes over: the partitions stay frozen, too.
@@ -103,7 +103,7 @@ fn broker_frozen_costs_only_its_own_partitions_and_keyless_records_avoid_it() ->
     cluster.stop()
 }
 
-/// Promise 2: silence ends calls by their deadlines, and reading and writing go on where brokers
+/// Silence ends calls by their deadlines, and reading and writing go on where brokers
 /// speak.
 #[test]
 fn black_hole_before_a_leader_ends_its_calls_in_time_and_holds_up_no_other() -> Result<()> {
@@ -171,7 +171,7 @@ fn black_hole_before_a_leader_ends_its_calls_in_time_and_holds_up_no_other() -> 
     rig.stop()
 }
 
-/// Promise 2: after total loss names are resolved anew; here the bootstrap address leads to brokers
+/// After total loss names are resolved anew; here the bootstrap address leads to brokers
 /// none of which is where it was.
 #[test]
 fn all_brokers_moved_are_found_through_the_bootstrap_address() -> Result<()> {

@@ -13,7 +13,7 @@ use super::rig::{Rig, numbered, read_all};
 
 const TOPIC: &str = "t";
 
-/// Promise 4: order per key within each number of partitions; nothing lost, nothing twice.
+/// Order per key within each number of partitions; nothing lost, nothing twice.
 #[test]
 fn partitions_added_while_producing_keep_the_order_of_each_key_on_either_side() -> Result<()> {
     const KEYS: u64 = 100;
@@ -78,7 +78,7 @@ fn partitions_added_while_producing_keep_the_order_of_each_key_on_either_side() 
     rig.stop()
 }
 
-/// Promise 6: partitions that come later are read from their start, however late they are found.
+/// Partitions that come later are read from their start, however late they are found.
 #[test]
 fn partitions_added_under_a_reader_are_read_from_their_start() -> Result<()> {
     const EACH: u64 = 20;
@@ -137,7 +137,7 @@ fn partitions_added_under_a_reader_are_read_from_their_start() -> Result<()> {
     rig.stop()
 }
 
-/// Promise 11: incarnations of a topic are never mixed up.
+/// Incarnations of a topic are never mixed up.
 #[test]
 fn topic_made_again_gives_typed_errors_and_mixes_nothing() -> Result<()> {
     let rig = Rig::start(1)?;

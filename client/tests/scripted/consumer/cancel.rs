@@ -1,4 +1,4 @@
-//! Promise 7: futures and polls dropped at any point lose nothing and leave nothing behind.
+//! Futures and polls dropped at any point lose nothing and leave nothing behind.
 
 use std::collections::BTreeMap;
 use std::future::Future;

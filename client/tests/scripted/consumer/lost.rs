@@ -1,4 +1,4 @@
-//! Promise 6: offsets are reset only when the leader proves them out of range (S18), and the program
+//! Offsets are reset only when the leader proves them out of range (S18), and the program
 //! is told.
 
 use futures::StreamExt;

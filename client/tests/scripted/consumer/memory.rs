@@ -1,4 +1,4 @@
-//! Promise 5: a consumer's memory is bounded, however slow the program, however often streams break,
+//! A consumer's memory is bounded, however slow the program, however often streams break,
 //! and however well batches are compressed.
 
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Topics that get more partitions, go away, or are made again (promises 6 and 11).
+//! Topics that get more partitions, go away, or are made again.
 
 use std::collections::BTreeMap;
 

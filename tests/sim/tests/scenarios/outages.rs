@@ -17,7 +17,7 @@ async fn send_to(producer: &Producer, partition: u32, value: &'static str) -> Re
     Ok(producer.send(record).await?.offset)
 }
 
-/// Promises 1, 2 and 5: every ticket resolves by its deadline, no more than the buffer is taken in.
+/// Every ticket resolves by its deadline, no more than the buffer is taken in.
 #[test]
 fn all_brokers_down_fails_at_the_deadline_within_the_buffer() -> Result<()> {
     scenario(async |world| {
@@ -91,7 +91,7 @@ fn all_brokers_down_fails_at_the_deadline_within_the_buffer() -> Result<()> {
     })
 }
 
-/// Promise 7: `close` returns by its deadline and lists what is left.
+/// `close` returns by its deadline and lists what is left.
 #[test]
 fn close_with_the_cluster_down_returns_in_time_and_lists_what_is_left() -> Result<()> {
     scenario(async |world| {
