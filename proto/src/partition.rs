@@ -30,7 +30,7 @@ pub fn partition_of(key: &[u8], partitions: u32) -> u32 {
     u32::try_from(scaled >> 32).unwrap_or(0)
 }
 
-/// The partition of a key by the rule of release 6d508cb: `(hash & 0x7fffffff) % partitions`. 0 if there are no
+/// The partition of a key by the rule of 0.1.0 at feature level 1: `(hash & 0x7fffffff) % partitions`. 0 if there are no
 /// partitions.
 #[must_use]
 pub fn remainder_partition_of(key: &[u8], partitions: u32) -> u32 {

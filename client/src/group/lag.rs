@@ -29,8 +29,8 @@ pub struct PartitionLag {
     /// How many retained offsets the group has yet to read: all of them if it has committed nothing. `None` if the bounds are
     /// not known. In a queue, records that are done or delayed do not count.
     pub lag: Option<u64>,
-    /// The age of the oldest of these records; zero without any. Only [`GroupAdmin::lags`] requests it, and brokers of release
-    /// f1082da do not report it.
+    /// The age of the oldest of these records; zero without any. Only [`GroupAdmin::lags`] requests it, and brokers of 0.1.0
+    /// at feature level 2 do not report it.
     pub age: Option<Duration>,
     /// The owning member.
     pub member: Option<MemberId>,

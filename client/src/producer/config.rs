@@ -181,8 +181,8 @@ impl ProducerConfig {
         self
     }
 
-    /// Chooses the partition of a key by [`remainder_partition_of`] instead of the topic's key ranges, as release
-    /// 6d508cb does. Use it for topics that 6d508cb has written to, so that each key stays in its partition.
+    /// Chooses the partition of a key by [`remainder_partition_of`] instead of the topic's key ranges, as 0.1.0 at
+    /// feature level 1 does. Use it for topics that it has written to, so that each key stays in its partition.
     ///
     /// It applies to all topics of the producer, and replaces a [`partitioner`](Self::partitioner). Adding partitions
     /// moves most keys.

@@ -82,12 +82,6 @@ impl Cluster {
         }
     }
 
-    /// Ends all faults.
-    pub fn heal_all(&self) {
-        let faults = self.faults.lock().clone();
-        faults.iter().for_each(|fault| self.heal(fault));
-    }
-
     /// Whatever has filled the old disk fills the new one, too.
     pub(super) fn fill_new_disk(&self, number: usize) {
         for fault in self.faults.lock().iter() {
