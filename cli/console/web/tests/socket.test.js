@@ -15,7 +15,8 @@ const test = base.extend({
     const server = createServer((near) => {
       const far = connect(port, "127.0.0.1");
       for (const it of [near, far]) ends.push(it.on("error", () => {}));
-      near.pipe(far);
+      near.on("data", (data) => setTimeout(() => far.write(data), tunnel.delayMs));
+      near.on("close", () => far.end());
       // It breaks in the middle of the first reply that contains the text `cutAt`.
       far.on("data", (data) =>
         tunnel.cutAt && data.includes(tunnel.cutAt) ? near.end(data.subarray(0, 5)) : near.write(data),
@@ -117,6 +118,17 @@ test("tail recovers from a broken or silent connection, and a search says that i
   await page.evaluate(() => location.assign("#/topics/cut/records?text=absent"));
   await expect(page.getByRole("alert")).toHaveText([/^Disconnected.*not answer\.$/]);
   await expect(page.getByText("No record matches")).toHaveCount(0);
+});
+
+test("tail goes on over a link that is slower than its messages", async ({ page, tunnel, cluster }) => {
+  await cluster.run("topic create far --partitions 1");
+  let messages = 0;
+  page.on("websocket", (it) => it.on("framereceived", ({ payload }) => (messages += payload.includes("skipped"))));
+  await open(page, tunnel.address, "topics/far/records");
+  tunnel.delayMs = 600;
+  await expect.poll(() => messages).toBeGreaterThan(5);
+  await cluster.run("produce far", "late\n");
+  await expect(rows(page, "Records")).toHaveText([/late/]);
 });
 
 test("page cancels the views that it leaves, and all while it is hidden", async ({ page, address, cluster }) => {

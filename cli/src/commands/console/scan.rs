@@ -171,6 +171,8 @@ impl Backend {
                     biased;
                     _ = ticks.tick() => {
                         let _ = answers.send(Ok(page.message())).await;
+                        // Over a slow link the next tick is already due, and nothing would be read.
+                        ticks.reset();
                         continue;
                     }
                     event = next_event(&mut consumer) => self.check(event, &mut page.waiting).await?,

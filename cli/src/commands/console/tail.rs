@@ -63,6 +63,8 @@ impl Backend {
                         let to = Position::Offset(at.position + at.lag - last);
                         self.explained(control.seek(place, to).await).await?;
                     }
+                    // Over a slow link the next tick is already due, and nothing would be read.
+                    ticks.reset();
                 }
                 event = next_event(&mut consumer) => {
                     match self.check(event, &mut waiting).await? {
