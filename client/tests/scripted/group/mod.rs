@@ -368,6 +368,7 @@ async fn deleted_topic_takes_its_committed_offsets_along() {
     client.groups().commit(GROUP, commit).await.unwrap();
     client.delete_topic(TOPIC).await.unwrap();
     assert_eq!(fake.committed(GROUP, 0), None);
+    assert!(fake.is_read_by(GROUP), "nothing is left to wait for");
 }
 
 #[tokio::test(start_paused = true)]

@@ -27,6 +27,8 @@ pub struct Script {
     index: u64,
     /// The number of open streams, by member id.
     streams: BTreeMap<Bytes, usize>,
+    /// Groups that had topics when one was deleted. If they have none left, they have read all.
+    past_readers: BTreeSet<String>,
     /// Partitions of `__groups`, and who leads them when they are made.
     pub partitions: usize,
     pub created_leader: (u64, u64),
@@ -72,6 +74,7 @@ impl Default for Script {
             groups: group_state::Groups::default(),
             index: 0,
             streams: BTreeMap::new(),
+            past_readers: BTreeSet::new(),
             partitions: 4,
             created_leader: (1, 1),
             refuse: VecDeque::new(),
@@ -141,13 +144,14 @@ impl Fake {
     /// The group has committed the ends of all topics that its members read.
     pub fn is_read_by(&self, group: &str) -> bool {
         let state = self.state.lock();
+        let has_read = state.groups.past_readers.contains(group);
         let Some(group) = state.groups.groups.get(group) else {
-            return false;
+            return has_read;
         };
         let read: BTreeSet<TopicId> = group.topics().collect();
         let topics = state.topics.values();
         let mut topics = topics.filter(|(id, _)| read.contains(id));
-        !read.is_empty()
+        (has_read || !read.is_empty())
             && topics.all(|(id, partitions)| {
                 (0..).zip(partitions).all(|(number, partition)| {
                     let committed = group.offset(*id, number);
@@ -171,6 +175,14 @@ impl State {
             index: self.groups.index,
             time_ms: self.clock_ms.unwrap_or_else(env::unix_ms),
         };
+        if let Command::ForgetTopics(_) = command {
+            let script = &mut self.groups;
+            for (name, group) in script.groups.iter_after("") {
+                if group.topics().next().is_some() {
+                    script.past_readers.insert(name.to_string());
+                }
+            }
+        }
         let offsets = offsets_of(&command);
         let reply = self.groups.groups.apply(at, command).reply;
         if reply.code != 0 {
