@@ -75,6 +75,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
 }
 
 /// Runs an administrative command in the caller's task, and returns what it has printed. The simulation uses it.
+/// `--allow-unready` has no effect here, since [`Cli`] does not hold it.
 #[doc(hidden)]
 #[must_use]
 pub fn run_captured(cli: Cli) -> LocalBoxFuture<'static, (Exit, Captured)> {

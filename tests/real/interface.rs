@@ -153,6 +153,9 @@ fn released_settings_json_fields_metrics_and_exit_codes_stay() -> Result<()> {
             continue;
         }
         let (subject, released) = line.split_once(" =>").context("no arrow")?;
+        let has_no_result = subject.ends_with('&') || subject.starts_with("@kill");
+        let is_recorded = !released.is_empty() || recorded_programs().is_some();
+        ensure!(has_no_result || is_recorded, "`{subject}` has no facts");
         let (command, limit) = match subject.strip_prefix("~ ") {
             Some(command) => (command, wait::LONG),
             None => (subject, Duration::ZERO),

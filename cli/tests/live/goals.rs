@@ -22,6 +22,14 @@ async fn broker_names(cluster: &Cluster) -> Vec<String> {
     addresses.split(',').map(name).collect()
 }
 
+async fn three_with_a_topic() -> (Cluster, [String; 3]) {
+    let cluster = Cluster::start(3).await.unwrap();
+    let names = broker_names(&cluster).await;
+    let create = ["topic", "create", "t", "--partitions", "1"];
+    run(&cluster, &create).await.expect(0);
+    (cluster, names.try_into().unwrap())
+}
+
 async fn until_state(cluster: &Cluster, name: &str, state: &str) {
     let has_state = |all: &serde_json::Value| {
         all.as_array()
@@ -33,13 +41,8 @@ async fn until_state(cluster: &Cluster, name: &str, state: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn blocked_and_withdrawn_goals_fail_with_their_reason() {
-    let mut cluster = Cluster::start(3).await.unwrap();
-    let names = broker_names(&cluster).await;
-    let [a, b, c] = [0, 1, 2].map(|place| names[place].as_str());
-    run(&cluster, &["topic", "create", "t", "--partitions", "1"])
-        .await
-        .expect(0);
+async fn blocked_and_withdrawn_drains_fail_with_their_reason() {
+    let (cluster, [ref a, ref b, _]) = three_with_a_topic().await;
     run(
         &cluster,
         &[
@@ -82,17 +85,27 @@ async fn blocked_and_withdrawn_goals_fail_with_their_reason() {
         .expect(1)
         .says("t/0 has a replica on every other broker");
     run(&cluster, &["cluster", "undrain", b]).await.expect(0);
+}
 
+#[tokio::test(flavor = "multi_thread")]
+async fn dead_broker_is_made_no_leader() {
+    let (mut cluster, [ref a, _, ref c]) = three_with_a_topic().await;
     cluster.kill(2).await.unwrap();
     // First while it still counts as alive.
-    let lead = ["partition", "lead", "t", "0", "--on", c];
+    let lead = ["partition", "lead", "t", "0", "--on", c, "--timeout", "10s"];
     run(&cluster, &["partition", "lead", "t", "0", "--on", a])
         .await
         .expect(0);
     assert_ne!(run(&cluster, &lead).await.code, 0);
     until_state(&cluster, c, "dead").await;
     run(&cluster, &lead).await.expect(1).says("is dead");
+}
 
+#[tokio::test(flavor = "multi_thread")]
+async fn produce_without_a_majority_says_so() {
+    let (mut cluster, [.., ref c]) = three_with_a_topic().await;
+    cluster.kill(2).await.unwrap();
+    until_state(&cluster, c, "dead").await;
     cluster.kill(1).await.unwrap();
     let produce = run_with(&cluster, &["produce", "t", "--timeout", "15s"], b"x\n").await;
     produce

@@ -60,7 +60,7 @@ fn coordinator_killed_repeatedly_mid_commit_loses_no_committed_offset() -> Resul
                 ensure!(since.elapsed() < LONG, "no records");
                 sleep(Duration::from_millis(1)).await;
             }
-            sleep(Duration::from_millis(kill * 13 / kills)).await;
+            sleep(Duration::from_millis(kill * 12 / (kills - 1))).await;
             cluster.machines[place].kill();
             wait_commits(&members).await?;
             cluster.machines[place].start()?;
