@@ -308,12 +308,18 @@ fn in_vain(what: String) -> Error {
     }
 }
 
+/// A child process that another thread starts has copies of all sockets until its `exec`. So a port can stay in use for a moment
+/// after it was probed, or after its broker has stopped.
 async fn start((place, member): (usize, &Member)) -> Result<Broker, Error> {
-    let started = Broker::start(member.config.clone()).await;
-    started.map_err(|source| Error::Start {
-        broker: place,
-        source,
-    })
+    let mut attempts = 0..40;
+    loop {
+        match Broker::start(member.config.clone()).await {
+            Err(qute_broker::StartError::Bind { source, .. })
+                if source.kind() == std::io::ErrorKind::AddrInUse && attempts.next().is_some() => {}
+            started => return started.map_err(|source| Error::Start { broker: place, source }),
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
 }
 
 /// The id of the leader, if the broker there knows one.
