@@ -316,7 +316,12 @@ async fn start((place, member): (usize, &Member)) -> Result<Broker, Error> {
         match Broker::start(member.config.clone()).await {
             Err(qute_broker::StartError::Bind { source, .. })
                 if source.kind() == std::io::ErrorKind::AddrInUse && attempts.next().is_some() => {}
-            started => return started.map_err(|source| Error::Start { broker: place, source }),
+            started => {
+                return started.map_err(|source| Error::Start {
+                    broker: place,
+                    source,
+                });
+            }
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
