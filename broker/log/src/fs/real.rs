@@ -19,7 +19,14 @@ pub struct RealFs;
 
 struct RealFile(fs::File);
 
-struct RealLock(#[allow(dead_code, reason = "the lock lives as long as the open file")] fs::File);
+struct RealLock(fs::File);
+
+impl Drop for RealLock {
+    /// Closing is not enough while a child process of an embedding program has a copy of the file, until its `exec`.
+    fn drop(&mut self) {
+        let _ = flock(&self.0, FlockOperation::Unlock);
+    }
+}
 
 impl LockGuard for RealLock {}
 
@@ -160,5 +167,20 @@ impl Fs for RealFs {
             available_bytes: stat.f_bavail.saturating_mul(stat.f_frsize),
             total_bytes: stat.f_blocks.saturating_mul(stat.f_frsize),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lock_ends_although_its_file_has_a_copy() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        flock(&file, FlockOperation::LockExclusive).unwrap();
+        let lock = RealLock(file.as_file().try_clone().unwrap());
+        assert!(RealFs.lock(file.path()).is_err());
+        drop(lock);
+        assert!(RealFs.lock(file.path()).is_ok());
     }
 }
