@@ -2,11 +2,11 @@
 
 declare! {
     "Exporter: consumer lag" {
-        /// records that the group has not committed; a partition without a commit counts from its start. Absent while the partition's leader does not answer
+        /// records that the group has not committed, in a queue without the done and delayed ones; a partition without a commit counts from its start. Absent while the partition's leader does not answer
         LAG_RECORDS: Sampled Gauge = "qute_consumer_group_lag_records" [group, topic, partition];
-        /// age of the oldest record that the group has not committed, by cluster time; 0 without lag
+        /// age of the oldest record that counts as lag, by cluster time; 0 without lag
         LAG_SECONDS: Sampled Gauge = "qute_consumer_group_lag_seconds" [group, topic, partition];
-        /// the next offset that the group reads
+        /// the next offset that the group reads; in a queue, its first unfinished record
         COMMITTED_OFFSET: Sampled Gauge = "qute_consumer_group_committed_offset" [group, topic, partition];
         /// members of the group
         MEMBERS: Sampled Gauge = "qute_consumer_group_members" [group];
