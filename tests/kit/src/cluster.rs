@@ -341,3 +341,22 @@ async fn leader_as_told(address: &str, topic: &str, partition: u32) -> Option<u6
     let info = topic.partitions.iter().find(|p| p.partition == partition)?;
     (info.leader != 0).then_some(info.leader)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn start_waits_for_a_port_that_a_starting_child_process_still_holds() {
+        let mut cluster = Cluster::start(1).await.unwrap();
+        cluster.kill(0).await.unwrap();
+        let config = &cluster.members[0].config;
+        let held = std::net::UdpSocket::bind(&config.gossip).unwrap();
+        assert!(Broker::start(config.clone()).await.is_err());
+        tokio::spawn(async {
+            tokio::time::sleep(Duration::from_millis(300)).await;
+            drop(held);
+        });
+        cluster.start_again(0).await.unwrap();
+    }
+}

@@ -196,15 +196,3 @@ async fn faults_of_connections_do_what_they_say() -> Outcome {
     cluster.stop().await;
     Ok(())
 }
-
-#[tokio::test(flavor = "multi_thread")]
-async fn start_waits_for_a_port_that_a_starting_child_process_still_holds() {
-    let cluster = Cluster::start_with(1, |_, config| {
-        let held = std::net::UdpSocket::bind(&config.gossip).unwrap();
-        tokio::spawn(async {
-            tokio::time::sleep(std::time::Duration::from_millis(300)).await;
-            drop(held);
-        });
-    });
-    cluster.await.unwrap().create_topic("t", 1).await.unwrap();
-}
