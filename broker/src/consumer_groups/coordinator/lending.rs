@@ -105,6 +105,10 @@ impl Coordinator {
 
     /// Proposes the exchange, unless it would change nothing for its member.
     async fn propose_exchange(&self, request: &v1::ExchangeRequest) -> Result<(), v1::Error> {
+        // Its expiry would count a crash for jobs that nobody has begun.
+        if self.has_departed(&request.member_id, request.member_epoch) {
+            return Ok(());
+        }
         let command = {
             let (queues, none) = (self.queues.lock(), Ends::new());
             let ends = queues.get(&request.group).map_or(&none, |it| &it.ends);

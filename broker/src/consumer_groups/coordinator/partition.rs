@@ -479,6 +479,11 @@ impl Coordinator {
         }
     }
 
+    pub(super) fn has_departed(&self, member: &[u8], epoch: u64) -> bool {
+        MemberId::from_wire(member)
+            .is_some_and(|id| self.state.lock().sessions.has_departed(id, epoch))
+    }
+
     pub(super) fn assignment_request(&self, session: SessionId) -> Option<u64> {
         self.state.lock().sessions.assignment_request(session)
     }

@@ -22,7 +22,7 @@
 
 mod events;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use qute_env::collections::{HashMap, HashSet};
@@ -39,6 +39,8 @@ pub use events::{
 /// How long a member stays after a removal that was not applied, and how long a join that may take
 /// over a stable name has for its proposal.
 const REMOVAL_RETRY: Duration = Duration::from_secs(1);
+/// So many members are remembered after they have left or expired.
+const DEPARTED_MAX: usize = 1024;
 
 #[derive(Debug)]
 struct MemberLease {
@@ -88,6 +90,8 @@ pub struct Sessions {
     heartbeats: HashMap<SessionId, u64>,
     /// For the next round: new sessions.
     joined: Vec<SessionId>,
+    /// Members and epochs that have left or expired, and have sent no heartbeat since.
+    departed: VecDeque<(MemberId, u64)>,
     next_id: u64,
 }
 
@@ -104,6 +108,7 @@ impl Sessions {
             assignments_due: BTreeSet::new(),
             heartbeats: HashMap::default(),
             joined: Vec::new(),
+            departed: VecDeque::new(),
             next_id: 0,
         }
     }
@@ -407,9 +412,18 @@ impl Sessions {
             return false;
         }
         self.extend_lease(now, &name, member);
+        let epoch = self.lease_mut(&name, member).map(|it| it.epoch);
+        self.departed
+            .retain(|it| (it.0, Some(it.1)) != (member, epoch));
         let highest = self.heartbeats.entry(session).or_insert(sequence);
         *highest = sequence.max(*highest);
         true
+    }
+
+    /// Whether the member may be back only by a join that was delayed, with no program behind it.
+    #[must_use]
+    pub fn has_departed(&self, member: MemberId, epoch: u64) -> bool {
+        self.departed.contains(&(member, epoch))
     }
 
     /// The session's stream has broken. S27: the member keeps its lease until the deadline.
@@ -608,6 +622,8 @@ impl Sessions {
             self.waiters.remove(&waiter);
             changes.ready_joins.push(waiter);
         }
+        self.departed.push_front((member, lease.epoch));
+        self.departed.truncate(DEPARTED_MAX);
         self.on_session_lost(now, name, member);
         self.deadlines
             .remove(&(lease.deadline, name.clone(), member));

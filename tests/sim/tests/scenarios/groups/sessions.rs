@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use qute_e2e::member::response;
 use qute_proto::v1;
 use tokio::time::timeout;
 use tonic::codegen::http::uri::PathAndQuery;
 
-use super::wire::{Group, WireMember, join};
+use super::wire::{Group, TOPIC_ID, WireMember, join};
 use crate::harness::*;
 
 const LIMIT: Duration = Duration::from_secs(30);
@@ -73,5 +74,50 @@ fn bytes_that_are_no_message_end_their_stream_and_no_other() -> Result<()> {
         member.beat(1);
         member.until(|it| it.acked == 1).await?;
         cluster.stop().await
+    })
+}
+
+#[test]
+fn s33_worker_that_a_late_join_brings_back_gets_no_loan_without_a_heartbeat() -> Result<()> {
+    scenario(async |world| {
+        let cluster = Cluster::start(&world, 1).await?;
+        let group = Group::find(&cluster, "q").await?;
+        let join = v1::Join {
+            queue: true,
+            ..join("q", 60_000)
+        };
+        let mut worker = group.start(join.clone()).await?;
+        worker.take_all().await?;
+        worker.commit(&[(0, 1, 0)]).await?;
+        let request = v1::ExchangeRequest {
+            group: "q".into(),
+            member_id: join.member_id.clone(),
+            member_epoch: join.member_epoch,
+            slots: 1,
+            ends: vec![v1::PartitionEnd {
+                topic_id: TOPIC_ID,
+                claim_epoch: 1,
+                high_watermark: 1,
+                ..Default::default()
+            }],
+            ..Default::default()
+        };
+        let loans = async || {
+            anyhow::Ok(
+                response(group.client.clone().exchange(request.clone()))
+                    .await?
+                    .loans
+                    .len(),
+            )
+        };
+        ensure!(loans().await? == 1);
+        worker.leave(&[], false).await?;
+        sleep(Duration::from_secs(1)).await;
+        let mut late = group.start(join.clone()).await?;
+        ensure!(loans().await? == 0);
+        late.beat(1);
+        late.until(|it| it.acked == 1).await?;
+        ensure!(loans().await? == 1);
+        Ok(())
     })
 }
