@@ -7,7 +7,7 @@ use std::time::Duration;
 use qute_log::VoteRecord;
 use qute_proto::ids::{BrokerId, ReplicaId};
 
-use super::{FirstPlacement, ReplicaSpec, ReplicaState};
+use super::{FirstPlacement, Replacement, ReplicaSpec, ReplicaState};
 use crate::records::testing::{TestBroker, TestReplica, WAIT_MAX, spec};
 
 fn successor() -> TestReplica {
@@ -84,5 +84,23 @@ async fn s10_replica_that_has_voted_and_gets_no_entry_initializes_its_group() {
     };
     let term = tokio::time::timeout(WAIT_MAX, elected).await.unwrap();
     assert!((8..100).contains(&term), "{term}");
+    broker.stop().await;
+}
+
+/// A closed replica that stays would keep the survivors of a forced recovery from electing a leader.
+#[tokio::test]
+async fn s24_removal_that_has_begun_ends_although_its_tombstone_is_withheld() {
+    let (broker, key) = (TestBroker::start().await, spec(0).key());
+    broker.open_empty(spec(0)).await;
+    broker.change(|desired| {
+        desired.tombstones.insert(key);
+        desired.replaced.insert(key, Replacement::UnconfirmedMove);
+    });
+    broker.until(key, |it| *it == ReplicaState::Removing).await;
+    broker.change(|desired| {
+        desired.tombstones.clear();
+        desired.replaced.insert(key, Replacement::Move);
+    });
+    broker.until(key, |it| *it == ReplicaState::Removed).await;
     broker.stop().await;
 }

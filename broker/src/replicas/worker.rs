@@ -188,6 +188,12 @@ impl Worker {
             }
             self.on_event(*key, ReplicaEvent::Tombstone);
         }
+        // A removal that has begun has to end, also if a forced recovery would keep the replica now (S24).
+        for (key, replacement) in &desired.replaced {
+            if let Some(managed) = self.replicas.get_mut(key) {
+                managed.replaced = Some(*replacement);
+            }
+        }
         // The cluster has noted these removals.
         let is_noted = |key: &ReplicaKey, managed: &Managed| {
             managed.lifecycle.state() == ReplicaState::Removed
