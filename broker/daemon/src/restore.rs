@@ -33,6 +33,13 @@ impl Restore {
             eprintln!("{DANGER}");
             return ExitCode::from(2);
         }
+        if matches!(self.dir.join("VERSION").try_exists(), Ok(false)) {
+            eprintln!(
+                "qute-broker: {} has no VERSION file: name the data directory, and check that its volume is mounted",
+                self.dir.display()
+            );
+            return ExitCode::FAILURE;
+        }
         let ends = match qute_broker::accept_restored(Arc::new(RealFs), &self.dir, &self.lost) {
             Ok(ends) => ends,
             Err(error) => {

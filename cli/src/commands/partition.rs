@@ -77,8 +77,11 @@ pub async fn run(command: PartitionCommand, global: &Global) -> Result<Exit, Com
 
 /// Tries all partitions, and fails if any is refused.
 async fn recreate(client: &Client, topic: &str, partitions: &[u32]) -> Result<(), CommandError> {
-    let mut refused = Vec::new();
-    for partition in partitions {
+    let (partitions, mut refused) = (
+        std::collections::BTreeSet::from_iter(partitions),
+        Vec::new(),
+    );
+    for &partition in &partitions {
         let what = format!("recreating {topic}/{partition}");
         match waiting(what, client.recreate_partition(topic, *partition)).await {
             Ok(()) => say(format_args!("{topic}/{partition} begins anew, empty")),
@@ -93,7 +96,7 @@ async fn recreate(client: &Client, topic: &str, partitions: &[u32]) -> Result<()
     }
     match refused.is_empty() {
         true => Ok(()),
-        false => Err(CommandError::error(refused.join("\n"))),
+        false => Err(CommandError::error(refused.join(". "))),
     }
 }
 

@@ -223,7 +223,7 @@ fn obstacle(
         }
         Drained::Replicas => others
             .all(has_replica)
-            .then_some("has a replica on every other broker that is alive: add a broker"),
+            .then_some("has a replica on every other broker that is alive: add a broker, or lower its topic's `replicas`"),
         _ => (!others.any(has_replica))
             .then_some("has no other replica that could lead, and stops with this broker"),
     }
