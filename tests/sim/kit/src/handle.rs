@@ -14,6 +14,8 @@ use crate::worker::Service;
 use crate::world::World;
 use crate::{Error, Worker, cluster, schedule};
 
+/// By then, late requests have arrived, and thawed workers have done what they were about to do.
+const AFTERMATH: Duration = Duration::from_secs(10);
 const LAG_INTERVAL: Duration = Duration::from_millis(500);
 /// How often a group that is behind gets into the timeline.
 const NOTE_INTERVAL: Duration = Duration::from_mins(2);
@@ -74,7 +76,8 @@ impl Cluster {
         }
     }
 
-    /// Injects the seed's faults into brokers, workers and calls for `duration`. Then heals them, and waits until all brokers are ready.
+    /// Injects the seed's faults into brokers, workers and calls for `duration`. Then heals them, and waits until all brokers are ready
+    /// and for 10 s more, in which late effects show.
     ///
     /// # Errors
     /// A broker is not ready five minutes later.
@@ -85,7 +88,9 @@ impl Cluster {
         // The schedule has no end of its own.
         let _ = timeout(duration, schedule::run(self)).await;
         self.note("all faults are healed");
-        Ok(self.brokers.start_all().await?)
+        self.brokers.start_all().await?;
+        sleep(AFTERMATH).await;
+        Ok(())
     }
 
     /// Waits until a group or a queue has committed all records of its topics. If it never does, the time limit fails the seed.

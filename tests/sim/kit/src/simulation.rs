@@ -132,9 +132,16 @@ fn exit_with(result: Result<()>) -> ! {
 pub(crate) fn run_alone(seed: u64, shows_output: bool) -> Result<(), Failure> {
     verdict(seed, shows_output).map_err(|cause| {
         let command = alone::repetition(seed);
+        let features = if command.contains(" cargo test") {
+            "\n(if this run had `--features` or `--profile`, give cargo the same)"
+        } else {
+            ""
+        };
         Failure {
             seed: Some(seed),
-            message: format!("seed {seed}: {cause:#}\nrepeat it: QUTE_LOG=info {command}"),
+            message: format!(
+                "seed {seed}: {cause:#}{features}\nrepeat it: QUTE_LOG=info {command}"
+            ),
         }
     })
 }

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 
 use crate::world::World;
 
-const SHOWN_MAX: usize = 12;
+const SHOWN_MAX: usize = 30;
 
 #[derive(Clone, Default)]
 pub(crate) struct Timeline(Arc<Mutex<Vec<String>>>);
