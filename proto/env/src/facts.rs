@@ -37,8 +37,12 @@ pub struct Entry {
 #[non_exhaustive]
 #[allow(missing_docs, reason = "the variants explain their fields")]
 pub enum Fact {
-    /// It has recovered a vote in `term`, and the entries below `next_index`.
-    Opened { term: u64, next_index: u64 },
+    /// It has recovered a vote in `term`, and the entries below `next_index`, which end in `last_term`.
+    Opened {
+        term: u64,
+        next_index: u64,
+        last_term: u64,
+    },
     /// It has synced its vote for `candidate`, which `has_won` or not yet.
     Voted {
         term: u64,

@@ -18,13 +18,12 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use futures::future::try_join_all;
 use futures::{FutureExt as _, try_join};
-use qute_proto::ids::BrokerId;
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::{Cluster, Hold};
 use crate::deployment::{Deployment, Status};
 use crate::faults::schedule::{self, Minority};
-use crate::faults::{aim, damage};
+use crate::faults::{aim, damage, harmless};
 use crate::history::FinalState;
 use crate::operator::{self, brokers, groups, placement, recovery, topics};
 use crate::plan::Plan;
@@ -103,6 +102,10 @@ async fn phases(cluster: &Cluster) -> Result<Vec<Violation>> {
         cluster.load.clone(),
         config,
     );
+    if !plan.has_healthy_brokers && plan.seed % 8 == 6 {
+        settle(cluster).await?;
+        harmless::cut_one_link(cluster).boxed().await?;
+    }
     for step in &plan.reshapes {
         settle(cluster).await?;
         operator::reshape::perform(cluster, *step).boxed().await?;
@@ -238,7 +241,7 @@ async fn check_majority(cluster: &Cluster, minority: &Minority<'_>) -> Result<()
     if let Err(violation) = expect_writes(cluster).await {
         let voteless = broker_without_vote(cluster, &broken).await;
         let lacks_quorum = broken.len() >= cluster.plan.minority_max(cluster.all().len());
-        if !(lacks_quorum && voteless.is_some_and(|it| needs_controller(&violation, it))) {
+        if !(lacks_quorum && voteless.is_some_and(|it| needs_controller(&violation, &it))) {
             return Err(violation.into());
         }
         cluster.count("check.minority_amid_replacement");
@@ -259,26 +262,24 @@ async fn check_majority(cluster: &Cluster, minority: &Minority<'_>) -> Result<()
     Ok(())
 }
 
-/// Whether `__cluster` itself fails, or a partition that waits for the replacement of its replica on `failed`.
-fn needs_controller(violation: &Violation, failed: BrokerId) -> bool {
-    // The second line describes the partition.
-    let mut lines = violation.message.lines();
+/// Whether `__cluster` itself fails, or a partition whose replica a broker `waits` for.
+fn needs_controller(violation: &Violation, waits: &str) -> bool {
+    let first = violation.message.lines().next().unwrap_or_default();
+    let partition = first.split([' ', ':']).find(|it| it.contains('/'));
     violation.checker == "health"
-        || lines.next().is_some_and(|it| it.contains("__cluster"))
-        || lines
-            .next()
-            .is_some_and(|it| it.contains(&format!("{failed:?}")))
+        || first.contains("__cluster")
+        || partition.is_some_and(|it| waits.contains(it))
 }
 
-/// A further broker that I/O errors have cost its vote in `__cluster`, and whose new replica has none yet (S9).
-async fn broker_without_vote(cluster: &Cluster, broken: &BTreeSet<usize>) -> Option<BrokerId> {
+/// What a further broker waits for that I/O errors have cost its vote in `__cluster`, and whose new replica has none yet (S9).
+async fn broker_without_vote(cluster: &Cluster, broken: &BTreeSet<usize>) -> Option<String> {
     for machine in cluster.all().filter(|it| !broken.contains(it)) {
         let had_eio = cluster.truth.lock().machines[machine].had_eio;
         if had_eio
             && let Status::Running { waits } = cluster.deployment.status(machine).await
             && waits.iter().any(|it| it.contains("lacks a voter"))
         {
-            return cluster.id(machine);
+            return Some(waits.join("; "));
         }
     }
     None
@@ -373,7 +374,7 @@ mod tests {
     fn lost_vote_explains_only_the_controller_and_the_partitions_of_its_broker() {
         let seen = Observation::example(5);
         let violation = writes::check(&seen, &writes::Probes::new()).unwrap_err();
-        let [replica, other] = [0, 4].map(|it| seen.listed[it].id);
+        let [replica, other] = ["t/0: replica 1 has failed", "u/0: replica 2 has failed"];
         assert!(needs_controller(&violation, replica));
         assert!(!needs_controller(&violation, other));
         assert!(needs_controller(

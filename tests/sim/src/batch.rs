@@ -18,6 +18,8 @@ const SHOWN_MAX: usize = 3;
 
 /// The share of its events that each checker has to judge over many seeds.
 const JUDGED_PERCENT_MIN: f64 = 90.0;
+/// So many seeds fail if a share is lower.
+const LONG_RUN: u64 = 2000;
 
 pub struct Batch {
     /// The program `qute-sim`.
@@ -100,6 +102,26 @@ impl Batch {
 }
 
 impl Totals {
+    /// Each checker with its events, and the percentage that it has judged.
+    fn shares(&self) -> impl Iterator<Item = (&str, u64, f64)> {
+        self.counts.iter().filter_map(|(name, &events)| {
+            let checker = name.strip_prefix("events.")?;
+            let judged = self.counts.get(&format!("judged.{checker}")).unwrap_or(&0);
+            Some((
+                checker,
+                events,
+                (judged * 1000 / events.max(1)) as f64 / 10.0,
+            ))
+        })
+    }
+
+    /// Whether no seed has failed and, in a long run, each checker has judged enough.
+    #[must_use]
+    pub fn have_passed(&self) -> bool {
+        self.failed.is_empty()
+            && (self.seeds < LONG_RUN || self.shares().all(|it| it.2 >= JUDGED_PERCENT_MIN))
+    }
+
     /// Also prints the seed if it has failed.
     pub fn add(&mut self, report: SeedReport) {
         self.seeds += 1;
@@ -143,14 +165,10 @@ impl fmt::Display for Totals {
             f,
             "checkers: their events, and the share that they have judged"
         )?;
-        for (name, &events) in self.counts.iter().filter(|it| *it.1 > 0) {
-            if let Some(checker) = name.strip_prefix("events.") {
-                let judged = self.counts.get(&format!("judged.{checker}")).unwrap_or(&0);
-                let percent = (judged * 1000 / events) as f64 / 10.0;
-                let is_low = self.seeds > 1 && percent < JUDGED_PERCENT_MIN;
-                let remark = if is_low { " (too low)" } else { "" };
-                writeln!(f, "{events:>12} {percent:>5.1}%  {checker}{remark}")?;
-            }
+        for (checker, events, percent) in self.shares().filter(|it| it.1 > 0 || self.seeds > 1) {
+            let is_low = self.seeds > 1 && percent < JUDGED_PERCENT_MIN;
+            let remark = if is_low { " (too low)" } else { "" };
+            writeln!(f, "{events:>12} {percent:>5.1}%  {checker}{remark}")?;
         }
         let hours = self.simulated_seconds as f64 / 3600.0;
         write!(
@@ -188,5 +206,8 @@ mod tests {
         let text = totals.to_string();
         assert!(text.contains("3      1  rounds"), "{text}");
         assert!(text.contains("2000  89.9%  queue (too low)"), "{text}");
+        assert!(totals.have_passed());
+        totals.seeds = LONG_RUN;
+        assert!(!totals.have_passed());
     }
 }

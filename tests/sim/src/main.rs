@@ -110,5 +110,5 @@ fn run(args: &Args) -> Result<ExitCode> {
         }
     };
     writeln!(out, "{totals}")?;
-    Ok(u8::from(!totals.failed.is_empty()).into())
+    Ok(u8::from(!totals.have_passed()).into())
 }

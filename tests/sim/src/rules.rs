@@ -2,12 +2,16 @@
 //! accident that would make it lose a record.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use anyhow::{Result, ensure};
 use qute_env::facts::{self, Entry, Fact, Replica};
+use qute_log::fs::SimFs;
 use tokio::time::Instant;
+
+/// A number of broken frames that excuses any loss.
+pub(crate) const ANYTHING: usize = usize::MAX;
 
 thread_local! {
     static GROUPS: RefCell<BTreeMap<(u128, u32), Group>> = const { RefCell::new(BTreeMap::new()) };
@@ -31,8 +35,8 @@ pub(crate) fn forget_history() {
     GROUPS.with_borrow_mut(|all| {
         for group in all.values_mut() {
             *group = Group {
+                forced_after: group.members.values().map(|it| it.vote.0).max(),
                 members: std::mem::take(&mut group.members),
-                is_forced: true,
                 ..Group::default()
             };
         }
@@ -50,15 +54,23 @@ fn replica_of(file: &Path) -> Option<Replica> {
     })
 }
 
-/// A fault takes synced data from the replica of this file, so its next opening is not judged.
-pub(crate) fn excuse(file: &Path) {
+/// A fault destroys up to so many frames of the replica of this file. Returns false if the file is of no replica.
+pub(crate) fn excuse(file: &Path, frames: usize) -> bool {
     let Some(Replica { group, id }) = replica_of(file) else {
-        return;
+        return false;
     };
     GROUPS.with_borrow_mut(|all| {
-        let group = all.entry(group).or_default();
-        group.members.entry(id).or_default().is_excused = true;
+        let member = all.entry(group).or_default().members.entry(id).or_default();
+        member.broken_frames = member.broken_frames.saturating_add(frames);
     });
+    true
+}
+
+/// A fault can take anything from the replicas on this disk, so their next opening is not judged.
+pub(crate) fn excuse_disk(disk: &SimFs) {
+    for file in disk.files() {
+        excuse(&file, ANYTHING);
+    }
 }
 
 #[derive(Default)]
@@ -74,7 +86,12 @@ struct Member {
     /// It has heard a leader since it was opened.
     has_followed: bool,
     is_deleted: bool,
-    is_excused: bool,
+    /// By faults since it was opened.
+    broken_frames: usize,
+    /// Indexes that are known to begin a flush batch.
+    batch_starts: BTreeSet<u64>,
+    /// The first entry that it has appended since it was opened or truncated.
+    first_new: Option<Entry>,
 }
 
 struct Committed {
@@ -95,15 +112,19 @@ struct Group {
     committed: BTreeMap<u64, Committed>,
     /// The committed sets of voters, by index.
     voters: BTreeMap<u64, Vec<Vec<u64>>>,
-    /// Its stored voters may not be those that count.
-    is_forced: bool,
+    /// The stored voters of the terms up to this one may not be those that count.
+    forced_after: Option<u64>,
 }
 
 impl Group {
     fn check(&mut self, id: u64, fact: Fact) -> Result<()> {
         let member = self.members.entry(id).or_default();
         match fact {
-            Fact::Opened { term, next_index } => member.opened(term, next_index)?,
+            Fact::Opened {
+                term,
+                next_index,
+                last_term,
+            } => member.opened(term, next_index, last_term)?,
             Fact::Voted {
                 term,
                 candidate,
@@ -121,6 +142,11 @@ impl Group {
                 }
             }
             Fact::Appended(entry) => {
+                member.first_new.get_or_insert(entry);
+                member.batch_starts.split_off(&entry.index);
+                member
+                    .batch_starts
+                    .extend((entry.index == member.synced).then_some(entry.index));
                 let is_new = self
                     .appended
                     .insert((entry.term, entry.index), entry.digest);
@@ -139,7 +165,9 @@ impl Group {
                 member.synced = next_index;
                 member.synced_max = member.synced_max.max(next_index);
             }
-            Fact::Truncating { next_index } => member.synced = member.synced.min(next_index),
+            Fact::Truncating { next_index } => {
+                (member.synced, member.first_new) = (member.synced.min(next_index), None)
+            }
             Fact::Applied {
                 entry,
                 time_ms,
@@ -147,11 +175,15 @@ impl Group {
             } => self.applied(entry, time_ms, state)?,
             Fact::Members { index, voters } => {
                 let is_deleted = |id| self.members.get(id).is_some_and(|it| it.is_deleted);
-                let is_new = !self.is_forced && !self.voters.contains_key(&index);
+                let is_new =
+                    self.forced_after.is_none() && self.voters.keys().next_back() < Some(&index);
                 ensure!(
                     !is_new || !voters.iter().flatten().any(is_deleted),
                     "S16: a deleted replica is among {voters:?}"
                 );
+                let term = self.committed.get(&index).map(|it| it.entry.term);
+                self.forced_after
+                    .take_if(|last| term > Some(*last) && voters.len() == 1);
                 self.voters.insert(index, voters);
             }
             Fact::Heard { term } => {
@@ -183,7 +215,10 @@ impl Group {
 
     fn newest_voters(&self) -> impl Iterator<Item = &Vec<u64>> {
         let newest = self.voters.values().next_back();
-        newest.filter(|_| !self.is_forced).into_iter().flatten()
+        newest
+            .filter(|_| self.forced_after.is_none())
+            .into_iter()
+            .flatten()
     }
 
     fn applied(&mut self, entry: Entry, time_ms: u64, state: Option<u32>) -> Result<()> {
@@ -252,15 +287,25 @@ impl Group {
 }
 
 impl Member {
-    fn opened(&mut self, term: u64, next_index: u64) -> Result<()> {
-        if !std::mem::take(&mut self.is_excused) {
+    fn opened(&mut self, term: u64, next_index: u64, last_term: u64) -> Result<()> {
+        let (broken, first_new) = (
+            std::mem::take(&mut self.broken_frames),
+            self.first_new.take(),
+        );
+        if broken != ANYTHING {
+            ensure!(
+                first_new.is_none_or(|it| next_index <= it.index || last_term >= it.term),
+                "S3: truncated entries of term {last_term} are back"
+            );
+            // Damage looks like a torn tail only if no later flush batch has an intact frame.
+            let ends = self.batch_starts.range(..self.synced).chain([&self.synced]);
             ensure!(
                 term >= self.vote.0,
                 "S6, S9: its vote of term {} is gone",
                 self.vote.0
             );
             ensure!(
-                next_index >= self.synced,
+                Some(&next_index) >= ends.rev().nth(broken),
                 "S2, S4, S5: the acknowledged entries {next_index}..{} are gone",
                 self.synced
             );
@@ -323,12 +368,29 @@ mod tests {
                 Fact::Opened {
                     term: 1,
                     next_index: 3,
+                    last_term: 1,
                 },
             ),
         ] {
             group.check(id, fact).unwrap();
         }
         group
+    }
+
+    #[test]
+    fn opening_may_lose_one_flush_batch_for_each_broken_frame_and_revives_nothing() {
+        let opens = |broken_frames, next_index, last_term| {
+            let mut member = Member {
+                synced: 9,
+                broken_frames,
+                batch_starts: [3, 6, 9].into(),
+                first_new: Some(entry(9, 7)),
+                ..Member::default()
+            };
+            member.opened(1, next_index, last_term).is_ok()
+        };
+        assert!(opens(1, 6, 0) && opens(2, 3, 0) && opens(0, 10, 1));
+        assert!(!opens(0, 8, 0) && !opens(1, 5, 0) && !opens(0, 10, 0));
     }
 
     #[tokio::test(start_paused = true)]
@@ -339,7 +401,11 @@ mod tests {
             since,
             next_index,
         };
-        let opened = |term, next_index| Fact::Opened { term, next_index };
+        let opened = |term, next_index| Fact::Opened {
+            term,
+            next_index,
+            last_term: 1,
+        };
         let voters = vec![vec![4]];
         for (id, fact, expected) in [
             (1, voted(2, false), "second vote"),

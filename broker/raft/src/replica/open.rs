@@ -115,6 +115,7 @@ impl BuiltReplica {
         tell(key(spec), || Fact::Opened {
             term: log.vote().map_or(0, |it| it.term),
             next_index: log.next_index(),
+            last_term: log.last().map_or(0, |it| it.term),
         });
 
         let network = network(peers, spec, &log);

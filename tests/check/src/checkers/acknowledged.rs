@@ -29,13 +29,18 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<String> {
             }
             _ => false,
         });
-        if was_on_no_survivor || !facts.is_kept(&write.sent.topic, facts.end) {
+        if !facts.is_kept(&write.sent.topic, facts.end) {
             continue;
         }
         let place = TopicPartition::new(&write.sent.topic, partition);
         let allowed = *allowed
             .entry(place.clone())
             .or_insert_with(|| allowed_start(facts, &place, facts.end));
+        if was_on_no_survivor
+            && (facts.losses.records.contains(id) || offset.unwrap_or(0) < allowed)
+        {
+            continue;
+        }
         let fault = match (facts.state.topics.get(&place), offset) {
             (None, _) => "the partition is gone".to_owned(),
             (Some(log), Some(offset)) if offset < log.log_start.min(allowed) => continue,
@@ -64,7 +69,7 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::fixture::Run;
+    use super::super::fixture::{Run, id};
     use super::*;
     use crate::history::Outcome::{Done, Refused, Unknown};
 
@@ -137,20 +142,35 @@ mod tests {
 
     #[test]
     fn s24_copy_at_another_offset_is_not_the_acknowledged_one() {
-        let surviving = [(super::super::fixture::id(2), 0)].into();
+        let surviving = [(id(2), 0)].into();
         Run::with(3)
             .change(Change::ForcedRecovery {
                 surviving,
-                destroyed: BTreeSet::new(),
+                destroyed: (0..3).map(|it| (id(it), 0, u64::from(it))).collect(),
             })
             .stored(&[2])
             .passes(check);
     }
 
     #[test]
+    fn s24_record_that_no_disk_had_was_lost_before_the_recovery() {
+        let (surviving, destroyed) = Default::default();
+        Run::with(1)
+            .change(Change::ForcedRecovery {
+                surviving,
+                destroyed,
+            })
+            .stored(&[])
+            .fails(check, "offset 0");
+    }
+
+    #[test]
     fn s24_forced_recovery_keeps_what_a_survivor_has() {
         Run::with(3)
-            .recover(2)
+            .change(Change::ForcedRecovery {
+                surviving: [(id(0), 0), (id(1), 1)].into(),
+                destroyed: [(id(2), 0, 2)].into(),
+            })
             .stored(&[0, 1])
             .write(1)
             .passes(check);

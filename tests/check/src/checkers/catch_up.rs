@@ -43,7 +43,7 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<String> {
             facts.lasting_end(place, began),
         );
         let mut report = |who: &str, lag: Option<String>, is_excused: bool| {
-            if facts.judges(lag.is_none() || (start < end && !is_excused))
+            if facts.judges(end > 0 && !is_excused)
                 && let Some(lag) = lag
             {
                 found.push(format!(
@@ -71,7 +71,7 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<String> {
                     .max()
                     .or_else(|| progress.reader_start(facts, key));
                 let lag = (next < Some(end)).then(|| format!("is at offset {}", next.unwrap_or(0)));
-                report(program, lag, next.is_none());
+                report(program, lag, next.is_none() || start >= end);
             }
         }
     }

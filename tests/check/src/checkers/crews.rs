@@ -6,7 +6,7 @@ use super::catch_up::period;
 use super::facts::Facts;
 use super::offsets::Offsets;
 use super::progress::Key;
-use super::retention::{allowed_start, possible_start};
+use super::retention::possible_start;
 use crate::history::{Crew, CrewKind, Event, RecordId};
 
 pub(super) fn crew<'a>(facts: &Facts<'a>, kind: CrewKind) -> Option<&'a Crew> {
@@ -76,8 +76,7 @@ pub(super) fn check_catch_up(facts: &Facts<'_>) -> Vec<String> {
                 facts.lasting_end(place, began),
                 offsets.reached((&crew.name, place), at),
             );
-            let lags = offset < Some(end);
-            if facts.judges(!lags || allowed_start(facts, place, at) < end) && lags {
+            if facts.judges(end > 0) && offset < Some(end) {
                 found.push(format!("{place} ends at {end} since {began:.3?}, but at {at:.3?} {} has committed {offset:?}", crew.name));
             }
         }

@@ -48,19 +48,30 @@ fn has_cause<'a>(
     if error.contains(POISON) {
         return Some(turns.any(|it| it.end == Some(JobEnd::GivenUp)));
     }
-    // The letter was written before the first commit behind its record that no reset follows.
+    // The letter was written before the first commit behind its record that no reset follows, or that nothing else explains.
+    let is_only_end = all(facts).filter(|it| it.record == *record).count() == 1
+        && !turns.any(|it| it.end == Some(JobEnd::Done))
+        && !facts
+            .losses
+            .records
+            .iter()
+            .any(|it| it.of_dead_letter() == Some(*record));
     let seen = facts
         .observations
         .iter()
         .find(|it| it.record == Some(*record));
     let written = seen.and_then(|seen| {
         let key = (&*queue.name, &seen.place);
+        let is_quiet = |between| offsets.resets(key, between).next().is_none();
         let mut behind = offsets
             .commits(key, facts.end)
             .filter(|it| it.offset > seen.offset);
         Some(
             behind
-                .find(|it| offsets.resets(key, [it.since, facts.end]).next().is_none())?
+                .find(|it| {
+                    is_quiet([it.since, facts.end])
+                        || is_only_end && is_quiet([Duration::ZERO, it.at])
+                })?
                 .at,
         )
     });
@@ -84,7 +95,7 @@ fn has_cause<'a>(
         .iter()
         .any(|it| (life[0]..life[1]).contains(it));
     let is_true = crashes <= facts.sessions.crashes(life);
-    (is_true || !is_recovered).then_some(is_true)
+    (!is_recovered).then_some(is_true)
 }
 
 #[cfg(test)]

@@ -173,8 +173,13 @@ impl<'a> Loans<'a> {
         }
         let end = last.end.filter(|_| last.ended < at);
         let drift = facts.clock_steps(between) + facts.aging(between) + ROUNDING;
+        // A confirmed leave has settled what had ended before.
+        let is_settled = last.ended.saturating_add(facts.slack) < facts.stopped(holder).min(at)
+            && matches!(end, Some(JobEnd::Done | JobEnd::Failed(_)));
         match end {
-            _ if sessions.may_have_lapsed(holder, between) => {}
+            _ if sessions
+                .lapses(holder, between)
+                .any(|it| it.is_crash || !is_settled) => {}
             Some(JobEnd::Split) if *holder == *turn.job.program => {}
             None | Some(JobEnd::Split) => return Some(format!("while {holder} has it")),
             Some(JobEnd::Done | JobEnd::GivenUp) => {
@@ -287,6 +292,12 @@ mod tests {
             .fold(run(), |run, event| run.event(event(A.into())));
         left.clone().begin(B, 0, 1).passes(check);
         left.begin(B, 0, 2).fails(check, "explain fewer");
+        let left = [Event::Stopping, Event::Closed, Event::Exited]
+            .into_iter()
+            .fold(run().end(JobEnd::Done), |run, event| {
+                run.event(event(A.into()))
+            });
+        left.begin(B, 0, 1).fails(check, "has finished it");
     }
 
     #[test]

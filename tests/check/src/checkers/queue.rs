@@ -23,9 +23,7 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<String> {
     for job in passed(facts, &offsets, CrewKind::Queue) {
         let (place, offset, at) = (job.key.1, job.offset, job.at);
         let is_finished = job.is_handled || job.record.is_some_and(|id| dead.contains(&id));
-        if facts.judges(is_finished || (job.record.is_some() && !job.may_be_deleted))
-            && !is_finished
-        {
+        if facts.judges(job.record.is_some() && !job.may_be_deleted) && !is_finished {
             found.push(format!("{place} offset {offset} is neither done nor a dead letter, but at {at:.3?} the queue has committed it"));
         }
     }

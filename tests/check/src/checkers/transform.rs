@@ -6,6 +6,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use qute_client::TopicPartition;
+
 use super::crews::{Passed, crew, passed};
 use super::facts::{Facts, NEVER, Observation};
 use super::offsets::Offsets;
@@ -134,15 +136,20 @@ fn taken_over<'a>(
     later.find(|it| it.offset > start).map_or(NEVER, |it| it.at)
 }
 
-/// Whether a forced recovery has destroyed this result, or it was made before a trim that can have deleted it.
+/// Whether a forced recovery has destroyed this result, or it was made before a trim that has deleted unknown records.
 fn may_be_gone(facts: &Facts<'_>, id: RecordId) -> bool {
     let made = facts.writes.get(&id).map_or(NEVER, |it| it.began);
-    let mut later = facts.changes.iter().filter(|it| made < it.over);
+    let mut later = facts.changes.iter().filter(|it| made < it.began);
     facts.losses.records.contains(&id)
         || later.any(|it| match it.change {
             Change::Trim {
-                topic, partition, ..
-            } => topic == FIRST_TOPIC && (*partition == 0 || !id.is_pinned_result()),
+                topic,
+                partition,
+                before,
+            } if topic == FIRST_TOPIC && (*partition == 0 || !id.is_pinned_result()) => {
+                let place = TopicPartition::new(topic.as_str(), *partition);
+                (0..*before).any(|offset| facts.record_at(&place, offset).is_none())
+            }
             _ => false,
         })
 }

@@ -40,6 +40,24 @@ pub(crate) async fn at_rare_path(cluster: &Cluster, limit: Duration) -> usize {
     )
 }
 
+/// The next machine that takes one of these paths within `limit`.
+pub(crate) async fn at_one_of(
+    cluster: &Cluster,
+    wanted: &[&str],
+    limit: Duration,
+) -> Option<usize> {
+    let mut paths = cluster.deployment.rare_paths()?;
+    let taken = async {
+        loop {
+            let (machine, path) = paths.recv().await.ok()?;
+            if wanted.contains(&path) {
+                return Some(machine);
+            }
+        }
+    };
+    timeout(limit, taken).await.ok()?
+}
+
 async fn amid_burst(cluster: &Cluster) -> usize {
     let topics = timeout(AIM_LIMIT / 4, cluster.client().list_topics()).await;
     let topics = topics

@@ -52,8 +52,15 @@ pub(crate) async fn damage_disk(cluster: &Cluster) -> Result<Option<Hold<'_>>> {
             return Ok(Some(hold));
         }
     };
-    cluster.deployment.note_damage(machine);
-    if fault.is_none() || dice.percent(30) {
+    if fault.is_none() {
+        cluster.deployment.note_damage(machine);
+    }
+    if fault.is_none() || dice.percent(50) {
+        if damage == Damage::FlippedBit {
+            // Entries above the commit mark are protected by their flush batches alone (S2).
+            cluster.load.burst();
+            sleep(dice.millis(100..=400)).await;
+        }
         switch_off(cluster, &hold).await?;
     }
     for _ in 0..dice.logarithmic(1..=if fault.is_some() { 20 } else { 4 }) {

@@ -50,6 +50,9 @@ pub(crate) async fn cause_incidents(cluster: &Cluster, storm: &Storm) -> Result<
             }
             _ => cluster.heal_where(|it| faults.contains(it)).await?,
         }
+        if plan.faults.contains(&FaultKind::PowerCut) && dice.percent(50) {
+            crash_amid_catch_up(cluster, storm).await?;
+        }
     }
     Ok(())
 }
@@ -89,6 +92,27 @@ async fn until_down(cluster: &Cluster, machine: usize) {
         }
         sleep(Duration::from_millis(2)).await;
     }
+}
+
+/// Cuts the power of a replica that gives up its own entries for those of a leader.
+async fn crash_amid_catch_up(cluster: &Cluster, storm: &Storm) -> Result<()> {
+    let aimed = aim::at_one_of(
+        cluster,
+        &["log.truncation", "log.reset"],
+        Duration::from_secs(2),
+    );
+    if let Some(Some(machine)) = storm.during(aimed).await {
+        let after_changes = cluster.dice.within(1..=4);
+        let fault = Fault::PowerCut {
+            machine,
+            after_changes,
+        };
+        if cluster.inject(&fault).await? {
+            sleep(cluster.dice.millis(100..=1000)).await;
+            cluster.heal_where(|it| *it == fault).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Ends a crash, and lets the recovery from it crash, too.

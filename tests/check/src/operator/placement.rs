@@ -1,11 +1,14 @@
 //! Moves replicas and leaders. No partition with three replicas or more gets fewer than three.
 
+use std::time::Duration;
+
 use futures::future::join_all;
 use qute_client::{PartitionDescription, ReplicaRole, Result, TopicDescription};
 use qute_proto::ids::BrokerId;
 
 use super::topics;
 use crate::cluster::Cluster;
+use crate::faults::aim;
 use crate::plan::PlacementOperation;
 
 pub(super) async fn perform(cluster: &Cluster, operation: PlacementOperation) -> Result<()> {
@@ -18,19 +21,7 @@ pub(super) async fn perform(cluster: &Cluster, operation: PlacementOperation) ->
     match operation {
         PlacementOperation::MoveReplicas => {
             for it in partitions {
-                let (leader, target) = (cluster.machine_of(it.leader), target(cluster, &it));
-                cluster.announce(
-                    "move_replicas",
-                    leader,
-                    (&topic.name, it.partition, &target),
-                );
-                // The present target may be the controller's.
-                let present = it.replicas.iter().map(|it| it.broker);
-                let targets = Vec::from_iter(present.chain(target.iter().copied()));
-                note_move(cluster, &topic.name, it.partition, &voters(&it), &targets);
-                client
-                    .move_replicas(&topic.name, it.partition, &target)
-                    .await?;
+                move_replicas(cluster, &topic.name, &it).await?;
             }
         }
         PlacementOperation::MoveLeader => {
@@ -66,6 +57,32 @@ pub(super) async fn perform(cluster: &Cluster, operation: PlacementOperation) ->
         }
     }
     Ok(())
+}
+
+/// Sometimes the operator chooses another target while the move ends.
+async fn move_replicas(cluster: &Cluster, topic: &str, it: &PartitionDescription) -> Result<()> {
+    let (leader, from) = (cluster.machine_of(it.leader), voters(it));
+    // The present target may be the controller's.
+    let mut targets = Vec::from_iter(it.replicas.iter().map(|it| it.broker));
+    loop {
+        let target = target(cluster, it);
+        cluster.announce("move_replicas", leader, (topic, it.partition, &target));
+        targets.extend(&target);
+        note_move(cluster, topic, it.partition, &from, &targets);
+        cluster
+            .client()
+            .move_replicas(topic, it.partition, &target)
+            .await?;
+        let ends = aim::at_one_of(
+            cluster,
+            &["raft.joint_membership"],
+            Duration::from_millis(700),
+        );
+        if cluster.dice.percent(70) || ends.await.is_none() {
+            return Ok(());
+        }
+        tokio::time::sleep(cluster.dice.millis(0..=250)).await;
+    }
 }
 
 /// Asks a machine to lead all partitions that it has a vote in. It may be unable to, as a damaged replica is.

@@ -208,10 +208,14 @@ impl Context {
     }
 
     /// Takes the result of a run. Returns whether its last commit is confirmed.
-    pub fn ended(&self, result: Result<RunReport>) -> Result<bool> {
+    pub fn ended(&self, result: Result<RunReport>, is_bounded: bool) -> Result<bool> {
+        let was_closing = is_bounded || self.stop.is_cancelled();
         match result {
             Ok(_) => self.record(Event::Closed(self.name.clone())),
-            Err(error) if matches!(error.kind(), ErrorKind::Timeout | ErrorKind::Fenced) => {
+            Err(error)
+                if was_closing
+                    && matches!(error.kind(), ErrorKind::Timeout | ErrorKind::Fenced) =>
+            {
                 return Ok(false);
             }
             Err(error) => return Err(error),

@@ -93,7 +93,7 @@ pub(super) async fn run(
     context.record(Event::Opened(context.name.clone()));
     let control = consumer.control();
     if let Some(order) = order {
-        let run = run_handlers(context, consumer, choices, habits, order);
+        let run = run_handlers(context, consumer, choices, habits, order, is_bounded);
         return watch::claims(context, control, run).await;
     }
     let member = StreamMember {
@@ -140,6 +140,7 @@ async fn run_handlers(
     mut choices: Choices,
     habits: Habits,
     order: OrderBy,
+    is_bounded: bool,
 ) -> Result<()> {
     let policy = RunPolicy::default()
         .concurrency(habits.concurrency)
@@ -170,7 +171,7 @@ async fn run_handlers(
             .run(policy, move |record| handle(vec![record]), stop)
             .await
     };
-    if context.ended(result)? && !context.stop.is_cancelled() {
+    if context.ended(result, is_bounded)? && !context.stop.is_cancelled() {
         context.record(Event::ReachedEnd(context.name.clone()));
     }
     Ok(())

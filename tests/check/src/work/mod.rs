@@ -193,13 +193,15 @@ fn progress(entries: &[Entry]) -> usize {
         } => Some((who, place, *offset)),
         _ => None,
     });
-    // A program that fails again and again would earn time under each of its names.
-    let exited = entries.iter().filter_map(|it| match &it.event {
-        Event::Exited(program) => Some(program),
+    // A program that fails again and again must not earn time under each of its names: only those count that ran before.
+    let earlier = entries
+        .iter()
+        .take_while(|it| !matches!(it.event, Event::CatchUpBegan));
+    let known = BTreeSet::from_iter(earlier.filter_map(|it| match &it.event {
+        Event::Connected(name, _) | Event::Committed { group: name, .. } => Some(name),
         _ => None,
-    });
-    let exited = BTreeSet::from_iter(exited);
-    BTreeSet::from_iter(steps.filter(|it| !exited.contains(it.0))).len()
+    }));
+    BTreeSet::from_iter(steps.map(|(who, place, offset)| (known.get(who), place, offset))).len()
 }
 
 /// The producers, readers and groups of a run.

@@ -21,6 +21,8 @@ struct Habits {
     choices: Mutex<Choices>,
     delay_max: Duration,
     fail_percent: u32,
+    /// Half of its attempts ask for the next one at once.
+    is_impatient: bool,
     /// The first back-off of a run. With its jitter, a pause is at least a quarter of it.
     backoff: Duration,
 }
@@ -31,6 +33,7 @@ impl Habits {
             context: context.clone(),
             delay_max: context.shared.batch_interval / 10 * choices.pick(&[0, 1, 10, 40]),
             fail_percent: choices.pick(&[0, 3, 25]),
+            is_impatient: choices.percent(25),
             backoff: choices.millis(&[10, 500]),
             choices: Mutex::new(choices.fork()),
         })
@@ -41,10 +44,13 @@ impl Habits {
         let mut choices = self.choices.lock().fork();
         self.context.receipt.notify_waiters();
         self.context.dawdle(choices.up_to(self.delay_max)).await;
+        // Without a pause, the exchange that returns a record lends it again.
+        if self.is_impatient && !self.context.is_catching_up() && choices.percent(50) {
+            return Err(Some(Duration::ZERO));
+        }
         if self.context.is_catching_up() || !choices.percent(self.fail_percent) {
             return Ok(());
         }
-        // Without a pause, the exchange that returns a record lends it again.
         Err(choices
             .percent(60)
             .then(|| choices.millis(&[0, 0, 200, 2_000, 5_000])))
@@ -178,7 +184,7 @@ pub(super) async fn work(
                 .await
         }
     };
-    context.ended(result).map(drop)
+    context.ended(result, false).map(drop)
 }
 
 /// Takes records one by one, and acknowledges, returns or drops each.
@@ -236,5 +242,5 @@ pub(super) async fn transform(
         async move { habits.transform(input).await }
     };
     let run = consumer.transform(policy, handle, context.stop.cancelled());
-    context.ended(run.await).map(drop)
+    context.ended(run.await, false).map(drop)
 }

@@ -106,9 +106,7 @@ impl Deployment for Deployed {
     }
 
     fn note_damage(&self, machine: usize) {
-        for file in self.machines[machine].disk().files() {
-            crate::rules::excuse(&file);
-        }
+        crate::rules::excuse_disk(&self.machines[machine].disk());
     }
 
     fn status(&self, machine: usize) -> BoxFuture<'_, Status> {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use qute_check::deployment::{CLIENT_ZONES, Fault, FileOperation, Node};
 use qute_env::random::rng;
@@ -12,6 +12,7 @@ use rand::RngExt as _;
 use rand::seq::IndexedRandom as _;
 
 use super::Deployed;
+use crate::rules;
 use crate::world::net::{BadLink, CallFault};
 
 impl Deployed {
@@ -212,6 +213,7 @@ fn operations(operation: FileOperation) -> &'static [FaultOp] {
 
 fn flip_bit(disk: &SimFs) {
     if let Some((path, at)) = stored_byte(disk) {
+        excuse(disk, &path, 1);
         let bit = 1 << rng().random_range(0..8);
         let flipped = disk.damage(&path, |bytes| bytes[at] ^= bit);
         tracing::info!(path = %path.display(), at, ?flipped, "a bit flips");
@@ -220,12 +222,20 @@ fn flip_bit(disk: &SimFs) {
 
 fn break_sector(disk: &SimFs) {
     if let Some((path, at)) = stored_byte(disk) {
+        excuse(disk, &path, rules::ANYTHING);
         let broken = disk.break_page(&path, at as u64);
         tracing::info!(path = %path.display(), at, ?broken, "a sector breaks");
     }
 }
 
-/// A position in a random file, in front of its preallocated zeros. As on a real disk, most are in segments.
+fn excuse(disk: &SimFs, file: &Path, frames: usize) {
+    if !rules::excuse(file, frames) {
+        rules::excuse_disk(disk);
+    }
+}
+
+/// A position in a random file, in front of its preallocated zeros. As on a real disk, most are in segments. Many are near the end,
+/// where damage resembles a torn tail.
 fn stored_byte(disk: &SimFs) -> Option<(PathBuf, usize)> {
     let weight = |(path, size): &(PathBuf, u64)| match path.extension() {
         _ if *size == 0 => 0,
@@ -239,5 +249,6 @@ fn stored_byte(disk: &SimFs) -> Option<(PathBuf, usize)> {
         Ok(_) => bytes.iter().rposition(|byte| *byte != 0)?,
         Err(_) => bytes.len() - 1,
     };
-    Some((path.clone(), rng().random_range(0..=last)))
+    let first = last.saturating_sub(*[500, 2000, last, last].choose(&mut rng())?);
+    Some((path.clone(), rng().random_range(first..=last)))
 }
