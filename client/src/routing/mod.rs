@@ -503,14 +503,20 @@ impl Routing {
             request.authoritative = true;
             loop {
                 let asked_at = self.view().cluster_index;
-                let answer = self
+                let mut answer = self
                     .ask(&Destination::Controller, deadline, request.clone())
                     .await?;
                 self.take(&answer, request.names)?;
                 self.learn_denied(&answer);
-                // Callers take a topic that the view lacks now for absent. Asking again helps only if the answer grew old on
-                // its way.
-                if answer.cluster_index < asked_at || !self.view().has_overtaken(&answer) {
+                let (view, has_gone_back) = (self.view(), answer.cluster_index < asked_at);
+                if has_gone_back && view.has_overtaken(&answer) {
+                    // A forced recovery has lowered the index (S24). The answer is current all the same.
+                    answer.topics.retain(|it| view.topic(&it.name).is_none());
+                    (answer.cluster_index, answer.absent) = (view.cluster_index, Vec::new());
+                    self.take(&answer, false)?;
+                }
+                // Callers take a topic that the view lacks now for absent, so an answer that grew old on its way is asked for again.
+                if has_gone_back || !view.has_overtaken(&answer) {
                     break;
                 }
             }

@@ -341,3 +341,15 @@ async fn s28_topic_is_found_although_newer_metadata_overtakes_the_answer() {
     let (deleted, ()) = tokio::join!(client.delete_topic(TOPIC), overtake);
     deleted.unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn s24_topic_is_found_although_a_forced_recovery_has_lowered_the_index() {
+    let fake = Fake::start(1, 1).await;
+    let client = fake.client().await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    fake.change(|state| state.cluster_index -= 5);
+    client
+        .list_offsets(TOPIC, &[(0, OffsetSpec::End)])
+        .await
+        .unwrap();
+}
