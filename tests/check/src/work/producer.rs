@@ -126,6 +126,13 @@ pub(super) async fn run(
         },
         tickets: TaskTracker::new(),
     };
+    if context.shared.load.is_paused() {
+        // Restarted producers would keep a small producer table full, and the cluster would never be without a fault.
+        context
+            .stop
+            .run_until_cancelled(context.shared.load.rest(Duration::ZERO))
+            .await;
+    }
     while !context.stop.is_cancelled() {
         let batches = program.burst().await;
         let mean = context.shared.batch_interval * producers * batches;

@@ -21,7 +21,7 @@ pub(super) async fn client<T>(
 ) -> T {
     let (mut known, mut lost, mut index) = (BTreeSet::new(), 0, 0);
     let _ = timeout(PATIENCE, inform(context, client, &mut known)).await;
-    let mut look = || {
+    let mut look = LastLook(|| {
         while lost < client.stats().sessions_lost {
             lost += 1;
             context.record(Event::SessionLost(context.name.clone()));
@@ -33,20 +33,27 @@ pub(super) async fn client<T>(
                 reach: index,
             });
         }
-    };
+    });
     let informed = async {
         loop {
             sleep(PATIENCE / 2).await;
             inform(context, client, &mut known).await;
         }
     };
-    let result = tokio::select! {
+    tokio::select! {
         biased;
-        result = looking(&mut look, main) => result,
+        result = looking(&mut look.0, main) => result,
         never = informed => never,
-    };
-    look();
-    result
+    }
+}
+
+/// Looks once more when the program ends, also by a kill.
+struct LastLook<F: FnMut()>(F);
+
+impl<F: FnMut()> Drop for LastLook<F> {
+    fn drop(&mut self) {
+        self.0();
+    }
 }
 
 /// Runs `main`, and watches the claims of its consumer meanwhile.
