@@ -190,8 +190,15 @@ impl<T> Outlet<T> {
         }
     }
 
-    /// Partitions are revoked or lost.
-    pub(crate) fn on_revocation(&mut self) {
+    /// Inputs were dropped without results, because their partitions are revoked, lost or truncated.
+    pub(crate) fn on_dropped_inputs(&mut self) {
+        // Such a lane can keep every further input from being read.
+        let truncated = self.lanes.iter().filter(|(id, lane)| {
+            !lane.is_empty() && self.partitions.plan(**id, lane.generation).is_none()
+        });
+        for id in Vec::from_iter(truncated.map(|(id, _)| *id)) {
+            self.fail_truncated(id);
+        }
         let revoked = self
             .lanes
             .keys()

@@ -341,7 +341,7 @@ impl Run {
             Ok(Event::Revoking(..) | Event::Lost(_)) => {
                 let is_wanted = |received: &OpenRecord| received.delivery.is_wanted();
                 self.schedule.retain(is_wanted, env::now());
-                self.outlet.iter_mut().for_each(Outlet::on_revocation);
+                self.outlet.iter_mut().for_each(Outlet::on_dropped_inputs);
             }
             // Everything else has been logged.
             Ok(_) => {}
@@ -399,6 +399,7 @@ impl Run {
             job.entries
                 .retain(|entry| self.inline.begun.is_some() || entry.record.delivery.is_wanted());
             if job.entries.is_empty() {
+                self.outlet.iter_mut().for_each(Outlet::on_dropped_inputs);
                 self.schedule.done(job, now);
                 continue;
             }

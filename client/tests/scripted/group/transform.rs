@@ -73,3 +73,30 @@ async fn handler_that_has_begun_runs_to_its_end_after_a_loss() {
     let run = member.transform(RunPolicy::default(), handle, stop.notified());
     let _ = timeout(LIMIT, run).await.expect("the first call ends");
 }
+
+#[tokio::test(start_paused = true)]
+async fn s24_loss_of_an_input_that_waits_for_its_retry_ends_the_run() {
+    let fake = Fake::start(2, 1).await;
+    fake.add_topic("out", 1);
+    fake.set_leader(0, 1, 2);
+    let client = fake.client().await;
+    fill(&client, 1, 0..2).await;
+    let handle = async |input: ConsumedRecord| match input.offset {
+        0 => Err(qute_client::Failure::retry_after(5 * SECOND, "later")),
+        _ => Ok(Some(Record::to("out").value("x"))),
+    };
+    let lose = async {
+        sleep(SECOND).await;
+        fake.change(|state| {
+            *state.partition(0) = fake::Partition {
+                leader: (2, 3),
+                ..Default::default()
+            }
+        });
+        sleep(LIMIT).await;
+    };
+    let run = join(&client)
+        .await
+        .transform(RunPolicy::default(), handle, lose);
+    assert_eq!(run.await.unwrap_err().kind(), ErrorKind::OutOfRange);
+}
