@@ -56,10 +56,17 @@ fn has_cause<'a>(
             .records
             .iter()
             .any(|it| it.of_dead_letter() == Some(*record));
+    // After a reset of the transform, a result can be stored twice. The error names the copy.
     let seen = facts
         .observations
         .iter()
-        .find(|it| it.record == Some(*record));
+        .filter(|it| it.record == Some(*record))
+        .min_by_key(|it| {
+            !error.contains(&format!(
+                "partition {} offset {}:",
+                it.place.partition, it.offset
+            ))
+        });
     let written = seen.and_then(|seen| {
         let key = (&*queue.name, &seen.place);
         let is_quiet = |between| offsets.resets(key, between).next().is_none();
