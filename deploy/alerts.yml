@@ -97,19 +97,89 @@ groups:
           summary: "One batch in a hundred takes over a second on {{ $labels.instance }}."
           runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#quteproduceslow'
       - alert: QuteGroupStopped
-        expr: sum by (cluster, group) (qute_consumer_group_lag_records) > 0 and max by (cluster, group) (qute_consumer_group_members) == 0
+        expr: sum by (cluster, group) (qute_consumer_group_lag_records{group!="qute-redrive"}) > 0 and max by (cluster, group) (qute_consumer_group_members) == 0
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: "Group {{ $labels.group }} has no members and {{ $value }} records to read."
           runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#qutegroupstopped'
       - alert: QuteGroupLagging
-        expr: max by (cluster, group, topic) (qute_consumer_group_lag_seconds) > 300
+        expr: max by (cluster, group, topic) (qute_consumer_group_lag_seconds{group!="qute-redrive"}) > 300
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: "Group {{ $labels.group }} is {{ $value | humanizeDuration }} behind in {{ $labels.topic }}."
           runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#qutegrouplagging'
+      - alert: QuteQueueFull
+        expr: max by (cluster, group) (qute_queue_full) == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "Queue {{ $labels.group }} is full, and starts no new job."
+          runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#qutequeuefull'
+      - alert: QuteQueueJobsDropped
+        expr: max by (cluster, group) (increase(qute_queue_dropped_jobs_total[1h])) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "Jobs of queue {{ $labels.group }} were deleted before they were finished."
+          runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#qutequeuejobsdropped'
+      - alert: QuteQueueFailing
+        expr: max by (cluster, group) (qute_queue_failing_seconds) > 60 unless max by (cluster, group) (qute_queue_paused) == 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Jobs of queue {{ $labels.group }} have been failing for {{ $value | humanizeDuration }}."
+          runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#qutequeuefailing'
+      - alert: QuteQueueStalled
+        expr: max by (cluster, group) (qute_queue_stalled) == 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Jobs wait in queue {{ $labels.group }}, and none is finished."
+          runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#qutequeuestalled'
+      - alert: QuteQueuePaused
+        expr: max by (cluster, group) (qute_queue_paused) == 1
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "Queue {{ $labels.group }} is still paused."
+          runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#qutequeuepaused'
+      - alert: QuteQueueJobsParked
+        expr: max by (cluster, group) (qute_queue_jobs{state="parked"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Queue {{ $labels.group }} has {{ $value }} parked jobs."
+          runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#qutequeuejobsparked'
+      - alert: QuteQueueRetentionRisk
+        expr: max by (cluster, group, topic, setting) (qute_queue_retention_risk) == 1
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.setting }} of {{ $labels.topic }} can delete jobs of queue {{ $labels.group }}."
+          runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#qutequeueretentionrisk'
+      - alert: QuteDeadLettersWaiting
+        expr: max by (cluster, topic) (qute_dead_letters_waiting) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} dead letters wait in {{ $labels.topic }}."
+          runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#qutedeadletterswaiting'
+      - alert: QuteRetentionHeld
+        expr: max by (cluster, group, topic) (qute_retention_held_records) > 0
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "Group {{ $labels.group }} keeps {{ $value }} expired records of {{ $labels.topic }} on the disks."
+          runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#quteretentionheld'
+      - alert: QuteRetentionGroupMissing
+        expr: max by (cluster, group, topic) (qute_retention_group_missing) == 1
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "Retention of {{ $labels.topic }} waits for group {{ $labels.group }}, which does not exist."
+          runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#quteretentiongroupmissing'
       - alert: QuteLagUnknown
         expr: qute_exporter_complete == 0
         for: 10m

@@ -1,7 +1,7 @@
 //! A worker of a queue. Start as many as you like, even for a topic with one partition.
 //!
 //! ```sh
-//! qute topic create mails
+//! qute topic create mails --config retention_groups=mailer --config batch_bytes=1KiB
 //! qute topic create mails-failed
 //! cargo run --example queue
 //! echo '{"to": "ann@example.org"}' | qute produce mails
@@ -46,6 +46,9 @@ async fn main() -> qute_client::Result<()> {
     let mails = client.consumer("mails").queue("mailer").open().await?;
     let policy = RunPolicy::default()
         .concurrency(4)
+        .attempts_max(20)
+        .backoff(Duration::from_secs(1), Duration::from_secs(300))
+        .keep_going(true)
         .dead_letters("mails-failed");
     let report = mails
         .run(

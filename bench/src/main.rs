@@ -117,9 +117,16 @@ enum Command {
     /// Memory and checkpoint size of a queue with delayed records
     Delayed {
         /// Delayed records, in rising order
-        #[arg(long, value_delimiter = ',', default_value = "1000,10000,100000")]
+        #[arg(long, value_delimiter = ',', default_value = "100000,1000000")]
         records: Vec<u64>,
     },
+    /// The share of a worker's time that good jobs get beside jobs that always fail
+    FailingJobs {
+        #[arg(long, default_value_t = 1000)]
+        jobs: u64,
+    },
+    /// How many times workers fetch the bytes of their jobs
+    QueueFetch,
     /// Key the flights anew, in turn by a plain loop and by `transform`
     Transform {
         /// How often each is measured
@@ -209,6 +216,8 @@ fn main() -> Result<()> {
         Command::Groups(args) => groups::measure(&args),
         Command::Commits(args) => groups::commits(&args),
         Command::Queue(args) => queue::busy(&args),
+        Command::FailingJobs { jobs } => queue::failing(jobs),
+        Command::QueueFetch => queue::fetched(),
         Command::Delayed { records } => queue::delayed(&records),
         Command::Transform { pairs, copies } => transform::measure(pairs, copies),
         Command::Rebalance(args) => rebalance::measure(&args),

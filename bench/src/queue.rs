@@ -1,4 +1,4 @@
-//! Work queues: how busy their workers are, and what delayed records cost.
+//! Work queues: how busy their workers are, what they fetch, and what delayed and failing records cost.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -6,20 +6,25 @@ use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result};
 use clap::Args;
-use qute_client::{Client, HandlerError, ProducerConfig, Record, RunPolicy};
+use qute_client::{
+    Client, ConsumedRecord, HandlerError, ProducerConfig, Record, RunPolicy, TopicSpec,
+};
 use qute_e2e::cluster::Cluster;
 use qute_e2e::procfs;
 use qute_load::latency::rounded;
-use qute_proto::queue::{Demand, Queue, UNFINISHED_MAX};
+use qute_proto::queue::{Demand, JOBS_MAX, Queue};
 use qute_proto::v1::{self, settlement::Outcome};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::target;
 
 const NAME: &str = "bench-jobs";
+const EMPTY: &str = "bench-empty";
+const DAY_MS: u64 = 86_400_000;
 
 /// Workers of one job at a time, on one partition.
 #[derive(Args, Clone, Debug)]
@@ -104,7 +109,8 @@ pub fn busy(args: &QueueArgs) -> Result<Value> {
     )
 }
 
-/// The memory of brokers, as more and more records are delayed. Each has a time of its own.
+/// The memory of brokers, as more and more records are delayed. Each has a random time within a day. Also how soon a new job starts
+/// there, in turn with an empty queue.
 ///
 /// # Errors
 /// When the cluster misbehaves.
@@ -112,14 +118,26 @@ pub fn busy(args: &QueueArgs) -> Result<Value> {
 pub fn delayed(totals: &[u64]) -> Result<Value> {
     let (mut cluster, runtime, client) = prepare()?;
     let (due, mut sent, mut rows) = (SystemTime::now() + Duration::from_secs(3600), 0, Vec::new());
-    let jobs = runtime.block_on(client.consumer(NAME).queue(NAME).slots(1024).open())?;
-    let handle = async |_| Err::<(), HandlerError>("no job is due".into());
-    let worker = runtime.spawn(jobs.run(RunPolicy::default(), handle, std::future::pending()));
+    cluster.create_topic(EMPTY, 1, 3)?;
+    let ((started, mut starts), mut workers) = (watch::channel(Instant::now()), JoinSet::new());
+    for name in [NAME, EMPTY] {
+        let (jobs, started) = (
+            runtime.block_on(client.consumer(name).queue(name).open())?,
+            started.clone(),
+        );
+        let handle = move |_| std::future::ready(started.send(Instant::now()));
+        workers.spawn_on(
+            jobs.run(RunPolicy::default(), handle, std::future::pending()),
+            runtime.handle(),
+        );
+    }
     for &total in [0].iter().chain(totals) {
         let began = Instant::now();
         runtime.block_on(async {
-            let records = (sent..total)
-                .map(|it| Record::to(NAME).deliver_at(due + Duration::from_millis(it)));
+            let records = (sent..total).map(|_| {
+                Record::to(NAME)
+                    .deliver_at(due + Duration::from_millis(rand::random_range(0..DAY_MS)))
+            });
             send(&client, records).await?;
             let delayed = async || {
                 client
@@ -130,8 +148,8 @@ pub fn delayed(totals: &[u64]) -> Result<Value> {
                     .queue
                     .context("it is no queue")
             };
-            while delayed().await?.delayed < total.min(UNFINISHED_MAX) {
-                anyhow::ensure!(!worker.is_finished(), "the worker has ended");
+            while delayed().await?.delayed < total.min(JOBS_MAX) {
+                anyhow::ensure!(workers.try_join_next().is_none(), "a worker has ended");
                 sleep(Duration::from_millis(20)).await;
             }
             Ok(())
@@ -143,15 +161,151 @@ pub fn delayed(totals: &[u64]) -> Result<Value> {
             ));
             state += node.metrics()?.sum("qute_group_state_bytes");
         }
+        let [start_us, empty_us] = runtime.block_on(start_times(&client, &mut starts))?;
         rows.push(json!({
+            "start_us": start_us, "start_in_empty_queue_us": empty_us,
             "delayed": total, "seconds": rounded(seconds), "resident_mb": resident,
             "state_bytes": state, "checkpoint_bytes": checkpoint_bytes(total),
         }));
         sent = total;
     }
-    worker.abort();
+    drop(workers);
     cluster.stop()?;
     Ok(rows.into())
+}
+
+/// The median time from sending a job to its start, in each of the two queues.
+async fn start_times(client: &Client, starts: &mut watch::Receiver<Instant>) -> Result<[u128; 2]> {
+    let (producer, mut times) = (
+        client.producer(ProducerConfig::default())?,
+        [Vec::new(), Vec::new()],
+    );
+    for _ in 0..101 {
+        for (topic, times) in [NAME, EMPTY].into_iter().zip(&mut times) {
+            sleep(Duration::from_millis(10)).await;
+            let sent = Instant::now();
+            producer.send(Record::to(topic).value("now")).await?;
+            timeout(Duration::from_secs(30), starts.changed())
+                .await
+                .context("a ready job does not start")??;
+            times.push((*starts.borrow() - sent).as_micros());
+        }
+    }
+    Ok(times.map(|mut it| *it.select_nth_unstable(50).1))
+}
+
+/// The share of the slots' time that good jobs of 50 ms get beside jobs that fail after 200 ms and are retried at once.
+///
+/// # Errors
+/// When the cluster misbehaves.
+pub fn failing(jobs: u64) -> Result<Value> {
+    const SLOTS: usize = 16;
+    const SECONDS: u64 = 10;
+    let (cluster, runtime, client) = prepare()?;
+    let good_ms = Arc::new(AtomicU64::new(0));
+    let counted = Arc::clone(&good_ms);
+    let handle = move |job: ConsumedRecord| {
+        let ms = if job.offset < jobs { 200 } else { 50 };
+        counted.fetch_add(ms * u64::from(job.offset >= jobs), Relaxed);
+        async move {
+            sleep(Duration::from_millis(ms)).await;
+            anyhow::ensure!(job.offset >= jobs, "it always fails");
+            Ok(())
+        }
+    };
+    let mut percent = 0;
+    let measure = async {
+        // Each failing job has had its first attempt by then.
+        let limit = Instant::now() + Duration::from_millis(100 * jobs + 1000);
+        while good_ms.load(Relaxed) == 0 && Instant::now() < limit {
+            sleep(Duration::from_millis(10)).await;
+        }
+        let before = good_ms.load(Relaxed);
+        sleep(Duration::from_secs(SECONDS)).await;
+        percent = (good_ms.load(Relaxed) - before) / (10 * SECONDS * SLOTS as u64);
+    };
+    let report = runtime.block_on(async {
+        send(&client, (0..jobs + 10_000).map(|_| Record::to(NAME))).await?;
+        let policy = RunPolicy::default()
+            .concurrency(SLOTS)
+            .backoff(Duration::ZERO, Duration::ZERO);
+        anyhow::Ok(
+            client
+                .consumer(NAME)
+                .queue(NAME)
+                .open()
+                .await?
+                .run(policy, handle, measure)
+                .await?,
+        )
+    })?;
+    cluster.stop()?;
+    Ok(
+        json!({"failing_jobs": jobs, "failed_attempts": report.failed_attempts, "good_percent": percent}),
+    )
+}
+
+/// How many times the bytes of their jobs are fetched by one worker with large batches, and by 20 with `batch_bytes`.
+///
+/// # Errors
+/// When the cluster misbehaves.
+#[allow(clippy::cast_precision_loss, reason = "figures for people")]
+pub fn fetched() -> Result<Value> {
+    const JOBS: u32 = 8000;
+    const BYTES: usize = 2000;
+    let (cluster, runtime, client) = prepare()?;
+    let measure = async |workers: usize, slots: usize, batch_bytes: &str| {
+        let name = format!("{NAME}-{workers}-{slots}");
+        client
+            .create_topic(
+                TopicSpec::new(&name)
+                    .partitions(16)
+                    .config("batch_bytes", batch_bytes),
+            )
+            .await?;
+        let producer = client.producer(ProducerConfig::default().linger(Duration::from_secs(1)))?;
+        for job in 0..JOBS {
+            let value = Vec::from_iter(rand::random_iter::<u8>().take(BYTES));
+            drop(
+                producer
+                    .enqueue(Record::to(&name).partition(job % 16).value(value))
+                    .await?,
+            );
+        }
+        producer.flush().await?;
+        let (before, mut opened, mut running) =
+            (client.stats().bytes_fetched, Vec::new(), JoinSet::new());
+        for _ in 0..workers {
+            opened.push(client.consumer(&name).queue(&name).open().await?);
+        }
+        for jobs in opened {
+            running.spawn(jobs.run(
+                RunPolicy::default().concurrency(slots),
+                async |_| Ok::<_, HandlerError>(()),
+                std::future::pending(),
+            ));
+        }
+        while client.groups().queue_status(&name).await?.finished < JOBS.into() {
+            anyhow::ensure!(running.try_join_next().is_none(), "a worker has ended");
+            sleep(Duration::from_millis(200)).await;
+        }
+        let times = (client.stats().bytes_fetched - before) as f64 / f64::from(JOBS) / BYTES as f64;
+        Ok(
+            json!({"workers": workers, "slots": slots, "batch_bytes": batch_bytes, "fetched_times": rounded(times)}),
+        )
+    };
+    let cases = [
+        (1, 1, "1048576"),
+        (1, 16, "1048576"),
+        (20, 1, "1024"),
+        (20, 16, "1024"),
+    ];
+    let rows = cases
+        .into_iter()
+        .map(|(workers, slots, bytes)| runtime.block_on(measure(workers, slots, bytes)))
+        .collect();
+    cluster.stop()?;
+    rows
 }
 
 /// What such a queue adds to the checkpoint of its partition of `__groups`.
@@ -161,6 +315,7 @@ fn checkpoint_bytes(delayed: u64) -> usize {
         qute_proto::ids::TopicId::random().to_wire(),
         qute_proto::ids::MemberId::random(),
     );
+    queue.raise_to_level_4();
     let mut request = v1::ExchangeRequest {
         slots: 1,
         ends: vec![v1::PartitionEnd {
@@ -173,7 +328,7 @@ fn checkpoint_bytes(delayed: u64) -> usize {
     for offset in 0..=delayed {
         queue.exchange(
             &request,
-            &Demand::new(member, &request, |_| true, now_ms, UNFINISHED_MAX),
+            &Demand::new(member, &request, |_| true, now_ms, JOBS_MAX),
             |_| Some(0),
             offset + 1,
         );
@@ -183,7 +338,9 @@ fn checkpoint_bytes(delayed: u64) -> usize {
             start: offset,
             end: offset + 1,
             grant: offset + 1,
-            outcome: Some(Outcome::DueMs(now_ms + 3_600_000 + offset)),
+            outcome: Some(Outcome::DueMs(
+                now_ms + 3_600_000 + rand::random_range(0..DAY_MS),
+            )),
         }];
     }
     prost::Message::encoded_len(&queue.to_state())

@@ -258,6 +258,7 @@ impl Broker {
         let coordinators = Coordinators::start(
             replicas.clone(),
             Arc::clone(cluster.directory()),
+            cluster.metadata().clone(),
             Arc::clone(&clock),
             group_limits(&config),
         );
@@ -311,7 +312,12 @@ impl Broker {
             address = sockets.advertise, peer_address = sockets.advertise_peers, data_dir = %config.data_dir.display(), "listening"
         );
         let readiness = announce_readiness(cluster.clone());
-        let retention = retention::run(cluster.clone(), replicas.clone(), clock);
+        let retention = retention::run(
+            cluster.clone(),
+            replicas.clone(),
+            groups_api.coordinators().clone(),
+            clock,
+        );
         let certificates = tls.clone().map(Tls::watch);
         let replica_log = replica_log::run(cluster.clone(), replicas.clone());
         let restore = finish_restore(groups.clone(), cluster.clone());

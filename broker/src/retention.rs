@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  leader:         own view --> closes an old segment; is anything expired?
-//!                  confirmed view, confirmed time --> raises the log start (replicated)
+//!                  confirmed view, time and offsets of groups --> raises the log start (replicated)
 //!  every replica:  log start --> Raft snapshot at or below it --> purge of whole segments
 //! ```
 //!
@@ -13,22 +13,27 @@
 //! Times that producers have set do not matter, only cluster time ([`crate::clock`]). On a full disk, commands may use the
 //! reserve, so retention frees space even then.
 
+mod groups;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
 use qute_env::Threshold;
 use qute_log::SegmentInfo;
-use qute_proto::ids::Offset;
+use qute_proto::ids::{Offset, PartitionId};
 use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::clock::{Clock, ConfirmedTime};
 use crate::cluster::Cluster;
 use crate::cluster::metadata::confirmed::ConfirmedView;
 use crate::cluster::metadata::settings::TopicSettings;
+use crate::consumer_groups::Coordinators;
 use crate::records::error::Error;
 use crate::records::replica::Replica;
 use crate::replicas::Replicas;
+use groups::{ConfirmedOffsets, GroupOffsets};
 
 /// How often the disk is looked at, and the replicas that have a limit of bytes or files to delete.
 const SPACE_INTERVAL: Threshold<Duration> = Threshold::new(
@@ -48,7 +53,13 @@ const SPACE_MIN: u64 = 64 << 20;
 const AT_ONCE: Threshold<usize> = Threshold::new("retention.at_once", 48, &[1, 3]);
 
 /// Deletes old records until it is dropped.
-pub async fn run(cluster: Cluster, replicas: Replicas, clock: Arc<dyn Clock>) {
+pub async fn run(
+    cluster: Cluster,
+    replicas: Replicas,
+    coordinators: Coordinators,
+    clock: Arc<dyn Clock>,
+) {
+    let mut groups = GroupOffsets::new(cluster.clone(), coordinators);
     let mut ticks = tokio::time::interval(SPACE_INTERVAL.get());
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut last_run = Instant::now();
@@ -81,10 +92,14 @@ pub async fn run(cluster: Cluster, replicas: Replicas, clock: Arc<dyn Clock>) {
             for (replica, settings) in chunk {
                 looks.extend(settings.map(|it| ExpiryCandidate::find(replica, it, time.as_ref())));
             }
-            let candidates: Vec<_> = join_all(looks).await.into_iter().flatten().collect();
+            let mut candidates: Vec<_> = join_all(looks).await.into_iter().flatten().collect();
+            let offsets = groups.confirm(named_groups(&candidates)).await;
+            candidates.retain(|it| it.new_log_start(it.known, &offsets).is_some());
             if can_confirm && !candidates.is_empty() {
                 match cluster.metadata().confirmed_view().await {
-                    Ok(view) => _ = join_all(candidates.iter().map(|it| it.delete(&view))).await,
+                    Ok(view) => {
+                        _ = join_all(candidates.iter().map(|it| it.delete(&view, &offsets))).await
+                    }
                     Err(error) => {
                         qute_env::reached("retention.unconfirmed");
                         can_confirm = false;
@@ -101,12 +116,29 @@ pub async fn run(cluster: Cluster, replicas: Replicas, clock: Arc<dyn Clock>) {
                 log_failure(replica, replica.purge(is_full).await);
             }
         }
+        groups.end_run(is_due);
     }
+}
+
+/// The partitions that each group is asked about. One that only the confirmed settings name keeps all until the next run.
+fn named_groups<'a>(
+    candidates: &[ExpiryCandidate<'a>],
+) -> BTreeMap<&'a str, BTreeSet<PartitionId>> {
+    let mut named = BTreeMap::<_, BTreeSet<_>>::new();
+    for candidate in candidates {
+        let partition = candidate.replica.group().id().partition;
+        for group in &candidate.known.retention_groups {
+            named.entry(group.as_str()).or_default().insert(partition);
+        }
+    }
+    named
 }
 
 /// A partition that is led here and seems to have expired records.
 struct ExpiryCandidate<'a> {
     replica: &'a Replica,
+    /// As this broker's own view has them.
+    known: &'a TopicSettings,
     /// The segments may end with entries that are not committed. A command of the same term is committed only after them.
     term: u64,
     segments: Vec<SegmentInfo>,
@@ -126,7 +158,7 @@ impl<'a> ExpiryCandidate<'a> {
     /// Deletes nothing, so the `settings` need no confirmation.
     async fn find(
         replica: &'a Replica,
-        settings: &TopicSettings,
+        settings: &'a TopicSettings,
         time: Option<&'a ConfirmedTime>,
     ) -> Option<Self> {
         let term = replica.serving()?;
@@ -141,6 +173,7 @@ impl<'a> ExpiryCandidate<'a> {
         }
         let mut candidate = Self {
             replica,
+            known: settings,
             term,
             segments,
             time,
@@ -155,12 +188,12 @@ impl<'a> ExpiryCandidate<'a> {
                 failed => log_failure(replica, failed),
             }
         }
-        (candidate.log_start(settings) > log_start).then_some(candidate)
+        (candidate.log_start(settings, None) > log_start).then_some(candidate)
     }
 
     /// The first offset that these settings keep.
-    fn log_start(&self, settings: &TopicSettings) -> Offset {
-        let start = expired_before(&self.segments, settings, self.time);
+    fn log_start(&self, settings: &TopicSettings, needed_from: Option<Offset>) -> Offset {
+        let start = expired_before(&self.segments, settings, self.time, needed_from);
         match self.excess {
             Some((found, offset)) if excess(&self.segments, settings) == Some(found) => {
                 start.max(offset)
@@ -169,14 +202,27 @@ impl<'a> ExpiryCandidate<'a> {
         }
     }
 
+    /// `None` if the settings and their groups keep all records.
+    fn new_log_start(
+        &self,
+        settings: &TopicSettings,
+        offsets: &ConfirmedOffsets<'_>,
+    ) -> Option<Offset> {
+        let partition = self.replica.group().id().partition;
+        let needed_from = offsets.needed_from(&settings.retention_groups, partition);
+        Some(self.log_start(settings, needed_from))
+            .filter(|start| *start > self.replica.bounds().log_start)
+    }
+
     /// S29: the only place where retention deletes records.
-    async fn delete(&self, view: &ConfirmedView) {
+    async fn delete(&self, view: &ConfirmedView, offsets: &ConfirmedOffsets<'_>) {
         let replica = self.replica;
         let Some(settings) = view.settings(replica.group().id().partition.topic) else {
             return;
         };
-        let start = self.log_start(settings);
-        if start > replica.bounds().log_start && replica.serving() == Some(self.term) {
+        if let Some(start) = self.new_log_start(settings, offsets)
+            && replica.serving() == Some(self.term)
+        {
             qute_env::reached("retention.records_expired");
             log_failure(replica, replica.set_log_start(start).await);
         }
@@ -211,18 +257,20 @@ fn shall_close(
     has_records && (is_deleted || is_old)
 }
 
-/// The end of the closed segments that the settings do not keep.
+/// The end of the closed segments that the settings do not keep. Age deletes no record from `needed_from` on.
 fn expired_before(
     segments: &[SegmentInfo],
     settings: &TopicSettings,
     time: Option<&ConfirmedTime>,
+    needed_from: Option<Offset>,
 ) -> Offset {
     let mut bytes: u64 = segments.iter().map(|segment| segment.bytes).sum();
     let closed = segments.split_last().map_or(&[][..], |(_, closed)| closed);
     let expired = closed.iter().take_while(|segment| {
         bytes -= segment.bytes;
         let is_too_much = settings.retention_bytes.is_some_and(|max| bytes >= max);
-        is_too_much || is_older(segment.last_time_ms, settings.retention_ms, time)
+        let is_read = needed_from.is_none_or(|from| segment.end_offset <= from.0);
+        is_too_much || is_read && is_older(segment.last_time_ms, settings.retention_ms, time)
     });
     Offset(expired.last().map_or(0, |segment| segment.end_offset))
 }

@@ -55,7 +55,7 @@ use std::process::ExitCode;
 use clap::{CommandFactory as _, FromArgMatches as _};
 use futures::future::LocalBoxFuture;
 
-use args::{Cli, Command, Global};
+use args::{Cli, Command, Global, QueueCommand};
 use exit::{CommandError, Exit};
 use interrupt::Interrupt;
 use output::capture::{Captured, capture};
@@ -63,24 +63,31 @@ use output::capture::{Captured, capture};
 /// Runs `qute` with these arguments, the program's name first.
 pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let matches = Cli::command().try_get_matches_from(args);
-    let (cli, matches) = match matches.and_then(|it| Ok((Cli::from_arg_matches(&it)?, it))) {
-        Ok(read) => read,
+    let ran = matches.and_then(|matches| match QueueCommand::read(&matches)? {
+        Some(command) => {
+            let global = Global::from_arg_matches(&matches)?;
+            logging::start(global.verbose, "off");
+            Ok(block_on(commands::queue::run(&command, &global)))
+        }
+        None => Ok(run(Cli::from_arg_matches(&matches)?, &matches)),
+    });
+    match ran {
+        Ok(result) => result.unwrap_or_else(report).into(),
         Err(error) => {
             // Help and version come this way too, with exit code 0. A closed output is no news.
             let _ = error.print();
-            return u8::try_from(error.exit_code()).map_or(ExitCode::FAILURE, ExitCode::from);
+            u8::try_from(error.exit_code()).map_or(ExitCode::FAILURE, ExitCode::from)
         }
-    };
-    run(cli, &matches).unwrap_or_else(report).into()
+    }
 }
 
 /// Runs an administrative command in the caller's task, and returns what it has printed. The simulation uses it.
-/// `--allow-unready` has no effect here, since [`Cli`] does not hold it.
+/// Flags that [`Cli`] does not hold, such as `--allow-unready` and `--cause`, have no effect here.
 #[doc(hidden)]
 #[must_use]
 pub fn run_captured(cli: Cli) -> LocalBoxFuture<'static, (Exit, Captured)> {
     Box::pin(capture(async move {
-        let result = connected(cli.command, &cli.global).await;
+        let result = connected(cli.command, &cli.global, None).await;
         result.unwrap_or_else(report)
     }))
 }
@@ -105,25 +112,33 @@ fn run(cli: Cli, matches: &clap::ArgMatches) -> Result<Exit, CommandError> {
                 _ => "off",
             };
             logging::start(cli.global.verbose, quiet);
-            let runtime = tokio::runtime::Builder::new_multi_thread()
-                .enable_all()
-                .build()
-                .map_err(|error| {
-                    CommandError::error(format!("can't start the runtime: {error}"))
-                })?;
-            let result = if args::allows_unready(matches) {
-                runtime.block_on(commands::cluster::info(&cli.global, true))
+            if args::allows_unready(matches) {
+                block_on(commands::cluster::info(&cli.global, true))
             } else {
-                runtime.block_on(connected(command, &cli.global))
-            };
-            // Nothing that is still running matters to the answer.
-            runtime.shutdown_background();
-            result
+                block_on(connected(command, &cli.global, Some(matches)))
+            }
         }
     }
 }
 
-async fn connected(command: Command, global: &Global) -> Result<Exit, CommandError> {
+fn block_on(
+    command: impl Future<Output = Result<Exit, CommandError>>,
+) -> Result<Exit, CommandError> {
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .build()
+        .map_err(|error| CommandError::error(format!("can't start the runtime: {error}")))?;
+    let result = runtime.block_on(command);
+    // Nothing that is still running matters to the answer.
+    runtime.shutdown_background();
+    result
+}
+
+async fn connected(
+    command: Command,
+    global: &Global,
+    matches: Option<&clap::ArgMatches>,
+) -> Result<Exit, CommandError> {
     // Signals end all other commands at once, which have nothing to finish.
     let interrupt = Interrupt::listen;
     match command {
@@ -133,9 +148,12 @@ async fn connected(command: Command, global: &Global) -> Result<Exit, CommandErr
         Command::Produce(args) => commands::produce::run(args, global, &interrupt()?).await,
         Command::Consume(args) => commands::consume::run(args, global, &interrupt()?).await,
         Command::Work(args) => {
-            commands::work::run(args, global, &Interrupt::listen_with_hang_up()?).await
+            let interrupt = Interrupt::listen_with_hang_up()?;
+            commands::work::run_with(&args, &args::options(matches), global, &interrupt).await
         }
-        Command::Redrive(args) => commands::redrive::run(args, global, &interrupt()?).await,
+        Command::Redrive(args) => {
+            commands::redrive::run_with(args, args::options(matches), global, &interrupt()?).await
+        }
         Command::Mirror(args) => commands::mirror::run(&args, global, &interrupt()?).await,
         Command::Exporter(args) => commands::exporter::run(&args, global, &interrupt()?).await,
         Command::Cluster(command) => commands::cluster::run(command, global).await,

@@ -3,8 +3,7 @@
 use std::fmt::Display;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use qute_proto::batch::RecordHeader;
+use qute_proto::batch::{DEAD_LETTER_PREFIX, RECORD_BYTES_MAX};
 
 use crate::record::{ConsumedRecord, Name, Record};
 
@@ -13,6 +12,7 @@ const PARTITION: &str = "qute-dead-letter-partition";
 const OFFSET: &str = "qute-dead-letter-offset";
 const ERROR: &str = "qute-dead-letter-error";
 const ATTEMPTS: &str = "qute-dead-letter-attempts";
+const WRITTEN_TO: &str = "qute-dead-letter-in";
 const ERROR_BYTES_MAX: usize = 1024;
 
 /// Builds records for a dead-letter topic. They keep the failed record's key, value, headers and
@@ -25,9 +25,10 @@ const ERROR_BYTES_MAX: usize = 1024;
 /// | `qute-dead-letter-offset` | its offset there |
 /// | `qute-dead-letter-error` | the error, at most 1 KiB |
 /// | `qute-dead-letter-attempts` | how often it was tried |
+/// | `qute-dead-letter-in` | the dead-letter topic |
 ///
 /// A dead letter that fails again keeps its first origin; the error is replaced, and the attempts
-/// add up.
+/// add up. A copy of it in a third topic is a record of that topic, and gets a new origin.
 ///
 /// Write the dead letter before you commit the record's offset, so that it is never lost. A crash
 /// in between writes it twice, with the same origin.
@@ -72,6 +73,9 @@ pub struct DeadLetterOrigin {
     pub error: String,
     /// How often it was tried.
     pub attempts: u32,
+    /// The dead letter was written to another topic than it was read from. A transform, a mirror or an import has copied
+    /// its headers, which need not describe this record.
+    pub is_copy: bool,
 }
 
 impl DeadLetter {
@@ -83,34 +87,35 @@ impl DeadLetter {
         }
     }
 
-    /// Builds the dead letter of a record that failed with `error`. The added headers can push a
-    /// large record over the size limit.
+    /// Builds the dead letter of a record that failed with `error`. The added headers do not count against a topic's
+    /// `record_bytes_max`. They do count against the 1 MiB that no record exceeds, so the error is shortened to fit.
     #[must_use]
     pub fn record(&self, failed: &ConsumedRecord, error: &dyn Display, attempts: u32) -> Record {
         let before = failed.dead_letter_origin();
+        let before = before.filter(|origin| !origin.is_copy || origin.topic == *failed.topic);
         let earlier = before.as_ref().map_or(0, |origin| origin.attempts);
         let (topic, partition, offset) = match before {
             Some(origin) => (origin.topic, origin.partition, origin.offset),
             None => (failed.topic.to_string(), failed.partition, failed.offset),
         };
-        let mut headers = failed.headers.clone();
-        let ours = [TOPIC, PARTITION, OFFSET, ERROR, ATTEMPTS];
-        headers.retain(|header| !ours.contains(&header.name.as_str()));
-        let texts = [
-            topic,
-            partition.to_string(),
-            offset.to_string(),
-            shortened(error.to_string()),
-            attempts.saturating_add(earlier).to_string(),
-        ];
-        headers.extend(ours.iter().zip(texts).map(|(&name, text)| RecordHeader {
-            name: name.to_owned(),
-            value: Some(Bytes::from(text)),
-        }));
-        Record {
-            headers,
-            ..failed.copy_to(&self.topic)
-        }
+        let mut letter = failed.copy_to(&self.topic);
+        letter
+            .headers
+            .retain(|header| !header.name.starts_with(DEAD_LETTER_PREFIX));
+        let letter = letter
+            .header(TOPIC, topic)
+            .header(PARTITION, partition.to_string())
+            .header(OFFSET, offset.to_string());
+        let completed = |error: &str| {
+            letter
+                .clone()
+                .header(ERROR, error)
+                .header(ATTEMPTS, attempts.saturating_add(earlier).to_string())
+                .header(WRITTEN_TO, &*self.topic)
+        };
+        let room = RECORD_BYTES_MAX.saturating_sub(completed("").as_batch_record(0).size_bytes());
+        let error = error.to_string();
+        completed(&error[..error.floor_char_boundary(ERROR_BYTES_MAX.min(room))])
     }
 }
 
@@ -128,17 +133,16 @@ impl ConsumedRecord {
             offset: text(OFFSET)?.parse().ok()?,
             error: text(ERROR)?.to_owned(),
             attempts: text(ATTEMPTS)?.parse().ok()?,
+            is_copy: text(WRITTEN_TO).is_some_and(|topic| topic != &*self.topic),
         })
     }
 }
 
-fn shortened(mut text: String) -> String {
-    text.truncate(text.floor_char_boundary(ERROR_BYTES_MAX));
-    text
-}
-
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+    use qute_proto::batch::RecordHeader;
+
     use super::*;
 
     fn failed() -> ConsumedRecord {
@@ -191,6 +195,7 @@ mod tests {
                 offset: 41,
                 error: "no such user".to_owned(),
                 attempts: 3,
+                is_copy: false,
             }
         );
         assert_eq!(failed().dead_letter_origin(), None);
@@ -200,10 +205,44 @@ mod tests {
     fn dead_letter_that_fails_again_keeps_its_origin_and_adds_attempts() {
         let first = read(DeadLetter::to("dead").record(&failed(), &"one", 3));
         let again = DeadLetter::to("dead2").record(&first, &"two", 2);
-        assert_eq!(again.headers.len(), 6);
+        assert_eq!(again.headers.len(), 7);
         let origin = read(again).dead_letter_origin().unwrap();
         assert_eq!((origin.topic.as_str(), origin.offset), ("orders", 41));
         assert_eq!((origin.error.as_str(), origin.attempts), ("two", 5));
+    }
+
+    #[test]
+    fn copy_of_a_dead_letter_has_its_origin_where_it_fails() {
+        let letter = read(DeadLetter::to("dead").record(&failed(), &"one", 3));
+        for (topic, attempts) in [("invoices", 2), ("orders", 5)] {
+            let copy = read(letter.copy_to(topic));
+            assert!(copy.dead_letter_origin().unwrap().is_copy);
+            let again = read(DeadLetter::to("dead2").record(&copy, &"two", 2));
+            let origin = again.dead_letter_origin().unwrap();
+            assert_eq!(
+                (&*origin.topic, origin.attempts, origin.is_copy),
+                (topic, attempts, false)
+            );
+        }
+    }
+
+    #[test]
+    fn error_text_gives_way_to_a_large_record() {
+        let mut large = failed();
+        large.value = Some(vec![0; RECORD_BYTES_MAX - 200].into());
+        let letter = DeadLetter::to("dead").record(&large, &"e".repeat(500), 1);
+        assert_eq!(letter.as_batch_record(0).size_bytes(), RECORD_BYTES_MAX);
+        assert_eq!(
+            letter.as_batch_record(0).counted_bytes(),
+            RECORD_BYTES_MAX - 195
+        );
+        assert!(
+            read(letter)
+                .dead_letter_origin()
+                .unwrap()
+                .error
+                .starts_with("eee")
+        );
     }
 
     #[test]

@@ -311,6 +311,7 @@ mod fetch;
 pub mod fuzz;
 pub mod group;
 mod interceptor;
+mod loans;
 mod member;
 mod net;
 #[cfg(feature = "opentelemetry")]
@@ -323,6 +324,7 @@ mod producer;
 mod queue;
 mod record;
 mod retry;
+mod retry_share;
 mod routing;
 mod stats;
 #[cfg(feature = "testing")]
@@ -342,7 +344,7 @@ pub use client::{Client, shutdown_signal};
 pub use config::{Bootstrap, ClientConfig, Tls};
 pub use consumer::{
     Ack, Batch, Consumer, ConsumerBuilder, ConsumerControl, Delivery, Event, OrderBy, OutOfRange,
-    ReadError, RunPolicy, RunReport, Topics,
+    ReadError, RunEnd, RunPolicy, RunReport, Topics,
 };
 pub use dead_letter::{DeadLetter, DeadLetterOrigin};
 pub use error::{

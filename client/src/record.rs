@@ -237,6 +237,11 @@ impl Record {
         self.header(DELIVER_AT, unix_ms.to_string())
     }
 
+    /// As [`ConsumedRecord::due_ms`].
+    pub(crate) fn due_ms(&self) -> Option<u64> {
+        due_times(&self.headers).flatten().max()
+    }
+
     pub(crate) fn as_batch_record(&self, now_ms: i64) -> RecordRef<'_> {
         RecordRef {
             timestamp_ms: self.timestamp.map_or(now_ms, unix_ms_of),
@@ -289,16 +294,14 @@ impl ConsumedRecord {
         TopicPartition::new(&self.topic, self.partition)
     }
 
-    /// The time of [`Record::deliver_at`], in Unix milliseconds.
+    /// The time of [`Record::deliver_at`], in Unix milliseconds. Of several, the latest counts.
     pub(crate) fn due_ms(&self) -> Option<u64> {
-        let header = self
-            .headers
-            .iter()
-            .find(|header| header.name == DELIVER_AT)?;
-        std::str::from_utf8(header.value.as_deref()?)
-            .ok()?
-            .parse()
-            .ok()
+        due_times(&self.headers).flatten().max()
+    }
+
+    /// Whether its producer has meant to delay it, and has written something else than Unix milliseconds.
+    pub(crate) fn has_unreadable_due(&self) -> bool {
+        due_times(&self.headers).any(|due_ms| due_ms.is_none())
     }
 
     /// Decodes the value from JSON (feature `json`, on by default).
@@ -338,6 +341,17 @@ impl ConsumedRecord {
             ..Record::to(topic)
         }
     }
+}
+
+/// One item for each [`DELIVER_AT`] header: `None` if it cannot be read.
+fn due_times(headers: &[RecordHeader]) -> impl Iterator<Item = Option<u64>> {
+    let headers = headers.iter().filter(|header| header.name == DELIVER_AT);
+    headers.map(|header| {
+        std::str::from_utf8(header.value.as_deref()?)
+            .ok()?
+            .parse()
+            .ok()
+    })
 }
 
 /// Unix milliseconds, negative before 1970.
@@ -396,6 +410,21 @@ mod tests {
             .flat_map(|header| &header.value)
             .collect();
         assert_eq!(values, [&b"7"[..], &[0, 5], &[1]]);
+    }
+
+    #[test]
+    fn latest_due_time_counts_and_other_forms_are_unreadable() {
+        let due = |texts: &[&str]| {
+            let record = texts
+                .iter()
+                .fold(Record::to("t"), |it, text| it.header(DELIVER_AT, *text));
+            (read(&record).due_ms(), read(&record).has_unreadable_due())
+        };
+        assert_eq!(due(&[]), (None, false));
+        assert_eq!(due(&["5", "9", "7"]), (Some(9), false));
+        for text in ["1798366409670.6", "2026-12-28T00:00:00Z", "-1", ""] {
+            assert_eq!(due(&["5", text]), (Some(5), true), "{text}");
+        }
     }
 
     #[test]

@@ -20,6 +20,8 @@ pub enum Retry {
     After(Duration),
     /// It is never retried.
     Never,
+    /// The attempt counts for nothing, and the record is delivered again at once.
+    Release,
 }
 
 /// The *source* of [`Failure`] and [`CodecError`]. `anyhow` hides the type of the error that it wraps, but not the types
@@ -83,6 +85,15 @@ impl Failure {
         })
     }
 
+    /// Gives the record back at once, without counting the attempt. It is for a handler that ends early because its
+    /// program stops; in a run that goes on, the record returns without any back-off.
+    pub fn release(cause: impl Into<HandlerError>) -> Self {
+        Self(Decision {
+            retry: Retry::Release,
+            cause: cause.into(),
+        })
+    }
+
     /// Never retries the record.
     #[doc(alias = "term", alias = "reject", alias = "poison")]
     pub fn never_retry(cause: impl Into<HandlerError>) -> Self {
@@ -95,7 +106,7 @@ impl Failure {
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the record was not handled: {}", self.0)
+        fmt::Display::fmt(&self.0, f)
     }
 }
 
@@ -135,6 +146,13 @@ impl Error for CodecError {
 mod tests {
     use super::*;
     use crate::error::tests::Endless;
+
+    #[test]
+    fn failure_shows_its_cause_alone() {
+        let failure = Failure::release("stopping");
+        assert_eq!(failure.to_string(), "stopping");
+        assert_eq!(retry_of(&failure), Retry::Release);
+    }
 
     #[test]
     fn error_that_is_its_own_cause_is_tried_again() {

@@ -21,13 +21,15 @@ const FILES: [&str; 8] = [
 
 /// Calls that released services have gained. They get a default, so that implementations of the server's trait keep
 /// compiling. tonic's own defaults would remove the associated types of streams.
-const ADDED_CALLS: [&str; 6] = [
+const ADDED_CALLS: [&str; 8] = [
     "rotate_token",
     "import_user",
     "append_if",
     "exchange",
     "await_loans",
     "recreate_partition",
+    "describe_queue",
+    "control_queue",
 ];
 
 fn with_defaults(mut code: String) -> String {

@@ -13,6 +13,12 @@ pub const NAME_BYTES_MAX: usize = 249;
 /// The `retention_ms` of a topic that does not set it: 7 days.
 pub const RETENTION_MS_DEFAULT: u64 = 7 * 24 * 60 * 60 * 1000;
 
+/// The names in a value of the topic setting `retention_groups`.
+#[doc(hidden)]
+pub fn retention_groups(value: &str) -> impl Iterator<Item = &str> {
+    value.split(',').map(str::trim).filter(|it| !it.is_empty())
+}
+
 /// Why a topic name is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]

@@ -26,7 +26,8 @@ def install(host, package):
         return
     unit = host.path("/usr/local/lib/systemd/system")
     unit.mkdir(parents=True, exist_ok=True)
-    shutil.copy(ROOT / "deploy/systemd/qute-broker.service", unit)
+    for service in ROOT.glob("deploy/systemd/*.service"):
+        shutil.copy(service, unit)
     shutil.copytree(ROOT / "deploy", host.path("/usr/local/share/doc/qute/deploy"))
     host.sh("ln -s /mnt/target/debug/qute-under-test /usr/local/bin/qute")
     host.sh("ln -s /mnt/target/debug/qute-broker-under-test /usr/local/bin/qute-broker")

@@ -35,7 +35,7 @@ def test_three_brokers_by_hand(boot):
     host.sh("qute topic create orders --partitions 3; qute topic create orders-copy")
     host.sh(*BLOCKS["CLI#Settings of topics"])
     host.sh(*BLOCKS["CLI#Shell completion and manual pages"])
-    host.sh(*BLOCKS["WORK#From the shell"])
+    host.sh(*BLOCKS["WORK-CLI#Queues and transforms from the shell"])
     assert sorted(host.sh("qute consume shouted -e").split()) == ["FIVE", "ONE", "THREE", "TWO", "TWO"]
     host.write("orders.txt", "customer-7:paid\n")
     host.sh(*BLOCKS["UPGRADING#Keys"])

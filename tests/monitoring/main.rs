@@ -16,11 +16,12 @@ use qute_e2e::{http, wait};
 use rustix::process::Signal;
 use serde_json::Value;
 
-/// An encrypted cluster with a writer, a group and the exporter.
+/// An encrypted cluster with a writer, a group, a queue and the exporter.
 struct Watched {
     prometheus: Prometheus,
     input: ChildStdin,
     member: Running,
+    worker: Running,
     exporter: Node,
     _programs: [Running; 2],
     cluster: Cluster,
@@ -40,12 +41,21 @@ impl Watched {
         let spawn = |words: &[&str]| cluster.qute(words).limit(PROGRAM_LIMIT).spawn();
         let mut writer = spawn(&["produce", "orders", "-K", "="])?;
         let member = spawn(&["consume", "orders", "-g", "billing"])?;
+        for topic in ["jobs", "jobs-dead"] {
+            cluster.create_topic(topic, 1, 3)?;
+        }
+        cluster
+            .qute("topic alter jobs --set retention_groups=q".split(' '))
+            .run()?
+            .ok()?;
+        let worker = spawn(&["work", "jobs", "-q", "q", "--", "sh", "-c", "exit 65"])?;
         let exporter = Node::new("exporter", cluster.dir())?;
         let exporting = spawn(&["exporter", "--interval", "1s", "--listen", &exporter.http()])?;
         Ok(Self {
             prometheus: Prometheus::start(&cluster, &exporter.http())?,
             input: writer.stdin().context("no standard input")?,
             member,
+            worker,
             exporter,
             _programs: [writer, exporting],
             cluster,
@@ -98,6 +108,8 @@ fn each_fault_fires_its_alert_and_a_healthy_cluster_none() -> Result<()> {
         .ok()?;
     watched.calms_down()?;
 
+    neglected_queue(&mut watched)?;
+
     watched.cluster.certify(2, &["127.0.0.1", "--days", "3"])?;
     watched.fires(&["QuteCertificateExpiring"])?;
     watched.cluster.certify(2, &["127.0.0.1"])?;
@@ -131,7 +143,7 @@ fn healthy(watched: &mut Watched) -> Result<()> {
     watched.write(100)?;
     watched
         .prometheus
-        .wait_for("sum(up) == 4 and sum(qute_consumer_group_members) == 1")?;
+        .wait_for("sum(up) == 4 and sum(qute_consumer_group_members) == 2")?;
     watched.calms_down()?;
     for _ in 0..20 {
         watched.write(100)?;
@@ -145,6 +157,40 @@ fn healthy(watched: &mut Watched) -> Result<()> {
         "{counted} and sum(qute_consumer_group_lag_records) == 0"
     ))?;
     watched.prometheus.check_rules()
+}
+
+/// `queue-alerts.yml` has the alerts whose causes take long to bring about.
+fn neglected_queue(watched: &mut Watched) -> Result<()> {
+    let run = |line: &str| watched.cluster.qute(line.split(' ')).run()?.ok();
+    let produce = |topic| {
+        watched
+            .cluster
+            .qute(["produce", topic])
+            .run_with(b"job\n")?
+            .ok()
+    };
+    produce("jobs")?;
+    // Without dead letters, the worker parks the job and ends.
+    ensure!(watched.worker.finish()?.code == Some(1));
+    produce("jobs")?;
+    produce("jobs-dead")?;
+    run("topic alter jobs --set retention_groups=gone --set retention_ms=1s")?;
+    watched.fires(&[
+        "QuteQueueJobsParked",
+        "QuteQueueStalled",
+        "QuteDeadLettersWaiting",
+        "QuteQueueRetentionRisk",
+        "QuteRetentionHeld",
+        "QuteRetentionGroupMissing",
+    ])?;
+    for line in [
+        "group delete q",
+        "topic delete jobs",
+        "topic delete jobs-dead",
+    ] {
+        run(line)?;
+    }
+    watched.calms_down()
 }
 
 fn metrics_are_valid(watched: &Watched) -> Result<()> {

@@ -13,6 +13,7 @@ use qute_e2e::cluster::Cluster;
 use qute_e2e::command::Qute;
 use qute_e2e::groups::{Crew, Member, Plan, Writer};
 use qute_e2e::poll::{self, LONG};
+use qute_e2e::process::Process;
 use qute_proto::partition::partition_of;
 use serde_json::Value;
 
@@ -321,4 +322,61 @@ fn s25_two_releases_found_a_cluster_that_both_can_run() -> Result<()> {
     use_client(&cluster, &older)?;
     use_client(&cluster, &newer)?;
     cluster.stop()
+}
+
+#[test]
+fn s33_workers_of_two_releases_share_a_queue() -> Result<()> {
+    // Each job fails once, and none ends before both workers have had one.
+    const SCRIPT: &str = r#"cd "$0"; touch "$1"; until [ -e old ] && [ -e new ]; do sleep 0.1; done
+        [ "$QUTE_RECORD_ATTEMPT" != 1 ] && echo "$QUTE_RECORD_OFFSET" >> done"#;
+    let cluster = Cluster::start(&bins(), 1)?;
+    cluster.create_topic(TOPIC, 1, 1)?;
+    for delay in ["2s", "1ms"] {
+        cluster
+            .qute(["produce", TOPIC, "--delay", delay])
+            .run_with("job\n".repeat(10).as_bytes())?
+            .ok()?;
+    }
+    let start = |release: Release, name: &str| {
+        let (qute, dir) = (
+            release.programs.qute.display().to_string(),
+            cluster.dir().display().to_string(),
+        );
+        let words = [
+            &qute,
+            "-b",
+            &cluster.bootstrap(),
+            "work",
+            TOPIC,
+            "-q",
+            "q",
+            "-j",
+            "2",
+            "--",
+            "sh",
+            "-c",
+            SCRIPT,
+            &dir,
+            name,
+        ]
+        .map(str::to_owned);
+        Process::start(&words, &cluster.dir().join(format!("{name}.log")))
+    };
+    let _workers = [start(older(), "old")?, start(newer(), "new")?];
+    qute_e2e::wait::until_true("all jobs to be done", LONG, || {
+        let queue = cluster
+            .qute(["group", "describe", "q", "--output", "json"])
+            .run()?;
+        Ok(queue
+            .json()
+            .is_ok_and(|it| it["partitions"][0]["committed"] == 20))
+    })?;
+    let done = std::fs::read_to_string(cluster.dir().join("done"))?;
+    let mut offsets = done
+        .lines()
+        .map(str::parse)
+        .collect::<Result<Vec<u64>, _>>()?;
+    offsets.sort_unstable();
+    ensure!(offsets.into_iter().eq(0..20), "{done}");
+    Ok(())
 }

@@ -156,6 +156,17 @@ const CALLS: &[(&str, Needs, MessageLimits)] = &[
         Needs::Caller,
         MessageLimits::bytes(512 << 10),
     ),
+    (
+        "/qute.v1.Groups/DescribeQueue",
+        Needs::Caller,
+        MessageLimits::bytes(512 << 10),
+    ),
+    // 10,000 restored jobs.
+    (
+        "/qute.v1.Groups/ControlQueue",
+        Needs::Caller,
+        MessageLimits::bytes(1 << 20),
+    ),
     // The first message only says who the other broker is. Snapshots can follow it.
     (
         "/qute.internal.v1.Peer/Stream",

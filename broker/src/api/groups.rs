@@ -33,7 +33,6 @@ use super::outcome::respond;
 use super::rights::Rights;
 use super::server::MESSAGE_BYTES_MAX;
 use crate::cluster::Cluster;
-use crate::consumer_groups::coordinator::unfinished_max;
 use crate::consumer_groups::migration::{GroupMigration, LIST_MISPLACED_HEADER};
 use crate::consumer_groups::{Coordinator, Coordinators};
 
@@ -199,7 +198,11 @@ impl Inner {
             v1::ListGroupsResponse {
                 groups: listed
                     .map(|(name, group)| {
-                        group.listing(name, coordinator.now_ms(), unfinished_max(groups))
+                        group.listing(
+                            name,
+                            coordinator.now_ms(),
+                            coordinator.unfinished_max(groups),
+                        )
                     })
                     .collect(),
                 more: rest.next().is_some(),
@@ -215,9 +218,13 @@ impl Inner {
         let name = &request.group;
         let coordinator = self.confirmed_of(name).await?;
         let described = coordinator.read(|groups| {
-            groups
-                .get(name)
-                .map(|it| it.describe(name, coordinator.now_ms(), unfinished_max(groups)))
+            groups.get(name).map(|it| {
+                it.describe(
+                    name,
+                    coordinator.now_ms(),
+                    coordinator.unfinished_max(groups),
+                )
+            })
         });
         let Some(mut described) = described else {
             let text = format!("there is no group `{name}`");
@@ -427,6 +434,40 @@ impl Groups for GroupsApi {
         request: Request<v1::ExchangeRequest>,
     ) -> Result<Response<v1::ExchangeResponse>, Status> {
         self.inner.answer_exchange(request, false).await
+    }
+
+    async fn describe_queue(
+        &self,
+        request: Request<v1::DescribeQueueRequest>,
+    ) -> Result<Response<v1::DescribeQueueResponse>, Status> {
+        let rights = Rights::of(&request)?;
+        let answer = self
+            .inner
+            .describe_queue(&rights, request.into_inner())
+            .await;
+        Ok(respond(answer.unwrap_or_else(|error| {
+            v1::DescribeQueueResponse {
+                error: Some(error),
+                ..Default::default()
+            }
+        })))
+    }
+
+    async fn control_queue(
+        &self,
+        request: Request<v1::ControlQueueRequest>,
+    ) -> Result<Response<v1::ControlQueueResponse>, Status> {
+        let rights = Rights::of(&request)?;
+        let answer = self
+            .inner
+            .control_queue(&rights, request.into_inner())
+            .await;
+        Ok(respond(answer.unwrap_or_else(|error| {
+            v1::ControlQueueResponse {
+                error: Some(error),
+                ..Default::default()
+            }
+        })))
     }
 
     async fn await_loans(

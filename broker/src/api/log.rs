@@ -144,11 +144,14 @@ impl LogService {
             }
         };
         let listed = match self.shared.replicas.get::<Replica>(partition) {
-            Ok(replica) => replica.list_offset(position, LIST_WITHIN).await,
+            Ok(replica) => {
+                let found = replica.list_offset(position, LIST_WITHIN).await;
+                found.map(|it| answered(it, replica.group().log().size_bytes()))
+            }
             Err(refused) => Err(refused.into()),
         };
         match listed {
-            Ok(listed) => answered(listed),
+            Ok(answer) => answer,
             Err(error) => refused(wire::refusal(
                 &error,
                 partition,
@@ -182,13 +185,14 @@ pub(super) fn register_metrics() {
     }
 }
 
-fn answered(listed: FoundOffset) -> v1::OffsetAnswer {
+fn answered(listed: FoundOffset, size_bytes: u64) -> v1::OffsetAnswer {
     v1::OffsetAnswer {
         offset: listed.offset.0,
         leader_epoch: listed.leader_epoch,
         error: None,
         bounds: Some(wire::bounds(listed.bounds)),
         age_ms: listed.age_ms,
+        size_bytes: Some(size_bytes),
     }
 }
 

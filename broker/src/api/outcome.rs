@@ -34,6 +34,8 @@ answers!(
     v1::DescribeGroupResponse,
     v1::DrainBrokerResponse,
     v1::ExchangeResponse,
+    v1::DescribeQueueResponse,
+    v1::ControlQueueResponse,
     v1::FetchOffsetsResponse,
     v1::FinalizeResponse,
     v1::FindCoordinatorResponse,

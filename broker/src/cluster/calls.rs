@@ -1,4 +1,4 @@
-//! Unary calls to other brokers (`internal.v1.Peer`), each with a deadline.
+//! Unary calls to other brokers, each with a deadline.
 //!
 //! There is one channel per address. It is made when it is first needed, and dropped when a call
 //! fails, so that the next call resolves the name again.
@@ -14,6 +14,8 @@ use qute_proto::internal::{
     PromiseRequest, PromiseResponse, ProposeRequest, ProposeResponse, ReportRequest,
     ReportResponse,
 };
+use qute_proto::v1::groups_client::GroupsClient;
+use qute_proto::v1::{FetchOffsetsRequest, FetchOffsetsResponse};
 use qute_raft::Dial;
 use tonic::transport::{Channel, Endpoint};
 
@@ -48,7 +50,7 @@ pub enum CallError {
     },
 }
 
-/// Makes the calls of the controller.
+/// See the module.
 pub struct Calls {
     dial: Dial,
     // Held for look-ups and inserts only, never across an await.
@@ -67,7 +69,7 @@ macro_rules! call {
             request: $request,
             deadline: Duration,
         ) -> Result<$response, CallError> {
-            let mut client = self.client(address)?;
+            let mut client = client(self.channel(address)?);
             let outcome = tokio::time::timeout(deadline, client.$name(request)).await;
             self.answer(address, deadline, outcome)
         }
@@ -97,10 +99,25 @@ impl Calls {
     call!(/// Asks a broker how it is.
         report, ReportRequest, ReportResponse);
 
-    fn client(&self, address: &str) -> Result<PeerClient<Channel>, CallError> {
+    /// Asks a group's coordinator for committed offsets. Brokers need no ACL for that.
+    ///
+    /// # Errors
+    /// No answer within the deadline.
+    pub async fn fetch_offsets(
+        &self,
+        address: &str,
+        request: FetchOffsetsRequest,
+        deadline: Duration,
+    ) -> Result<FetchOffsetsResponse, CallError> {
+        let mut client = GroupsClient::new(self.channel(address)?);
+        let outcome = tokio::time::timeout(deadline, client.fetch_offsets(request)).await;
+        self.answer(address, deadline, outcome)
+    }
+
+    fn channel(&self, address: &str) -> Result<Channel, CallError> {
         let mut channels = self.channels.lock();
         if let Some(channel) = channels.get(address) {
-            return Ok(client(channel.clone()));
+            return Ok(channel.clone());
         }
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .map_err(|_| CallError::Address(address.to_owned()))?;
@@ -112,7 +129,7 @@ impl Calls {
             channels.clear();
         }
         channels.insert(address.to_owned(), channel.clone());
-        Ok(client(channel))
+        Ok(channel)
     }
 
     fn answer<T>(

@@ -33,6 +33,7 @@ pub mod recovery;
 pub mod restore;
 mod tasks;
 
+pub use calls::Calls;
 pub use config::{ClusterConfig, Dependencies};
 pub use controller::Overview;
 pub use facade::Cluster;

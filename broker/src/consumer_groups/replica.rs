@@ -36,6 +36,13 @@ const _: () =
 /// a claim.
 fn state_bytes_max(command: &Command) -> Option<usize> {
     match command {
+        // Only workers can make a queue smaller.
+        Command::Join(it) if it.join.as_ref().is_some_and(|it| it.queue) => Some(STATE_BYTES_MAX),
+        Command::ControlJobs(it) => it
+            .request
+            .as_ref()
+            .filter(|it| !it.restored.is_empty())
+            .map(|_| STATE_BYTES_NEW_MAX),
         Command::Join(_) => Some(STATE_BYTES_NEW_MAX),
         Command::Commit(commit) => {
             let by_member = commit

@@ -28,9 +28,12 @@ async fn retain(
 ) {
     let time = broker.clock.confirmed();
     if let Some(candidate) = ExpiryCandidate::find(replica, known, time.as_ref()).await {
-        let topic = replica.group().id().partition.topic;
+        let partition = replica.group().id().partition;
         candidate
-            .delete(&ConfirmedView::with_topic(topic, current.clone()))
+            .delete(
+                &ConfirmedView::with_topic(partition.topic, current.clone()),
+                &ConfirmedOffsets::of(partition, &[]),
+            )
             .await;
     }
     replica.purge(false).await.unwrap();
@@ -38,7 +41,8 @@ async fn retain(
 
 #[test]
 fn closed_segments_go_once_their_last_record_is_old() {
-    let start = |time: Option<_>| expired_before(&segments(5), &keep_ms(Some(100)), time.as_ref());
+    let start =
+        |time: Option<_>| expired_before(&segments(5), &keep_ms(Some(100)), time.as_ref(), None);
     assert_eq!(start(at(108)), Offset(0));
     assert_eq!(start(at(109)), Offset(10));
     assert_eq!(start(None), Offset(0), "the clock may be wrong");
@@ -52,8 +56,53 @@ fn so_many_bytes_stay_as_are_to_be_kept() {
             retention_bytes: Some(bytes),
             ..TopicSettings::default()
         };
-        assert_eq!(expired_before(&segments(5), &settings, None), Offset(start));
+        assert_eq!(
+            expired_before(&segments(5), &settings, None, None),
+            Offset(start)
+        );
     }
+}
+
+#[test]
+fn age_waits_for_groups_and_size_does_not() {
+    for (needed_from, retention_bytes, start) in [
+        (0, None, 0),
+        (19, None, 10),
+        (20, None, 20),
+        (0, Some(200), 30),
+        (40, Some(200), 40),
+    ] {
+        let settings = TopicSettings {
+            retention_bytes,
+            ..keep_ms(Some(100))
+        };
+        let found = expired_before(
+            &segments(5),
+            &settings,
+            at(1000).as_ref(),
+            Some(Offset(needed_from)),
+        );
+        assert_eq!(found, Offset(start), "{needed_from} {retention_bytes:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn s29_group_without_a_current_offset_needs_all_records() {
+    let [known, other] = [0, 1].map(crate::consumer_groups::replica::partition_id);
+    let offsets = ConfirmedOffsets::of(known, &[("a", 9), ("b", 7)]);
+    let groups = ["a", "b", "unknown"].map(str::to_owned);
+    let needed = |count, partition| {
+        offsets
+            .needed_from(&groups[..count], partition)
+            .map(|it| it.0)
+    };
+    assert_eq!(
+        [0, 1, 2, 3].map(|count| needed(count, known)),
+        [None, Some(9), Some(7), Some(0)]
+    );
+    assert_eq!(needed(1, other), Some(0));
+    tokio::time::advance(Duration::from_secs(5)).await;
+    assert_eq!(needed(1, known), Some(0));
 }
 
 #[test]
@@ -85,6 +134,12 @@ async fn s29_view_that_is_out_of_date_deletes_nothing() {
     broker.clock.advance(Duration::from_secs(60));
     let second = keep_ms(Some(1000));
     retain(&broker, &replica, &second, &keep_ms(None)).await;
+    assert_eq!(replica.bounds().log_start, Offset(0));
+    let waiting = TopicSettings {
+        retention_groups: vec!["g".to_owned()],
+        ..second.clone()
+    };
+    retain(&broker, &replica, &second, &waiting).await;
     assert_eq!(replica.bounds().log_start, Offset(0));
     retain(&broker, &replica, &second, &second).await;
     assert_eq!(replica.bounds().log_start, Offset(3));

@@ -12,21 +12,31 @@ use axum::{Json, Router};
 use futures::{StreamExt as _, stream};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
-use crate::call::{Answer, Call, Change, Failure, FailureKind, View};
+use crate::call::{Answer, Failure, FailureKind};
+use crate::protocol::Protocol;
 use crate::socket;
 
 /// The largest record, with each byte escaped.
 pub(crate) const REQUEST_BYTES_MAX: usize = 8 << 20;
 
-#[derive(Clone)]
-pub(crate) struct Api {
-    pub calls: mpsc::Sender<Call>,
+pub(crate) struct Api<P> {
+    pub calls: mpsc::Sender<P>,
     pub sockets: Arc<Semaphore>,
     is_read_only: bool,
 }
 
-impl Api {
-    pub(crate) fn new(calls: mpsc::Sender<Call>, is_read_only: bool) -> Self {
+impl<P> Clone for Api<P> {
+    fn clone(&self) -> Self {
+        Self {
+            calls: self.calls.clone(),
+            sockets: Arc::clone(&self.sockets),
+            is_read_only: self.is_read_only,
+        }
+    }
+}
+
+impl<P: Protocol> Api<P> {
+    pub(crate) fn new(calls: mpsc::Sender<P>, is_read_only: bool) -> Self {
         Self {
             calls,
             sockets: Arc::new(Semaphore::new(socket::SOCKETS_MAX)),
@@ -35,10 +45,10 @@ impl Api {
     }
 
     /// The channel also closes if the console stops.
-    pub(crate) async fn watch(&self, view: View) -> mpsc::Receiver<Answer> {
+    pub(crate) async fn watch(&self, view: P::View) -> mpsc::Receiver<Answer> {
         // A page that reads slowly holds its view up, so nothing piles up here.
         let (sender, answers) = mpsc::channel(1);
-        let _ = self.calls.send(Call::Watch(view, sender)).await;
+        let _ = self.calls.send(P::watch(view, sender)).await;
         answers
     }
 
@@ -53,23 +63,26 @@ impl Api {
     /// Begins a change, after [`Self::check_writable`]. The channel closes if the console stops before it has begun.
     pub(crate) async fn change(
         &self,
-        change: Change,
+        change: P::Change,
     ) -> Result<oneshot::Receiver<Answer>, Failure> {
-        if !change.is_confirmed() {
+        if !P::is_confirmed(&change) {
             let message = "the name is not confirmed: nothing was changed";
             return Err(Failure::new(FailureKind::Other, message));
         }
         let (sender, answer) = oneshot::channel();
-        let _ = self.calls.send(Call::Change(change, sender)).await;
+        let _ = self.calls.send(P::change(change, sender)).await;
         Ok(answer)
     }
 }
 
-pub(crate) fn router(calls: mpsc::Sender<Call>, is_read_only: bool) -> Router {
+pub(crate) fn router<P: Protocol>(calls: mpsc::Sender<P>, is_read_only: bool) -> Router {
     Router::new()
-        .route("/api/socket", get(socket::open).post(socket::check))
-        .route("/api/watch", post(watch))
-        .route("/api/change", post(change))
+        .route(
+            "/api/socket",
+            get(socket::open::<P>).post(socket::check::<P>),
+        )
+        .route("/api/watch", post(watch::<P>))
+        .route("/api/change", post(change::<P>))
         .layer(DefaultBodyLimit::max(REQUEST_BYTES_MAX))
         .with_state(Api::new(calls, is_read_only))
 }
@@ -87,7 +100,10 @@ fn unreadable(rejection: &JsonRejection) -> Response {
 }
 
 /// The event `end` tells a view that is complete from a broken connection.
-async fn watch(State(api): State<Api>, view: Result<Json<View>, JsonRejection>) -> Response {
+async fn watch<P: Protocol>(
+    State(api): State<Api<P>>,
+    view: Result<Json<P::View>, JsonRejection>,
+) -> Response {
     let view = match view {
         Ok(Json(view)) => view,
         Err(rejection) => return unreadable(&rejection),
@@ -106,7 +122,10 @@ async fn watch(State(api): State<Api>, view: Result<Json<View>, JsonRejection>) 
         .into_response()
 }
 
-async fn change(State(api): State<Api>, change: Result<Json<Change>, JsonRejection>) -> Response {
+async fn change<P: Protocol>(
+    State(api): State<Api<P>>,
+    change: Result<Json<P::Change>, JsonRejection>,
+) -> Response {
     if let Err(failure) = api.check_writable() {
         return (StatusCode::FORBIDDEN, Json(failure)).into_response();
     }

@@ -1,4 +1,4 @@
-//! What a page can ask for. `web/src/shapes.ts` has the same in TypeScript, with the answers.
+//! Answers, and the basic calls. Their types are released and exhaustive, so `qute console` defines the full set itself.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

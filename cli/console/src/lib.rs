@@ -5,11 +5,11 @@
 //!      <--JSON-----------------         <--JSON--
 //! ```
 //!
-//! This crate knows no cluster: its caller answers each [`Call`].
+//! This crate knows no cluster: its caller defines the calls as a [`Protocol`], and answers them.
 //!
 //! | file | owns |
 //! | --- | --- |
-//! | `call.rs` | what a page can ask for |
+//! | `protocol.rs`, `call.rs` | what a page can ask for, and its answers |
 //! | `guard.rs` | who may ask |
 //! | `api.rs` | the routes, and single calls over HTTP |
 //! | `socket.rs` | the handshake of a WebSocket |
@@ -24,6 +24,7 @@ mod api;
 mod call;
 mod guard;
 mod pages;
+mod protocol;
 mod session;
 mod socket;
 #[cfg(test)]
@@ -40,6 +41,7 @@ use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 
 pub use call::{Answer, Call, Change, Failure, FailureKind, PlannedMove, Scan, Search, View};
+pub use protocol::Protocol;
 
 /// A port on loopback, and the token for it.
 #[derive(Debug)]
@@ -75,13 +77,25 @@ impl Console {
     /// # Errors
     /// The listener has failed.
     pub async fn serve(self, calls: mpsc::Sender<Call>, is_read_only: bool) -> io::Result<()> {
+        self.serve_protocol(calls, is_read_only).await
+    }
+
+    /// As [`Self::serve`], with calls that the caller defines.
+    ///
+    /// # Errors
+    /// The listener has failed.
+    pub async fn serve_protocol<P: Protocol>(
+        self,
+        calls: mpsc::Sender<P>,
+        is_read_only: bool,
+    ) -> io::Result<()> {
         // Otherwise small events wait for the acknowledgement of the one before.
         let listener = self.listener.tap_io(|socket| _ = socket.set_nodelay(true));
         axum::serve(listener, router(self.token, calls, is_read_only)).await
     }
 }
 
-fn router(token: Arc<str>, calls: mpsc::Sender<Call>, is_read_only: bool) -> Router {
+fn router<P: Protocol>(token: Arc<str>, calls: mpsc::Sender<P>, is_read_only: bool) -> Router {
     api::router(calls, is_read_only)
         .layer(from_fn_with_state(token, guard::check_caller))
         .merge(pages::router())

@@ -12,6 +12,7 @@ use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use crate::api::{Api, refusal};
 use crate::call::FailureKind;
 use crate::guard::text_of;
+use crate::protocol::Protocol;
 use crate::session;
 
 pub(crate) const SOCKETS_MAX: usize = 64;
@@ -27,14 +28,14 @@ fn too_many() -> Response {
 }
 
 /// Says whether a socket would be opened. A browser does not tell its page why a handshake has failed.
-pub(crate) async fn check(State(api): State<Api>) -> Response {
+pub(crate) async fn check<P: Protocol>(State(api): State<Api<P>>) -> Response {
     match api.sockets.available_permits() {
         0 => too_many(),
         _ => StatusCode::NO_CONTENT.into_response(),
     }
 }
 
-pub(crate) async fn open(State(api): State<Api>, request: Request) -> Response {
+pub(crate) async fn open<P: Protocol>(State(api): State<Api<P>>, request: Request) -> Response {
     let key = text_of(&request, header::SEC_WEBSOCKET_KEY);
     if key.is_empty()
         || !text_of(&request, header::UPGRADE).eq_ignore_ascii_case("websocket")

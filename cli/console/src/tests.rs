@@ -135,7 +135,7 @@ async fn socket_needs_the_right_host_origin_token_and_handshake() {
     for (changed, expected) in cases {
         let request = Request::get("/api/socket?token=secret").body(Body::empty());
         let request = with_headers(request.unwrap(), &[&handshake, changed].concat());
-        let router = router("secret".into(), mpsc::channel(1).0, false);
+        let router = router("secret".into(), mpsc::channel::<Call>(1).0, false);
         let response = router.oneshot(request).await.unwrap();
         assert_eq!(response.status(), expected, "{changed:?}");
         assert!(!format!("{response:?}").contains("secret"));

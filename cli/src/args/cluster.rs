@@ -60,7 +60,7 @@ pub enum ClusterCommand {
     Finalize,
     /// Rotate the gossip encryption key
     RotateKeys,
-    /// Back up all topics with their settings and all committed offsets; no records
+    /// Back up topics with their settings, committed offsets and the state of queues; no records
     Backup {
         /// Output file, written atomically [default: standard output]
         file: Option<PathBuf>,
@@ -68,7 +68,7 @@ pub enum ClusterCommand {
         #[arg(long)]
         with_access: bool,
     },
-    /// Create missing topics and restore committed offsets from a backup
+    /// Create missing topics and restore committed offsets and queues from a backup
     Restore(Restore),
 }
 
@@ -90,7 +90,7 @@ pub struct Restore {
     #[arg(long)]
     pub replace_settings: bool,
 
-    /// Overwrite existing committed offsets
+    /// Overwrite existing committed offsets, and the state of existing queues
     #[arg(long)]
     pub replace_offsets: bool,
 

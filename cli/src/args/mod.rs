@@ -17,6 +17,7 @@ mod mirror;
 mod partition;
 mod partition_of;
 mod produce;
+mod queue;
 mod top;
 mod topic;
 mod work;
@@ -46,9 +47,10 @@ pub use mirror::Mirror;
 pub use partition::PartitionCommand;
 pub use partition_of::PartitionOf;
 pub use produce::{Compression, Delimiter, InputForm, KeyPartitioner, Produce, RecordInput};
+pub(crate) use queue::{JobSelection, QueueCommand};
 pub use top::Top;
 pub use topic::TopicCommand;
-pub(crate) use work::REDRIVE_GROUP;
+pub(crate) use work::{REDRIVE_GROUP, RedriveOptions, WorkOptions, options};
 pub use work::{Redrive, Work};
 
 /// The address of a broker that runs with its defaults.
@@ -72,6 +74,7 @@ const EVERYWHERE: &str = "Options of every command";
     version,
     long_version = qute_env::build::long_version(),
     arg_required_else_help = true,
+    subcommands = [queue::command()],
     after_help = "Data goes to standard output, everything else to standard error.\n\
                   Encrypted clusters: -b qutes://HOST,.. --tls-ca FILE; see `qute cert --help`.\n\
                   Exit codes: 0 done, 1 error, 2 usage, 3 timeout, 4 partly delivered."
@@ -196,7 +199,7 @@ pub enum Command {
     Top(Top),
     /// Serve a web console on this machine
     Console(Console),
-    /// Export consumer group lag to Prometheus
+    /// Export the lag of groups and the jobs of queues to Prometheus
     Exporter(Exporter),
     /// Benchmark throughput and latency
     #[command(subcommand)]

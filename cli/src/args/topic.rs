@@ -15,6 +15,8 @@ const SETTINGS_HELP: &str = "Settings:\n  \
     timestamp         create\n  \
     retention_ms      how long records are kept: a duration (7d), or -1 for no limit\n  \
     retention_bytes   size limit per partition: a size (10GiB), or -1 for no limit\n  \
+    retention_groups  up to 8 groups or queues (a,b): age deletes only what they have finished\n  \
+    batch_bytes       producers keep batches below this: 1KiB to 4MiB, or -1 for no limit\n  \
     segment_ms        age at which a segment file is closed; only closed ones are deleted";
 
 /// `qute topic ...`

@@ -3,21 +3,39 @@
 use std::ffi::OsString;
 use std::time::Duration;
 
-use clap::{ArgGroup, Args};
+use clap::{Arg, ArgGroup, ArgMatches, Args, Command};
 
 use crate::text::duration;
 use crate::text::position::{self, StartPosition};
 
 pub(crate) const REDRIVE_GROUP: &str = "qute-redrive";
 
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// [`Work`] and [`Redrive`] are released with public fields, so further flags have types of their own.
+fn flags_of<T: Args>() -> Vec<Arg> {
+    let command = T::augment_args(Command::new("").next_display_order(100));
+    command.get_arguments().cloned().collect()
+}
+
+/// Reads those flags from the whole command line, which has been checked.
+pub(crate) fn options<T: Args + Default>(matches: Option<&ArgMatches>) -> T {
+    let command = matches.and_then(ArgMatches::subcommand);
+    command
+        .and_then(|(_, it)| T::from_arg_matches(it).ok())
+        .unwrap_or_default()
+}
+
 /// `qute work`
 #[derive(Debug, Args)]
 #[command(
+    args = flags_of::<WorkOptions>(),
     group(ArgGroup::new("membership").required(true).args(["group", "queue"])),
     after_help = "The command gets the record's value on standard input, and QUTE_RECORD_TOPIC, _PARTITION, _OFFSET, \
-                  _ATTEMPT, _KEY and _KEY_BASE64 in its environment.\n\
+                  _ATTEMPT, _TIMESTAMP_MS, _KEY, _KEY_BASE64 and _HEADER_NAME in its environment.\n\
                   Its exit code 0 acknowledges the record, 65 gives it up, and anything else is retried.\n\
-                  Its process group is killed when it ends, times out or loses its record."
+                  Its process group is killed when it ends, times out or loses its record.\n\
+                  The worker exits with 4 if it leaves work undone."
 )]
 pub struct Work {
     /// The topic to read
@@ -54,8 +72,8 @@ pub struct Work {
     )]
     pub offset: StartPosition,
 
-    /// With -g: exit at the end offsets seen at startup
-    #[arg(short, long, conflicts_with = "queue")]
+    /// With -g: exit at the end offsets seen at startup. With -q: exit when the queue is empty
+    #[arg(short, long)]
     pub end: bool,
 
     /// How long a record is retried before it is given up; 0s: one attempt
@@ -79,10 +97,45 @@ pub struct Work {
     pub command: Vec<OsString>,
 }
 
+#[derive(Debug, Default, Args)]
+pub(crate) struct WorkOptions {
+    /// Give up a record after so many attempts, even within --retry-for
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) attempts_max: Option<u32>,
+
+    /// The longest pause between two attempts [default: 10s]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse_limit)]
+    pub(crate) backoff_max: Option<Duration>,
+
+    /// How long running commands may go on after a signal, or when their partition moves [default: 30s]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    stop_timeout: Option<Duration>,
+
+    /// With -q: go on after a job that can be neither done nor a dead letter; it stays parked
+    #[arg(long, conflicts_with = "group")]
+    pub(crate) keep_going: bool,
+
+    /// With -q and -e: do not wait for delayed jobs that are not due yet
+    #[arg(long, requires = "end", conflicts_with = "group")]
+    pub(crate) leave_scheduled: bool,
+
+    /// With --to: give each result the headers and the timestamp of its input
+    #[arg(long, requires = "to", conflicts_with = "queue")]
+    pub(crate) keep_headers: bool,
+}
+
+impl WorkOptions {
+    pub(crate) fn stop_timeout(&self) -> Duration {
+        self.stop_timeout.unwrap_or(STOP_TIMEOUT)
+    }
+}
+
 /// `qute redrive`
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Each dead letter is written at least once, by its key. All groups of its topic see it again."
+    args = flags_of::<RedriveOptions>(),
+    after_help = "Each dead letter is written at least once, by its key. All groups of its topic see it again.\n\
+                  Those that are not selected or cannot go back wait for a later run."
 )]
 pub struct Redrive {
     /// The topic of dead letters
@@ -101,6 +154,28 @@ pub struct Redrive {
     pub execute: bool,
 }
 
+#[derive(Debug, Default, Args)]
+pub(crate) struct RedriveOptions {
+    /// Only dead letters whose error contains this text; repeatable
+    #[arg(long, value_name = "TEXT", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub(crate) cause: Vec<String>,
+
+    /// Only dead letters that come from this topic; repeatable
+    #[arg(long, value_name = "TOPIC")]
+    pub(crate) origin: Vec<String>,
+
+    /// Only this record of the topic of dead letters; repeatable
+    #[arg(long, value_name = "PARTITION:OFFSET", value_parser = place)]
+    pub(crate) record: Vec<(u32, u64)>,
+}
+
+fn place(text: &str) -> Result<(u32, u64), &'static str> {
+    let parts = text.split_once(':');
+    let place =
+        parts.and_then(|(partition, offset)| partition.parse().ok().zip(offset.parse().ok()));
+    place.ok_or("write the partition and the offset, as in 0:17")
+}
+
 #[cfg(test)]
 mod tests {
     use crate::args::tests::assert_usage_errors;
@@ -112,7 +187,12 @@ mod tests {
             &["work", "t", "-g", "g"],
             &["work", "t", "-g", "g", "-q", "q", "--", "true"],
             &["work", "t", "-q", "q", "--to", "u", "--", "true"],
-            &["work", "t", "-q", "q", "-e", "--", "true"],
+            &["work", "t", "-q", "q", "--leave-scheduled", "--", "true"],
+            &["work", "t", "-q", "q", "--attempts-max", "0", "--", "true"],
+            &["work", "t", "-g", "g", "--keep-going", "--", "true"],
+            &["work", "t", "-g", "g", "--keep-headers", "--", "true"],
+            &["redrive", "t", "--record", "17"],
+            &["redrive", "t", "--cause", ""],
             &["work", "t", "-q", "q", "-j", "0", "--", "true"],
             &["work", "t", "-g", "g", "--crashes-max", "2", "--", "true"],
             &["produce", "t", "--expect-offset", "1"],

@@ -17,6 +17,7 @@ pub mod mirror;
 pub mod partition;
 pub mod partition_of;
 pub mod produce;
+pub(crate) mod queue;
 pub mod redrive;
 pub mod top;
 pub mod topic;

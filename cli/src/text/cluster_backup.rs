@@ -16,10 +16,11 @@
 
 use std::collections::BTreeMap;
 
+use qute_client::group::SavedJobs;
 use serde::{Deserialize, Serialize};
 use serde_json::error::Category;
 
-/// Raised when an older `qute` could not restore a new backup.
+/// Raised when a field changes its meaning. An older `qute` refuses a field that it does not know.
 const FORMAT_VERSION: u32 = 1;
 
 /// What can be restored of a cluster.
@@ -35,9 +36,42 @@ pub struct ClusterBackup {
     pub topics: BTreeMap<String, SavedTopic>,
     /// The committed offsets of each group.
     pub groups: BTreeMap<String, SavedOffsets>,
+    /// The metadata of those commits that have any, by group and topic.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) metadata: BTreeMap<String, BTreeMap<String, MetadataBackup>>,
+    /// The groups that are queues, from feature level 4. Only those count that `groups` has, too.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) queues: BTreeMap<String, QueueBackup>,
     /// Only on request: release f1082da refuses a document that has it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub access: Option<SavedAccess>,
+}
+
+/// The metadata of a group's commits in one topic: its finished records, and the plans of a transform.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct MetadataBackup {
+    /// In another topic of the same name, the metadata would make new records count as done.
+    pub topic_id: String,
+    pub partitions: BTreeMap<u32, String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct QueueBackup {
+    pub paused: bool,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub topic_ids: BTreeMap<String, String>,
+    pub topics: BTreeMap<String, BTreeMap<u32, PartitionBackup>>,
+}
+
+/// Below `end`, only `jobs` are unfinished.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct PartitionBackup {
+    pub end: u64,
+    #[serde(with = "super::saved_jobs")]
+    pub jobs: Vec<SavedJobs>,
 }
 
 /// Users, rules and quotas.
@@ -114,6 +148,8 @@ impl ClusterBackup {
             time,
             topics: BTreeMap::new(),
             groups: BTreeMap::new(),
+            metadata: BTreeMap::new(),
+            queues: BTreeMap::new(),
             access: None,
         }
     }
@@ -164,6 +200,32 @@ mod tests {
         let text = r#"{"format_version":1,"cluster_id":"6a0e","time":"2026-01-31T12:00:00Z","topics":{"orders":{"partitions":6,"grown_from":4,"settings":{"retention_ms":"-1"}}},"groups":{"billing":{"orders":{"0":120,"1":18446744073709551614}}}}"#;
         assert_eq!(serde_json::to_string(&backup()).unwrap(), text);
         assert_eq!(ClusterBackup::parse(text), Ok(backup()));
+    }
+
+    #[test]
+    fn document_with_queues_and_metadata_never_changes() {
+        let text = r#"{"format_version":1,"cluster_id":"6a0e","time":"","topics":{},"groups":{},"metadata":{"g":{"t":{"topic_id":"7b","partitions":{"0":"done=1+2"}}}},"queues":{"q":{"paused":true,"topics":{"t":{"0":{"end":30,"jobs":"3 10 ready,0 1 scheduled 900,5 2 retrying 80 3 1 70"},"1":{"end":0,"jobs":""}}}}}}"#;
+        let backup = ClusterBackup::parse(text).unwrap();
+        let last = SavedJobs {
+            offsets: 19..21,
+            state: qute_client::group::JobState::Retrying,
+            due_ms: 80,
+            attempts: 3,
+            crashes: 1,
+            since_ms: 70,
+        };
+        assert_eq!(backup.queues["q"].topics["t"][&0].jobs[2], last);
+        assert_eq!(serde_json::to_string(&backup).unwrap(), text);
+        for item in [
+            "",
+            "3 0 ready",
+            "3 1 done",
+            "3 1 ready 1 2 3 4 5",
+            "3 18446744073709551615 ready",
+        ] {
+            let error = ClusterBackup::parse(&text.replace("3 10 ready", item)).unwrap_err();
+            assert!(error.contains("unreadable jobs"), "{item}: {error}");
+        }
     }
 
     #[test]

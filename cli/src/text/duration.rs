@@ -22,9 +22,25 @@ pub fn parse_limit(text: &str) -> Result<Duration, String> {
     Ok(limit)
 }
 
+/// Prints the two largest units, down to seconds: `42s`, `3h 5m`.
+pub(crate) fn rounded(time: Duration) -> String {
+    match time.as_secs() {
+        secs @ ..60 => format!("{secs}s"),
+        secs @ 60..3600 => format!("{}m {}s", secs / 60, secs % 60),
+        secs @ 3600..86_400 => format!("{}h {}m", secs / 3600, secs / 60 % 60),
+        secs => format!("{}d {}h", secs / 86_400, secs / 3600 % 24),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn rounded_time_has_its_two_largest_units() {
+        let shown = [59, 61, 7500, 90_061].map(|secs| rounded(Duration::from_secs(secs)));
+        assert_eq!(shown, ["59s", "1m 1s", "2h 5m", "1d 1h"]);
+    }
 
     #[test]
     fn parse_of_designed_forms_gives_their_length() {

@@ -6,6 +6,7 @@
 //! | [`duration`] | `5s`, `500ms`, `7d` |
 //! | [`escape`] | `\n \t \r \0 \\` |
 //! | [`mod@format`] | `-f`: how a record is printed |
+//! | `job` | `mail/0@17`, and the states of jobs |
 //! | [`json_series`] | objects that come one by one, as JSON |
 //! | [`key_value`] | `K=V` |
 //! | [`offsets_file`] | `group reset --from-file` |
@@ -13,6 +14,7 @@
 //! | [`rate`] | `--rate`: records a second |
 //! | [`record_json`] | a record as JSON |
 //! | [`reset_target`] | `group reset --to` |
+//! | `saved_jobs` | the unfinished jobs in a backup |
 //! | [`time`] | Unix milliseconds and RFC 3339 |
 
 /// `1 record`, `2 records`.
@@ -26,6 +28,7 @@ pub mod cluster_backup;
 pub mod duration;
 pub mod escape;
 pub mod format;
+pub(crate) mod job;
 pub mod json_series;
 pub mod key_value;
 pub mod offsets_file;
@@ -33,5 +36,6 @@ pub mod position;
 pub mod rate;
 pub mod record_json;
 pub mod reset_target;
+pub(crate) mod saved_jobs;
 pub mod size;
 pub mod time;

@@ -10,11 +10,14 @@ mod goals;
 mod group;
 mod mirror;
 mod produce;
+mod queue;
+mod redrive;
 mod screen;
 mod shapes;
 mod top;
 mod topic;
 mod work;
+mod work_endings;
 
 use std::process::Stdio;
 use std::time::{Duration, Instant};

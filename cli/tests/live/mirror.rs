@@ -237,3 +237,32 @@ async fn second_mirror_of_the_same_topics_waits_until_the_first_one_ends() {
     signal(&second, "TERM");
     finish(second).await.expect(0).says("copied 50 records");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn copy_does_not_wait_for_the_groups_of_its_original() {
+    let (source, destination) = (one().await, one().await);
+    work::ok(
+        &source,
+        "topic create a --partitions 1 --config retention_groups=q --config batch_bytes=4KiB",
+    )
+    .await;
+    write(&source, "a").await;
+    work::ok(
+        &source,
+        &format!("mirror a -e --to {}", destination.bootstrap()),
+    )
+    .await;
+    let copy = destination
+        .client()
+        .await
+        .unwrap()
+        .describe_topic("a")
+        .await
+        .unwrap();
+    assert!(
+        copy.config
+            .get("retention_groups")
+            .is_none_or(String::is_empty)
+    );
+    assert_eq!(copy.config["batch_bytes"], "4096");
+}

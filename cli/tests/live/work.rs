@@ -4,10 +4,20 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use qute_testkit::Cluster;
+use serde_json::json;
 
-use crate::{finish, one, qute, qute_with_signals, run, run_with, signal, until};
+use crate::{Output, finish, one, qute, qute_with_signals, run, run_with, signal, until};
 
-async fn with_topics(input: &[u8]) -> Cluster {
+/// Runs a command whose words have no spaces.
+pub(crate) async fn line(cluster: &Cluster, words: &str) -> Output {
+    run(cluster, &Vec::from_iter(words.split(' '))).await
+}
+
+pub(crate) async fn ok(cluster: &Cluster, words: &str) -> Output {
+    line(cluster, words).await.expect(0)
+}
+
+pub(crate) async fn with_topics(input: &[u8]) -> Cluster {
     let cluster = one().await;
     for topic in ["in", "out", "dead"] {
         cluster.create_topic(topic, 1).await.unwrap();
@@ -19,12 +29,12 @@ async fn with_topics(input: &[u8]) -> Cluster {
 }
 
 /// `qute work in FLAGS -- sh -c SCRIPT`
-fn work<'a>(flags: &'a str, script: &'a str) -> Vec<&'a str> {
+pub(crate) fn work<'a>(flags: &'a str, script: &'a str) -> Vec<&'a str> {
     let words = ["work", "in"].into_iter().chain(flags.split(' '));
     words.chain(["--", "sh", "-c", script]).collect()
 }
 
-async fn eventually(what: &str, holds: impl Fn() -> bool) {
+pub(crate) async fn eventually(what: &str, holds: impl Fn() -> bool) {
     let end = Instant::now() + Duration::from_secs(60);
     while !holds() {
         assert!(Instant::now() < end, "waited in vain for {what}");
@@ -33,7 +43,7 @@ async fn eventually(what: &str, holds: impl Fn() -> bool) {
 }
 
 /// Waits until the process whose id is in this file has ended.
-async fn has_ended(file: &Path) {
+pub(crate) async fn has_ended(file: &Path) {
     let stat = format!(
         "/proc/{}/stat",
         std::fs::read_to_string(file).unwrap().trim()
@@ -192,9 +202,7 @@ async fn signal_lets_the_job_finish_and_tools_show_the_queue() {
     );
     let doctor = run(&cluster, &["doctor"]).await;
     assert!(
-        doctor
-            .text()
-            .contains("2 of at most 100000 records are unfinished"),
+        doctor.text().contains("0 ready, 1 running, 1 scheduled"),
         "{doctor:?}"
     );
     signal(&worker, "TERM");
@@ -204,10 +212,8 @@ async fn signal_lets_the_job_finish_and_tools_show_the_queue() {
         "now"
     );
 
-    let backup = run(&cluster, &["cluster", "backup"])
-        .await
-        .expect(0)
-        .says("queue q is saved at the first of its 1");
+    let backup = run(&cluster, &["cluster", "backup"]).await.expect(0);
+    assert_eq!(backup.json()["queues"]["q"]["topics"]["in"]["0"]["end"], 2);
     assert_eq!(backup.json()["groups"]["q"]["in"]["0"], 1);
 }
 
@@ -306,10 +312,75 @@ async fn dead_letter_that_does_not_fit_names_its_record() {
 async fn command_gets_its_whole_input_although_its_worker_is_killed() {
     let cluster = with_topics(&[&vec![b'x'; 300_000][..], b"\n"].concat()).await;
     let dir = tempfile::tempdir().unwrap();
-    let script = "kill -KILL $PPID; wc -c > bytes.new; mv bytes.new bytes";
+    let script = r#"setsid sh -c "kill -KILL $PPID; wc -c > bytes.new; mv bytes.new bytes"; true"#;
     let mut worker = qute(&cluster, &work("-q q", script));
     finish(worker.current_dir(&dir).spawn().unwrap()).await;
     let bytes = dir.path().join("bytes");
     eventually("the command", || bytes.exists()).await;
     assert_eq!(std::fs::read_to_string(bytes).unwrap().trim(), "300000");
+}
+
+#[tokio::test]
+async fn headers_and_timestamp_reach_the_command_and_on_request_its_result() {
+    let cluster = with_topics(b"").await;
+    let headers = json!([
+        { "name": "trace-id", "value": "a b" },
+        { "name": "large", "value": "x".repeat(200_000) },
+        { "name": "=\0", "value": "\0" },
+    ]);
+    let record = json!({ "value": "v", "timestamp_ms": 17, "headers": headers }).to_string();
+    let produce = ["produce", "in", "--input", "jsonl", "--delay", "1s"];
+    run_with(&cluster, &produce, record.as_bytes())
+        .await
+        .expect(0);
+    let script = r#"printf "$QUTE_RECORD_TIMESTAMP_MS|$QUTE_RECORD_HEADER_TRACE_ID|$QUTE_RECORD_HEADER____BASE64""#;
+    for flags in ["-g g -e --to out", "-g h -e --to out --keep-headers"] {
+        run(&cluster, &work(flags, script)).await.expect(0);
+    }
+    let results = ok(&cluster, "consume out -e --output json").await.json();
+    assert_eq!(
+        (&results[0]["value"], &results[0]["headers"]),
+        (&json!("17|a b|AA=="), &json!([]))
+    );
+    assert!(results[1]["timestamp_ms"] == 17 && results[1]["headers"] == headers);
+}
+
+#[tokio::test]
+async fn delay_replaces_an_imported_due_time_and_an_unreadable_one_does_not_run() {
+    let cluster = with_topics(b"").await;
+    let job = br#"{"value": "v", "headers": [{"name": "qute-deliver-at", "value": "5.6"}]}"#;
+    let words = ["produce", "in", "--input", "jsonl", "--delay", "1h"];
+    run_with(&cluster, &words, job).await.expect(0);
+    assert!(
+        !ok(&cluster, "consume in -e --output json")
+            .await
+            .text()
+            .contains("5.6")
+    );
+    run_with(&cluster, &words[..4], job)
+        .await
+        .expect(0)
+        .says("warning: line 1: qute-deliver-at");
+    ok(&cluster, "produce in -H qute-deliver-at=soon")
+        .await
+        .says("warning: -H");
+    let ended = ok(
+        &cluster,
+        "work in -q q -e --leave-scheduled --dead-letters dead -- cat",
+    )
+    .await;
+    ended.says("0 records done").says("1 dead letter");
+}
+
+#[tokio::test]
+async fn delay_warns_of_a_size_limit_and_may_be_long_if_retention_waits() {
+    let cluster = with_topics(b"").await;
+    ok(&cluster, "topic alter in --set retention_bytes=1MiB").await;
+    ok(&cluster, "produce in --delay 1s")
+        .await
+        .says("retention_bytes=1048576");
+    ok(&cluster, "topic alter out --set retention_groups=q").await;
+    run_with(&cluster, &["produce", "out", "--delay", "30d"], b"a")
+        .await
+        .expect(0);
 }

@@ -93,7 +93,10 @@ impl Client {
         let positions = queries
             .iter()
             .map(|it| (it.topic.as_str(), it.partition, position_of(it.spec)));
-        let answers = self.ask_for_offsets(&Vec::from_iter(positions)).await;
+        let deadline = env::deadline(self.shared.config.call_timeout);
+        let answers = self
+            .ask_for_offsets(&Vec::from_iter(positions), deadline)
+            .await;
         let listed = queries
             .iter()
             .zip(answers)
@@ -101,12 +104,28 @@ impl Client {
         listed.collect()
     }
 
-    /// The same for any position, by topic and partition.
+    /// Asks the leaders for the sizes of partitions, which are given by topic and number. A size is the bytes of one replica's
+    /// segments, or `None` if the broker's release does not report it. Results are as in [`Client::list_offsets_many`].
+    ///
+    /// # Cancel safety
+    /// Safe: the call is read-only.
+    pub async fn partition_sizes(&self, partitions: &[(&str, u32)]) -> Vec<Result<Option<u64>>> {
+        let queries = partitions
+            .iter()
+            .map(|&(topic, partition)| (topic, partition, Position::End(true)));
+        let deadline = env::deadline(self.shared.config.call_timeout);
+        let answers = self
+            .ask_for_offsets(&Vec::from_iter(queries), deadline)
+            .await;
+        answers.into_iter().map(|it| Ok(it?.size_bytes)).collect()
+    }
+
+    /// As [`Client::list_offsets_many`] for any position, by topic and partition.
     pub(crate) async fn ask_for_offsets(
         &self,
         queries: &[(&str, u32, Position)],
+        deadline: Instant,
     ) -> Vec<Result<v1::OffsetAnswer>> {
-        let deadline = env::deadline(self.shared.config.call_timeout);
         let names: BTreeSet<&str> = queries.iter().map(|(topic, ..)| *topic).collect();
         let found = names.into_iter().map(async |name| {
             let topic = match self.shared.routing.first_view(deadline).await {
@@ -119,7 +138,9 @@ impl Client {
         let checked = queries
             .iter()
             .map(|&(topic, partition, position)| match topics.get(topic) {
-                Some(Ok(topic)) => LeaderQuery::new(topic, partition, position),
+                // The partition may have been added since the topic was looked up.
+                Some(Ok(topic)) => LeaderQuery::new(topic, partition, position)
+                    .inspect_err(|_| self.shared.routing.request_refresh()),
                 Some(Err(error)) => Err(error.clone()),
                 // Every name was looked up.
                 None => Err(Error::new(Code::UnknownTopic, "the topic does not exist")),

@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::shutdown::Shutdown;
+use super::source::Source;
 use super::stream::RecordStream;
 use super::topics::{TopicReader, Topics, member_topics};
 use super::{Batch, Consumer};
@@ -21,6 +22,7 @@ use crate::env::{self, capped};
 use crate::error::{Code, Error, ErrorKind, Result};
 use crate::fetch::{Fetcher, FetcherConfig, OnView};
 use crate::interceptor::{Hooks, Interceptor};
+use crate::loans::Loans;
 use crate::member::{MemberSettings, Session, SessionConfig, assignor};
 use crate::net::Backoff;
 use crate::partitions::{Partitions, ReadMode};
@@ -251,10 +253,11 @@ impl ConsumerBuilder {
             ends: self.until.is_some(),
         };
         self.check_queue()?;
-        let partitions = Arc::new(match self.is_queue {
-            true => Partitions::of_queue(self.buffer_bytes, self.slots),
-            false => Partitions::new(mode, self.buffer_bytes),
-        });
+        let source = match self.is_queue {
+            true => Source::Loans(Arc::new(Loans::new(self.buffer_bytes, self.slots))),
+            false => Source::Claims(Arc::new(Partitions::new(mode, self.buffer_bytes))),
+        };
+        let partitions = Arc::clone(source.partitions());
         let in_use = Arc::new(TopicsInUse::new(&shared.routing));
         let (session, on_view) = match &self.group {
             Some(group) => {
@@ -280,27 +283,31 @@ impl ConsumerBuilder {
             on_view,
         };
         let shutdown = Arc::new(Shutdown {
-            partitions: Arc::clone(&partitions),
+            source: source.clone(),
             fetcher: CancellationToken::new(),
             session,
         });
         let fetcher = Fetcher::new(Arc::clone(&shared), Arc::clone(&partitions), config);
-        let worker = self.group.as_ref().filter(|_| self.is_queue).map(|group| {
-            let config = WorkerConfig {
-                group: Arc::clone(group),
-                fails_out_of_range: self.out_of_range == OutOfRange::Fail,
-                cache_bytes: self.buffer_bytes,
-                session_timeout: self.session_timeout,
-            };
-            Worker::new(Arc::clone(&shared), Arc::clone(&partitions), config)
-        });
+        let worker = self
+            .group
+            .as_ref()
+            .zip(source.loans())
+            .map(|(group, loans)| {
+                let config = WorkerConfig {
+                    group: Arc::clone(group),
+                    fails_out_of_range: self.out_of_range == OutOfRange::Fail,
+                    cache_bytes: self.buffer_bytes,
+                    session_timeout: self.session_timeout,
+                };
+                Worker::new(Arc::clone(&shared), Arc::clone(loans), config)
+            });
         shared
             .runtime
             .spawn(Arc::clone(&shutdown).supervise(fetcher, worker));
         let hooks = shared.config.hooks.around(&self.hooks);
         let stats = Arc::clone(&shared.stats);
         let consumer = Consumer {
-            stream: RecordStream::new(Arc::clone(&partitions), hooks, stats, mode.acknowledges),
+            stream: RecordStream::new(source, hooks, stats, mode.acknowledges),
             shared,
             partitions,
             group: self.group.clone(),

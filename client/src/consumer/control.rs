@@ -14,6 +14,7 @@ use crate::admin::{ListedOffset, OffsetSpec, list_offsets};
 use crate::client::{Close, Shared};
 use crate::env;
 use crate::error::{Code, Error, OffsetBounds, Result};
+use crate::loans::Skip;
 use crate::partitions::{AssignmentId, Claim, Partitions, Progress};
 use crate::record::{Position, TopicPartition, unix_ms_of};
 use crate::routing::Topic;
@@ -30,7 +31,7 @@ impl ConsumerControl {
     pub(super) fn new(shared: Arc<Shared>, shutdown: Arc<Shutdown>) -> Self {
         Self {
             shared,
-            partitions: Arc::clone(&shutdown.partitions),
+            partitions: Arc::clone(shutdown.source.partitions()),
             shutdown,
         }
     }
@@ -61,7 +62,7 @@ impl ConsumerControl {
     }
 
     fn set_paused(&self, topics: &Topics, is_paused: bool) {
-        if self.partitions.is_queue() {
+        if let Some(loans) = self.shutdown.source.loans() {
             let view = self.shared.routing.view();
             let selected = view.topics.values().flat_map(|topic| {
                 let numbers =
@@ -71,7 +72,7 @@ impl ConsumerControl {
                     partition,
                 })
             });
-            return self.partitions.pause_loans(selected.collect(), is_paused);
+            return loans.with(|it| it.skip(&Vec::from_iter(selected), Skip::Paused, is_paused));
         }
         let selects = |claim: &Claim| topics.selects(&claim.topic, claim.id.partition);
         self.partitions.set_paused(selects, is_paused);
@@ -92,7 +93,7 @@ impl ConsumerControl {
     /// # Cancel safety
     /// A dropped call may have taken effect.
     pub async fn seek(&self, topics: impl Into<Topics>, to: Position) -> Result<()> {
-        if self.partitions.is_queue() || self.partitions.is_transforming() {
+        if self.shutdown.source.loans().is_some() || self.partitions.is_transforming() {
             let cause = "a queue or a transform cannot seek: reset the offsets of its group";
             return Err(Error::new(Code::InvalidArgument, cause));
         }
@@ -166,7 +167,7 @@ impl ConsumerControl {
             return Ok(());
         }
         let limit = self.shared.config.call_timeout;
-        match tokio::time::timeout(limit, self.partitions.commit()).await {
+        match tokio::time::timeout(limit, self.shutdown.source.commit()).await {
             Ok(result) => result,
             Err(_) => {
                 let cause = "the coordinator has not confirmed the commit in time";
@@ -184,7 +185,7 @@ impl ConsumerControl {
     /// # Cancel safety
     /// It changes nothing.
     pub async fn caught_up(&self) -> Result<()> {
-        if self.partitions.is_queue() {
+        if self.shutdown.source.loans().is_some() {
             let cause = "no worker of a queue receives everything: ask for the lag of its group";
             return Err(Error::new(Code::InvalidArgument, cause));
         }

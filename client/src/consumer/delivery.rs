@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::source::Source;
 use crate::error::{Code, Error};
+use crate::loans::Loans;
 use crate::partitions::credit::HeldCredit;
 use crate::partitions::{AssignmentId, Partitions, ReturnedRecord};
 use crate::record::{ConsumedRecord, TopicPartition};
@@ -16,7 +18,7 @@ use crate::record::{ConsumedRecord, TopicPartition};
 /// Where records come from, so that they can be acknowledged or returned.
 #[derive(Clone)]
 pub(super) struct Origin {
-    pub(super) partitions: Arc<Partitions>,
+    pub(super) source: Source,
     pub(super) id: AssignmentId,
     pub(super) generation: u64,
     /// In a group, the program holds this part of the buffer until it acknowledges the records.
@@ -27,7 +29,7 @@ impl Origin {
     /// Without a group, nothing has to be acknowledged.
     fn finish(&self, offsets: Range<u64>, records: u64) -> bool {
         let (id, generation) = (self.id, self.generation);
-        self.held.is_none() || self.partitions.finish(id, generation, offsets, records)
+        self.held.is_none() || self.source.finish(id, generation, offsets, records)
     }
 
     fn give_back(&self, mut record: ConsumedRecord, pause: Option<Duration>) {
@@ -37,7 +39,7 @@ impl Origin {
                 generation: self.generation,
                 held,
             };
-            self.partitions.give_back(self.id, returned, pause);
+            self.source.give_back(self.id, returned, pause);
         }
     }
 
@@ -54,7 +56,7 @@ impl Origin {
             *payload = Bytes::copy_from_slice(payload);
             bytes += payload.len();
         }
-        Some(Arc::new(self.partitions.credit.hold_copy(bytes)))
+        Some(Arc::new(self.source.partitions().credit.hold_copy(bytes)))
     }
 }
 
@@ -105,12 +107,17 @@ impl Delivery {
             .map(|origin| (origin.id, origin.generation))
     }
 
+    /// Its loan, if it is a record of a queue.
+    pub(super) fn loan(&self) -> Option<(&Loans, AssignmentId)> {
+        let origin = self.origin.as_ref()?;
+        Some((origin.source.loans()?, origin.id))
+    }
+
     /// Gives a record back to its queue after a failed attempt.
     pub(super) fn fail(mut self, pause: Duration) {
-        if let Some(origin) = self.origin.take() {
-            origin
-                .partitions
-                .fail_lent(origin.id, self.record.offset, pause);
+        if let Some((loans, id)) = self.loan() {
+            loans.fail(id, self.offset, pause);
+            self.origin = None;
         }
     }
 
@@ -120,7 +127,7 @@ impl Delivery {
         origin.is_some_and(|origin| {
             let (id, generation) = (origin.id, origin.generation);
             let offset = self.record.offset;
-            origin.partitions.is_wanted(id, generation, offset)
+            origin.source.is_wanted(id, generation, offset)
         })
     }
 
@@ -213,7 +220,7 @@ impl Batch {
             let end = start + *count;
             let records = &self.records[start..end];
             *count = origin
-                .partitions
+                .source
                 .keep_collected(origin.id, origin.generation, records);
             start += *count;
             self.records.drain(start..end);
@@ -381,7 +388,7 @@ pub enum Event {
 /// event and a warning, and retries.
 #[derive(Debug)]
 pub enum ReadError {
-    /// An interceptor refused this record, or a queue did because it is due after its retention.
+    /// An interceptor refused this record, or a queue did because its due time is unreadable or after its retention.
     Refused {
         /// The record as it is stored. It has to be acknowledged like any other.
         delivery: Box<Delivery>,

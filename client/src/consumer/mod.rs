@@ -10,6 +10,7 @@
 //! | --- | --- |
 //! | `builder.rs` | what is read, from where, and up to where |
 //! | `topics.rs` | the topics and partitions that a program selects |
+//! | `source.rs` | claims or loans |
 //! | `stream.rs` | decoding and interceptors |
 //! | `delivery.rs` | records with their acknowledgement, batches, events, errors |
 //! | `run/` | handlers: order by key, retries, dead letters |
@@ -23,6 +24,7 @@ mod control;
 mod delivery;
 mod run;
 mod shutdown;
+mod source;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -46,7 +48,7 @@ use crate::partitions::Partitions;
 pub use builder::{ConsumerBuilder, OutOfRange};
 pub use control::ConsumerControl;
 pub use delivery::{Ack, Batch, Delivery, Event, ReadError};
-pub use run::{OrderBy, RunPolicy, RunReport};
+pub use run::{OrderBy, RunEnd, RunPolicy, RunReport};
 use shutdown::Shutdown;
 use stream::RecordStream;
 pub use topics::Topics;
@@ -249,7 +251,7 @@ impl Consumer {
     /// If the future is dropped, the consumer leaves the group in the background.
     #[doc(alias = "leave", alias = "unsubscribe", alias = "shutdown")]
     pub async fn close(mut self, limit: Duration) -> Result<()> {
-        self.partitions.drain_loans();
+        self.stream.source.drain();
         // These are open, and not done.
         self.collected = Batch::default();
         self.control().close(limit).await

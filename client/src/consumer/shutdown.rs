@@ -6,16 +6,16 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 
+use super::source::Source;
 use crate::client::Close;
 use crate::error::Result;
 use crate::fetch::Fetcher;
 use crate::member::SessionHandle;
-use crate::partitions::Partitions;
 use crate::queue::Worker;
 
 /// The parts of a consumer that have to end. Ending them twice does no harm.
 pub(super) struct Shutdown {
-    pub(super) partitions: Arc<Partitions>,
+    pub(super) source: Source,
     pub(super) fetcher: CancellationToken,
     /// Keeps the consumer in its group, if it has one.
     pub(super) session: Option<SessionHandle>,
@@ -42,12 +42,12 @@ impl Shutdown {
     pub(super) fn begin(&self) {
         match &self.session {
             // Its worker leaves after the last settlements.
-            Some(_) if self.partitions.is_queue() => self.partitions.begin_close(),
+            Some(_) if self.source.loans().is_some() => self.source.partitions().begin_close(),
             Some(session) => {
-                self.partitions.begin_close();
+                self.source.partitions().begin_close();
                 session.leave();
             }
-            None => self.partitions.close(),
+            None => self.source.partitions().close(),
         }
         self.fetcher.cancel();
     }

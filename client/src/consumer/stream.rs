@@ -13,13 +13,12 @@ use qute_proto::batch::{BatchError, Record, Records};
 use tokio::time::Sleep;
 
 use super::delivery::{Batch, Delivery, Event, Origin, ReadError};
+use super::source::Source;
 use crate::env;
 use crate::error::{Code, Error};
 use crate::interceptor::{Hooks, Received};
 use crate::partitions::credit::HeldCredit;
-use crate::partitions::{
-    AssignmentId, Claim, Demand, LentRecord, Next, Partitions, Permission, WantedBatch,
-};
+use crate::partitions::{AssignmentId, Claim, Demand, LentRecord, Next, Permission, WantedBatch};
 use crate::record::{ConsumedRecord, TopicPartition};
 use crate::stats::Stats;
 
@@ -50,7 +49,7 @@ enum Decoded {
 
 /// What a consumer reads, before it is a record, a batch or an event.
 pub(super) struct RecordStream {
-    pub(super) partitions: Arc<Partitions>,
+    pub(super) source: Source,
     hooks: Hooks,
     stats: Arc<Stats>,
     acknowledges: bool,
@@ -114,14 +113,9 @@ impl Hand {
 }
 
 impl RecordStream {
-    pub(super) fn new(
-        partitions: Arc<Partitions>,
-        hooks: Hooks,
-        stats: Arc<Stats>,
-        acknowledges: bool,
-    ) -> Self {
+    pub(super) fn new(source: Source, hooks: Hooks, stats: Arc<Stats>, acknowledges: bool) -> Self {
         Self {
-            partitions,
+            source,
             hooks,
             stats,
             acknowledges,
@@ -221,13 +215,13 @@ impl RecordStream {
     fn poll_next(&mut self, cx: &mut Context<'_>, demand: Demand) -> Poll<Option<Next>> {
         let progress = ready!(tokio::task::coop::poll_proceed(cx));
         loop {
-            if let Poll::Ready(next) = self.partitions.poll_next(cx, demand) {
+            if let Poll::Ready(next) = self.source.poll_next(cx, demand) {
                 progress.made_progress();
                 return Poll::Ready(next);
             }
             // Only a group has returned records.
             let due = (self.acknowledges && demand != Demand::EventsOnly)
-                .then(|| self.partitions.next_retry())
+                .then(|| self.source.partitions().next_retry())
                 .flatten();
             let Some(due) = due else {
                 self.retry = None;
@@ -248,7 +242,11 @@ impl RecordStream {
             record,
             refusal,
         } = lent;
-        let origin = self.origin(id, 0, Some(Arc::new(self.partitions.credit.hold_copy(0))));
+        let origin = self.origin(
+            id,
+            0,
+            Some(Arc::new(self.source.partitions().credit.hold_copy(0))),
+        );
         let cause = match refusal {
             Some(cause) => cause,
             None if self.hooks.is_empty() => return Some(Ok((record, origin))),
@@ -298,12 +296,14 @@ impl RecordStream {
         let error = error
             .at(&claim.topic, claim.id.partition)
             .with_offset(offset);
-        self.partitions.undecodable(id, batch.generation, error);
+        self.source
+            .partitions()
+            .undecodable(id, batch.generation, error);
     }
 
     fn origin(&self, id: AssignmentId, generation: u64, held: Option<Arc<HeldCredit>>) -> Origin {
         Origin {
-            partitions: Arc::clone(&self.partitions),
+            source: self.source.clone(),
             id,
             generation,
             held,
@@ -413,14 +413,18 @@ impl RecordStream {
             return false;
         };
         let (id, generation) = (hand.id, hand.batch.generation);
-        match self.partitions.deliver(id, generation, ranges, next) {
+        match self
+            .source
+            .partitions()
+            .deliver(id, generation, ranges, next)
+        {
             Permission::Granted => {
                 hand.batch.wanted.start = next;
                 return true;
             }
             Permission::Later => {
                 if let Some(hand) = self.hand.take() {
-                    self.partitions.put_back(hand.id, hand.batch);
+                    self.source.partitions().put_back(hand.id, hand.batch);
                 }
             }
             Permission::Never => self.hand = None,

@@ -78,7 +78,8 @@ impl Fetcher {
         self.shared.connections.budget().deposit();
         let since = source.unserved_since.take();
         let plan = self.partitions.fetch_plan(id);
-        if plan.is_some_and(|plan| plan.offset < high_watermark) && !self.partitions.is_queue() {
+        if plan.is_some_and(|plan| plan.offset < high_watermark) && !self.partitions.only_watches()
+        {
             // The replica has to prove itself with a batch.
             source.unserved_before = since.map_or(Duration::ZERO, |since| since.elapsed());
         } else {
@@ -189,15 +190,24 @@ impl Fetcher {
         source.refusals += 1;
         let (refusals, generation) = (source.refusals, source.generation);
         let (start, end) = (bounds.log_start_offset, bounds.high_watermark);
+        // The leader's text names the requested offset, which is `u64::MAX` if the request was only for the bounds.
+        let about = |missing: u64| {
+            let message = format!("offset {missing} is outside of {start}..{end}");
+            let about = Error::new(Code::OffsetOutOfRange, message).with_bounds(Some(bounds));
+            match error.topic().zip(error.partition()) {
+                Some((topic, partition)) => about.at(&topic.into(), partition).with_offset(missing),
+                None => about.with_offset(missing),
+            }
+        };
         if self.config.fails_out_of_range
             && let Some(missing) = self.partitions.missing_offset(id, generation, start, end)
         {
             // The position must not move, or a group would commit it.
             self.leave(id);
-            return self.partitions.stop_reading(error.with_offset(missing));
+            return self.partitions.stop_reading(about(missing));
         }
         if let Some(missing) = self.partitions.out_of_range(id, generation, start, end) {
-            let error = error.with_offset(missing);
+            let error = about(missing);
             warn!(target: trace::FETCH, %error, "the offset does not exist: reading continues at the nearest one");
         }
         let leader = self.leave(id);

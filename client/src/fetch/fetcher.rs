@@ -299,7 +299,7 @@ impl Fetcher {
             partition: source.partition(),
             offset: plan.offset,
             follower: is_follower,
-            bounds_only: self.partitions.is_queue(),
+            bounds_only: self.partitions.only_watches(),
         });
         self.subscriptions.insert(self.last_subscription, id);
         self.arm(answer_by);

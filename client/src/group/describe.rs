@@ -185,8 +185,10 @@ pub(super) struct Backlog {
     pub(super) next: u64,
     /// The records below it that are held or due.
     pub(super) active: u64,
-    /// The lowest of these, or else `next`.
+    /// The lowest of these that has not waited for a due time or a back-off, or else `next`.
     pub(super) first: u64,
+    /// The earliest time at which one of the others became due, or 0.
+    pub(super) due_since_ms: u64,
 }
 
 /// The full description of a group.
@@ -420,7 +422,8 @@ impl GroupDescription {
             let backlog = Backlog {
                 next: it.next,
                 active: it.active,
-                first: it.first_active,
+                first: it.first_undelayed.unwrap_or(it.first_active),
+                due_since_ms: it.due_since_ms,
             };
             Some((PartitionId::from_wire(&it.topic_id, it.partition)?, backlog))
         };

@@ -9,8 +9,9 @@ use qute_proto::ids::{MemberId, PartitionId, TopicId};
 use qute_proto::v1::{self, offset_query::Position};
 
 use super::describe::Backlog;
-use super::{GroupAdmin, GroupDescription, GroupPartition, QueueSummary, TopicsById};
+use super::{GroupAdmin, GroupDescription, GroupPartition, QueueStatus, QueueSummary, TopicsById};
 use crate::client::Client;
+use crate::env;
 use crate::error::{Code, Error, OffsetBounds, Result};
 
 /// A broker takes 10,000 in one call.
@@ -30,13 +31,18 @@ pub struct PartitionLag {
     /// not known. In a queue, records that are done or delayed do not count.
     pub lag: Option<u64>,
     /// The age of the oldest of these records; zero without any. Only [`GroupAdmin::lags`] requests it, and brokers of 0.1.0
-    /// at feature level 2 do not report it.
+    /// at feature level 2 do not report it. In a queue at feature level 4, a delayed record counts from its due time.
     pub age: Option<Duration>,
     /// The owning member.
     pub member: Option<MemberId>,
     /// Why the bounds are not known.
     pub error: Option<Error>,
-    backlog: Option<Backlog>,
+    pub(super) backlog: Option<Backlog>,
+    /// The longest time for which a delayed record of a queue has been due.
+    pub(super) overdue: Option<Duration>,
+    /// The lowest ready job that was never delayed.
+    pub(super) first_ready: Option<u64>,
+    first_ready_age: Option<Duration>,
 }
 
 /// The lag of a group.
@@ -49,6 +55,8 @@ pub struct GroupLag {
     pub partitions: Vec<PartitionLag>,
     /// Set if it is a queue.
     pub queue: Option<QueueSummary>,
+    /// Set if it is a queue.
+    pub jobs: Option<QueueStatus>,
 }
 
 impl GroupAdmin {
@@ -92,28 +100,19 @@ impl GroupAdmin {
             Ok(GroupLag {
                 members: described.members.len(),
                 queue: described.listing.queue,
+                jobs: None,
                 partitions: unmeasured(&described, &topics),
             })
         });
         let mut lags: Vec<Result<GroupLag>> = lags.collect();
-        self.measure_ends(
-            lags.iter_mut()
-                .flatten()
-                .flat_map(|it| &mut it.partitions)
-                .collect(),
-        )
-        .await;
-        self.measure_ages(
-            lags.iter_mut()
-                .flatten()
-                .flat_map(|it| &mut it.partitions)
-                .collect(),
-        )
-        .await;
+        self.measure_ends(partitions_of(&mut lags)).await;
+        self.count_jobs(groups, &mut lags).await;
+        self.measure_ages(partitions_of(&mut lags)).await;
+        self.measure_ready_ages(&mut lags).await;
         Ok(lags)
     }
 
-    async fn measure_ends(&self, lags: Vec<&mut PartitionLag>) {
+    pub(super) async fn measure_ends(&self, lags: Vec<&mut PartitionLag>) {
         for (lag, answer) in self.ask_leaders(lags, |_| None).await {
             match answer {
                 Ok(answer) => lag.measure(answer.bounds.map_or(
@@ -140,10 +139,24 @@ impl GroupAdmin {
             .await
         {
             match answer {
-                Ok(answer) => lag.age = Some(Duration::from_millis(answer.age_ms)),
+                Ok(answer) => lag.age = Some(Duration::from_millis(answer.age_ms)).max(lag.overdue),
                 // The leader does not know this kind of query.
                 Err(error) if error.exact() == Code::InvalidArgument => {}
                 Err(error) => lag.error = Some(error),
+            }
+        }
+    }
+
+    async fn measure_ready_ages(&self, lags: &mut [Result<GroupLag>]) {
+        let mut waiting = partitions_of(lags);
+        waiting.retain(|it| it.first_ready.is_some() && it.error.is_none());
+        for (lag, answer) in self.ask_leaders(waiting, |it| it.first_ready).await {
+            lag.first_ready_age = answer.ok().map(|it| Duration::from_millis(it.age_ms));
+        }
+        for lag in lags.iter_mut().flatten() {
+            if let Some(jobs) = &mut lag.jobs {
+                let ages = lag.partitions.iter().filter_map(|it| it.first_ready_age);
+                jobs.oldest_ready = ages.max().max(jobs.oldest_ready);
             }
         }
     }
@@ -178,7 +191,12 @@ impl GroupAdmin {
                     age_of.map_or(Position::End(true), Position::AgeOf),
                 )
             });
-            answers.extend(client.ask_for_offsets(&Vec::from_iter(queries)).await);
+            let deadline = env::deadline(self.leader_timeout);
+            answers.extend(
+                client
+                    .ask_for_offsets(&Vec::from_iter(queries), deadline)
+                    .await,
+            );
         }
         let answered = lags.into_iter().filter_map(|lag| {
             let place = distinct.binary_search(&query(lag)?).ok()?;
@@ -188,6 +206,11 @@ impl GroupAdmin {
     }
 }
 
+fn partitions_of(lags: &mut [Result<GroupLag>]) -> Vec<&mut PartitionLag> {
+    let groups = lags.iter_mut().flatten();
+    groups.flat_map(|it| &mut it.partitions).collect()
+}
+
 impl PartitionLag {
     fn measure(&mut self, bounds: OffsetBounds) {
         let start = bounds.log_start_offset;
@@ -195,7 +218,11 @@ impl PartitionLag {
         let unread = bounds
             .high_watermark
             .saturating_sub(next.unwrap_or(start).max(start));
-        self.lag = Some(unread.saturating_add(self.backlog.map_or(0, |it| it.active)));
+        // Without a worker, the coordinator does not know which records are deleted.
+        let active = self
+            .backlog
+            .map_or(0, |it| it.active.min(it.next.saturating_sub(start)));
+        self.lag = Some(unread.saturating_add(active));
         self.bounds = Some(bounds);
     }
 }
@@ -226,7 +253,7 @@ pub(super) fn key(partition: &GroupPartition) -> PartitionId {
     }
 }
 
-fn unmeasured(described: &GroupDescription, topics: &TopicsById) -> Vec<PartitionLag> {
+pub(super) fn unmeasured(described: &GroupDescription, topics: &TopicsById) -> Vec<PartitionLag> {
     let offsets = described.offsets.iter();
     let committed: BTreeMap<_, _> = offsets.map(|it| (key(&it.partition), it.offset)).collect();
     let claims = described.claims.iter();
@@ -241,6 +268,9 @@ fn unmeasured(described: &GroupDescription, topics: &TopicsById) -> Vec<Partitio
         lag: None,
         age: None,
         error: None,
+        overdue: None,
+        first_ready: None,
+        first_ready_age: None,
     });
     unmeasured.collect()
 }
@@ -265,6 +295,9 @@ mod tests {
                 member: None,
                 error: None,
                 backlog: None,
+                overdue: None,
+                first_ready: None,
+                first_ready_age: None,
             };
             lag.measure(OffsetBounds {
                 log_start_offset,

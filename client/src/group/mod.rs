@@ -1,5 +1,5 @@
 //! [`GroupAdmin`]: list, describe and delete consumer groups, read their lag, and reset or commit
-//! their offsets.
+//! their offsets; see and control the jobs of queues.
 //!
 //! | file | holds |
 //! | --- | --- |
@@ -7,15 +7,22 @@
 //! | `lag.rs` | consumer lag |
 //! | `reset.rs` | offset resets: plan, preview, execute |
 //! | `commit.rs` | commits without membership |
+//! | `status.rs` | the counts of a queue's jobs |
+//! | `jobs.rs` | listing, running and cancelling jobs; pauses |
+//! | `saved.rs` | the state of a queue, for backups |
 
 mod commit;
 mod describe;
+mod jobs;
 mod lag;
 mod reset;
+mod saved;
+mod status;
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use qute_proto::ids::TopicId;
 use qute_proto::v1;
@@ -26,9 +33,13 @@ pub use describe::{
     AssignorName, CommittedOffset, GroupDescription, GroupListing, GroupMember, GroupPartition,
     GroupState, HeldClaim, QueueSummary, SubscribedTopic,
 };
+pub use jobs::{JobFilter, JobState, Jobs, JobsChanged};
 pub use lag::{GroupLag, PartitionLag};
 pub use qute_proto::ids::{MemberId, PartitionId};
 pub use reset::{OffsetMove, PlannedReset, ResetPlan, ResetTo};
+#[doc(hidden)]
+pub use saved::{SavedJobs, SavedPartition, SavedQueue};
+pub use status::QueueStatus;
 
 #[cfg(doc)]
 use crate::ErrorKind;
@@ -44,6 +55,7 @@ use crate::routing::{Destination, GROUPS_TOPIC, Topic, View};
 #[derive(Clone)]
 pub struct GroupAdmin {
     shared: Arc<Shared>,
+    leader_timeout: Duration,
 }
 
 impl Client {
@@ -69,11 +81,20 @@ impl Client {
     pub fn groups(&self) -> GroupAdmin {
         GroupAdmin {
             shared: Arc::clone(&self.shared),
+            leader_timeout: self.shared.config.call_timeout,
         }
     }
 }
 
 impl GroupAdmin {
+    /// How long the calls for lag and jobs wait for a partition's leader before they go on without it. The default is the
+    /// client's call timeout.
+    #[must_use]
+    pub fn leader_timeout(mut self, timeout: Duration) -> Self {
+        self.leader_timeout = timeout;
+        self
+    }
+
     /// Deletes a group that has no members, with its committed offsets.
     ///
     /// # Errors
@@ -116,7 +137,16 @@ impl GroupAdmin {
 
     /// The topics of the cluster, to name those that a coordinator knows by their ids.
     async fn topics_by_id(&self, deadline: Instant) -> Result<TopicsById> {
-        let view = self.shared.routing.all_topics(deadline).await?;
+        let routing = &self.shared.routing;
+        let view = routing.all_topics(deadline).await?;
+        // Leaders are found through the client's own view, which is not watched for topics that only such calls use.
+        let is_stale = view.topics.values().any(|now| {
+            let known = routing.known_topic(&now.name);
+            known.is_some_and(|it| (it.id, it.partitions()) != (now.id, now.partitions()))
+        });
+        if is_stale {
+            routing.refresh_to(view.cluster_index, deadline).await?;
+        }
         Ok(TopicsById::new(&view))
     }
 

@@ -2,12 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::ops::Range;
 use std::sync::Arc;
 
 use qute_proto::ids::MemberId;
 use qute_proto::v1;
 use tokio::time::Instant;
 
+use super::jobs::{is_below_level_4, job_range};
 use super::lag::{concerned, key};
 use super::{GroupAdmin, GroupDescription, GroupPartition};
 #[cfg(doc)]
@@ -105,6 +107,10 @@ pub struct OffsetMove {
     pub bounds: Option<OffsetBounds>,
     /// The owning member. Unless it stops, the reset needs [`PlannedReset::force`].
     pub member: Option<MemberId>,
+    /// In a queue: the unfinished jobs below `to`, which will never run. Below feature level 4 it is an upper bound.
+    pub dropped_jobs: Option<u64>,
+    /// In a queue at feature level 4: the finished jobs from `to` on, which will run again.
+    pub repeated_jobs: Option<u64>,
 }
 
 /// A planned reset. Nothing changes before [`Self::execute`].
@@ -208,6 +214,8 @@ impl GroupAdmin {
                 to: None,
                 clamped: false,
                 bounds: None,
+                dropped_jobs: None,
+                repeated_jobs: None,
             })
             .collect();
         if matches!(plan.to, ResetTo::Forget | ResetTo::Shift(_)) {
@@ -215,8 +223,56 @@ impl GroupAdmin {
         }
         if plan.to != ResetTo::Forget {
             self.aim(&plan.to, &mut moves, deadline).await?;
+            if let Some(queue) = described.filter(|it| it.listing.queue.is_some()) {
+                self.count_affected_jobs(queue, &mut moves).await?;
+            }
         }
         Ok(moves)
+    }
+
+    async fn count_affected_jobs(
+        &self,
+        queue: &GroupDescription,
+        moves: &mut [OffsetMove],
+    ) -> Result<()> {
+        let mut request = v1::DescribeQueueRequest {
+            group: queue.listing.group.clone(),
+            ..Default::default()
+        };
+        let mut effects = BTreeMap::new();
+        for it in &*moves {
+            if let Some((to, bounds)) = it.to.zip(it.bounds) {
+                let (id, start) = (key(&it.partition), bounds.log_start_offset);
+                let next = queue.backlogs.get(&id).map(|it| it.next).or(it.from);
+                let next = next.unwrap_or(start).max(start);
+                effects.insert(id, JobEffect::new(start..next, to));
+                request
+                    .bounds
+                    .push(job_range(id, start..bounds.high_watermark));
+            }
+        }
+        let visited = self.visit_jobs(request, usize::MAX, |id, offsets, _| {
+            if let Some(effect) = effects.get_mut(&id) {
+                effect.add_unfinished(offsets);
+            }
+        });
+        let is_exact = match visited.await {
+            Ok(_) => true,
+            Err(error) if is_below_level_4(&error) => false,
+            Err(error) => return Err(error),
+        };
+        let unfinished = queue.listing.queue.map_or(0, |it| it.unfinished);
+        for it in moves {
+            if let Some(effect) = effects.get_mut(&key(&it.partition)) {
+                if !is_exact {
+                    let first = it.from.unwrap_or(0).max(effect.lent.start);
+                    effect.add_unfinished(first..first.saturating_add(unfinished));
+                }
+                it.dropped_jobs = Some(effect.dropped);
+                it.repeated_jobs = is_exact.then_some(effect.repeated);
+            }
+        }
+        Ok(())
     }
 
     /// Asks the leaders for what the partitions hold, and aims.
@@ -243,6 +299,37 @@ impl GroupAdmin {
             }
         }
         Ok(())
+    }
+}
+
+/// What a reset does to the jobs in one partition of a queue.
+struct JobEffect {
+    /// The existing offsets that can be finished. All later ones are unfinished.
+    lent: Range<u64>,
+    to: u64,
+    dropped: u64,
+    repeated: u64,
+}
+
+impl JobEffect {
+    /// As if all lent jobs were finished.
+    fn new(lent: Range<u64>, to: u64) -> Self {
+        Self {
+            dropped: to.saturating_sub(lent.end),
+            repeated: lent.end.saturating_sub(to),
+            lent,
+            to,
+        }
+    }
+
+    fn add_unfinished(&mut self, offsets: Range<u64>) {
+        let (start, end) = (
+            offsets.start.max(self.lent.start),
+            offsets.end.min(self.lent.end),
+        );
+        self.dropped += end.min(self.to).saturating_sub(start);
+        let kept = end.saturating_sub(start.max(self.to));
+        self.repeated = self.repeated.saturating_sub(kept);
     }
 }
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use qute_proto::group_state::{has_plan, transform_refusal};
 use qute_proto::ids::{PartitionId, TopicId};
 use qute_proto::v1::session_request::Request;
 use qute_proto::v1::{self, ErrorCode};
@@ -10,6 +11,7 @@ use tokio::time::Instant;
 use tracing::warn;
 
 use super::{Member, OFFSETS_MAX, PendingRequest, SessionStep};
+use crate::error::Error;
 use crate::partitions::{Assignment, AssignmentId, Claim, Commit};
 use crate::trace;
 
@@ -46,6 +48,12 @@ impl Member {
             self.task = Some(task);
         }
         let targets: BTreeSet<PartitionId> = read_partitions(&update.targets).collect();
+        // An older coordinator does not say it, and then only the member's own partitions show a transform.
+        let mut commits = update.claims.iter().filter_map(|it| it.committed.as_ref());
+        let is_transformed = update.transformed || commits.any(|it| has_plan(&it.metadata));
+        let refusal = || Error::from_wire(&transform_refusal(&self.settings.group));
+        self.partitions
+            .set_transformed(is_transformed.then(refusal));
         self.remove_lost(&update.claims);
         self.add_granted(&update.claims, &targets);
         self.revoke_others(&targets, now);

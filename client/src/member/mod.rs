@@ -323,7 +323,8 @@ impl Member {
             assignors: vec![self.settings.assignor.clone()],
             topics: self.topics_to_wire(),
             session_timeout_ms: u32::try_from(timeout_ms).unwrap_or(u32::MAX),
-            queue: self.partitions.is_queue(),
+            queue: self.partitions.only_watches(),
+            keeps_loans: self.partitions.only_watches(),
         }
     }
 

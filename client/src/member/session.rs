@@ -24,13 +24,13 @@ use super::assignor::{assign, racks};
 use super::others::EndCheck;
 use super::start::{CommittedOffsets, OffsetLookup};
 use super::stream::{SessionEvent, SessionStream};
-use super::{Member, MemberSettings, MemberTopic, OFFSETS_MAX, SessionStep};
+use super::{LONG_WAIT, Member, MemberSettings, MemberTopic, OFFSETS_MAX, SessionStep};
 use crate::client::Shared;
 use crate::env;
 use crate::error::{Code, Error, Result};
 use crate::net::until;
 use crate::partitions::{Commit, Partitions};
-use crate::routing::{Destination, Routing, View};
+use crate::routing::{CoordinatorWarnings, Destination, Routing, View};
 use crate::trace::{self, WarningLimit};
 
 /// Limit of looking up the racks of replicas. An assignment does without them.
@@ -144,6 +144,7 @@ pub(crate) struct Session {
     commit_interval: Duration,
     commit_at: Instant,
     wait_warnings: WarningLimit,
+    coordinator_warnings: CoordinatorWarnings,
     /// The member is leaving, and is given up then.
     leave_by: Option<Instant>,
     /// Acknowledgements were lost before the member began to leave.
@@ -175,6 +176,7 @@ impl Session {
             commit_interval: config.commit_interval,
             commit_at: env::deadline(config.commit_interval),
             wait_warnings: WarningLimit::default(),
+            coordinator_warnings: CoordinatorWarnings::default(),
             leave_by: None,
             has_lost_acknowledgements: false,
             end_check: None,
@@ -355,13 +357,7 @@ impl Session {
         if self.commit_at <= now {
             self.commit_at = env::deadline(self.commit_interval);
             self.member.commit();
-            let has_joined = matches!(*self.state.borrow(), SessionState::Joined);
-            if has_joined && !self.member.has_session() && self.wait_warnings.is_due() {
-                warn!(target: trace::GROUP, group = self.group, "the member has lost its session, and waits for a coordinator");
-            }
-            if self.member.has_waited_long(now) && self.wait_warnings.is_due() {
-                warn!(target: trace::GROUP, group = self.group, "the member waits for its partitions: one that has crashed keeps them until its session expires");
-            }
+            self.explain_wait(now);
         }
         let step = self.member.advance(now);
         if matches!(step, SessionStep::Reconnect) {
@@ -369,6 +365,28 @@ impl Session {
             self.stream.fail(Error::new(Code::Timeout, cause));
         }
         step
+    }
+
+    fn explain_wait(&mut self, now: Instant) {
+        let has_session = self.member.has_session();
+        let is_lost = !has_session && matches!(*self.state.borrow(), SessionState::Joined);
+        if !is_lost && !self.member.has_waited_long(now) {
+            return;
+        }
+        // A coordinator without a quorum soon ends the stream, and one with a quorum lets a join wait for its stable name.
+        let open_for = self.stream.open_for();
+        let may_wait_for_name =
+            !is_lost && !self.member.settings.instance.is_empty() && open_for >= LONG_WAIT / 2;
+        if !has_session && !may_wait_for_name {
+            if is_lost && self.wait_warnings.is_due() {
+                warn!(target: trace::GROUP, group = self.group, "the member has lost its session, and waits for a coordinator");
+            } else {
+                self.coordinator_warnings
+                    .warn(&self.shared.routing.view(), &self.group);
+            }
+        } else if open_for >= LONG_WAIT && self.wait_warnings.is_due() {
+            warn!(target: trace::GROUP, group = self.group, "the member waits for its partitions: one that has crashed keeps them until its session expires");
+        }
     }
 
     fn on_view(&mut self) -> SessionStep {

@@ -14,7 +14,7 @@ use qute_proto::v1::session_request::Request;
 use qute_proto::v1::session_response::Response;
 use qute_proto::v1::{self, ErrorCode};
 use tokio::sync::mpsc;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::Streaming;
 
@@ -57,6 +57,7 @@ struct Coordinator {
 
 struct OpenStream {
     target: Coordinator,
+    since: Instant,
     /// Few requests wait at a time: a member has one commit and one release under way.
     requests: mpsc::UnboundedSender<v1::SessionRequest>,
     responses: Streaming<v1::SessionResponse>,
@@ -102,6 +103,14 @@ impl SessionStream {
                 self.stage = Stage::Opening(Box::pin(opening));
             }
             other => self.stage = other,
+        }
+    }
+
+    /// How long the present stream has been open.
+    pub(super) fn open_for(&self) -> Duration {
+        match &self.stage {
+            Stage::Open(open) => open.since.elapsed(),
+            _ => Duration::ZERO,
         }
     }
 
@@ -259,6 +268,7 @@ async fn open(
     match timeout(OPEN_TIMEOUT, opening).await {
         Ok(Ok(response)) => Ok(OpenStream {
             target,
+            since: env::now(),
             requests,
             responses: response.into_inner(),
         }),

@@ -2,7 +2,6 @@
 
 use tokio::time::Instant;
 
-use super::loans::Loans;
 use super::partition::Partition;
 use super::{Assignment, AssignmentId, Claim, Commit, Next, Partitions, State};
 use crate::env;
@@ -42,7 +41,7 @@ impl Partitions {
                 state.last_id += 1;
                 let id = AssignmentId(state.last_id);
                 let mut partition = Partition::new(id, assignment);
-                partition.is_watched = self.is_queue;
+                partition.is_watched = state.watch.is_some();
                 state.partitions.insert(id, partition);
                 state.to_fetch.insert(id);
                 state.enter(id);
@@ -183,7 +182,6 @@ impl Partitions {
         self.update(|state| {
             (state.has_stopped, state.is_closing) = (true, true);
             state.events.clear();
-            state.loans.iter_mut().for_each(Loans::drain);
             state.wake_stream = true;
         });
     }
@@ -193,14 +191,13 @@ impl Partitions {
         self.begin_close();
         self.update(|state| {
             state.partitions.clear();
-            state.end_loans();
+            state.watch.iter_mut().for_each(|it| it.is_over = true);
         });
     }
 
     /// Nothing more is fetched. The program gets this error, unless the stream has ended already.
     pub(crate) fn stop_reading(&self, error: Error) {
         self.update(|state| {
-            state.loans.iter_mut().for_each(Loans::drain);
             state.tell(Next::Stopped(error));
         });
     }
@@ -209,7 +206,7 @@ impl Partitions {
     pub(crate) fn stop(&self, error: Error) {
         self.update(|state| {
             state.has_read_all = false;
-            state.end_loans();
+            state.watch.iter_mut().for_each(|it| it.is_over = true);
             state.tell(Next::Stopped(error));
         });
     }

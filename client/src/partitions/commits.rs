@@ -129,9 +129,6 @@ impl Partitions {
     /// # Cancel safety
     /// Safe: the session stores it nevertheless.
     pub(crate) async fn commit(&self) -> Result<()> {
-        if self.is_queue {
-            return self.settled().await;
-        }
         let (wanted, had_lost, losses) = {
             let state = self.state.lock();
             let commits = state.partitions.values().filter_map(Partition::commit);

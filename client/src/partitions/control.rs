@@ -60,6 +60,7 @@ impl Partitions {
     pub(crate) fn seek(&self, targets: &[(AssignmentId, u64)]) -> bool {
         self.update(|state| {
             if state.is_transforming
+                || state.refuse_ordinary()
                 || targets
                     .iter()
                     .any(|(id, _)| !state.partitions.contains_key(id))
@@ -102,7 +103,7 @@ impl Partitions {
         let (state, now) = (self.state.lock(), env::now());
         let partitions = state.partitions.values();
         let progress = partitions
-            .filter(|_| !self.is_queue)
+            .filter(|it| !it.is_watched)
             .filter_map(|partition| {
                 let position = partition.position()?;
                 let end = partition.high_watermark().unwrap_or(position);

@@ -5,11 +5,9 @@ use std::ops::Range;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use qute_proto::v1::settlement::Outcome;
 use tokio::time::Instant;
 use tracing::warn;
 
-use super::loans::Loans;
 use super::partition::Partition;
 use super::{
     AssignmentId, Claim, Demand, Next, Partitions, Permission, ReturnedRecord, State, WantedBatch,
@@ -25,13 +23,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 
 impl State {
     fn is_open(&self, id: AssignmentId, generation: u64, offset: u64) -> bool {
-        match &self.loans {
-            Some(loans) => loans.is_open(id, offset),
-            None => self
-                .partitions
-                .get(&id)
-                .is_some_and(|it| it.is_open(generation, offset)),
-        }
+        self.partitions
+            .get(&id)
+            .is_some_and(|it| it.is_open(generation, offset))
     }
 
     /// The partition and the offset of the record that the program has held longest, and since when.
@@ -76,15 +70,12 @@ impl Partitions {
             // The program reads on, and the records come again here or at another member.
             state.unstored.has_lost = false;
         }
-        if wants_records && state.loans.as_mut().is_some_and(Loans::begin) {
-            self.worker.notify_one();
+        if wants_records && state.refuse_ordinary() {
+            return Poll::Ready(state.events.pop_front());
         }
         if wants_records
             && state.has_lease()
-            && let Some(next) = state
-                .take_retry()
-                .or_else(|| state.take_turn())
-                .or_else(|| state.take_lent())
+            && let Some(next) = state.take_retry().or_else(|| state.take_turn())
         {
             return Poll::Ready(Some(next));
         }
@@ -108,6 +99,11 @@ impl Partitions {
     /// Whether everything that is assigned is read up to the end that was set.
     pub(crate) fn is_at_end(&self) -> bool {
         self.mode.ends && self.state.lock().is_at_end()
+    }
+
+    /// Whether the stream has ended for that reason.
+    pub(crate) fn has_read_all(&self) -> bool {
+        self.state.lock().has_read_all
     }
 
     /// The streams that have no credit although the program has taken everything.
@@ -193,9 +189,6 @@ impl Partitions {
         };
         self.update(|state| {
             let delivers = state.has_lease() && !state.is_closing;
-            if self.is_queue {
-                return (delivers && state.is_open(id, generation, first.offset)).into();
-            }
             let Some(partition) = state.partitions.get_mut(&id).filter(|_| delivers) else {
                 return 0;
             };
@@ -241,9 +234,6 @@ impl Partitions {
         range: Range<u64>,
         records: u64,
     ) -> bool {
-        if self.is_queue {
-            return self.settle(id, range.start, Outcome::Done(true));
-        }
         self.update(|state| {
             let (has_lease, is_new) = (state.has_lease(), id.0 > state.unstored.lost_up_to);
             let Some(partition) = state.partitions.get_mut(&id).filter(|_| has_lease) else {
@@ -273,12 +263,8 @@ impl Partitions {
         pause: Option<Duration>,
     ) {
         let is_dropped = pause.is_none();
-        let doubled = |attempts: u32| PAUSE_FIRST * 2_u32.pow(attempts.clamp(1, 8) - 1);
-        let pause = pause.unwrap_or_else(|| doubled(returned.record.attempt).min(PAUSE_MAX));
+        let pause = pause.unwrap_or_else(|| pause_after_drop(returned.record.attempt));
         let (due, offset) = (env::deadline(pause), returned.record.offset);
-        if self.is_queue {
-            return self.return_lent(id, offset, pause, is_dropped);
-        }
         self.update(|state| {
             let Some(partition) = state.partitions.get_mut(&id) else {
                 return;
@@ -325,7 +311,11 @@ impl Partitions {
     }
 }
 
-pub(super) fn warn_dropped(claim: &Claim, offset: u64) {
+pub(crate) fn pause_after_drop(attempts: u32) -> Duration {
+    PAUSE_MAX.min(PAUSE_FIRST * 2_u32.pow(attempts.clamp(1, 8) - 1))
+}
+
+pub(crate) fn warn_dropped(claim: &Claim, offset: u64) {
     warn!(
         target: trace::FETCH,
         topic = &*claim.topic,

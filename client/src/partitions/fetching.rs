@@ -144,7 +144,7 @@ impl Partitions {
     /// The partition cannot be read at present. The program is told once, until it can be read again.
     pub(crate) fn fail(&self, id: AssignmentId, error: Error) {
         // As long as it stayed, no worker would learn of the partition's new records.
-        if self.is_queue && error.is_denial() {
+        if self.only_watches() && error.is_denial() {
             return self.stop_reading(error);
         }
         self.update(|state| {

@@ -15,7 +15,7 @@
 //! | `partition.rs` | the rules for one partition, pure |
 //! | `assignment.rs`, `fetching.rs`, `delivery.rs`, `control.rs` | the calls on [`Partitions`], by who makes them |
 //! | `commits.rs` | what a group has to store, and which acknowledgements it has not stored |
-//! | `loans.rs`, `lending.rs` | the records that a queue has lent to this member: the rules (pure), and the calls |
+//! | `watching.rs` | the claims of a queue's member, which deliver no records |
 //! | `plans.rs` | the part of commits that belongs to a transform |
 //! | `credit.rs` | the bytes that brokers may send |
 //! | `progress.rs` | the metadata of a commit |
@@ -39,8 +39,6 @@ mod control;
 pub(crate) mod credit;
 mod delivery;
 mod fetching;
-mod lending;
-mod loans;
 mod partition;
 mod plans;
 mod progress;
@@ -48,6 +46,7 @@ mod progress;
 pub(crate) use progress::decode as finished_ranges;
 #[cfg(test)]
 mod tests;
+mod watching;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -60,17 +59,19 @@ use tokio::time::Instant;
 
 use crate::env;
 use crate::error::Error;
+use crate::record::ConsumedRecord;
 use crate::trace::WarningLimit;
 use commits::Unstored;
 use credit::FetchCredit;
-use loans::Loans;
-pub(crate) use loans::{LentRecord, Unread};
+pub(crate) use delivery::{pause_after_drop, warn_dropped};
 pub(crate) use partition::{
     Assignment, AssignmentId, Claim, Commit, FetchPlan, FetchedBatch, Inserted, Permission,
     ReturnedRecord, WantedBatch,
 };
 use partition::{Partition, Taken};
 pub(crate) use progress::initial_partitions;
+use watching::Watch;
+pub(crate) use watching::{Membership, Standing};
 
 /// What the consumer's stream gets next.
 #[derive(Debug)]
@@ -97,6 +98,16 @@ pub(crate) enum Next {
     Failed(Claim, Error),
     /// The consumer has stopped, and nothing more comes.
     Stopped(Error),
+}
+
+/// A record of a queue, for the program.
+#[derive(Debug)]
+pub(crate) struct LentRecord {
+    /// Names its loan.
+    pub(crate) id: AssignmentId,
+    pub(crate) record: ConsumedRecord,
+    /// Why it has to become a dead letter.
+    pub(crate) refusal: Option<Error>,
 }
 
 /// A consumer's progress in a partition.
@@ -153,8 +164,10 @@ struct State {
     /// No crashed member of the group has unread records.
     is_end_confirmed: bool,
     unstored: Unstored,
-    /// Of a queue. Its `partitions` are only watched.
-    loans: Option<Loans>,
+    /// Set if the partitions are only watched.
+    watch: Option<Watch>,
+    /// The group is that of a transform, so an ordinary member gets this error.
+    refusal: Option<Error>,
     has_sought: bool,
     is_transforming: bool,
     has_stopped: bool,
@@ -177,7 +190,6 @@ struct State {
 /// See the module header.
 pub(crate) struct Partitions {
     mode: ReadMode,
-    is_queue: bool,
     state: Mutex<State>,
     pub(crate) credit: Arc<FetchCredit>,
     fetcher: Notify,
@@ -198,16 +210,29 @@ impl State {
         }
     }
 
-    /// Nothing comes after the consumer has stopped.
     fn tell(&mut self, event: Next) {
         let is_of_claims = matches!(
             event,
             Next::Assigned(_) | Next::Revoking(..) | Next::Lost(_)
         );
         // The claims of a queue's member do not decide which records it gets.
-        if self.loans.is_some() && is_of_claims {
-            return;
+        if self.watch.is_none() || !is_of_claims {
+            self.push_event(event);
         }
+    }
+
+    /// Stops an ordinary member of a transform's group, and says whether it is one.
+    fn refuse_ordinary(&mut self) -> bool {
+        let refusal = self
+            .refusal
+            .as_ref()
+            .filter(|_| !self.is_transforming)
+            .cloned();
+        refusal.map(|it| self.tell(Next::Stopped(it))).is_some()
+    }
+
+    /// Nothing comes after the consumer has stopped.
+    fn push_event(&mut self, event: Next) {
         if !self.has_stopped {
             self.has_stopped = matches!(event, Next::Stopped(_));
             self.events.push_back(event);
@@ -274,7 +299,6 @@ impl Partitions {
         let buffer_bytes = u64::try_from(buffer_bytes).unwrap_or(u64::MAX);
         Self {
             mode,
-            is_queue: false,
             state: Mutex::default(),
             credit: Arc::new(FetchCredit::new(buffer_bytes)),
             fetcher: Notify::new(),
@@ -295,7 +319,7 @@ impl Partitions {
         let wake_fetcher = !state.to_fetch.is_empty();
         let wake_session = std::mem::take(&mut state.wake_session);
         let wake_watchers = std::mem::take(&mut state.is_watched);
-        let wake_worker = state.loans.as_mut().is_some_and(Loans::take_news);
+        let wake_worker = state.watch.is_some();
         drop(state);
         if wake_worker {
             self.worker.notify_one();

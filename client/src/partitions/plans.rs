@@ -2,6 +2,7 @@
 
 use super::partition::Partition;
 use super::{AssignmentId, Partitions};
+use crate::error::Error;
 
 impl Partitions {
     /// False if the program has sought, or has unfinished records: a transform needs its inputs in their order.
@@ -13,6 +14,11 @@ impl Partitions {
             .any(|it| it.oldest_open().is_some());
         state.is_transforming = !state.has_sought && !has_open;
         state.is_transforming
+    }
+
+    /// With an error, the group is that of a transform: a member that reads or seeks without being one ends with it.
+    pub(crate) fn set_transformed(&self, refusal: Option<Error>) {
+        self.update(|state| (state.refusal, state.wake_stream) = (refusal, true));
     }
 
     pub(crate) fn is_transforming(&self) -> bool {

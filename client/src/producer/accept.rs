@@ -14,6 +14,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use qute_env::random::random;
 use qute_proto::batch::{BatchError, RecordRef};
 use qute_proto::ids::ProducerId;
@@ -21,6 +22,7 @@ use tokio::task::coop;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use tracing::warn;
 
 use super::buffer::{Closed, SendBuffer};
 use super::conditional::SpareStamps;
@@ -36,6 +38,7 @@ use crate::otel::SendSpan;
 use crate::record::Record;
 use crate::routing::Topic;
 use crate::stats::Buffer;
+use crate::trace::{self, WarningLimit};
 
 /// What a record holds of the buffer besides its bytes.
 pub(super) const RECORD_OVERHEAD_BYTES: usize = 64;
@@ -53,6 +56,7 @@ pub(super) struct Inner {
     pub(super) results: Arc<Results>,
     pub(super) lookups: Lookups,
     pub(super) stamps: SpareStamps,
+    delay_warnings: Mutex<WarningLimit>,
     pub(super) tasks: TaskTracker,
     /// Nothing is accepted any more.
     pub(super) closing: CancellationToken,
@@ -113,6 +117,7 @@ impl Inner {
             config,
             lookups: Lookups::default(),
             stamps: SpareStamps::default(),
+            delay_warnings: Mutex::default(),
             tasks: TaskTracker::new(),
             closing: CancellationToken::new(),
             stop,
@@ -185,6 +190,32 @@ impl Inner {
         Ok(size + original + RECORD_OVERHEAD_BYTES)
     }
 
+    /// Warns of a record that retention can delete before it is due, or refuses it.
+    #[inline]
+    pub(super) fn check_delay(&self, record: &Record, topic: &Topic) -> Result<()> {
+        if record.headers.is_empty() || !topic.retention_groups.is_empty() {
+            return Ok(());
+        }
+        match record.due_ms().zip(topic.retention_ms) {
+            Some((due_ms, kept_ms)) if due_ms.saturating_sub(env::unix_ms()) > kept_ms => {
+                self.on_long_delay(topic)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    #[cold]
+    fn on_long_delay(&self, topic: &Topic) -> Result<()> {
+        let cause = "a record is due after the topic's `retention_ms`, so no queue would run it: name the queue in `retention_groups`, or raise `retention_ms`";
+        if self.config.refuse_delays_beyond_retention {
+            return Err(Error::new(Code::InvalidArgument, cause));
+        }
+        if self.delay_warnings.lock().is_due() {
+            warn!(target: trace::PRODUCE, topic = &*topic.name, "{cause}");
+        }
+        Ok(())
+    }
+
     /// Prepares the record, and accepts it if there is nothing to wait for; otherwise `None`.
     fn accept_now(&self, record: &mut Outgoing) -> Result<Option<Ticket>> {
         self.prepare(record)?;
@@ -202,7 +233,7 @@ impl Inner {
         if !space {
             return Ok(None);
         }
-        match queue.push(record, None) {
+        match queue.push(record, &topic, None) {
             Err(error) if is_gone(&error) => Ok(None),
             pushed => pushed.map(Some),
         }
@@ -228,7 +259,7 @@ impl Inner {
             let queues = self.topics.of(&topic, &self.shared.routing);
             let space = self.wait_for_space(&queues, &topic, record, deadline);
             let accepted = match space.await {
-                Ok(queue) => queue.push(record, Some(deadline)),
+                Ok(queue) => queue.push(record, &topic, Some(deadline)),
                 Err(error) => Err(error),
             };
             match accepted {

@@ -94,7 +94,7 @@ impl PreparedRecord {
     /// Refuses a record that is too large for its topic.
     pub(crate) fn check_size(&self, topic: &Topic) -> Result<()> {
         let (size, max) = (
-            self.record.as_batch_record(0).size_bytes(),
+            self.record.as_batch_record(0).counted_bytes(),
             topic.record_bytes_max,
         );
         match size > max {
@@ -349,6 +349,7 @@ impl Producer {
                 ));
             }
             one.check_size(&topic)?;
+            inner.check_delay(&one.record, &topic)?;
         }
         let compressed = match inner.config.compression {
             qute_proto::batch::Codec::None => None,

@@ -23,7 +23,8 @@ pub struct ProducerConfig {
     /// it waits until a response arrives, it is full, or half of the usual response time (1 to 50 ms) has passed. While
     /// batches queue at a broker, its partitions send in turn, after at most 400 ms. So batches grow under load.
     pub linger: Duration,
-    /// The maximum batch size before compression. The default is 1 MiB, the limit 4 MiB.
+    /// The maximum batch size before compression. The default is 1 MiB, the limit 4 MiB. A topic's setting `batch_bytes`
+    /// can lower it.
     pub batch_bytes: usize,
     /// Limits the bytes of pending records (keys, values, headers and 64 bytes each); beyond that, enqueueing waits
     /// (back-pressure). A partition may use up to half of the free space. The default is 64 MiB.
@@ -38,6 +39,9 @@ pub struct ProducerConfig {
     /// The template for auto-creating a missing topic on the first write. With the default, `None`, the record is
     /// refused.
     pub create_topics: Option<TopicTemplate>,
+    /// Refuses a record whose [`Record::deliver_at`] lies beyond its topic's `retention_ms`, unless the topic has
+    /// `retention_groups`. By default it is stored, with a warning.
+    pub refuse_delays_beyond_retention: bool,
     pub(super) partitioner: Partitioner,
     pub(crate) hooks: Hooks,
 }
@@ -111,6 +115,7 @@ impl Default for ProducerConfig {
             delivery_timeout: Duration::from_secs(120),
             in_flight_max: 5,
             create_topics: None,
+            refuse_delays_beyond_retention: false,
             partitioner: Partitioner::default(),
             hooks: Hooks::default(),
         }
@@ -164,6 +169,13 @@ impl ProducerConfig {
     #[must_use]
     pub fn create_topics(mut self, template: impl Into<Option<TopicTemplate>>) -> Self {
         self.create_topics = template.into();
+        self
+    }
+
+    /// Sets whether a record that retention can delete before it is due fails with [`crate::ErrorKind::Invalid`].
+    #[must_use]
+    pub fn refuse_delays_beyond_retention(mut self, refuses: bool) -> Self {
+        self.refuse_delays_beyond_retention = refuses;
         self
     }
 

@@ -219,6 +219,8 @@ mod tests {
             internal: false,
             record_bytes_max: 1 << 20,
             retention_ms: None,
+            retention_groups: Vec::new(),
+            batch_bytes: usize::MAX,
             key_ranges: KeyRanges::equal(1),
             leaders: vec![None],
             voters: Vec::new(),
@@ -243,7 +245,7 @@ mod tests {
         let (queue, mut record) = (queue(producer), accept::Outgoing::new(record));
         producer.inner.prepare(&mut record).unwrap();
         assert!(queue.space.try_take(record.bytes));
-        queue.push(&mut record, None).unwrap()
+        queue.push(&mut record, &incarnation(1), None).unwrap()
     }
 
     #[tokio::test]

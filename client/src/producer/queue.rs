@@ -24,6 +24,7 @@ use crate::env;
 use crate::error::{Error, Result};
 use crate::net::Connections;
 use crate::record::{Record, TopicPartition};
+use crate::routing::Topic;
 use crate::trace;
 
 /// A batch from its first record to its result. If it is dropped without one, its tickets get the error `closed`.
@@ -257,9 +258,14 @@ impl PartitionQueue {
 
     /// Accepts a record that has been given space, which is given back with its result, or if this fails.
     /// `deadline`: by when it must have its result, if the call did not begin just now.
-    pub(super) fn push(&self, record: &mut Outgoing, deadline: Option<Instant>) -> Result<Ticket> {
+    pub(super) fn push(
+        &self,
+        record: &mut Outgoing,
+        topic: &Topic,
+        deadline: Option<Instant>,
+    ) -> Result<Ticket> {
         let mut wake = false;
-        let pushed = self.add(&mut self.state.lock(), record, deadline, &mut wake);
+        let pushed = self.add(&mut self.state.lock(), record, topic, deadline, &mut wake);
         if wake {
             self.wake.notify_one();
         }
@@ -273,6 +279,7 @@ impl PartitionQueue {
         &self,
         state: &mut State,
         record: &mut Outgoing,
+        topic: &Topic,
         deadline: Option<Instant>,
         wake: &mut bool,
     ) -> Result<Ticket> {
@@ -281,7 +288,7 @@ impl PartitionQueue {
         }
         loop {
             if state.open.is_none() {
-                self.obey_limits(state);
+                self.obey_limits(state, topic);
             }
             let pushed = state.builder.push(&record.encoded());
             if pushed.map_err(|error| Error::batch(&error))? != Push::Full {
@@ -311,11 +318,12 @@ impl PartitionQueue {
         Ok(open.add(record))
     }
 
-    /// The next batch is as large as the strictest broker accepts that is known by now.
-    fn obey_limits(&self, state: &mut State) {
+    /// The next batch is as large as the topic wants, and as the strictest known broker accepts.
+    fn obey_limits(&self, state: &mut State, topic: &Topic) {
         let limits = self.connections.limits();
         let batch_bytes_max = self
             .batch_bytes
+            .min(topic.batch_bytes)
             .min(limits.batch_bytes_max)
             .min(limits.uncompressed_batch_bytes_max);
         if state.batch_bytes_max != batch_bytes_max {

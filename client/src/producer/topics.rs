@@ -164,10 +164,11 @@ impl TopicQueues {
         topic: &Topic,
         record: &Outgoing,
     ) -> Result<Choice> {
-        let (size, max) = (record.encoded().size_bytes(), topic.record_bytes_max);
+        let (size, max) = (record.encoded().counted_bytes(), topic.record_bytes_max);
         if size > max {
             return Err(Error::batch(&BatchError::RecordTooLarge { size, max }));
         }
+        producer.check_delay(&record.record, topic)?;
         let count = topic.partitions();
         let given = record.record.partition;
         let keys = &topic.key_ranges;
@@ -213,7 +214,7 @@ impl TopicQueues {
         });
         *run = KeylessRun {
             partition: best.unwrap_or_default(),
-            bytes_left: producer.config.batch_bytes,
+            bytes_left: producer.config.batch_bytes.min(topic.batch_bytes),
             until: env::deadline(RUN_MAX),
         };
     }

@@ -1,7 +1,7 @@
 //! The task of a queue's worker: it exchanges settlements for loans, and has the lent records fetched.
 //!
 //! ```text
-//!  Partitions <---> Worker <--- Exchange, AwaitLoans ---> coordinator
+//!       Loans <---> Worker <--- Exchange, AwaitLoans ---> coordinator
 //!                     '---> Reader <--- short fetch streams ---> leaders
 //! ```
 //!
@@ -14,15 +14,20 @@
 //! | --- | --- |
 //! | `reader.rs` | which offsets are fetched, and what follows a failure |
 //! | `cache.rs` | the last batches |
+//! | `poll.rs` | the bounds that the coordinator asks for |
 
 mod cache;
+mod poll;
 mod reader;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::StreamExt;
 use futures::future::{BoxFuture, OptionFuture};
-use qute_proto::ids::MemberId;
+use futures::stream::FuturesUnordered;
+use qute_proto::ids::PartitionId;
+use qute_proto::queue::SLOTS_MAX;
 use qute_proto::v1;
 use tokio::time::{Instant, sleep};
 use tonic::transport::Channel;
@@ -31,8 +36,9 @@ use tracing::{debug, warn};
 use crate::client::Shared;
 use crate::env;
 use crate::error::{Code, Result};
+use crate::loans::{Ledger, Loans};
 use crate::net::{Backoff, Lane, groups_client, until};
-use crate::partitions::Partitions;
+use crate::partitions::{Claim, Standing};
 use crate::routing::{Answering, Destination, RoutedRequest};
 use crate::trace::{self, WarningLimit};
 use reader::Reader;
@@ -73,7 +79,7 @@ impl RoutedRequest for AwaitLoans {
 struct Call {
     /// What the member wanted when it was made.
     demand: v1::ExchangeRequest,
-    /// For [`Partitions::receive_loans`].
+    /// For [`Ledger::receive`].
     confirmed: u64,
     response: BoxFuture<'static, Result<v1::ExchangeResponse>>,
 }
@@ -81,26 +87,27 @@ struct Call {
 /// See the module header.
 pub(crate) struct Worker {
     shared: Arc<Shared>,
-    partitions: Arc<Partitions>,
+    loans: Arc<Loans>,
     config: WorkerConfig,
     reader: Reader,
     exchange: Option<Call>,
     waiting: Option<Call>,
+    polls: FuturesUnordered<BoxFuture<'static, Vec<v1::PartitionEnd>>>,
+    /// Their results, for the next exchange.
+    polled: Vec<v1::PartitionEnd>,
     coordinator_epoch: Option<u64>,
     /// Ends wait for settlements until then.
     ends_at: Instant,
 }
 
 impl Worker {
-    pub(crate) fn new(
-        shared: Arc<Shared>,
-        partitions: Arc<Partitions>,
-        config: WorkerConfig,
-    ) -> Self {
+    pub(crate) fn new(shared: Arc<Shared>, loans: Arc<Loans>, config: WorkerConfig) -> Self {
         Self {
-            reader: Reader::new(Arc::clone(&shared), Arc::clone(&partitions), &config),
+            reader: Reader::new(Arc::clone(&shared), Arc::clone(&loans), &config),
             shared,
-            partitions,
+            loans,
+            polls: FuturesUnordered::new(),
+            polled: Vec::new(),
             config,
             exchange: None,
             waiting: None,
@@ -114,17 +121,20 @@ impl Worker {
         let mut give_up_at = None;
         loop {
             self.reader.fill();
-            if let Some(is_settled) = self.partitions.is_closed_and_settled() {
+            let standing = self.loans.claims.standing();
+            if standing.is_closing {
                 let at =
                     *give_up_at.get_or_insert_with(|| env::deadline(self.config.session_timeout));
-                if is_settled || at <= env::now() {
-                    return self.partitions.set_membership(None);
+                if self.loans.with(|it| it.confirmed == it.settled()) || at <= env::now() {
+                    return self.loans.claims.end_watch(self.loans.with(Ledger::end));
                 }
             }
-            let lingers_until = self.partitions.lingers_until();
-            let may_exchange = lingers_until.is_none() && self.call() && self.exchange.is_none();
-            let ends_at =
-                (may_exchange && self.partitions.has_moved_ends()).then_some(self.ends_at);
+            let lingers_until = self.loans.with(|it| it.lingers_until());
+            let lingers_until =
+                lingers_until.filter(|until| self.exchange.is_none() && env::now() < *until);
+            let may_exchange =
+                lingers_until.is_none() && self.call(standing) && self.exchange.is_none();
+            let ends_at = (may_exchange && standing.has_moved_ends).then_some(self.ends_at);
             let due = ends_at
                 .into_iter()
                 .chain(give_up_at)
@@ -140,22 +150,32 @@ impl Worker {
                     let call = self.waiting.take();
                     self.receive(call, response);
                 }
+                Some(ends) = self.polls.next() => self.polled.extend(ends),
                 () = self.reader.changed() => {}
-                () = self.partitions.loans_changed() => {}
+                () = self.loans.changed() => {}
                 () = until(due), if due.is_some() => {}
             }
         }
     }
 
     /// Ends the calls that are out of date, and makes those that are needed. False while there is no session.
-    fn call(&mut self) -> bool {
-        let Some(mut demand) = self.partitions.demand() else {
+    fn call(&mut self, standing: Standing) -> bool {
+        // Under one lock, so that all is of one session.
+        let wanted = self.loans.with(|it| {
+            let demand = it.demand()?;
+            self.exchange
+                .take_if(|call| call.demand.member_epoch != demand.member_epoch);
+            let is_idle = self.exchange.is_none();
+            Some((
+                demand,
+                (is_idle && it.needs_exchange()).then(|| it.next_settlements()),
+                is_idle && it.has_free_slots(),
+            ))
+        });
+        let Some((mut demand, settlements, has_free_slots)) = wanted else {
             (self.exchange, self.waiting) = (None, None);
             return false;
         };
-        demand.group = self.config.group.to_string();
-        self.exchange
-            .take_if(|call| call.demand.member_epoch != demand.member_epoch);
         self.waiting.take_if(|call| {
             let asked = &call.demand;
             (asked.member_epoch, asked.slots, &asked.skipped)
@@ -164,19 +184,27 @@ impl Worker {
         if self.exchange.is_some() {
             return true;
         }
-        if let Some((mut request, confirmed)) =
-            self.partitions.take_exchange(self.ends_at <= env::now())
-        {
+        demand.group = self.config.group.to_string();
+        demand.policy.get_or_insert_default().cached = self.reader.cached();
+        let ends = self.take_ends(settlements.is_some());
+        if settlements.is_some() || !ends.is_empty() {
             self.ends_at = env::deadline(ENDS_INTERVAL);
-            request.group.clone_from(&demand.group);
-            // The session may have changed since the demand was read.
-            demand.member_epoch = request.member_epoch;
+            let (settlements, confirmed) = settlements.unwrap_or_default();
+            let response = self.ask(v1::ExchangeRequest {
+                settlements,
+                ends,
+                ..demand.clone()
+            });
             self.exchange = Some(Call {
                 demand,
                 confirmed,
-                response: self.ask(request),
+                response,
             });
-        } else if self.waiting.is_none() && self.partitions.wants_to_wait() {
+        } else if self.waiting.is_none()
+            && !standing.is_closing
+            && (has_free_slots || standing.has_claims)
+        {
+            // A watcher also waits without free slots, to learn of a new coordinator that lacks its ends.
             let response = self.ask(AwaitLoans(demand.clone()));
             self.waiting = Some(Call {
                 demand,
@@ -185,6 +213,20 @@ impl Worker {
             });
         }
         true
+    }
+
+    fn take_ends(&mut self, has_settlements: bool) -> Vec<v1::PartitionEnd> {
+        let mut ends = self
+            .polled
+            .split_off(self.polled.len().saturating_sub(SLOTS_MAX));
+        if self.config.fails_out_of_range {
+            // It has to come upon the deleted records.
+            ends.iter_mut().for_each(|it| it.log_start = 0);
+        }
+        if has_settlements || self.ends_at <= env::now() {
+            ends.extend(self.loans.claims.take_ends(SLOTS_MAX - ends.len()));
+        }
+        ends
     }
 
     /// The session notices if the membership or the rights have ended, so the request is repeated until then.
@@ -227,12 +269,12 @@ impl Worker {
         };
         let response = match response {
             Ok(response) => response,
-            Err(error) => return self.partitions.stop(error),
+            Err(error) => return self.loans.claims.stop(error),
         };
         if self.coordinator_epoch.replace(response.coordinator_epoch)
             != Some(response.coordinator_epoch)
         {
-            self.partitions.report_all_ends();
+            self.loans.claims.report_all_ends();
         }
         let view = self.shared.routing.view();
         let name_of = |id| {
@@ -241,19 +283,40 @@ impl Worker {
                 .find(|it| it.id == id)
                 .map(|it| Arc::clone(&it.name))
         };
-        if let Some(member) = MemberId::from_wire(&demand.member_id) {
-            self.partitions.receive_loans(
-                (member, demand.member_epoch),
-                &response,
-                confirmed,
-                name_of,
-            );
+        self.loans
+            .with(|it| it.receive((&demand, confirmed), &response, env::now(), name_of));
+        for dropped in &response.dropped {
+            if let Some(id) = PartitionId::from_wire(&dropped.topic_id, dropped.partition)
+                && let Some(topic) = name_of(id.topic)
+            {
+                self.reader.report_deleted(
+                    Claim {
+                        topic,
+                        id,
+                        epoch: 0,
+                    },
+                    dropped.start..dropped.end,
+                );
+            }
+        }
+        if !response.polls.is_empty() {
+            self.polls.push(Box::pin(poll::poll(
+                Arc::clone(&self.shared),
+                response.polls,
+            )));
         }
     }
 }
 
 /// Refuses a feature below feature level 3, before anything is stored. An outage delays the answer.
 pub(crate) async fn require_level(shared: &Shared, group: &str, feature: &str) -> Result<()> {
+    shared
+        .routing
+        .with_coordinator_warnings(group, ask_level(shared, group, feature))
+        .await
+}
+
+async fn ask_level(shared: &Shared, group: &str, feature: &str) -> Result<()> {
     let coordinator = Destination::Coordinator(group.into());
     let mut backoff = Backoff::new(&shared.config);
     loop {

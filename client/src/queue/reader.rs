@@ -3,7 +3,8 @@
 //! Each partition has one read under way at most. If that fails or is slow, the partition counts as unreadable until the
 //! read or the pause after it has ended.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,10 +23,11 @@ use super::cache::BatchCache;
 use crate::client::Shared;
 use crate::env;
 use crate::error::{Code, Error, Result};
+use crate::loans::{Loans, Skip, Unread};
 use crate::net::{Lane, log_client, until};
-use crate::partitions::{Claim, Partitions, Unread};
+use crate::partitions::{Claim, Next};
 use crate::routing::{Answering, Destination, RoutedRequest, Topic};
-use crate::trace;
+use crate::trace::{self, WarningLimit};
 
 /// The records of a read that takes longer go back to the queue. After a slow read, the next one gets twice its time:
 /// otherwise a worker on a slow link would never start a record.
@@ -34,6 +36,10 @@ const FAILURE_PAUSE: Duration = Duration::from_secs(1);
 const CACHE_BYTES_MAX: Threshold<usize> =
     Threshold::new("queue.cache_bytes_max", 8 << 20, &[0, 4096]);
 const READ_BYTES_MAX: u64 = 1 << 20;
+/// A worker asks for the rest of a batch of this size before it goes on to other partitions, but not for longer than this.
+const PREFERRED_BYTES_MIN: usize = 16 << 10;
+const PREFERRED_FOR: Duration = Duration::from_secs(10);
+const PREFERRED_MAX: usize = 16;
 
 /// A fetch stream that ends at the high watermark, or with its credit.
 #[derive(Clone)]
@@ -119,7 +125,7 @@ enum ReadEvent {
 /// See the module header.
 pub(super) struct Reader {
     shared: Arc<Shared>,
-    partitions: Arc<Partitions>,
+    loans: Arc<Loans>,
     fails_out_of_range: bool,
     cache: BatchCache,
     /// Partitions with a read or a pause, and when a read counts as slow.
@@ -131,17 +137,23 @@ pub(super) struct Reader {
     reported: BTreeSet<PartitionId>,
     /// As stored, on average in the last read.
     record_bytes: u64,
+    /// In the last batch, if it was large.
+    batch_records: u64,
+    /// The large batches that were fetched last, and until when their records are preferred.
+    preferred: VecDeque<(PartitionId, Range<u64>, Instant)>,
+    group: Arc<str>,
+    warnings: WarningLimit,
 }
 
 impl Reader {
-    pub(super) fn new(
-        shared: Arc<Shared>,
-        partitions: Arc<Partitions>,
-        config: &WorkerConfig,
-    ) -> Self {
+    pub(super) fn new(shared: Arc<Shared>, loans: Arc<Loans>, config: &WorkerConfig) -> Self {
         Self {
             shared,
-            partitions,
+            loans,
+            group: Arc::clone(&config.group),
+            preferred: VecDeque::new(),
+            batch_records: 0,
+            warnings: WarningLimit::default(),
             fails_out_of_range: config.fails_out_of_range,
             cache: BatchCache::new(config.cache_bytes.min(CACHE_BYTES_MAX.get())),
             busy: BTreeMap::new(),
@@ -152,10 +164,49 @@ impl Reader {
         }
     }
 
+    /// The records that this worker has fetched, or is fetching.
+    pub(super) fn cached(&mut self) -> Vec<v1::JobRange> {
+        self.preferred.retain(|(.., until)| env::now() < *until);
+        let ranges = self.preferred.iter().map(|(id, offsets, _)| v1::JobRange {
+            topic_id: id.topic.to_wire(),
+            partition: id.partition,
+            start: offsets.start,
+            end: offsets.end,
+        });
+        ranges.collect()
+    }
+
+    fn prefer(&mut self, id: PartitionId, start: u64) {
+        self.preferred.retain(|it| it.0 != id);
+        if self.batch_records > 1 {
+            self.preferred
+                .drain(..(self.preferred.len() + 1).saturating_sub(PREFERRED_MAX));
+            self.preferred.push_back((
+                id,
+                start..start.saturating_add(self.batch_records),
+                env::deadline(PREFERRED_FOR),
+            ));
+        }
+    }
+
+    /// Tells the program that the unfinished records among these offsets are lost.
+    pub(super) fn report_deleted(
+        &self,
+        claim: Claim,
+        Range {
+            start: from,
+            end: to,
+        }: Range<u64>,
+    ) {
+        qute_env::reached("queue.records_deleted");
+        warn!(target: trace::FETCH, topic = &*claim.topic, partition = claim.id.partition, from, to, "records of the queue were deleted before they were done");
+        self.loans.claims.tell(Next::Reset { claim, from, to });
+    }
+
     /// Gives the loans what the cache has, and asks for the rest.
     pub(super) fn fill(&mut self) {
         let view = self.shared.routing.view();
-        for unread in self.partitions.unread() {
+        for unread in self.loans.with(|it| it.unread()) {
             let claim = unread.claim.clone();
             let filled = match view.topic_by_id(&claim.topic, claim.id.topic) {
                 Some(topic) => self.fill_loan(topic, unread),
@@ -190,11 +241,16 @@ impl Reader {
                 })?;
             let Some(last) = records.last() else { break };
             offsets.start = last.offset + 1;
-            self.partitions.fill(id, records, topic.retention_ms);
+            let retention_ms = topic
+                .retention_ms
+                .filter(|_| topic.retention_groups.iter().all(|it| **it != *self.group));
+            self.loans
+                .with(|it| it.fill(id, records, retention_ms, env::now()));
         }
         if offsets.is_empty() || self.busy.contains_key(&claim.id) {
             return Ok(());
         }
+        self.prefer(claim.id, offsets.start);
         let request = ReadOnce {
             id: claim.id,
             offset: offsets.start,
@@ -238,7 +294,7 @@ impl Reader {
             biased;
             Some((claim, event)) = self.events.next() => {
                 self.busy.remove(&claim.id);
-                self.partitions.set_unreadable(claim.id, false);
+                self.loans.with(|it| it.skip(&[claim.id], Skip::Unreadable, false));
                 if let ReadEvent::Read { epoch, offset, began, read } = event {
                     let took = env::now() - began;
                     match read.and_then(|batches| self.keep(claim.id, epoch, offset, batches)) {
@@ -252,7 +308,7 @@ impl Reader {
                 for (id, at) in &mut self.busy {
                     if at.take_if(|at| Some(*at) <= slow_at).is_some() {
                         qute_env::reached("queue.partition_skipped");
-                        self.partitions.set_unreadable(*id, true);
+                        self.loans.with(|it| it.skip(&[*id], Skip::Unreadable, true));
                     }
                 }
             }
@@ -280,6 +336,12 @@ impl Reader {
                 ));
             }
             self.shared.stats.fetched(records, bytes);
+            self.batch_records = if bytes < PREFERRED_BYTES_MIN {
+                0
+            } else {
+                records.into()
+            };
+            self.prefer(id, base);
             self.record_bytes = u64::try_from(bytes)
                 .unwrap_or(1)
                 .div_ceil(records.max(1).into());
@@ -295,17 +357,24 @@ impl Reader {
         };
         let error = error.at(&claim.topic, claim.id.partition);
         if self.fails_out_of_range {
-            self.partitions.stop_reading(error);
-        } else if self.partitions.give_up_deleted(claim, log_start) {
-            warn!(target: trace::FETCH, %error, "records of the queue were deleted before they were done");
+            self.loans.claims.stop_reading(error);
+        } else if let Some(from) = self
+            .loans
+            .with(|it| it.give_up_deleted(claim.id, log_start))
+        {
+            self.report_deleted(claim, from..log_start);
         }
     }
 
     fn fail(&mut self, claim: Claim, error: Error) {
-        self.partitions.set_unreadable(claim.id, true);
+        self.loans
+            .with(|it| it.skip(&[claim.id], Skip::Unreadable, true));
         if self.reported.insert(claim.id) {
             let error = error.at(&claim.topic, claim.id.partition);
-            self.partitions.report_unreadable(claim.clone(), error);
+            if self.warnings.is_due() {
+                warn!(target: trace::FETCH, %error, "a partition cannot be read at present: retrying");
+            }
+            self.loans.claims.tell(Next::Failed(claim.clone(), error));
         }
         // A read that is under way ends the pause in its place.
         self.busy.entry(claim.id).or_insert_with(|| {

@@ -106,6 +106,8 @@ requests! {
     groups_client.describe_group: DescribeGroupRequest -> DescribeGroupResponse, |it| it.error.as_ref();
     groups_client.reset_offsets: ResetOffsetsRequest -> ResetOffsetsResponse, |it| it.error.as_ref();
     groups_client.delete_group: DeleteGroupRequest -> DeleteGroupResponse, |it| it.error.as_ref();
+    groups_client.describe_queue: DescribeQueueRequest -> DescribeQueueResponse, |it| it.error.as_ref();
+    groups_client.control_queue: ControlQueueRequest -> ControlQueueResponse, |it| it.error.as_ref();
     groups_client.exchange: ExchangeRequest -> ExchangeResponse, |it| it.error.as_ref();
 }
 
@@ -178,6 +180,12 @@ impl Routing {
                         return Ok(answer);
                     }
                     Some(refusal) if is_final(refusal) => {
+                        // The view still has a deleted topic, whose name another one may have by now.
+                        if refusal.code() == ErrorCode::UnknownTopic
+                            && matches!(destination, Destination::Leader(..))
+                        {
+                            self.request_refresh();
+                        }
                         return Err(Error::from_wire(refusal));
                     }
                     Some(refusal) => {

@@ -1,9 +1,17 @@
-//! Why a leader may be missing, for errors.
+//! Why a leader may be missing, for errors and warnings.
+
+use std::time::Duration;
 
 use qute_proto::ids::TopicId;
+use qute_proto::partition::partition_of;
 use qute_proto::v1::BrokerState;
+use tracing::warn;
 
-use super::{Topic, View};
+use super::{GROUPS_TOPIC, Routing, Topic, View};
+use crate::trace::{self, WarningLimit};
+
+/// A coordinator that has a quorum answers sooner.
+const COORDINATOR_PATIENCE: Duration = Duration::from_secs(2);
 
 impl View {
     /// The end of an error's message if no majority of the partition's voters is alive, as far as gossip knows. The voters of
@@ -29,5 +37,51 @@ impl View {
                 dead.join(", ")
             )
         })
+    }
+}
+
+/// The warnings of one who waits for a group's coordinator. Each has its own limit, because dead brokers are known only later.
+#[derive(Default)]
+pub(crate) struct CoordinatorWarnings {
+    no_answer: WarningLimit,
+    no_quorum: WarningLimit,
+}
+
+impl CoordinatorWarnings {
+    pub(crate) fn warn(&mut self, view: &View, group: &str) {
+        let lost = match view.topic(GROUPS_TOPIC) {
+            Some(topic) => {
+                view.lost_majority(topic, partition_of(group.as_bytes(), topic.partitions()))
+            }
+            // The first group of a cluster waits for the controller to create it.
+            None => view.lost_majority(&Topic::cluster(), 0),
+        };
+        match lost {
+            Some(lost) if self.no_quorum.is_due() => {
+                warn!(target: trace::GROUP, group, "the group's coordinator has no quorum{lost}");
+            }
+            None if self.no_answer.is_due() => {
+                warn!(target: trace::GROUP, group, "waiting for the group's coordinator: it is unreachable, or has no quorum");
+            }
+            _ => {}
+        }
+    }
+}
+
+impl Routing {
+    /// Awaits a call to a group's coordinator, and says why if that takes long.
+    pub(crate) async fn with_coordinator_warnings<T>(
+        &self,
+        group: &str,
+        call: impl Future<Output = T>,
+    ) -> T {
+        let mut call = std::pin::pin!(call);
+        let mut warnings = CoordinatorWarnings::default();
+        loop {
+            match tokio::time::timeout(COORDINATOR_PATIENCE, &mut call).await {
+                Ok(answer) => return answer,
+                Err(_) => warnings.warn(&self.view(), group),
+            }
+        }
     }
 }

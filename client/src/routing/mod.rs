@@ -55,6 +55,7 @@ use crate::trace;
 
 pub(crate) use ask::{Answering, AskError, Destination, RoutedRequest};
 pub(crate) use in_use::TopicsInUse;
+pub(crate) use majority::CoordinatorWarnings;
 pub(crate) use route::{NextRoute, Replica, RetryCost, Route, choose_replica};
 pub(crate) use search::{GROUPS_TOPIC, LeaderSearch};
 pub(crate) use view::{Leader, Topic, View};

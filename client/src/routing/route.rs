@@ -322,6 +322,8 @@ mod tests {
             internal: false,
             record_bytes_max: 1 << 20,
             retention_ms: None,
+            retention_groups: Vec::new(),
+            batch_bytes: usize::MAX,
             key_ranges: KeyRanges::equal(1),
             leaders: vec![None],
             voters: vec![Vec::new()],

@@ -57,6 +57,10 @@ pub(crate) struct Topic {
     pub(crate) record_bytes_max: usize,
     /// `None`: records are not deleted by age.
     pub(crate) retention_ms: Option<u64>,
+    /// Age deletes no record that one of these groups has not committed.
+    pub(crate) retention_groups: Vec<String>,
+    /// Producers make no larger batches of several records.
+    pub(crate) batch_bytes: usize,
     /// By partition. Their number never depends on the health of brokers.
     pub(crate) leaders: Vec<Option<Leader>>,
     /// By partition: the brokers with a voting replica.
@@ -73,6 +77,8 @@ impl Topic {
             key_ranges: KeyRanges::equal(1),
             record_bytes_max: RECORD_BYTES_MAX,
             retention_ms: None,
+            retention_groups: Vec::new(),
+            batch_bytes: usize::MAX,
             leaders: vec![None],
             voters: vec![Vec::new()],
         }
@@ -452,6 +458,18 @@ fn read_topic(info: &v1::TopicInfo, base: Option<&Topic>) -> Result<Topic> {
             .map_or(Some(qute_proto::topic::RETENTION_MS_DEFAULT), |ms| {
                 ms.parse().ok()
             }),
+        retention_groups: info
+            .config
+            .get("retention_groups")
+            .into_iter()
+            .flat_map(|names| qute_proto::topic::retention_groups(names))
+            .map(str::to_owned)
+            .collect(),
+        batch_bytes: info
+            .config
+            .get("batch_bytes")
+            .and_then(|bytes| bytes.parse().ok())
+            .unwrap_or(usize::MAX),
         key_ranges: KeyRanges::from_first_hashes(first_hashes)
             .ok_or_else(|| bad("has ranges of keys that overlap"))?,
         leaders,

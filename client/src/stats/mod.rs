@@ -24,9 +24,9 @@ macro_rules! counters {
         #[derive(Debug)]
         pub(crate) struct Stats {
             $(pub(crate) $field: Counter,)+
-            /// Locked once for each batch.
-            ack_latency: Mutex<Histogram>,
-            exported_ack_latency: export::Histogram,
+            ack_latency: Latency,
+            pub(crate) handler_wait: Latency,
+            pub(crate) handler_time: Latency,
             buffers: Buffers,
         }
 
@@ -34,8 +34,12 @@ macro_rules! counters {
             fn default() -> Self {
                 Self {
                     $($field: Counter::new($name, concat!($($doc),+)),)+
-                    ack_latency: Mutex::default(),
-                    exported_ack_latency: export::Histogram::new(
+                    handler_wait: Latency::new(
+                        "qute_client_handler_wait_seconds",
+                        "Time from storing a record, or from its due time, to its first attempt.",
+                    ),
+                    handler_time: Latency::new("qute_client_handler_seconds", "Time of a handler's attempt."),
+                    ack_latency: Latency::new(
                         "qute_client_ack_seconds",
                         "Time from accepting a batch's first record to its acknowledgement.",
                     ),
@@ -61,6 +65,15 @@ macro_rules! counters {
             ///
             /// Metric `qute_client_ack_seconds`, a histogram.
             pub ack_latency: LatencyStats,
+            /// The time from storing a record, or from its due time in a queue, to its first attempt in a run. It includes the
+            /// difference between the clocks of the cluster and of this host.
+            ///
+            /// Metric `qute_client_handler_wait_seconds`, a histogram.
+            pub handler_wait: LatencyStats,
+            /// The time of each attempt in a run. This and `handler_wait` leave out the handlers of a transform that finish at once.
+            ///
+            /// Metric `qute_client_handler_seconds`, a histogram.
+            pub handler_time: LatencyStats,
         }
 
         impl Stats {
@@ -68,7 +81,9 @@ macro_rules! counters {
                 ClientStats {
                     $($field: self.$field.get(),)+
                     buffer_bytes: self.buffers.used(),
-                    ack_latency: self.ack_latency.lock().stats(),
+                    ack_latency: self.ack_latency.stats(),
+                    handler_wait: self.handler_wait.stats(),
+                    handler_time: self.handler_time.stats(),
                 }
             }
         }
@@ -122,6 +137,29 @@ counters! {
     breaker_openings = "qute_client_breaker_openings_total",
     /// Sessions of group members and queue workers that ended without a confirmed leave.
     sessions_lost = "qute_client_sessions_lost_total",
+    /// Results of transforms that were dropped, because an earlier member had stored those of their inputs.
+    results_repeated = "qute_client_results_repeated_total",
+    /// Inputs for which a transform's handler is known to have chosen other partitions than before.
+    inputs_rerouted = "qute_client_inputs_rerouted_total",
+}
+
+/// A histogram of times.
+#[derive(Debug)]
+pub(crate) struct Latency(Mutex<Histogram>, export::Histogram);
+
+impl Latency {
+    fn new(name: &'static str, meaning: &'static str) -> Self {
+        Self(Mutex::default(), export::Histogram::new(name, meaning))
+    }
+
+    pub(crate) fn record(&self, time: Duration) {
+        self.0.lock().record(time);
+        self.1.record(time);
+    }
+
+    fn stats(&self) -> LatencyStats {
+        self.0.lock().stats()
+    }
 }
 
 /// A number that only grows.
@@ -168,8 +206,7 @@ impl Stats {
     pub(crate) fn acked(&self, records: u32, after: Duration) {
         self.batches_acked.increment();
         self.records_acked.add(records.into());
-        self.ack_latency.lock().record(after);
-        self.exported_ack_latency.record(after);
+        self.ack_latency.record(after);
     }
 
     /// A batch has failed.

@@ -20,6 +20,7 @@ use tokio::time::Instant;
 use super::Output;
 use super::pipe::Pipe;
 use super::plan::{Plan, Spread};
+use super::replay::Replay;
 use super::topics::OutputTopics;
 
 /// The limit is at least so far ahead of the inputs.
@@ -54,6 +55,7 @@ pub(super) struct Lane<T> {
     margin: u64,
     raised_at: Instant,
     pub(super) is_crowded: bool,
+    pub(super) replay: Replay,
 }
 
 impl<T> Lane<T> {
@@ -67,6 +69,7 @@ impl<T> Lane<T> {
             pipes: BTreeMap::new(),
             bytes: 0,
             routed_end: plan.limit,
+            replay: Replay::below(plan.limit),
             stored: plan,
             proposed: None,
             input_end: 0,
@@ -96,10 +99,17 @@ impl<T> Lane<T> {
         ready.is_none().then_some(*input)
     }
 
-    pub(super) fn wants_pause(&self) -> bool {
+    /// The bytes of the results that wait for that input.
+    pub(super) fn blocked_bytes(&self) -> usize {
+        self.blocked_by().map_or(0, |_| self.order_bytes)
+    }
+
+    /// `is_share_used`: all blocked lanes together hold as much as they may.
+    pub(super) fn wants_pause(&self, is_share_used: bool) -> bool {
         let share = if self.is_crowded { 2 } else { 1 };
         let is_long = self.order.len() >= WAITING_MAX.get() / share
-            || self.order_bytes >= WAITING_BYTES_MAX / share;
+            || self.order_bytes >= WAITING_BYTES_MAX / share
+            || is_share_used && self.order_bytes > 0;
         is_long && self.blocked_by().is_some()
     }
 
@@ -210,6 +220,14 @@ impl<T> Lane<T> {
             }
             let (ack, results) = first.remove()?;
             self.routed.insert(first_input, (ack, results.len()));
+            if self.replay.has(first_input) {
+                let mut rest = &places[..];
+                for of_input in results.chunk_by(|a, b| a.input == b.input) {
+                    let (own, others) = rest.split_at(of_input.len());
+                    self.replay.route(of_input[0].input, own);
+                    rest = others;
+                }
+            }
             for (result, place) in results.into_iter().zip(&places) {
                 self.order_bytes -= result.record.bytes;
                 let pipe = self.pipes.entry(*place).or_default();
@@ -219,6 +237,14 @@ impl<T> Lane<T> {
             }
         }
         None
+    }
+
+    /// The leader of an output partition has named this mark.
+    pub(super) fn learn_mark(&mut self, place: PartitionId, mark: u64) {
+        let pipe = self.pipes.entry(place).or_default();
+        if mark > std::mem::replace(&mut pipe.mark, mark) && pipe.lacks(mark - 1) {
+            self.replay.expect(mark - 1, place);
+        }
     }
 
     /// One result of an input is stored. Returns the input if that was its last one.

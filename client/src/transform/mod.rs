@@ -10,11 +10,15 @@
 //! | `lane.rs` | one input partition: the order, and when its plan changes |
 //! | `plan.rs` | what commits store |
 //! | `pipe.rs` | one pair of an input and an output partition |
+//! | `replay.rs` | whether a handler routes inputs as it did before |
 //! | `topics.rs` | the output topics, and the partition of a result |
 
 mod lane;
+#[cfg(test)]
+mod lane_model;
 mod pipe;
 mod plan;
+mod replay;
 mod topics;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -32,7 +36,7 @@ use qute_proto::v1::append_if_request::Condition;
 use qute_proto::v1::append_if_response::Result as Answer;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
-use tracing::warn;
+use tracing::{error, warn};
 
 use crate::client::Shared;
 use crate::env;
@@ -41,12 +45,13 @@ use crate::net::until;
 use crate::partitions::{AssignmentId, Partitions};
 use crate::producer::conditional::{ConditionalBatch, PreparedRecord, encode};
 use crate::routing::{RoutedRequest as _, Topic};
-use crate::trace;
+use crate::trace::{self, WarningLimit};
 use lane::Lane;
 use plan::{Plan, TOPICS_MAX};
 use topics::OutputTopics;
 
-/// With so many bytes of results that are not stored, no more inputs are read.
+/// With so many bytes of results that are not stored, no more inputs are read. Those that wait behind slow or failing inputs
+/// get half of it.
 const BYTES_MAX: Threshold<usize> = Threshold::new("transform.bytes_max", 16 << 20, &[1, 4096]);
 /// Under load, batches that are not full leave at this interval. Each pair of partitions has batches of its own, and many
 /// small ones would keep the brokers busy.
@@ -70,9 +75,24 @@ pub(crate) struct Output {
 /// A lane, for as long as it has this generation.
 type LaneId = (AssignmentId, u64);
 
+/// What became of the batch of a pipe.
+enum BatchOutcome {
+    /// It has moved the mark, and its records begin at this offset.
+    Stored {
+        mark: u64,
+        offset: u64,
+    },
+    /// Another holder has moved the mark, or an attempt whose answer was lost.
+    Conflict {
+        mark: u64,
+    },
+    /// No other attempt will succeed.
+    Failed(Error),
+    ClaimEnded,
+}
+
 enum Finding {
-    /// The mark of a pipe, and the offset of its batch if this call has stored it. `None`: the claim has ended.
-    Mark(LaneId, PartitionId, Option<Result<(u64, Option<u64>)>>),
+    Batch(LaneId, PartitionId, BatchOutcome),
     /// Whether the plan is stored.
     Plan(LaneId, bool),
     Topic(TopicId, Result<Arc<Topic>>),
@@ -94,6 +114,9 @@ pub(crate) struct Outlet<T> {
     next_turn: Instant,
     tasks: JoinSet<Finding>,
     bytes: usize,
+    /// Those of them that wait behind an input that is being handled.
+    blocked: BTreeMap<AssignmentId, usize>,
+    repeat_warnings: WarningLimit,
     stored: Vec<T>,
     failure: Option<Error>,
 }
@@ -112,6 +135,8 @@ impl<T> Outlet<T> {
             next_turn: env::now(),
             tasks: JoinSet::new(),
             bytes: 0,
+            blocked: BTreeMap::new(),
+            repeat_warnings: WarningLimit::default(),
             stored: Vec::new(),
             failure: None,
         }
@@ -122,7 +147,14 @@ impl<T> Outlet<T> {
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.bytes >= BYTES_MAX.get()
+        // Blocked lanes pause at their share, but their running handlers still add results, which must not stop the others.
+        let surplus = || {
+            self.blocked
+                .values()
+                .sum::<usize>()
+                .saturating_sub(BYTES_MAX.get() / 2)
+        };
+        self.bytes >= BYTES_MAX.get() && self.bytes >= BYTES_MAX.get() + surplus()
     }
 
     /// Whether anything can still be stored without another handler.
@@ -256,6 +288,7 @@ impl<T> Outlet<T> {
         if self.partitions.claim(id).is_none() {
             self.lanes.remove(&id);
             self.ending.remove(&id);
+            self.blocked.remove(&id);
             return;
         }
         if lane
@@ -263,6 +296,7 @@ impl<T> Outlet<T> {
             .is_some_and(|input| self.partitions.is_returned(id, input))
         {
             lane.cut();
+            self.blocked.remove(&id);
         }
         self.bytes += lane.bytes;
     }
@@ -293,10 +327,16 @@ impl<T> Outlet<T> {
                 woken.push(place);
             }
         });
-        if lane.wants_pause() != lane.is_crowded {
+        match lane.blocked_bytes() {
+            0 => self.blocked.remove(&id),
+            bytes => self.blocked.insert(id, bytes),
+        };
+        let is_share_used = self.blocked.values().sum::<usize>() >= BYTES_MAX.get() / 2;
+        if lane.wants_pause(is_share_used) != lane.is_crowded {
             lane.is_crowded = !lane.is_crowded;
             self.partitions.set_crowded(id, lane.is_crowded);
         }
+        self.report_rerouted(id);
         for place in woken {
             self.settle(id, place, None);
         }
@@ -319,6 +359,21 @@ impl<T> Outlet<T> {
         }
     }
 
+    fn report_rerouted(&mut self, id: AssignmentId) {
+        while let Some(offset) = self
+            .lanes
+            .get_mut(&id)
+            .and_then(|it| it.replay.rerouted.pop_first())
+            && let Some(claim) = self.partitions.claim(id)
+        {
+            self.shared.stats.inputs_rerouted.increment();
+            error!(
+                target: trace::PRODUCE, topic = &*claim.topic, partition = claim.id.partition, offset,
+                "the handler has chosen other partitions for this input than before, so results of the repeated inputs may be missing or doubled: derive keys from the input, and reset the group to store them again"
+            );
+        }
+    }
+
     /// For a pipe without a batch in flight: counts what lies below its mark as stored, and has the rest sent.
     fn settle(&mut self, id: AssignmentId, place: PartitionId, mut offset: Option<u64>) {
         let Some(lane) = self.lanes.get_mut(&id) else {
@@ -327,6 +382,20 @@ impl<T> Outlet<T> {
         while let Some((input, record)) =
             lane.pipes.get_mut(&place).and_then(pipe::Pipe::pop_stored)
         {
+            if offset.is_none() && lane.replay.has(input) {
+                self.shared.stats.results_repeated.increment();
+                if let Some(claim) = self
+                    .repeat_warnings
+                    .is_due()
+                    .then(|| self.partitions.claim(id))
+                    .flatten()
+                {
+                    warn!(
+                        target: trace::PRODUCE, topic = &*claim.topic, partition = claim.id.partition, offset = input,
+                        "results are dropped as repeats, because an earlier member has stored those of their inputs: none is lost if the handler chooses the same topics, keys and partitions each time"
+                    );
+                }
+            }
             self.bytes -= record.bytes;
             self.stored.extend(lane.result_stored(input, record.bytes));
             record.stored(place.partition, offset, &self.shared.config.hooks);
@@ -369,17 +438,20 @@ impl<T> Outlet<T> {
         );
         spawn_in(&mut self.tasks, async move {
             while partitions.claim(id).is_some() {
-                let found = match batch
+                let outcome = match batch
                     .send(
                         &shared,
                         env::deadline(shared.config.call_timeout.max(AppendIfRequest::TIMEOUT)),
                     )
                     .await
                 {
-                    Ok((Answer::Ack(ack), _)) => Ok((mark, Some(ack.base_offset))),
+                    Ok((Answer::Ack(ack), _)) => BatchOutcome::Stored {
+                        mark,
+                        offset: ack.base_offset,
+                    },
                     Ok((Answer::Actual(mark), _)) => {
                         qute_env::reached("transform.mark_learned");
-                        Ok((mark, None))
+                        BatchOutcome::Conflict { mark }
                     }
                     Err(failed)
                         if failed.error.is_retriable()
@@ -388,11 +460,11 @@ impl<T> Outlet<T> {
                         warn!(target: trace::PRODUCE, error = %failed.error, "results cannot be stored at present: retrying");
                         continue;
                     }
-                    Err(failed) => Err(failed.error),
+                    Err(failed) => BatchOutcome::Failed(failed.error),
                 };
-                return Finding::Mark(lane_id, place, Some(found));
+                return Finding::Batch(lane_id, place, outcome);
             }
-            Finding::Mark(lane_id, place, None)
+            Finding::Batch(lane_id, place, BatchOutcome::ClaimEnded)
         });
     }
 
@@ -414,7 +486,7 @@ impl<T> Outlet<T> {
 
     fn take(&mut self, finding: Finding) {
         let lane_id = match &finding {
-            Finding::Mark(lane_id, ..) | Finding::Plan(lane_id, _) => Some(*lane_id),
+            Finding::Batch(lane_id, ..) | Finding::Plan(lane_id, _) => Some(*lane_id),
             Finding::Topic(..) => None,
         };
         let lane = lane_id.and_then(|(id, generation)| {
@@ -423,16 +495,27 @@ impl<T> Outlet<T> {
                 .filter(|it| it.generation == generation)
         });
         match (finding, lane) {
-            (Finding::Mark((id, _), place, Some(Ok((mark, offset)))), Some(lane)) => {
-                lane.pipes.entry(place).or_default().mark = mark;
-                self.settle(id, place, offset);
+            (Finding::Batch((id, _), place, BatchOutcome::Stored { mark, offset }), Some(lane)) => {
+                lane.learn_mark(place, mark);
+                self.settle(id, place, Some(offset));
             }
-            (Finding::Mark(.., Some(Err(error))), Some(_)) => self.failure = Some(error),
+            (Finding::Batch((id, _), place, BatchOutcome::Conflict { mark }), Some(lane)) => {
+                lane.learn_mark(place, mark);
+                self.report_rerouted(id);
+                self.settle(id, place, None);
+            }
+            (Finding::Batch(.., BatchOutcome::Failed(error)), Some(_)) => {
+                self.failure = Some(error)
+            }
             (Finding::Plan((id, _), true), Some(lane)) => {
                 lane.plan_stored();
                 self.changed.insert(id);
             }
-            (Finding::Mark((id, _), _, None) | Finding::Plan((id, _), false), Some(_)) => {
+            (
+                Finding::Batch((id, _), _, BatchOutcome::ClaimEnded)
+                | Finding::Plan((id, _), false),
+                Some(_),
+            ) => {
                 self.ending.insert(id);
                 self.fail_truncated(id);
             }

@@ -19,6 +19,8 @@ pub(super) struct Pipe {
     /// Each with its input, in that order. The first ones can be in flight.
     results: VecDeque<(u64, PreparedRecord)>,
     bytes: usize,
+    /// Behind the last input whose results were taken as stored. A deposed leader can name a lower mark.
+    stored_end: u64,
     /// A batch is in flight, or waits for its turn.
     pub(super) is_busy: bool,
 }
@@ -31,6 +33,15 @@ impl Pipe {
 
     pub(super) fn is_empty(&self) -> bool {
         self.results.is_empty()
+    }
+
+    /// Whether the input is known to have brought no result so far.
+    pub(super) fn lacks(&self, input: u64) -> bool {
+        input >= self.stored_end
+            && self
+                .results
+                .binary_search_by_key(&input, |it| it.0)
+                .is_err()
     }
 
     /// Whether waiting would not make the next batch much more efficient.
@@ -62,6 +73,7 @@ impl Pipe {
     pub(super) fn pop_stored(&mut self) -> Option<(u64, PreparedRecord)> {
         let stored = self.results.pop_front_if(|(input, _)| *input < self.mark)?;
         self.bytes -= stored.1.bytes;
+        self.stored_end = stored.0 + 1;
         Some(stored)
     }
 }

@@ -111,6 +111,7 @@ mod tests {
         let text = "writer=7;limit=2000;out=1f:4>1500:6,20:1";
         let plan = Plan::parse(text).unwrap();
         assert_eq!(plan.to_string(), text);
+        assert!(qute_proto::group_state::has_plan(text));
         let counts = [1499, 1500, 2000].map(|input| plan.partitions(id(31), input));
         assert_eq!(counts, [Some(4), Some(6), None]);
         assert_eq!(plan.partitions(id(33), 0), None);

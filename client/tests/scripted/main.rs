@@ -21,6 +21,7 @@ mod producer_cancel;
 mod producer_limits;
 mod producer_topics;
 mod producer_turns;
+mod queue_admin;
 mod routing;
 mod testing;
 

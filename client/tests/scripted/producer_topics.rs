@@ -405,3 +405,53 @@ async fn records_that_wait_for_a_topic_fail_with_its_denial_and_later_ones_are_s
     });
     assert_eq!(producer.send(record()).await.unwrap().offset, Some(1));
 }
+
+#[tokio::test(start_paused = true)]
+async fn batch_bytes_of_a_topic_limits_batches_but_no_record_or_conditional_append() {
+    let fake = Fake::start(1, 1).await;
+    let client = fake.client().await;
+    let config = ProducerConfig::default().linger(Duration::from_secs(1));
+    let producer = client.producer(config).unwrap();
+    let record = |bytes: usize| Record::to(TOPIC).value(vec![b'x'; bytes]);
+    let batches = async |bytes| {
+        let before = client.stats().batches_acked;
+        for _ in 0..12 {
+            producer.enqueue(record(bytes)).await.unwrap();
+        }
+        producer.flush().await.unwrap();
+        client.stats().batches_acked - before
+    };
+    assert_eq!(batches(1200).await, 1);
+    let smaller = TopicChanges::new().set("batch_bytes", "4096");
+    client.alter_topic(TOPIC, smaller).await.unwrap();
+    assert_eq!(batches(1200).await, 4);
+    assert_eq!(batches(5000).await, 12);
+    let appended = producer.append_at((TOPIC, 0), 36, [5000; 2].map(record));
+    assert_eq!(
+        appended.await.unwrap(),
+        qute_client::Append::Stored { end: 38 }
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn delay_beyond_retention_is_refused_on_request_unless_retention_waits() {
+    let fake = Fake::start(1, 1).await;
+    let client = fake.client().await;
+    let now = std::time::SystemTime::now();
+    let in_days =
+        |days: u64| Record::to(TOPIC).deliver_at(now + Duration::from_secs(days * 86_400));
+    let lenient = client.producer(ProducerConfig::default()).unwrap();
+    lenient.send(in_days(8)).await.unwrap();
+    let config = ProducerConfig::default().refuse_delays_beyond_retention(true);
+    let strict = client.producer(config).unwrap();
+    strict.send(in_days(6)).await.unwrap();
+    let refused = strict.send(in_days(8)).await.unwrap_err();
+    assert_eq!(outcome(&refused), ("invalid_argument", false));
+    strict
+        .append_at((TOPIC, 0), 2, [in_days(8)])
+        .await
+        .unwrap_err();
+    let waiting = TopicChanges::new().set("retention_groups", "q");
+    client.alter_topic(TOPIC, waiting).await.unwrap();
+    assert_eq!(strict.send(in_days(8)).await.unwrap().offset, Some(2));
+}

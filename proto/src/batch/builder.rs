@@ -89,7 +89,7 @@ impl BatchBuilder {
         record.encode(base, content, &mut self.buffer);
         self.body_bytes = body_bytes;
         self.max_timestamp_ms = self.max_timestamp_ms.max(record.timestamp_ms);
-        self.largest_record_bytes = self.largest_record_bytes.max(record.size_bytes());
+        self.largest_record_bytes = self.largest_record_bytes.max(record.counted_bytes());
         let number = self.record_count;
         self.record_count += 1;
         Ok(Push::Added(number))

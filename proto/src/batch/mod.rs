@@ -64,6 +64,11 @@ pub const BATCH_BYTES_MAX: usize = 4 * 1024 * 1024;
 pub const UNCOMPRESSED_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// A record's key, value and headers (names and values) together are at most this long.
 pub const RECORD_BYTES_MAX: usize = 1024 * 1024;
+/// The names of the headers that a dead letter adds to its record begin with this.
+#[doc(hidden)]
+pub const DEAD_LETTER_PREFIX: &str = "qute-dead-letter-";
+/// So many bytes of those headers do not count against a topic's limit.
+const DEAD_LETTER_BYTES_MAX: usize = 2048;
 /// A record has at most this many headers.
 pub const RECORD_HEADERS_MAX: usize = 1024;
 /// A record takes at least this many bytes of a body, which bounds the record count.

@@ -2,7 +2,10 @@
 
 use bytes::{Bytes, BytesMut};
 
-use super::{BatchError, RECORD_BYTES_MAX, RECORD_HEADERS_MAX, varint};
+use super::{
+    BatchError, DEAD_LETTER_BYTES_MAX, DEAD_LETTER_PREFIX, RECORD_BYTES_MAX, RECORD_HEADERS_MAX,
+    varint,
+};
 
 /// A record header. The value may be absent, which is not the same as empty.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -11,6 +14,12 @@ pub struct RecordHeader {
     pub name: String,
     /// Its value.
     pub value: Option<Bytes>,
+}
+
+impl RecordHeader {
+    fn size_bytes(&self) -> usize {
+        self.name.len() + self.value.as_ref().map_or(0, Bytes::len)
+    }
 }
 
 /// A record to be put into a batch.
@@ -45,12 +54,20 @@ impl RecordRef<'_> {
     /// Bytes of key, value and headers: what [`RECORD_BYTES_MAX`] bounds.
     #[must_use]
     pub fn size_bytes(&self) -> usize {
-        let headers: usize = self
+        let headers: usize = self.headers.iter().map(RecordHeader::size_bytes).sum();
+        self.key.map_or(0, <[u8]>::len) + self.value.map_or(0, <[u8]>::len) + headers
+    }
+
+    /// What a topic's `record_bytes_max` bounds. The headers of a dead letter are left out, so that a record fits as a dead
+    /// letter wherever it fits itself.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn counted_bytes(&self) -> usize {
+        let added = self
             .headers
             .iter()
-            .map(|header| header.name.len() + header.value.as_ref().map_or(0, Bytes::len))
-            .sum();
-        self.key.map_or(0, <[u8]>::len) + self.value.map_or(0, <[u8]>::len) + headers
+            .filter(|it| it.name.starts_with(DEAD_LETTER_PREFIX));
+        self.size_bytes() - DEAD_LETTER_BYTES_MAX.min(added.map(RecordHeader::size_bytes).sum())
     }
 
     /// Checks the record limits.

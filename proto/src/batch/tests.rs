@@ -169,6 +169,23 @@ fn builder_over_its_limit_says_full_and_is_reusable() {
 }
 
 #[test]
+fn headers_of_a_dead_letter_count_only_beyond_their_allowance() {
+    for (error, counted) in [(&[b'e'; 2026][..], 4), (&[b'e'; 2027][..], 5)] {
+        let headers = [
+            header("mine", None),
+            header("qute-dead-letter-error", Some(error)),
+        ];
+        let record = RecordRef {
+            timestamp_ms: 0,
+            key: None,
+            value: None,
+            headers: &headers,
+        };
+        assert_eq!(record.counted_bytes(), counted);
+    }
+}
+
+#[test]
 fn builder_record_at_the_limit_is_taken_and_over_it_refused() {
     let mut builder = BatchBuilder::new(1024);
     let value = vec![0u8; RECORD_BYTES_MAX];

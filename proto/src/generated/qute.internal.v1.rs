@@ -1975,7 +1975,7 @@ pub struct BootstrapRecord {
 pub struct GroupsCommand {
     #[prost(
         oneof = "groups_command::Command",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13"
     )]
     pub command: ::core::option::Option<groups_command::Command>,
 }
@@ -2007,6 +2007,9 @@ pub mod groups_command {
         ForgetTopics(super::ForgetTopics),
         #[prost(message, tag = "12")]
         Exchange(super::ExchangeLoans),
+        /// From feature level 4.
+        #[prost(message, tag = "13")]
+        ControlJobs(super::ControlJobs),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2097,10 +2100,15 @@ pub struct RemoveGroup {
 }
 /// Forgets offsets committed longer ago than this in groups that have had no members for as long. Now
 /// is the broker time of the entry (S13).
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SweepOffsets {
     #[prost(uint64, tag = "1")]
     pub retention_ms: u64,
+    /// From feature level 4: queues, transforms and the groups of Qute's own commands keep their offsets, and so do `kept_groups`.
+    #[prost(bool, tag = "2")]
+    pub keeps_work: bool,
+    #[prost(string, repeated, tag = "3")]
+    pub kept_groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Topics that have been deleted: their claims, targets and offsets go.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2120,6 +2128,17 @@ pub struct ExchangeLoans {
     /// New records are lent until so many are unfinished.
     #[prost(uint64, tag = "3")]
     pub unfinished_max: u64,
+    /// The cluster has feature level 4, whose rules the queue follows from now on.
+    #[prost(bool, tag = "4")]
+    pub level_4: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ControlJobs {
+    #[prost(message, optional, tag = "1")]
+    pub request: ::core::option::Option<super::super::v1::ControlQueueRequest>,
+    /// Cluster time.
+    #[prost(uint64, tag = "2")]
+    pub now_ms: u64,
 }
 /// A queue in a checkpoint.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2132,6 +2151,15 @@ pub struct QueueState {
     /// The latest cluster time at which a pause began.
     #[prost(uint64, tag = "3")]
     pub paused_ms: u64,
+    /// Set from feature level 4, which all later fields of this message, its lanes and its spans need.
+    #[prost(message, optional, tag = "4")]
+    pub totals: ::core::option::Option<super::super::v1::QueueTotals>,
+    /// An operator has paused the queue.
+    #[prost(uint64, tag = "5")]
+    pub paused_since_ms: u64,
+    /// The member that gets no loans until it can take a suspect alone.
+    #[prost(bytes = "bytes", tag = "6")]
+    pub draining: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct QueueLane {
@@ -2151,6 +2179,14 @@ pub struct QueueLane {
     /// By offset.
     #[prost(message, repeated, tag = "7")]
     pub spans: ::prost::alloc::vec::Vec<QueueSpan>,
+    #[prost(uint64, tag = "8")]
+    pub log_start: u64,
+    /// Single free records without an attempt, by offset. Each number is its difference from the one before, or from 0. Due times are
+    /// doubled, plus 1 for `run_now`.
+    #[prost(uint64, repeated, tag = "9")]
+    pub timer_offsets: ::prost::alloc::vec::Vec<u64>,
+    #[prost(sint64, repeated, tag = "10")]
+    pub timer_due_ms: ::prost::alloc::vec::Vec<i64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct QueueSpan {
@@ -2173,6 +2209,18 @@ pub struct QueueSpan {
     pub holder: ::prost::bytes::Bytes,
     #[prost(uint64, tag = "8")]
     pub grant: u64,
+    /// When it was last lent or settled.
+    #[prost(uint64, tag = "9")]
+    pub since_ms: u64,
+    #[prost(bool, tag = "10")]
+    pub shared_crash: bool,
+    #[prost(bool, tag = "11")]
+    pub run_now: bool,
+    /// Of a free span: the member that has expired with it, under `grant` and in this epoch.
+    #[prost(bytes = "bytes", tag = "12")]
+    pub lost_by: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "13")]
+    pub lost_epoch: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GroupsReply {
@@ -2185,6 +2233,11 @@ pub struct GroupsReply {
     /// CLAIM_FENCED, INVALID_ARGUMENT. Empty where the whole was refused.
     #[prost(message, repeated, tag = "3")]
     pub offsets: ::prost::alloc::vec::Vec<super::super::v1::OffsetCommitted>,
+    /// Of ControlJobs.
+    #[prost(uint64, tag = "4")]
+    pub changed: u64,
+    #[prost(uint64, tag = "5")]
+    pub running: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MisplacedGroupRequest {

@@ -3462,6 +3462,10 @@ pub struct Join {
     /// claims oblige them to commit where a new partition starts, and to report its end.
     #[prost(bool, tag = "10")]
     pub queue: bool,
+    /// The member of a queue still knows the loans of its earlier epochs. It keeps those that no other member has got, and they
+    /// count no crash. Ignored below feature level 4.
+    #[prost(bool, tag = "11")]
+    pub keeps_loans: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Heartbeat {
@@ -3610,6 +3614,10 @@ pub struct GroupUpdate {
     /// FetchOffsets returns them.
     #[prost(bool, tag = "7")]
     pub metadata_omitted: bool,
+    /// A transform has committed offsets of one of the member's topics. A member that does not transform has to leave: the records
+    /// that it commits would get no results.
+    #[prost(bool, tag = "8")]
+    pub transformed: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Claim {
@@ -3820,6 +3828,12 @@ pub struct QueuePartition {
     /// The lowest of these, or else `next`.
     #[prost(uint64, tag = "5")]
     pub first_active: u64,
+    /// The same without the records that have waited for a due time or a back-off.
+    #[prost(uint64, optional, tag = "6")]
+    pub first_undelayed: ::core::option::Option<u64>,
+    /// The earliest time at which one of those became due; 0: there is none.
+    #[prost(uint64, tag = "7")]
+    pub due_since_ms: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DescribeGroupRequest {
@@ -3916,6 +3930,28 @@ pub struct ExchangeRequest {
     /// Of the newest response that the member has. AwaitLoans does not wait if the member has a higher grant.
     #[prost(uint64, tag = "8")]
     pub revision: u64,
+    /// Absent, or below feature level 4: what is due is lent first, and a member holds one record with a crash at most.
+    #[prost(message, optional, tag = "9")]
+    pub policy: ::core::option::Option<LendingPolicy>,
+}
+/// Which records a member wants.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LendingPolicy {
+    /// While records wait for their first attempt, the member holds at most so many that have had one.
+    #[prost(uint32, tag = "1")]
+    pub retry_slots: u32,
+    /// A record that one more crash would take to this number is lent alone. 0: one record with a crash at most.
+    #[prost(uint32, tag = "2")]
+    pub crashes_max: u32,
+    /// New records are lent from these ranges first, because the member has fetched them.
+    #[prost(message, repeated, tag = "3")]
+    pub cached: ::prost::alloc::vec::Vec<JobRange>,
+    /// The member still handles records that it has lost, so it can take none alone.
+    #[prost(bool, tag = "4")]
+    pub busy: bool,
+    /// No record is lent for its first attempt. The coordinator sets it while it has no memory for further failures.
+    #[prost(bool, tag = "5")]
+    pub retries_only: bool,
 }
 /// What became of the offsets `start..end`. It counts only for those that the member holds under this grant.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3939,7 +3975,7 @@ pub mod settlement {
     pub enum Outcome {
         #[prost(bool, tag = "6")]
         Done(bool),
-        /// The attempt has failed. The next one follows after this pause.
+        /// The attempt has failed. The next one follows after this pause. With 2^64 - 1, here or in `due_ms`, the record is parked.
         #[prost(uint64, tag = "7")]
         FailedMs(u64),
         /// The same, and `failing_ms` begins again.
@@ -3969,6 +4005,9 @@ pub struct PartitionEnd {
     /// Of the leader that has said so. Only a newer leader can lower the end.
     #[prost(uint64, tag = "5")]
     pub leader_epoch: u64,
+    /// Unfinished records below it are dropped. 0: unknown. Ignored below feature level 4.
+    #[prost(uint64, tag = "6")]
+    pub log_start: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ExchangeResponse {
@@ -3985,6 +4024,15 @@ pub struct ExchangeResponse {
     /// Cluster time, Unix milliseconds.
     #[prost(uint64, tag = "5")]
     pub time_ms: u64,
+    /// The queue has feature level 4, so an operator can free a parked record.
+    #[prost(bool, tag = "6")]
+    pub can_park: bool,
+    /// For a member with a policy: it asks the leaders for the bounds of these partitions, and reports them under these claim epochs.
+    #[prost(message, repeated, tag = "7")]
+    pub polls: ::prost::alloc::vec::Vec<PartitionEnd>,
+    /// The log starts of the request have dropped the unfinished records among these offsets.
+    #[prost(message, repeated, tag = "8")]
+    pub dropped: ::prost::alloc::vec::Vec<JobRange>,
 }
 /// The offsets `start..end`, lent to one member. It handles each of them once for each grant.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4008,6 +4056,158 @@ pub struct Loan {
     /// The time since the first failure.
     #[prost(uint64, optional, tag = "8")]
     pub failing_ms: ::core::option::Option<u64>,
+    /// At the last crash, the member held other records too.
+    #[prost(bool, tag = "9")]
+    pub shared_crash: bool,
+    /// An operator wants them to run, whatever their `qute-deliver-at` says.
+    #[prost(bool, tag = "10")]
+    pub run_now: bool,
+}
+/// The offsets `start..end` of a partition.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JobRange {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub topic_id: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    #[prost(uint64, tag = "3")]
+    pub start: u64,
+    #[prost(uint64, tag = "4")]
+    pub end: u64,
+}
+/// Unfinished jobs with the same state and history. Times are cluster time in Unix milliseconds, or 0.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Jobs {
+    #[prost(message, optional, tag = "1")]
+    pub range: ::core::option::Option<JobRange>,
+    #[prost(enumeration = "JobState", tag = "2")]
+    pub state: i32,
+    #[prost(uint32, tag = "3")]
+    pub attempts: u32,
+    #[prost(uint32, tag = "4")]
+    pub crashes: u32,
+    /// The end of their delay or back-off.
+    #[prost(uint64, tag = "5")]
+    pub due_ms: u64,
+    /// Since when they are due (ready), held (running), failing (retrying) or parked. 0: since they were written.
+    #[prost(uint64, tag = "6")]
+    pub since_ms: u64,
+    /// The worker of running jobs.
+    #[prost(bytes = "bytes", tag = "7")]
+    pub member_id: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DescribeQueueRequest {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    /// The log start and the high watermark of each partition. Without them, counts are as old as the last report of a worker.
+    #[prost(message, repeated, tag = "2")]
+    pub bounds: ::prost::alloc::vec::Vec<JobRange>,
+    /// Lists up to so many items, and 10,000 at most.
+    #[prost(uint32, tag = "3")]
+    pub limit: u32,
+    /// Lists only this state.
+    #[prost(enumeration = "JobState", tag = "4")]
+    pub state: i32,
+    /// The list goes on behind this range.
+    #[prost(message, optional, tag = "5")]
+    pub after: ::core::option::Option<JobRange>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JobCount {
+    #[prost(enumeration = "JobState", tag = "1")]
+    pub state: i32,
+    #[prost(uint64, tag = "2")]
+    pub jobs: u64,
+    /// The earliest `since_ms` above 0; of scheduled jobs, the earliest due time.
+    #[prost(uint64, tag = "3")]
+    pub since_ms: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DescribeQueueResponse {
+    /// UNKNOWN_GROUP; INVALID_ARGUMENT if the group is no queue.
+    #[prost(message, optional, tag = "1")]
+    pub error: ::core::option::Option<Error>,
+    /// One for each state.
+    #[prost(message, repeated, tag = "2")]
+    pub counts: ::prost::alloc::vec::Vec<JobCount>,
+    /// By topic id, partition and offset.
+    #[prost(message, repeated, tag = "3")]
+    pub jobs: ::prost::alloc::vec::Vec<Jobs>,
+    /// The list has more items.
+    #[prost(bool, tag = "4")]
+    pub more: bool,
+    /// Of each partition with ready jobs that were never delayed: the lowest one. Its broker time is its age.
+    #[prost(message, repeated, tag = "5")]
+    pub oldest_ready: ::prost::alloc::vec::Vec<JobRange>,
+    /// Of each partition: its log start and its end, as far as they count for this answer.
+    #[prost(message, repeated, tag = "6")]
+    pub bounds: ::prost::alloc::vec::Vec<JobRange>,
+    #[prost(message, optional, tag = "7")]
+    pub totals: ::core::option::Option<QueueTotals>,
+    /// 0: it is not paused.
+    #[prost(uint64, tag = "8")]
+    pub paused_since_ms: u64,
+    /// It lends no new jobs, because too many are unfinished.
+    #[prost(bool, tag = "9")]
+    pub full: bool,
+    #[prost(uint32, tag = "10")]
+    pub workers: u32,
+    /// Cluster time.
+    #[prost(uint64, tag = "11")]
+    pub time_ms: u64,
+    /// Running or retrying jobs whose last attempt has failed or crashed, and the first such failure.
+    #[prost(uint64, tag = "12")]
+    pub failing: u64,
+    #[prost(uint64, tag = "13")]
+    pub failing_since_ms: u64,
+}
+/// What a queue has done at feature level 4. Times are cluster time, or 0.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QueueTotals {
+    /// Jobs that were acknowledged or became dead letters.
+    #[prost(uint64, tag = "1")]
+    pub finished: u64,
+    #[prost(uint64, tag = "2")]
+    pub finished_ms: u64,
+    /// Unfinished jobs whose records were deleted.
+    #[prost(uint64, tag = "3")]
+    pub dropped: u64,
+    #[prost(uint64, tag = "4")]
+    pub dropped_ms: u64,
+    #[prost(uint64, tag = "5")]
+    pub cancelled: u64,
+    #[prost(uint64, tag = "6")]
+    pub failed_attempts: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ControlQueueRequest {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(enumeration = "QueueAction", tag = "2")]
+    pub action: i32,
+    /// 4,096 at most, which do not overlap.
+    #[prost(message, repeated, tag = "3")]
+    pub ranges: ::prost::alloc::vec::Vec<JobRange>,
+    /// Only the jobs in this state.
+    #[prost(enumeration = "JobState", tag = "4")]
+    pub state: i32,
+    /// As in DescribeQueueRequest. Offsets beyond the known end are not changed.
+    #[prost(message, repeated, tag = "5")]
+    pub bounds: ::prost::alloc::vec::Vec<JobRange>,
+    /// In the order of DescribeQueue; 10,000 at most.
+    #[prost(message, repeated, tag = "6")]
+    pub restored: ::prost::alloc::vec::Vec<Jobs>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ControlQueueResponse {
+    #[prost(message, optional, tag = "1")]
+    pub error: ::core::option::Option<Error>,
+    #[prost(uint64, tag = "2")]
+    pub changed: u64,
+    /// Jobs that were left alone, because a worker holds them.
+    #[prost(uint64, tag = "3")]
+    pub running: u64,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -4039,6 +4239,92 @@ impl GroupState {
             "GROUP_STATE_EMPTY" => Some(Self::Empty),
             "GROUP_STATE_REBALANCING" => Some(Self::Rebalancing),
             "GROUP_STATE_STABLE" => Some(Self::Stable),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum JobState {
+    Unspecified = 0,
+    /// It waits for a worker and its first attempt. So does a delayed job that no worker has seen yet.
+    Ready = 1,
+    /// A worker holds it.
+    Running = 2,
+    /// It waits for its `qute-deliver-at`.
+    Scheduled = 3,
+    /// It has had an attempt, and waits for its back-off or for a worker.
+    Retrying = 4,
+    /// It can be neither done nor a dead letter, and waits for an operator.
+    Parked = 5,
+}
+impl JobState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "JOB_STATE_UNSPECIFIED",
+            Self::Ready => "JOB_STATE_READY",
+            Self::Running => "JOB_STATE_RUNNING",
+            Self::Scheduled => "JOB_STATE_SCHEDULED",
+            Self::Retrying => "JOB_STATE_RETRYING",
+            Self::Parked => "JOB_STATE_PARKED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "JOB_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "JOB_STATE_READY" => Some(Self::Ready),
+            "JOB_STATE_RUNNING" => Some(Self::Running),
+            "JOB_STATE_SCHEDULED" => Some(Self::Scheduled),
+            "JOB_STATE_RETRYING" => Some(Self::Retrying),
+            "JOB_STATE_PARKED" => Some(Self::Parked),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum QueueAction {
+    Unspecified = 0,
+    /// Nothing more is lent. Running jobs go on.
+    Pause = 1,
+    Resume = 2,
+    /// The jobs are due at once. Parked ones begin again with their first attempt.
+    RunNow = 3,
+    /// The jobs are finished without running.
+    Cancel = 4,
+    /// For a group without members, which is created or made a queue: within each of `ranges`, only `restored` are unfinished. A
+    /// range that begins at 0 replaces its partition's state, and any other one has to begin where the last one has ended.
+    Restore = 5,
+}
+impl QueueAction {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "QUEUE_ACTION_UNSPECIFIED",
+            Self::Pause => "QUEUE_ACTION_PAUSE",
+            Self::Resume => "QUEUE_ACTION_RESUME",
+            Self::RunNow => "QUEUE_ACTION_RUN_NOW",
+            Self::Cancel => "QUEUE_ACTION_CANCEL",
+            Self::Restore => "QUEUE_ACTION_RESTORE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "QUEUE_ACTION_UNSPECIFIED" => Some(Self::Unspecified),
+            "QUEUE_ACTION_PAUSE" => Some(Self::Pause),
+            "QUEUE_ACTION_RESUME" => Some(Self::Resume),
+            "QUEUE_ACTION_RUN_NOW" => Some(Self::RunNow),
+            "QUEUE_ACTION_CANCEL" => Some(Self::Cancel),
+            "QUEUE_ACTION_RESTORE" => Some(Self::Restore),
             _ => None,
         }
     }
@@ -4381,6 +4667,56 @@ pub mod groups_client {
             req.extensions_mut().insert(GrpcMethod::new("qute.v1.Groups", "AwaitLoans"));
             self.inner.unary(req, path, codec).await
         }
+        /// Counts and lists the jobs of a queue. Needs feature level 4.
+        pub async fn describe_queue(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DescribeQueueRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeQueueResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/qute.v1.Groups/DescribeQueue",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("qute.v1.Groups", "DescribeQueue"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Pauses or resumes a queue, or changes its jobs. Any call may be repeated. Needs feature level 4.
+        pub async fn control_queue(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ControlQueueRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ControlQueueResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/qute.v1.Groups/ControlQueue",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("qute.v1.Groups", "ControlQueue"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -4482,6 +4818,28 @@ pub mod groups_server {
             request: tonic::Request<super::ExchangeRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ExchangeResponse>,
+            tonic::Status,
+        > {
+            let _ = request;
+            Err(tonic::Status::unimplemented(""))
+        }
+        /// Counts and lists the jobs of a queue. Needs feature level 4.
+        async fn describe_queue(
+            &self,
+            request: tonic::Request<super::DescribeQueueRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeQueueResponse>,
+            tonic::Status,
+        > {
+            let _ = request;
+            Err(tonic::Status::unimplemented(""))
+        }
+        /// Pauses or resumes a queue, or changes its jobs. Any call may be repeated. Needs feature level 4.
+        async fn control_queue(
+            &self,
+            request: tonic::Request<super::ControlQueueRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ControlQueueResponse>,
             tonic::Status,
         > {
             let _ = request;
@@ -5014,6 +5372,96 @@ pub mod groups_server {
                     };
                     Box::pin(fut)
                 }
+                "/qute.v1.Groups/DescribeQueue" => {
+                    #[allow(non_camel_case_types)]
+                    struct DescribeQueueSvc<T: Groups>(pub Arc<T>);
+                    impl<
+                        T: Groups,
+                    > tonic::server::UnaryService<super::DescribeQueueRequest>
+                    for DescribeQueueSvc<T> {
+                        type Response = super::DescribeQueueResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DescribeQueueRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Groups>::describe_queue(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DescribeQueueSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/qute.v1.Groups/ControlQueue" => {
+                    #[allow(non_camel_case_types)]
+                    struct ControlQueueSvc<T: Groups>(pub Arc<T>);
+                    impl<
+                        T: Groups,
+                    > tonic::server::UnaryService<super::ControlQueueRequest>
+                    for ControlQueueSvc<T> {
+                        type Response = super::ControlQueueResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ControlQueueRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Groups>::control_queue(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ControlQueueSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 _ => {
                     Box::pin(async move {
                         let mut response = http::Response::new(
@@ -5299,6 +5747,9 @@ pub struct OffsetAnswer {
     /// For `age_of`: how long ago the record was stored, by cluster time; 0 at the high watermark.
     #[prost(uint64, tag = "5")]
     pub age_ms: u64,
+    /// The size of the leader's segments, without preallocated blocks; absent if not reported.
+    #[prost(uint64, optional, tag = "6")]
+    pub size_bytes: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TrimRequest {

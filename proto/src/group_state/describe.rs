@@ -38,6 +38,7 @@ impl Group {
             claims,
             assign: None,
             metadata_omitted: false,
+            transformed: self.is_transformed_for(member),
         })
     }
 

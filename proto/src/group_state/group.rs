@@ -122,8 +122,23 @@ impl Group {
         let member = Member::from_join(request.unwrap_or(&Default::default()))?;
         let is_queue = request.is_some_and(|it| it.queue);
         self.check_kind(is_queue)?;
+        let (membership, keeps_loans) = (
+            (member.id, member.epoch),
+            request.is_some_and(|it| it.keeps_loans),
+        );
         if let Some(index) = self.members.index_of(member.id) {
-            return self.rejoin(index, member, at);
+            let was_earlier = self
+                .members
+                .at(index)
+                .is_some_and(|it| it.epoch < member.epoch);
+            let reply = self.rejoin(index, member, at)?;
+            match &mut self.queue {
+                // A late join can have brought it back under the epoch in which it has expired.
+                Some(queue) if keeps_loans && queue.has_level_4() => queue.reclaim(membership),
+                _ if was_earlier => self.free_loans(index, Departure::Rejoin, at),
+                _ => {}
+            }
+            return Ok(reply);
         }
         let holder = self.members.by_instance(&member.instance);
         let predecessor = match holder {
@@ -147,6 +162,9 @@ impl Group {
                 self.empty_since_ms = 0;
                 if is_queue {
                     self.become_queue();
+                }
+                if let Some(queue) = self.queue.as_mut().filter(|_| keeps_loans) {
+                    queue.reclaim(membership);
                 }
                 self.raise_generation(at);
             }
@@ -192,7 +210,7 @@ impl Group {
         };
         let is_same_epoch = (before.id, before.epoch) == (member.id, member.epoch);
         let is_same_subscription = before.topics == member.topics;
-        if !is_same_epoch {
+        if before.id != member.id {
             self.free_loans(index, Departure::Crash, at);
         }
         self.members.replace(index, member);

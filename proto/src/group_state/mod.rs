@@ -45,15 +45,15 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use crate::group::check_name;
-use crate::internal::GroupsReply;
 use crate::internal::groups_command::Command;
+use crate::internal::{GroupsReply, SweepOffsets};
 use crate::v1::{self, ErrorCode};
 
 pub use checkpoint::CheckpointError;
 pub use group::Group;
 pub use members::{Member, SubscribedTopic};
-pub use offsets::{commit_of, final_offset};
-pub use partitions::PartitionState;
+pub use offsets::{commit_of, final_offset, transform_refusal};
+pub use partitions::{PartitionState, has_plan};
 use refusal::{refuse, refused_reply};
 
 /// The position and the time of the log entry that is being applied.
@@ -203,13 +203,22 @@ impl Groups {
                 let name = it.request.as_ref().map_or("", |request| &request.group);
                 self.edit(name, changed, |group| group.exchange(&it, at))
             }
+            Command::ControlJobs(it) => {
+                let request = it.request.unwrap_or_default();
+                if request.action() != v1::QueueAction::Restore {
+                    self.existing(&request.group)?;
+                }
+                self.edit_or_create(&request.group, at, changed, |group| {
+                    group.control_jobs(&request, it.now_ms, at)
+                })
+            }
             Command::Remove(it) => self.remove(&it.group, changed),
             Command::Sweep(it) => {
-                self.remove_expired_offsets(it.retention_ms, at, changed);
+                self.remove_expired_offsets(&it, at, changed);
                 Ok(GroupsReply::default())
             }
             Command::ForgetTopics(it) => {
-                self.edit_all(changed, |group| {
+                self.edit_all(changed, |_, group| {
                     group.forget_topics(&it, at);
                     true
                 });
@@ -273,12 +282,12 @@ impl Groups {
     fn edit_all(
         &mut self,
         changed: &mut Vec<Arc<str>>,
-        mut change: impl FnMut(&mut Group) -> bool,
+        mut change: impl FnMut(&str, &mut Group) -> bool,
     ) {
         let totals = &mut self.totals;
         self.groups.retain(|name, group| {
             let before = GroupTotals::of(group);
-            let is_kept = change(group);
+            let is_kept = change(name, group);
             let after = if is_kept {
                 GroupTotals::of(group)
             } else {
@@ -290,6 +299,20 @@ impl Groups {
             }
             is_kept
         });
+    }
+
+    /// Counts and lists the jobs of a queue.
+    ///
+    /// # Errors
+    /// `UNKNOWN_GROUP`; `INVALID_ARGUMENT` for an ordinary group.
+    pub fn describe_queue(
+        &self,
+        request: &v1::DescribeQueueRequest,
+        now_ms: u64,
+        unfinished_max: u64,
+    ) -> Result<v1::DescribeQueueResponse, v1::Error> {
+        self.existing(&request.group)?
+            .describe_jobs(request, now_ms, unfinished_max)
     }
 
     fn existing(&self, name: &str) -> Result<&Group, v1::Error> {
@@ -326,12 +349,14 @@ impl Groups {
 
     fn remove_expired_offsets(
         &mut self,
-        retention_ms: u64,
+        sweep: &SweepOffsets,
         at: AppliedAt,
         changed: &mut Vec<Arc<str>>,
     ) {
-        self.edit_all(changed, |group| {
-            group.remove_expired_offsets(retention_ms, at);
+        self.edit_all(changed, |name, group| {
+            if !group.is_kept_by(name, sweep) {
+                group.remove_expired_offsets(sweep.retention_ms, at);
+            }
             !group.is_unused()
         });
     }

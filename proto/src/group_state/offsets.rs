@@ -11,8 +11,8 @@ use super::group::Group;
 use super::members::{MemberIndex, topic_id};
 use super::partitions::{Committed, PartitionState};
 use super::refusal::{refuse, refused_item};
-use crate::ids::{PartitionId, TopicId};
-use crate::internal::GroupsReply;
+use crate::ids::{MemberId, PartitionId, TopicId};
+use crate::internal::{GroupsReply, SweepOffsets};
 use crate::v1::{
     self, CommitOffsetsRequest, ErrorCode, OffsetCommit, OffsetCommitted, OffsetReset,
     ResetOffsetsRequest,
@@ -159,6 +159,42 @@ impl Group {
         }
     }
 
+    /// Whether a transform has committed offsets, which no reset has replaced since.
+    #[must_use]
+    pub fn is_transform(&self) -> bool {
+        self.queue.is_none() && self.partitions.has_plans()
+    }
+
+    /// Whether it has done so for a topic of this member. Programs that read other topics can share the group's name.
+    #[must_use]
+    pub fn is_transformed_for(&self, member: MemberId) -> bool {
+        self.is_transform()
+            && self.members.get(member).is_some_and(|member| {
+                let mut partitions = self.partitions.iter();
+                partitions.any(|(topic, it)| it.has_plan() && member.reads(topic))
+            })
+    }
+
+    /// Refuses a worker that would make a queue of a transform's group. Coordinators check this before they propose the join,
+    /// because stored logs have such joins.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT`.
+    pub fn check_worker(&self, join: &v1::Join) -> Result<(), v1::Error> {
+        match join.queue && self.is_transform() {
+            true => Err(transform_refusal(&join.group)),
+            false => Ok(()),
+        }
+    }
+
+    /// Whether the group's offsets outlast this sweep, however old they are. They go with their topics, and then the group does.
+    #[must_use]
+    pub fn is_kept_by(&self, name: &str, sweep: &SweepOffsets) -> bool {
+        let is_work = || self.queue.is_some() || self.is_transform() || is_of_a_command(name);
+        let is_named = || sweep.kept_groups.iter().any(|it| it == name);
+        self.partitions.committed() > 0 && (sweep.keeps_work && is_work() || is_named())
+    }
+
     /// Removes expired offsets of a group that has had no members for the retention time.
     pub(super) fn remove_expired_offsets(&mut self, retention_ms: u64, at: AppliedAt) {
         let is_expired = |since_ms: u64| at.time_ms.saturating_sub(since_ms) >= retention_ms;
@@ -182,6 +218,25 @@ impl Group {
             self.partitions.retain(|_, one| is_kept(one));
         }
     }
+}
+
+/// Whether `qute redrive` or `qute mirror` has chosen this name. That of a mirror ends with the id of its destination.
+fn is_of_a_command(name: &str) -> bool {
+    let id = name
+        .as_bytes()
+        .last_chunk::<{ uuid::fmt::Hyphenated::LENGTH }>();
+    let ends_with_id = || id.is_some_and(|it| uuid::Uuid::try_parse_ascii(it).is_ok());
+    name.starts_with("qute-redrive") || name.starts_with("mirror-") && ends_with_id()
+}
+
+/// What a worker or an ordinary member is told in the group of a transform.
+#[must_use]
+pub fn transform_refusal(group: &str) -> v1::Error {
+    let text = format!(
+        "group `{group}` belongs to a transform, and records that others finish in it would get no results: use another \
+         group, or stop the transform and free the group by `qute group reset {group} --to +0 --execute`"
+    );
+    v1::Error::new(ErrorCode::InvalidArgument, text)
 }
 
 /// The commit of a member that leaves and keeps this claim for its successor.

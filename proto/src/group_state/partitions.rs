@@ -30,6 +30,14 @@ impl Committed<'_> {
     }
 }
 
+/// Whether the metadata of a commit have the plan of a transform (S32). Applied commands depend on it, so it must not change.
+#[must_use]
+pub fn has_plan(metadata: &str) -> bool {
+    let field = |name: &str| metadata.split(';').find_map(|it| it.strip_prefix(name));
+    let is_number = |name| field(name).is_some_and(|it| it.parse::<u64>().is_ok());
+    is_number("writer=") && is_number("limit=") && field("out=").is_some()
+}
+
 /// Boxed once more, because a thin pointer is smaller and most commits have no metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Metadata(Box<str>);
@@ -159,6 +167,10 @@ impl PartitionState {
         };
     }
 
+    pub(super) fn has_plan(&self) -> bool {
+        self.metadata.as_deref().is_some_and(|it| has_plan(&it.0))
+    }
+
     fn metadata_bytes(&self) -> usize {
         let bytes = |it: &Metadata| size_of::<Metadata>() + it.0.len();
         self.metadata.as_deref().map_or(0, bytes)
@@ -178,6 +190,7 @@ struct PartitionTotals {
     partitions: usize,
     committed: usize,
     metadata_bytes: usize,
+    plans: usize,
 }
 
 impl PartitionTotals {
@@ -185,6 +198,7 @@ impl PartitionTotals {
         self.partitions += 1;
         self.committed += usize::from(partition.offset != NO_OFFSET);
         self.metadata_bytes += partition.metadata_bytes();
+        self.plans += usize::from(partition.has_plan());
     }
 }
 
@@ -200,7 +214,9 @@ impl PartitionEntry<'_> {
         let Self { partition, totals } = self;
         let is_new = partition.offset == NO_OFFSET;
         let before = partition.metadata_bytes();
+        totals.plans -= usize::from(partition.has_plan());
         partition.set_offset(committed);
+        totals.plans += usize::from(partition.has_plan());
         totals.committed += usize::from(is_new);
         totals.metadata_bytes =
             totals.metadata_bytes.saturating_sub(before) + partition.metadata_bytes();
@@ -239,6 +255,7 @@ impl PartitionEntry<'_> {
             return;
         }
         totals.committed = totals.committed.saturating_sub(1);
+        totals.plans -= usize::from(partition.has_plan());
         totals.metadata_bytes = totals
             .metadata_bytes
             .saturating_sub(partition.metadata_bytes());
@@ -371,6 +388,11 @@ impl PartitionTable {
         self.iter_mut()
             .for_each(|(_, partition)| partition.metadata = None);
         self.totals.metadata_bytes = 0;
+        self.totals.plans = 0;
+    }
+
+    pub(super) fn has_plans(&self) -> bool {
+        self.totals.plans > 0
     }
 
     pub(super) fn has_topic(&self, topic: TopicId) -> bool {

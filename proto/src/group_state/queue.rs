@@ -29,7 +29,7 @@ impl Group {
     pub fn worker(&self, request: &v1::ExchangeRequest) -> Result<(&Queue, &Member), v1::Error> {
         let index = self.member(&request.member_id, request.member_epoch)?;
         let found = self.queue().zip(self.members.at(index));
-        found.ok_or_else(|| v1::Error::new(ErrorCode::InvalidArgument, "the group is no queue"))
+        found.ok_or_else(no_queue)
     }
 
     /// Whether this report would change the queue.
@@ -38,7 +38,7 @@ impl Group {
         start_of(&self.partitions, end).is_some() && self.queue().is_some_and(|it| it.is_new(end))
     }
 
-    /// Whether an exchange would lend something to this member, or store one of `ends` that might.
+    /// Whether an exchange would lend something to this member, or store one of `ends` that might, or that drops records.
     pub fn would_lend(
         &self,
         request: &v1::ExchangeRequest,
@@ -50,7 +50,8 @@ impl Group {
             let reads = |topic| member.reads(topic);
             let demand = Demand::new(member.id, request, reads, now_ms, unfinished_max);
             let moved = ends.iter().filter(|(_, end)| self.is_new_end(end));
-            queue.would_lend(&demand, moved.map(|(id, _)| *id))
+            moved.clone().any(|(_, end)| queue.would_drop(end))
+                || queue.would_lend(&demand, moved.map(|(id, _)| *id))
         })
     }
 
@@ -85,6 +86,9 @@ impl Group {
         let request = command.request.as_ref().unwrap_or(&empty);
         let id = self.worker(request)?.1.id;
         if let Some((queue, member)) = self.queue.as_mut().zip(self.members.get(id)) {
+            if command.level_4 {
+                queue.raise_to_level_4();
+            }
             let reads = |topic| member.reads(topic);
             let demand = Demand::new(id, request, reads, command.now_ms, command.unfinished_max);
             let start_of = |end: &v1::PartitionEnd| start_of(&self.partitions, end);
@@ -99,8 +103,152 @@ impl Group {
 
     pub(super) fn free_loans(&mut self, index: MemberIndex, how: Departure, at: AppliedAt) {
         if let Some((queue, member)) = self.queue.as_mut().zip(self.members.at(index)) {
-            queue.free(member.id, how, at.index);
+            queue.free((member.id, member.epoch), how, at.index, at.time_ms);
+            if queue.has_level_4() {
+                self.follow_queue(at);
+            }
         }
+    }
+
+    fn follow_queue(&mut self, at: AppliedAt) {
+        for (id, offset) in self.queue.iter().flat_map(|it| it.offsets()) {
+            if let Some(entry) = self.partitions.entry(id.topic, id.partition) {
+                entry.move_offset(offset, at.time_ms);
+            }
+        }
+    }
+
+    /// The offsets among which the ends of this request drop records.
+    #[must_use]
+    pub fn dropped_by(&self, request: &v1::ExchangeRequest) -> Vec<v1::JobRange> {
+        let new = request.ends.iter().filter(|it| self.is_new_end(it));
+        new.filter_map(|it| self.queue()?.dropped_by(it)).collect()
+    }
+
+    /// The partitions whose bounds a member can report, each with its claim epoch.
+    pub fn polls(&self, member: &Member) -> impl Iterator<Item = v1::PartitionEnd> {
+        let read = self
+            .partitions
+            .iter()
+            .filter(|(topic, it)| it.committed().is_some() && member.reads(*topic));
+        read.map(|(topic, it)| v1::PartitionEnd {
+            topic_id: topic.to_wire(),
+            partition: it.number(),
+            claim_epoch: it.claim_epoch,
+            ..v1::PartitionEnd::default()
+        })
+    }
+
+    pub(super) fn describe_jobs(
+        &self,
+        request: &v1::DescribeQueueRequest,
+        now_ms: u64,
+        unfinished_max: u64,
+    ) -> Result<v1::DescribeQueueResponse, v1::Error> {
+        let queue = self.queue().ok_or_else(no_queue)?;
+        let committed = self.partitions.iter().filter_map(|(topic, it)| {
+            Some((
+                PartitionId {
+                    topic,
+                    partition: it.number(),
+                },
+                it.committed()?.offset,
+            ))
+        });
+        Ok(v1::DescribeQueueResponse {
+            full: queue.unfinished() >= unfinished_max,
+            workers: self.members.iter().map(|_| 1).sum(),
+            ..queue.describe(request, committed, now_ms)
+        })
+    }
+
+    pub(super) fn control_jobs(
+        &mut self,
+        request: &v1::ControlQueueRequest,
+        now_ms: u64,
+        at: AppliedAt,
+    ) -> Result<GroupsReply, v1::Error> {
+        let mut reply = GroupsReply::default();
+        if request.action() == v1::QueueAction::Restore {
+            self.restore_jobs(request, now_ms, at)?;
+        } else {
+            let before = BTreeMap::from_iter(self.queue.iter().flat_map(|it| it.nexts()));
+            let committed = |id: PartitionId| {
+                Some(
+                    self.partitions
+                        .get(id.topic, id.partition)?
+                        .committed()?
+                        .offset,
+                )
+            };
+            let done = self
+                .queue
+                .as_mut()
+                .ok_or_else(no_queue)?
+                .control(request, committed, now_ms);
+            (reply.changed, reply.running) = (done.changed, done.running);
+            // An earlier report of a new leader's end would look like a shorter log, and bring cancelled jobs back.
+            for (id, next) in Vec::from_iter(self.queue.iter().flat_map(|it| it.nexts())) {
+                if let Some(partition) = self
+                    .partitions
+                    .get_mut(id.topic, id.partition)
+                    .filter(|_| before.get(&id) != Some(&next))
+                {
+                    partition.raise_epoch();
+                    if let Some(holder) = partition.holder {
+                        self.mark_changed(holder, at);
+                    }
+                }
+            }
+        }
+        self.follow_queue(at);
+        Ok(reply)
+    }
+
+    fn restore_jobs(
+        &mut self,
+        request: &v1::ControlQueueRequest,
+        now_ms: u64,
+        at: AppliedAt,
+    ) -> Result<(), v1::Error> {
+        if !self.members.is_empty() {
+            return refuse(
+                ErrorCode::GroupNotEmpty,
+                "the group has members, which have to be stopped first",
+            );
+        }
+        if self.is_transform() {
+            return refuse(
+                ErrorCode::InvalidArgument,
+                "the group is that of a transform: delete it first",
+            );
+        }
+        if !self
+            .queue()
+            .unwrap_or(&Queue::default())
+            .can_restore(request)
+        {
+            return refuse(
+                ErrorCode::InvalidArgument,
+                "the restored jobs are out of order or outside of their ranges, or a range leaves a gap",
+            );
+        }
+        let replaced = request.ranges.iter().filter(|it| it.start == 0);
+        let offsets = replaced.map(|it| v1::OffsetReset {
+            topic_id: it.topic_id.clone(),
+            partition: it.partition,
+            offset: Some(0),
+        });
+        self.become_queue();
+        self.reset(
+            &v1::ResetOffsetsRequest {
+                offsets: offsets.collect(),
+                ..v1::ResetOffsetsRequest::default()
+            },
+            at,
+        )?;
+        self.queue.get_or_insert_default().restore(request, now_ms);
+        Ok(())
     }
 
     pub(super) fn forget_lanes(&mut self, selects: impl Fn(PartitionId) -> bool, at: AppliedAt) {
@@ -108,6 +256,10 @@ impl Group {
             queue.forget(selects, at.index);
         }
     }
+}
+
+fn no_queue() -> v1::Error {
+    v1::Error::new(ErrorCode::InvalidArgument, "the group is no queue")
 }
 
 /// The committed offset, if the end was reported under the partition's latest claim. An older report could undo a reset.

@@ -3,33 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-/// Unfinished offsets that have the same history. The first one is the key under which the span is kept.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Span {
-    pub(super) end: u64,
-    pub(super) attempts: u32,
-    pub(super) crashes: u32,
-    /// 0: it is not failing.
-    pub(super) failing_since_ms: u64,
-}
+use super::span::{Span, Waiting};
+use super::timers::{Timer, Timers};
 
-impl Span {
-    /// The same history for offsets up to `end`.
-    pub(super) fn until(self, end: u64) -> Self {
-        Self { end, ..self }
-    }
-
-    /// The same history under a clock that was set back.
-    pub(super) fn set_back(mut self, by_ms: u64) -> Self {
-        if self.failing_since_ms > 0 {
-            self.failing_since_ms = self.failing_since_ms.saturating_sub(by_ms).max(1);
-        }
-        self
-    }
-}
-
-/// Free spans by their due time and their first offset.
-pub(super) type FreeSpans = BTreeMap<(u64, u64), Span>;
+/// The memory of a span, with the unused half of the trees' nodes.
+const SPAN_BYTES: usize = 224;
+pub(super) const ALL: Range<u64> = 0..u64::MAX;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Lane {
@@ -39,104 +18,141 @@ pub(super) struct Lane {
     pub(super) end: u64,
     /// Of the leader that has named the end.
     pub(super) leader_epoch: u64,
-    /// The first offsets of all spans, free or held.
-    pub(super) starts: BTreeSet<u64>,
-    /// Those without a crash.
-    pub(super) ordinary: FreeSpans,
-    pub(super) suspects: FreeSpans,
+    /// No free record is below it.
+    pub(super) log_start: u64,
+    /// The first offsets of the spans that members hold.
+    pub(super) held: BTreeSet<u64>,
+    /// The free spans that are no timers.
+    spans: BTreeMap<u64, Span>,
+    /// Their due times and first offsets.
+    due: BTreeSet<(Waiting, u64, u64)>,
+    pub(super) timers: Timers,
 }
 
 impl Lane {
+    pub(super) fn at(next: u64) -> Self {
+        Self {
+            next,
+            ..Self::default()
+        }
+    }
+
     /// The lowest unfinished offset.
     pub(super) fn offset(&self) -> u64 {
-        self.starts.first().copied().unwrap_or(self.next)
+        let firsts = self
+            .held
+            .first()
+            .into_iter()
+            .chain(self.spans.keys().next());
+        firsts
+            .copied()
+            .chain(self.timers.lowest())
+            .min()
+            .unwrap_or(self.next)
     }
 
-    pub(super) fn put_free(&mut self, start: u64, span: Span, due_ms: u64) {
-        self.starts.insert(start);
-        self.spans_mut(span.crashes > 0)
-            .insert((due_ms, start), span);
+    pub(super) fn bytes(&self) -> usize {
+        2 * size_of::<Self>()
+            + (self.spans.len() + self.held.len()) * SPAN_BYTES
+            + self.timers.bytes()
     }
 
-    /// Makes all times earlier.
-    pub(super) fn set_back(&mut self, by_ms: u64) {
-        for spans in [&mut self.ordinary, &mut self.suspects] {
-            let earlier = std::mem::take(spans)
-                .into_iter()
-                .map(|((due_ms, start), span)| {
-                    ((due_ms.saturating_sub(by_ms), start), span.set_back(by_ms))
-                });
-            *spans = earlier.collect();
+    pub(super) fn put_free(&mut self, start: u64, span: Span) {
+        if let Some(timer) = Timer::of(start, &span) {
+            self.timers.insert(timer);
+        } else if start < span.end {
+            self.due.insert((span.waiting(), span.due_ms, start));
+            self.spans.insert(start, span);
         }
     }
 
-    fn spans_mut(&mut self, are_suspects: bool) -> &mut FreeSpans {
-        match are_suspects {
-            true => &mut self.suspects,
-            false => &mut self.ordinary,
-        }
+    /// The free spans that end above this offset, without the timers.
+    pub(super) fn spans_from(&self, offset: u64) -> impl Iterator<Item = (u64, Span)> {
+        let before = self
+            .spans
+            .range(..offset)
+            .next_back()
+            .filter(|(_, it)| it.end > offset);
+        before
+            .into_iter()
+            .chain(self.spans.range(offset..))
+            .map(|(start, span)| (*start, *span))
     }
 
-    /// Each with its due time and its first offset.
-    pub(super) fn free(&self) -> impl Iterator<Item = (u64, u64, &Span)> {
-        let spans = self.ordinary.iter().chain(&self.suspects);
-        spans.map(|(&(due_ms, start), span)| (due_ms, start, span))
-    }
-
-    pub(super) fn has_due(&self, suspect: bool, now_ms: u64) -> bool {
-        let spans = if suspect {
-            &self.suspects
-        } else {
-            &self.ordinary
-        };
-        spans
-            .keys()
-            .next()
-            .is_some_and(|(due_ms, _)| *due_ms <= now_ms)
-    }
-
-    /// Takes up to so many records of the span that has been due longest. Its start stays listed.
-    pub(super) fn take_due(
-        &mut self,
-        suspect: bool,
-        records: u64,
-        now_ms: u64,
-    ) -> Option<(u64, Span)> {
-        if records == 0 || !self.has_due(suspect, now_ms) {
-            return None;
-        }
-        let ((due_ms, start), span) = self.spans_mut(suspect).pop_first()?;
-        let end = span.end.min(start.saturating_add(records));
-        if end < span.end {
-            self.put_free(end, span, due_ms);
-        }
-        Some((start, span.until(end)))
-    }
-
-    /// Takes up to so many records that were never lent.
-    pub(super) fn take_new(&mut self, records: u64) -> Option<(u64, Span)> {
-        let (start, end) = (self.next, self.end.min(self.next.saturating_add(records)));
-        (start < end).then(|| {
-            self.next = end;
-            (start, Span::default().until(end))
+    /// The same with the timers, in the order of their offsets.
+    pub(super) fn free_from(&self, offset: u64) -> impl Iterator<Item = (u64, Span)> {
+        let mut spans = self.spans_from(offset).peekable();
+        let mut timers = self.timers.from(offset).peekable();
+        std::iter::from_fn(move || {
+            let timer =
+                timers.next_if(|it| spans.peek().is_none_or(|(start, _)| it.offset < *start));
+            timer
+                .map(|it| (it.offset, it.span()))
+                .or_else(|| spans.next())
         })
     }
 
-    /// Drops the free records outside of this range, and returns their number.
-    pub(super) fn clip(&mut self, kept: &Range<u64>) -> u64 {
-        let is_cut =
-            |&(_, start): &(u64, u64), span: &mut Span| start < kept.start || span.end > kept.end;
-        let mut cut: Vec<_> = self.ordinary.extract_if(.., is_cut).collect();
-        cut.extend(self.suspects.extract_if(.., is_cut));
-        let mut dropped = 0;
-        for ((due_ms, start), span) in cut {
-            self.starts.remove(&start);
-            let rest = start.max(kept.start)..span.end.min(kept.end);
-            dropped += span.end - start - rest.end.saturating_sub(rest.start);
-            if !rest.is_empty() {
-                self.put_free(rest.start, span.until(rest.end), due_ms);
+    /// The spans of a kind that are due, the longest first, without the timers.
+    pub(super) fn due(&self, waiting: Waiting, now_ms: u64) -> impl Iterator<Item = (u64, Span)> {
+        let due = self
+            .due
+            .range((waiting, 0, 0)..=(waiting, now_ms, u64::MAX));
+        due.filter_map(|(.., start)| Some((*start, *self.spans.get(start)?)))
+    }
+
+    /// The due time, the start and the end of the span of a kind that has been due longest.
+    pub(super) fn first_due(&self, waiting: Waiting, now_ms: u64) -> Option<(u64, u64, u64)> {
+        let timer = self
+            .timers
+            .first()
+            .filter(|it| waiting == Waiting::FirstAttempt && it.0 <= now_ms);
+        let span = self
+            .due(waiting, now_ms)
+            .take(1)
+            .map(|(start, it)| (it.due_ms, start, it.end));
+        span.chain(timer.map(|(due_ms, offset)| (due_ms, offset, offset + 1)))
+            .min()
+    }
+
+    /// Removes the selected free records of these offsets.
+    pub(super) fn extract<S: Fn(&Span) -> bool>(
+        &mut self,
+        offsets: Range<u64>,
+        selects: S,
+    ) -> impl Iterator<Item = (u64, Span)> + use<S> {
+        let timers = self.timers.extract(&offsets, |it| selects(&it.span()));
+        let touched = self
+            .spans_from(offsets.start)
+            .take_while(|(start, _)| offsets.start.max(*start) < offsets.end);
+        let mut spans = Vec::from_iter(touched.filter(|(_, it)| selects(it)));
+        for (start, span) in &mut spans {
+            self.spans.remove(start);
+            self.due.remove(&(span.waiting(), span.due_ms, *start));
+            let within = offsets.start.max(*start)..offsets.end.min(span.end);
+            for rest in [*start..within.start, within.end..span.end] {
+                if !rest.is_empty() {
+                    self.put_free(rest.start, span.until(rest.end));
+                }
             }
+            (*start, span.end) = (within.start, within.end);
         }
-        dropped
+        spans
+            .into_iter()
+            .chain(timers.into_iter().map(|it| (it.offset, it.span())))
+    }
+
+    /// Drops the free records of these offsets, and returns their number.
+    pub(super) fn remove(&mut self, offsets: Range<u64>) -> u64 {
+        self.extract(offsets, |_| true)
+            .map(|(start, it)| it.end - start)
+            .sum()
+    }
+
+    /// How many records that were never lent are below this log start. The offsets that a recreated partition leaves out had none.
+    pub(super) fn new_below(&self, log_start: u64) -> u64 {
+        match log_start.saturating_sub(self.next) {
+            gap if gap >> 40 > 0 => self.end.saturating_sub(self.next),
+            gap => gap,
+        }
     }
 }

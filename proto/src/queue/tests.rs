@@ -1,9 +1,10 @@
-//! The queue against a model that keeps each record by itself.
+//! The queue at feature level 3 against a model that keeps each record by itself.
 
 use proptest::prelude::*;
 use uuid::Uuid;
 
 use super::*;
+use crate::v1::settlement::Outcome;
 
 const TOPIC: TopicId = TopicId(Uuid::from_u128(9));
 const LIMIT: u64 = 12;
@@ -158,6 +159,8 @@ impl Model {
             claim_epoch: 1,
             high_watermark,
             leader_epoch,
+            // Feature level 3 ignores it.
+            log_start: high_watermark,
         };
         let request = v1::ExchangeRequest {
             ends: vec![end.clone()],
@@ -210,7 +213,8 @@ impl Model {
                 self.report(partition);
             }
             Step::Depart(who, how) => {
-                self.queue.free(member(who), how, self.index);
+                self.queue
+                    .free((member(who), 1), how, self.index, self.now_ms);
                 for job in self.jobs.values_mut() {
                     if job.holder.take_if(|it| it.0 == who).is_some() && how == Departure::Crash {
                         (job.attempts, job.crashes) = (job.attempts + 1, job.crashes + 1);

@@ -6,7 +6,9 @@ use anyhow::{Context, Result, bail, ensure};
 use qute_client::group::OffsetCommit;
 use qute_client::{Error, ProducerConfig, Record};
 use qute_e2e::cluster::Cluster;
+use qute_e2e::command::Qute;
 use qute_e2e::groups::{Crew, Plan};
+use qute_e2e::wait;
 
 use crate::bins;
 
@@ -93,6 +95,36 @@ async fn groups_and_members_beyond_their_limits_are_refused_by_name() -> Result<
     crew("a")?.wait_stable(2, 4).await?;
     for member in [first, also, second] {
         member.leave().await?;
+    }
+    cluster.stop()
+}
+
+#[test]
+fn first_member_or_worker_says_that_the_coordinator_has_no_quorum() -> Result<()> {
+    let mut cluster = Cluster::start(&bins(), 3)?;
+    cluster.create_topic(TOPIC, 1, 3)?;
+    cluster
+        .qute(["consume", TOPIC, "-e", "-g", "earlier"])
+        .run()?
+        .ok()?;
+    cluster.node(1)?.kill()?;
+    cluster.node(2)?.kill()?;
+    let mut waiting = Vec::new();
+    for line in ["work t -g g -- true", "work t -q q -- true"] {
+        let log = tempfile::NamedTempFile::new()?;
+        let shell = Qute::new("/bin/sh".as_ref()).args(["-c", r#"exec "$@" 2>"$0""#]);
+        let qute = shell
+            .args([log.path(), &bins().qute])
+            .args(["-b", &cluster.bootstrap()]);
+        waiting.push((log, qute.args(line.split(' ')).spawn()?));
+    }
+    for (log, _running) in waiting {
+        let said = wait::until("the cause", wait::LONG, || {
+            let said = std::fs::read_to_string(&log)?;
+            let has_cause = said.contains("coordinator has no quorum") || said.contains("crashed");
+            Ok(has_cause.then_some(said))
+        })?;
+        ensure!(!said.contains("crashed"), "{said}");
     }
     cluster.stop()
 }

@@ -107,6 +107,35 @@ fn each_feature_needs_its_rules() -> Result<()> {
     alice(TRANSFORM).run()?.ok()?;
     assert_eq!(qute(&cluster, "consume out -e").run()?.text(), "A\n");
 
+    // A letter that she may not write back waits, and holds up no other.
+    cluster.create_topic("dead", 1, 1)?;
+    for topic in ["in", "out"] {
+        qute(
+            &cluster,
+            &format!("work {topic} -g h -e --retry-for 0s --dead-letters dead -- false"),
+        )
+        .run()?
+        .ok()?;
+    }
+    cluster.cert(&["client", "bob"])?;
+    for rule in [
+        "describe topic:in",
+        "write topic:out",
+        "read topic:dead",
+        "read group:qute-redrive",
+    ] {
+        qute(&cluster, &format!("acl add bob {rule}")).run()?.ok()?;
+    }
+    for written in ["wrote 1", "wrote 0"] {
+        let ended = with_certificate(&cluster, "bob", &["redrive", "dead", "--execute"])
+            .run()?
+            .expect(1)?;
+        ended
+            .says(written)?
+            .says("(0:0) cannot go to in")?
+            .says("qute-redrive.lock")?;
+    }
+
     // A batch that takes longer than any timeout at this quota is stored, and the next one has to wait for it.
     qute(&cluster, "quota set alice --in 1000").run()?.ok()?;
     alice("produce in -p 0 --expect-offset 1")

@@ -17,7 +17,7 @@ use qute_e2e::poll::LONG;
 use tokio::sync::{Barrier, Notify};
 use tokio::time::{sleep, timeout};
 
-const MS: Duration = Duration::from_millis(1);
+pub(super) const MS: Duration = Duration::from_millis(1);
 
 /// Runs each scenario in memory and with a real broker. Its topics `in`, `out` and `dead` have 1, 2 and 1 partitions.
 macro_rules! on_both {
@@ -41,6 +41,8 @@ macro_rules! on_both {
     };
 }
 
+pub(super) use on_both;
+
 on_both!(
     append_is_stored_whole_at_its_offset_or_not_at_all,
     queue_keeps_more_workers_busy_than_it_has_partitions,
@@ -54,7 +56,10 @@ on_both!(
     transform_that_cannot_store_commits_no_input_of_a_slow_handler,
 );
 
-async fn play(client: Client, scenario: impl AsyncFn(&Client) -> Result<()>) -> Result<()> {
+pub(super) async fn play(
+    client: Client,
+    scenario: impl AsyncFn(&Client) -> Result<()>,
+) -> Result<()> {
     for (name, partitions) in [("in", 1), ("out", 2), ("dead", 1)] {
         client
             .create_topic(TopicSpec::new(name).partitions(partitions))
@@ -65,11 +70,11 @@ async fn play(client: Client, scenario: impl AsyncFn(&Client) -> Result<()>) -> 
         .context("the scenario hangs")?
 }
 
-fn input(value: impl ToString) -> Record {
+pub(super) fn input(value: impl ToString) -> Record {
     Record::to("in").value(value.to_string())
 }
 
-async fn send(client: &Client, records: impl IntoIterator<Item = Record>) -> Result<()> {
+pub(super) async fn send(client: &Client, records: impl IntoIterator<Item = Record>) -> Result<()> {
     let producer = client.producer(ProducerConfig::default())?;
     for record in records {
         drop(producer.enqueue(record).await?);
@@ -95,11 +100,11 @@ pub(super) fn values(records: &[ConsumedRecord]) -> Vec<&str> {
     records.iter().map(|it| it.value_str().unwrap()).collect()
 }
 
-async fn worker(client: &Client, slots: usize) -> Result<Consumer> {
+pub(super) async fn worker(client: &Client, slots: usize) -> Result<Consumer> {
     Ok(client.consumer("in").queue("q").slots(slots).open().await?)
 }
 
-async fn next(worker: &mut Consumer) -> Result<Delivery> {
+pub(super) async fn next(worker: &mut Consumer) -> Result<Delivery> {
     Ok(worker.next().await.context("the worker has ended")??)
 }
 

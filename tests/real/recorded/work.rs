@@ -111,6 +111,25 @@ pub(super) fn open_and_finish(cluster: &mut Cluster) -> Result<()> {
     let mut attempts = Vec::from_iter(attempts.lines());
     attempts.sort_unstable();
     ensure!(attempts == ["new 1", "open 2", "retried 4"], "{attempts:?}");
+    tools_work_at_level_3(cluster)?;
     run(cluster, "group delete queue")?;
     run(cluster, "group delete transform").map(drop)
+}
+
+/// The queue has one delayed job left.
+fn tools_work_at_level_3(cluster: &Cluster) -> Result<()> {
+    let call = |line: &str| cluster.qute(line.split(' ')).run();
+    let jobs = call("queue describe queue --output json")?.ok()?.json()?;
+    ensure!(
+        jobs["detailed"] == false && jobs["scheduled"] == 1,
+        "{jobs}"
+    );
+    call("queue pause queue")?.says("level 4")?;
+    call("group reset queue --to end")?
+        .ok()?
+        .says("drops up to 1 unfinished job")?;
+    call("cluster backup")?
+        .ok()?
+        .says("is saved at the first of its 1")?;
+    Ok(())
 }

@@ -6,6 +6,7 @@
 //! | [`world`] | from `qute-simkit`: scheduler, hosts, processes and the network; knows nothing of brokers |
 //! | [`cluster`] | the cluster of `qute-simkit` as a deployment of `qute-check` |
 //! | [`seed`] | one run whose cluster, work and faults follow from a seed |
+//! | `jobs` | the seeds in which a queue is left alone with bad jobs |
 //! | [`batch`] | many seeds, each in a process of its own |
 //! | [`rare_paths`] | which paths the seeds should take |
 //! | [`scale`] | what the loss of a rack costs in a large cluster |
@@ -13,6 +14,7 @@
 
 pub mod batch;
 pub mod cluster;
+mod jobs;
 pub mod rare_paths;
 mod rules;
 pub mod scale;

@@ -3,12 +3,15 @@
 use std::collections::BTreeMap;
 
 use anyhow::Result;
-use qute_check::Plan;
+use qute_check::{Plan, Report, Violation};
 use serde::{Deserialize, Serialize};
 
 use crate::Cluster;
 use crate::cluster::Deployed;
 use crate::world::{self, Options};
+
+/// These seeds leave a queue alone with bad jobs.
+pub const QUEUE_SEEDS: std::ops::Range<u64> = 1_000_000_000..2_000_000_000;
 
 /// What a seed has shown.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -29,13 +32,33 @@ pub struct SeedReport {
 /// # Errors
 /// The world could not be set up, or hangs.
 pub fn run(seed: u64) -> Result<SeedReport> {
-    let options = Options {
+    let mut options = Options {
         // The operator chooses the size of segments.
         smallest_thresholds: vec!["cluster.segment_bytes_min"],
         ..Options::from_seed(seed)
     };
+    if QUEUE_SEEDS.contains(&seed) {
+        // Its jobs that never end would fill a queue with a small limit.
+        options.small_thresholds_percent = 0;
+        options.smallest_thresholds.extend([
+            "cluster.groups_partitions",
+            "clock.trust_after",
+            "retention.interval",
+        ]);
+        options.time_max = std::time::Duration::from_mins(20);
+    }
     let outcome = world::run(options, move |world| async move {
         crate::rules::watch();
+        if QUEUE_SEEDS.contains(&seed) {
+            let mut report = Report::default();
+            match Box::pin(crate::jobs::run(&world)).await {
+                Ok(counts) => report.counts = counts,
+                Err(error) => report
+                    .violations
+                    .push(Violation::new("jobs", format!("{error:#}"))),
+            }
+            return report;
+        }
         let plan = Plan::from_seed(seed);
         tracing::info!(options = ?world.options, "the world of seed {seed}");
         let cluster = Cluster::new(&world, &plan.racks);

@@ -4,7 +4,7 @@ use std::num::NonZero;
 use std::process::Command;
 
 use qute_sim::batch::Batch;
-use qute_sim::seed::SeedReport;
+use qute_sim::seed::{QUEUE_SEEDS, SeedReport};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_qute-sim");
 
@@ -20,6 +20,22 @@ fn fixed_seeds_violate_nothing() {
     .run();
     assert!(totals.failed.is_empty() && totals.seeds == 4, "{totals}");
     assert!(totals.counts["records.acknowledged"] > 0, "{totals}");
+}
+
+#[test]
+fn queue_that_is_left_alone_does_its_good_jobs_and_counts_all() {
+    let totals = Batch {
+        program: PROGRAM.into(),
+        seeds: QUEUE_SEEDS.start..QUEUE_SEEDS.start + 4,
+        jobs: NonZero::new(2).unwrap(),
+        is_repeated: false,
+        failures_max: 1,
+    }
+    .run();
+    assert!(
+        totals.failed.is_empty() && totals.counts["jobs.finished"] > 0,
+        "{totals}"
+    );
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use qute_proto::ids::{MemberId, TopicId};
 use qute_proto::partition::PARTITIONS_MAX;
-use qute_proto::queue::SLOTS_MAX;
+use qute_proto::queue::{LISTED_MAX, SLOTS_MAX};
 use qute_proto::v1::{self, ErrorCode};
 
 use crate::consumer_groups::GroupLimits;
@@ -174,6 +174,11 @@ pub(super) fn exchange(request: &v1::ExchangeRequest) -> Checked {
     let slots = usize::try_from(request.slots).unwrap_or(usize::MAX);
     count("slots", slots, SLOTS_MAX)?;
     count("settlements", request.settlements.len(), SLOTS_MAX)?;
+    count(
+        "cached ranges",
+        request.policy.as_ref().map_or(0, |it| it.cached.len()),
+        SLOTS_MAX,
+    )?;
     count("ends", request.ends.len(), SLOTS_MAX)?;
     count("topics", request.skipped.len(), TOPICS_MAX)?;
     for one in &request.settlements {
@@ -184,11 +189,52 @@ pub(super) fn exchange(request: &v1::ExchangeRequest) -> Checked {
     }
     for one in &request.ends {
         partition(&one.topic_id, one.partition)?;
+        if one.log_start > one.high_watermark {
+            return refuse("no partition can start behind its end");
+        }
         if one.high_watermark == u64::MAX {
             return refuse("no partition can end at the highest offset");
         }
     }
     Ok(())
+}
+
+/// Checks the log starts and the ends of partitions.
+pub(super) fn bounds(bounds: &[v1::JobRange]) -> Checked {
+    count("partitions", bounds.len(), ITEMS_MAX)?;
+    for one in bounds {
+        partition(&one.topic_id, one.partition)?;
+        if one.start > one.end || one.end == u64::MAX {
+            return refuse("no partition can have these bounds");
+        }
+    }
+    Ok(())
+}
+
+/// Checks a change of a queue.
+pub(super) fn control(request: &v1::ControlQueueRequest) -> Checked {
+    count("ranges", request.ranges.len(), SLOTS_MAX)?;
+    count("restored jobs", request.restored.len(), LISTED_MAX)?;
+    bounds(&request.bounds)?;
+    let mut ranges = Vec::from_iter(
+        request
+            .ranges
+            .iter()
+            .map(|it| ((&it.topic_id, it.partition), it.start, it.end)),
+    );
+    ranges.sort_unstable();
+    if !ranges.is_sorted_by(|a, b| a.0 < b.0 || a.2 <= b.1) {
+        return refuse("the ranges overlap");
+    }
+    match request.action() {
+        v1::QueueAction::Unspecified => refuse("the action is unknown"),
+        _ if v1::JobState::try_from(request.state).is_err() => refuse("the state is unknown"),
+        v1::QueueAction::Restore => bounds(&request.ranges),
+        _ => request
+            .ranges
+            .iter()
+            .try_for_each(|it| partition(&it.topic_id, it.partition).map(drop)),
+    }
 }
 
 /// Checks a reset.

@@ -1,4 +1,4 @@
-//! `Exchange` and `AwaitLoans`: the calls of a queue's members.
+//! The calls of a queue's members and operators.
 
 use qute_proto::access::Resource;
 use qute_proto::v1::{self, ErrorCode, Operation};
@@ -15,6 +15,42 @@ impl Inner {
         metadata
             .require_level(features::QUEUES, "a queue or a transform")
             .await
+    }
+
+    pub(super) async fn describe_queue(
+        &self,
+        rights: &Rights,
+        request: v1::DescribeQueueRequest,
+    ) -> Result<v1::DescribeQueueResponse, v1::Error> {
+        rights.check(Operation::Describe, Resource::Group(&request.group))?;
+        self.cluster
+            .metadata()
+            .require_level(features::QUEUE_CONTROL, "listing the jobs of a queue")
+            .await?;
+        check::bounds(&request.bounds)?;
+        let coordinator = self.confirmed_of(&request.group).await?;
+        coordinator.read(|groups| {
+            groups.describe_queue(
+                &request,
+                coordinator.now_ms(),
+                coordinator.unfinished_max(groups),
+            )
+        })
+    }
+
+    pub(super) async fn control_queue(
+        &self,
+        rights: &Rights,
+        request: v1::ControlQueueRequest,
+    ) -> Result<v1::ControlQueueResponse, v1::Error> {
+        rights.check(Operation::Reset, Resource::Group(&request.group))?;
+        self.cluster
+            .metadata()
+            .require_level(features::QUEUE_CONTROL, "controlling a queue")
+            .await?;
+        check::control(&request)?;
+        let coordinator = self.coordinator_of(&request.group, |_| true).await?;
+        coordinator.control_queue(request).await
     }
 
     pub(super) async fn answer_exchange(

@@ -731,6 +731,9 @@ async fn offsets_are_listed_in_the_order_of_the_queries() {
             Ok(v1::ErrorCode::InvalidArgument)
         ]
     );
+    let size_bytes = replica.group().log().stats().size_bytes;
+    assert_eq!(answers[0].size_bytes, Some(size_bytes));
+    assert_eq!(answers[2].size_bytes, None);
     served.stop().await;
 }
 

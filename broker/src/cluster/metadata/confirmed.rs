@@ -28,8 +28,13 @@ impl ConfirmedView {
     /// The settings of a topic. `None` if it is unknown, or the confirmation has run out.
     #[must_use]
     pub fn settings(&self, topic: TopicId) -> Option<&TopicSettings> {
-        let topic = self.view.topics_by_id.get(&topic)?;
-        (self.asked.elapsed() < VALID_FOR).then_some(&topic.settings)
+        Some(&self.current()?.topics_by_id.get(&topic)?.settings)
+    }
+
+    /// The whole view. `None` if the confirmation has run out.
+    #[must_use]
+    pub fn current(&self) -> Option<&ClusterView> {
+        (self.asked.elapsed() < VALID_FOR).then_some(&self.view)
     }
 
     /// A view with one topic, as though the controller had confirmed it.

@@ -11,10 +11,12 @@
 //! | `timestamp` | `create` | yes: records keep the time of their producer |
 //! | `cleanup` | `delete` | yes; `compact` is refused until compaction exists |
 //! | `retention_ms`, `retention_bytes` | a duration or size, -1 for no limit | yes |
+//! | `retention_groups` | up to 8 groups, with commas | yes: age deletes only what they have committed |
+//! | `batch_bytes` | 1 KiB to 4 MiB, -1 for no limit | in producers; brokers take larger batches |
 //! | `segment_ms` | a duration | yes |
 //! | `replicas` | `auto` or an odd number | yes: the controller adds and removes replicas |
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use qute_env::Threshold;
 
@@ -32,12 +34,21 @@ pub const SEGMENT_BYTES_MIN: Threshold<u64> =
 /// How many replicas each partition has.
 pub const REPLICAS: &str = "replicas";
 
-const KEYS: [&str; 9] = [
+const BATCH_BYTES: &str = "batch_bytes";
+const RETENTION_GROUPS: &str = "retention_groups";
+const RETENTION_GROUPS_MAX: usize = 8;
+
+/// S25: older releases would ignore these, and could not unset them.
+pub const OF_LEVEL_4: [&str; 2] = [BATCH_BYTES, RETENTION_GROUPS];
+
+const KEYS: [&str; 11] = [
+    BATCH_BYTES,
     "cleanup",
     "durability",
     "record_bytes_max",
     REPLICAS,
     "retention_bytes",
+    RETENTION_GROUPS,
     "retention_ms",
     "segment_bytes",
     "segment_ms",
@@ -66,6 +77,8 @@ pub struct TopicSettings {
     pub retention_ms: Option<u64>,
     /// How many bytes of each partition are kept. `None`: all.
     pub retention_bytes: Option<u64>,
+    /// Age deletes no record at or above the committed offset of one of these groups.
+    pub retention_groups: Vec<String>,
     /// How many replicas each partition has. `None`: one, or three once there are three brokers.
     pub replicas: Option<u32>,
 }
@@ -78,6 +91,7 @@ impl Default for TopicSettings {
             record_bytes_max: MIB,
             retention_ms: Some(qute_proto::topic::RETENTION_MS_DEFAULT),
             retention_bytes: None,
+            retention_groups: Vec::new(),
             replicas: None,
         }
     }
@@ -105,6 +119,10 @@ impl TopicSettings {
                 ("record_bytes_max", Some(bytes)) => settings.record_bytes_max = bytes,
                 ("retention_ms", _) => settings.retention_ms = number,
                 ("retention_bytes", _) => settings.retention_bytes = number,
+                (RETENTION_GROUPS, _) => {
+                    let names = qute_proto::topic::retention_groups(value);
+                    settings.retention_groups = names.map(str::to_owned).collect();
+                }
                 (REPLICAS, _) => settings.replicas = value.parse().ok(),
                 _ => {}
             }
@@ -122,15 +140,18 @@ pub fn defaults(segment_bytes: u64) -> BTreeMap<&'static str, String> {
         record_bytes_max,
         retention_ms,
         retention_bytes,
+        retention_groups,
         replicas: _,
     } = TopicSettings::default();
     let limit = |limit: Option<u64>| limit.map_or_else(|| "-1".to_owned(), |max| max.to_string());
     BTreeMap::from([
+        (BATCH_BYTES, limit(None)),
         ("cleanup", "delete".to_owned()),
         ("durability", "disk".to_owned()),
         ("record_bytes_max", record_bytes_max.to_string()),
         (REPLICAS, AUTOMATIC.to_owned()),
         ("retention_bytes", limit(retention_bytes)),
+        (RETENTION_GROUPS, retention_groups.join(",")),
         ("retention_ms", limit(retention_ms)),
         ("segment_bytes", segment_bytes.to_string()),
         ("segment_ms", segment_ms.to_string()),
@@ -230,6 +251,15 @@ fn normal_value(key: &str, value: &str) -> Result<String, SettingsError> {
             u64::MAX,
             "a size (10GiB, 500MB, bytes) or -1 for no limit",
         ),
+        RETENTION_GROUPS => group_names(value)
+            .ok_or_else(|| bad("up to 8 names of groups, with commas between them")),
+        BATCH_BYTES if value == "-1" => Ok(value.to_owned()),
+        BATCH_BYTES => within(
+            size(value),
+            KIB,
+            4 * MIB,
+            "1KiB to 4MiB, or -1 for no limit",
+        ),
         REPLICAS if value == AUTOMATIC => Ok(value.to_owned()),
         REPLICAS => match value.parse::<u32>() {
             Ok(number) if limits::check(1, number).is_ok() => Ok(number.to_string()),
@@ -246,6 +276,23 @@ fn normal_value(key: &str, value: &str) -> Result<String, SettingsError> {
         "cleanup" => Err(bad("only `delete` (there is no compaction)")),
         _ => check_key(key).and(Err(bad("this version does not know what to do with it"))),
     }
+}
+
+/// The names in their order, each once. An empty one between commas may be a variable that a script has not set.
+fn group_names(value: &str) -> Option<String> {
+    let mut names = BTreeSet::new();
+    for name in value
+        .split(',')
+        .filter(|_| !value.is_empty())
+        .map(str::trim)
+    {
+        qute_proto::group::check_name(name).ok()?;
+        names.insert(name);
+        if names.len() > RETENTION_GROUPS_MAX {
+            return None;
+        }
+    }
+    Some(Vec::from_iter(names).join(","))
 }
 
 fn size(value: &str) -> Option<u64> {
@@ -311,6 +358,13 @@ mod tests {
         assert_eq!(one("retention_bytes", "1GB").unwrap(), "1000000000");
         assert_eq!(one("retention_bytes", "1.5 Gi").unwrap(), "1610612736");
         assert_eq!(one("segment_ms", "5000").unwrap(), "5000");
+        assert_eq!(one("batch_bytes", "16KiB").unwrap(), "16384");
+    }
+
+    #[test]
+    fn groups_are_sorted_and_named_once() {
+        assert_eq!(one("retention_groups", "b, a c,b").unwrap(), "a c,b");
+        assert!(one("retention_groups", "1,2,3,4,5,6,7,8,1").is_ok());
     }
 
     #[test]
@@ -347,6 +401,13 @@ mod tests {
             ("cleanup", "compact"),
             ("timestamp", "append"),
             ("segment_ms", "1"),
+            ("batch_bytes", "1023"),
+            ("batch_bytes", "5MiB"),
+            ("retention_groups", "a,"),
+            ("retention_groups", " "),
+            ("retention_groups", "a\nb"),
+            ("retention_groups", &"x".repeat(250)),
+            ("retention_groups", "1,2,3,4,5,6,7,8,9"),
         ] {
             let error = one(key, value).unwrap_err();
             assert!(

@@ -2,19 +2,22 @@
 //! have been deleted.
 //!
 //! S22: a topic that this broker does not know may be too new. Only topics whose deletion the directory
-//! knows of are removed.
+//! knows of are removed. S29: which groups never expire follows from the feature level and the settings of topics, so
+//! nothing expires without a confirmed view.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use qute_env::Threshold;
-use qute_proto::group_state::{Group, PartitionState};
+use qute_proto::group_state::{Group, Groups, PartitionState};
 use qute_proto::ids::TopicId;
 use qute_proto::internal::groups_command::Command;
 use qute_proto::internal::{ForgetTopics, SweepOffsets};
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::partition::Coordinator;
+use crate::cluster::metadata::features;
+use crate::cluster::metadata::view::ClusterView;
 
 const PERIOD_MIN: Duration = Duration::from_millis(200);
 const PERIOD_MAX: Threshold<Duration> = Threshold::new(
@@ -84,26 +87,48 @@ fn has_expired(group: &Group, is_expired: impl Fn(u64) -> bool) -> bool {
         && (has_no_offsets || partitions.any(|(_, one)| !is_kept(one)))
 }
 
+/// The sweep under this view, without its retention time. `None` if it would have no effect, so that the log gets no entry.
+fn needed_sweep(groups: &Groups, view: &ClusterView, cutoff_ms: u64) -> Option<SweepOffsets> {
+    let named = view
+        .topics
+        .values()
+        .flat_map(|it| &it.settings.retention_groups);
+    let named: BTreeSet<_> = named.filter(|name| groups.get(name).is_some()).collect();
+    let sweep = SweepOffsets {
+        retention_ms: u64::MAX,
+        keeps_work: view.feature_level >= features::RETENTION_GROUPS,
+        kept_groups: named.into_iter().cloned().collect(),
+    };
+    let is_needed = groups.iter_after("").any(|(name, group)| {
+        has_expired(group, |since_ms| since_ms <= cutoff_ms) && !group.is_kept_by(name, &sweep)
+    });
+    is_needed.then_some(sweep)
+}
+
 async fn remove_expired_offsets(coordinator: &Coordinator, retention: Duration) {
     let retention_ms = u64::try_from(retention.as_millis()).unwrap_or(u64::MAX);
     let clock = &coordinator.context.clock;
     let Some(cutoff_ms) = clock.confirmed().and_then(|it| it.cutoff_ms(retention_ms)) else {
         return;
     };
-    let is_expired = |since_ms: u64| since_ms <= cutoff_ms;
-    // Look first, so that the log gets no entry without an effect.
-    let is_needed = coordinator.read(|groups| {
-        let mut groups = groups.iter_after("");
-        groups.any(|(_, group)| has_expired(group, is_expired))
-    });
-    if !is_needed {
+    let metadata = &coordinator.context.metadata;
+    let sweep_by =
+        |view: &ClusterView| coordinator.read(|groups| needed_sweep(groups, view, cutoff_ms));
+    if sweep_by(&metadata.view()).is_none() {
         return;
     }
+    let confirmed = metadata.confirmed_view().await.ok();
+    let Some(sweep) = confirmed.and_then(|it| sweep_by(it.current()?)) else {
+        return;
+    };
     // S29: the command counts back from the time of its entry, which a wrong clock may have raised.
     let log = coordinator.replica.group().log();
     let entry_ms = clock.now_ms().max(log.last_time_ms());
     let retention_ms = retention_ms.max(entry_ms.saturating_sub(cutoff_ms));
-    let command = Command::Sweep(SweepOffsets { retention_ms });
+    let command = Command::Sweep(SweepOffsets {
+        retention_ms,
+        ..sweep
+    });
     if let Err(refused) = coordinator.command(command).await {
         tracing::debug!(error = refused.message, "expired offsets were not removed");
     }
@@ -111,7 +136,7 @@ async fn remove_expired_offsets(coordinator: &Coordinator, retention: Duration) 
 
 #[cfg(test)]
 mod tests {
-    use qute_proto::group_state::{AppliedAt, Groups};
+    use qute_proto::group_state::AppliedAt;
     use qute_proto::ids::MemberId;
     use qute_proto::internal::{JoinMember, LeaveMember};
     use qute_proto::v1;
@@ -152,7 +177,10 @@ mod tests {
         assert!(!has_expired(&groups, 2499));
         assert!(has_expired(&groups, 2500));
 
-        let sweep = SweepOffsets { retention_ms: 500 };
+        let sweep = SweepOffsets {
+            retention_ms: 500,
+            ..SweepOffsets::default()
+        };
         groups.apply(at(3, 2500), Command::Sweep(sweep));
         assert!(groups.is_empty());
     }

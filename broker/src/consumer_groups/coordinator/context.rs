@@ -10,6 +10,7 @@ use qute_proto::ids::PartitionId;
 use qute_proto::v1::{self, ErrorCode};
 
 use crate::clock::Clock;
+use crate::cluster::metadata::Metadata;
 use crate::consumer_groups::machine::GroupsState;
 use crate::directory::Directory;
 use qute_raft::Refused;
@@ -32,6 +33,7 @@ pub struct GroupLimits {
 pub(super) struct CoordinatorContext {
     pub(super) limits: GroupLimits,
     pub(super) directory: Arc<Directory>,
+    pub(super) metadata: Metadata,
     pub(super) clock: Arc<dyn Clock>,
     /// The applied state of each running coordinator, by partition number. Locked before the groups.
     pub(super) states: Mutex<BTreeMap<u32, GroupsState>>,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use qute_proto::group_state::{Member, final_offset};
+use qute_proto::group_state::{Group, Member, final_offset};
 use qute_proto::ids::MemberId;
 use qute_proto::internal::groups_command::Command;
 use qute_proto::internal::{
@@ -31,6 +31,8 @@ pub struct MemberSession {
     sent_revision: Option<u64>,
     /// The number of the last request for an assignment that the member got.
     sent_request: Option<u64>,
+    /// The last update has said that a transform reads one of its topics.
+    sent_transformed: bool,
     session_timeout_ms: u32,
 }
 
@@ -88,6 +90,11 @@ impl Coordinator {
     /// The member may have been added although the call was dropped. It then expires.
     pub async fn join(self: &Arc<Self>, join: &v1::Join) -> Result<MemberSession, v1::Error> {
         let member = identity_of(join)?;
+        self.read(|groups| {
+            groups
+                .get(&join.group)
+                .map_or(Ok(()), |it| it.check_worker(join))
+        })?;
         loop {
             let mut progress = self.watch_progress();
             let session = match self.decide_join(&member)? {
@@ -191,6 +198,7 @@ impl Coordinator {
             mailbox,
             sent_revision: None,
             sent_request: None,
+            sent_transformed: false,
             session_timeout_ms: join.session_timeout_ms,
         })
     }
@@ -236,10 +244,22 @@ impl MemberSession {
         qute_metrics::broker::GROUP_HEARTBEATS.increment(1);
         let MemberHandle {
             coordinator,
+            identity,
             session,
-            ..
         } = &self.member;
         coordinator.heartbeat(*session, sequence);
+        // A transform's first commit raises no revision, and those who have joined before it have to know.
+        if coordinator.read(|groups| {
+            groups
+                .get(&identity.group)
+                .is_some_and(|it| self.has_new_kind(it))
+        }) {
+            self.mailbox.update(|updates| updates.group_changed = true);
+        }
+    }
+
+    fn has_new_kind(&self, group: &Group) -> bool {
+        group.is_transformed_for(self.member.identity.id) != self.sent_transformed
     }
 
     /// The member's part of the group's state, or `None` if the last update still holds.
@@ -256,7 +276,7 @@ impl MemberSession {
             let group = groups.get(&identity.group)?;
             let member = group.members().get(identity.id)?;
             let is_sent = self.sent_revision.is_some_and(|it| member.revision <= it);
-            if is_sent && !is_new_request {
+            if is_sent && !is_new_request && !self.has_new_kind(group) {
                 return None;
             }
             let mut update = group.update_for(identity.id)?;
@@ -267,6 +287,7 @@ impl MemberSession {
             Some(update)
         })?;
         self.sent_request = request;
+        self.sent_transformed = update.transformed;
         self.sent_revision = Some(update.revision);
         Some(update)
     }

@@ -55,12 +55,12 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 pub use context::GroupLimits;
-pub use lending::unfinished_max;
 pub use member_session::{CommandResult, MemberHandle, MemberSession};
 pub use partition::Coordinator;
 
 use super::replica::{GroupReplica, partition_id};
 use crate::clock::Clock;
+use crate::cluster::metadata::Metadata;
 use crate::directory::Directory;
 use crate::replicas::Replicas;
 use context::CoordinatorContext;
@@ -91,6 +91,7 @@ impl Coordinators {
     pub fn start(
         replicas: Replicas,
         directory: Arc<Directory>,
+        metadata: Metadata,
         clock: Arc<dyn Clock>,
         limits: GroupLimits,
     ) -> Self {
@@ -99,6 +100,7 @@ impl Coordinators {
             context: Arc::new(CoordinatorContext {
                 limits,
                 directory,
+                metadata,
                 clock,
                 states: Mutex::default(),
             }),
@@ -150,7 +152,8 @@ impl Coordinators {
         }
     }
 
-    pub(super) fn running(&self, partition: u32) -> Option<Arc<Coordinator>> {
+    /// The coordinator of a partition of `__groups`, if it runs here.
+    pub fn running(&self, partition: u32) -> Option<Arc<Coordinator>> {
         let coordinators = self.running.borrow();
         let found = coordinators.get(&partition);
         found.filter(|it| it.is_leader()).cloned()

@@ -350,6 +350,10 @@ impl Coordinator {
         }
     }
 
+    pub(super) fn has_disconnected(&self, group: &str) -> bool {
+        self.state.lock().sessions.has_disconnected(group)
+    }
+
     pub(super) fn needs_ticks(&self) -> bool {
         self.state.lock().sessions.needs_ticks()
     }

@@ -585,6 +585,14 @@ impl Sessions {
         (assigner == *member).then_some(attempt)
     }
 
+    /// Whether the stream of one of a group's members is broken.
+    #[must_use]
+    pub fn has_disconnected(&self, name: &str) -> bool {
+        self.groups
+            .get(name)
+            .is_some_and(|it| it.leases.values().any(|it| it.session.is_none()))
+    }
+
     /// The names of all groups with leases or joins.
     #[must_use]
     pub fn group_names(&self) -> Vec<SharedName> {

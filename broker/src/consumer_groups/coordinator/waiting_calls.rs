@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use qute_proto::ids::PartitionId;
+use qute_proto::ids::{PartitionId, TopicId};
 use qute_proto::v1;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 pub(super) type Ends = BTreeMap<PartitionId, v1::PartitionEnd>;
 
@@ -16,6 +17,8 @@ pub(super) struct WaitingCalls {
     pub(super) ends: Ends,
     pub(super) calls: VecDeque<(Arc<v1::ExchangeRequest>, oneshot::Sender<Turn>)>,
     pub(super) has_turn: bool,
+    /// When a member was last asked for the bounds of each topic.
+    pub(super) polled: BTreeMap<TopicId, Instant>,
 }
 
 /// The right of one waiting call to propose. When it is dropped, the function passes it to the next call.

@@ -36,6 +36,7 @@ use tokio_tungstenite::tungstenite::protocol::{Message, Role, WebSocketConfig};
 
 use crate::api::{Api, REQUEST_BYTES_MAX};
 use crate::call::{Answer, Failure, FailureKind};
+use crate::protocol::Protocol;
 
 /// Open views and unfinished changes of one page.
 const CALLS_MAX: usize = 16;
@@ -79,15 +80,15 @@ struct OpenView {
 
 struct ProtocolError;
 
-struct Session {
-    api: Api,
+struct Session<P> {
+    api: Api<P>,
     last_id: u64,
     views: BTreeMap<u64, OpenView>,
     changes: FuturesUnordered<BoxFuture<'static, Value>>,
 }
 
 /// Runs until the page leaves, or the console stops and the page has the results of its changes.
-pub(crate) async fn run(connection: impl AsyncRead + AsyncWrite + Unpin, api: Api) {
+pub(crate) async fn run<P: Protocol>(connection: impl AsyncRead + AsyncWrite + Unpin, api: Api<P>) {
     let config = WebSocketConfig::default()
         .read_buffer_size(4096)
         .max_frame_size(Some(REQUEST_BYTES_MAX))
@@ -133,7 +134,7 @@ pub(crate) async fn run(connection: impl AsyncRead + AsyncWrite + Unpin, api: Ap
     }
 }
 
-impl Session {
+impl<P: Protocol> Session<P> {
     /// Returns the reply if there is one at once.
     async fn receive(&mut self, text: &str) -> Result<Option<Value>, ProtocolError> {
         let request: Request<'_> = serde_json::from_str(text).map_err(|_| ProtocolError)?;

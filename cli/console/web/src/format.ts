@@ -40,6 +40,16 @@ export function time(ms: number): string {
   return Number.isNaN(date.getTime()) ? String(ms) : date.toISOString();
 }
 
+/** Undoes the thousands separators of `count`. Other commas stay, so that `1,5` is refused and not read as 15. */
+export function ungrouped(text: string): string {
+  return text.replace(/^[+-]?[1-9]\d{0,2}(,\d{3})+(?![\d,])/, (it) => it.replaceAll(",", ""));
+}
+
+/** An offset or a time as the pages show it, in the form that the server reads. */
+export function position(text: string): string {
+  return ungrouped(text.trim()).replace(/^\d{4}-/, "@$&");
+}
+
 export function octets(bytes: NonNullable<Bytes>): Uint8Array {
   if (typeof bytes === "string") return new TextEncoder().encode(bytes);
   return Uint8Array.from(atob(bytes.base64), (char) => char.charCodeAt(0));

@@ -10,8 +10,6 @@ export interface BrokerRow {
   id: string;
   name: string;
   state: string;
-  leads: number;
-  replicas: number;
   controller: boolean;
   address: string;
   rack: string;
@@ -27,10 +25,54 @@ export interface TopicRow {
   out_per_s: number | null;
 }
 
+export type JobState = "ready" | "running" | "scheduled" | "retrying" | "parked";
+export type Condition = "full" | "paused" | "stalled" | "failing" | "parked" | "dropped";
+
+export interface QueueStatus extends Record<JobState, number> {
+  conditions: Condition[];
+  workers: number;
+  failing: number;
+  oldest_ready_ms: number | null;
+  oldest_running_ms: number | null;
+  next_due_in_ms: number | null;
+  oldest_retrying_ms: number | null;
+  oldest_parked_ms: number | null;
+  oldest_failing_ms: number | null;
+  finished: number;
+  dropped: number;
+  cancelled: number;
+  paused: boolean;
+  /** False below feature level 4. */
+  detailed: boolean;
+  offline: string[];
+}
+
+/** Consecutive jobs with the same state and history. */
+export interface Jobs {
+  topic: string | null;
+  partition: number;
+  offset: number;
+  jobs: number;
+  state: JobState;
+  attempts: number;
+  crashes: number;
+  due_ms: number | null;
+  since_ms: number | null;
+  member: string | null;
+}
+
+export type JobChoice = { state: JobState } | { name: string };
+
+export interface JobsChanged {
+  changed: number;
+  running: number;
+}
+
 export interface GroupRow {
   name: string;
   state: string;
   is_queue: boolean;
+  jobs?: QueueStatus;
   members: number;
   topics: string[];
   lag: number | null;
@@ -73,6 +115,7 @@ export interface Unsettled {
 export interface Cluster {
   checks: Check[];
   disks: Record<string, Disk>;
+  replicas: Record<string, { leads: number; holds: number }> | null;
   unsettled: Unsettled[];
 }
 
@@ -91,9 +134,18 @@ export interface Partition {
   }[];
 }
 
+export interface Setting {
+  name: string;
+  value: string;
+  default: string | null;
+  source: string;
+}
+
 export interface Topic {
   partitions: Partition[];
-  settings: { name: string; value: string; source: string }[];
+  settings: Setting[];
+  /** Bytes by partition. */
+  sizes: Record<number, number | null>;
 }
 
 export interface Group {
@@ -109,7 +161,8 @@ export interface Group {
     lag_ms?: number;
     member: string | null;
   }[];
-  queue?: { unfinished: number; held: number; delayed: number; suspects: number };
+  queue?: { suspects: number };
+  jobs?: QueueStatus;
 }
 
 export type Bytes = string | { base64: string } | null;
@@ -128,15 +181,19 @@ export interface StoredRecord {
   dead_letter: { topic: string; partition: number; offset: number; error: string; attempts: number } | null;
 }
 
-/** Partitions, each with an offset. */
-export type Positions = [number, number][];
+/** Partitions, each with an offset unless it has been offline since the first page. */
+export type Positions = [number, number | null][];
 
 export interface Scan {
   records: StoredRecord[];
+  /** Of the records of all messages, the page has only so many: those nearest to its position. */
+  limit: number;
   scanned: number;
   total: number;
   /** Where the next page begins; only in the last message. */
   next: Positions | null;
+  previous: Positions | null;
+  offline: number[];
   waiting: string | null;
 }
 
@@ -145,6 +202,7 @@ export interface Tail {
   skipped: number;
   /** What came before does not lead up to these records. */
   is_first: boolean;
+  offline: number[];
   waiting: string | null;
 }
 
@@ -156,17 +214,36 @@ export interface Plan {
     from: number | null;
     to: number | null;
     clamped: boolean;
+    dropped_jobs?: number;
+    repeated_jobs?: number;
     member: string | null;
   }[];
 }
 
+export interface Cause {
+  topic: string;
+  error: string;
+  records: number;
+  /** As `partition:offset`. */
+  first: string;
+}
+
+/** Without a list, all dead letters. */
+export interface Selection {
+  origins?: string[];
+  errors?: string[];
+  records?: [partition: number, offset: number][];
+}
+
 export interface DeadLetters {
   skipped: number;
-  causes: { topic: string; error: string; records: number }[];
+  causes: Cause[];
+  kept: { topic: string; reason: string; records: number; letters: string[] }[];
+  missing: string[];
 }
 
 export interface Search {
-  in: "key" | "text";
+  in: "key" | "text" | "json";
   text: string;
 }
 
@@ -174,11 +251,20 @@ export interface Search {
 export interface Views {
   overview: [object, Overview];
   cluster: [object, Cluster];
+  sizes: [object, [topic: string, bytes: number | null][]];
   topic: [{ topic: string }, Topic];
   group: [{ group: string }, Group];
+  jobs: [{ group: string; state: JobState | null }, { rows: Jobs[]; has_more: boolean }];
   tail: [{ topic: string; partition: number | null }, Tail];
   scan: [
-    { topic: string; partition: number | null; from: string; next: Positions | null; search: Search | null },
+    {
+      topic: string;
+      partition: number | null;
+      from: string;
+      next: Positions | null;
+      backwards: boolean;
+      search: Search | null;
+    },
     Scan,
   ];
   record: [{ topic: string; partition: number; offset: number }, StoredRecord];
@@ -190,7 +276,16 @@ export interface Views {
 export interface Changes {
   produce: [{ topic: string; record: object }, { partition: number; offset: number | null }];
   reset: [{ group: string; moves: Plan["moves"]; force: boolean; confirm: string }, null];
-  redrive: [{ topic: string; to: string | null }, DeadLetters];
+  redrive: [{ topic: string; to: string | null; selection: Selection }, DeadLetters];
+  create_topic: [
+    { topic: string; partitions: number | null; replicas: number | null; settings: Record<string, string> },
+    null,
+  ];
+  alter_topic: [{ topic: string; settings: Record<string, string | null>; confirm: string }, null];
   delete_topic: [{ topic: string; confirm: string }, null];
+  pause_queue: [{ group: string }, null];
+  resume_queue: [{ group: string }, null];
+  run_jobs_now: [{ group: string; jobs: JobChoice }, JobsChanged];
+  cancel_jobs: [{ group: string; jobs: JobChoice; confirm: string }, JobsChanged];
   delete_group: [{ group: string; confirm: string }, null];
 }

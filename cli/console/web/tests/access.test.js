@@ -1,7 +1,7 @@
 import { expect } from "@playwright/test";
 import { randomInt } from "node:crypto";
 import { createServer } from "node:net";
-import { button, link, open, rows, screenshot, test } from "./fixtures.js";
+import { button, figure, link, open, rows, screenshot, test } from "./fixtures.js";
 
 test("limited user sees its own, and is refused the rest", async ({ page, cluster }) => {
   await cluster.run("topic create secret --partitions 1");
@@ -15,6 +15,12 @@ test("limited user sees its own, and is refused the rest", async ({ page, cluste
   await expect(rows(page, "Topics")).toHaveText([/flights/]);
   await link(page, "flights").click();
   await expect(rows(page, "Partitions")).toHaveCount(6);
+  await expect(figure(page, "Size")).toContainText("iB");
+  await button(page, "Edit settings").click();
+  await page.getByLabel("Other settings").fill("segment_ms=1h");
+  await button(page, "Save").click();
+  await expect(page.getByRole("dialog").getByRole("alert")).toContainText("Denied");
+  await page.keyboard.press("Escape");
   await link(page, "Records").click();
   await expect(rows(page, "Records").nth(24)).toBeVisible();
   await button(page, "Produce a record").click();
@@ -33,13 +39,18 @@ test("read-only console offers and takes no change", async ({ page, cluster }) =
   await open(page, server.address, "topics/flights");
   await expect(rows(page, "Partitions")).toHaveCount(6);
   await expect(page.getByText("read-only")).toBeVisible();
-  await expect(page.getByRole("button", { name: /Produce|Delete/ })).toHaveCount(0);
-  const answer = await page.evaluate(async () => {
-    const headers = { "content-type": "application/json", authorization: `Bearer ${localStorage.token}` };
-    const body = JSON.stringify({ change: "delete_topic", topic: "flights", confirm: "flights" });
-    return (await fetch("/api/change", { method: "POST", headers, body })).text();
-  });
-  expect(answer).toContain("--read-only");
+  await expect(page.getByRole("button", { name: /Produce|Delete|Edit/ })).toHaveCount(0);
+  const fields = { topic: "flights", group: "flights", confirm: "flights", settings: {}, jobs: { state: "ready" } };
+  for (const change of "delete_topic create_topic alter_topic redrive pause_queue resume_queue run_jobs_now cancel_jobs".split(
+    " ",
+  )) {
+    const body = JSON.stringify({ change, ...fields });
+    const answer = await page.evaluate(async (body) => {
+      const headers = { "content-type": "application/json", authorization: `Bearer ${localStorage.token}` };
+      return (await fetch("/api/change", { method: "POST", headers, body })).text();
+    }, body);
+    expect(answer, change).toContain("--read-only");
+  }
   server.kill();
 });
 

@@ -1,6 +1,49 @@
 import { expect } from "@playwright/test";
 import { button, figure, link, open, rows, screenshot, test } from "./fixtures.js";
 
+test("broker's card counts replicas as its finding does", async ({ page, address, cluster }) => {
+  // The first group creates `__groups`.
+  await cluster.run("group reset first --topic flights --to end --execute");
+  await open(page, address);
+  const finding = page.locator(".checks li").filter({ hasText: /replicas b0/ });
+  await expect(async () => {
+    const [, replicas, led] = /of (\d+) open, (\d+) led/.exec(await finding.textContent());
+    expect(await page.getByRole("article", { name: "b0" }).innerText()).toContain(
+      `leads ${led} of ${replicas} replicas`,
+    );
+  }).toPass({ timeout: 30_000 });
+});
+
+test("offline partition is named, the others are shown, and it keeps its place", async ({
+  page,
+  context,
+  address,
+  cluster,
+}) => {
+  await cluster.run("topic create single --partitions 3 --replicas 1");
+  const brokers = (await cluster.json("topic describe single")).partitions.map((it) => it.replicas[0].name);
+  const lost = brokers.findIndex((it) => brokers.indexOf(it) === brokers.lastIndexOf(it));
+  const broker = Number(brokers[lost].slice(1));
+  await cluster.run(`produce single -p ${(lost + 1) % 3}`, "online\n".repeat(101));
+  await cluster.run(`produce single -p ${lost}`, "returned\n");
+  const tail = await context.newPage();
+  cluster.brokers[broker].kill("SIGKILL");
+  await open(tail, address, "topics/single/records");
+  await expect(rows(tail, "Records")).toHaveCount(25);
+  await open(page, address, "topics/single/records?from=start");
+  await expect(rows(page, "Records")).toHaveCount(100);
+  for (const it of [page, tail]) await expect(it.getByText(`Partition ${lost} is offline`)).toBeVisible();
+  await screenshot(tail, "offline");
+
+  cluster.startBroker(broker);
+  await expect(rows(tail, "Records").first()).toContainText("returned");
+  await expect(tail.getByText("is offline")).toHaveCount(0);
+  await cluster.untilReady();
+  await button(page, "Later records").click();
+  await expect(rows(page, "Records")).toHaveText([/online/, /returned/]);
+  await cluster.run("topic delete single");
+});
+
 test("killed broker is seen with advice, and so is its return", async ({ page, address, cluster }) => {
   await open(page, address);
   const broker = page.getByRole("region", { name: "Rack b" }).getByRole("article", { name: "b2" });

@@ -35,6 +35,8 @@ export async function open(page, address, path = "") {
   await page.evaluate((hash) => location.assign(hash), `#/${path}`);
 }
 
+export const MARKUP = "<script>alert(1)</script><img src=x onerror=alert(2)>";
+
 export const button = (page, name) => page.getByRole("button", { name, exact: true });
 export const link = (page, name) => page.getByRole("link", { name, exact: true });
 export const rows = (page, name) => page.getByRole("table", { name, exact: true }).locator("tbody tr");

@@ -27,6 +27,9 @@ test("reset shows its plan first, and sets those offsets", async ({ page, addres
   await cluster.run("group reset audit --topic flights --to 1000 --execute");
   await open(page, address, "groups/audit");
   await button(page, "Reset offsets").click();
+  await page.getByLabel("To:").fill("1,308");
+  await button(page, "Show the plan").click();
+  await expect(rows(page, "Plan").first()).toContainText("skips 308");
   await page.getByLabel("To:").fill("-250");
   await button(page, "Show the plan").click();
   await expect(rows(page, "Plan")).toHaveText(Array(6).fill(/1,000750repeats 250/));
@@ -62,7 +65,7 @@ test("queue shows what workers hold, and its dead letters are redriven once", as
   await open(page, address, "groups/resize");
   await expect.poll(() => cluster.run("consume jobs-dead -e")).toBe("bad\nbad\n");
   await expect(rows(page, "Members")).toContainText("1 record");
-  await expect(figure(page, "Delayed")).toHaveText("1");
+  await expect(figure(page, "Scheduled")).toHaveText(/^1 next in/);
   await expect(figure(page, "Lag")).toHaveText("1");
   await screenshot(page, "queue");
   await button(page, "Reset offsets").click();
@@ -76,7 +79,7 @@ test("queue shows what workers hold, and its dead letters are redriven once", as
   await expect(rows(page, "Dead letters")).toHaveText([/^jobs2.*exit status: 65/]);
   await screenshot(page, "dead-letters");
   for (const file of ["mended", "end"]) writeFileSync(`${cluster.dir}/${file}`, "");
-  await button(page, "Redrive").click();
+  await button(page, "Redrive all").click();
   await button(page.getByRole("dialog"), "Redrive").click();
   await expect(page.getByText("Wrote 2 dead letters back")).toBeVisible();
   await expect(page.getByText("No dead letter waits")).toBeVisible();

@@ -106,6 +106,17 @@ test("graph has axes, gaps, values under the pointer, and lines that can be hidd
   await expect(page.locator(".time")).toHaveCount(3);
 });
 
+test("table in a form is sorted and paged without submitting it", async ({ page }) => {
+  const body = `<form onSubmit={(event) => (event.preventDefault(), set("submitted"))}>
+    <p>{state}</p>
+    <Table name="t" rows={[...Array(101).keys()]} id={Number} columns={[numbers("Number", Number)]} />
+  </form>`;
+  await mount(page, "open", body, 'import { numbers, Table } from "./src/parts/table";');
+  for (const name of ["Next", "Previous", "Number"]) await button(page, name).click();
+  await expect(page.locator("td").first()).toHaveText("100");
+  await expect(page.locator("p")).toHaveText("open");
+});
+
 test("bundle with a package, a remote script or a helper of the bundler is refused", async () => {
   await expect(bundled('import "globals"')).rejects.toThrow(/others' code: node_modules\/globals/);
   await expect(bundled('import "http://127.0.0.1/a.js"')).rejects.toThrow(/others' code: http/);

@@ -1,5 +1,5 @@
 import { expect } from "@playwright/test";
-import { button, count, figure, link, open, rows, screenshot, test } from "./fixtures.js";
+import { button, count, figure, link, MARKUP, open, rows, screenshot, test } from "./fixtures.js";
 
 test("search by key finds the flights of N14228, each with a link", async ({ page, address, context, flights }) => {
   const all = count(flights.length);
@@ -68,6 +68,10 @@ test("jump goes to an offset or a time, and says what is wrong with others", asy
   await expect(rows(page, "Records").first()).toContainText("2 / 1200");
   await button(page, "Later records").click();
   await expect(rows(page, "Records").first()).toContainText("2 / 1300");
+  await jump("1,308");
+  await expect(rows(page, "Records").first()).toContainText("2 / 1308");
+  await jump("3 / 17");
+  await expect(rows(page, "Records").first()).toContainText("3 / 17");
   await jump("soon");
   await expect(page.getByRole("alert")).toContainText("write start, end");
   await open(page, address, "topics/flights/records/2/9999999");
@@ -118,18 +122,18 @@ test("next page begins where the last one ended, whatever was written meanwhile"
   await cluster.run("produce pages -p 0", "old\n".repeat(200));
   await open(page, address, "topics/pages/records?from=-150");
   await expect(rows(page, "Records").last()).toContainText("0 / 149");
-  await cluster.run("produce pages -p 0", "new\n".repeat(500));
   await cluster.run("produce pages -p 1", "other\n");
+  await cluster.run("produce pages -p 0", "new\n".repeat(500));
   await button(page, "Later records").click();
   await expect(rows(page, "Records").first()).toContainText("0 / 150");
-  await expect(rows(page, "Records").last()).toContainText("other");
+  await expect(rows(page, "Records").nth(50)).toContainText("other");
   await link(page, "0 / 150").click();
   await page.goBack();
   await expect(rows(page, "Records").first()).toContainText("0 / 150");
 });
 
 test("script tags stay text; JSON is a tree, and binary is hex", async ({ page, address, cluster }) => {
-  const script = "<script>alert(1)</script><img src=x onerror=alert(2)>";
+  const script = MARKUP;
   await cluster.run("topic create odd --partitions 1");
   await open(page, address, "topics/odd");
   await button(page, "Produce a record").click();
@@ -159,4 +163,61 @@ test("script tags stay text; JSON is a tree, and binary is hex", async ({ page, 
   await expect(page.locator("main :is(script, img, b)")).toHaveCount(0);
   await link(page, "0 / 1").click();
   await expect(value).toContainText(/000000\s+00 ff 51 75 74 65\s+\.\.Qute/);
+});
+
+test("pages are merged by time, forwards and backwards", async ({ page, address, cluster }) => {
+  const all = Array.from({ length: 260 }, (_, it) => `r${it}`);
+  const expectPage = (first) =>
+    expect(rows(page, "Records").locator("td:nth-child(4)")).toHaveText(all.slice(first, first + 100));
+  await cluster.run("topic create merged --partitions 3");
+  await cluster.run("produce merged -p 2", all.slice(0, 200).join("\n"));
+  await cluster.run("produce merged -p 0", all.slice(200).join("\n"));
+  await open(page, address, "topics/merged/records?from=start");
+  await expectPage(0);
+  for (const [direction, first] of [
+    ["Later", 100],
+    ["Later", 200],
+    ["Earlier", 100],
+    ["Earlier", 0],
+  ]) {
+    await button(page, `${direction} records`).click();
+    await expectPage(first);
+  }
+  await expect(page.getByRole("button", { name: "records" })).toHaveText(["Later records"]);
+  await open(page, address, "topics/merged/records?from=end");
+  await button(page, "Earlier records").click();
+  await expectPage(160);
+});
+
+test("search by a JSON field is exact, and says how to write one", async ({ page, address, cluster }) => {
+  const find = async (text) => {
+    await page.getByLabel("Search for").fill(text);
+    await button(page, "Find").click();
+  };
+  await cluster.run("topic create orders --partitions 1");
+  await cluster.run(
+    "produce orders",
+    '{"user":{"id":9007199254740992},"sum":9}\nno JSON\n{"user":{"id":9007199254740993},"sum":10.5}\n',
+  );
+  await open(page, address, "topics/orders/records");
+  await page.getByLabel("Search by").selectOption("JSON field");
+  await find("user.id = 9007199254740993");
+  await expect(rows(page, "Records")).toHaveText([/^0 \/ 2/]);
+  await screenshot(page, "json-search");
+  await find("sum < 10");
+  await expect(rows(page, "Records")).toHaveText([/^0 \/ 0/]);
+  await find("sum is 10");
+  await expect(page.getByRole("alert")).toContainText("customer.id = 42");
+});
+
+test("control bytes are hex, and a due time is a date", async ({ page, address, cluster }) => {
+  const headers = [{ name: "qute-deliver-at", value: "1700000000123" }];
+  const records = [{ key: "\0\0\0\0\0\0\0\x07", value: "\x08\x01\x12\x02hi", headers }, { value: "two\n\tlines" }];
+  await cluster.run("topic create packed --partitions 1");
+  await cluster.run("produce packed --input jsonl", records.map((it) => JSON.stringify(it)).join("\n"));
+  await open(page, address, "topics/packed/records?from=start");
+  await expect(rows(page, "Records")).toContainText(["00 00 00 00 00 00 00 0708 01 12 02 68 69", "two lines"]);
+  await link(page, "0 / 0").click();
+  await expect(page.getByRole("region", { name: "Value" })).toContainText("08 01 12 02 68 69");
+  await expect(rows(page, "Headers")).toContainText("2023-11-14T22:13:20.123Z");
 });

@@ -1,10 +1,12 @@
 //! `qute cluster backup`: what [`super::restore`] needs to make the cluster's topics and groups anew.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::{Timestamp, Unit};
+use qute_client::group::{GroupDescription, PartitionId, SavedPartition, SavedQueue};
 use qute_client::{Client, TopicDescription};
 
 use crate::args::Global;
@@ -13,11 +15,15 @@ use crate::exit::{CommandError, Exit};
 use crate::output::{self, say};
 use crate::progress::waiting;
 use crate::text::cluster_backup::{
-    ClusterBackup, SavedAccess, SavedOffsets, SavedQuota, SavedRule, SavedTopic, SavedUser,
+    ClusterBackup, PartitionBackup, QueueBackup, SavedAccess, SavedOffsets, SavedQuota, SavedRule,
+    SavedTopic, SavedUser,
 };
 use crate::text::counted;
 use crate::text::time::unix_ms;
 use crate::whole_file;
+
+/// The largest file that is restored. Nine million offsets or delayed jobs fit.
+pub(super) const FILE_BYTES_MAX: u64 = 256 << 20;
 
 pub(super) async fn run(
     file: Option<&Path>,
@@ -34,6 +40,12 @@ pub(super) async fn run(
     let text = serde_json::to_string_pretty(&backup)
         .map_err(|error| CommandError::error(format!("can't write the backup as JSON: {error}")))?;
     let text = format!("{text}\n");
+    if text.len() as u64 > FILE_BYTES_MAX {
+        say(format_args!(
+            "warning: the backup exceeds the {} MiB that a restore reads: it has to be split by groups first",
+            FILE_BYTES_MAX >> 20
+        ));
+    }
     let Some(file) = file else {
         return output::print_text(&text);
     };
@@ -136,31 +148,83 @@ async fn read_cluster(client: &Client) -> qute_client::Result<ClusterBackup> {
             .topics
             .insert(topic.name.clone(), saved_topic(&topic));
     }
-    let groups = client.groups();
-    for listed in groups.list().await? {
-        let described = match groups.describe(&listed.group).await {
+    for listed in client.groups().list().await? {
+        match read_group(client, &listed.group, &mut backup).await {
             // It was deleted meanwhile.
-            Err(error) if error.code() == "unknown_group" => continue,
-            described => described?,
-        };
-        if let Some(queue) = described.listing.queue.filter(|it| it.unfinished > 0) {
-            say(format_args!(
-                "note: queue {} is saved at the first of its {}; after a restore, the records behind it come again",
-                listed.group,
-                counted(queue.unfinished, "unfinished record")
-            ));
+            Err(error) if error.code() == "unknown_group" => {}
+            read => read?,
         }
-        let mut offsets = SavedOffsets::new();
-        for committed in described.offsets {
-            // Nobody can read the partitions of a topic that is gone.
-            if let Some(topic) = committed.partition.topic {
-                let of_topic = offsets.entry(topic.to_string()).or_default();
-                of_topic.insert(committed.partition.partition, committed.offset);
-            }
-        }
-        backup.groups.insert(listed.group, offsets);
     }
     Ok(backup)
+}
+
+async fn read_group(
+    client: &Client,
+    name: &str,
+    backup: &mut ClusterBackup,
+) -> qute_client::Result<()> {
+    let described = client.groups().describe(name).await?;
+    if let Some(summary) = described.listing.queue {
+        if let Some(queue) = client.groups().save_queue(&described).await? {
+            backup
+                .queues
+                .insert(name.to_owned(), saved_queue(queue, &described));
+        } else if summary.unfinished > 0 {
+            say(format_args!(
+                "note: below feature level 4, queue {name} is saved at the first of its {}; after a restore, the records behind it come again",
+                counted(summary.unfinished, "unfinished record")
+            ));
+        }
+    }
+    let mut offsets = SavedOffsets::new();
+    for committed in described.offsets {
+        // Nobody can read the partitions of a topic that is gone.
+        let Some(topic) = committed.partition.topic else {
+            continue;
+        };
+        let partition = committed.partition.partition;
+        offsets
+            .entry(topic.to_string())
+            .or_default()
+            .insert(partition, committed.offset);
+        if !committed.metadata.is_empty() && described.listing.queue.is_none() {
+            let of_group = backup.metadata.entry(name.to_owned()).or_default();
+            let of_topic = of_group.entry(topic.to_string()).or_default();
+            of_topic.topic_id = committed.partition.topic_id.to_string();
+            of_topic.partitions.insert(partition, committed.metadata);
+        }
+    }
+    backup.groups.insert(name.to_owned(), offsets);
+    Ok(())
+}
+
+fn saved_queue(mut queue: SavedQueue, described: &GroupDescription) -> QueueBackup {
+    let mut topics = BTreeMap::<String, BTreeMap<_, _>>::new();
+    for place in described.offsets.iter().map(|it| &it.partition) {
+        let id = PartitionId {
+            topic: place.topic_id,
+            partition: place.partition,
+        };
+        if let Some((topic, SavedPartition { end, jobs })) =
+            place.topic.as_ref().zip(queue.partitions.remove(&id))
+        {
+            topics
+                .entry(topic.to_string())
+                .or_default()
+                .insert(id.partition, PartitionBackup { end, jobs });
+        }
+    }
+    let ids = described.offsets.iter().filter_map(|it| {
+        Some((
+            it.partition.topic.as_ref()?.to_string(),
+            it.partition.topic_id.to_string(),
+        ))
+    });
+    QueueBackup {
+        topic_ids: ids.collect(),
+        paused: queue.is_paused,
+        topics,
+    }
 }
 
 /// The time in whole seconds.

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use qute_client::group::{PlannedReset, ResetPlan, ResetTo};
-use qute_client::{ProducerConfig, Record};
-use qute_console::{Answer, Change, Failure, PlannedMove};
+use qute_client::{ProducerConfig, Record, TopicChanges, TopicSpec};
+use qute_console::{Answer, Failure, PlannedMove};
 use serde_json::{Value, json};
 
+use super::call::Change;
 use super::{Backend, failed, invalid, json};
 use crate::args;
 use crate::commands::group::report::{Move, Planned};
@@ -17,7 +18,11 @@ impl Backend {
     pub(super) async fn change(&self, change: Change) -> Answer {
         let done = match change {
             Change::Produce { topic, record } => return self.produce(&topic, &record).await,
-            Change::Redrive { topic, to } => return self.redrive(topic, to, true).await,
+            Change::Redrive {
+                topic,
+                to,
+                selection,
+            } => return self.redrive(topic, to, selection, true).await,
             Change::Reset {
                 group,
                 moves,
@@ -30,8 +35,29 @@ impl Backend {
                     false => planned.execute().await,
                 }
             }
+            Change::CreateTopic {
+                topic,
+                partitions,
+                replicas,
+                settings,
+            } => {
+                let mut spec = TopicSpec::new(topic);
+                (spec.partitions, spec.replicas, spec.config) = (partitions, replicas, settings);
+                self.client.create_topic(spec).await.map(drop)
+            }
+            Change::AlterTopic {
+                topic, settings, ..
+            } => self
+                .client
+                .alter_topic(&topic, topic_changes(settings))
+                .await
+                .map(drop),
             Change::DeleteTopic { topic, .. } => self.client.delete_topic(&topic).await,
             Change::DeleteGroup { group, .. } => self.client.groups().delete(&group).await,
+            Change::PauseQueue { group } => self.client.groups().pause_queue(&group).await,
+            Change::ResumeQueue { group } => self.client.groups().resume_queue(&group).await,
+            Change::RunJobsNow { group, jobs } => return self.run_jobs_now(&group, &jobs).await,
+            Change::CancelJobs { group, jobs, .. } => return self.cancel_jobs(&group, &jobs).await,
         };
         json(self.explained(done).await?)
     }
@@ -103,20 +129,37 @@ impl Backend {
         })
     }
 
-    pub(super) async fn redrive(&self, topic: String, to: Option<String>, execute: bool) -> Answer {
+    pub(super) async fn redrive(
+        &self,
+        topic: String,
+        to: Option<String>,
+        selection: redrive::Selection,
+        execute: bool,
+    ) -> Answer {
         self.explained(self.client.describe_topic(&topic).await)
             .await?;
-        let args = args::Redrive {
+        let request = redrive::Request {
             topic,
             group: args::REDRIVE_GROUP.to_owned(),
             to,
             execute,
+            selection,
+            checks_destinations: execute,
         };
         let patience = 3 * self.client.config().call_timeout;
         json(
-            redrive::redrive(&args, self.client.clone(), patience, false, &self.interrupt)
+            redrive::redrive(&request, self.client.clone(), patience, &self.interrupt)
                 .await
                 .map_err(failed)?,
         )
     }
+}
+
+fn topic_changes(settings: BTreeMap<String, Option<String>>) -> TopicChanges {
+    settings
+        .into_iter()
+        .fold(TopicChanges::new(), |changes, (name, value)| match value {
+            Some(value) => changes.set(name, value),
+            None => changes.unset(name),
+        })
 }

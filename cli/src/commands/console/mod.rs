@@ -4,13 +4,20 @@
 //!
 //! | file | holds |
 //! | --- | --- |
+//! | `call.rs` | what a page can ask for |
 //! | `views.rs` | what `top`, `doctor`, `topic describe` and `group describe` find, again and again |
 //! | `scan.rs` | a page of records, a search, or one record |
+//! | `page.rs`, `filter.rs` | which records such a page has (pure) |
 //! | `tail.rs` | the newest records |
 //! | `record.rs` | a record as pages get it |
 //! | `changes.rs` | what writes, and its plans |
+//! | `jobs.rs` | the jobs of a queue |
 
+mod call;
 mod changes;
+mod filter;
+mod jobs;
+mod page;
 mod record;
 mod scan;
 mod tail;
@@ -22,16 +29,18 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use qute_client::{Client, Error, ErrorKind};
-use qute_console::{Answer, Call, Console, Failure, FailureKind, View};
+use qute_console::{Answer, Console, Failure, FailureKind};
 use serde::Serialize;
 use tokio::sync::mpsc;
 
 use crate::args::{self, Global, Output};
+use crate::commands::redrive::Selection;
 use crate::connection::{config_for, connect_with, explain, failure};
 use crate::exit::{CommandError, Exit};
 use crate::interrupt::Interrupt;
 use crate::output::print_text;
 use crate::target::Target;
+use call::{Call, View};
 
 /// A leader that does not answer holds each call of a view up by this much.
 const VIEW_TIMEOUT: Duration = Duration::from_secs(3);
@@ -96,7 +105,7 @@ pub(super) async fn serve(
         Output::Table | Output::Raw => format!("console {}\n", console.address()),
     })?;
     let (sender, mut calls) = mpsc::channel(CALLS_MAX);
-    let mut serving = std::pin::pin!(console.serve(sender, args.read_only));
+    let mut serving = std::pin::pin!(console.serve_protocol(sender, args.read_only));
     let (mut views, mut changes) = (FuturesUnordered::new(), FuturesUnordered::new());
     let served = loop {
         tokio::select! {
@@ -128,8 +137,13 @@ impl Backend {
             let last = match view {
                 View::Overview => self.overview(to).await,
                 View::Cluster => self.repeat(to, async || self.cluster().await).await,
+                View::Sizes => self.repeat(to, async || self.sizes().await).await,
                 View::Topic { topic } => self.repeat(to, async || self.topic(&topic).await).await,
                 View::Group { group } => self.repeat(to, async || self.group(&group).await).await,
+                View::Jobs { group, state } => {
+                    self.repeat(to, async || self.jobs(&group, state.as_deref()).await)
+                        .await
+                }
                 View::Tail { topic, partition } => {
                     self.repeat(to, async || self.tail(&topic, partition, to).await)
                         .await
@@ -141,7 +155,9 @@ impl Backend {
                     offset,
                 } => self.record(&topic, partition, offset).await,
                 View::ResetPlan { group, to, topic } => self.reset_plan(&group, &to, topic).await,
-                View::DeadLetters { topic } => self.redrive(topic, None, false).await,
+                View::DeadLetters { topic } => {
+                    self.redrive(topic, None, Selection::default(), false).await
+                }
             };
             let _ = to.send(last).await;
         };

@@ -1,88 +1,89 @@
 //! Reads ranges of offsets without a group: a page of records, a search, or one record.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::time::{Duration, SystemTime};
 
-use memchr::memmem::Finder;
-use qute_client::{
-    ConsumedRecord, Consumer, Error, Event, OffsetQuery, OffsetSpec, Position, Topics,
-};
-use qute_console::{Answer, Failure, FailureKind, Scan, Search};
+use qute_client::{Consumer, Error, Event, OffsetQuery, OffsetSpec, Position, Topics};
+use qute_console::{Answer, Failure, FailureKind};
 use serde_json::{Value, json};
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::record::{preview, whole};
+use super::call::Scan;
+use super::filter::Filter;
+use super::page::{Located, Offsets, Page, Wanted};
+use super::record::whole;
 use super::{Answers, Backend, invalid};
 use crate::text::position::{self, StartPosition};
 use crate::text::{counted, time};
 
-/// Of a page without a search, over all partitions. Each one gets at least one.
-const PAGE_RECORDS: u64 = 100;
-/// A search stops after so many.
-const FOUND_MAX: usize = 1000;
 pub(super) const MESSAGE_INTERVAL: Duration = Duration::from_millis(250);
 const BUFFER_BYTES: usize = 4 << 20;
 
-/// Offsets by partition.
-type Ranges = BTreeMap<u32, Range<u64>>;
 /// Why partitions cannot be read at present.
 pub(super) type Waiting = BTreeMap<u32, String>;
 
 impl Backend {
-    /// The offsets from a position to the present ends.
-    pub(super) async fn ranges(
+    /// Finds a position in each partition, and returns the offline ones apart. Fails if all are offline.
+    pub(super) async fn locate(
         &self,
         topic: &str,
         partition: Option<u32>,
         from: StartPosition,
-    ) -> Result<Ranges, Failure> {
-        let described = self
-            .explained(self.client.describe_topic(topic).await)
-            .await?;
-        let numbers = described.partitions.iter().map(|it| it.partition);
-        let numbers = numbers.filter(|it| partition.is_none_or(|wanted| wanted == *it));
+    ) -> Result<(BTreeMap<u32, Located>, Vec<u32>), Failure> {
+        let mut partitions = self
+            .explained(self.quick.describe_topic(topic).await)
+            .await?
+            .partitions;
+        let all = counted(partitions.len(), "partition");
+        partitions.retain(|it| partition.is_none_or(|wanted| wanted == it.partition));
+        if partitions.is_empty() {
+            return Err(Failure::new(
+                FailureKind::NotFound,
+                format!("topic {topic} has only {all}"),
+            ));
+        }
         let spec = from
             .time_ms(time::unix_ms(SystemTime::now()))
             .map_or(OffsetSpec::Start, OffsetSpec::TimeMs);
-        let queries = Vec::from_iter(numbers.map(|it| OffsetQuery::new(topic, it, spec)));
-        if queries.is_empty() {
-            let message = format!(
-                "topic {topic} has only {}",
-                counted(described.partitions.len(), "partition")
-            );
-            return Err(Failure::new(FailureKind::NotFound, message));
+        // An election is awaited only if there is nothing else to show.
+        let has_leader = partitions.iter().any(|it| it.leader.is_some());
+        let asked = partitions
+            .iter()
+            .filter(|it| it.leader.is_some() || !has_leader);
+        let queries = Vec::from_iter(asked.map(|it| OffsetQuery::new(topic, it.partition, spec)));
+        let mut answers = self.quick.list_offsets_many(&queries).await;
+        if answers.iter().any(Result::is_ok) {
+            answers.retain(|it| !it.as_ref().is_err_and(Error::is_retriable));
         }
-        let mut ranges = Ranges::new();
-        for listed in self.client.list_offsets_many(&queries).await {
+        let mut located = BTreeMap::new();
+        for listed in answers {
             let listed = self.explained(listed).await?;
-            let end = listed.high_watermark;
-            let start = match from {
-                StartPosition::End => end,
+            let stored = listed.log_start_offset..listed.high_watermark;
+            let offset = match from {
+                StartPosition::End => stored.end,
                 StartPosition::Offset(offset) => offset,
-                StartPosition::Last(records) => end.saturating_sub(records),
+                StartPosition::Last(records) => stored.end.saturating_sub(records),
                 StartPosition::Start | StartPosition::Time(_) | StartPosition::Ago(_) => {
                     listed.offset
                 }
             };
-            ranges.insert(
-                listed.partition,
-                start.max(listed.log_start_offset).min(end)..end,
-            );
+            let offset = offset.max(stored.start).min(stored.end);
+            located.insert(listed.partition, Located { stored, offset });
         }
-        Ok(ranges)
+        let numbers = partitions.iter().map(|it| it.partition);
+        let offline = numbers.filter(|it| !located.contains_key(it)).collect();
+        Ok((located, offline))
     }
 
-    /// Reads from the start of each range, and beyond its end.
     pub(super) async fn open(
         &self,
         topic: &str,
         partitions: Topics,
-        ranges: &Ranges,
+        starts: &Offsets,
     ) -> Result<Consumer, Failure> {
         let mut builder = self.client.consumer(partitions).buffer_bytes(BUFFER_BYTES);
-        for (partition, range) in ranges {
-            builder = builder.start_at((topic, *partition), Position::Offset(range.start));
+        for (partition, start) in starts {
+            builder = builder.start_at((topic, *partition), Position::Offset(*start));
         }
         self.explained(builder.open().await).await
     }
@@ -107,10 +108,13 @@ impl Backend {
     }
 
     pub(super) async fn record(&self, topic: &str, partition: u32, offset: u64) -> Answer {
-        let mut ranges = self
-            .ranges(topic, Some(partition), StartPosition::Start)
+        let (mut located, _) = self
+            .locate(topic, Some(partition), StartPosition::Start)
             .await?;
-        let stored = ranges.insert(partition, offset..offset).unwrap_or_default();
+        let stored = located
+            .remove(&partition)
+            .map(|it| it.stored)
+            .unwrap_or_default();
         let missing = |why: &str| {
             let message = format!("offset {offset} of {topic}/{partition} {why}");
             Err(Failure::new(FailureKind::NotFound, message))
@@ -119,7 +123,8 @@ impl Backend {
             return missing(&format!("is not written yet: the end is {}", stored.end));
         }
         if offset >= stored.start {
-            let mut consumer = self.open(topic, (topic, partition).into(), &ranges).await?;
+            let start = Offsets::from([(partition, offset)]);
+            let mut consumer = self.open(topic, (topic, partition).into(), &start).await?;
             let next = tokio::time::timeout(self.client.config().call_timeout, async {
                 loop {
                     if let Event::Batch(batch) = self
@@ -144,49 +149,83 @@ impl Backend {
         missing("was deleted")
     }
 
-    /// Sends progress and what it finds. Returns the last message, which says where the next page begins.
+    /// Sends progress and what it finds. Returns the last message, which says where the neighbouring pages begin.
     pub(super) async fn scan(&self, scan: Scan, answers: &Answers) -> Answer {
-        let from = match scan.next {
-            // A position such as `-1000` would have moved on.
-            Some(_) => StartPosition::Start,
-            None => position::parse_no_compact_date(&scan.from).map_err(invalid)?,
+        let wanted = match &scan.search {
+            Some(search) => Wanted::Matches(Filter::new(search).map_err(invalid)?),
+            None if scan.backwards => Wanted::Earlier,
+            None => Wanted::Later,
         };
-        let mut ranges = self.ranges(&scan.topic, scan.partition, from).await?;
-        if let Some(next) = scan.next.map(BTreeMap::from_iter) {
-            for (partition, range) in &mut ranges {
-                range.start = next
-                    .get(partition)
-                    .map_or(range.start, |it| range.start.max(*it));
-                range.end = range.end.max(range.start);
-            }
+        let from = position::parse_no_compact_date(&scan.from).map_err(invalid)?;
+        let (mut located, offline) = self.locate(&scan.topic, scan.partition, from).await?;
+        // It overrides `from`, because a position such as `-1000` has moved on.
+        let cursor = BTreeMap::from_iter(scan.next.iter().flatten().copied());
+        let resume_at = |partition: &u32| match cursor.get(partition) {
+            Some(offset) => *offset,
+            // A partition that was added since is read from its start.
+            None => scan.next.as_ref().map(|_| 0),
+        };
+        for (partition, at) in &mut located {
+            at.offset = resume_at(partition)
+                .map_or(at.offset, |it| it.max(at.stored.start).min(at.stored.end));
         }
-        let mut page = Page::new(ranges, scan.search.as_ref());
-        if !page.is_done() {
-            let partitions = Topics::partitions(page.left.keys().map(|it| (&scan.topic, *it)));
-            let mut consumer = self.open(&scan.topic, partitions, &page.left).await?;
-            let mut ticks = interval(MESSAGE_INTERVAL);
-            ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-            while !page.is_done() {
-                let event = tokio::select! {
-                    biased;
-                    _ = ticks.tick() => {
-                        let _ = answers.send(Ok(page.message())).await;
-                        // Over a slow link the next tick is already due, and nothing would be read.
-                        ticks.reset();
-                        continue;
-                    }
-                    event = next_event(&mut consumer) => self.check(event, &mut page.waiting).await?,
-                };
-                if let Some(ended) = page.take(&event) {
-                    consumer.control().pause((scan.topic.as_str(), ended));
-                }
-                // All views share this task.
-                tokio::task::yield_now().await;
-            }
-        }
-        let mut message = page.message();
-        message["next"] = json!(page.next());
+        let mut page = Page::new(located, wanted);
+        self.fill(&mut page, &scan.topic, &offline, answers).await?;
+        page.widen();
+        self.fill(&mut page, &scan.topic, &offline, answers).await?;
+        // Offline partitions keep their place.
+        let with_offline = |offsets: Offsets| {
+            let read = offsets.into_iter().map(|(it, offset)| (it, Some(offset)));
+            Vec::from_iter(read.chain(offline.iter().map(|it| (*it, resume_at(it)))))
+        };
+        let mut message = progress(&mut page, &offline, &Waiting::new());
+        message["previous"] = json!(page.earlier().map(with_offline));
+        message["next"] = json!(page.later().map(with_offline));
         Ok(message)
+    }
+
+    async fn fill(
+        &self,
+        page: &mut Page<'_>,
+        topic: &str,
+        offline: &[u32],
+        answers: &Answers,
+    ) -> Result<(), Failure> {
+        let (mut unread, mut waiting) = (page.unread(), Waiting::new());
+        if unread.is_empty() {
+            return Ok(());
+        }
+        let partitions = Topics::partitions(unread.keys().map(|it| (topic, *it)));
+        let mut consumer = self.open(topic, partitions, &unread).await?;
+        let mut ticks = interval(MESSAGE_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        while !unread.is_empty() {
+            let event = tokio::select! {
+                biased;
+                _ = ticks.tick() => {
+                    let _ = answers.send(Ok(progress(page, offline, &waiting))).await;
+                    // Over a slow link the next tick is already due, and nothing would be read.
+                    ticks.reset();
+                    continue;
+                }
+                event = next_event(&mut consumer) => self.check(event, &mut waiting).await?,
+            };
+            match event {
+                Event::Batch(batch) => batch.iter().for_each(|it| page.add(it)),
+                Event::OffsetReset {
+                    partition,
+                    from,
+                    to,
+                } => page.jump(partition.partition, from, to),
+                _ => {}
+            }
+            for (finished, _) in unread.extract_if(.., |it, _| page.is_finished(*it)) {
+                consumer.control().pause((topic, finished));
+            }
+            // All views share this task.
+            tokio::task::yield_now().await;
+        }
+        Ok(())
     }
 }
 
@@ -194,137 +233,13 @@ pub(super) async fn next_event(consumer: &mut Consumer) -> Option<Result<Event, 
     Some(consumer.next_event().await?.map_err(Error::from))
 }
 
-enum Filter<'a> {
-    All,
-    Key(&'a [u8]),
-    Text(Box<Finder<'a>>),
-}
-
-impl Filter<'_> {
-    fn accepts(&self, record: &ConsumedRecord) -> bool {
-        match self {
-            Self::All => true,
-            Self::Key(key) => record.key.as_deref() == Some(key),
-            Self::Text(finder) => {
-                let headers = record
-                    .headers
-                    .iter()
-                    .flat_map(|it| [Some(it.name.as_bytes()), it.value.as_deref()]);
-                let parts = [record.key.as_deref(), record.value.as_deref()]
-                    .into_iter()
-                    .chain(headers);
-                parts.flatten().any(|it| finder.find(it).is_some())
-            }
-        }
-    }
-}
-
-/// The state of a scan. Pure.
-struct Page<'a> {
-    filter: Filter<'a>,
-    /// What this page has not read yet.
-    left: Ranges,
-    /// Where this page ends in each partition.
-    ends: BTreeMap<u32, u64>,
-    /// There are records behind these.
-    has_more: bool,
-    total: u64,
-    found: usize,
-    unsent: Vec<Value>,
-    waiting: Waiting,
-}
-
-impl<'a> Page<'a> {
-    fn new(mut left: Ranges, search: Option<&'a Search>) -> Self {
-        let (filter, each) = match search {
-            None => (
-                Filter::All,
-                PAGE_RECORDS
-                    / u64::try_from(left.values().filter(|it| !it.is_empty()).count())
-                        .unwrap_or(0)
-                        .clamp(1, PAGE_RECORDS),
-            ),
-            Some(Search::Key(key)) => (Filter::Key(key.as_bytes()), u64::MAX),
-            Some(Search::Text(text)) => (Filter::Text(Box::new(Finder::new(text))), u64::MAX),
-        };
-        let mut has_more = false;
-        for range in left.values_mut().filter(|it| it.end - it.start > each) {
-            (range.end, has_more) = (range.start + each, true);
-        }
-        let ends = left.iter().map(|(it, range)| (*it, range.end)).collect();
-        left.retain(|_, range| !range.is_empty());
-        Self {
-            filter,
-            total: records(&left),
-            left,
-            ends,
-            has_more,
-            found: 0,
-            unsent: Vec::new(),
-            waiting: Waiting::new(),
-        }
-    }
-
-    fn is_done(&self) -> bool {
-        self.left.is_empty() || self.found >= FOUND_MAX
-    }
-
-    /// Returns a partition that has reached its end.
-    fn take(&mut self, event: &Event) -> Option<u32> {
-        let partition = match event {
-            Event::Batch(batch) => {
-                let partition = batch.first()?.partition;
-                let range = self.left.get_mut(&partition)?;
-                for record in batch.iter() {
-                    if record.offset >= range.end || self.found >= FOUND_MAX {
-                        break;
-                    }
-                    range.start = record.offset + 1;
-                    if self.filter.accepts(record) {
-                        self.found += 1;
-                        self.unsent.push(preview(record));
-                    }
-                }
-                partition
-            }
-            // Retention was faster, or a forced recovery has shortened the log.
-            Event::OffsetReset {
-                partition,
-                from,
-                to,
-            } => {
-                let range = self.left.get_mut(&partition.partition)?;
-                range.start = if to < from { range.end } else { *to };
-                partition.partition
-            }
-            _ => return None,
-        };
-        self.left
-            .extract_if(partition..=partition, |_, range| range.is_empty())
-            .next()
-            .map(|(it, _)| it)
-    }
-
-    fn message(&mut self) -> Value {
-        json!({
-            "records": std::mem::take(&mut self.unsent),
-            "scanned": self.total - records(&self.left),
-            "total": self.total,
-            "waiting": self.waiting.values().next(),
-        })
-    }
-
-    fn next(mut self) -> Option<Vec<(u32, u64)>> {
-        let has_more = self.has_more || !self.left.is_empty();
-        self.ends.extend(
-            self.left
-                .into_iter()
-                .map(|(partition, range)| (partition, range.start)),
-        );
-        has_more.then(|| self.ends.into_iter().collect())
-    }
-}
-
-fn records(ranges: &Ranges) -> u64 {
-    ranges.values().map(|it| it.end - it.start).sum()
+fn progress(page: &mut Page<'_>, offline: &[u32], waiting: &Waiting) -> Value {
+    json!({
+        "records": page.take_unsent(),
+        "limit": page.limit,
+        "scanned": page.scanned,
+        "total": page.total,
+        "offline": offline,
+        "waiting": waiting.values().next(),
+    })
 }

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use qute_client::{Batch, ConsumedRecord, Event, Position};
+use qute_client::{Batch, ConsumedRecord, Event, Position, Topics};
 use qute_console::Answer;
 use serde_json::{Value, json};
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use super::record::preview;
 use super::scan::{MESSAGE_INTERVAL, Waiting, next_event};
@@ -18,7 +18,7 @@ const RECORDS_MAX: usize = 25;
 const LAG_MAX: u64 = 50_000;
 
 impl Backend {
-    /// Ends only with a failure.
+    /// Ends with a failure, or so that it begins anew with a partition that is online again.
     pub(super) async fn tail(
         &self,
         topic: &str,
@@ -26,22 +26,22 @@ impl Backend {
         answers: &Answers,
     ) -> Answer {
         let last = u64::try_from(RECORDS_MAX).unwrap_or(0);
-        let ranges = self
-            .ranges(topic, partition, StartPosition::Last(last))
+        let (located, offline) = self
+            .locate(topic, partition, StartPosition::Last(last))
             .await?;
-        let mut consumer = self
-            .open(
-                topic,
-                partition.map_or(topic.into(), |it| (topic, it).into()),
-                &ranges,
-            )
-            .await?;
+        let partitions = match partition.is_none() && offline.is_empty() {
+            true => topic.into(),
+            false => Topics::partitions(located.keys().map(|it| (topic, *it))),
+        };
+        let starts = located.iter().map(|(it, at)| (*it, at.offset)).collect();
+        let mut consumer = self.open(topic, partitions, &starts).await?;
         let mut newest = Newest::new(
-            ranges
-                .into_iter()
-                .map(|(it, range)| (it, range.end))
+            located
+                .iter()
+                .map(|(it, at)| (*it, at.stored.end))
                 .collect(),
         );
+        let mut returned = std::pin::pin!(self.until_one_returns(topic, &offline));
         let (control, mut waiting) = (consumer.control(), Waiting::new());
         let mut ticks = interval(MESSAGE_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -50,12 +50,16 @@ impl Backend {
         loop {
             tokio::select! {
                 biased;
+                () = &mut returned, if !offline.is_empty() => {
+                    return Ok(json!({ "records": [], "skipped": 0, "is_first": false, "offline": offline }));
+                }
                 _ = ticks.tick() => {
                     let (records, skipped) = newest.take();
                     let message = json!({
                         "records": records,
                         "skipped": skipped,
                         "is_first": std::mem::take(&mut is_first),
+                        "offline": offline,
                         "waiting": waiting.values().next(),
                     });
                     let _ = answers.send(Ok(message)).await;
@@ -80,6 +84,17 @@ impl Backend {
                     // All views share this task.
                     tokio::task::yield_now().await;
                 }
+            }
+        }
+    }
+
+    async fn until_one_returns(&self, topic: &str, offline: &[u32]) {
+        loop {
+            sleep(self.interval).await;
+            if let Ok((located, _)) = self.locate(topic, None, StartPosition::End).await
+                && offline.iter().any(|it| located.contains_key(it))
+            {
+                return;
             }
         }
     }

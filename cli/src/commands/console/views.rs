@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use qute_client::TopicDescription;
 use qute_console::{Answer, FailureKind};
+use serde::Serialize;
 use serde_json::json;
 use tokio::time::sleep;
 
@@ -53,7 +55,10 @@ impl Backend {
             // The findings say why there is none.
             info => info.ok(),
         };
-        let (diagnosis, brokers) = doctor::diagnose(&self.quick, &self.target).await;
+        let ((diagnosis, brokers), topics) = tokio::join!(
+            doctor::diagnose(&self.quick, &self.target),
+            self.quick.list_all_topics()
+        );
         let disks = brokers.iter().filter_map(|broker| {
             let space = broker.storage.as_ref()?;
             let disk = json!({ "total_bytes": space.total_bytes, "available_bytes": space.available_bytes });
@@ -62,6 +67,7 @@ impl Backend {
         Ok(json!({
             "checks": diagnosis.checks,
             "disks": BTreeMap::from_iter(disks),
+            "replicas": topics.ok().map(|it| replica_counts(&it)),
             "unsettled": info.as_ref().map(unsettled).unwrap_or_default(),
         }))
     }
@@ -74,9 +80,38 @@ impl Backend {
         let described = self.explained(described).await?;
         let defaults = info.as_ref().map(|it| it.topic_defaults.clone());
         let settings = topic::settings_of(&described, &defaults.unwrap_or_default());
+        let online = described
+            .partitions
+            .iter()
+            .filter(|it| it.high_watermark.is_some());
+        let online = Vec::from_iter(online.map(|it| (name, it.partition)));
+        let sizes = online.iter().zip(self.quick.partition_sizes(&online).await);
+        let sizes = BTreeMap::from_iter(sizes.map(|((_, it), size)| (*it, size.ok().flatten())));
         let mut message = json(topic::shape(described, info.as_ref()))?;
         message["settings"] = json(settings)?;
+        message["sizes"] = json(sizes)?;
         Ok(message)
+    }
+
+    /// A topic has no size while that of one of its partitions is unknown.
+    pub(super) async fn sizes(&self) -> Answer {
+        let mut topics = self.explained(self.quick.list_topics().await).await?;
+        topics.retain(|topic| topic.partitions.iter().all(|it| it.leader.is_some()));
+        let partitions = Vec::from_iter(topics.iter().flat_map(|topic| {
+            topic
+                .partitions
+                .iter()
+                .map(|it| (topic.name.as_str(), it.partition))
+        }));
+        let mut sums = BTreeMap::new();
+        for ((topic, _), size) in partitions
+            .iter()
+            .zip(self.quick.partition_sizes(&partitions).await)
+        {
+            let sum = sums.entry(*topic).or_insert(Some(0_u64));
+            *sum = sum.zip(size.ok().flatten()).map(|(sum, size)| sum + size);
+        }
+        json(Vec::from_iter(sums))
     }
 
     pub(super) async fn group(&self, name: &str) -> Answer {
@@ -85,10 +120,28 @@ impl Backend {
             .explained(tokio::try_join!(groups.describe(name), groups.lags(&names)))
             .await?;
         let lag = self.explained(lags.into_iter().next().transpose()).await?;
-        json(Described::new(
-            &described,
-            &lag.map(|it| it.partitions).unwrap_or_default(),
-            None,
-        ))
+        let (partitions, jobs) = lag.map(|it| (it.partitions, it.jobs)).unwrap_or_default();
+        let mut message = Described::new(&described, &partitions, None);
+        message.jobs = jobs.as_ref().map(Into::into);
+        json(message)
     }
+}
+
+#[derive(Default, Serialize)]
+struct ReplicaCounts {
+    leads: usize,
+    holds: usize,
+}
+
+/// By broker. Like the findings, it counts the partitions of `__groups` too.
+fn replica_counts(topics: &[TopicDescription]) -> BTreeMap<String, ReplicaCounts> {
+    let mut counts = BTreeMap::<String, ReplicaCounts>::new();
+    for partition in topics.iter().flat_map(|it| &it.partitions) {
+        for replica in &partition.replicas {
+            let count = counts.entry(replica.broker.to_string()).or_default();
+            count.holds += 1;
+            count.leads += usize::from(partition.leader == Some(replica.broker));
+        }
+    }
+    counts
 }

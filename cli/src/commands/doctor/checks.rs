@@ -10,7 +10,7 @@ use qute_client::{
 
 use super::access::{certificate, hidden_topics};
 use super::gather::Findings;
-use super::queues::queue;
+use super::queues;
 use super::reach::{bootstrap, one_broker};
 use super::report::{Check, Status};
 use crate::target::Target;
@@ -54,7 +54,9 @@ pub(super) fn all(findings: &Findings, target: &Target) -> Vec<Check> {
                 .and_then(|topics| hidden_topics(topics, view)),
         );
     }
-    checks.extend(findings.groups.iter().filter_map(queue));
+    if let Some(Ok(topics)) = &findings.topics {
+        checks.extend(queues::all(&findings.work, topics));
+    }
     checks.extend(placement(&answered));
     let faults = answered.iter().flat_map(|status| {
         let fault = |fault: &String| {

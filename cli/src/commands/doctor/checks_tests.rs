@@ -134,7 +134,7 @@ fn healthy() -> Findings {
         advertised: vec![],
         unready: vec![],
         certificates: vec![],
-        groups: vec![],
+        work: queues::WorkFindings::default(),
         topics: Some(Ok(vec![topic(&[1, 2], Some(1))])),
     }
 }
@@ -190,7 +190,7 @@ async fn nobody_there_fails_with_what_to_do_and_nothing_else_is_said() {
         advertised: vec![],
         unready: vec![],
         certificates: vec![],
-        groups: vec![],
+        work: queues::WorkFindings::default(),
         topics: None,
     };
     assert_eq!(

@@ -11,6 +11,9 @@ use qute_client::{
 };
 use tokio::time::timeout;
 
+use super::queues::WorkFindings;
+use crate::args::REDRIVE_GROUP;
+use crate::commands::queue::{dead_letters, retention};
 use crate::port::PortOwner;
 
 /// A coordinator that is down must not hold up the report that says so.
@@ -38,11 +41,11 @@ pub(super) struct Findings {
     pub certificates: Vec<(BrokerId, SystemTime)>,
     /// The topics, those of the cluster itself too; `None` while there is no cluster to ask.
     pub topics: Option<Result<Vec<TopicDescription>, Error>>,
-    /// The groups that the caller may see. Empty if a coordinator is missing, which the check of partitions tells.
-    pub groups: Vec<GroupListing>,
+    /// Empty if a coordinator is missing, which the check of partitions tells.
+    pub work: WorkFindings,
 }
 
-/// Looks. Takes about three seconds for each of its three rounds at most, and the call timeout for the
+/// Looks. Takes about three seconds for each of its four rounds at most, and the call timeout for the
 /// topics.
 pub(super) async fn gather(client: &Client, bootstrap: &[String]) -> Findings {
     let mut findings = Findings {
@@ -51,7 +54,7 @@ pub(super) async fn gather(client: &Client, bootstrap: &[String]) -> Findings {
         unready: Vec::new(),
         certificates: Vec::new(),
         topics: None,
-        groups: Vec::new(),
+        work: WorkFindings::default(),
     };
     let Some(view) = findings.view() else {
         return findings;
@@ -84,10 +87,40 @@ pub(super) async fn gather(client: &Client, bootstrap: &[String]) -> Findings {
             client.list_all_topics(),
             timeout(GROUPS_TIMEOUT, groups.list())
         );
+        if let (Ok(topics), Ok(Ok(groups))) = (&topics, &groups) {
+            findings.work = gather_work(client, topics, groups).await;
+        }
         findings.topics = Some(topics);
-        findings.groups = groups.ok().and_then(Result::ok).unwrap_or_default();
     }
     findings
+}
+
+async fn gather_work(
+    client: &Client,
+    topics: &[TopicDescription],
+    groups: &[GroupListing],
+) -> WorkFindings {
+    let names = Vec::from_iter(
+        groups
+            .iter()
+            .filter_map(|it| it.queue.map(|_| it.group.as_str())),
+    );
+    let has_redriven = groups.iter().any(|it| it.group == REDRIVE_GROUP);
+    let admin = client.groups().leader_timeout(GROUPS_TIMEOUT);
+    let (lags, holds, letters) = tokio::join!(
+        admin.lags(&names),
+        timeout(GROUPS_TIMEOUT, retention::holds(client, topics)),
+        timeout(
+            GROUPS_TIMEOUT,
+            dead_letters::waiting(client, topics, has_redriven)
+        )
+    );
+    let lags = lags.unwrap_or_else(|error| vec![Err(error); names.len()]);
+    WorkFindings {
+        queues: names.into_iter().map(str::to_owned).zip(lags).collect(),
+        holds: holds.unwrap_or_default().into_iter().flatten().collect(),
+        dead_letters: letters.unwrap_or_default().into_iter().flatten().collect(),
+    }
 }
 
 async fn ask_all(client: &Client, addresses: impl IntoIterator<Item = String>) -> Vec<Answer> {

@@ -5,7 +5,7 @@
 //! | `gather` | asking: each address of the bootstrap list, each broker where it says it is, the topics |
 //! | `checks` | what follows from the answers: pure |
 //! | `reach` | of these, who can be reached |
-//! | `queues` | of these, the work queues |
+//! | `queues` | of these, queues, their retention and dead letters |
 //! | `report` | how that is printed |
 //!
 //! It only reads. Exit 0 if nothing fails; warnings are allowed and said.

@@ -1,8 +1,9 @@
-//! `qute exporter`: the lag of all consumer groups, for Prometheus.
+//! `qute exporter`: the lag of all consumer groups and the jobs of queues, for Prometheus.
 //!
 //! Lag needs the commits of a coordinator and the ends of many leaders, so no broker has it. Rounds run at their own interval,
 //! and a scrape gets the last one at once, however the cluster fares.
 
+mod queues;
 mod round;
 mod server;
 

@@ -7,6 +7,8 @@ use qute_metrics::Scrape;
 use qute_metrics::exporter::*;
 use tokio::time::Instant;
 
+use super::queues::{add_queue, add_topics};
+
 pub(super) fn before_the_first() -> Bytes {
     let mut scrape = Scrape::default();
     scrape.add(&COMPLETE, [], 0);
@@ -42,28 +44,27 @@ async fn list(client: &Client) -> Result<Vec<String>, Error> {
 }
 
 async fn add_groups(client: &Client, names: &[String], scrape: &mut Scrape) -> Result<(), Error> {
-    let names = Vec::from_iter(names.iter().map(String::as_str));
+    let topics = client.list_topics().await?;
+    let groups = Vec::from_iter(names.iter().map(String::as_str));
     let mut first_error = None;
-    for (name, lag) in names.iter().zip(client.groups().lags(&names).await?) {
+    for (name, lag) in names.iter().zip(client.groups().lags(&groups).await?) {
         let error = match lag {
-            Ok(lag) => add_group(name, lag, scrape),
+            Ok(lag) => {
+                add_queue(name, &lag, &topics, scrape);
+                add_group(name, lag, scrape)
+            }
             // It was deleted meanwhile.
             Err(error) if error.code() == "unknown_group" => None,
             Err(error) => Some(error),
         };
         first_error = first_error.or(error);
     }
-    first_error.map_or(Ok(()), Err)
+    let added = add_topics(client, &topics, names, scrape).await;
+    first_error.map_or(added, Err)
 }
 
 fn add_group(group: &str, lag: GroupLag, scrape: &mut Scrape) -> Option<Error> {
     scrape.add(&MEMBERS, [group], lag.members);
-    if let Some(queue) = lag.queue {
-        scrape.add(&QUEUE_UNFINISHED, [group], queue.unfinished);
-        scrape.add(&QUEUE_HELD, [group], queue.held);
-        scrape.add(&QUEUE_DELAYED, [group], queue.delayed);
-        scrape.add(&QUEUE_SUSPECTS, [group], queue.suspects);
-    }
     for it in &lag.partitions {
         let Some(topic) = &it.partition.topic else {
             continue;

@@ -12,7 +12,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use qute_client::group::{PartitionLag, ResetPlan, ResetTo};
 use qute_client::{Client, Error};
 
-use crate::args::{self, Global, Output, Reset};
+use super::queue::report::Status;
+use crate::args::{self, Global, Output, REDRIVE_GROUP, Reset};
 use crate::connection::{connect, explain, failure, optional_cluster_info};
 use crate::exit::{CommandError, Exit};
 use crate::output::{self, say};
@@ -51,8 +52,15 @@ async fn list(global: &Global) -> Result<Exit, CommandError> {
 async fn describe(group: &str, global: &Global) -> Result<Exit, CommandError> {
     let client = connect(global).await?;
     let groups = client.groups();
-    let asked = tokio::try_join!(groups.describe(group), groups.lag(group));
-    let (described, lags) = match asked {
+    let with_jobs = async {
+        let described = groups.describe(group).await?;
+        let jobs = match described.listing.queue {
+            Some(_) => Some(Status::from(&groups.queue_status(group).await?)),
+            None => None,
+        };
+        Ok((described, jobs))
+    };
+    let ((described, jobs), lags) = match tokio::try_join!(with_jobs, groups.lag(group)) {
         Ok(told) => told,
         Err(error) => return Err(refused(&client, group, &error).await),
     };
@@ -66,7 +74,10 @@ async fn describe(group: &str, global: &Global) -> Result<Exit, CommandError> {
         .find(|broker| broker.id == described.coordinator);
     let address = coordinator.map(|broker| broker.address);
     note_unknown_ends(&lags);
-    let described = Described::new(&described, &lags, address);
+    let described = Described {
+        jobs,
+        ..Described::new(&described, &lags, address)
+    };
     if global.output != Output::Table {
         return output::print(&described, global.output);
     }
@@ -116,12 +127,40 @@ fn note_unknown_ends(lags: &[PartitionLag]) {
 
 async fn delete(group: &str, global: &Global) -> Result<Exit, CommandError> {
     let client = connect(global).await?;
+    if group == REDRIVE_GROUP {
+        warn_of_redrives(&client).await;
+    }
     match client.groups().delete(group).await {
         Ok(()) => {
             say(format_args!("deleted group {group}"));
             Ok(Exit::Done)
         }
         Err(error) => Err(refused(&client, group, &error).await),
+    }
+}
+
+/// Says what deleting the group of `qute redrive` does, and how to undo it.
+async fn warn_of_redrives(client: &Client) {
+    let mut commits = client
+        .groups()
+        .offsets(REDRIVE_GROUP)
+        .await
+        .unwrap_or_default();
+    commits.retain(|it| it.partition.topic.is_some());
+    if !commits.is_empty() {
+        say(format_args!(
+            "warning: without group {REDRIVE_GROUP}, the next redrive repeats the dead letters that were written back. This brings its offsets back:"
+        ));
+    }
+    for it in commits {
+        let (topic, partition) = (
+            it.partition.topic.unwrap_or_default(),
+            it.partition.partition,
+        );
+        say(format_args!(
+            "  qute group reset {REDRIVE_GROUP} --topic {topic} -p {partition} --to {} --execute",
+            it.offset
+        ));
     }
 }
 
@@ -162,8 +201,28 @@ async fn reset_offsets(args: &Reset, global: &Global) -> Result<Exit, CommandErr
         moves,
     };
     let exit = output::print(&planned, global.output)?;
+    warn_of_jobs(&planned.moves);
     say(said(&planned));
     Ok(exit)
+}
+
+/// Says what a reset does to the jobs of a queue.
+fn warn_of_jobs(moves: &[Move]) {
+    let dropped: u64 = moves.iter().filter_map(|it| it.dropped_jobs).sum();
+    let repeated: Option<u64> = moves.iter().map(|it| it.repeated_jobs).sum();
+    if dropped > 0 {
+        let bound = if repeated.is_some() { "" } else { "up to " };
+        say(format_args!(
+            "warning: this reset drops {bound}{}",
+            counted(dropped, "unfinished job")
+        ));
+    }
+    if let Some(repeated @ 1..) = repeated {
+        say(format_args!(
+            "warning: this reset runs {} again",
+            counted(repeated, "finished or cancelled job")
+        ));
+    }
 }
 
 /// Members stand in the way of a reset.
@@ -257,7 +316,7 @@ fn saved_offsets(path: &Path) -> Result<offsets_file::Offsets, CommandError> {
 
 /// How an error about a group ends the command: one that does not exist is answered with the one that
 /// may have been meant.
-async fn refused(client: &Client, group: &str, error: &Error) -> CommandError {
+pub(super) async fn refused(client: &Client, group: &str, error: &Error) -> CommandError {
     let mut told = explain(client, error).await;
     match error.code() {
         "unknown_group" => {
@@ -355,6 +414,8 @@ mod tests {
                     from: None,
                     to: None,
                     clamped: false,
+                    dropped_jobs: None,
+                    repeated_jobs: None,
                     member: member.map(str::to_owned),
                 })
                 .collect(),

@@ -8,6 +8,7 @@ use qute_client::group::{
 };
 use serde::Serialize;
 
+use crate::commands::queue::report::Status;
 use crate::output::{Report, shortened, shown};
 use crate::text::counted;
 
@@ -142,6 +143,9 @@ pub struct Described {
     /// Only a queue has it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub queue: Option<Queue>,
+    /// Only a queue has it: what `queue describe` shows.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub jobs: Option<Status>,
 }
 
 /// What a reset does to a partition.
@@ -161,6 +165,12 @@ pub struct Move {
     pub clamped: bool,
     /// Who holds the partition.
     pub member: Option<String>,
+    /// In a queue: the unfinished jobs that will never run. Without `repeated_jobs`, it is an upper bound.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub dropped_jobs: Option<u64>,
+    /// In a queue at feature level 4: the finished jobs that will run again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub repeated_jobs: Option<u64>,
 }
 
 /// A reset, as `group reset` shows it.
@@ -255,6 +265,7 @@ impl Described {
             generation,
             assignor,
             queue,
+            jobs: None,
             coordinator: group.coordinator.to_string(),
             coordinator_address,
             coordinator_epoch: group.coordinator_epoch,
@@ -283,6 +294,16 @@ impl Described {
         summary.extend(self.queue.map(|Queue { unfinished, held, delayed, suspects, .. }| {
             ("queue", format!("{unfinished} unfinished: {held} held, {delayed} delayed, {suspects} suspect"))
         }));
+        for (name, value, remark) in self.jobs.iter().flat_map(Status::lines) {
+            summary.push((
+                name,
+                if remark.is_empty() {
+                    value
+                } else {
+                    format!("{value}, {remark}")
+                },
+            ));
+        }
         summary
     }
 }
@@ -296,6 +317,8 @@ impl From<&OffsetMove> for Move {
             from: planned.from,
             to: planned.to,
             clamped: planned.clamped,
+            dropped_jobs: planned.dropped_jobs,
+            repeated_jobs: planned.repeated_jobs,
             member: planned.member.map(|member| member.to_string()),
         }
     }
@@ -551,6 +574,8 @@ mod tests {
                 from: None,
                 to: Some(50),
                 clamped: true,
+                dropped_jobs: None,
+                repeated_jobs: None,
                 member: Some("m1".to_owned()),
             }],
         };

@@ -171,7 +171,18 @@ async fn create_or_grow(
         spec.config = original.config.clone();
         // The destination has its own number of brokers.
         spec.config.remove("replicas");
-        match destination.create_topic(spec).await {
+        // These groups commit in the source, so the copy would keep its records for ever.
+        spec.config.remove("retention_groups");
+        let mut created = destination.create_topic(spec.clone()).await;
+        // A destination below feature level 4 refuses this setting.
+        if created
+            .as_ref()
+            .is_err_and(|error| error.kind() == ErrorKind::Invalid)
+            && spec.config.remove("batch_bytes").is_some()
+        {
+            created = destination.create_topic(spec).await;
+        }
+        match created {
             Ok(_) => say(format_args!("created topic {name} in the destination")),
             Err(error) if error.kind() == ErrorKind::Exists => {}
             Err(error) => return Err(error),

@@ -51,7 +51,7 @@ impl LineFormat {
             }
             Self::Json { .. } if line.trim_ascii().is_empty() => return Ok(None),
             Self::Json { keeps_partitions } => {
-                let mut read = record_json::parse(&line)
+                let read = record_json::parse(&line)
                     .map_err(|reason| Stop::NoRecord { number, reason })?;
                 if *keeps_partitions {
                     let reason = "--keep-partitions needs the field `partition`";
@@ -60,9 +60,9 @@ impl LineFormat {
                         reason: reason.to_owned(),
                     })?);
                 }
-                read.headers.append(&mut record.headers);
+                record.headers = super::delay::merged(number, read.headers, record.headers);
                 (record.key, record.value) = (read.key, read.value);
-                (record.headers, record.timestamp) = (read.headers, read.timestamp);
+                record.timestamp = read.timestamp;
             }
         }
         Ok(Some(record))

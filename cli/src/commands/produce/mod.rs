@@ -15,11 +15,13 @@
 //! | `line_format.rs` | how a line becomes a record |
 //! | `template.rs` | what all records have in common |
 //! | `conditional.rs` | `--expect-offset` |
+//! | `delay.rs` | `--delay`, and due times in headers |
 //! | `pace.rs` | `--rate` |
 //! | `settle.rs` | the fate of every record, in input order |
 //! | `ending.rs` | exit code and last words |
 
 mod conditional;
+mod delay;
 mod ending;
 mod input;
 mod line_format;
@@ -178,7 +180,7 @@ async fn open(args: &Produce, global: &Global) -> Result<(Client, Producer), Com
         return Err(explain(&client, &error).await);
     }
     if let Some(delay) = args.delay {
-        template::check_delay(&client, &args.topic, delay).await?;
+        delay::check_topic(&client, &args.topic, delay).await?;
     }
     let config = ProducerConfig::default()
         .linger(LINGER)

@@ -160,6 +160,13 @@ fn topics(picture: &Picture) -> List {
 fn groups(picture: &Picture) -> List {
     let row = |group: &super::picture::GroupRow| {
         let tone = match group.state.as_str() {
+            _ if group
+                .jobs
+                .as_ref()
+                .is_some_and(|it| !it.conditions.is_empty()) =>
+            {
+                Tone::Doubtful
+            }
             "stable" => Tone::Good,
             "rebalancing" => Tone::Doubtful,
             _ => Tone::Plain,

@@ -135,6 +135,7 @@ impl Looker {
             match (answer, self.groups.get_mut(name)) {
                 (Ok(told), Some(sample)) => {
                     (sample.offsets, sample.lags, sample.age) = (told.offsets, told.lags, told.age);
+                    sample.jobs = told.jobs;
                     sample.told_at = Some(Instant::now());
                 }
                 (Err(error), _) => trouble.push(format!("group {name}: {error}")),
@@ -217,6 +218,7 @@ fn measured_sample(lag: GroupLag) -> GroupSample {
         offsets: of(|it| it.committed),
         lags: of(|it| it.lag),
         age: ages.and_then(|ages| ages.into_iter().max()),
+        jobs: lag.jobs,
         ..GroupSample::default()
     }
 }

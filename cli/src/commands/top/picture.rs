@@ -3,14 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use qute_client::group::QueueStatus;
 use qute_client::{
     BrokerDescription, BrokerId, BrokerState, OffsetBounds, TopicDescription, TopicId,
 };
 use serde::Serialize;
 use tokio::time::Instant;
 
+use crate::commands::queue::report::Status;
+
 /// A partition of a topic's incarnation.
 pub type PartitionKey = (TopicId, u32);
+
+/// Records a second by topic. A queue of several topics counts its jobs together, under `None`.
+type Rates = BTreeMap<Option<TopicId>, f64>;
 
 /// A group, as one look sees it.
 #[derive(Clone, Debug, Default)]
@@ -29,6 +35,8 @@ pub struct GroupSample {
     pub age: Option<Duration>,
     /// It is a queue.
     pub is_queue: bool,
+    /// The jobs of a queue at that time.
+    pub jobs: Option<QueueStatus>,
 }
 
 /// One look at the cluster.
@@ -125,7 +133,7 @@ pub struct GroupRow {
     /// Records between the committed offsets and the ends, all where nothing is committed; absent while an
     /// end is not known.
     pub lag: Option<u64>,
-    /// Offsets committed a second.
+    /// Offsets committed a second; in a queue, jobs finished a second.
     pub out_per_s: Option<f64>,
     /// The age of its oldest unread record, if it was asked for.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -134,6 +142,9 @@ pub struct GroupRow {
     pub topics: Vec<String>,
     /// It is a queue.
     pub is_queue: bool,
+    /// Only a queue has it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub jobs: Option<Status>,
 }
 
 impl Picture {
@@ -152,7 +163,7 @@ impl Picture {
             group_row(name, group, &lags, committed.get(name.as_str()))
         });
         let groups: Vec<_> = groups.collect();
-        let mut out_of: BTreeMap<TopicId, f64> = BTreeMap::new();
+        let mut out_of = Rates::new();
         for (topic, rate) in committed.values().flatten() {
             *out_of.entry(*topic).or_default() += rate;
         }
@@ -162,7 +173,7 @@ impl Picture {
                 .and_then(|written| written.get(&topic.id).copied());
             TopicRow {
                 lag: lag_of.get(&topic.id).copied().flatten(),
-                ..topic_row(topic, now, into, out_of.get(&topic.id).copied())
+                ..topic_row(topic, now, into, out_of.get(&Some(topic.id)).copied())
             }
         });
         let topics: Vec<_> = topics.collect();
@@ -217,10 +228,7 @@ fn written(before: &Sample, now: &Sample) -> BTreeMap<TopicId, f64> {
 }
 
 /// Offsets committed a second, by group and topic. A group is in it if it was told about twice.
-fn committed<'a>(
-    before: Option<&Sample>,
-    now: &'a Sample,
-) -> BTreeMap<&'a str, BTreeMap<TopicId, f64>> {
+fn committed<'a>(before: Option<&Sample>, now: &'a Sample) -> BTreeMap<&'a str, Rates> {
     let mut rates = BTreeMap::new();
     for (name, group) in &now.groups {
         let old = before.and_then(|before| before.groups.get(name));
@@ -230,22 +238,39 @@ fn committed<'a>(
             continue;
         };
         let time = told.saturating_duration_since(then);
-        let mut counts: BTreeMap<TopicId, u64> = BTreeMap::new();
-        for (key, offset) in &group.offsets {
-            if let Some(from) = old.offsets.get(key) {
-                // A reset to an earlier offset is nothing read.
-                *counts.entry(key.0).or_default() += offset.saturating_sub(*from);
-            }
-        }
         // Told before the look before this one: nothing new is known.
         if time.is_zero() {
             continue;
         }
-        let by_topic = counts.into_iter();
+        let by_topic = progress(old, group).into_iter();
         let by_topic = by_topic.filter_map(|(topic, count)| Some((topic, rate(count, time)?)));
         rates.insert(name.as_str(), by_topic.collect());
     }
     rates
+}
+
+/// The records that a group has finished between two looks.
+fn progress(before: &GroupSample, now: &GroupSample) -> BTreeMap<Option<TopicId>, u64> {
+    let mut counts = BTreeMap::new();
+    for (key, offset) in &now.offsets {
+        if let Some(from) = before.offsets.get(key) {
+            // A reset to an earlier offset is nothing read.
+            *counts.entry(Some(key.0)).or_default() += offset.saturating_sub(*from);
+        }
+    }
+    match (&before.jobs, &now.jobs) {
+        // One waiting job holds the committed offset of a queue.
+        (Some(before), Some(now)) if before.is_detailed => {
+            let topic = counts
+                .keys()
+                .next()
+                .copied()
+                .flatten()
+                .filter(|_| counts.len() == 1);
+            [(topic, now.finished.saturating_sub(before.finished))].into()
+        }
+        _ => counts,
+    }
 }
 
 /// The topics that a group reads, each with its lag. That is unknown as long as the lag of one partition is.
@@ -281,7 +306,7 @@ fn group_row(
     name: &str,
     group: &GroupSample,
     lags: &[(&TopicDescription, Option<u64>)],
-    rates: Option<&BTreeMap<TopicId, f64>>,
+    rates: Option<&Rates>,
 ) -> GroupRow {
     GroupRow {
         name: name.to_owned(),
@@ -295,6 +320,7 @@ fn group_row(
         lag_ms: group.age.map(|age| age.as_millis()),
         topics: lags.iter().map(|(topic, _)| topic.name.clone()).collect(),
         is_queue: group.is_queue,
+        jobs: group.jobs.as_ref().map(Status::from),
     }
 }
 
@@ -492,6 +518,20 @@ pub(super) mod tests {
         let picture = Picture::between(None, &now);
         assert_eq!(picture.groups[1].lag, Some(3));
         assert_eq!(picture.topics[0].lag, Some(10));
+    }
+
+    #[test]
+    fn rate_of_a_queue_counts_finished_jobs_while_its_offset_stands() {
+        let (mut before, mut now) = looks();
+        for (sample, finished) in [(&mut before, 10), (&mut now, 50)] {
+            let mut queue = group(Some(sample.at), &[((id(1), 0), 0)]);
+            let jobs = queue.jobs.insert(QueueStatus::default());
+            (jobs.finished, jobs.is_detailed) = (finished, true);
+            sample.groups.insert("q".to_owned(), queue);
+        }
+        let picture = Picture::between(Some(&before), &now);
+        assert_eq!(picture.groups[0].out_per_s, Some(20.0));
+        assert_eq!(picture.topics[0].out_per_s, Some(20.0));
     }
 
     #[test]

@@ -71,6 +71,7 @@ async fn create(spec: TopicSpec, global: &Global) -> Result<Exit, CommandError> 
     let topic = waiting(what, client.create_topic(spec))
         .await
         .map_err(|error| failure(&error))?;
+    settings::warn_of_groups(&client, &topic).await;
     match global.output {
         Output::Json | Output::Jsonl => {
             output::print(&described(&client, topic).await, global.output)

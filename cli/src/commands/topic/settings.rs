@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use indicatif::BinaryBytes;
-use qute_client::{Client, Error, TopicChanges, TopicDescription};
+use qute_client::{Client, Error, ErrorKind, TopicChanges, TopicDescription};
 use serde::Serialize;
 
 use super::{checked, described_topic};
@@ -17,6 +17,9 @@ use crate::exit::{CommandError, Exit};
 use crate::output::{self, Report, Tone, say};
 use crate::progress::waiting;
 use crate::suggest;
+
+/// The change is made, so its warnings wait no longer for coordinators.
+const GROUPS_PATIENCE: Duration = Duration::from_secs(3);
 
 /// One setting of a topic, as `topic config` shows it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -84,6 +87,9 @@ pub(super) async fn alter(
             "note: disk space is freed by whole segments, and those written until now can be larger than the limit; `qute topic trim --before end` frees all",
         );
     }
+    if touched.contains("retention_groups") || touched.contains("retention_bytes") {
+        warn_of_groups(&client, &topic).await;
+    }
     match global.output {
         Output::Json | Output::Jsonl => output::print(&settings, global.output),
         Output::Table | Output::Raw => {
@@ -94,6 +100,41 @@ pub(super) async fn alter(
             let place = target.source.place();
             say(format_args!("topic {name}{place}: {}", told.join(", ")));
             Ok(Exit::Done)
+        }
+    }
+}
+
+/// Warns where `retention_groups` keeps more or less than one would think.
+pub(super) async fn warn_of_groups(client: &Client, topic: &TopicDescription) {
+    let names = topic
+        .config
+        .get("retention_groups")
+        .map_or("", String::as_str);
+    if !names.is_empty()
+        && topic
+            .config
+            .get("retention_bytes")
+            .is_some_and(|it| it != "-1")
+    {
+        say(
+            "warning: retention_bytes does not wait for retention_groups, and can delete records that they have not finished",
+        );
+    }
+    let (groups, deadline) = (
+        client.groups(),
+        tokio::time::Instant::now() + GROUPS_PATIENCE,
+    );
+    for group in qute_proto::topic::retention_groups(names) {
+        let is_unknown = match tokio::time::timeout_at(deadline, groups.offsets(group)).await {
+            Ok(Ok(offsets)) => offsets.iter().all(|it| it.partition.topic_id != topic.id),
+            Ok(Err(error)) => error.kind() == ErrorKind::NotFound,
+            Err(_) => false,
+        };
+        if is_unknown {
+            say(format_args!(
+                "warning: group {group} has not read topic {} yet; until it does, no record there is deleted by age",
+                topic.name
+            ));
         }
     }
 }
@@ -214,12 +255,20 @@ impl Setting {
         } else {
             ""
         };
-        format!("{} is {}{means}{default}", self.name, self.value)
+        let value = if self.value.is_empty() {
+            "empty"
+        } else {
+            &self.value
+        };
+        format!("{} is {value}{means}{default}", self.name)
     }
 
     /// The value with a unit, where the name says which.
     fn means(&self) -> String {
-        if self.value == "-1" {
+        if self.value.is_empty() {
+            return "none".to_owned();
+        }
+        if self.value == "-1" && self.name != "retention_groups" {
             return "no limit".to_owned();
         }
         let Ok(number) = self.value.parse::<u64>() else {

@@ -2,29 +2,168 @@
 //!
 //! | file | holds |
 //! | --- | --- |
-//! | `job.rs` | one run of the command, and its process group |
+//! | `job.rs` | one run of the command, and what its end means |
+//! | `input.rs` | its environment and standard input |
+//! | `stderr.rs` | its standard error |
+//! | `process.rs` | process groups and reaping |
+//! | `queue_end.rs` | when a queue is empty |
+//! | `ending.rs` | the summary and the exit code |
 
+mod ending;
+mod input;
 mod job;
+mod process;
+mod queue_end;
+mod stderr;
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use qute_client::{Client, Consumer, Position, Record, RunPolicy, RunReport};
+use futures::future::OptionFuture;
+use qute_client::{
+    Client, ConsumedRecord, Consumer, ErrorKind, Position, Record, RunEnd, RunPolicy, RunReport,
+};
+use tokio::time::timeout;
 
 use super::consume::source::start;
-use crate::args::{Global, Work};
+use crate::args::{Global, Work, WorkOptions};
 use crate::connection::{connect, explain, explained};
 use crate::exit::{CommandError, Exit};
 use crate::interrupt::Interrupt;
 use crate::output::say;
 use crate::progress::waiting;
-use crate::text::counted;
+use ending::Undone;
 use job::Program;
 
-/// Runs the command.
+const BACKOFF_FIRST: Duration = Duration::from_millis(100);
+/// What the run gets after SIGKILL to return the records, and then each last look at the cluster.
+const LAST_STEP: Duration = Duration::from_secs(2);
+
+/// Runs the command, with the defaults of the flags that [`Work`] does not hold.
 ///
 /// # Errors
-/// An unknown topic, a command that cannot start, or a record that is given up without a topic for dead letters.
+/// An unknown topic, a command that cannot start, a record that is given up without a topic for dead letters, or work that
+/// is left undone.
 pub async fn run(args: Work, global: &Global, interrupt: &Interrupt) -> Result<Exit, CommandError> {
+    run_with(&args, &WorkOptions::default(), global, interrupt).await
+}
+
+pub(crate) async fn run_with(
+    args: &Work,
+    options: &WorkOptions,
+    global: &Global,
+    interrupt: &Interrupt,
+) -> Result<Exit, CommandError> {
+    let began = Instant::now();
+    let _reaper = process::supervise(args.jobs)
+        .map_err(|error| CommandError::error(format!("can't watch for signals: {error}")))?;
+    let (client, consumer) = tokio::select! {
+        opened = open(args, options, global) => opened?,
+        () = interrupt.wait() => return Undone { misses_end: args.end, ..Undone::default() }.exit(),
+    };
+    Interrupt::before_exit(process::kill_all);
+    let program = Arc::new(Program::new(
+        &args.command,
+        args.to.is_some(),
+        options.stop_timeout(),
+        interrupt,
+    ));
+    let mut emptied = None;
+    let stop = async {
+        let queue = args.queue.as_deref().filter(|_| args.end);
+        let empty = queue
+            .map(|queue| queue_end::wait(&client, queue, &args.topic, options.leave_scheduled));
+        tokio::select! {
+            () = program.stopping() => {}
+            Some(status) = OptionFuture::from(empty) => emptied = Some(status),
+        }
+        program.stop();
+        if interrupt.has_come() {
+            say("stopping after the running commands; another signal kills them");
+        }
+    };
+    let ended = handle_all(consumer, args, options, Arc::clone(&program), stop).await;
+    process::kill_all();
+    let report = match (program.failure(), ended) {
+        (Some(failure), _) => return Err(failure),
+        (None, Err(error)) if error.code() == "handler_failed" => {
+            return Err(explain(&client, &error).await.hint(match args.queue {
+                Some(_) => "--dead-letters TOPIC sets such records aside, and --keep-going leaves them parked; `qute queue run-now` frees a parked job",
+                None => "--dead-letters TOPIC sets such records aside",
+            }));
+        }
+        (None, ended) => explained(&client, ended).await?,
+    };
+    say(ending::summary(&report));
+    let emptied = explained(&client, emptied.transpose()).await?;
+    check_topic(&client, &args.topic).await?;
+    let status = match (&emptied, &args.queue) {
+        (None, Some(queue)) => timeout(LAST_STEP, client.groups().queue_status(queue))
+            .await
+            .ok()
+            .and_then(Result::ok),
+        _ => emptied.clone(),
+    };
+    let undone = Undone {
+        misses_end: args.end && emptied.is_none() && report.end != RunEnd::EndReached,
+        cut_off: program.cut_off(),
+        deleted: report.skipped,
+        has_dropped: status
+            .and_then(|it| it.since_dropped)
+            .is_some_and(|age| age <= began.elapsed()),
+        parked: emptied.map_or(0, |status| status.parked),
+    };
+    undone.exit()
+}
+
+async fn handle_all(
+    consumer: Consumer,
+    args: &Work,
+    options: &WorkOptions,
+    program: Arc<Program>,
+    stop: impl Future<Output = ()>,
+) -> qute_client::Result<RunReport> {
+    let (policy, keeps_headers) = (policy(args, options), options.keep_headers);
+    let Some(to) = args.to.as_deref().map(Arc::<str>::from) else {
+        let handle = move |record| {
+            let ran = Arc::clone(&program).run(record);
+            async move { ran.await.map(drop) }
+        };
+        return consumer.run(policy, handle, stop).await;
+    };
+    let handle = move |record: ConsumedRecord| {
+        let mut result = if keeps_headers {
+            record.copy_to(&to)
+        } else {
+            Record::to(&to)
+        };
+        result.key.clone_from(&record.key);
+        // These describe the input in its own topic.
+        result
+            .headers
+            .retain(|header| !header.name.starts_with("qute-"));
+        let ran = Arc::clone(&program).run(record);
+        async move {
+            ran.await
+                .map(|out| (!out.is_empty()).then(|| result.value(out)))
+        }
+    };
+    consumer.transform(policy, handle, stop).await
+}
+
+/// A member waits for a topic that was deleted, so its run ends without an error.
+async fn check_topic(client: &Client, topic: &str) -> Result<(), CommandError> {
+    match timeout(LAST_STEP, client.describe_topic(topic)).await {
+        Ok(Err(error)) if error.kind() == ErrorKind::NotFound => Err(explain(client, &error).await),
+        _ => Ok(()),
+    }
+}
+
+async fn open(
+    args: &Work,
+    options: &WorkOptions,
+    global: &Global,
+) -> Result<(Client, Consumer), CommandError> {
     for (flag, topic) in [("--to", &args.to), ("--dead-letters", &args.dead_letters)] {
         if topic.as_ref() == Some(&args.topic) {
             let message =
@@ -32,55 +171,6 @@ pub async fn run(args: Work, global: &Global, interrupt: &Interrupt) -> Result<E
             return Err(CommandError::usage(message));
         }
     }
-    let (client, consumer) = tokio::select! {
-        opened = open(&args, global) => opened?,
-        () = interrupt.wait() => return Ok(Exit::Done),
-    };
-    Interrupt::before_exit(job::kill_all);
-    let program = Arc::new(Program::new(&args.command, args.to.is_some()));
-    let stop = async {
-        tokio::select! {
-            () = interrupt.wait() => say("stopping after the running commands; another signal kills them"),
-            () = program.has_failed() => {}
-        }
-    };
-    let (handler, policy) = (Arc::clone(&program), policy(&args));
-    let ended = match args.to.as_deref().map(Arc::<str>::from) {
-        None => {
-            let handle = move |record| {
-                let ran = Arc::clone(&handler).run(record);
-                async move { ran.await.map(drop) }
-            };
-            consumer.run(policy, handle, stop).await
-        }
-        Some(to) => {
-            let handle = move |record: qute_client::ConsumedRecord| {
-                let mut result = Record::to(&to);
-                result.key.clone_from(&record.key);
-                let ran = Arc::clone(&handler).run(record);
-                async move {
-                    ran.await
-                        .map(|out| (!out.is_empty()).then(|| result.value(out)))
-                }
-            };
-            consumer.transform(policy, handle, stop).await
-        }
-    };
-    job::kill_all();
-    match (program.failure(), ended) {
-        (Some(failure), _) => Err(failure),
-        (None, Ok(report)) => {
-            say(summary(report));
-            Ok(Exit::Done)
-        }
-        (None, Err(error)) if error.code() == "handler_failed" => Err(explain(&client, &error)
-            .await
-            .hint("--dead-letters TOPIC sets such records aside")),
-        (None, Err(error)) => Err(explain(&client, &error).await),
-    }
-}
-
-async fn open(args: &Work, global: &Global) -> Result<(Client, Consumer), CommandError> {
     let client = connect(global).await?;
     // A group would wait for a topic that is only misspelled.
     for topic in [&args.topic]
@@ -93,12 +183,12 @@ async fn open(args: &Work, global: &Global) -> Result<(Client, Consumer), Comman
     let builder = client.consumer(&args.topic).start(start(args.offset));
     let mut builder = builder.session_timeout(args.session_timeout);
     if let Some(group) = &args.group {
-        builder = builder.group(group);
+        builder = builder.group(group).revoke_timeout(options.stop_timeout());
     }
     if let Some(queue) = &args.queue {
         builder = builder.queue(queue);
     }
-    if args.end {
+    if args.end && args.group.is_some() {
         builder = builder.until(Position::End);
     }
     let opened = waiting("waiting for the coordinator", builder.open()).await;
@@ -106,24 +196,27 @@ async fn open(args: &Work, global: &Global) -> Result<(Client, Consumer), Comman
     Ok((client, consumer))
 }
 
-fn policy(args: &Work) -> RunPolicy {
-    let policy = RunPolicy::default()
+fn policy(args: &Work, options: &WorkOptions) -> RunPolicy {
+    let mut policy = RunPolicy::default()
         .concurrency(args.jobs.into())
         .retry_for(args.retry_for)
         .attempt_timeout(args.attempt_timeout)
+        .stop_timeout(
+            options
+                .stop_timeout()
+                .saturating_add(job::KILL_AFTER + LAST_STEP),
+        )
         .crashes_max(args.crashes_max)
+        .keep_going(options.keep_going)
         .cancel_when_lost(true);
+    if let Some(attempts) = options.attempts_max {
+        policy = policy.attempts_max(attempts);
+    }
+    if let Some(longest) = options.backoff_max {
+        policy = policy.backoff(BACKOFF_FIRST.min(longest), longest);
+    }
     match &args.dead_letters {
         Some(topic) => policy.dead_letters(topic),
         None => policy,
     }
-}
-
-fn summary(report: RunReport) -> String {
-    format!(
-        "{} done, {}, {}",
-        counted(report.handled, "record"),
-        counted(report.failed_attempts, "failed attempt"),
-        counted(report.dead_lettered, "dead letter")
-    )
 }

@@ -1,14 +1,15 @@
-//! What a run does with a job that has failed: another attempt, a split, or a dead letter.
+//! What a run does with a job that has failed: another attempt, a split, a dead letter, or parking.
 
 use std::time::Duration;
 
 use qute_env::random::random;
 use tracing::{debug, warn};
 
+use super::job::{Letter, OpenRecord, Step};
 use super::schedule::Job;
-use super::{Delivery, Letter, OpenRecord, Run};
+use super::{Delivery, Run};
 use crate::env;
-use crate::error::{Code, Error, ErrorKind};
+use crate::error::{Code, Error, ErrorKind, SendError};
 use crate::record::ConsumedRecord;
 use crate::retry::{HandlerError, Retry, retry_of};
 use crate::trace;
@@ -21,7 +22,11 @@ impl Run {
             .attempt
             .saturating_sub((cause.exact() != Code::Intercepted).into());
         let Some(to) = &self.dead_letters else {
-            return self.fail(failed(&delivery, cause.into(), attempts));
+            return self.park(
+                &delivery,
+                attempts == delivery.attempt,
+                failed(&delivery, cause.into(), attempts),
+            );
         };
         if self.letter_warnings.is_due() {
             warn!(target: trace::GROUP, error = %cause, attempts, "a record becomes a dead letter");
@@ -30,21 +35,24 @@ impl Run {
             record: to.topic.record(&delivery, &cause, attempts),
             producer: to.unchanged.clone(),
         };
-        self.push(delivery, Some(letter));
+        self.push(delivery, Step::DeadLetter(Box::new(letter)));
     }
 
     pub(super) fn try_again(&mut self, mut job: Job<OpenRecord>, error: HandlerError) {
-        self.report.failed_attempts += 1;
+        let (retry, is_batch) = (retry_of(&*error), job.entries.len() > 1);
         let first = job.records().next();
         let (now, attempt) = (env::now(), first.map_or(0, |it| attempts_of(it, &job)));
         let (partition, offset) = job.place();
-        if self.failure_warnings.is_due() {
+        match retry {
+            Retry::Release => self.report.interrupted += 1,
+            _ => self.report.failed_attempts += 1,
+        }
+        if retry != Retry::Release && self.failure_warnings.is_due() {
             warn!(target: trace::GROUP, partition, offset, attempt, %error, "a handler has failed");
         } else {
             debug!(target: trace::GROUP, partition, offset, attempt, %error, "a handler has failed");
         }
-        let (retry, is_batch) = (retry_of(&*error), job.entries.len() > 1);
-        let pause = match self.consumer.partitions.is_queue() {
+        let pause = match self.consumer.stream.source.loans().is_some() {
             false => self.policy.pause(&mut job.attempts, retry, now, random()),
             true => match self.pauses_in_queue(&job, retry) {
                 Some(pauses) => return self.return_to_queue(job, retry, pauses),
@@ -53,7 +61,9 @@ impl Run {
         };
         match pause {
             // The records are left to the next run.
-            _ if self.is_stopping && (pause.is_some() || is_batch) => self.schedule.done(job, now),
+            _ if !self.is_running() && (pause.is_some() || is_batch) => {
+                self.schedule.done(job, now)
+            }
             Some(pause) => self.schedule.retry(job, env::deadline(pause)),
             None if is_batch => self.schedule.split(job, now),
             None => self.give_up(job, error, attempt),
@@ -64,8 +74,10 @@ impl Run {
     fn pauses_in_queue(&self, job: &Job<OpenRecord>, retry: Retry) -> Option<Vec<Duration>> {
         let (now, draw) = (env::now(), random());
         let pauses = job.records().map(|open| {
-            let source = open.delivery.source();
-            let since = source.and_then(|(id, _)| self.consumer.partitions.failing_since(id));
+            let since = open
+                .delivery
+                .loan()
+                .and_then(|(loans, id)| loans.with(|it| it.loan(id)?.failing_since));
             let mut attempts = self.policy.resumed(open.delivery.attempt, since);
             self.policy.pause(&mut attempts, retry, now, draw)
         });
@@ -77,6 +89,7 @@ impl Run {
         for (entry, pause) in job.entries.drain(..).zip(pauses) {
             match retry {
                 Retry::After(_) => entry.record.delivery.retry_after(pause),
+                Retry::Release => drop(entry),
                 Retry::Backoff | Retry::Never => entry.record.delivery.fail(pause),
             }
         }
@@ -86,15 +99,14 @@ impl Run {
     /// The job's only record has failed for good.
     fn give_up(&mut self, mut job: Job<OpenRecord>, error: HandlerError, attempts: u32) {
         let now = env::now();
-        let Some(OpenRecord { delivery, letter }) =
+        let Some(OpenRecord { delivery, step }) =
             job.entries.first_mut().map(|one| &mut one.record)
         else {
             return self.schedule.done(job, now);
         };
         let Some(to) = &self.dead_letters else {
-            let error = failed(delivery, error, attempts);
-            self.schedule.done(job, now);
-            return self.fail(error);
+            self.park(delivery, true, failed(delivery, error, attempts));
+            return self.schedule.done(job, now);
         };
         if self.letter_warnings.is_due() {
             warn!(
@@ -102,12 +114,58 @@ impl Run {
                 offset = delivery.offset, attempts, %error, "a record becomes a dead letter"
             );
         }
-        *letter = Some(Letter {
+        *step = Step::DeadLetter(Box::new(Letter {
             record: to.topic.record(delivery, &error, attempts),
             producer: to.producer.clone(),
-        });
+        }));
         job.attempts.backoff = None;
         self.schedule.retry(job, now);
+    }
+
+    /// The job's dead letter is not stored.
+    pub(super) fn on_unwritten(&mut self, mut job: Job<OpenRecord>, error: SendError) {
+        let may_pass =
+            matches!(error, SendError::MaybeWritten { .. }) || error.cause().is_retriable();
+        // A job that waited for its letter would keep a slot.
+        let frees_slot = self.policy.keeps_going
+            && self
+                .consumer
+                .stream
+                .source
+                .loans()
+                .is_some_and(|it| it.with(|it| it.can_park()));
+        if may_pass && !frees_slot {
+            let (partition, offset) = job.place();
+            debug!(target: trace::GROUP, partition, offset, %error, "dead letter not stored yet");
+            let pause = self.policy.next_pause(&mut job.attempts, random());
+            return self.schedule.retry(job, env::deadline(pause));
+        }
+        if let Some(OpenRecord { delivery, .. }) = job.records().next() {
+            self.park(
+                delivery,
+                job.attempts.count > 0,
+                not_set_aside(error.into(), delivery),
+            );
+        }
+        self.schedule.done(job, env::now());
+    }
+
+    /// The record can be neither done nor a dead letter. In a queue, it takes no further worker.
+    fn park(&mut self, delivery: &Delivery, was_attempted: bool, error: Error) {
+        let is_parked = delivery
+            .loan()
+            .and_then(|(loans, id)| loans.park(id, delivery.offset, was_attempted));
+        if is_parked == Some(true) {
+            qute_env::reached("queue.job_parked");
+            self.report.parked += 1;
+            warn!(
+                target: trace::GROUP, topic = &*delivery.topic, partition = delivery.partition, offset = delivery.offset, %error,
+                "a job is parked until `qute queue run-now` or `qute queue cancel` frees it"
+            );
+        }
+        if !(is_parked.is_some() && self.policy.keeps_going) {
+            self.fail(error);
+        }
     }
 }
 
@@ -120,10 +178,10 @@ fn attempts_of(open: &OpenRecord, job: &Job<OpenRecord>) -> u32 {
 }
 
 /// Why a dead letter is not stored. If it is too large, the error names the record that holds up the run.
-pub(super) fn not_set_aside(error: Error, record: Option<&Delivery>) -> Error {
-    let Some(record) = record.filter(|_| error.kind() == ErrorKind::TooLarge) else {
+fn not_set_aside(error: Error, record: &Delivery) -> Error {
+    if error.kind() != ErrorKind::TooLarge {
         return error;
-    };
+    }
     let message = "the record has failed, and is too large for a dead letter with its headers";
     let named = Error::new(error.exact(), message).with_cause(&error);
     let named = named.at(&record.topic, record.partition);

@@ -11,7 +11,8 @@ use futures::FutureExt as _;
 use qute_env::Threshold;
 use tokio::time::Instant;
 
-use super::{Called, Run, panicked};
+use super::job::panicked;
+use super::{Called, Run};
 use crate::consumer::Batch;
 use crate::env;
 use crate::partitions::AssignmentId;
@@ -39,7 +40,7 @@ pub(super) struct Inline {
 
 impl Run {
     fn may_inline(&self) -> bool {
-        self.outlet.is_some()
+        self.sink.outlet().is_some()
             && self.schedule.is_empty()
             && !crate::otel::is_enabled()
             && self
@@ -50,7 +51,7 @@ impl Run {
 
     /// How many records to read next.
     pub(super) fn wanted(&self) -> usize {
-        match &self.outlet {
+        match self.sink.outlet() {
             Some(outlet) if outlet.is_full() => 0,
             _ if self.may_inline() => self.schedule.wanted().max(self.inline.records),
             _ => self.schedule.wanted(),
@@ -103,7 +104,7 @@ impl Run {
                 .min(RECORDS_MAX.get()),
             false => 0,
         };
-        if let Some(outlet) = self.outlet.as_mut().filter(|_| handled > 0) {
+        if let Some(outlet) = self.sink.outlet_mut().filter(|_| handled > 0) {
             self.report.handled += u64::try_from(handled).unwrap_or(u64::MAX);
             self.inline.has_run = true;
             outlet.expect(id, generation, first);

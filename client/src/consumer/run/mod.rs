@@ -10,7 +10,8 @@
 //! | --- | --- |
 //! | `policy.rs` | the settings, and what follows a failure (pure) |
 //! | `schedule.rs` | which records are handled next (pure) |
-//! | `failure.rs` | retries and dead letters |
+//! | `job.rs` | the states and the tasks of jobs |
+//! | `failure.rs` | retries, dead letters and parked jobs |
 //! | `transform.rs` | handlers with results |
 //! | `inline.rs` | quick ones of these, without a task |
 //!
@@ -18,49 +19,49 @@
 //!
 //! Invariants:
 //! - A record is acknowledged once its handler has succeeded or its dead letter is stored.
-//! - The run reads only as many records as could start at once. Those that wait for their key are bounded for each
+//! - The run reads only as many records as could start at once, and a few more beside retries.
+//!   Those that wait for their key are bounded for each
 //!   partition, and the buffer of the consumer bounds their bytes.
 //! - No handler begins with a record that a seek makes come again, or whose partition goes to another member.
 
 mod failure;
 mod inline;
+mod job;
 mod policy;
 mod schedule;
 #[cfg(test)]
 mod tests;
 mod transform;
 
-use std::any::Any;
 use std::future::poll_fn;
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::panic::AssertUnwindSafe;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, OptionFuture};
-use qute_env::random::random;
-use qute_env::task::spawn_in;
 use tokio::task::{JoinError, JoinSet};
-use tokio::time::{Instant, sleep_until, timeout_at};
-use tracing::{debug, warn};
+use tokio::time::{Instant, sleep_until};
+use tracing::warn;
 
 use super::builder::find_topic;
 use super::{Batch, Consumer, Delivery, Event, ReadError};
 use crate::client::Client;
 use crate::dead_letter::DeadLetter;
 use crate::env;
-use crate::error::{Code, Error, Result, SendError};
+use crate::error::{Code, Error, Result};
+use crate::loans::RunTerms;
 use crate::net::until;
 use crate::partitions::Partitions;
 use crate::producer::{Producer, ProducerConfig};
-use crate::record::{ConsumedRecord, Record};
+use crate::record::ConsumedRecord;
 use crate::retry::HandlerError;
 use crate::trace::{self, WarningLimit};
 use crate::transform::{Outlet, Output};
 use inline::Inline;
-pub use policy::{OrderBy, RunPolicy, RunReport};
+use job::{DeadLetters, JobResult, OpenRecord, Step};
+pub use policy::{OrderBy, RunEnd, RunPolicy, RunReport};
 use schedule::{Job, Limits, Schedule};
 
 /// The last commit and leaving the group take this long at most.
@@ -129,7 +130,7 @@ impl Consumer {
     /// more.
     ///
     /// Concurrent batches have no key in common. If a batch fails permanently, its records are handled one by one, so only
-    /// those that fail alone become dead letters.
+    /// those that fail alone become dead letters. In a queue, a record is also handled alone from its third attempt on.
     ///
     /// # Errors
     /// As [`Self::run`].
@@ -164,57 +165,36 @@ impl Consumer {
     }
 }
 
-/// A record that the run has to finish.
-struct OpenRecord {
-    delivery: Delivery,
-    /// It has failed for good, and this has to be stored.
-    letter: Option<Letter>,
+/// What follows the success of a handler.
+enum Sink {
+    Acknowledgement,
+    /// A transform stores the results first.
+    Outlet(Box<Outlet<Batch>>),
+    /// S32: no result is stored any more, so nothing is acknowledged.
+    FailedOutlet,
 }
 
-impl Job<OpenRecord> {
-    /// Completes when no acknowledgement of its records would count.
-    fn lost(&self, partitions: Arc<Partitions>) -> BoxFuture<'static, ()> {
-        let records = self
-            .records()
-            .filter_map(|open| Some((open.delivery.source()?, open.delivery.offset)));
-        let records: Vec<_> = records.collect();
-        Box::pin(async move {
-            for ((id, generation), offset) in records {
-                partitions.lost(id, generation, offset).await;
-            }
-        })
+impl Sink {
+    fn outlet(&self) -> Option<&Outlet<Batch>> {
+        match self {
+            Self::Outlet(outlet) => Some(outlet),
+            Self::Acknowledgement | Self::FailedOutlet => None,
+        }
     }
 
-    /// The partition and the offset of the first record, for the log.
-    fn place(&self) -> (Option<String>, Option<u64>) {
-        let first = self.records().next().map(|open| &*open.delivery);
-        let partition = first.map(|record| format!("{}/{}", record.topic, record.partition));
-        (partition, first.map(|record| record.offset))
+    fn outlet_mut(&mut self) -> Option<&mut Outlet<Batch>> {
+        match self {
+            Self::Outlet(outlet) => Some(outlet),
+            Self::Acknowledgement | Self::FailedOutlet => None,
+        }
     }
 }
 
-#[derive(Clone)]
-struct Letter {
-    record: Record,
-    producer: Producer,
-}
-
-/// Where records go that failed for good.
-struct DeadLetters {
-    topic: DeadLetter,
-    producer: Producer,
-    /// For records that an interceptor refused: they are as they were stored, so no interceptor may change them.
-    unchanged: Producer,
-}
-
-/// How a job ended.
-enum JobResult {
-    Handled(Results),
-    /// Another member has its records.
-    Lost,
-    Failed(HandlerError),
-    Written,
-    NotWritten(SendError),
+/// Once a run stops or fails, it only finishes what has begun.
+enum Phase {
+    Running,
+    Stopping(RunEnd),
+    Failing(Error),
 }
 
 struct Run {
@@ -223,23 +203,26 @@ struct Run {
     handle: Arc<Handle>,
     dead_letters: Option<DeadLetters>,
     schedule: Schedule<OpenRecord>,
-    /// Of a transform.
-    outlet: Option<Outlet<Batch>>,
+    sink: Sink,
     inline: Inline,
     tasks: JoinSet<(Job<OpenRecord>, JobResult)>,
     report: RunReport,
     failure_warnings: WarningLimit,
     letter_warnings: WarningLimit,
     pause_warnings: WarningLimit,
-    failure: Option<Error>,
-    /// Only what has begun is finished.
-    is_stopping: bool,
+    phase: Phase,
 }
 
 impl Run {
     fn new(consumer: Consumer, policy: RunPolicy, limits: Limits, handle: Arc<Handle>) -> Self {
-        let slots = limits.jobs.saturating_mul(limits.records);
-        consumer.partitions.lend_to_run(slots, policy.crashes_max);
+        if let Some(loans) = consumer.stream.source.loans() {
+            let terms = RunTerms {
+                slots: limits.jobs.saturating_mul(limits.records),
+                crashes_max: policy.crashes_max,
+                outlasts_session: !policy.cancels_when_lost,
+            };
+            loans.with(|it| it.lend_to_run(terms));
+        }
         let store = |received: &mut OpenRecord| received.delivery.store();
         Self {
             consumer,
@@ -247,15 +230,14 @@ impl Run {
             handle,
             dead_letters: None,
             schedule: Schedule::new(limits, store),
-            outlet: None,
+            sink: Sink::Acknowledgement,
             inline: Inline::default(),
             tasks: JoinSet::new(),
             report: RunReport::default(),
             failure_warnings: WarningLimit::default(),
             letter_warnings: WarningLimit::default(),
             pause_warnings: WarningLimit::default(),
-            failure: None,
-            is_stopping: false,
+            phase: Phase::Running,
         }
     }
 
@@ -270,26 +252,27 @@ impl Run {
             opened = async { self.open_dead_letters().await?; self.open_outlet().await } => opened?,
         }
         self.take_collected();
-        while self.failure.is_none() {
+        while self.is_running() {
             self.start();
-            if self.failure.is_some() {
+            if !self.is_running() {
                 break;
             }
             // A record whose claim is lost has to be read again, so the stream ends only after the last job.
             let may_end =
-                self.schedule.is_empty() && self.outlet.as_ref().is_none_or(Outlet::is_empty);
+                self.schedule.is_empty() && self.sink.outlet().is_none_or(Outlet::is_empty);
             let (next_at, wanted) = (self.next_at(), self.wanted());
             let partitions = &self.consumer.partitions;
             let stream = &mut self.consumer.stream;
             tokio::select! {
-                () = &mut stop => break,
+                () = &mut stop => self.phase = Phase::Stopping(RunEnd::Stopped),
                 Some(done) = self.tasks.join_next() => self.finish_all(done),
-                Some(()) = OptionFuture::from(self.outlet.as_mut().map(Outlet::changed)) => {}
+                Some(()) = OptionFuture::from(self.sink.outlet_mut().map(Outlet::changed)) => {}
                 () = until(next_at), if next_at.is_some() => {}
                 () = partitions.leased(), if !partitions.has_lease() => {}
                 event = poll_fn(|cx| stream.poll_event(cx, wanted, may_end)) => match event {
                     Some(event) => self.take(event),
-                    None => break,
+                    None if partitions.has_read_all() => self.phase = Phase::Stopping(RunEnd::EndReached),
+                    None => self.phase = Phase::Stopping(RunEnd::Stopped),
                 },
             }
             if std::mem::take(&mut self.inline.has_run) {
@@ -299,9 +282,10 @@ impl Run {
         }
         self.finish_begun().await;
         let left = self.consumer.close(LEAVE_LIMIT).await;
-        match self.failure {
-            Some(failure) => Err(failure),
-            None => left.map(|()| self.report),
+        match self.phase {
+            Phase::Failing(failure) => Err(failure),
+            Phase::Stopping(end) => left.map(|()| RunReport { end, ..self.report }),
+            Phase::Running => left.map(|()| self.report),
         }
     }
 
@@ -335,13 +319,19 @@ impl Run {
         match event {
             Ok(Event::Batch(batch)) => {
                 for delivery in self.handle_inline(batch) {
-                    self.push(delivery, None);
+                    self.push(delivery, Step::Attempt);
                 }
             }
             Ok(Event::Revoking(..) | Event::Lost(_)) => {
                 let is_wanted = |received: &OpenRecord| received.delivery.is_wanted();
                 self.schedule.retain(is_wanted, env::now());
-                self.outlet.iter_mut().for_each(Outlet::on_dropped_inputs);
+                self.sink
+                    .outlet_mut()
+                    .into_iter()
+                    .for_each(Outlet::on_dropped_inputs);
+            }
+            Ok(Event::OffsetReset { from, to, .. }) => {
+                self.report.skipped += to.saturating_sub(from)
             }
             // Everything else has been logged.
             Ok(_) => {}
@@ -350,17 +340,17 @@ impl Run {
         }
     }
 
-    fn push(&mut self, delivery: Delivery, letter: Option<Letter>) {
+    fn push(&mut self, delivery: Delivery, step: Step) {
         let Some((partition, generation)) = delivery.source() else {
             return;
         };
-        if let Some(outlet) = &mut self.outlet {
+        if let Some(outlet) = self.sink.outlet_mut() {
             outlet.expect(partition, generation, delivery.offset);
         }
         let mut hasher = DefaultHasher::new();
         delivery.topic.hash(&mut hasher);
         let has_key = match self.policy.order_by {
-            _ if self.consumer.partitions.is_queue() => false,
+            _ if delivery.loan().is_some() => false,
             OrderBy::Key => {
                 delivery.key.hash(&mut hasher);
                 delivery.key.is_some()
@@ -372,13 +362,24 @@ impl Run {
             OrderBy::None => false,
         };
         let key = has_key.then(|| hasher.finish());
-        let (is_alone, now) = (letter.is_some(), env::now());
-        let received = OpenRecord { delivery, letter };
+        // In a batch, a job that keeps failing would fail ever new neighbours.
+        let keeps_failing = delivery.attempt > 2 && delivery.loan().is_some();
+        let (is_alone, now) = (
+            keeps_failing || matches!(step, Step::DeadLetter(_)),
+            env::now(),
+        );
+        let received = OpenRecord { delivery, step };
         self.schedule.push(partition, key, received, is_alone, now);
     }
 
     fn fail(&mut self, error: Error) {
-        self.failure.get_or_insert(error);
+        if !matches!(self.phase, Phase::Failing(_)) {
+            self.phase = Phase::Failing(error);
+        }
+    }
+
+    fn is_running(&self) -> bool {
+        matches!(self.phase, Phase::Running)
     }
 
     /// When something can start, unless something else happens before.
@@ -399,48 +400,18 @@ impl Run {
             job.entries
                 .retain(|entry| self.inline.begun.is_some() || entry.record.delivery.is_wanted());
             if job.entries.is_empty() {
-                self.outlet.iter_mut().for_each(Outlet::on_dropped_inputs);
+                self.sink
+                    .outlet_mut()
+                    .into_iter()
+                    .for_each(Outlet::on_dropped_inputs);
                 self.schedule.done(job, now);
                 continue;
             }
-            let letter = job.records().find_map(|received| received.letter.clone());
-            if let Some(letter) = letter {
-                spawn_in(&mut self.tasks, async move {
-                    let outcome = match letter.producer.send(letter.record).await {
-                        Ok(_) => JobResult::Written,
-                        Err(error) => JobResult::NotWritten(error),
-                    };
-                    (job, outcome)
-                });
-                continue;
+            let letter = job.records().find_map(|open| open.letter().cloned());
+            match letter {
+                Some(letter) => self.write_letter(job, letter),
+                None => self.call_handler(job),
             }
-            let attempts = job.attempts.count;
-            let records = job.records().map(|received| ConsumedRecord {
-                attempt: received.delivery.attempt.saturating_add(attempts),
-                ..received.delivery.clone()
-            });
-            let (records, handle) = (records.collect(), Arc::clone(&self.handle));
-            job.attempts.count = attempts.saturating_add(1);
-            let limit = self.policy.attempt_timeout;
-            let first = job.records().next().map(|it| &it.delivery);
-            let first = first.and_then(|it| Some((it.source()?.0, it.offset)));
-            let begun = self
-                .inline
-                .begun
-                .take_if(|(of, _)| Some(*of) == first)
-                .map(|(_, called)| called);
-            let watched = self
-                .policy
-                .cancels_when_lost
-                .then(|| Arc::clone(&partitions));
-            spawn_in(&mut self.tasks, async move {
-                let outcome = tokio::select! {
-                    biased;
-                    result = attempt(&*handle, records, begun, limit) => result.map_or_else(JobResult::Failed, JobResult::Handled),
-                    Some(()) = OptionFuture::from(watched.map(|it| job.lost(it))) => JobResult::Lost,
-                };
-                (job, outcome)
-            });
         }
         self.inline.begun = None;
         self.pause_crowded(&partitions);
@@ -471,13 +442,18 @@ impl Run {
     }
 
     fn finish(&mut self, done: Result<(Job<OpenRecord>, JobResult), JoinError>) {
-        let (mut job, outcome) = match done {
+        let (job, outcome) = match done {
             Ok(done) => done,
             // The panics of handlers are caught, so this is the end of the runtime.
             Err(error) => {
                 return self.fail(Error::closed("runtime of the handlers").with_cause(&error));
             }
         };
+        if matches!(outcome, JobResult::Handled(_) | JobResult::Failed(_)) {
+            let took = env::now() - job.began;
+            self.schedule.count_time(&job, took);
+            self.consumer.shared.stats.handler_time.record(took);
+        }
         match outcome {
             JobResult::Handled(Ok(results)) => {
                 self.report.handled += u64::try_from(job.entries.len()).unwrap_or(u64::MAX);
@@ -487,26 +463,16 @@ impl Run {
                 self.schedule.done(job, env::now());
                 self.fail(error);
             }
-            JobResult::Lost => self.schedule.done(job, env::now()),
+            JobResult::Lost => {
+                self.report.interrupted += 1;
+                self.schedule.done(job, env::now());
+            }
             JobResult::Written => {
                 self.report.dead_lettered += 1;
                 self.acknowledge(job, Vec::new());
             }
             JobResult::Failed(error) => self.try_again(job, error),
-            JobResult::NotWritten(error) => {
-                let may_pass = matches!(error, SendError::MaybeWritten { .. });
-                if may_pass || error.cause().is_retriable() {
-                    let (partition, offset) = job.place();
-                    debug!(target: trace::GROUP, partition, offset, %error, "dead letter not stored yet");
-                    let pause = self.policy.next_pause(&mut job.attempts, random());
-                    self.schedule.retry(job, env::deadline(pause));
-                } else {
-                    let first = job.records().next().map(|it| &it.delivery);
-                    let error = failure::not_set_aside(error.into(), first);
-                    self.schedule.done(job, env::now());
-                    self.fail(error);
-                }
-            }
+            JobResult::NotWritten(error) => self.on_unwritten(job, error),
         }
     }
 
@@ -514,19 +480,16 @@ impl Run {
     fn acknowledge(&mut self, mut job: Job<OpenRecord>, mut results: Vec<Output>) {
         for entry in job.entries.drain(..) {
             let delivery = entry.record.delivery;
-            match self.outlet.as_mut().zip(delivery.source()) {
-                Some((outlet, (id, _))) => {
-                    outlet.add(
-                        id,
-                        delivery.offset,
-                        delivery.into_batch(),
-                        std::mem::take(&mut results),
-                    );
-                }
-                // S32: the outlet has failed, so the results are not stored.
-                None if self.consumer.partitions.is_transforming() => {}
+            match (&mut self.sink, delivery.source()) {
                 // If it does not count any more, the record comes again, here or at another member.
-                None => _ = delivery.ack(),
+                (Sink::Acknowledgement, _) => _ = delivery.ack(),
+                (Sink::Outlet(outlet), Some((id, _))) => outlet.add(
+                    id,
+                    delivery.offset,
+                    delivery.into_batch(),
+                    std::mem::take(&mut results),
+                ),
+                (Sink::Outlet(_) | Sink::FailedOutlet, _) => {}
             }
         }
         self.schedule.done(job, env::now());
@@ -534,10 +497,12 @@ impl Run {
 
     /// Finishes what has begun, within the limit. Everything else is left to the next run.
     async fn finish_begun(&mut self) {
-        self.is_stopping = true;
-        self.consumer.partitions.drain_loans();
-        self.outlet.iter_mut().for_each(Outlet::wind_down);
-        let is_begun = |received: &OpenRecord| received.letter.is_some();
+        self.consumer.stream.source.drain();
+        self.sink
+            .outlet_mut()
+            .into_iter()
+            .for_each(Outlet::wind_down);
+        let is_begun = |received: &OpenRecord| received.letter().is_some();
         self.schedule.retain(is_begun, env::now());
         let deadline = env::deadline(self.policy.stop_timeout);
         loop {
@@ -545,39 +510,19 @@ impl Run {
             let next_at = self.next_at();
             if self.tasks.is_empty()
                 && next_at.is_none()
-                && !self.outlet.as_ref().is_some_and(Outlet::is_storing)
+                && !self.sink.outlet().is_some_and(Outlet::is_storing)
             {
                 return;
             }
             tokio::select! {
-                () = sleep_until(deadline) => return self.tasks.abort_all(),
+                () = sleep_until(deadline) => {
+                    self.report.interrupted += self.tasks.len() as u64;
+                    return self.tasks.abort_all();
+                }
                 Some(done) = self.tasks.join_next() => self.finish_all(done),
-                Some(()) = OptionFuture::from(self.outlet.as_mut().map(Outlet::changed)) => {}
+                Some(()) = OptionFuture::from(self.sink.outlet_mut().map(Outlet::changed)) => {}
                 () = until(next_at), if next_at.is_some() => {}
             }
         }
     }
-}
-
-async fn attempt(
-    handle: &Handle,
-    records: Vec<ConsumedRecord>,
-    begun: Option<Called>,
-    limit: Duration,
-) -> Result<Results, HandlerError> {
-    // The call itself can panic, too, before it returns a future.
-    let called = AssertUnwindSafe(async {
-        crate::otel::handle(records, |records| begun.unwrap_or_else(|| handle(records))).await
-    });
-    match timeout_at(env::deadline(limit), called.catch_unwind()).await {
-        Ok(Ok(result)) => result,
-        Ok(Err(panic)) => Err(panicked(&*panic)),
-        Err(_) => Err(format!("the handler took longer than {limit:?}").into()),
-    }
-}
-
-fn panicked(panic: &(dyn Any + Send)) -> HandlerError {
-    let text = panic.downcast_ref::<&'static str>().copied();
-    let text = text.or_else(|| panic.downcast_ref::<String>().map(String::as_str));
-    format!("the handler panicked: {}", text.unwrap_or("no text")).into()
 }

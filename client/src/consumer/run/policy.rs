@@ -17,6 +17,8 @@ pub struct RunPolicy {
     pub(super) concurrency: usize,
     pub(super) order_by: OrderBy,
     retry_for: Duration,
+    attempts_max: u32,
+    pub(super) keeps_going: bool,
     backoff: (Duration, Duration),
     pub(super) attempt_timeout: Duration,
     pub(super) stop_timeout: Duration,
@@ -47,6 +49,25 @@ pub struct RunReport {
     pub failed_attempts: u64,
     /// Records that became dead letters.
     pub dead_lettered: u64,
+    /// Jobs of a queue that wait for an operator now. See [`RunPolicy::keep_going`].
+    pub parked: u64,
+    /// Handlers that were cut off by a stop or a lost claim, or have released their records. These are redelivered.
+    pub interrupted: u64,
+    /// Offsets that were passed over, because their records were deleted. In a queue, some of them can have been done.
+    pub skipped: u64,
+    /// Why the run has ended.
+    pub end: RunEnd,
+}
+
+/// Why a run has ended without an error.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum RunEnd {
+    /// Its `stop` future has ended, or its consumer was closed.
+    #[default]
+    Stopped,
+    /// Everything up to the end that was set is handled.
+    EndReached,
 }
 
 impl Default for RunPolicy {
@@ -60,6 +81,8 @@ impl Default for RunPolicy {
             stop_timeout: Duration::from_secs(30),
             dead_letters: None,
             crashes_max: 3,
+            attempts_max: u32::MAX,
+            keeps_going: false,
             cancels_when_lost: false,
         }
     }
@@ -67,7 +90,7 @@ impl Default for RunPolicy {
 
 impl RunPolicy {
     /// Limits how many handlers run at the same time. The default is 16, and the least is one. A record that waits for
-    /// its next attempt does not count.
+    /// its next attempt does not count. While other records wait, retries get half of the handlers and of their time at most.
     #[must_use]
     pub fn concurrency(mut self, handlers: usize) -> Self {
         self.concurrency = handlers.max(1);
@@ -83,10 +106,29 @@ impl RunPolicy {
 
     /// Limits how long a record is retried before it fails permanently. The default is an hour, because only its own key
     /// waits. With zero, each record has one attempt.
-    #[doc(alias = "max_deliver", alias = "attempts")]
     #[must_use]
     pub fn retry_for(mut self, limit: Duration) -> Self {
         self.retry_for = env::capped(limit);
+        self
+    }
+
+    /// A record fails permanently once this attempt or a later one has failed, also by [`crate::Failure::retry_after`], or when
+    /// [`Self::retry_for`] ends before. By default there is no limit. A queue counts the attempts of all its workers; in a group, each
+    /// member counts anew.
+    #[doc(alias = "max_deliver", alias = "max_retries")]
+    #[must_use]
+    pub fn attempts_max(mut self, attempts: u32) -> Self {
+        self.attempts_max = attempts;
+        self
+    }
+
+    /// In a queue, a job that can be neither done nor a dead letter is parked until an operator runs or cancels it. By default the
+    /// run then ends with that job's error; with this setting it goes on, and also parks jobs while the dead-letter topic is
+    /// unavailable. It has no effect in a group, or below feature level 4.
+    #[doc(alias = "park")]
+    #[must_use]
+    pub fn keep_going(mut self, keeps_going: bool) -> Self {
+        self.keeps_going = keeps_going;
         self
     }
 
@@ -125,10 +167,11 @@ impl RunPolicy {
         self
     }
 
-    /// In a queue, a record fails permanently once so many workers have lost their session while they held it. No handler
+    /// In a queue, a record fails permanently once so many workers in a row have expired while they held it. No handler
     /// or interceptor sees it again. The default is 3, and the least is one.
     ///
-    /// A crash counts for all records of its worker. So with 1, the neighbours of a poison record fail, too.
+    /// A crash counts for all records of its worker. So the last attempt runs alone, and only a crash in that one gives a
+    /// record up. Below feature level 4, any crash does.
     #[doc(alias = "poison", alias = "max_receive_count")]
     #[must_use]
     pub fn crashes_max(mut self, crashes: u32) -> Self {
@@ -167,7 +210,12 @@ impl RunPolicy {
         draw: f64,
     ) -> Option<Duration> {
         match retry {
+            Retry::Release => {
+                attempts.count = attempts.count.saturating_sub(1);
+                Some(Duration::ZERO)
+            }
             Retry::Never => None,
+            _ if attempts.count >= self.attempts_max => None,
             Retry::After(pause) => {
                 // The program knows the reason, so this time does not count.
                 (attempts.since, attempts.backoff) = (None, None);

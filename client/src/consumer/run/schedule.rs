@@ -11,6 +11,7 @@
 //! Invariants:
 //! - **A queue belongs to one job at a time.** So records of one key are handled in their order, also beside retries.
 //! - A job that waits for its next attempt does not count as running, and only its own queues wait for it.
+//! - While records are ready, retries get no more than their [`RetryShare`].
 //! - Records that wait are bounded for each partition: [`Schedule::take_crowded`] names those that have to pause.
 
 #[cfg(test)]
@@ -26,9 +27,12 @@ use tokio::time::Instant;
 use crate::env;
 use crate::net::Backoff;
 use crate::partitions::AssignmentId;
+use crate::retry_share::RetryShare;
 
 /// A partition with more waiting records than this pauses, until half of them are gone.
 const WAITING_MAX: Threshold<usize> = Threshold::new("client.waiting_max", 4096, &[4, 16]);
+/// While there are retries, so many jobs are read ahead for each slot. Otherwise nothing would be ready when one becomes free.
+const JOBS_AHEAD: usize = 4;
 
 /// Records of one queue are handled one after the other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -67,6 +71,9 @@ pub(super) struct Job<T> {
     pub(super) attempts: Attempts,
     /// They stay in the job if a record is taken out of it.
     queues: Vec<QueueId>,
+    /// Of its present attempt.
+    pub(super) began: Instant,
+    is_retry: bool,
 }
 
 impl<T> Job<T> {
@@ -124,6 +131,8 @@ pub(super) struct Schedule<T> {
     /// Jobs that wait for their next attempt.
     delayed: BTreeMap<(Instant, u64), Job<T>>,
     running: usize,
+    running_retries: usize,
+    share: RetryShare,
     last_number: u64,
     crowds: HashMap<AssignmentId, Crowd>,
     /// Partitions that have to pause, or to continue.
@@ -143,6 +152,8 @@ impl<T> Schedule<T> {
             ready_since: None,
             delayed: BTreeMap::new(),
             running: 0,
+            running_retries: 0,
+            share: RetryShare::default(),
             last_number: 0,
             crowds: HashMap::default(),
             crowded: Vec::new(),
@@ -150,9 +161,12 @@ impl<T> Schedule<T> {
         }
     }
 
-    /// How many more records could start now.
+    /// How many more records could start now, or should be ready beside retries.
     pub(super) fn wanted(&self) -> usize {
-        let jobs = self.limits.jobs.saturating_sub(self.running);
+        let jobs = match self.running_retries + self.delayed.len() {
+            0 => self.limits.jobs.saturating_sub(self.running),
+            _ => self.limits.jobs.saturating_mul(JOBS_AHEAD),
+        };
         let records = jobs.saturating_mul(self.limits.records);
         records.saturating_sub(self.ready_records)
     }
@@ -230,9 +244,19 @@ impl<T> Schedule<T> {
             return None;
         }
         let first = self.delayed.first_key_value();
-        let job = if first.is_some_and(|((at, _), _)| *at <= now) {
-            self.delayed.pop_first()?.1
-        } else if self.new_job_at(now)? <= now {
+        let has_new = self.new_job_at(now).is_some_and(|at| at <= now);
+        let may_retry = !has_new || self.running_retries < self.share.slots(self.limits.jobs);
+        let job = if may_retry && first.is_some_and(|((at, _), _)| *at <= now) {
+            if self.ready.is_empty() {
+                self.share.reset();
+            }
+            self.running_retries += 1;
+            Job {
+                began: now,
+                is_retry: true,
+                ..self.delayed.pop_first()?.1
+            }
+        } else if has_new {
             self.new_job(now)?
         } else {
             return None;
@@ -274,6 +298,8 @@ impl<T> Schedule<T> {
             entries: Vec::new(),
             attempts: Attempts::default(),
             queues: Vec::new(),
+            began: now,
+            is_retry: false,
         };
         while job.entries.len() < self.limits.records
             && let Some(&queue) = self.ready.front()
@@ -316,9 +342,19 @@ impl<T> Schedule<T> {
         Some(job)
     }
 
+    /// Counts the time of a job's attempt.
+    pub(super) fn count_time(&mut self, job: &Job<T>, took: Duration) {
+        self.share.count(job.is_retry, took);
+    }
+
+    fn free_slot(&mut self, job: &Job<T>) {
+        self.running -= 1;
+        self.running_retries -= usize::from(job.is_retry);
+    }
+
     /// The job is over, and its queues continue.
     pub(super) fn done(&mut self, job: Job<T>, now: Instant) {
-        self.running -= 1;
+        self.free_slot(&job);
         self.release(&job.queues, now);
     }
 
@@ -340,7 +376,7 @@ impl<T> Schedule<T> {
 
     /// The job starts again at this moment, and its queues wait for it.
     pub(super) fn retry(&mut self, mut job: Job<T>, at: Instant) {
-        self.running -= 1;
+        self.free_slot(&job);
         for entry in &mut job.entries {
             (self.store)(&mut entry.record);
         }
@@ -358,7 +394,7 @@ impl<T> Schedule<T> {
 
     /// Each record of the job gets a job of its own, before later ones of its queue.
     pub(super) fn split(&mut self, job: Job<T>, now: Instant) {
-        self.running -= 1;
+        self.free_slot(&job);
         for mut entry in job.entries.into_iter().rev() {
             entry.alone = Some(job.attempts.clone());
             let partition = entry.partition;

@@ -7,6 +7,7 @@ use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::task::JoinHandle;
 
 use super::*;
+use crate::record::Record;
 use crate::testing::Cluster;
 use crate::{ConsumerBuilder, ErrorKind, Failure, Interceptor, Position, Received, RecordHeader};
 
@@ -98,6 +99,10 @@ async fn key_keeps_its_order_beside_a_retry() {
     let report = consumer.run(RunPolicy::default(), handler, pending()).await;
     assert_eq!(committed(&client).await, Some(5));
     let expected = RunReport {
+        end: RunEnd::EndReached,
+        interrupted: 0,
+        parked: 0,
+        skipped: 0,
         handled: 5,
         failed_attempts: 3,
         dead_lettered: 0,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::FutureExt;
 
 use super::schedule::Limits;
-use super::{Consumer, Results, Run, RunPolicy, RunReport};
+use super::{Consumer, Results, Run, RunPolicy, RunReport, Sink};
 use crate::admin::unknown_partition;
 use crate::client::Shared;
 use crate::consumer::builder::find_topic;
@@ -61,7 +61,7 @@ impl Consumer {
         R: IntoIterator<Item = Record>,
         E: Into<HandlerError>,
     {
-        if self.partitions.is_queue() || !self.partitions.begin_transform() {
+        if self.stream.source.loans().is_some() || !self.partitions.begin_transform() {
             let cause = "a transform needs all records in their order: no queue, no seek, and no unacknowledged record before it";
             return Err(Error::new(Code::InvalidArgument, cause));
         }
@@ -88,7 +88,7 @@ impl Consumer {
         };
         let outlet = Outlet::new(Arc::clone(&self.shared), Arc::clone(&self.partitions));
         let mut run = Run::new(self, policy, limits, Arc::new(handle));
-        run.outlet = Some(outlet);
+        run.sink = Sink::Outlet(Box::new(outlet));
         run.until(stop).await
     }
 }
@@ -141,7 +141,7 @@ impl Run {
             .consumer
             .group
             .as_ref()
-            .filter(|_| self.outlet.is_some())
+            .filter(|_| self.sink.outlet().is_some())
         {
             Some(group) => require_level(&self.consumer.shared, group, "a transform").await,
             None => Ok(()),
@@ -150,7 +150,7 @@ impl Run {
 
     /// Sends what may leave, and acknowledges the inputs whose results are stored.
     pub(super) fn advance_outlet(&mut self) {
-        let Some(outlet) = &mut self.outlet else {
+        let Some(outlet) = self.sink.outlet_mut() else {
             return;
         };
         let advanced = outlet.advance();
@@ -158,7 +158,7 @@ impl Run {
             inputs.ack();
         }
         if let Err(error) = advanced {
-            self.outlet = None;
+            self.sink = Sink::FailedOutlet;
             self.fail(error);
         }
     }

@@ -213,7 +213,7 @@ impl Cluster for Endpoint {
         })
     }
 
-    /// Knows the settings `retention_ms` and `record_bytes_max`, and numbers for them.
+    /// Knows the settings that clients read, and only plain numbers.
     async fn alter_topic(
         &self,
         request: Request<v1::AlterTopicRequest>,
@@ -236,11 +236,19 @@ impl Cluster for Endpoint {
                     ..error(ErrorCode::UnknownTopic)
                 });
             };
-            let known = |key: &String| ["record_bytes_max", "retention_ms"].contains(&&**key);
+            let known = |key: &String| {
+                [
+                    "batch_bytes",
+                    "record_bytes_max",
+                    "retention_groups",
+                    "retention_ms",
+                ]
+                .contains(&&**key)
+            };
             let accepted = request
                 .set
-                .values()
-                .all(|value| value.parse::<u64>().is_ok());
+                .iter()
+                .all(|(key, value)| key == "retention_groups" || value.parse::<u64>().is_ok());
             let mut keys = request.set.keys().chain(&request.unset);
             if !accepted || !keys.all(known) {
                 return refuse(error(ErrorCode::InvalidArgument));

@@ -699,6 +699,7 @@ impl Log for Endpoint {
                     _ => partition.next_offset,
                 },
                 leader_epoch: partition.leader.1,
+                size_bytes: Some(partition.batches.iter().map(|it| it.1.len() as u64).sum()),
                 age_ms: 0,
                 error: None,
                 bounds: Some(v1::OffsetBounds {

@@ -100,3 +100,120 @@ async fn s24_loss_of_an_input_that_waits_for_its_retry_ends_the_run() {
         .transform(RunPolicy::default(), handle, lose);
     assert_eq!(run.await.unwrap_err().kind(), ErrorKind::OutOfRange);
 }
+
+async fn copy(input: ConsumedRecord) -> Result<[Record; 1], HandlerError> {
+    Ok([input.copy_to("out")])
+}
+
+#[tokio::test(start_paused = true)]
+async fn results_behind_failing_inputs_leave_room_for_other_partitions() {
+    const BLOCKED: u32 = 24;
+    let cluster = Cluster::new().topic(TOPIC, BLOCKED + 1).topic("out", 1);
+    let client = cluster.client();
+    fill(&client, BLOCKED, 0..BLOCKED * 40).await;
+    let (large, waiting) = (
+        bytes::Bytes::from(vec![0; 200_000]),
+        Arc::new(AtomicUsize::new(0)),
+    );
+    let counted = Arc::clone(&waiting);
+    let handle = move |input: ConsumedRecord| {
+        std::future::ready(match (input.partition, input.offset) {
+            (BLOCKED, _) => Ok([input.copy_to("out")]),
+            (_, 0) => Err(HandlerError::from("down")),
+            _ => {
+                counted.fetch_add(large.len(), SeqCst);
+                Ok([Record::to("out").value(large.clone())])
+            }
+        })
+    };
+    let stop = async {
+        sleep(5 * SECOND).await;
+        for value in 0..10 {
+            write(&client, BLOCKED, value).await;
+        }
+        until("the healthy partition's results", || {
+            cluster.records("out").len() == 10
+        })
+        .await;
+    };
+    let policy = RunPolicy::default().concurrency(4);
+    join(&client)
+        .await
+        .transform(policy, handle, stop)
+        .await
+        .unwrap();
+    // Their share, and the handlers that each partition had started.
+    assert!(
+        waiting.load(SeqCst) <= (8 << 20) + 24 * 4 * 200_000,
+        "{waiting:?}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn ordinary_member_and_worker_are_refused_in_the_group_of_a_transform() {
+    let cluster = Cluster::new().topic(TOPIC, 2).topic("out", 1);
+    let client = cluster.client();
+    let transform = async || {
+        let member = group(&client).until(Position::End).open().await.unwrap();
+        let run = member.transform(RunPolicy::default(), copy, sleep(LIMIT));
+        run.await.unwrap().handled
+    };
+    write(&client, 0, "first").await;
+    assert_eq!(transform().await, 1);
+    fill(&client, 2, 0..4).await;
+    // One of the two gets only the partition that has no plan.
+    let mut members = [join(&client).await, join(&client).await];
+    sleep(SECOND).await;
+    for member in &mut members {
+        let Some(Err(ReadError::Fatal(error))) = timeout(LIMIT, member.next()).await.unwrap()
+        else {
+            panic!("an ordinary member reads");
+        };
+        assert!(error.to_string().contains("qute group reset g"), "{error}");
+    }
+    drop(members);
+    sleep(SECOND).await;
+    let worker = client.consumer(TOPIC).queue(GROUP).open().await;
+    assert!(
+        worker
+            .unwrap_err()
+            .to_string()
+            .contains("belongs to a transform")
+    );
+    assert_eq!(transform().await, 4);
+    assert_eq!(cluster.records("out").len(), 5);
+}
+
+#[tokio::test(start_paused = true)]
+async fn repeats_are_counted_and_other_partitions_for_an_input_are_noticed() {
+    for (shift, repeated, rerouted) in [(0, 6, 0), (1, 5, 2)] {
+        let (cluster, first) = with_inputs(6).await;
+        first.close(LIMIT).await.unwrap();
+        let cluster = cluster.topic("out", 2);
+        let (client, calls) = (cluster.client(), AtomicUsize::new(0));
+        let handle = move |input: ConsumedRecord| {
+            let shift = if calls.fetch_add(1, SeqCst) < 6 {
+                0
+            } else {
+                shift
+            };
+            let partition = u32::try_from((input.offset + shift) % 2).unwrap();
+            async move { Ok::<_, HandlerError>([input.copy_to("out").partition(partition)]) }
+        };
+        let stop = async {
+            until("all results", || cluster.records("out").len() == 6).await;
+            cluster.expire_members(GROUP);
+            sleep(LIMIT).await;
+        };
+        let member = group(&client).commit_interval(HOUR).open().await.unwrap();
+        member
+            .transform(RunPolicy::default(), handle, stop)
+            .await
+            .unwrap();
+        let stats = client.stats();
+        assert_eq!(
+            (stats.results_repeated, stats.inputs_rerouted),
+            (repeated, rerouted)
+        );
+    }
+}

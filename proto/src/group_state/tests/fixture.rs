@@ -208,7 +208,10 @@ pub fn removes() -> Command {
 }
 
 pub fn sweeps(retention_ms: u64) -> Command {
-    Command::Sweep(SweepOffsets { retention_ms })
+    Command::Sweep(SweepOffsets {
+        retention_ms,
+        ..SweepOffsets::default()
+    })
 }
 
 pub fn forgets(number: u8) -> Command {
@@ -230,6 +233,7 @@ pub fn named(group: &str, command: Command) -> Command {
         Command::Commit(it) => &mut it.request.get_or_insert_default().group,
         Command::Reset(it) => &mut it.request.get_or_insert_default().group,
         Command::Exchange(it) => &mut it.request.get_or_insert_default().group,
+        Command::ControlJobs(it) => &mut it.request.get_or_insert_default().group,
         Command::Remove(it) => &mut it.group,
         Command::Sweep(_) | Command::ForgetTopics(_) => return command,
     };

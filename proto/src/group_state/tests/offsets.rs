@@ -1,7 +1,9 @@
 //! Commits, resets and sweeps.
 
 use super::fixture::*;
-use crate::v1::{ClaimRelease, ErrorCode, OffsetCommit};
+use crate::internal::SweepOffsets;
+use crate::internal::groups_command::Command;
+use crate::v1::{ClaimRelease, ErrorCode, Join, OffsetCommit};
 
 #[test]
 fn commit_of_a_holder_is_taken() {
@@ -277,4 +279,74 @@ fn groups_are_walked_in_the_order_of_their_names() {
     assert_eq!(after("a"), ["b", "c"]);
     assert_eq!(after("c"), [""; 0]);
     assert_eq!(log.groups.len(), 3);
+}
+
+const PLAN: &str = "done=1+2;writer=7;limit=9;out=1f:4";
+
+fn commits_with(metadata: &str) -> Command {
+    commits_alone(vec![OffsetCommit {
+        metadata: metadata.to_owned(),
+        ..commit(0, 0, 5)
+    }])
+}
+
+#[test]
+fn finished_work_is_remembered_from_level_4_until_its_topic_is_deleted() {
+    let keeping = || {
+        Command::Sweep(SweepOffsets {
+            retention_ms: 1,
+            keeps_work: true,
+            kept_groups: vec!["named".to_owned()],
+        })
+    };
+    for (name, metadata, is_kept) in [
+        ("plain", "writer=me;limit=9;out=", false),
+        ("mirror-of-an-application-with-a-very-long-name", "", false),
+        ("mirror-a.00000000-0000-4000-8000-000000000001", "", true),
+        ("qute-redrive", "", true),
+        ("qute-redrive-orders", "", true),
+        ("transform", PLAN, true),
+        ("named", "", true),
+        ("queue", "", true),
+    ] {
+        for ending in [vec![sweeps(1)], vec![forgets(0), keeping()]] {
+            let mut log = CommandLog::default();
+            log.does(named(name, commits_with(metadata)));
+            let queue = name == "queue";
+            log.does(named(name, joins(Join { queue, ..join(0) })));
+            log.does(named(name, leaves(0, Vec::new())));
+            log.does(keeping());
+            assert_eq!(log.groups.totals().offsets == 1, is_kept, "{name}");
+            ending.into_iter().for_each(|command| log.does(command));
+            assert!(log.groups.is_empty(), "{name}");
+        }
+    }
+}
+
+#[test]
+fn group_is_a_transforms_for_its_topics_until_a_reset() {
+    for offset in [Some(5), None] {
+        let mut log = CommandLog::default();
+        log.does(commits_with(PLAN));
+        for number in 0..2 {
+            let topics = subscription(&[(number, 1)]);
+            log.does(joins(Join {
+                topics,
+                ..join(number)
+            }));
+        }
+        log.groups = super::super::Groups::decode(&log.state()).unwrap();
+        let worker = Join {
+            queue: true,
+            ..join(2)
+        };
+        let told = |log: &CommandLog| {
+            [0, 1].map(|it| log.group().update_for(member(it)).unwrap().transformed)
+        };
+        assert_eq!(told(&log), [true, false]);
+        assert!(log.group().check_worker(&worker).is_err());
+        log.does(resets(&[(0, offset)], false));
+        assert_eq!(told(&log), [false, false]);
+        assert_eq!(log.group().check_worker(&worker), Ok(()));
+    }
 }

@@ -17,6 +17,7 @@ fn works(number: u8) -> Command {
 /// Reports that partition 0 ends at 20, and asks for three records.
 fn exchanges(number: u8, claim_epoch: u64) -> Command {
     let end = PartitionEnd {
+        log_start: 0,
         topic_id: topic(0).to_wire(),
         partition: 0,
         claim_epoch,
@@ -32,6 +33,7 @@ fn exchanges(number: u8, claim_epoch: u64) -> Command {
         ..ExchangeRequest::default()
     };
     Command::Exchange(ExchangeLoans {
+        level_4: false,
         request: Some(request),
         now_ms: 5,
         unfinished_max: 100,

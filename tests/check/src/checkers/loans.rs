@@ -2,7 +2,7 @@
 //!
 //! - A job begins when it is due, with one worker at a time, after its back-off, and not once it is done.
 //! - Each failure and each lost session of its worker counts one attempt, and nothing else does.
-//! - A worker has one suspect at most, and `run` begins no job that has reached the limit of crashes.
+//! - A loop has one suspect at most. `run` makes the last attempt of a suspect alone, and none after it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -142,8 +142,7 @@ impl<'a> Loans<'a> {
         if crashes > facts.sessions.crashes([write.began, at]) && !is_recovered {
             return Some("but failures and lost sessions explain fewer".into());
         }
-        self.after(earlier, turn)
-            .or_else(|| self.suspect(turn, crashes))
+        self.after(earlier, turn).or_else(|| self.suspect(turn))
     }
 
     /// Whether no reset can have ended the loan of this turn until then. Its worker learns of that only later.
@@ -202,7 +201,11 @@ impl<'a> Loans<'a> {
             return None;
         }
         let may_have_left = facts.stopped(holder) < at;
-        let least = last.job.attempt + u32::from(!may_have_left);
+        // A worker that returns gives back a job whose dead letter it has not begun. One that is not due again forgets its attempts.
+        let least = match turn.job.record.and_then(|it| it.delay()) {
+            Some(_) if !facts.clock_steps(between).is_zero() => 1,
+            _ => last.job.attempt + u32::from(!may_have_left && end != Some(JobEnd::GivenUp)),
+        };
         let most = last.job.attempt
             + u32::from(matches!(end, Some(JobEnd::Failed(_))))
             + sessions.crashes(between);
@@ -210,22 +213,62 @@ impl<'a> Loans<'a> {
             .then(|| format!("instead of one of {least}..={most}"))
     }
 
-    /// The record of this turn has at least so many crashes.
-    fn suspect(&mut self, turn: Turn<'a>, crashes: u32) -> Option<String> {
+    /// The last turns of a record in a row whose workers were killed with it.
+    fn crashed<'t>(
+        &self,
+        earlier: &'t [Turn<'a>],
+        at: Duration,
+    ) -> impl Iterator<Item = &'t Turn<'a>> {
+        let facts = self.facts;
+        earlier.iter().rev().take_while(move |it| {
+            let program = &*it.job.program;
+            it.end.is_none()
+                && facts.exited(program) < at
+                && facts.stopped(program) == NEVER
+                && facts.sessions.lapses(program, [it.lent, at]).count() == 1
+                && self.is_valid(**it, at)
+                && facts.clock_steps([it.lent, at]).is_zero()
+        })
+    }
+
+    fn suspect(&mut self, turn: Turn<'a>) -> Option<String> {
         let (facts, program, at) = (self.facts, &*turn.job.program, turn.began);
-        if crashes == 0 {
-            return None;
-        }
-        if crashes >= self.queue.crashes_max && facts.sessions.runs.contains(program) {
+        let earlier = self
+            .earlier
+            .get(&(&turn.job.place, turn.job.offset))
+            .map_or(&[][..], Vec::as_slice);
+        let crashes: u32 = self.crashed(earlier, at).map(|_| 1).sum();
+        let (is_run, alone_from) = (
+            facts.sessions.runs.contains(program),
+            (self.queue.crashes_max - 1).max(1),
+        );
+        // A further attempt that no handler has seen can have been a shared crash.
+        let was_alone = |it: &Turn<'_>| {
+            facts.sessions.runs.contains(&*it.job.program) && it.job.attempt + 1 == turn.job.attempt
+        };
+        if is_run && crashes > alone_from && earlier.last().is_some_and(was_alone) {
             return Some(format!("after {crashes} crashes"));
         }
-        let other = self.suspects.insert(program, turn)?;
-        let Job { place, offset, .. } = other.job;
-        let is_held = other.ended > at
-            && self.is_valid(other, at)
-            && !facts.sessions.may_have_lapsed(program, [other.lent, at])
-            && *offset >= possible_start(facts, place, at);
-        is_held.then(|| format!("beside the suspect {place} offset {offset}"))
+        let is_restricted = crashes >= if is_run { alone_from } else { 1 };
+        let before = match is_restricted {
+            true => self.suspects.insert(program, turn),
+            false => self.suspects.get(program).copied().filter(|_| is_run),
+        };
+        let all = self
+            .earlier
+            .values()
+            .take_while(|_| is_run && is_restricted)
+            .filter_map(|it| it.last().copied());
+        let other = all.chain(before).find(|other| {
+            other.ended > at
+                && *other.job.program == *program
+                && self.is_valid(*other, at)
+                && !facts.sessions.may_have_lapsed(program, [other.lent, at])
+        })?;
+        Some(format!(
+            "with a suspect, beside {} offset {}",
+            other.job.place, other.job.offset
+        ))
     }
 }
 
@@ -325,17 +368,35 @@ mod tests {
     }
 
     #[test]
-    fn worker_has_one_suspect_and_none_beyond_the_limit() {
-        let first = || run().lapse(A).begin(B, 0, 2);
-        first().begin(B, 1, 1).passes(check);
-        first().end(JobEnd::Done).begin(B, 1, 2).passes(check);
-        first().begin(B, 1, 2).fails(check, "beside the suspect");
-        run()
-            .lapse(A)
-            .lapse(A)
-            .lapse(A)
-            .event(Event::UsesRun(B.into()))
-            .begin(B, 0, 4)
+    fn loop_has_one_suspect_and_a_run_makes_the_last_attempt_alone() {
+        let kill = |run: Run, program: &str| run.event(Event::Exited(program.into()));
+        let in_run = |run: Run, program: &str| run.event(Event::UsesRun(program.into()));
+        let once = || kill(run().begin(A, 1, 1), A);
+        once()
+            .begin(B, 0, 2)
+            .begin(B, 1, 2)
+            .fails(check, "with a suspect");
+        in_run(once(), B)
+            .begin(B, 0, 2)
+            .begin(B, 1, 2)
+            .passes(check);
+        let (c, d) = ("worker-c", "worker-d");
+        let twice = || in_run(kill(once().begin(B, 0, 2), B), c);
+        twice()
+            .begin(c, 0, 3)
+            .end(JobEnd::Done)
+            .begin(c, 1, 2)
+            .passes(check);
+        twice()
+            .begin(c, 0, 3)
+            .begin(c, 1, 2)
+            .fails(check, "with a suspect");
+        twice()
+            .begin(c, 1, 2)
+            .begin(c, 0, 3)
+            .fails(check, "with a suspect");
+        in_run(kill(twice().begin(c, 0, 3), c), d)
+            .begin(d, 0, 4)
             .fails(check, "after 3 crashes");
     }
 

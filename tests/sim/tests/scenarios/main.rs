@@ -15,6 +15,7 @@
 //! | `disk` | full disks, failed syncs, lost journals (S4, S6) |
 //! | `recovery` | lost majorities (S24), and failed replicas of `__cluster` (S9) |
 //! | `retention` | old records are deleted, and nothing else (S17, S19, S29) |
+//! | `retention_groups` | records and offsets that are kept for groups, queues and transforms (S29) |
 //! | `housekeeping` | retention, trims, restarts and new disks together |
 //! | `readiness` | when it is safe to go on to the next broker (S30) |
 //! | `snapshots`, `lost_partitions` | disks that go back in time; partitions without any replica |
@@ -41,4 +42,5 @@ mod placement;
 mod readiness;
 mod recovery;
 mod retention;
+mod retention_groups;
 mod snapshots;

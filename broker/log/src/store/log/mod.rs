@@ -220,15 +220,19 @@ impl Log {
         self.core.state.lock().appended_bytes
     }
 
+    /// [`LogStats::size_bytes`], without the cost of measuring the cache.
+    #[must_use]
+    pub fn size_bytes(&self) -> u64 {
+        let state = self.core.state.lock();
+        let segments = state.segments.iter();
+        segments.map(|segment| u64::from(segment.end().pos)).sum()
+    }
+
     /// Figures.
     #[must_use]
     pub fn stats(&self) -> LogStats {
+        let size_bytes = self.size_bytes();
         let state = self.core.state.lock();
-        let size_bytes: u64 = state
-            .segments
-            .iter()
-            .map(|segment| u64::from(segment.end().pos))
-            .sum();
         LogStats {
             size_bytes,
             preallocated_bytes: self.core.preallocation.bytes(),

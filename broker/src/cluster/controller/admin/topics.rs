@@ -3,6 +3,7 @@
 //! Every broker refuses invalid names, numbers and settings. All other refusals come from the controller after
 //! a ReadIndex round, so they are final.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use qute_proto::ids::TopicId;
@@ -49,6 +50,7 @@ impl Admin {
                 format!("topic `{}` exists", request.name),
             ));
         }
+        check_level(&now, &config)?;
         let automatic = placement::automatic_replicas(placement::members(&now));
         let replicas = wanted.unwrap_or(automatic);
         let placed = admission.place(&request.name, partitions, replicas, self.alive())?;
@@ -151,6 +153,7 @@ impl Admin {
         }
         let now = self.confirm().await?;
         let topic = incarnation(&now, &request.name, wanted_id)?;
+        check_level(&now, &set)?;
         if topic.id == TopicId::GROUPS {
             features::check_level(&now, features::GROUPS_REPLICAS, "`__groups` can be altered")?;
         }
@@ -199,6 +202,17 @@ impl Admin {
         tracing::info!(topic = topic.name, id = %topic.id, "topic deleted");
         Ok(decided.index)
     }
+}
+
+fn check_level(view: &ClusterView, config: &BTreeMap<String, String>) -> Result<(), v1::Error> {
+    let level = features::RETENTION_GROUPS;
+    let key = settings::OF_LEVEL_4
+        .into_iter()
+        .find(|key| config.contains_key(*key));
+    key.map_or(Ok(()), |key| {
+        let what = format!("`{key}` needs feature level {level}: it can be set");
+        features::check_level(view, level, &what)
+    })
 }
 
 /// Programs may not change the topics of the cluster itself.

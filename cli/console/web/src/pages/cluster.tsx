@@ -5,11 +5,13 @@ import { series } from "../history";
 import { useWatch } from "../hooks";
 import { Graph } from "../parts/graph";
 import { Badge, Figures, Message, Shown } from "../parts/states";
-import { Table } from "../parts/table";
-import type { BrokerRow, Check, Disk, Overview, Unsettled } from "../shapes";
+import { Name, Table } from "../parts/table";
+import type { BrokerRow, Check, Cluster, Overview, Unsettled } from "../shapes";
 import type { VNode } from "../ui";
 
-function Broker({ broker, disk }: { broker: BrokerRow; disk?: Disk }): VNode {
+function Broker({ broker, cluster }: { broker: BrokerRow; cluster?: Cluster }): VNode {
+  const disk = cluster?.disks[broker.id];
+  const { leads = 0, holds = 0 } = cluster?.replicas?.[broker.id] ?? {};
   return (
     <article class={`card broker ${broker.state}`} aria-label={broker.name}>
       <div class="bar">
@@ -18,8 +20,8 @@ function Broker({ broker, disk }: { broker: BrokerRow; disk?: Disk }): VNode {
         <Badge state={broker.state} />
       </div>
       <div class="faint mono">{broker.address}</div>
-      <div>
-        leads {count(broker.leads)} of {counted(broker.replicas, "replica")}
+      <div title="With those of the internal topic __groups">
+        {cluster?.replicas ? `leads ${count(leads)} of ${counted(holds, "replica")}` : "replicas unknown"}
       </div>
       {disk && (
         <progress aria-label="Disk in use" value={disk.total_bytes - disk.available_bytes} max={disk.total_bytes} />
@@ -111,7 +113,7 @@ export function ClusterPage({ overview }: { overview: Overview }): VNode {
               {brokers
                 .filter((it) => it.rack === rack)
                 .map((it) => (
-                  <Broker key={it.id} broker={it} disk={cluster.data?.disks[it.id]} />
+                  <Broker key={it.id} broker={it} cluster={cluster.data} />
                 ))}
             </div>
           </section>
@@ -129,7 +131,7 @@ export function ClusterPage({ overview }: { overview: Overview }): VNode {
               id={(it) => it.partition}
               empty="No replica is reported as moving or behind."
               columns={[
-                { title: "Partition", cell: (it) => it.partition, sort: (it) => it.partition },
+                { title: "Partition", cell: (it) => <Name text={it.partition} />, sort: (it) => it.partition },
                 { title: "State", cell: (it) => <Lack partition={it} /> },
               ]}
             />

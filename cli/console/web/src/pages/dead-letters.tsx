@@ -1,91 +1,80 @@
 // The dead letters of a topic that were not redriven yet, as `qute redrive` shows them.
 
 import { counted } from "../format";
-import { useChange, useWatch } from "../hooks";
-import { Dialog, Field, Opener } from "../parts/dialog";
+import { useWatch } from "../hooks";
 import { Shown } from "../parts/states";
-import { numbers, Table } from "../parts/table";
+import { Name, numbers, Table } from "../parts/table";
 import { link } from "../route";
-import type { DeadLetters } from "../shapes";
+import type { Cause, DeadLetters } from "../shapes";
 import { useState, type VNode } from "../ui";
+import { letters, Redrive, Redriven } from "./redrive";
 
-function letters({ causes }: DeadLetters): string {
-  return counted(
-    causes.reduce((sum, it) => sum + it.records, 0),
-    "dead letter",
-  );
-}
-
-interface RedriveProps {
-  topic: string;
-  plan: DeadLetters;
-  onDone: (done: DeadLetters) => void;
-  onClose: () => void;
-}
-
-function Redrive({ topic, plan, onDone, onClose }: RedriveProps): VNode {
-  const [to, setTo] = useState("");
-  const redriving = useChange("redrive", onDone);
-  return (
-    <Dialog
-      title="Redrive"
-      action="Redrive"
-      changing={redriving}
-      onSubmit={() => redriving.run({ topic, to: to.trim() || null })}
-      onClose={onClose}
-    >
-      <p>
-        This writes {letters(plan)} back, and any that have come since. All groups of their topics see them again. It
-        goes on if you close this tab.
-      </p>
-      <Field label="To topic" placeholder="where each came from" value={to} onInput={setTo} />
-    </Dialog>
-  );
-}
+/** The row that sums up the causes for which the plan has no room. */
+const OTHER_ERRORS = "(other errors)";
 
 export function DeadLettersTab({ topic, isReadOnly }: { topic: string; isReadOnly: boolean }): VNode {
   const watched = useWatch("dead_letters", { topic }, { once: true });
+  const [chosen, choose] = useState<Cause | "all">();
   const [done, setDone] = useState<DeadLetters>();
   const onDone = (redriven: DeadLetters): void => {
     setDone(redriven);
     watched.retry();
   };
+  const dialog = { topic, onDone, onClose: () => choose(undefined) };
   return (
     <>
-      {done && (
-        <p class="note ok" role="status">
-          Wrote {letters(done)} back.
-        </p>
-      )}
+      {done && <Redriven {...done} />}
       <Shown watched={watched}>
-        {(plan) => (
+        {({ causes, skipped }) => (
           <>
             <div class="bar status">
               <span class="grow faint">
-                {letters(plan)} to redrive{plan.skipped > 0 && `, beside ${counted(plan.skipped, "other record")}`}.
+                {letters(causes)} to redrive{skipped > 0 && `, beside ${counted(skipped, "other record")}`}.
               </span>
               <a class="button" href={link(["topics", topic, "records"])}>
                 Show the records
               </a>
-              {!isReadOnly && plan.causes.length > 0 && (
-                <Opener label="Redrive">
-                  {(close) => <Redrive topic={topic} plan={plan} onDone={onDone} onClose={close} />}
-                </Opener>
-              )}
+              {!isReadOnly && causes.length > 0 && <button onClick={() => choose("all")}>Redrive all</button>}
             </div>
-            <Table<DeadLetters["causes"][number]>
+            {chosen === "all" && (
+              <Redrive {...dialog} selection={{}}>
+                This writes {letters(causes)} back, and any that have come since.
+              </Redrive>
+            )}
+            {typeof chosen === "object" && (
+              <Redrive {...dialog} selection={{ origins: [chosen.topic], errors: [chosen.error] }}>
+                This writes {letters([chosen])} of <bdi>{chosen.topic}</bdi> back, and any that have come since with the
+                same error: <bdi class="mono">{chosen.error}</bdi>
+              </Redrive>
+            )}
+            <Table<Cause>
               name="Dead letters"
-              rows={plan.causes}
+              rows={causes}
               id={(it) => `${it.topic} ${it.error}`}
               empty="No dead letter waits in this topic."
               columns={[
                 {
                   title: "From topic",
                   sort: (it) => it.topic,
-                  cell: (it) => <a href={link(["topics", it.topic])}>{it.topic}</a>,
+                  cell: (it) => <Name text={it.topic} href={link(["topics", it.topic])} />,
                 },
                 numbers("Records", (it) => it.records),
-                { title: "Error", sort: (it) => it.error, cell: (it) => <bdi>{it.error}</bdi> },
+                { title: "Error", class: "prose", sort: (it) => it.error, cell: (it) => <bdi>{it.error}</bdi> },
+                {
+                  title: "First",
+                  cell: (it) => (
+                    <a href={link(["topics", topic, "records", ...it.first.split(":")])}>
+                      {it.first.replace(":", " / ")}
+                    </a>
+                  ),
+                },
+                {
+                  title: "",
+                  class: "tight",
+                  cell: (it) =>
+                    !isReadOnly &&
+                    it.error !== OTHER_ERRORS && <button onClick={() => choose(it)}>Redrive these</button>,
+                },
               ]}
             />
           </>

@@ -1,17 +1,23 @@
 // One group or queue.
 
 import { count, counted, duration, rate } from "../format";
-import { msUntilGone, series } from "../history";
+import { series } from "../history";
 import { useWatch } from "../hooks";
 import { Deletion, Opener } from "../parts/dialog";
 import { Graph } from "../parts/graph";
-import { Badge, Figures, Shown } from "../parts/states";
-import { numbers, Table } from "../parts/table";
+import { Figures, Shown } from "../parts/states";
+import { Name, numbers, Table } from "../parts/table";
 import { link } from "../route";
 import type { Group, Overview } from "../shapes";
 import { useState, type VNode } from "../ui";
-import { untilGone } from "./groups";
+import { GroupState, untilGone } from "./groups";
+import { JobList } from "./jobs";
+import { Pausing, QueueFigures } from "./queue";
 import { Reset } from "./reset";
+
+const REDRIVE_DELETION =
+  "Without this group, the next redrive writes all dead letters back, also those that were redriven before.";
+const QUEUE_DELETION = "The queue forgets which jobs are finished or cancelled, so the next worker can run them again.";
 
 const short = (member: string | null): VNode => <code>{member?.slice(0, 8)}</code>;
 
@@ -28,7 +34,8 @@ function Members({ group }: { group: Group }): VNode {
         { title: "Instance", sort: (it) => it.instance, cell: (it) => <bdi>{it.instance}</bdi> },
         {
           title: "Holds",
-          cell: (it) => (it.held === undefined ? it.claims.join(", ") || "nothing" : counted(it.held, "record")),
+          cell: (it) =>
+            it.held === undefined ? <bdi>{it.claims.join(", ") || "nothing"}</bdi> : counted(it.held, "record"),
         },
       ]}
     />
@@ -50,7 +57,7 @@ function Partitions({ group }: { group: Group }): VNode {
           cell: (it) => {
             const next = { partition: `${it.partition}`, from: `${it.committed ?? "start"}` };
             return it.topic ? (
-              <a href={link(["topics", it.topic, "records"], next)}>{place(it)}</a>
+              <Name text={place(it)} href={link(["topics", it.topic, "records"], next)} />
             ) : (
               `${place(it)} (deleted)`
             );
@@ -91,47 +98,61 @@ function DeadLetterChoice({ topics }: { topics: string[] }): VNode {
 export function GroupPage({ name, overview }: { name: string; overview: Overview }): VNode {
   const watched = useWatch("group", { group: name });
   const row = overview.groups.find((it) => it.name === name);
-  const { state, queue, partitions = [] } = watched.data ?? {};
+  const { state, queue, jobs, partitions = [] } = watched.data ?? {};
+  const isRedrive = name.startsWith("qute-redrive") && partitions.length > 0;
   const topics = [...new Set(partitions.flatMap((it) => it.topic ?? []))];
   return (
     <>
       <div class="bar title">
         <h1>{name}</h1>
         {queue && <span class="badge">queue</span>}
-        {state && <Badge state={state} />}
+        {state && <GroupState group={{ state, jobs }} />}
         <span class="grow" />
         {!overview.read_only && state && (
           <>
-            <Opener label="Reset offsets">
-              {(close) => <Reset group={name} topics={topics} isQueue={Boolean(queue)} onClose={close} />}
+            {jobs?.detailed && (
+              <Opener label={jobs.paused ? "Resume queue" : "Pause queue"}>
+                {(close) => <Pausing group={name} isPaused={jobs.paused} onClose={close} />}
+              </Opener>
+            )}
+            <Opener label="Reset offsets">{(close) => <Reset group={name} topics={topics} onClose={close} />}</Opener>
+            <Opener label="Delete group">
+              {(close) => (
+                <Deletion
+                  kind="group"
+                  name={name}
+                  warning={isRedrive ? REDRIVE_DELETION : queue && QUEUE_DELETION}
+                  onClose={close}
+                />
+              )}
             </Opener>
-            <Opener label="Delete group">{(close) => <Deletion kind="group" name={name} onClose={close} />}</Opener>
           </>
         )}
       </div>
       <Shown watched={watched}>
         {(group) => (
           <>
+            {isRedrive && (
+              <p class="note">This group remembers which dead letters were redriven. It has lag while others wait.</p>
+            )}
+            {jobs && <QueueFigures queue={jobs} />}
             <Figures
               of={{
                 Lag: count(row?.lag),
                 "Lag in time": duration(row?.lag_ms),
-                "Gone in": untilGone(msUntilGone(name)),
-                Committed: rate(row?.out_per_s),
-                ...(queue && {
-                  Held: count(queue.held),
-                  Delayed: count(queue.delayed),
-                  Suspects: count(queue.suspects),
-                }),
+                "Gone in": untilGone(name, jobs),
+                [queue ? "Finished" : "Committed"]: rate(row?.out_per_s),
+                ...(queue && { Suspects: count(queue.suspects) }),
               }}
             />
+            {jobs?.detailed && <JobList group={name} queue={jobs} isReadOnly={overview.read_only} />}
             <Graph title="Lag in records" lines={{ lag: series(`lag group ${name}`) }} />
             <h2>Members</h2>
             <Members group={group} />
             <h2>Partitions</h2>
             <Partitions group={group} />
             <h2>Dead letters</h2>
-            <DeadLetterChoice topics={overview.topics.map((it) => it.name)} />
+            <DeadLetterChoice topics={isRedrive ? topics : overview.topics.map((it) => it.name)} />
           </>
         )}
       </Shown>

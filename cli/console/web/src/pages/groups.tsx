@@ -5,13 +5,32 @@ import { msUntilGone, series } from "../history";
 import { Spark } from "../parts/graph";
 import { Listing } from "../parts/listing";
 import { Badge } from "../parts/states";
-import { numbers, Table, type Column } from "../parts/table";
+import { Name, numbers, Table, type Column } from "../parts/table";
 import { link } from "../route";
-import type { GroupRow, Overview } from "../shapes";
+import type { GroupRow, Overview, QueueStatus } from "../shapes";
 import type { VNode } from "../ui";
 
-export function untilGone(ms: number | null | undefined): string {
-  return ms === Infinity ? "not falling" : ms === 0 ? "caught up" : duration(ms);
+/** Retrying and parked jobs are no lag, but a queue that has some has not caught up. */
+export function untilGone(group: string, queue?: QueueStatus): string {
+  if (queue?.conditions.includes("failing")) return "jobs fail";
+  const ms = msUntilGone(group);
+  if (ms === 0) return queue && queue.retrying + queue.parked > 0 ? "jobs remain" : "caught up";
+  return ms === Infinity ? "not falling" : duration(ms);
+}
+
+/** What needs attention in a queue replaces the state of its membership. */
+function states({ state, jobs }: Pick<GroupRow, "state" | "jobs">): string[] {
+  return jobs?.conditions.length ? jobs.conditions : [state];
+}
+
+export function GroupState({ group }: { group: Pick<GroupRow, "state" | "jobs"> }): VNode {
+  return (
+    <span class="bar">
+      {states(group).map((it) => (
+        <Badge state={it} />
+      ))}
+    </span>
+  );
 }
 
 const COLUMNS: Column<GroupRow>[] = [
@@ -20,16 +39,16 @@ const COLUMNS: Column<GroupRow>[] = [
     sort: (it) => it.name,
     cell: (it) => (
       <>
-        <a href={link(["groups", it.name])}>{it.name}</a> {it.is_queue && <span class="badge">queue</span>}
+        <Name text={it.name} href={link(["groups", it.name])} /> {it.is_queue && <span class="badge">queue</span>}
       </>
     ),
   },
-  { title: "State", sort: (it) => it.state, cell: (it) => <Badge state={it.state} /> },
+  { title: "State", sort: (it) => states(it).join(), cell: (it) => <GroupState group={it} /> },
   numbers("Members", (it) => it.members),
   numbers("Lag", (it) => it.lag),
   { title: "", class: "tight", cell: (it) => <Spark values={series(`lag group ${it.name}`)} /> },
   numbers("Lag in time", (it) => it.lag_ms, duration),
-  numbers("Gone in", (it) => msUntilGone(it.name), untilGone),
+  { title: "Gone in", class: "number", sort: (it) => msUntilGone(it.name), cell: (it) => untilGone(it.name, it.jobs) },
 ];
 
 export function GroupTable({ rows, empty }: { rows: GroupRow[]; empty: string }): VNode {

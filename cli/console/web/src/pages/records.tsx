@@ -1,6 +1,6 @@
 // The records of a topic: its live tail, a page from a position, or a search. The link holds the question.
 
-import { count, counted, size, time } from "../format";
+import { count, counted, position, size, time } from "../format";
 import { useWatch } from "../hooks";
 import { Preview } from "../parts/bytes";
 import { Field } from "../parts/dialog";
@@ -11,6 +11,7 @@ import type { Positions, Scan, Search, StoredRecord, Tail, Views } from "../shap
 import { useState, type VNode } from "../ui";
 
 const TAIL_ROWS = 100;
+const SEARCHES: Record<Search["in"], string> = { key: "whole key", text: "text anywhere", json: "JSON field" };
 
 interface Place {
   topic: string;
@@ -22,36 +23,50 @@ function RecordTable({ rows, empty }: { rows: StoredRecord[]; empty: string }): 
   const error: Column<StoredRecord> = {
     title: "Error",
     class: "wide",
-    cell: (it) => <bdi>{it.dead_letter?.error}</bdi>,
+    cell: (it) => <bdi title={it.dead_letter?.error}>{it.dead_letter?.error}</bdi>,
   };
   return (
-    <Table
-      name="Records"
-      rows={rows}
-      id={place}
-      empty={empty}
-      columns={[
-        { title: "Partition / offset", class: "tight", cell: (it) => <a href={recordLink(it)}>{place(it)}</a> },
-        { title: "Stored", class: "tight", cell: (it) => <span class="faint">{time(it.broker_time_ms)}</span> },
-        {
-          title: "Key",
-          class: "tight",
-          cell: (it) => (
-            <div class="key">
-              <Preview bytes={it.key} />
-            </div>
-          ),
-        },
-        { title: "Value", class: "wide", cell: (it) => <Preview bytes={it.value} /> },
-        ...(rows.some((it) => it.dead_letter) ? [error] : []),
-        { title: "Size", class: "number", cell: (it) => size(it.value_bytes) },
-      ]}
-    />
+    <div class="records">
+      <Table
+        name="Records"
+        rows={rows}
+        id={place}
+        empty={empty}
+        columns={[
+          { title: "Partition / offset", class: "tight", cell: (it) => <a href={recordLink(it)}>{place(it)}</a> },
+          { title: "Stored", class: "tight", cell: (it) => <span class="faint">{time(it.broker_time_ms)}</span> },
+          {
+            title: "Key",
+            class: "tight",
+            cell: (it) => (
+              <div class="key">
+                <Preview bytes={it.key} />
+              </div>
+            ),
+          },
+          { title: "Value", class: "wide", cell: (it) => <Preview bytes={it.value} /> },
+          ...(rows.some((it) => it.dead_letter) ? [error] : []),
+          { title: "Size", class: "number", cell: (it) => size(it.value_bytes) },
+        ]}
+      />
+    </div>
   );
 }
 
 function Waiting({ reason }: { reason?: string | null }): VNode | null {
   return reason ? <p class="note">Waiting: {reason}</p> : null;
+}
+
+function Offline({ partitions = [] }: { partitions?: number[] }): VNode | null {
+  if (partitions.length === 0) return null;
+  return (
+    <p class="note">
+      {partitions.length === 1
+        ? `Partition ${partitions.join()} is offline, so its`
+        : `Partitions ${partitions.join(", ")} are offline, so their`}{" "}
+      records are not shown.
+    </p>
+  );
 }
 
 interface Seen {
@@ -76,7 +91,7 @@ function LiveTail(place: Place): VNode {
   const tail = useWatch("tail", place, { each });
   return (
     <Shown watched={tail}>
-      {({ waiting }) => (
+      {({ waiting, offline }) => (
         <>
           <div class="bar status">
             <Badge state={paused ? "paused" : waiting || tail.failure ? "waiting" : "live"} />
@@ -86,6 +101,7 @@ function LiveTail(place: Place): VNode {
             </span>
             <button onClick={() => setPaused(paused ? undefined : live)}>{paused ? "Resume" : "Pause"}</button>
           </div>
+          <Offline partitions={offline} />
           <Waiting reason={waiting} />
           <RecordTable rows={(paused ?? live).rows} empty="No records yet. New ones appear here." />
         </>
@@ -94,21 +110,27 @@ function LiveTail(place: Place): VNode {
   );
 }
 
-/** Positions in a link, such as `0:150,1:0`. */
+/** Positions in a link, such as `0:150,1:0,2:`. */
 function parsePositions(text: string): Positions {
-  return Array.from(text.matchAll(/(\d+):(\d+)/g), ([, partition, offset]) => [Number(partition), Number(offset)]);
+  return Array.from(text.matchAll(/(\d+):(\d*)/g), ([, partition, offset]) => [
+    Number(partition),
+    offset ? Number(offset) : null,
+  ]);
 }
 
-function ScanPage({ onNext, ...scan }: Views["scan"][0] & { onNext: (next: Positions) => void }): VNode {
+type Turn = (at: Positions, isBackwards: boolean) => void;
+
+function ScanPage({ onTurn, ...scan }: Views["scan"][0] & { onTurn: Turn }): VNode {
   const [isCancelled, setCancelled] = useState(false);
   const [found, setFound] = useState<Scan>();
   const each = (more: Scan): void =>
     setFound((old) => {
       const records = [...(old?.records ?? []), ...more.records];
-      return { ...more, records: records.sort((a, b) => a.broker_time_ms - b.broker_time_ms) };
+      records.sort((a, b) => a.broker_time_ms - b.broker_time_ms || a.partition - b.partition || a.offset - b.offset);
+      return { ...more, records: scan.backwards ? records.slice(-more.limit) : records.slice(0, more.limit) };
     });
   const { failure, hasEnded } = useWatch("scan", isCancelled ? null : scan, { once: true, each });
-  const { records = [], scanned = 0, total = 0, next } = found ?? {};
+  const { records = [], scanned = 0, total = 0, previous, next } = found ?? {};
   const isRunning = !isCancelled && !hasEnded && !failure;
   const progress = scan.search
     ? `Found ${counted(records.length, "record")} in ${count(scanned)} of ${count(total)}${scan.next ? " further ones" : ""}`
@@ -123,14 +145,20 @@ function ScanPage({ onNext, ...scan }: Views["scan"][0] & { onNext: (next: Posit
             {isCancelled ? `Cancelled. ${progress}` : found ? progress : "Loading…"}
           </span>
           {isRunning && <button onClick={() => setCancelled(true)}>Cancel</button>}
-          {next && <button onClick={() => onNext(next)}>{scan.search ? "Search on" : "Later records"}</button>}
+          {previous && !scan.search && <button onClick={() => onTurn(previous, true)}>Earlier records</button>}
+          {next && <button onClick={() => onTurn(next, false)}>{scan.search ? "Search on" : "Later records"}</button>}
         </div>
       )}
+      <Offline partitions={found?.offline} />
       <Waiting reason={isRunning ? found?.waiting : null} />
       {(records.length > 0 || (hasEnded && !failure)) && (
         <RecordTable
           rows={records}
-          empty={scan.search ? "No record matches." : "There are no records from there on."}
+          empty={
+            scan.search
+              ? "No record matches."
+              : `There are no records ${scan.backwards ? "before that" : "from there on"}.`
+          }
         />
       )}
     </>
@@ -148,8 +176,16 @@ function Question({ topic, query, partitions, onRepeat }: FormProps): VNode {
   const [form, setForm] = useState({ partition: "", from: "", in: "key", text: "", ...Object.fromEntries(query) });
   const submit = (event: Event): void => {
     event.preventDefault();
-    const from = form.from.trim().replace(/^\d{4}-/, "@$&") || (form.text ? "" : "start");
-    const target = link(["topics", topic, "records"], { ...form, at: "", from, in: form.text && form.in });
+    const [, partition = form.partition, typed = form.from] = /^\s*(\d+) *\/ *([\d,]+)\s*$/.exec(form.from) ?? [];
+    const from = position(typed) || (form.text ? "" : "start");
+    const target = link(["topics", topic, "records"], {
+      ...form,
+      at: "",
+      before: "",
+      partition,
+      from,
+      in: form.text && form.in,
+    });
     if (target === location.hash) onRepeat();
     else location.assign(target);
   };
@@ -173,11 +209,17 @@ function Question({ topic, query, partitions, onRepeat }: FormProps): VNode {
       <label>
         <span>Search by</span>
         <select value={form.in} onChange={(event) => setForm({ ...form, in: event.currentTarget.value })}>
-          <option value="key">whole key</option>
-          <option value="text">text anywhere</option>
+          {Object.entries(SEARCHES).map(([kind, title]) => (
+            <option value={kind}>{title}</option>
+          ))}
         </select>
       </label>
-      <Field label="Search for" value={form.text} onInput={(text) => setForm({ ...form, text })} />
+      <Field
+        label="Search for"
+        placeholder={form.in === "json" ? "customer.id = 42" : undefined}
+        value={form.text}
+        onInput={(text) => setForm({ ...form, text })}
+      />
       <button class="primary">Find</button>
       <a class="button" href={link(["topics", topic, "records"], { partition: form.partition })}>
         Live tail
@@ -189,13 +231,13 @@ function Question({ topic, query, partitions, onRepeat }: FormProps): VNode {
 export function RecordsTab({ topic, query, partitions }: Omit<FormProps, "onRepeat">): VNode {
   const [repeats, setRepeats] = useState(0);
   const [partition, from, text] = [query.get("partition"), query.get("from"), query.get("text")];
-  const at = query.get("at");
-  const onNext = (next: Positions): void =>
-    location.assign(
-      link(["topics", topic, "records"], { ...Object.fromEntries(query), at: next.map((it) => it.join(":")).join() }),
-    );
+  const [at, kind] = [query.get("before") ?? query.get("at"), query.get("in")];
+  const onTurn: Turn = (positions, isBackwards) => {
+    const cursor = { at: "", before: "", [isBackwards ? "before" : "at"]: positions.map((it) => it.join(":")).join() };
+    location.assign(link(["topics", topic, "records"], { ...Object.fromEntries(query), ...cursor }));
+  };
   const place = { topic, partition: partition ? Number(partition) : null };
-  const search: Search | null = text ? { in: query.get("in") === "text" ? "text" : "key", text } : null;
+  const search: Search | null = text ? { in: kind === "text" || kind === "json" ? kind : "key", text } : null;
   return (
     <div key={query.toString()}>
       <Question topic={topic} query={query} partitions={partitions} onRepeat={() => setRepeats(repeats + 1)} />
@@ -206,7 +248,8 @@ export function RecordsTab({ topic, query, partitions }: Omit<FormProps, "onRepe
           from={from ?? "start"}
           search={search}
           next={at ? parsePositions(at) : null}
-          onNext={onNext}
+          backwards={!search && query.has("before")}
+          onTurn={onTurn}
         />
       ) : (
         <LiveTail {...place} />

@@ -1,14 +1,25 @@
 // Resets a group's offsets in two steps. The second one sets exactly the offsets that the plan has shown.
 
-import { count } from "../format";
+import { count, counted, position } from "../format";
 import { useChange, useWatch } from "../hooks";
 import { Confirmation, Dialog, Field } from "../parts/dialog";
 import { Shown } from "../parts/states";
-import { numbers, Table } from "../parts/table";
+import { Name, numbers, Table } from "../parts/table";
 import type { Plan } from "../shapes";
 import { useEffect, useState, type VNode } from "../ui";
 
-function effect({ from, to, clamped }: Plan["moves"][number]): string {
+/** Below feature level 4, a queue knows only an upper bound of the jobs that are dropped. */
+function effectOnJobs(moves: Plan["moves"]): string {
+  const sum = (name: "dropped_jobs" | "repeated_jobs"): number => moves.reduce((all, it) => all + (it[name] ?? 0), 0);
+  const dropped = counted(sum("dropped_jobs"), "unfinished job");
+  return moves.some((it) => it.repeated_jobs !== undefined)
+    ? `drops ${dropped} and repeats ${counted(sum("repeated_jobs"), "finished job")}`
+    : `drops up to ${dropped} and repeats all from there on`;
+}
+
+function effect(move: Plan["moves"][number]): string {
+  if (move.dropped_jobs !== undefined) return effectOnJobs([move]);
+  const { from, to, clamped } = move;
   const by = from === null || to === null ? null : to - from;
   const text = by === null ? "" : by > 0 ? `skips ${count(by)}` : by < 0 ? `repeats ${count(-by)}` : "same offset";
   return clamped ? `${text} (nearest offset)` : text;
@@ -17,16 +28,15 @@ function effect({ from, to, clamped }: Plan["moves"][number]): string {
 interface Props {
   group: string;
   topics: string[];
-  isQueue: boolean;
   onClose: () => void;
 }
 
-export function Reset({ group, topics, isQueue, onClose }: Props): VNode {
+export function Reset({ group, topics, onClose }: Props): VNode {
   const [form, setForm] = useState({ to: "start", topic: "" });
   const [isAsked, setAsked] = useState(false);
   const [confirm, setConfirm] = useState("");
   const [force, setForce] = useState(false);
-  const plan = useWatch("reset_plan", isAsked ? { group, to: form.to.trim(), topic: form.topic || null } : null, {
+  const plan = useWatch("reset_plan", isAsked ? { group, to: position(form.to), topic: form.topic || null } : null, {
     once: true,
   });
   const resetting = useChange("reset", onClose);
@@ -77,17 +87,17 @@ export function Reset({ group, topics, isQueue, onClose }: Props): VNode {
               id={(it) => `${it.topic}/${it.partition}`}
               empty="There is nothing to reset."
               columns={[
-                { title: "Partition", cell: (it) => `${it.topic}/${it.partition}` },
+                { title: "Partition", class: "tight", cell: (it) => <Name text={`${it.topic}/${it.partition}`} /> },
                 numbers("From", (it) => it.from),
                 numbers("To", (it) => it.to),
-                {
-                  title: "Effect",
-                  cell: (it) => (isQueue ? "repeats all from there on, also finished ones" : effect(it)),
-                },
+                { title: "Effect", cell: effect },
               ]}
             />
           )}
         </Shown>
+      )}
+      {moves?.some((it) => it.dropped_jobs) && (
+        <p class="note">In all, this {effectOnJobs(moves)}. Dropped jobs never run, even scheduled ones.</p>
       )}
       {isHeld && (
         <label class="check">

@@ -1,6 +1,6 @@
 // One topic: its partitions and settings, and the tabs for its records and dead letters.
 
-import { count, rate } from "../format";
+import { count, rate, size } from "../format";
 import { series } from "../history";
 import { useWatch } from "../hooks";
 import { Deletion, Opener } from "../parts/dialog";
@@ -15,6 +15,7 @@ import { GroupTable } from "./groups";
 import { Produce } from "./produce";
 import { RecordTab } from "./record";
 import { RecordsTab } from "./records";
+import { Settings } from "./settings";
 
 const TABS = { "": "Overview", records: "Records", "dead-letters": "Dead letters" };
 
@@ -46,7 +47,8 @@ function OverviewTab({ name, overview }: { name: string; overview: Overview }): 
   const row = overview.topics.find((it) => it.name === name);
   return (
     <Shown watched={topic}>
-      {({ partitions, settings }) => {
+      {({ partitions, settings, sizes }) => {
+        const bytes = partitions.reduce((all, it) => all + (sizes[it.partition] ?? NaN), 0);
         const counts = partitions.map(records).filter((it) => it !== null);
         const [most, sum] = [Math.max(0, ...counts), counts.reduce((a, b) => a + b, 0)];
         return (
@@ -54,8 +56,9 @@ function OverviewTab({ name, overview }: { name: string; overview: Overview }): 
             <Figures
               of={{
                 Records: count(counts.length > 0 ? sum : null),
+                Size: size(Number.isNaN(bytes) ? null : bytes),
                 Partitions: count(partitions.length),
-                "Skew (largest to mean)": sum > 0 ? `${((most * counts.length) / sum).toFixed(2)}×` : count(null),
+                "Skew (max / mean)": sum > 0 ? `${((most * counts.length) / sum).toFixed(2)}×` : count(null),
                 Written: rate(row?.in_per_s),
                 Committed: rate(row?.out_per_s),
               }}
@@ -81,6 +84,7 @@ function OverviewTab({ name, overview }: { name: string; overview: Overview }): 
                 numbers("Start", (it) => it.log_start_offset),
                 numbers("End", (it) => it.high_watermark),
                 numbers("Records", records),
+                numbers("Size", (it) => sizes[it.partition], size),
                 {
                   title: "Share",
                   cell: (it) => <progress aria-label="Share" value={records(it) ?? 0} max={most || 1} />,
@@ -93,21 +97,7 @@ function OverviewTab({ name, overview }: { name: string; overview: Overview }): 
               rows={overview.groups.filter((it) => it.topics.includes(name))}
               empty="No group reads this topic."
             />
-            <h2>Settings</h2>
-            <Table
-              name="Settings"
-              rows={settings}
-              id={(it) => it.name}
-              empty="The topic has none of its own, and you may not see the defaults."
-              columns={[
-                { title: "Setting", cell: (it) => <code>{it.name}</code> },
-                { title: "Value", cell: (it) => <code>{it.value}</code> },
-                {
-                  title: "Source",
-                  cell: (it) => <span class={it.source === "default" ? "faint" : ""}>{it.source}</span>,
-                },
-              ]}
-            />
+            <Settings topic={name} settings={settings} isReadOnly={overview.read_only} />
           </>
         );
       }}
@@ -137,7 +127,13 @@ export function TopicPage({ name, route, overview }: { name: string; route: Rout
       </nav>
       {tab === "records" ? (
         /^\d+\/\d+$/.test(`${partition}/${offset}`) ? (
-          <RecordTab key={route.path.join()} topic={name} partition={Number(partition)} offset={Number(offset)} />
+          <RecordTab
+            key={route.path.join()}
+            topic={name}
+            partition={Number(partition)}
+            offset={Number(offset)}
+            isReadOnly={overview.read_only}
+          />
         ) : (
           <RecordsTab
             topic={name}

@@ -7,14 +7,16 @@ import { useMemo, useState, type VNode } from "../ui";
 const CHILDREN_STEP = 200;
 const HEX_BYTES_STEP = 4096;
 
+/** Small binary numbers and protobuf messages are often valid UTF-8, but have control characters. */
+function readable(bytes: Bytes): string | undefined {
+  return typeof bytes === "string" && !/(?![\t\n\r])\p{Cc}|^[\t\n\r]+$/u.test(bytes) ? bytes : undefined;
+}
+
 /** On one line. */
 export function Preview({ bytes }: { bytes: Bytes }): VNode {
   if (bytes === null || bytes === "") return <i class="faint">{bytes === null ? "none" : "empty"}</i>;
-  return typeof bytes === "string" ? (
-    <bdi class="mono">{bytes}</bdi>
-  ) : (
-    <span class="mono binary">{hex(octets(bytes))}</span>
-  );
+  const text = readable(bytes);
+  return text ? <bdi class="mono">{text}</bdi> : <span class="mono binary">{hex(octets(bytes))}</span>;
 }
 
 /** A number as it was written: JavaScript would round a large id. */
@@ -80,7 +82,7 @@ export function BytesView({ title, bytes }: { title: string; bytes: Bytes }): VN
   const json = useMemo(() => (typeof bytes === "string" ? parse(bytes) : undefined), [bytes]);
   const raw = useMemo(() => octets(bytes ?? ""), [bytes]);
   const forms = [...(json ? ["Tree"] : []), ...(typeof bytes === "string" ? ["Text"] : []), "Hex"];
-  const [form, setForm] = useState(forms[0]);
+  const [form, setForm] = useState(json || readable(bytes) ? forms[0] : "Hex");
   return (
     <section aria-label={title}>
       <div class="bar">

@@ -10,6 +10,8 @@ interface Props {
   title: string;
   /** The label of the button that submits. */
   action: string;
+  /** The label of the button that closes. */
+  dismissal?: string;
   isReady?: boolean;
   isDangerous?: boolean;
   changing?: { isBusy: boolean; failure?: Failure };
@@ -21,6 +23,7 @@ interface Props {
 export function Dialog({
   title,
   action,
+  dismissal = "Cancel",
   isReady = true,
   isDangerous,
   changing,
@@ -51,7 +54,7 @@ export function Dialog({
         <Alert failure={changing?.failure} />
         <div class="bar end">
           <button type="button" disabled={changing?.isBusy} onClick={onClose}>
-            Cancel
+            {dismissal}
           </button>
           <button class={isDangerous ? "danger" : "primary"} disabled={!isReady || changing?.isBusy}>
             {changing?.isBusy ? "Working…" : action}
@@ -105,10 +108,12 @@ export function Confirmation({ name, ...rest }: { name: string } & Omit<FieldPro
 export function Deletion({
   kind,
   name,
+  warning,
   onClose,
 }: {
   kind: "topic" | "group";
   name: string;
+  warning?: string;
   onClose: () => void;
 }): VNode {
   const [confirm, setConfirm] = useState("");
@@ -127,6 +132,7 @@ export function Deletion({
         {kind === "topic" ? "All its records are deleted." : "Its committed offsets are deleted."} This cannot be
         undone.
       </p>
+      {warning && <p class="note">{warning}</p>}
       <Confirmation name={name} value={confirm} onInput={setConfirm} />
     </Dialog>
   );

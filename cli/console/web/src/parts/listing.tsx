@@ -1,7 +1,7 @@
 // The head of a page that lists things by name.
 
 import { counted } from "../format";
-import { useState, type VNode } from "../ui";
+import { useState, type Children, type VNode } from "../ui";
 
 const TROUBLE_MAX = 10;
 
@@ -9,10 +9,11 @@ interface Props<T> {
   title: string;
   rows: T[];
   trouble: string[];
+  action?: Children;
   children: (found: T[]) => VNode;
 }
 
-export function Listing<T extends { name: string }>({ title, rows, trouble, children }: Props<T>): VNode {
+export function Listing<T extends { name: string }>({ title, rows, trouble, action, children }: Props<T>): VNode {
   const [text, setText] = useState("");
   const label = `Search ${title.toLowerCase()}`;
   return (
@@ -26,6 +27,7 @@ export function Listing<T extends { name: string }>({ title, rows, trouble, chil
           value={text}
           onInput={(event) => setText(event.currentTarget.value)}
         />
+        {action}
       </div>
       {trouble.length > 0 && (
         <details class="note">

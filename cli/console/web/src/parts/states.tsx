@@ -80,11 +80,18 @@ const TONES: Record<string, string> = {
   draining: "warn",
   rebalancing: "warn",
   warn: "warn",
+  running: "ok",
+  retrying: "warn",
+  parked: "warn",
+  failing: "fail",
+  full: "fail",
+  stalled: "fail",
+  dropped: "fail",
   dead: "fail",
   fail: "fail",
 };
 
-/** The state of a broker, a group, a check or a tail. */
+/** The state of a broker, a group, a job, a check or a tail. */
 export function Badge({ state }: { state: string }): VNode {
   return <span class={`badge ${TONES[state] ?? ""}`}>{state}</span>;
 }

@@ -5,6 +5,7 @@ import { useState, type Children, type VNode } from "../ui";
 import { Empty } from "./states";
 
 const PAGE_ROWS = 100;
+const NAME_END_CHARS = 8;
 const NAMES = new Intl.Collator("en", { numeric: true });
 
 type Sortable = string | number | null | undefined;
@@ -13,7 +14,7 @@ export interface Column<T> {
   title: string;
   cell: (row: T) => Children;
   sort?: (row: T) => Sortable;
-  class?: "number" | "wide" | "tight";
+  class?: "number" | "wide" | "tight" | "prose";
 }
 
 export function numbers<T>(
@@ -22,6 +23,19 @@ export function numbers<T>(
   show: (value: number | null | undefined) => string = count,
 ): Column<T> {
   return { title, cell: (row) => show(of(row)), sort: of, class: "number" };
+}
+
+/** A name that is shortened if it would push other columns out of view. Its end stays, because similar names often differ there. */
+export function Name({ text, href }: { text: string; href?: string }): VNode {
+  const chars = [...text];
+  const Tag = href ? "a" : "span";
+  if (chars.length <= 2 * NAME_END_CHARS) return <Tag href={href}>{text}</Tag>;
+  return (
+    <Tag class="shortened" href={href} title={text} aria-label={href && text}>
+      <span>{chars.slice(0, -NAME_END_CHARS).join("")}</span>
+      {chars.slice(-NAME_END_CHARS).join("")}
+    </Tag>
+  );
 }
 
 function compare(a: Sortable, b: Sortable): number {
@@ -56,7 +70,13 @@ export function Table<T>({ name, rows, columns, id, empty }: Props<T>): VNode {
           <tr>
             {columns.map((column) => (
               <th class={column.class} aria-sort={column.title === order.title ? direction : undefined}>
-                {column.sort ? <button onClick={() => sortBy(column)}>{column.title}</button> : column.title}
+                {column.sort ? (
+                  <button type="button" onClick={() => sortBy(column)}>
+                    {column.title}
+                  </button>
+                ) : (
+                  column.title
+                )}
               </th>
             ))}
           </tr>
@@ -76,10 +96,10 @@ export function Table<T>({ name, rows, columns, id, empty }: Props<T>): VNode {
           <span class="faint">
             {count(first + 1)} to {count(end)} of {count(rows.length)}
           </span>
-          <button disabled={page === 0} onClick={() => setPage(page - 1)}>
+          <button type="button" disabled={page === 0} onClick={() => setPage(page - 1)}>
             Previous
           </button>
-          <button disabled={end === rows.length} onClick={() => setPage(page + 1)}>
+          <button type="button" disabled={end === rows.length} onClick={() => setPage(page + 1)}>
             Next
           </button>
         </div>

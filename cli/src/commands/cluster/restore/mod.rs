@@ -5,6 +5,7 @@
 
 mod access;
 mod groups;
+mod queues;
 mod topics;
 
 use std::collections::BTreeMap;
@@ -14,15 +15,14 @@ use std::path::Path;
 use qute_client::{Client, TopicDescription};
 use serde::Serialize;
 
+use super::backup::FILE_BYTES_MAX;
 use crate::args::{Global, Restore};
 use crate::connection::{connect, failure};
 use crate::exit::{CommandError, Exit};
 use crate::output::{self, Report, say};
 use crate::progress::waiting;
 use crate::text::cluster_backup::ClusterBackup;
-
-/// Ten million offsets fit.
-const FILE_BYTES_MAX: u64 = 256 << 20;
+use crate::text::counted;
 
 /// What the command does with a topic or a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -47,6 +47,12 @@ impl fmt::Display for RestoreAction {
 
 /// An action and what is worth knowing about it.
 type Outcome = (RestoreAction, Vec<String>);
+
+fn has_members(members: u32) -> Outcome {
+    let members = counted(members, "member");
+    let note = format!("the group has {members}, which have to be stopped first");
+    (RestoreAction::Fail, vec![note])
+}
 
 /// A topic or a group of the backup, as `cluster restore` shows it.
 #[derive(Clone, Debug, Serialize)]

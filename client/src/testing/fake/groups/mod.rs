@@ -13,7 +13,7 @@ use qute_proto::ids::MemberId;
 use qute_proto::internal::groups_command::Command;
 use qute_proto::internal::{CommitClaims, ExpireMembers, MemberEpoch, RemoveGroup, ResetClaims};
 use qute_proto::partition::partition_of;
-use qute_proto::queue::UNFINISHED_MAX;
+use qute_proto::queue::JOBS_MAX;
 use qute_proto::v1::groups_server::Groups;
 
 use super::*;
@@ -170,6 +170,13 @@ impl Fake {
 impl State {
     /// Applies a command of `__groups`, and returns the result of each of its offsets.
     pub fn apply(&mut self, command: Command) -> Result<Vec<v1::OffsetCommitted>, v1::Error> {
+        Ok(self.reply_to(command)?.offsets)
+    }
+
+    fn reply_to(
+        &mut self,
+        command: Command,
+    ) -> Result<qute_proto::internal::GroupsReply, v1::Error> {
         self.groups.index += 1;
         let at = AppliedAt {
             index: self.groups.index,
@@ -193,7 +200,7 @@ impl State {
                 self.groups.commits.push((partition, offset));
             }
         }
-        Ok(reply.offsets)
+        Ok(reply)
     }
 
     fn make_groups(&mut self) {
@@ -367,7 +374,7 @@ impl Groups for Endpoint {
             here.truncate(page);
             let groups = here
                 .iter()
-                .map(|(name, group)| group.listing(name, env::unix_ms(), UNFINISHED_MAX));
+                .map(|(name, group)| group.listing(name, env::unix_ms(), JOBS_MAX));
             Ok(Response::new(v1::ListGroupsResponse {
                 groups: groups.collect(),
                 more,
@@ -391,7 +398,7 @@ impl Groups for Endpoint {
             Ok(v1::DescribeGroupResponse {
                 coordinator: self.broker,
                 coordinator_epoch: state.coordinates(self.broker, &name)?,
-                ..group.describe(&name, env::unix_ms(), UNFINISHED_MAX)
+                ..group.describe(&name, env::unix_ms(), JOBS_MAX)
             })
         };
         self.group_call(&name, refused, done).await
@@ -420,6 +427,31 @@ impl Groups for Endpoint {
         request: Request<v1::ExchangeRequest>,
     ) -> Result<Response<v1::ExchangeResponse>, Status> {
         self.lend(request.get_ref()).await
+    }
+
+    async fn describe_queue(
+        &self,
+        request: Request<v1::DescribeQueueRequest>,
+    ) -> Result<Response<v1::DescribeQueueResponse>, Status> {
+        let request = request.get_ref();
+        let refused = |error| v1::DescribeQueueResponse {
+            error: Some(error),
+            ..Default::default()
+        };
+        let done = |state: &mut State| {
+            state
+                .groups
+                .groups
+                .describe_queue(request, env::unix_ms(), JOBS_MAX)
+        };
+        self.group_call(&request.group, refused, done).await
+    }
+
+    async fn control_queue(
+        &self,
+        request: Request<v1::ControlQueueRequest>,
+    ) -> Result<Response<v1::ControlQueueResponse>, Status> {
+        self.control(request.get_ref()).await
     }
 
     async fn await_loans(

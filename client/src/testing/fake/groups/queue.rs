@@ -1,6 +1,6 @@
 //! The exchanges of queues, and the wait for work.
 
-use qute_proto::internal::ExchangeLoans;
+use qute_proto::internal::{ControlJobs, ExchangeLoans};
 
 use super::*;
 
@@ -22,16 +22,51 @@ impl Endpoint {
                 return Ok(v1::ExchangeResponse::default());
             }
             let now_ms = env::unix_ms();
+            let dropped = state
+                .groups
+                .groups
+                .get(&request.group)
+                .map(|it| it.dropped_by(request));
             state.apply(Command::Exchange(ExchangeLoans {
                 request: Some(request.clone()),
                 now_ms,
-                unfinished_max: UNFINISHED_MAX,
+                unfinished_max: JOBS_MAX,
+                level_4: true,
             }))?;
             let group = state.groups.groups.get(&request.group).unwrap();
             let (queue, member) = group.worker(request)?;
+            // After a wait in vain.
+            let polls = request.settlements.is_empty()
+                && request.ends.is_empty()
+                && queue.unfinished() > 0
+                && queue.held_by(member.id) == 0;
             Ok(v1::ExchangeResponse {
+                dropped: dropped.unwrap_or_default(),
+                polls: group.polls(member).filter(|_| polls).collect(),
                 coordinator_epoch: state.coordinates(self.broker, &request.group)?,
                 ..queue.response(member.id, now_ms)
+            })
+        };
+        self.group_call(&request.group, refused, done).await
+    }
+
+    pub(super) async fn control(
+        &self,
+        request: &v1::ControlQueueRequest,
+    ) -> Result<Response<v1::ControlQueueResponse>, Status> {
+        let refused = |error| v1::ControlQueueResponse {
+            error: Some(error),
+            ..Default::default()
+        };
+        let done = |state: &mut State| {
+            let reply = state.reply_to(Command::ControlJobs(ControlJobs {
+                request: Some(request.clone()),
+                now_ms: env::unix_ms(),
+            }))?;
+            Ok(v1::ControlQueueResponse {
+                error: None,
+                changed: reply.changed,
+                running: reply.running,
             })
         };
         self.group_call(&request.group, refused, done).await
@@ -46,7 +81,7 @@ impl Endpoint {
             let (queue, member) = group.worker(request).ok()?;
             let (loans, now_ms) = (queue.response(member.id, 0).loans, env::unix_ms());
             let has_unseen = loans.iter().any(|it| it.grant > request.revision);
-            Some(has_unseen || group.would_lend(request, &BTreeMap::new(), now_ms, UNFINISHED_MAX))
+            Some(has_unseen || group.would_lend(request, &BTreeMap::new(), now_ms, JOBS_MAX))
         };
         while has_work() == Some(false) && env::now() < deadline {
             let _ = tokio::time::timeout(TICK, changes.changed()).await;

@@ -124,8 +124,18 @@ impl Session {
         // No session expires by time, so a successor does not wait for its stable name.
         let group = state.groups.groups.get(&join.group);
         let holder = group.and_then(|it| it.instance(&join.instance));
+        group.map_or(Ok(()), |it| it.check_worker(&join))?;
+        // An expiry stands for a crash here, so the member gets nothing back.
+        let is_member = group.is_some_and(|it| {
+            it.members()
+                .iter()
+                .any(|it| it.id.to_wire() == join.member_id)
+        });
         state.apply(Command::Join(JoinMember {
-            join: Some(join.clone()),
+            join: Some(v1::Join {
+                keeps_loans: join.keeps_loans && is_member,
+                ..join.clone()
+            }),
             replaces: holder.map(|it| it.id.to_wire()).unwrap_or_default(),
             replaces_epoch: None,
         }))?;

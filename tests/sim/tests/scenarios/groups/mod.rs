@@ -12,6 +12,7 @@
 //! | `coordinator` | coordinators killed in the midst of commits, whole clusters, and whatever comes at random |
 //! | `deposed` | two coordinators believed |
 //! | `topics` | topics made anew, partitions added |
+//! | `workers` | workers of a queue in an outage, and beside one that has crashed |
 //! | `offsets` | offsets that expire, are reset and deleted |
 
 mod calls;
@@ -26,3 +27,4 @@ mod offsets;
 mod sessions;
 mod topics;
 mod wire;
+mod workers;

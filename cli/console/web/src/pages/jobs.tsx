@@ -1,0 +1,166 @@
+// The unfinished jobs of a queue, which can be run now or cancelled.
+
+import { count, counted, time } from "../format";
+import { useChange, useWatch } from "../hooks";
+import { Confirmation, Dialog, Field } from "../parts/dialog";
+import { Badge, Shown } from "../parts/states";
+import { Name, numbers, Table, type Column } from "../parts/table";
+import { recordLink } from "../route";
+import type { JobChoice, Jobs, JobState, QueueStatus } from "../shapes";
+import { useState, type VNode } from "../ui";
+
+const STATES: JobState[] = ["ready", "running", "scheduled", "retrying", "parked"];
+
+/** As `qute queue jobs` prints it. */
+function nameOf({ topic, partition, offset, jobs }: Jobs): string {
+  return `${topic ?? "(deleted)"}/${partition}@${offset}${jobs > 1 ? `-${offset + jobs - 1}` : ""}`;
+}
+
+function when({ member, due_ms, since_ms }: Jobs): string {
+  const since = since_ms === null ? "" : `since ${time(since_ms)}`;
+  return member ? `on ${member.slice(0, 8)} ${since}` : due_ms === null ? since : `due ${time(due_ms)}`;
+}
+
+const COLUMNS: Column<Jobs>[] = [
+  {
+    title: "Job",
+    sort: nameOf,
+    cell: (it) => <Name text={nameOf(it)} href={it.topic ? recordLink({ ...it, topic: it.topic }) : undefined} />,
+  },
+  { title: "State", sort: (it) => it.state, cell: (it) => <Badge state={it.state} /> },
+  numbers("Attempts", (it) => it.attempts),
+  numbers("Crashes", (it) => it.crashes),
+  {
+    title: "Time",
+    class: "tight",
+    sort: (it) => it.due_ms ?? it.since_ms,
+    cell: (it) => <span class="faint">{when(it)}</span>,
+  },
+];
+
+interface Action {
+  cancels: boolean;
+  choice: JobChoice;
+}
+
+interface Props {
+  group: string;
+  queue: QueueStatus;
+}
+
+function Changing({
+  group,
+  queue,
+  cancels,
+  choice,
+  onClose,
+}: Props & Action & { onClose: (result?: VNode) => void }): VNode {
+  const [name, setName] = useState("name" in choice ? choice.name : "");
+  const [confirm, setConfirm] = useState("");
+  const changing = useChange(cancels ? "cancel_jobs" : "run_jobs_now", ({ changed, running }) =>
+    onClose(
+      <p class={changed > 0 && running === 0 ? "note ok" : "note"} role="status">
+        {cancels ? `Cancelled ${counted(changed, "job")}.` : `Made ${counted(changed, "job")} due now.`}
+        {running > 0 && ` Left ${counted(running, "running job")} alone.`}
+        {changed + running === 0 && " There is no such unfinished job."}
+      </p>,
+    ),
+  );
+  const needsName = cancels && ("state" in choice || /@.*-/.test(name));
+  return (
+    <Dialog
+      title={cancels ? "Cancel jobs" : "Run jobs now"}
+      action={cancels ? "Cancel jobs" : "Run now"}
+      dismissal="Back"
+      isDangerous={cancels}
+      isReady={!needsName || confirm === group}
+      changing={changing}
+      onSubmit={() => changing.run({ group, jobs: "state" in choice ? choice : { name: name.trim() }, confirm })}
+      onClose={() => onClose()}
+    >
+      {"state" in choice ? (
+        <p>
+          This takes all {choice.state} jobs, at present {count(queue[choice.state])}.
+        </p>
+      ) : (
+        <Field label="Job, or range of jobs" value={name} onInput={setName} />
+      )}
+      <p>
+        {cancels
+          ? "Cancelled jobs never run, and their records stay in the topic. Running jobs are left alone."
+          : "They are due at once. Parked jobs begin again with their first attempt."}
+        {!cancels && queue.paused && " None starts until the queue is resumed."}
+      </p>
+      {needsName && <Confirmation name={group} value={confirm} onInput={setConfirm} />}
+    </Dialog>
+  );
+}
+
+export function JobList({ group, queue, isReadOnly }: Props & { isReadOnly: boolean }): VNode {
+  const [state, setState] = useState<JobState>();
+  // The dialog does not belong to its row, which can go with the next refresh.
+  const [action, setAction] = useState<Action>();
+  const [result, setResult] = useState<VNode>();
+  const watched = useWatch("jobs", { group, state: state ?? null });
+  const buttons = (choice: JobChoice, run: string, cancel: string): VNode => (
+    <>
+      <button onClick={() => setAction({ cancels: false, choice })}>{run}</button>{" "}
+      <button onClick={() => setAction({ cancels: true, choice })}>{cancel}</button>
+    </>
+  );
+  const actions: Column<Jobs> = {
+    title: "",
+    class: "tight",
+    cell: (it) => it.topic && it.state !== "running" && buttons({ name: nameOf(it) }, "Run now", "Cancel"),
+  };
+  const onClose = (done?: VNode): void => {
+    setAction(undefined);
+    setResult(done);
+  };
+  return (
+    <section aria-label="Jobs" class="jobs">
+      <div class="bar">
+        <h2>Jobs</h2>
+        <select
+          aria-label="State of jobs"
+          value={state ?? ""}
+          onChange={({ currentTarget }) => setState(STATES.find((it) => it === currentTarget.value))}
+        >
+          <option value="">all unfinished</option>
+          {STATES.map((it) => (
+            <option value={it}>{it}</option>
+          ))}
+        </select>
+        <span class="grow faint">
+          So far {count(queue.finished)} finished, {count(queue.cancelled)} cancelled and {count(queue.dropped)}{" "}
+          dropped.
+        </span>
+        {!isReadOnly &&
+          state &&
+          state !== "running" &&
+          queue[state] > 0 &&
+          buttons({ state }, "Run all now", "Cancel all")}
+      </div>
+      {action && <Changing group={group} queue={queue} {...action} onClose={onClose} />}
+      {result}
+      <Shown watched={watched}>
+        {({ rows, has_more }) => (
+          <>
+            <Table
+              name="Jobs"
+              rows={rows}
+              id={nameOf}
+              empty={`There is no ${state ?? "unfinished"} job.`}
+              columns={isReadOnly ? COLUMNS : [...COLUMNS, actions]}
+            />
+            {has_more && (
+              <p class="faint">
+                These are the first {count(rows.length)} rows. <code>qute queue jobs</code> lists more.
+              </p>
+            )}
+          </>
+        )}
+      </Shown>
+    </section>
+  );
+}

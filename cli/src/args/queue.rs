@@ -1,0 +1,112 @@
+//! `qute queue ...` as `clap` reads it.
+
+use std::num::NonZeroUsize;
+
+use clap::{ArgMatches, Args, FromArgMatches as _, Subcommand};
+use qute_client::group::JobState;
+
+use crate::text::job::{self, JobName};
+
+const NAME: &str = "queue";
+
+/// This command is no variant, because [`super::Command`] is released as an exhaustive enum.
+pub(super) fn command() -> clap::Command {
+    QueueCommand::augment_subcommands(clap::Command::new(NAME))
+        .about("Show, run and cancel the jobs of a queue; pause and resume it")
+        .subcommand_required(true)
+        .arg_required_else_help(true)
+        // Beside `group`: the global flags take the first ten places.
+        .display_order(19)
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum QueueCommand {
+    /// Count the jobs in each state, with the age of the oldest
+    Describe {
+        /// Name of the queue
+        queue: String,
+    },
+    /// List the unfinished jobs
+    Jobs {
+        /// Name of the queue
+        queue: String,
+        /// Only ready, running, scheduled, retrying or parked jobs
+        #[arg(long, value_parser = job::parse_state)]
+        state: Option<JobState>,
+        /// Print at most N lines; consecutive jobs with the same history share one
+        #[arg(short = 'n', long, value_name = "N", default_value = "100")]
+        limit: NonZeroUsize,
+    },
+    /// Make jobs due at once; parked ones begin again with their first attempt
+    RunNow(JobSelection),
+    /// Finish jobs without running them; exit 1 for a running, finished or missing one
+    Cancel {
+        #[command(flatten)]
+        jobs: JobSelection,
+        /// With --state: cancel the jobs, instead of counting them
+        #[arg(long)]
+        execute: bool,
+    },
+    /// Start no more jobs; running ones and producers go on
+    Pause {
+        /// Name of the queue
+        queue: String,
+    },
+    /// End a pause
+    Resume {
+        /// Name of the queue
+        queue: String,
+    },
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct JobSelection {
+    /// Name of the queue
+    pub queue: String,
+
+    /// TOPIC/PARTITION@OFFSET or TOPIC/PARTITION@FIRST-LAST, as `qute queue jobs` prints it
+    #[arg(value_name = "JOB", value_parser = job::parse, required_unless_present = "state")]
+    pub jobs: Vec<JobName>,
+
+    /// All ready, scheduled, retrying or parked jobs
+    #[arg(long, value_parser = job::parse_state, conflicts_with = "jobs")]
+    pub state: Option<JobState>,
+}
+
+impl QueueCommand {
+    /// Reads a whole command line; `None` for another command.
+    pub(crate) fn read(matches: &ArgMatches) -> Result<Option<Self>, clap::Error> {
+        matches
+            .subcommand_matches(NAME)
+            .map(Self::from_arg_matches)
+            .transpose()
+    }
+
+    pub(crate) fn queue(&self) -> &str {
+        match self {
+            Self::Describe { queue }
+            | Self::Jobs { queue, .. }
+            | Self::Pause { queue }
+            | Self::Resume { queue } => queue,
+            Self::RunNow(jobs) | Self::Cancel { jobs, .. } => &jobs.queue,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn change_needs_either_jobs_or_a_state() {
+        for (line, is_valid) in [
+            ("queue cancel q t/0@1 t/1@2-5", true),
+            ("queue run-now q --state parked", true),
+            ("queue cancel q", false),
+            ("queue cancel q --execute", false),
+            ("queue cancel q t/0@1 --state ready", false),
+            ("queue run-now q --state done", false),
+        ] {
+            let read = super::command().try_get_matches_from(line.split(' '));
+            assert_eq!(read.is_ok(), is_valid, "{line}");
+        }
+    }
+}

@@ -1,0 +1,229 @@
+//! `qute queue describe|jobs|run-now|cancel|pause|resume`.
+//!
+//! | file | holds |
+//! | --- | --- |
+//! | `report.rs` | what is printed |
+//! | `condition.rs` | what needs attention in a queue (pure) |
+//! | `retention.rs` | which queues retention does not wait for, and which groups hold it up |
+//! | `dead_letters.rs` | in which topics dead letters wait |
+
+pub(super) mod condition;
+pub(super) mod dead_letters;
+pub(super) mod report;
+pub(super) mod retention;
+
+use qute_client::group::{JobFilter, JobState};
+use qute_client::{Client, OffsetSpec, Result};
+
+use super::group::refused;
+use crate::args::{Global, JobSelection, Output, QueueCommand};
+use crate::connection::connect;
+use crate::exit::{CommandError, Exit};
+use crate::output::{self, say};
+use crate::text::counted;
+use crate::text::job::JobName;
+use report::{Changed, ListedJobs, Status};
+
+#[derive(Clone, Copy)]
+enum Action {
+    RunNow,
+    Cancel,
+}
+
+/// The end of a command that the cluster has answered.
+type Ending = Result<Exit, CommandError>;
+
+struct Queue<'a> {
+    client: Client,
+    name: &'a str,
+    output: Output,
+}
+
+/// Runs the command.
+pub(crate) async fn run(command: &QueueCommand, global: &Global) -> Ending {
+    let queue = Queue {
+        client: connect(global).await?,
+        name: command.queue(),
+        output: global.output,
+    };
+    let answered = match command {
+        QueueCommand::Describe { .. } => queue.describe().await,
+        QueueCommand::Jobs { state, limit, .. } => queue.list(*state, limit.get()).await,
+        QueueCommand::RunNow(jobs) => queue.change(Action::RunNow, jobs).await,
+        QueueCommand::Cancel { jobs, execute } => match jobs.state {
+            Some(state) if !execute => queue.count(state).await,
+            _ => queue.change(Action::Cancel, jobs).await,
+        },
+        QueueCommand::Pause { .. } => queue.pause().await,
+        QueueCommand::Resume { .. } => queue.resume().await,
+    };
+    match answered {
+        Ok(ending) => ending,
+        // The group is no queue, or the feature level is too low. The usual hint at --help would mislead.
+        Err(error) if error.code() == "invalid_argument" => {
+            Err(CommandError::error(error.to_string()))
+        }
+        Err(error) => Err(refused(&queue.client, queue.name, &error).await),
+    }
+}
+
+impl Queue<'_> {
+    async fn describe(&self) -> Result<Ending> {
+        let status = Status::from(&self.client.groups().queue_status(self.name).await?);
+        if let Some(first) = status.offline.first() {
+            let partitions = counted(status.offline.len(), "partition");
+            say(format_args!(
+                "note: no leader answers for {partitions}, such as {first}: new jobs there are not counted"
+            ));
+        }
+        Ok(output::print(&status, self.output))
+    }
+
+    async fn list(&self, state: Option<JobState>, limit: usize) -> Result<Ending> {
+        let groups = self.client.groups();
+        let jobs = groups
+            .list_jobs(self.name, state, None, limit.saturating_add(1))
+            .await?;
+        let listed = Vec::from_iter(jobs.iter().take(limit).map(ListedJobs::from));
+        let ending = output::print(&listed, self.output);
+        if jobs.len() > limit {
+            say("note: there are more jobs; --limit shows more, and --state those of one state");
+        }
+        Ok(ending)
+    }
+
+    async fn pause(&self) -> Result<Ending> {
+        self.client.groups().pause_queue(self.name).await?;
+        say(format_args!(
+            "paused queue {}; running jobs go on",
+            self.name
+        ));
+        self.describe_for_programs().await
+    }
+
+    async fn resume(&self) -> Result<Ending> {
+        self.client.groups().resume_queue(self.name).await?;
+        say(format_args!("resumed queue {}", self.name));
+        self.describe_for_programs().await
+    }
+
+    async fn describe_for_programs(&self) -> Result<Ending> {
+        match self.output {
+            Output::Json | Output::Jsonl => self.describe().await,
+            Output::Table | Output::Raw => Ok(Ok(Exit::Done)),
+        }
+    }
+
+    /// The dry run of cancelling all jobs in a state.
+    async fn count(&self, state: JobState) -> Result<Ending> {
+        let status = self.client.groups().queue_status(self.name).await?;
+        let mut total = Changed::default();
+        match state {
+            JobState::Ready => total.changed = status.ready,
+            JobState::Scheduled => total.changed = status.scheduled,
+            JobState::Retrying => total.changed = status.retrying,
+            JobState::Parked => total.changed = status.parked,
+            _ => total.running = status.running,
+        }
+        say(format_args!(
+            "nothing was changed: --execute cancels {}",
+            counted(total.changed, "job")
+        ));
+        Ok(self.print(&total))
+    }
+
+    /// A job that cannot be changed does not hold up the others.
+    async fn change(&self, action: Action, selection: &JobSelection) -> Result<Ending> {
+        let groups = self.client.groups();
+        let named = selection.jobs.iter().map(|it| {
+            (
+                JobFilter::range(it.partition.clone(), it.offsets.clone()),
+                Some(it),
+            )
+        });
+        let (mut total, mut faults) = (
+            Changed {
+                executed: true,
+                ..Changed::default()
+            },
+            Vec::new(),
+        );
+        for (filter, name) in named.chain(selection.state.map(|it| (JobFilter::state(it), None))) {
+            let result = match action {
+                Action::RunNow => groups.run_jobs_now(self.name, filter).await,
+                Action::Cancel => groups.cancel_jobs(self.name, filter).await,
+            };
+            let result = match result {
+                Err(error) if total.changed > 0 || error.code() == "unknown_partition" => {
+                    faults.push(error.to_string());
+                    continue;
+                }
+                result => result?,
+            };
+            total.changed += result.changed;
+            total.running += result.running;
+            if result.running > 0 {
+                let place = name.map(|it| format!("{it}: ")).unwrap_or_default();
+                faults.push(format!(
+                    "{place}{} left alone",
+                    counted(result.running, "running job")
+                ));
+            } else if let Some(name) = name.filter(|_| result.changed == 0) {
+                faults.push(format!("{name} {}", self.why_unchanged(name).await));
+            }
+        }
+        let jobs = counted(total.changed, "job");
+        match action {
+            _ if total.changed == 0 && !faults.is_empty() => {}
+            Action::RunNow => say(format_args!("made {jobs} due now")),
+            Action::Cancel => say(format_args!("cancelled {jobs}")),
+        }
+        if let Ok(status) = groups.queue_status(self.name).await {
+            if status.paused_for.is_some() && matches!(action, Action::RunNow) {
+                say("note: the queue is paused");
+            }
+            if status.ready > 0
+                && selection.state == Some(JobState::Scheduled)
+                && matches!(action, Action::Cancel)
+            {
+                say("note: delayed jobs that no worker has seen yet count as ready, and are left");
+            }
+        }
+        let printed = self.print(&total);
+        if faults.is_empty() {
+            return Ok(printed);
+        }
+        Ok(Err(CommandError::error(faults.join("; ")).hint(match action {
+            Action::Cancel if total.running > 0 => {
+                "a running handler goes on: pause the queue, wait for the attempt or stop its worker, and cancel again".to_owned()
+            }
+            _ => format!("`qute queue jobs {}` lists the unfinished jobs", self.name),
+        })))
+    }
+
+    async fn why_unchanged(&self, name: &JobName) -> String {
+        let query = [(name.partition.partition, OffsetSpec::End)];
+        let bounds = self
+            .client
+            .list_offsets(&name.partition.topic, &query)
+            .await;
+        match bounds.unwrap_or_default().first() {
+            Some(it) if name.offsets.start >= it.high_watermark => {
+                format!(
+                    "does not exist: the partition ends at offset {}",
+                    it.high_watermark
+                )
+            }
+            Some(it) if name.offsets.end <= it.log_start_offset => "is deleted".to_owned(),
+            Some(_) => "is already finished or cancelled".to_owned(),
+            None => "is no unfinished job".to_owned(),
+        }
+    }
+
+    fn print(&self, total: &Changed) -> Ending {
+        match self.output {
+            Output::Json | Output::Jsonl => output::print(total, self.output),
+            Output::Table | Output::Raw => Ok(Exit::Done),
+        }
+    }
+}

@@ -1,0 +1,232 @@
+//! What the queue commands print. Scripts depend on the JSON shapes.
+
+use std::time::Duration;
+
+use qute_client::group::{Jobs, QueueStatus};
+use serde::Serialize;
+
+use super::condition::Condition;
+use crate::output::{Report, shortened, shown};
+use crate::text::duration::rounded;
+use crate::text::time::shown_time;
+
+/// A [`QueueStatus`], with its durations in milliseconds.
+#[derive(Clone, Debug, Serialize)]
+pub struct Status {
+    /// The most serious one first. Empty if all is well.
+    pub conditions: Vec<Condition>,
+    pub workers: usize,
+    pub ready: u64,
+    pub running: u64,
+    pub scheduled: u64,
+    pub retrying: u64,
+    pub parked: u64,
+    pub failing: u64,
+    pub oldest_ready_ms: Option<u64>,
+    pub oldest_running_ms: Option<u64>,
+    pub next_due_in_ms: Option<u64>,
+    pub oldest_retrying_ms: Option<u64>,
+    pub oldest_parked_ms: Option<u64>,
+    pub oldest_failing_ms: Option<u64>,
+    pub finished: u64,
+    pub dropped: u64,
+    pub cancelled: u64,
+    pub failed_attempts: u64,
+    pub paused: bool,
+    pub full: bool,
+    /// False below feature level 4.
+    pub detailed: bool,
+    /// As `topic/partition`.
+    pub offline: Vec<String>,
+}
+
+impl From<&QueueStatus> for Status {
+    fn from(it: &QueueStatus) -> Self {
+        let ms = |age: Option<Duration>| u64::try_from(age?.as_millis()).ok();
+        Self {
+            conditions: Condition::all_of(it),
+            workers: it.workers,
+            ready: it.ready,
+            running: it.running,
+            scheduled: it.scheduled,
+            retrying: it.retrying,
+            parked: it.parked,
+            failing: it.failing,
+            oldest_ready_ms: ms(it.oldest_ready),
+            oldest_running_ms: ms(it.oldest_running),
+            next_due_in_ms: ms(it.next_due),
+            oldest_retrying_ms: ms(it.oldest_retrying),
+            oldest_parked_ms: ms(it.oldest_parked),
+            oldest_failing_ms: ms(it.oldest_failing),
+            finished: it.finished,
+            dropped: it.dropped,
+            cancelled: it.cancelled,
+            failed_attempts: it.failed_attempts,
+            paused: it.paused_for.is_some(),
+            full: it.is_full,
+            detailed: it.is_detailed,
+            offline: it.offline.iter().map(ToString::to_string).collect(),
+        }
+    }
+}
+
+impl Status {
+    /// Each line has a name, a value and a remark.
+    pub fn lines(&self) -> Vec<(&'static str, String, String)> {
+        let conditions = Vec::from_iter(self.conditions.iter().map(|it| it.name()));
+        let condition = if conditions.is_empty() {
+            "ok".to_owned()
+        } else {
+            conditions.join(", ")
+        };
+        let count = |name, jobs: u64, label: &str, ms: Option<u64>| {
+            let remark = ms.map(|ms| format!("{label} {}", rounded(Duration::from_millis(ms))));
+            (name, jobs.to_string(), remark.unwrap_or_default())
+        };
+        let mut lines = vec![
+            ("condition", condition, String::new()),
+            ("workers", self.workers.to_string(), String::new()),
+            count("ready", self.ready, "oldest", self.oldest_ready_ms),
+            count("running", self.running, "oldest", self.oldest_running_ms),
+        ];
+        if !self.detailed {
+            let remark = "with retrying jobs, below feature level 4";
+            lines.push(("scheduled", self.scheduled.to_string(), remark.to_owned()));
+            return lines;
+        }
+        lines.extend([
+            count("scheduled", self.scheduled, "next in", self.next_due_in_ms),
+            count("retrying", self.retrying, "oldest", self.oldest_retrying_ms),
+            count("parked", self.parked, "oldest", self.oldest_parked_ms),
+        ]);
+        let totals = [
+            ("finished", self.finished),
+            ("dropped", self.dropped),
+            ("cancelled", self.cancelled),
+        ];
+        lines.extend(totals.map(|(name, jobs)| (name, jobs.to_string(), String::new())));
+        lines
+    }
+}
+
+impl Report for Status {
+    fn headings(&self) -> Vec<&'static str> {
+        vec![]
+    }
+
+    fn rows(&self) -> Vec<Vec<String>> {
+        let lines = self.lines().into_iter();
+        lines
+            .map(|(name, value, remark)| vec![name.to_owned(), value, remark])
+            .collect()
+    }
+}
+
+/// [`Jobs`]: those from `offset` on. Times are Unix milliseconds.
+#[derive(Clone, Debug, Serialize)]
+pub struct ListedJobs {
+    /// Null if the topic is gone.
+    pub topic: Option<String>,
+    pub partition: u32,
+    pub offset: u64,
+    pub jobs: u64,
+    pub state: String,
+    pub attempts: u32,
+    pub crashes: u32,
+    pub due_ms: Option<u64>,
+    pub since_ms: Option<u64>,
+    pub member: Option<String>,
+}
+
+impl From<&Jobs> for ListedJobs {
+    fn from(it: &Jobs) -> Self {
+        Self {
+            topic: it.partition.topic.as_ref().map(ToString::to_string),
+            partition: it.partition.partition,
+            offset: it.offsets.start,
+            jobs: it.offsets.end.saturating_sub(it.offsets.start),
+            state: it.state.to_string(),
+            attempts: it.attempts,
+            crashes: it.crashes,
+            due_ms: it.due_ms,
+            since_ms: it.since_ms,
+            member: it.member.map(|member| member.to_string()),
+        }
+    }
+}
+
+impl ListedJobs {
+    /// The first cell is what `run-now` and `cancel` take.
+    fn row(&self, rest: impl IntoIterator<Item = String>) -> Vec<String> {
+        let mut name = format!(
+            "{}/{}@{}",
+            shown(self.topic.as_ref()),
+            self.partition,
+            self.offset
+        );
+        if self.jobs > 1 {
+            name += &format!("-{}", self.offset + (self.jobs - 1));
+        }
+        let cells = [
+            name,
+            self.state.clone(),
+            self.attempts.to_string(),
+            self.crashes.to_string(),
+        ];
+        cells.into_iter().chain(rest).collect()
+    }
+
+    fn note(&self) -> String {
+        let time = |ms: u64| shown_time(ms - ms % 1000);
+        match (&self.member, self.due_ms, self.since_ms) {
+            (Some(member), _, Some(ms)) => format!("on {} since {}", shortened(member), time(ms)),
+            (Some(member), ..) => format!("on {}", shortened(member)),
+            (None, Some(ms), _) => format!("due {}", time(ms)),
+            (None, None, Some(ms)) => format!("since {}", time(ms)),
+            (None, None, None) => String::new(),
+        }
+    }
+}
+
+impl Report for Vec<ListedJobs> {
+    fn headings(&self) -> Vec<&'static str> {
+        vec!["JOB", "STATE", "ATTEMPTS", "CRASHES", "NOTE"]
+    }
+
+    fn rows(&self) -> Vec<Vec<String>> {
+        let row = |it: &ListedJobs| {
+            it.row([
+                shown(it.due_ms),
+                shown(it.since_ms),
+                shown(it.member.as_ref()),
+            ])
+        };
+        self.iter().map(row).collect()
+    }
+
+    fn table_rows(&self) -> Vec<Vec<String>> {
+        self.iter().map(|it| it.row([it.note()])).collect()
+    }
+
+    fn json_lines(&self) -> serde_json::Result<Vec<String>> {
+        self.iter().map(serde_json::to_string).collect()
+    }
+}
+
+/// What `run-now` or `cancel` has done, or would do. It has only the JSON forms.
+#[derive(Clone, Copy, Debug, Default, Serialize)]
+pub(super) struct Changed {
+    pub executed: bool,
+    pub changed: u64,
+    pub running: u64,
+}
+
+impl Report for Changed {
+    fn headings(&self) -> Vec<&'static str> {
+        vec![]
+    }
+
+    fn rows(&self) -> Vec<Vec<String>> {
+        vec![]
+    }
+}

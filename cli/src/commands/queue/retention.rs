@@ -1,0 +1,111 @@
+//! Which queues retention does not wait for, and which groups hold it up. Brokers report neither.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::future::join_all;
+use qute_client::group::GroupLag;
+use qute_client::{Client, OffsetSpec, Result, TopicDescription};
+use qute_proto::topic::{RETENTION_MS_DEFAULT, retention_groups};
+
+/// The retention settings of a topic. `None` is no limit.
+pub struct Retention<'a> {
+    pub topic: &'a TopicDescription,
+    pub age_ms: Option<u64>,
+    pub bytes: Option<u64>,
+    pub groups: Vec<String>,
+}
+
+impl<'a> Retention<'a> {
+    fn of(topic: &'a TopicDescription) -> Self {
+        let setting = |name| topic.config.get(name).map(String::as_str);
+        let groups = retention_groups(setting("retention_groups").unwrap_or_default());
+        Self {
+            topic,
+            age_ms: setting("retention_ms")
+                .map_or(Some(RETENTION_MS_DEFAULT), |it| it.parse().ok()),
+            bytes: setting("retention_bytes").and_then(|it| it.parse().ok()),
+            groups: groups.map(str::to_owned).collect(),
+        }
+    }
+
+    /// Of each topic that a queue reads.
+    pub fn of_queue(queue: &GroupLag, topics: &'a [TopicDescription]) -> Vec<Self> {
+        let read = BTreeSet::from_iter(queue.partitions.iter().map(|it| it.partition.topic_id));
+        topics
+            .iter()
+            .filter(|it| read.contains(&it.id))
+            .map(Self::of)
+            .collect()
+    }
+
+    /// The age at which the unfinished jobs of this queue can be deleted.
+    pub fn age_limit_ms(&self, queue: &str) -> Option<u64> {
+        self.age_ms
+            .filter(|_| self.groups.iter().all(|it| it != queue))
+    }
+}
+
+/// A group that the `retention_groups` of a topic name.
+pub struct Hold {
+    pub topic: String,
+    pub group: String,
+    pub exists: bool,
+    /// The records older than `retention_ms` that it has not committed, in partitions with a leader.
+    pub expired: u64,
+    /// The setting without this group.
+    pub others: String,
+}
+
+/// One result for each group that a topic names.
+pub async fn holds(client: &Client, topics: &[TopicDescription]) -> Vec<Result<Hold>> {
+    let settings = Vec::from_iter(topics.iter().map(Retention::of));
+    let mut calls = Vec::new();
+    for retention in &settings {
+        for group in &retention.groups {
+            calls.push(hold(client, retention, group));
+        }
+    }
+    join_all(calls).await
+}
+
+async fn hold(client: &Client, retention: &Retention<'_>, group: &str) -> Result<Hold> {
+    let topic = retention.topic;
+    let commits = match client.groups().describe(group).await {
+        Err(error) if error.code() == "unknown_group" => None,
+        described => Some(described?.offsets),
+    };
+    let mut expired = 0;
+    if let Some(age_ms) = retention.age_ms {
+        let cutoff = OffsetSpec::TimeMs(qute_env::time::unix_ms().saturating_sub(age_ms));
+        let queries = Vec::from_iter(
+            topic
+                .partitions
+                .iter()
+                .filter_map(|it| it.leader.map(|_| (it.partition, cutoff))),
+        );
+        let cutoffs = client.list_offsets(&topic.name, &queries).await?;
+        let commits = commits
+            .iter()
+            .flatten()
+            .filter(|it| it.partition.topic_id == topic.id);
+        let commits = BTreeMap::from_iter(commits.map(|it| (it.partition.partition, it.offset)));
+        for cutoff in cutoffs {
+            let committed = commits.get(&cutoff.partition).copied().unwrap_or(0);
+            expired += cutoff
+                .offset
+                .saturating_sub(committed.max(cutoff.log_start_offset));
+        }
+    }
+    let others = retention
+        .groups
+        .iter()
+        .map(String::as_str)
+        .filter(|it| *it != group);
+    Ok(Hold {
+        topic: topic.name.clone(),
+        group: group.to_owned(),
+        exists: commits.is_some(),
+        expired,
+        others: Vec::from_iter(others).join(","),
+    })
+}

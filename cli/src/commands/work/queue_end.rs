@@ -1,0 +1,59 @@
+//! `--end` in a queue. No worker sees all jobs, so it asks the coordinator.
+
+use std::time::Duration;
+
+use qute_client::group::QueueStatus;
+use qute_client::{Client, Result};
+use tokio::time::sleep;
+
+const INTERVAL: Duration = Duration::from_millis(250);
+
+/// Waits, through outages, until no job is left that would run without an operator.
+pub(super) async fn wait(
+    client: &Client,
+    queue: &str,
+    topic: &str,
+    leaves_scheduled: bool,
+) -> Result<QueueStatus> {
+    let mut is_pause_told = false;
+    loop {
+        sleep(INTERVAL).await;
+        match status(client, queue, topic).await {
+            Ok(Some(it)) if is_empty(&it, leaves_scheduled) => return Ok(it),
+            Ok(Some(it)) if it.paused_for.is_some() && !is_pause_told => {
+                is_pause_told = true;
+                crate::output::say(format_args!(
+                    "note: the queue is paused, and waits for `qute queue resume {queue}`"
+                ));
+            }
+            Err(error) if !error.is_retriable() => return Err(error),
+            _ => {}
+        }
+    }
+}
+
+fn is_empty(status: &QueueStatus, leaves_scheduled: bool) -> bool {
+    // Without details, a job in its back-off counts as scheduled.
+    let has_no_delayed = status.scheduled == 0 || (leaves_scheduled && status.is_detailed);
+    // Deleted jobs count as dropped just now until a worker has reported the log start. The next run would tell of them again.
+    let has_stored_drops = status.since_dropped != Some(Duration::ZERO);
+    has_no_delayed
+        && has_stored_drops
+        && status.ready + status.running + status.retrying == 0
+        && status.offline.is_empty()
+}
+
+/// `None` until workers have committed where the queue starts in each partition: it counts no jobs before.
+async fn status(client: &Client, queue: &str, topic: &str) -> Result<Option<QueueStatus>> {
+    let (groups, topic) = (client.groups(), client.describe_topic(topic).await?);
+    let commits = groups.offsets(queue).await?;
+    if commits
+        .iter()
+        .filter(|it| it.partition.topic_id == topic.id)
+        .count()
+        < topic.partitions.len()
+    {
+        return Ok(None);
+    }
+    groups.queue_status(queue).await.map(Some)
+}

@@ -1,0 +1,503 @@
+//! `qute queue`, and what `group`, `doctor`, the exporter and backups know of queues.
+
+use std::time::Duration;
+
+use qute_testkit::Cluster;
+use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader, Lines};
+use tokio::net::TcpStream;
+use tokio::process::{Child, ChildStderr};
+
+use crate::{Output, finish, next_line, one, qute, run, run_with, until, within};
+
+const DESCRIBE: [&str; 3] = ["queue", "describe", "q"];
+const STATES: [&str; 5] = ["ready", "running", "scheduled", "retrying", "parked"];
+
+async fn call(cluster: &Cluster, line: &str) -> Output {
+    run(cluster, &Vec::from_iter(line.split(' '))).await
+}
+
+async fn ok(cluster: &Cluster, line: &str) -> Output {
+    call(cluster, line).await.expect(0)
+}
+
+async fn produce(cluster: &Cluster, flags: &str, records: usize) {
+    let words = Vec::from_iter(["produce"].into_iter().chain(flags.split(' ')));
+    run_with(cluster, &words, &b"x\n".repeat(records))
+        .await
+        .expect(0);
+}
+
+async fn with_topics(topics: &[&str]) -> Cluster {
+    let cluster = one().await;
+    for topic in topics {
+        cluster.create_topic(topic, 1).await.unwrap();
+    }
+    cluster
+}
+
+async fn counts(cluster: &Cluster) -> [u64; 5] {
+    let status = ok(cluster, "queue describe q --output json").await.json();
+    STATES.map(|state| status[state].as_u64().unwrap())
+}
+
+/// The queue `q` without a worker. Of the jobs of `in`, 0 is parked, 1 scheduled, 2 retrying, 3 and 4 are done, 5 and 6 ready.
+async fn with_queue() -> Cluster {
+    let cluster = with_topics(&["in"]).await;
+    produce(&cluster, "in", 1).await;
+    let given_up = run(
+        &cluster,
+        &["work", "in", "-q", "q", "--", "sh", "-c", "exit 65"],
+    )
+    .await;
+    given_up.expect(1);
+    produce(&cluster, "in --delay 2h", 1).await;
+    produce(&cluster, "in", 3).await;
+    let client = cluster.client().await.unwrap();
+    let mut worker = client.consumer("in").queue("q").open().await.unwrap();
+    for _ in 0..3 {
+        let job = within("a job", worker.next()).await.unwrap().unwrap();
+        match job.offset {
+            2 => job.retry_after(Duration::from_secs(3600)),
+            _ => _ = job.ack(),
+        }
+    }
+    worker.close(crate::LIMIT).await.unwrap();
+    produce(&cluster, "in", 2).await;
+    cluster
+}
+
+/// The warnings of the doctor, one on each line.
+async fn warnings(cluster: &Cluster) -> String {
+    let found = ok(cluster, "doctor --output raw").await;
+    let lines = found
+        .text()
+        .lines()
+        .filter(|it| it.starts_with("warn\t") && !it.starts_with("warn\tdisk"));
+    Vec::from_iter(lines).join("\n")
+}
+
+#[track_caller]
+fn assert_has(text: &str, parts: &[&str]) {
+    for part in parts {
+        assert!(text.contains(part), "no {part:?} in {text}");
+    }
+}
+
+struct Exporter {
+    address: String,
+    _running: (Child, Lines<BufReader<ChildStderr>>),
+}
+
+impl Exporter {
+    async fn start(cluster: &Cluster) -> Self {
+        let words = ["exporter", "--interval", "200ms", "--listen", "127.0.0.1:0"];
+        let mut child = qute(cluster, &words).spawn().unwrap();
+        let mut lines = BufReader::new(child.stderr.take().unwrap()).lines();
+        let serving = next_line(&mut lines).await.unwrap();
+        Self {
+            address: serving.split('/').nth(2).unwrap().to_owned(),
+            _running: (child, lines),
+        }
+    }
+
+    /// Waits for a complete round with this sample, and returns it.
+    async fn with(&self, sample: &str) -> String {
+        within(sample, async {
+            loop {
+                let (mut socket, mut text) = (
+                    TcpStream::connect(&self.address).await.unwrap(),
+                    String::new(),
+                );
+                socket
+                    .write_all(b"GET /metrics HTTP/1.0\r\n\r\n")
+                    .await
+                    .unwrap();
+                socket.read_to_string(&mut text).await.unwrap();
+                if [sample, "qute_exporter_complete 1"]
+                    .iter()
+                    .all(|it| text.lines().any(|line| line == *it))
+                {
+                    return text;
+                }
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        })
+        .await
+    }
+}
+
+#[tokio::test]
+async fn all_tools_agree_on_the_jobs_of_a_queue_without_workers() {
+    let cluster = with_queue().await;
+    assert_eq!(counts(&cluster).await, [2, 0, 1, 1, 1]);
+    let jobs = &ok(&cluster, "group describe q --output json").await.json()["jobs"];
+    assert_eq!(STATES.map(|it| jobs[it].as_u64().unwrap()), [2, 0, 1, 1, 1]);
+    for age in ["oldest_ready_ms", "oldest_retrying_ms", "oldest_parked_ms"] {
+        assert!(
+            (1..600_000).contains(&jobs[age].as_u64().unwrap()),
+            "{jobs}"
+        );
+    }
+    assert_has(
+        ok(&cluster, "queue describe q").await.text(),
+        &["stalled", "next in 1h 5"],
+    );
+    let listed = ok(&cluster, "queue jobs q --output raw").await;
+    assert_has(
+        listed.text(),
+        &[
+            "in/0@0\tparked",
+            "in/0@1\tscheduled",
+            "in/0@2\tretrying\t1",
+            "in/0@5-6\tready",
+        ],
+    );
+    ok(&cluster, "queue jobs q -n 3").await.says("more jobs");
+    let parked = ok(&cluster, "queue jobs q --state parked --output jsonl").await;
+    assert_eq!(parked.json()["offset"], 0);
+    assert_has(
+        &warnings(&cluster).await,
+        &[
+            "it has no worker",
+            "1 job parked",
+            "--set retention_groups=q`",
+        ],
+    );
+    let exporter = Exporter::start(&cluster).await;
+    let round = exporter.with("qute_queue_stalled{group=\"q\"} 1").await;
+    for state in STATES {
+        assert_has(
+            &round,
+            &[&format!(
+                "qute_queue_jobs{{group=\"q\",state=\"{state}\"}} {}\n",
+                jobs[state]
+            )],
+        );
+    }
+    let plan = ok(&cluster, "group reset q --to 4").await;
+    plan.says("drops 3 unfinished jobs").says("runs 1 finished");
+    ok(&cluster, "group reset q --to end")
+        .await
+        .says("drops 5 unfinished jobs");
+
+    ok(&cluster, "topic trim in --before 6").await;
+    assert_eq!(counts(&cluster).await, [1, 0, 0, 0, 0]);
+    assert_has(&warnings(&cluster).await, &["4 jobs dropped"]);
+    exporter
+        .with("qute_queue_dropped_jobs_total{group=\"q\"} 4")
+        .await;
+    call(&cluster, "queue cancel q in/0@1")
+        .await
+        .expect(1)
+        .says("is deleted");
+}
+
+#[tokio::test]
+async fn jobs_are_cancelled_and_run_and_a_refusal_names_its_cause() {
+    let cluster = with_queue().await;
+    ok(&cluster, "queue cancel q --state ready")
+        .await
+        .says("--execute cancels 2 jobs");
+    let mixed = call(&cluster, "queue cancel q in/0@3 in/9@0 in/0@7 in/0@6")
+        .await
+        .expect(1);
+    assert_has(
+        &mixed.err,
+        &[
+            "cancelled 1 job",
+            "in/0@3 is already finished",
+            "does not read",
+            "in/0@7 does not exist",
+        ],
+    );
+    ok(&cluster, "queue cancel q --state retrying --execute")
+        .await
+        .says("cancelled 1 job");
+    assert_eq!(
+        ok(&cluster, "queue pause q --output json").await.json()["paused"],
+        true
+    );
+    ok(&cluster, "queue run-now q in/0@0-1")
+        .await
+        .says("2 jobs");
+    produce(&cluster, "in", 1).await;
+
+    let client = cluster.client().await.unwrap();
+    let mut worker = client
+        .consumer("in")
+        .queue("q")
+        .slots(9)
+        .open()
+        .await
+        .unwrap();
+    assert!(
+        tokio::time::timeout(Duration::from_millis(500), worker.next())
+            .await
+            .is_err()
+    );
+    assert_has(&warnings(&cluster).await, &["qute queue resume q"]);
+    assert_eq!(counts(&cluster).await, [4, 0, 0, 0, 0]);
+    ok(&cluster, "queue resume q").await;
+    let mut held = Vec::new();
+    for _ in 0..4 {
+        held.push(within("a job", worker.next()).await.unwrap().unwrap());
+    }
+    held.sort_by_key(|it| it.offset);
+    assert_eq!(
+        Vec::from_iter(held.iter().map(|it| it.offset)),
+        [0, 1, 5, 7]
+    );
+    call(&cluster, "queue cancel q in/0@5")
+        .await
+        .expect(1)
+        .says("1 running job left alone");
+    assert_eq!(counts(&cluster).await, [0, 4, 0, 0, 0]);
+
+    ok(&cluster, "consume in -g g -e").await;
+    for verb in ["describe", "jobs", "pause"] {
+        call(&cluster, &format!("queue {verb} g"))
+            .await
+            .expect(1)
+            .says("no queue");
+        call(&cluster, &format!("queue {verb} none"))
+            .await
+            .expect(1)
+            .says("does not exist");
+    }
+}
+
+#[tokio::test]
+async fn queue_whose_jobs_all_fail_is_called_failing() {
+    let cluster = with_topics(&["in"]).await;
+    produce(&cluster, "in", 3).await;
+    let worker = qute(&cluster, &["work", "in", "-q", "q", "--", "false"])
+        .spawn()
+        .unwrap();
+    until(&cluster, &DESCRIBE, |it| {
+        it["failing"] == 3 && it["conditions"] == json!(["failing"])
+    })
+    .await;
+    assert_has(&warnings(&cluster).await, &["3 jobs failing"]);
+    let exporter = Exporter::start(&cluster).await;
+    exporter
+        .with("qute_queue_failing_jobs{group=\"q\"} 3")
+        .await;
+    crate::signal(&worker, "TERM");
+    finish(worker).await;
+}
+
+#[tokio::test]
+async fn delay_of_a_job_is_no_lag() {
+    let cluster = with_topics(&["in"]).await;
+    let client = cluster.client().await.unwrap();
+    let mut worker = client.consumer("in").queue("q").open().await.unwrap();
+    let began = std::time::Instant::now();
+    produce(&cluster, "in --delay 5s", 1).await;
+    let _job = within("the job", worker.next()).await.unwrap().unwrap();
+    let lag = client
+        .groups()
+        .lags(&["q"])
+        .await
+        .unwrap()
+        .remove(0)
+        .unwrap();
+    let (records, age) = (lag.partitions[0].lag, lag.partitions[0].age.unwrap());
+    assert!(
+        records == Some(1) && age + Duration::from_secs(4) < began.elapsed(),
+        "{lag:?}"
+    );
+}
+
+#[tokio::test]
+async fn lag_follows_a_topic_that_is_recreated_or_grown() {
+    let cluster = with_topics(&[]).await;
+    let groups = cluster.client().await.unwrap().groups();
+    let lags = async || {
+        let existing = groups
+            .lag("g")
+            .await
+            .unwrap()
+            .into_iter()
+            .filter(|it| it.partition.topic.is_some());
+        Vec::from_iter(existing.map(|it| it.lag))
+    };
+    for records in [1, 2] {
+        ok(&cluster, "topic create in --partitions 1").await;
+        ok(&cluster, "group reset g --topic in --to start --execute").await;
+        produce(&cluster, "in", records).await;
+        assert_eq!(lags().await, [Some(records as u64)]);
+        ok(&cluster, "topic add-partitions in 2").await;
+        assert_eq!(lags().await, [Some(records as u64), Some(0)]);
+        ok(&cluster, "topic delete in").await;
+    }
+}
+
+#[tokio::test]
+async fn retention_that_endangers_jobs_or_waits_for_a_group_is_named() {
+    let cluster = with_queue().await;
+    ok(&cluster, "topic alter in --set retention_groups=q").await;
+    assert!(!warnings(&cluster).await.contains("\tretention\t"));
+    let settings = "--set retention_groups=q,gone --set retention_ms=1s --set retention_bytes=1GiB";
+    ok(&cluster, &format!("topic alter in {settings}")).await;
+    ok(&cluster, "queue cancel q in/0@0").await;
+    let exporter = Exporter::start(&cluster).await;
+    let round = exporter
+        .with("qute_retention_held_records{group=\"q\",topic=\"in\"} 6")
+        .await;
+    assert_has(
+        &round,
+        &[
+            "_missing{group=\"gone\",topic=\"in\"} 1",
+            "setting=\"retention_ms\"} 0",
+            "setting=\"retention_bytes\"} 1",
+        ],
+    );
+    assert_has(
+        &warnings(&cluster).await,
+        &[
+            "group q holds 6 expired records",
+            "group gone, which does not exist",
+            "--set retention_groups=q`",
+            "--unset retention_bytes",
+        ],
+    );
+}
+
+#[tokio::test]
+async fn dead_letters_are_reported_until_they_are_redriven() {
+    let cluster = with_topics(&["in", "in-dead", "failed"]).await;
+    produce(&cluster, "in", 2).await;
+    for topic in ["in-dead", "failed"] {
+        ok(
+            &cluster,
+            &format!("work in -g {topic} -e --retry-for 0s --dead-letters {topic} -- false"),
+        )
+        .await;
+    }
+    assert_has(&warnings(&cluster).await, &["in-dead\t2 dead letters"]);
+    ok(&cluster, "redrive in-dead --execute").await;
+    assert_eq!(warnings(&cluster).await, "");
+    ok(
+        &cluster,
+        "group reset qute-redrive --topic failed --to start --execute",
+    )
+    .await;
+    let exporter = Exporter::start(&cluster).await;
+    exporter
+        .with("qute_dead_letters_waiting{topic=\"failed\"} 2")
+        .await;
+    let deleted = ok(&cluster, "group delete qute-redrive").await;
+    deleted
+        .says("the next redrive repeats")
+        .says("--topic in-dead -p 0 --to 2 --execute");
+}
+
+async fn restore(cluster: &Cluster, backup: &Value, flags: &[&str]) -> String {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, backup.to_string()).unwrap();
+    let words = [
+        "cluster",
+        "restore",
+        file.path().to_str().unwrap(),
+        "--output",
+        "raw",
+    ];
+    run(cluster, &[&words, flags].concat())
+        .await
+        .expect(0)
+        .text()
+        .to_owned()
+}
+
+#[tokio::test]
+async fn backup_keeps_the_jobs_the_pause_and_the_kind_of_a_queue() {
+    let cluster = with_queue().await;
+    ok(&cluster, "queue cancel q in/0@6").await;
+    ok(&cluster, "queue pause q").await;
+    let saved = ok(&cluster, "cluster backup").await.json();
+    ok(&cluster, "group delete q").await;
+    assert_has(
+        &restore(&cluster, &saved, &["--dry-run"]).await,
+        &["q\tcreate\tpaused queue"],
+    );
+    run(&cluster, &DESCRIBE).await.expect(1);
+    restore(&cluster, &saved, &[]).await;
+    assert_eq!(counts(&cluster).await, [1, 0, 1, 1, 1]);
+    assert_eq!(
+        ok(&cluster, "cluster backup").await.json()["queues"],
+        saved["queues"]
+    );
+
+    ok(&cluster, "queue cancel q in/0@1").await;
+    assert_has(
+        &restore(&cluster, &saved, &[]).await,
+        &["q\tkeep\tthe jobs of 1 partition kept"],
+    );
+    assert_eq!(counts(&cluster).await, [1, 0, 0, 1, 1]);
+    restore(&cluster, &saved, &["--replace-offsets"]).await;
+    assert_eq!(counts(&cluster).await, [1, 0, 1, 1, 1]);
+
+    // In an empty topic, the offsets of finished jobs belong to new ones.
+    ok(&cluster, "group delete q").await;
+    ok(&cluster, "topic delete in").await;
+    assert_has(
+        &restore(&cluster, &saved, &[]).await,
+        &["4 unfinished jobs without a record"],
+    );
+    produce(&cluster, "in", 7).await;
+    assert_eq!(counts(&cluster).await, [7, 0, 0, 0, 0]);
+}
+
+#[tokio::test]
+async fn backup_keeps_many_pages_of_delayed_jobs() {
+    let jobs: u64 = if std::env::var_os("TEST_QUTE_FULL").is_some() {
+        1_000_000
+    } else {
+        20_001
+    };
+    let cluster = with_topics(&["in"]).await;
+    produce(&cluster, "in", usize::try_from(2 * jobs).unwrap()).await;
+    let mut saved = ok(&cluster, "cluster backup").await.json();
+    let items = Vec::from_iter((0..jobs).map(|it| {
+        format!(
+            "1 1 scheduled {}",
+            9_000_000_000_000 + it * 7919 % 1_000_003
+        )
+    }));
+    saved["groups"] = json!({"q": {"in": {"0": 1}}});
+    saved["queues"] = json!({"q": {"paused": false, "topics": {"in": {"0": {"end": 2 * jobs, "jobs": items.join(",")}}}}});
+    restore(&cluster, &saved, &[]).await;
+    assert_eq!(counts(&cluster).await, [0, 0, jobs, 0, 0]);
+    assert!(
+        ok(&cluster, "cluster backup").await.json()["queues"]["q"]["topics"]
+            == saved["queues"]["q"]["topics"]
+    );
+}
+
+#[tokio::test]
+async fn restored_transform_stores_no_result_twice_and_loses_none_of_a_new_topic() {
+    let cluster = with_topics(&["in", "out"]).await;
+    let transform = async |records| {
+        produce(&cluster, "in", records).await;
+        ok(&cluster, "work in -g g -e --to out -- cat").await;
+        ok(&cluster, "consume out -e").await.text().lines().count()
+    };
+    assert_eq!(transform(2).await, 2);
+    let saved = ok(&cluster, "cluster backup").await.json();
+    assert_eq!(transform(3).await, 5);
+    ok(&cluster, "group delete g").await;
+    restore(&cluster, &saved, &[]).await;
+    assert_eq!(transform(1).await, 6);
+    restore(&cluster, &saved, &["--replace-offsets"]).await;
+    assert_eq!(transform(1).await, 7);
+
+    ok(&cluster, "topic delete in").await;
+    ok(&cluster, "topic create in --partitions 1").await;
+    produce(&cluster, "in", 2).await;
+    assert_has(
+        &restore(&cluster, &saved, &[]).await,
+        &["results can be stored again"],
+    );
+    assert_eq!(transform(3).await, 10);
+}

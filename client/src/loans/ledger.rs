@@ -1,0 +1,408 @@
+//! The records that a queue has lent to this member, and what became of them. No lock, no I/O.
+//!
+//! ```text
+//!  response --> unread --fill--> ready --take--> with the program --settle--> settlements --> next exchange
+//!                  '---------------'-- not due, paused, unreadable, stopping -------^
+//! ```
+//!
+//! Invariants (S33):
+//! - Each grant is started once: a response adds only the loans above the revision of the one before it.
+//! - Each lent record is settled once, or is dropped when a response no longer lists it.
+//! - No record is ready before its time, by a lower bound of the cluster's clock.
+
+mod exchange;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
+
+use qute_proto::ids::PartitionId;
+use qute_proto::queue::SLOTS_MAX;
+use qute_proto::v1::settlement::Outcome;
+use tokio::time::Instant;
+
+use crate::error::{Code, Error};
+use crate::partitions::{AssignmentId, Claim, LentRecord, Membership};
+use crate::record::ConsumedRecord;
+use crate::retry_share::RetryShare;
+
+const SLOTS_DEFAULT: usize = 16;
+/// A worker that meets delayed records asks for up to so many more than it has slots, so that it gets past them quickly.
+const SURPLUS_MAX: usize = 1024;
+/// Offsets that have to be fetched for a loan.
+#[derive(Debug)]
+pub(crate) struct Unread {
+    pub(crate) id: AssignmentId,
+    pub(crate) claim: Claim,
+    pub(crate) offsets: Range<u64>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Loan {
+    /// Its epoch is the grant.
+    pub(crate) claim: Claim,
+    unread: Range<u64>,
+    /// Ready, or with the program.
+    open: BTreeSet<u64>,
+    attempts: u32,
+    crashes: u32,
+    shared_crash: bool,
+    run_now: bool,
+    lent_at: Instant,
+    pub(crate) failing_since: Option<Instant>,
+}
+
+/// Why a member wants nothing of a partition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Skip {
+    Paused,
+    Unreadable,
+}
+
+/// What a run has chosen.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct RunTerms {
+    pub(crate) slots: usize,
+    pub(crate) crashes_max: u32,
+    /// Handlers go on after the session is lost.
+    pub(crate) outlasts_session: bool,
+}
+
+/// Who has to be woken.
+#[derive(Debug, Default)]
+pub(crate) struct News {
+    pub(crate) for_worker: bool,
+    pub(crate) for_program: bool,
+    pub(crate) for_watchers: bool,
+    /// Partitions of which records cannot be acknowledged any more.
+    pub(crate) lost: BTreeMap<PartitionId, Claim>,
+}
+
+/// Whether the program takes records.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum Intake {
+    #[default]
+    NotBegun,
+    Open,
+    Draining,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Ledger {
+    membership: Option<Membership>,
+    /// A session was lost, and no response has said since which loans are left.
+    is_rejoining: bool,
+    intake: Intake,
+    slots: Option<usize>,
+    run: Option<RunTerms>,
+    skipped: BTreeSet<(PartitionId, Skip)>,
+    /// Of the newest response.
+    coordinator_epoch: u64,
+    revision: u64,
+    can_park: bool,
+    /// The cluster time in the newest response, and when that has arrived.
+    clock: Option<(u64, Instant)>,
+    loans: BTreeMap<AssignmentId, Loan>,
+    last_id: u64,
+    /// Records that other members have got, while their handlers still take slots here.
+    orphans: BTreeSet<(AssignmentId, u64)>,
+    /// How many records in a row were not due.
+    surplus: usize,
+    ready: VecDeque<LentRecord>,
+    share: RetryShare,
+    /// Those that are not confirmed, the oldest first: the partition, the grant and the offsets.
+    settlements: Vec<(PartitionId, u64, Range<u64>, Outcome)>,
+    /// Counts the settlements that are stored or lost.
+    pub(crate) confirmed: u64,
+    /// Acknowledgements were lost, and the program has not gone on since.
+    has_lost: bool,
+    /// The same since the last `commit`.
+    pub(crate) has_unreported_loss: bool,
+    news: News,
+}
+
+impl Ledger {
+    pub(crate) fn new(slots: Option<usize>) -> Self {
+        Self {
+            slots,
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn take_news(&mut self) -> News {
+        std::mem::take(&mut self.news)
+    }
+
+    pub(crate) fn can_park(&self) -> bool {
+        self.can_park
+    }
+
+    /// Counts the settlements that were made.
+    pub(crate) fn settled(&self) -> u64 {
+        self.confirmed + self.settlements.len() as u64
+    }
+
+    /// A run handles the records from now on.
+    pub(crate) fn lend_to_run(&mut self, terms: RunTerms) {
+        self.slots.get_or_insert(terms.slots.min(SLOTS_MAX));
+        (self.run, self.news.for_worker) = (Some(terms), true);
+    }
+
+    /// Whether a dropped record has had an attempt. A run reports its failures itself.
+    pub(crate) fn counts_drops(&self) -> bool {
+        self.run.is_none() && self.intake != Intake::Draining
+    }
+
+    /// Wants nothing more, and returns what the program has not got.
+    pub(crate) fn drain(&mut self) {
+        (self.intake, self.news.for_worker) = (Intake::Draining, true);
+        self.return_unwanted();
+    }
+
+    pub(crate) fn skip(&mut self, partitions: &[PartitionId], why: Skip, is_skipped: bool) {
+        for id in partitions {
+            self.news.for_worker |= match is_skipped {
+                true => self.skipped.insert((*id, why)),
+                false => self.skipped.remove(&(*id, why)),
+            };
+        }
+        self.return_unwanted();
+    }
+
+    fn return_unwanted(&mut self) {
+        let wants_none = self.intake == Intake::Draining || self.is_rejoining;
+        if !wants_none && self.skipped.is_empty() {
+            return;
+        }
+        let is_paused =
+            |loan: &Loan| wants_none || self.skipped.contains(&(loan.claim.id, Skip::Paused));
+        let is_unreadable = |loan: &Loan| self.skipped.contains(&(loan.claim.id, Skip::Unreadable));
+        let loans = &self.loans;
+        let unread = loans
+            .iter()
+            .filter(|(_, it)| is_paused(it) || is_unreadable(it));
+        let unread: Vec<_> = unread.map(|(id, _)| *id).collect();
+        let ready = self
+            .ready
+            .iter()
+            .filter(|it| loans.get(&it.id).is_some_and(is_paused));
+        let ready: Vec<_> = ready.map(|it| (it.id, it.record.offset)).collect();
+        for id in unread {
+            self.settle_unread(id, Outcome::Untouched(true));
+        }
+        for (id, offset) in ready {
+            self.settle(id, offset, Outcome::Untouched(true));
+        }
+    }
+
+    fn slots(&self) -> usize {
+        match self.intake == Intake::Open && !self.is_rejoining {
+            true => (self.slots.unwrap_or(SLOTS_DEFAULT) + self.surplus)
+                .saturating_sub(self.orphans.len())
+                .min(SLOTS_MAX),
+            false => 0,
+        }
+    }
+
+    pub(crate) fn has_free_slots(&self) -> bool {
+        let unread =
+            |loan: &Loan| usize::try_from(loan.unread.end - loan.unread.start).unwrap_or(SLOTS_MAX);
+        self.loans
+            .values()
+            .map(|it| unread(it) + it.open.len())
+            .sum::<usize>()
+            < self.slots()
+    }
+
+    pub(crate) fn unread(&self) -> Vec<Unread> {
+        let loans = self.loans.iter().filter(|(_, it)| !it.unread.is_empty());
+        let unread = loans.map(|(id, loan)| Unread {
+            id: *id,
+            claim: loan.claim.clone(),
+            offsets: loan.unread.clone(),
+        });
+        unread.collect()
+    }
+
+    /// Takes the next records of a loan.
+    pub(crate) fn fill(
+        &mut self,
+        id: AssignmentId,
+        records: Vec<ConsumedRecord>,
+        retention_ms: Option<u64>,
+        now: Instant,
+    ) {
+        let now_ms = self.clock.map_or(0, |(time_ms, at)| {
+            time_ms.saturating_add(u64::try_from((now - at).as_millis()).unwrap_or(0))
+        });
+        let open: usize = self.loans.values().map(|it| it.open.len()).sum();
+        let mut free = self.slots.unwrap_or(SLOTS_DEFAULT).saturating_sub(open);
+        for mut record in records {
+            let loan = self.loans.get_mut(&id);
+            let Some(loan) =
+                loan.filter(|it| !it.unread.is_empty() && it.unread.start == record.offset)
+            else {
+                return;
+            };
+            loan.unread.start += 1;
+            loan.open.insert(record.offset);
+            record.attempt = loan.attempts.saturating_add(1);
+            let deleted_ms = retention_ms.map(|it| record.broker_time_ms.saturating_add(it));
+            let refusal = match record.due_ms().filter(|due_ms| *due_ms > now_ms) {
+                _ if loan.run_now => None,
+                _ if record.has_unreadable_due() => {
+                    let cause = "the record's header `qute-deliver-at` is no whole number of Unix milliseconds";
+                    Some(refusal(&record, Code::InvalidArgument, cause.to_owned()))
+                }
+                None => None,
+                Some(due_ms) if deleted_ms.is_some_and(|it| it <= due_ms) => {
+                    let cause =
+                        "the record is due after the topic's retention would have deleted it";
+                    Some(refusal(&record, Code::DueAfterRetention, cause.to_owned()))
+                }
+                Some(due_ms) => {
+                    qute_env::reached("queue.record_not_due");
+                    self.surplus = SURPLUS_MAX.min(self.surplus + 1);
+                    self.settle(id, record.offset, Outcome::DueMs(due_ms));
+                    continue;
+                }
+            };
+            self.surplus = 0;
+            if free == 0 {
+                qute_env::reached("queue.surplus_returned");
+                self.settle(id, record.offset, Outcome::Untouched(true));
+                return self.settle_unread(id, Outcome::Untouched(true));
+            }
+            (free, self.news.for_program) = (free - 1, true);
+            self.ready.push_back(LentRecord {
+                id,
+                record,
+                refusal,
+            });
+        }
+    }
+
+    /// The next record for the program.
+    pub(crate) fn take(&mut self, has_lease: bool) -> Option<LentRecord> {
+        if self.intake == Intake::NotBegun {
+            (self.intake, self.news.for_worker) = (Intake::Open, true);
+        }
+        if !has_lease || self.is_rejoining {
+            return None;
+        }
+        // The program reads on, and the records come again here or at another member.
+        self.has_lost = false;
+        loop {
+            let mut lent = self.ready.pop_front()?;
+            let loan = self.loans.get(&lent.id);
+            let Some(loan) = loan.filter(|it| it.open.contains(&lent.record.offset)) else {
+                continue;
+            };
+            if !loan.shared_crash && self.run.is_some_and(|it| loan.crashes >= it.crashes_max) {
+                qute_env::reached("queue.crashes_exceeded");
+                let cause = format!(
+                    "{} workers have crashed or lost their session with the record",
+                    loan.crashes
+                );
+                lent.refusal = Some(refusal(&lent.record, Code::Crashed, cause));
+            }
+            return Some(lent);
+        }
+    }
+
+    pub(crate) fn loan(&self, id: AssignmentId) -> Option<&Loan> {
+        self.loans.get(&id)
+    }
+
+    pub(crate) fn is_open(&self, id: AssignmentId, offset: u64) -> bool {
+        self.loan(id)
+            .is_some_and(|loan| loan.open.contains(&offset))
+    }
+
+    /// Whether a handler may begin with it.
+    pub(crate) fn is_wanted(&self, id: AssignmentId, offset: u64) -> bool {
+        !self.is_rejoining && self.is_open(id, offset)
+    }
+
+    /// Takes what the program says of a record. False if it is too late. Only a run settles without a lease, as it acts on no answer.
+    pub(crate) fn finish(
+        &mut self,
+        id: AssignmentId,
+        offset: u64,
+        outcome: Outcome,
+        has_lease: bool,
+        now: Instant,
+    ) -> bool {
+        if let Some(loan) = self
+            .loans
+            .get(&id)
+            .filter(|_| outcome != Outcome::Untouched(true))
+        {
+            let was_alone = self
+                .run
+                .is_some_and(|it| loan.crashes >= (it.crashes_max - 1).max(1));
+            let slots = self
+                .slots
+                .filter(|_| was_alone)
+                .and_then(|it| u32::try_from(it).ok());
+            self.share
+                .count(loan.attempts > 0, (now - loan.lent_at) * slots.unwrap_or(1));
+        }
+        self.news.for_worker |= self.orphans.remove(&(id, offset));
+        let is_settled = (has_lease || self.run.is_some()) && self.settle(id, offset, outcome);
+        if outcome == Outcome::Done(true) {
+            self.has_lost = !is_settled;
+        }
+        is_settled
+    }
+
+    /// The records of a partition below its log start are deleted. Returns the first of them that a loan has.
+    pub(crate) fn give_up_deleted(
+        &mut self,
+        partition: PartitionId,
+        log_start: u64,
+    ) -> Option<u64> {
+        let mut deleted = self.unread();
+        deleted.retain(|it| it.claim.id == partition && it.offsets.start < log_start);
+        for one in &deleted {
+            self.settle_unread(one.id, Outcome::LogStart(log_start));
+        }
+        deleted.iter().map(|it| it.offsets.start).min()
+    }
+
+    /// False if the record is not open.
+    fn settle(&mut self, id: AssignmentId, offset: u64, outcome: Outcome) -> bool {
+        let is_open = self
+            .loans
+            .get_mut(&id)
+            .is_some_and(|loan| loan.open.remove(&offset));
+        if is_open {
+            self.note(id, offset..offset + 1, outcome);
+        }
+        is_open
+    }
+
+    /// Settles what is not fetched of a loan.
+    fn settle_unread(&mut self, id: AssignmentId, outcome: Outcome) {
+        if let Some(loan) = self.loans.get_mut(&id).filter(|it| !it.unread.is_empty()) {
+            let offsets = std::mem::take(&mut loan.unread);
+            self.note(id, offsets, outcome);
+        }
+    }
+
+    fn note(&mut self, id: AssignmentId, offsets: Range<u64>, outcome: Outcome) {
+        let Some(loan) = self.loans.get(&id) else {
+            return;
+        };
+        self.settlements
+            .push((loan.claim.id, loan.claim.epoch, offsets, outcome));
+        self.news.for_worker = true;
+        if loan.open.is_empty() && loan.unread.is_empty() {
+            self.loans.remove(&id);
+        }
+    }
+}
+
+fn refusal(record: &ConsumedRecord, code: Code, cause: String) -> Error {
+    let error = Error::new(code, cause).at(&record.topic, record.partition);
+    error.with_offset(record.offset).with_record(record.clone())
+}
