@@ -192,6 +192,13 @@ fn commands_name_what_they_refuse_and_need_only_the_rights_of_the_manual() -> Re
         .says("--bytes-max")?;
     ann("table t --follow --output json")?.expect(2)?;
 
+    let refused = run(&cluster, "topic add-partitions t 2")?
+        .expect(1)?
+        .says("cannot get more partitions")?;
+    ensure!(refused.says("keys move").is_err());
+    // Snapshots are written and read by partition number, so further partitions stay empty.
+    run(&cluster, "topic add-partitions t.snapshot 3")?.ok()?;
+
     produce(b"c=1\nd=1\n")?;
     run(&cluster, "topic trim t --before 4")?.ok()?;
     ensure!(

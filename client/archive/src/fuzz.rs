@@ -1,12 +1,17 @@
 //! What `tests/fuzz` calls with arbitrary bytes. Nothing here may panic.
 
 use bytes::Bytes;
+use qute_client::raw::SnapshotMarker;
 
 use crate::catalog::{Description, Origin};
 use crate::format::{self, HEADER_BYTES};
 
-/// An object as it is, and with its length and checksums put right, so that the fuzzer gets past them.
+/// An object as it is, and with its length and checksums put right, so that the fuzzer gets past them. The marker of a
+/// snapshot is read from objects, too.
 pub fn objects(data: &[u8]) {
+    if let Ok(Some(marker)) = SnapshotMarker::decode(data) {
+        assert_eq!(marker.encode(), data);
+    }
     let _ = format::decode_document(Bytes::copy_from_slice(data));
     let json = data.splitn(2, |it| *it == b'\n').last().unwrap_or_default();
     let _ = serde_json::from_slice::<Description>(json).map(|it| it.key_ranges());

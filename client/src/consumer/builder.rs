@@ -22,7 +22,7 @@ use crate::archive::ArchiveReader;
 use crate::client::{Client, Shared};
 use crate::env::{self, capped};
 use crate::error::{Code, Error, ErrorKind, Result};
-use crate::fetch::{ArchiveAccess, Fetcher, FetcherConfig, KeyOrder, OnView};
+use crate::fetch::{ArchiveAccess, Continuity, Fetcher, FetcherConfig, KeyOrder, OnView};
 use crate::interceptor::{Hooks, Interceptor};
 use crate::loans::Loans;
 use crate::member::{MemberSettings, Session, SessionConfig, assignor};
@@ -66,6 +66,7 @@ pub struct ConsumerBuilder {
     nearest_replica: bool,
     hooks: Hooks,
     runs_hooks: bool,
+    continuity: Option<Arc<Continuity>>,
     archive: Option<Arc<dyn ArchiveReader>>,
     keeps_key_order: bool,
     assumes_growth: bool,
@@ -99,6 +100,7 @@ impl ConsumerBuilder {
             nearest_replica: false,
             hooks: Hooks::default(),
             runs_hooks: true,
+            continuity: None,
             archive: None,
             keeps_key_order: true,
             assumes_growth: false,
@@ -181,10 +183,17 @@ impl ConsumerBuilder {
         self
     }
 
+    /// Stops with `offset_out_of_range` if a log may have lost records that were read.
+    pub(crate) fn continuity(mut self, continuity: Arc<Continuity>) -> Self {
+        self.continuity = Some(continuity);
+        self
+    }
+
     /// Reads records that brokers have deleted from an archive, at the same offsets, and then continues in the log.
     ///
     /// [`Position::Start`], offsets and times include the archive, also in a seek; [`Position::Tail`] does not. Offsets that it
-    /// lacks are [out of range](Self::out_of_range). If it cannot be read, the partition [fails](crate::Event::Failed) with the
+    /// never had are [out of range](Self::out_of_range). If it cannot be read, or an object is lost or has expired,
+    /// the partition [fails](crate::Event::Failed) with the
     /// code `archive`, skips nothing, and is tried again. Besides its buffer, the consumer holds up to three objects of 32 MiB. A
     /// queue cannot have an archive.
     #[doc(alias = "tiered_storage", alias = "s3")]
@@ -413,6 +422,7 @@ impl ConsumerBuilder {
             on_view,
             key_order: self.key_order(),
             archive: self.archive.clone().map(access),
+            continuity: self.continuity.clone(),
         }
     }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use qute_proto::v1::{self, ErrorCode};
 use tracing::{debug, trace, warn};
 
+use super::continuity::Tail;
 use super::fetcher::Fetcher;
 use super::source::{Source, SourceRoute};
 use super::stream::StreamEvent;
@@ -67,9 +68,14 @@ impl Fetcher {
     }
 
     pub(super) fn on_subscribed(&mut self, id: AssignmentId, high_watermark: u64) {
+        let tail = self.tail_to_check(id);
         let Some(source) = self.sources.get_mut(&id) else {
             return;
         };
+        // A leader that lacks only the last record accepts its offset, and sends nothing.
+        if let Some(tail) = tail.filter(|it| it.end > high_watermark && !source.is_at_follower()) {
+            return self.on_tail_lost(id, tail);
+        }
         if let SourceRoute::Subscribed(subscription) = &mut source.route {
             subscription.answer_by = None;
         }
@@ -78,8 +84,8 @@ impl Fetcher {
         self.shared.connections.budget().deposit();
         let since = source.unserved_since.take();
         let plan = self.partitions.fetch_plan(id);
-        if plan.is_some_and(|plan| plan.offset < high_watermark) && !self.partitions.only_watches()
-        {
+        let has_batch = tail.is_some() || plan.is_some_and(|plan| plan.offset < high_watermark);
+        if has_batch && !self.partitions.only_watches() {
             // The replica has to prove itself with a batch.
             source.unserved_before = since.map_or(Duration::ZERO, |since| since.elapsed());
         } else {
@@ -95,6 +101,10 @@ impl Fetcher {
     }
 
     pub(super) fn on_batch(&mut self, id: AssignmentId, batch: FetchedBatch) {
+        let tail = Tail::of(&batch);
+        if !self.check_tail(id, tail) {
+            return;
+        }
         let Some(source) = self.sources.get_mut(&id) else {
             return;
         };
@@ -116,6 +126,7 @@ impl Fetcher {
             Inserted::Queued => {
                 source.refusals = 0;
                 source.backoff.reset();
+                self.set_tail(id, tail);
             }
             Inserted::Dropped => {}
             Inserted::Gap => {
@@ -184,6 +195,9 @@ impl Fetcher {
     /// S18: a leader that has confirmed itself has named both ends of its log. The program is told if the offset that
     /// it wanted does not exist.
     pub(super) fn on_out_of_range(&mut self, id: AssignmentId, bounds: OffsetBounds, error: Error) {
+        if let Some(tail) = self.tail_to_check(id) {
+            return self.on_tail_out_of_range(id, tail, bounds);
+        }
         if self.turn_to_archive(id, bounds) {
             return;
         }

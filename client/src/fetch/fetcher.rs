@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 use super::archive::ArchiveAccess;
+use super::continuity::Continuity;
 use super::lineage::KeyOrder;
 use super::questions::Answer;
 use super::source::{Source, SourceRoute, Subscription};
@@ -51,6 +52,7 @@ pub(crate) struct FetcherConfig {
     pub(crate) on_view: OnView,
     pub(crate) key_order: KeyOrder,
     pub(crate) archive: Option<Arc<ArchiveAccess>>,
+    pub(crate) continuity: Option<Arc<Continuity>>,
 }
 
 /// Stops the consumer when the fetcher's task ends, also by a panic or before it has begun.
@@ -298,6 +300,7 @@ impl Fetcher {
                 LEADER_ANSWER_PATIENCE
             };
         let answer_by = env::now() + patience;
+        let offset = self.tail_to_check(id).map_or(plan.offset, |it| it.end - 1);
         let source = self.sources.get_mut(&id)?;
         source.generation = plan.generation;
         self.last_subscription += 1;
@@ -305,7 +308,7 @@ impl Fetcher {
             subscription_id: self.last_subscription,
             topic_id: source.topic.id.to_wire(),
             partition: source.partition(),
-            offset: plan.offset,
+            offset,
             follower: is_follower,
             bounds_only: self.partitions.only_watches(),
         });
@@ -328,6 +331,7 @@ impl Fetcher {
     /// Leaves the present replica, and gives the leader that was known when it was chosen.
     pub(super) fn leave(&mut self, id: AssignmentId) -> Option<Leader> {
         self.end_trial(id);
+        self.require_check(id);
         let source = self.sources.get_mut(&id)?;
         let leader = source.known_leader();
         if let SourceRoute::Subscribed(left) =

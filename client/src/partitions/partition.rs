@@ -76,7 +76,7 @@ pub(crate) struct FetchedBatch {
 
 impl FetchedBatch {
     /// The offset behind the last record.
-    fn end(&self) -> u64 {
+    pub(crate) fn end(&self) -> u64 {
         let records = u64::from(self.batch.header().record_count);
         self.base_offset.saturating_add(records)
     }

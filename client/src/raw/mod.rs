@@ -19,6 +19,7 @@ use crate::env;
 use crate::error::{Code, Error, Result};
 use crate::routing::{self, Destination};
 
+pub use crate::table::format::{Header as SnapshotHeader, Marker as SnapshotMarker};
 pub use append::Appender;
 pub use read::Reader;
 

@@ -1,7 +1,7 @@
 //! The task that keeps a table current.
 //!
 //! ```text
-//!  load the partitions that need it --> follow the log --> overtaken by retention, or an outage has ended --.
+//!  load the partitions that need it --> follow the log --> records are deleted or lost, or an outage ends --.
 //!   ^-------------------------------------------------------------------------------------------------------'
 //! ```
 //!
@@ -13,15 +13,16 @@ use std::time::Duration;
 
 use parking_lot::RwLock;
 use tokio::sync::Notify;
-use tokio::time::sleep;
+use tokio::time::{sleep, sleep_until};
 use tracing::warn;
 
 use super::entries::{Entries, detach, too_large};
 use super::load::{Loader, Until};
 use super::source::{Source, not_compacted};
 use super::state::{State, is_temporary};
-use crate::consumer::{Batch, Event};
+use crate::consumer::{Batch, Consumer, Event};
 use crate::error::{Code, Error, Result};
+use crate::fetch::Tail;
 use crate::interceptor::Received;
 use crate::record::{ConsumedRecord, Position};
 use crate::trace;
@@ -32,8 +33,8 @@ pub(super) struct Follower {
     pub(super) source: Source,
     pub(super) bytes_max: usize,
     pub(super) state: RwLock<State>,
-    /// Notified when a position or the problem changes.
-    pub(super) changed: Notify,
+    /// Notified when a position changes or is proven, and when the problem changes.
+    pub(super) changed: Arc<Notify>,
 }
 
 /// Stops the table when its task ends, also by a panic or before it has begun.
@@ -89,7 +90,9 @@ impl Follower {
     }
 
     fn forget_position(&self, partition: u32) {
-        if let Some(partition) = self.state.write().partitions.get_mut(partition as usize) {
+        let mut state = self.state.write();
+        state.continuity.forget(partition);
+        if let Some(partition) = state.partitions.get_mut(partition as usize) {
             partition.position = None;
         }
     }
@@ -115,10 +118,12 @@ impl Follower {
         for (partition, old) in missing {
             loader.bytes_max = self.bytes_max - (self.state.read().bytes - old.bytes);
             let loaded = loader.load(partition).await?;
+            let position =
+                Tail::new(loaded.cut.offset, loaded.cut.time_ms).with_log_start(loaded.log_start);
             let entries = self.intercept_all(loaded.entries, loader.bytes_max)?;
             self.update(|state| {
                 state.keyless += entries.keyless;
-                state.replace(partition, entries.records, loaded.cut.offset);
+                state.replace(partition, entries.records, position);
             });
         }
         Ok(())
@@ -133,16 +138,11 @@ impl Follower {
             true => Some(source.ends().await?),
             false => None,
         };
-        let mut consumer = source.client.consumer(Arc::clone(name));
-        for (partition, it) in (0..).zip(&self.state.read().partitions) {
-            consumer = consumer.start_at(
-                (name, partition),
-                it.position.map_or(Position::Start, Position::Offset),
-            );
-        }
-        let mut consumer = source.open(&source.topic, consumer).await?;
+        let mut consumer = self.subscribe().await?;
+        let mut recheck_at = source.deadline();
         let (mut has_failed, mut answered) = (false, pin!(self.until_leaders_answer()));
         loop {
+            let changed = self.changed.notified();
             if current_at
                 .take_if(|ends| !has_failed && self.state.read().has_reached(ends))
                 .is_some()
@@ -152,6 +152,12 @@ impl Follower {
             let event = tokio::select! {
                 biased;
                 () = &mut answered, if has_failed => return Ok(()),
+                () = changed, if current_at.is_some() => continue,
+                () = sleep_until(recheck_at), if current_at.is_some() && !has_failed => {
+                    source.lower_ends(current_at.as_deref_mut().unwrap_or_default()).await?;
+                    recheck_at = source.deadline();
+                    continue;
+                }
                 event = consumer.next_event() => event,
             };
             match event.ok_or_else(|| Error::closed("client"))?? {
@@ -174,6 +180,27 @@ impl Follower {
         }
     }
 
+    /// Opens a consumer at the positions. It fails if a log no longer has the record before one.
+    async fn subscribe(&self) -> Result<Consumer> {
+        let (source, name) = (&self.source, &self.source.topic.name);
+        let consumer = self.update(|state| {
+            let tails = (0..)
+                .zip(&state.partitions)
+                .filter_map(|(partition, it)| Some((partition, it.position?)));
+            state.continuity = Arc::new(
+                state
+                    .continuity
+                    .resume(tails.clone(), Arc::clone(&self.changed)),
+            );
+            let mut consumer = source.client.consumer(Arc::clone(name));
+            for (partition, tail) in tails {
+                consumer = consumer.start_at((name, partition), Position::Offset(tail.end));
+            }
+            consumer.continuity(Arc::clone(&state.continuity))
+        });
+        source.open(&source.topic, consumer).await
+    }
+
     async fn until_leaders_answer(&self) {
         loop {
             sleep(RETRY_PAUSE).await;
@@ -184,9 +211,13 @@ impl Follower {
     }
 
     fn apply(&self, batch: Batch) -> Result<()> {
-        let Some((partition, end)) = batch.last().map(|it| (it.partition, it.offset + 1)) else {
+        let Some(last) = batch.last() else {
             return Ok(());
         };
+        let (partition, tail) = (
+            last.partition,
+            Tail::new(last.offset + 1, last.broker_time_ms),
+        );
         let records = batch
             .into_iter()
             .map(|it| self.intercept(it.split().0).map(detach));
@@ -198,7 +229,7 @@ impl Follower {
                     None => state.keyless += 1,
                 }
             }
-            state.partitions[partition as usize].position = Some(end);
+            state.partitions[partition as usize].position = Some(tail);
             match state.bytes > self.bytes_max {
                 true => Err(too_large(&self.source.topic.name)),
                 false => Ok(()),

@@ -32,31 +32,39 @@ const FRAMING_BYTES: usize = 24;
 
 /// The offset up to which a log has been read.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Cut {
-    pub(super) offset: u64,
+pub struct Cut {
+    /// The first offset that has not been read.
+    pub offset: u64,
     /// The broker time of the record before it. It differs if the log has lost that record and used its offset again.
-    pub(super) time_ms: u64,
+    pub time_ms: u64,
 }
 
 /// What all batches of a snapshot have in common.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Header {
-    pub(super) topic_id: TopicId,
-    pub(super) cut: Cut,
-    pub(super) records: u64,
+pub struct Header {
+    /// The id of the compacted topic.
+    pub topic_id: TopicId,
+    /// The snapshot covers the log below it.
+    pub cut: Cut,
+    /// The number of its records, without markers.
+    pub records: u64,
 }
 
 /// The first record of a batch.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Marker {
-    pub(super) header: Header,
-    pub(super) records_before: u64,
+pub struct Marker {
+    /// The snapshot that the batch belongs to.
+    pub header: Header,
+    /// The number of its records in earlier batches.
+    pub records_before: u64,
     /// The original offset and broker time of each record that follows.
-    pub(super) origins: VecDeque<(u64, u64)>,
+    pub origins: VecDeque<(u64, u64)>,
 }
 
 impl Marker {
-    fn encode(&self) -> Vec<u8> {
+    /// The value of its record.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
         let Header {
             topic_id,
             cut,
@@ -72,7 +80,7 @@ impl Marker {
     }
 
     /// `None` if the value is no marker.
-    pub(super) fn decode(value: &[u8]) -> Result<Option<Self>> {
+    pub fn decode(value: &[u8]) -> Result<Option<Self>> {
         let problem = match value.strip_prefix(MAGIC).and_then(<[u8]>::split_first) {
             None => return Ok(None),
             Some((&VERSION, fields)) => match Self::from_fields(fields) {

@@ -9,7 +9,6 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use parking_lot::RwLock;
-use tokio::sync::Notify;
 use tokio::time::timeout_at;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -83,7 +82,7 @@ impl TableBuilder {
                 partitions,
                 ..State::default()
             }),
-            changed: Notify::new(),
+            changed: Arc::default(),
         });
         Box::pin(follower.load()).await?;
         let task = self
@@ -176,6 +175,7 @@ impl Table {
         let follower = &self.follower;
         let deadline = follower.source.deadline();
         let mut ends = follower.source.ends().await?;
+        let mut recheck_at = deadline;
         loop {
             let changed = follower.changed.notified();
             match self.error() {
@@ -185,16 +185,9 @@ impl Table {
                 None if follower.state.read().has_reached(&ends) => return Ok(()),
                 _ => {}
             }
-            if timeout_at(follower.source.deadline(), changed)
-                .await
-                .is_err()
-                && self.error().is_none()
-            {
-                // A forced recovery can lower an end.
-                let present = follower.source.ends().await?;
-                ends.iter_mut()
-                    .zip(present)
-                    .for_each(|(end, present)| *end = present.min(*end));
+            if timeout_at(recheck_at, changed).await.is_err() && self.error().is_none() {
+                follower.source.lower_ends(&mut ends).await?;
+                recheck_at = follower.source.deadline();
             }
         }
     }

@@ -1,7 +1,7 @@
 //! Loads one partition: its last complete snapshot, and the log from that snapshot's cut.
 //!
 //! Compactors and retention delete both meanwhile. A load that they overtake begins again with nothing, because the records
-//! that it has missed may be deletions (S37).
+//! that it has missed may be deletions (S37). So does one during which a log loses records.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -40,6 +40,7 @@ pub(super) struct Loader<'a> {
 pub(super) struct Loaded {
     pub(super) entries: Entries,
     pub(super) cut: Cut,
+    pub(super) log_start: u64,
     /// What has been read of the snapshot topic.
     pub(super) snapshots: Range<u64>,
     pub(super) complete: Option<Snapshot>,
@@ -84,6 +85,7 @@ impl Loader<'_> {
         let (source, bytes_max) = (self.source, self.bytes_max);
         let mut loaded = self.read_snapshots(partition).await?;
         let log = source.bounds(&source.topic, partition).await?;
+        loaded.log_start = log.start;
         let loss = match self.read_log(partition, &log, &mut loaded).await {
             Err(error) if error.exact() == Code::TableIncomplete => error,
             read => return read.map(|()| loaded),

@@ -23,7 +23,7 @@ mod compactor;
 mod entries;
 mod follow;
 #[cfg_attr(not(test), deny(clippy::indexing_slicing))]
-mod format;
+pub(crate) mod format;
 mod handle;
 mod load;
 mod scan;

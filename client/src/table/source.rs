@@ -85,6 +85,14 @@ impl Source {
         Ok(listed.iter().map(|it| it.high_watermark).collect())
     }
 
+    /// A forced recovery can lose records that somebody waits for.
+    pub(super) async fn lower_ends(&self, ends: &mut [u64]) -> Result<()> {
+        for (end, present) in ends.iter_mut().zip(self.ends().await?) {
+            *end = present.min(*end);
+        }
+        Ok(())
+    }
+
     /// The offsets that a partition of either topic has.
     pub(super) async fn bounds(&self, topic: &Arc<Topic>, partition: u32) -> Result<Range<u64>> {
         let query = [(partition, OffsetSpec::End)];
@@ -109,7 +117,7 @@ impl Source {
         }
     }
 
-    /// Passes on each record of the range, or fails. [`Code::OffsetOutOfRange`] means that some have been deleted meanwhile.
+    /// Passes on each record of the range, or fails. [`Code::OffsetOutOfRange`] means that some are deleted or lost meanwhile.
     pub(super) async fn read(
         &self,
         topic: &Arc<Topic>,
@@ -122,6 +130,7 @@ impl Source {
         }
         let consumer = self.client.consumer((Arc::clone(&topic.name), partition));
         let consumer = consumer
+            .continuity(Arc::default())
             .start(Position::Offset(offsets.start))
             .until(Position::Offset(offsets.end));
         let mut consumer = self.open(topic, consumer).await?;

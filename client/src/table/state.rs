@@ -13,6 +13,7 @@ use tracing::warn;
 use super::changes::{Change, Pending};
 use super::entries::{Records, memory_bytes};
 use crate::error::{Code, Error};
+use crate::fetch::{Continuity, Tail};
 use crate::record::ConsumedRecord;
 use crate::trace::{self, WarningLimit};
 
@@ -39,8 +40,8 @@ impl Watcher {
 
 #[derive(Clone, Default)]
 pub(super) struct Partition {
-    /// The next offset to read; `None` while the partition has to be loaded.
-    pub(super) position: Option<u64>,
+    /// What was applied last; `None` while the partition has to be loaded.
+    pub(super) position: Option<Tail>,
     pub(super) bytes: usize,
 }
 
@@ -50,6 +51,8 @@ pub(super) struct State {
     /// Of keys with a value in several partitions: all records but the latest.
     pub(super) shadowed: BTreeMap<Bytes, Vec<Arc<ConsumedRecord>>>,
     pub(super) partitions: Vec<Partition>,
+    /// That of the present consumer.
+    pub(super) continuity: Arc<Continuity>,
     pub(super) bytes: usize,
     pub(super) keyless: u64,
     /// Why the table does not follow its topic.
@@ -59,11 +62,13 @@ pub(super) struct State {
 }
 
 impl State {
+    /// A position says nothing while the log may have other records below it.
     pub(super) fn has_reached(&self, ends: &[u64]) -> bool {
         self.partitions
             .iter()
             .zip(ends)
-            .all(|(partition, end)| partition.position >= Some(*end))
+            .all(|(partition, end)| partition.position.is_some_and(|it| it.end >= *end))
+            && self.continuity.is_proven()
     }
 
     /// Sets or deletes a key in one partition.
@@ -101,7 +106,7 @@ impl State {
     }
 
     /// Replaces all records of a partition. Watchers get the differences.
-    pub(super) fn replace(&mut self, partition: u32, records: Records, position: u64) {
+    pub(super) fn replace(&mut self, partition: u32, records: Records, position: Tail) {
         if self.partitions[partition as usize].bytes > 0 {
             let all = self
                 .records

@@ -1,6 +1,7 @@
 //! `qute topic add-partitions`, and what it says about the order of keys.
 
 use qute_client::{Barrier, Client, ErrorKind, KeyRanges, TopicDescription};
+use qute_proto::topic::is_compacted;
 
 use super::{checked, described, described_topic};
 use crate::args::{Global, Output};
@@ -19,7 +20,10 @@ pub(crate) async fn add_partitions(
     checked(name)?;
     let (target, client) = connect_to(global).await?;
     let present = described_topic(&client, name).await?;
-    if let Some(text) = moving_keys(&present.key_ranges, partitions) {
+    // The controller refuses a compacted topic, and says why.
+    if !is_compacted(&present.config)
+        && let Some(text) = moving_keys(&present.key_ranges, partitions)
+    {
         say(format_args!("{text}"));
     }
     let adding = add(&client, name, partitions, keep_order);

@@ -5,9 +5,8 @@
 
 use std::ops::Range;
 
-use bytes::Buf as _;
 use object_store::path::Path;
-use qute_client::raw::{Appender, Batch, Partition, Topic};
+use qute_client::raw::{Appender, Batch, Partition, SnapshotHeader, SnapshotMarker, Topic};
 use qute_client::{Append, TopicId};
 use qute_proto::batch::{BatchBuilder, BatchError, BatchView, Codec, ProducerStamp, RecordRef};
 
@@ -16,19 +15,6 @@ use crate::catalog::TOPICS;
 use crate::error::{Error, ErrorKind, Result};
 use crate::history::History;
 use crate::store::Archive;
-
-const MAGIC: &[u8] = b"QTS\x01";
-const TOPIC_ID: Range<usize> = 4..20;
-const CUT_TIME: Range<usize> = 28..36;
-
-/// What all markers of a snapshot have in common.
-#[derive(Clone, Copy, PartialEq, Eq)]
-struct Header {
-    topic_id: TopicId,
-    cut: u64,
-    time_ms: u64,
-    records: u64,
-}
 
 /// A complete snapshot of one partition in the archive.
 pub(super) struct Snapshot {
@@ -79,7 +65,12 @@ impl Snapshot {
             while let Some(chunk) = history.read(end).await? {
                 for batch in chunk.batches {
                     end = batch.end();
-                    let Some((header, before)) = marker(&batch) else {
+                    let Some(SnapshotMarker {
+                        header,
+                        records_before: before,
+                        ..
+                    }) = marker(&batch)
+                    else {
                         continue;
                     };
                     if before == 0 {
@@ -93,7 +84,7 @@ impl Snapshot {
                         return Ok(Some(Self {
                             history,
                             offsets: start..end,
-                            cut: header.cut,
+                            cut: header.cut.offset,
                         }));
                     }
                 }
@@ -117,7 +108,7 @@ impl Snapshot {
         // They make tables fail, but can have keys that the archive lacks.
         if appender
             .last()
-            .is_some_and(|it| marker(it).is_none_or(|(header, _)| header.topic_id != table.id()))
+            .is_some_and(|it| marker(it).is_none_or(|it| it.header.topic_id != table.id()))
         {
             let cause = "it has records of an earlier table: delete it, and repeat the restore";
             return Err(failed(ErrorKind::Refused, cause));
@@ -134,8 +125,11 @@ impl Snapshot {
             })?;
             for batch in chunk.batches {
                 offset = batch.end();
-                if offset <= end && marker(&batch).is_some() {
-                    let copy = with_marker(&batch, table.id(), time_ms)
+                if offset <= end
+                    && let Some(mut marker) = marker(&batch)
+                {
+                    (marker.header.topic_id, marker.header.cut.time_ms) = (table.id(), time_ms);
+                    let copy = with_marker(&batch, &marker)
                         .map_err(|it| failed(ErrorKind::Damaged, &it.to_string()))?;
                     if let Append::Conflict { .. } = appender.append(&[copy]).await? {
                         return Err(failed(
@@ -150,20 +144,20 @@ impl Snapshot {
     }
 }
 
-async fn continues(log: &Source, header: Header) -> Result<bool> {
+async fn continues(log: &Source, header: SnapshotHeader) -> Result<bool> {
     let Range { start, end } = log.extent.offsets;
     let Some(own) = log.history.offsets_of(header.topic_id) else {
         return Ok(false);
     };
-    if !(start..=end.min(own.end)).contains(&header.cut) {
+    if !(start..=end.min(own.end)).contains(&header.cut.offset) {
         return Ok(false);
     }
-    if header.cut <= start.max(own.start) {
+    if header.cut.offset <= start.max(own.start) {
         return Ok(true);
     }
     // After a forced recovery, other records can have these offsets.
-    let chunk = log.history.read(header.cut - 1).await?;
-    Ok(chunk.is_some_and(|it| it.batches[0].broker_time_ms == header.time_ms))
+    let chunk = log.history.read(header.cut.offset - 1).await?;
+    Ok(chunk.is_some_and(|it| it.batches[0].broker_time_ms == header.cut.time_ms))
 }
 
 async fn time_before(log: Partition, cut: u64) -> Result<u64> {
@@ -177,33 +171,20 @@ async fn time_before(log: Partition, cut: u64) -> Result<u64> {
         .map_or(0, |it| it.broker_time_ms))
 }
 
-/// With the number of the snapshot's records in earlier batches.
-fn marker(batch: &Batch) -> Option<(Header, u64)> {
+/// A marker that tables refuse counts as none, so its snapshot is never complete.
+fn marker(batch: &Batch) -> Option<SnapshotMarker> {
     let first = batch.batch.records().ok()?.next()?.ok()?;
     let value = first.value.as_deref().filter(|_| first.key.is_none())?;
-    let (id, mut rest) = value
-        .strip_prefix(MAGIC)?
-        .split_at_checked(TOPIC_ID.len())?;
-    let mut number = || rest.try_get_u64_le().ok();
-    let header = Header {
-        topic_id: TopicId::from_wire(id)?,
-        cut: number()?,
-        time_ms: number()?,
-        records: number()?,
-    };
-    Some((header, number()?))
+    SnapshotMarker::decode(value).ok()?
 }
 
 /// The batch has to begin with a marker.
-fn with_marker(batch: &Batch, id: TopicId, time_ms: u64) -> Result<BatchView, BatchError> {
+fn with_marker(batch: &Batch, marker: &SnapshotMarker) -> Result<BatchView, BatchError> {
     let mut builder = BatchBuilder::new(usize::MAX);
     for (index, record) in batch.batch.records()?.enumerate() {
         let mut record = record?;
         if index == 0 {
-            let mut value = record.value.unwrap_or_default().to_vec();
-            value[TOPIC_ID].copy_from_slice(&id.to_wire());
-            value[CUT_TIME].copy_from_slice(&time_ms.to_le_bytes());
-            record.value = Some(value.into());
+            record.value = Some(marker.encode().into());
         }
         builder.push(&RecordRef {
             timestamp_ms: record.timestamp_ms,

@@ -1,6 +1,7 @@
 //! Tables and compactors.
 
 mod reading;
+mod recovery;
 mod snapshots;
 
 use std::time::Duration;
