@@ -142,6 +142,39 @@ pub fn run_line_captured(
     Box::pin(capture(async { running.await.unwrap_or_else(report) }))
 }
 
+/// As [`run_line_captured`] for `qute cluster restore`, with this archive in place of the one that `--archive` names.
+#[doc(hidden)]
+#[must_use]
+pub fn restore_captured(
+    line: &str,
+    archive: qute_archive::Archive,
+) -> LocalBoxFuture<'_, (Exit, Captured)> {
+    let usage = |error: clap::Error| CommandError::usage(error.to_string());
+    let running = async move {
+        let matches = Cli::command().try_get_matches_from(line.split(' '));
+        let matches = matches.map_err(usage)?;
+        let cli = Cli::from_arg_matches(&matches).map_err(usage)?;
+        let Command::Cluster(args::ClusterCommand::Restore(args)) = cli.command else {
+            return Err(CommandError::usage("the command is no restore"));
+        };
+        let options = args::options(matches.subcommand_matches("cluster"));
+        Box::pin(commands::cluster::restore_from(
+            Some(archive),
+            &args,
+            &options,
+            &cli.global,
+        ))
+        .await
+    };
+    Box::pin(capture(async { running.await.unwrap_or_else(report) }))
+}
+
+/// The backup that `qute archive` stores with each round. The simulation uses it.
+#[doc(hidden)]
+pub async fn backup_bytes(client: qute_client::Client) -> Result<Vec<u8>, String> {
+    commands::cluster::backup_bytes(&client, false).await
+}
+
 fn report(failure: CommandError) -> Exit {
     output::say_styled(failure.told(terminal::Painter::stderr()));
     failure.exit
@@ -159,7 +192,9 @@ fn run(cli: Cli, matches: &clap::ArgMatches) -> Result<Exit, CommandError> {
                 // A worker goes on after failures, so only the client's warnings tell of them.
                 Command::Work(_) => "warn",
                 // All else that the client has to say it says in its errors.
-                _ => "off,qute_client::produce::delay=warn,qute_client::fetch::order=warn",
+                _ => {
+                    "off,qute_client::produce::delay=warn,qute_client::fetch::order=warn,qute_archive::history=warn"
+                }
             };
             logging::start(cli.global.verbose, quiet);
             if args::allows_unready(matches) {

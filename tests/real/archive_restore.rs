@@ -274,6 +274,8 @@ fn restore_without_rights_names_what_fails_and_is_completed_with_them() -> Resul
         "produce t",
         "topic trim t --before 2",
         "consume t -g g -n 1",
+        "work t -q q -e -- true",
+        "group reset q --to 3 --execute",
         &format!("archive t --end --to {dir}"),
         "topic delete t",
         "acl add ops all cluster",
@@ -287,9 +289,79 @@ fn restore_without_rights_names_what_fails_and_is_completed_with_them() -> Resul
     restore()?.expect(1)?.says("can't restore topic t")?;
     ok("acl remove ops delete topic:t --deny")?;
     restore()?.expect(1)?.says("can't restore group g")?;
+    let is_unfinished = || {
+        anyhow::Ok(
+            ok("topic config t retention_ms --output json")?
+                .text()
+                .contains("3153600000001"),
+        )
+    };
+    ensure!(is_unfinished()?);
+    // These programs start too early, and pass the unfinished record.
+    ok("consume t -g g -o end -e")?;
+    ok("work t -q q -o end -e -- true")?;
     ok("acl add ops all group:*")?;
     restore()?.ok()?;
+    ensure!(!is_unfinished()?);
+    ok("work t -q q -e -- true")?.says("1 record done")?;
     ensure!(ok("consume t -o start -e -f %o%v")?.text() == "2a3b");
     ensure!(ok("consume t -g g -e -f %o%v")?.text() == "3b");
     cluster.stop()
+}
+
+#[test]
+fn s25_restore_below_level_4_skips_nothing_and_names_what_needs_that_level() -> Result<()> {
+    let (old, mut new) = (Cluster::start(&bins(), 1)?, Cluster::prepare(&bins(), 1)?);
+    new.node(0)?.set_wrap(&["env", "TEST_QUTE_FEATURE_LEVEL=3"]);
+    new.start_all()?;
+    let dir = old.dir().join("archive").display().to_string();
+    let ok = |cluster: &Cluster, line: &str| qute(cluster, line).run_with(b"a\nb\n")?.ok();
+    for line in [
+        "topic create held --partitions 1 --config retention_groups=qute-archive",
+        "topic create t --partitions 1 --config retention_ms=-1",
+        "produce held",
+        "produce t",
+        "produce t",
+        "topic trim t --before 2",
+        "consume held -g g -n 1",
+        "consume t -g g -n 1",
+        "work t -q q -e -- true",
+        "group reset q --to 3 --execute",
+        "topic add-partitions t 2",
+        "produce t -p 1",
+        &format!("archive held t --end --to {dir}"),
+    ] {
+        ok(&old, line)?;
+    }
+    let restore = format!("cluster restore --archive {dir} --output raw");
+    let first = qute(&new, &restore).run()?.expect(1)?;
+    let notes = first
+        .says("can't restore topic held;")?
+        .says("t has grown without barriers")?
+        .text();
+    for note in [
+        "`retention_groups` needs feature level 4",
+        "a queue gets only its offsets",
+    ] {
+        ensure!(notes.contains(note), "{notes}");
+    }
+    let read = ok(&new, r"consume t -g g -e -f %p@%o%v\n")?.text();
+    ensure!(
+        BTreeSet::from_iter(read.lines()) == ["0@3b", "1@0a", "1@1b"].into(),
+        "{read}"
+    );
+    ok(&new, "work t -q q -e -- true")?.says("3 records done")?;
+
+    new.stop_all()?;
+    new.node(0)?.set_wrap(&[]);
+    new.start_all()?;
+    wait::until_true("feature level 4", wait::LONG, || {
+        ok(&new, "cluster finalize")?;
+        Ok(ok(&new, "cluster info --allow-unready --output json")?.json()?["feature_level"] == 4)
+    })?;
+    ok(&new, &restore)?;
+    ensure!(ok(&new, "consume held -g g -e")?.text() == "b\n");
+    ensure!(ok(&new, "consume t -g g -e")?.text().is_empty());
+    old.stop()?;
+    new.stop()
 }

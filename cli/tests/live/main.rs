@@ -22,6 +22,7 @@ mod topic;
 mod work;
 mod work_endings;
 
+use std::path::Path;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
@@ -127,6 +128,22 @@ async fn run_with(cluster: &Cluster, args: &[&str], input: &[u8]) -> Output {
 /// Runs a command without input.
 async fn run(cluster: &Cluster, args: &[&str]) -> Output {
     run_with(cluster, args, b"").await
+}
+
+/// Runs a script of `examples/`, which has to succeed.
+async fn example(name: &str, args: &[String]) -> Output {
+    let programs = Path::new(env!("CARGO_BIN_EXE_qute")).parent().unwrap();
+    let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap());
+    let script = Command::new(format!("{}/../examples/{name}", env!("CARGO_MANIFEST_DIR")))
+        .args(args)
+        .env("PATH", path)
+        .env("QUTE_CONTEXTS", "/nowhere/contexts.toml")
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn();
+    finish(script.unwrap()).await.expect(0)
 }
 
 /// Runs a command again and again until it prints JSON that is as expected.

@@ -7,7 +7,7 @@ use qute_testkit::Cluster;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::{Output, one, run_with};
+use crate::{Output, example, one, run_with};
 
 const RESTORE: &str = "cluster restore --archive DIR/archive --output raw";
 const RESTORE_FILE: &str = "cluster restore DIR/backup --archive DIR/archive --output raw";
@@ -329,6 +329,57 @@ async fn gap_is_named_and_an_earlier_topic_of_the_name_needs_its_id() {
     site.ok("topic delete t").await;
     site.ok(&earlier).await.says("were never archived");
     site.assert_reads("t -g g", 5..8).await;
+}
+
+#[tokio::test]
+async fn lost_first_object_stops_a_position_and_is_named_to_all_others() {
+    let site = Site::with_topics(&["t"]).await;
+    for start in [0, 2] {
+        site.produce("t", start..start + 2).await;
+        site.archive("t").await;
+    }
+    site.ok("consume t -g g -n 1").await;
+    site.ok("topic trim t --before end").await;
+    let object = site.object("t", 0).await;
+    std::fs::remove_file(&object).unwrap();
+    let named = format!("{} is missing: the offsets 0 to 1", object.display());
+    let consume = async |flags: &str| {
+        site.call(&format!("consume t -e --archive DIR/archive {flags}"), "")
+            .await
+    };
+    for position in ["-o 0", "-g g"] {
+        assert_eq!(consume(position).await.expect(1).says(&named).text(), "");
+    }
+    assert_eq!(site.backup().await["groups"]["g"]["t"]["0"], 1);
+    site.ok("group reset g --to forget --execute").await;
+    for beginning in ["-o start", "-o @-1h", "-g g"] {
+        assert_eq!(
+            consume(beginning).await.expect(0).says(&named).text(),
+            lines(2..4)
+        );
+    }
+    for later in ["-o 2", "-o @-0s"] {
+        assert!(!consume(later).await.expect(0).err.contains("missing"));
+    }
+    site.ok("archive --verify --to DIR/archive --allow-expired")
+        .await
+        .says(&named);
+    site.archive("t").await;
+    site.ok("topic delete t").await;
+    site.ok(RESTORE).await.says(&named);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn group_of_the_example_goes_on_in_the_restored_cluster() {
+    let (site, new) = tokio::join!(Site::with_topics(&[]), one());
+    let dir = site.dir.path().display().to_string();
+    let printed = example(
+        "restore.sh",
+        &[site.cluster.bootstrap(), new.bootstrap(), dir],
+    )
+    .await;
+    let expected = String::from_iter((50..100).map(|it| format!("{it} {}\n", it + 1)));
+    assert_eq!(printed.text(), expected);
 }
 
 #[tokio::test]

@@ -321,6 +321,12 @@ impl Objects {
         self.archive.missing(&self.path(name), &meaning)
     }
 
+    /// As [`Self::hole`] for the oldest objects, which a lifecycle rule may have deleted.
+    pub(crate) fn lost_beginning(&self, name: u64, end: u64) -> Error {
+        let meaning = format!("the offsets {name} to {} have expired or are lost", end - 1);
+        self.archive.missing(&self.path(name), &meaning)
+    }
+
     fn check_place(&self, name: u64, header: Header) -> Result<Header, Fault> {
         if (header.partition, header.name) == (self.partition, name) {
             return Ok(header);

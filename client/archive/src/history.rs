@@ -4,7 +4,7 @@
 //!
 //! | where | cause | result |
 //! | --- | --- | --- |
-//! | before the first object | expiry | the next records |
+//! | before the first object | expiry or loss, which look alike | for a consumer at such an offset an error, otherwise a warning and the next records |
 //! | between an object's name and its first record | the log had lost them before they were archived | the next records |
 //! | after an object, below a later one or the described end | an object is lost | an error that names it |
 
@@ -15,8 +15,8 @@ use qute_client::archive::{ArchiveFuture, ArchiveReader, ArchivedBatch};
 use qute_client::raw::Batch;
 
 use crate::catalog::{Objects, TOPICS, directory};
-use crate::error::Result;
-use crate::format::{Fault, Header};
+use crate::error::{Error, Result};
+use crate::format::{Fault, HEADER_BYTES, Header};
 use crate::store::Archive;
 
 /// The rest of one object.
@@ -32,6 +32,13 @@ pub struct Chunk {
 struct Span {
     objects: Objects,
     offsets: Range<u64>,
+}
+
+/// What a read does at an offset below the first object.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum BelowFirst {
+    Pass,
+    Fail,
 }
 
 /// The archived records of a partition.
@@ -107,12 +114,36 @@ impl History {
     }
 
     /// The first records at this offset or above. `None` at the end of the archive.
-    pub async fn read(&self, mut offset: u64) -> Result<Option<Chunk>> {
+    pub async fn read(&self, offset: u64) -> Result<Option<Chunk>> {
+        self.read_from(offset, BelowFirst::Pass).await
+    }
+
+    /// Names the first object and the absent offsets, if that object has expired or is lost.
+    pub(crate) async fn lost_beginning(&self) -> Result<Option<Error>> {
+        if self.has_first_object().await? {
+            return Ok(None);
+        }
+        // Before the listing, so that an object that is created meanwhile does not count as lost.
+        let described = self.described_end().await?;
+        let end = self.names().await?.first().copied().unwrap_or(described);
+        Ok((end > 0).then(|| self.span(0).objects.lost_beginning(0, end)))
+    }
+
+    async fn has_first_object(&self) -> Result<bool> {
+        let objects = &self.span(0).objects;
+        let start = objects
+            .archive
+            .get_start(&objects.path(0), HEADER_BYTES as u64)
+            .await?;
+        Ok(start.is_some())
+    }
+
+    async fn read_from(&self, mut offset: u64, below: BelowFirst) -> Result<Option<Chunk>> {
         loop {
             let (header, mut batches) = match self.span(offset).objects.read(offset).await? {
                 Some(object) => object,
                 None => {
-                    let Some(name) = self.find(offset).await? else {
+                    let Some(name) = self.find(offset, below).await? else {
                         return Ok(None);
                     };
                     let objects = &self.span(name).objects;
@@ -173,18 +204,27 @@ impl History {
     }
 
     /// The name of the object that accounts for the offset, or of the first one if that is higher.
-    async fn find(&self, offset: u64) -> Result<Option<u64>> {
+    async fn find(&self, offset: u64, below: BelowFirst) -> Result<Option<u64>> {
         let names = self.names().await?;
         let (lower, higher) = names.split_at(names.partition_point(|it| *it <= offset));
+        let reached = || async {
+            match higher.first() {
+                Some(next) => Ok(*next),
+                None => self.described_end().await,
+            }
+        };
         let Some(&name) = lower.last() else {
+            if below == BelowFirst::Fail
+                && let end = reached().await?
+                && offset < end
+            {
+                return Err(self.span(0).objects.lost_beginning(0, end));
+            }
             return Ok(higher.first().copied());
         };
         let mut header = self.header(name).await?;
         while header.end <= offset {
-            let reached = match higher.first() {
-                Some(next) => *next,
-                None => self.described_end().await?,
-            };
+            let reached = reached().await?;
             // An archiver may have created it since the listing.
             let objects = &self.span(header.end).objects;
             header = match objects.header(header.end).await? {
@@ -258,7 +298,7 @@ impl ArchiveReader for Archive {
         Box::pin(async move {
             let history = self.history(topic, topic_id, partition).await?;
             let batches = history
-                .read(offset)
+                .read_from(offset, BelowFirst::Fail)
                 .await?
                 .map_or_else(Vec::new, |it| it.batches);
             let archived = batches.iter().map(|it| ArchivedBatch {
@@ -280,7 +320,14 @@ impl ArchiveReader for Archive {
         Box::pin(async move {
             let _permit = self.searches.acquire().await?;
             let history = self.history(topic, topic_id, partition).await?;
-            Ok(history.offset_at(time_ms).await?)
+            let found = history.offset_at(time_ms).await?;
+            // The absent records are all too old only if a present one is.
+            if let Some(lost) = history.lost_beginning().await?
+                && (time_ms == 0 || !history.offset_at(0).await.is_ok_and(|first| first != found))
+            {
+                tracing::warn!("{lost}");
+            }
+            Ok(found)
         })
     }
 }

@@ -186,7 +186,9 @@ async fn verify_partition(
     let names = objects.names().await?;
     let start = names.first().copied().unwrap_or(known.end);
     if known.start < start {
-        found.expired.push(objects.hole(known.start, start));
+        found
+            .expired
+            .push(objects.lost_beginning(known.start, start));
     }
     let mut partition = VerifiedPartition {
         topic: topic.to_owned(),

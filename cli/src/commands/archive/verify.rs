@@ -82,7 +82,11 @@ pub(super) async fn run(
         .await?;
     drop(progress);
     let mut problems = Vec::from_iter(found.problems.iter().map(ToString::to_string));
-    if !args.allow_expired {
+    if args.allow_expired {
+        for expired in &found.expired {
+            super::warn(&expired.to_string());
+        }
+    } else {
         problems.extend(
             found
                 .expired

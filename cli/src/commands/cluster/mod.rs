@@ -17,7 +17,7 @@ use crate::progress::waiting;
 use crate::target::Target;
 use crate::text::counted;
 pub(crate) use backup::{backup_bytes, hidden_warnings};
-pub(crate) use restore::run as restore;
+pub(crate) use restore::{run as restore, run_from as restore_from};
 
 /// Brokers that were started a moment ago may not listen yet.
 const STARTING: Duration = Duration::from_secs(1);

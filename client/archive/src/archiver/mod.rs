@@ -21,6 +21,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use qute_client::Client;
+use tokio::sync::Semaphore;
 
 use crate::error::Result;
 use crate::store::Archive;
@@ -70,6 +71,8 @@ pub struct Archiver {
     warn: OfText<()>,
     warned: Mutex<BTreeSet<String>>,
     status: Mutex<Status>,
+    /// One partition is read at a time. Concurrent reads end together, and the store would be idle until then.
+    reading: Semaphore,
 }
 
 impl Archiver {
@@ -92,6 +95,7 @@ impl Archiver {
             warn: Box::new(|warning| tracing::warn!("{warning}")),
             warned: Mutex::default(),
             status: Mutex::default(),
+            reading: Semaphore::new(1),
         }
     }
 

@@ -4,19 +4,24 @@
 //! creates it, and the others go on from the end in its header. That is also all that a lost answer or a restart needs.
 
 use std::ops::Range;
+use std::time::Duration;
 
 use qute_client::raw;
+use tokio::time::timeout;
 
 use super::Archiver;
 use crate::catalog::Objects;
 use crate::error::{Error, ErrorKind, Result};
 use crate::format::{Fingerprint, Header, ObjectBuilder};
 
+/// How long a slow leader can hold up the read of another partition.
+const READ_WAIT_MAX: Duration = Duration::from_millis(250);
+
 pub(super) struct Partition {
     topic: String,
     log: raw::Partition,
     objects: Objects,
-    /// The name of the first object: 0, or the end of the topic's origin.
+    /// The name of the first object: 0, or the end of the topic's origin or of the objects that are gone.
     start: u64,
     /// The last object that is known.
     last: Option<Header>,
@@ -147,7 +152,11 @@ impl Partition {
     }
 
     /// Returns the offsets that the archive loses by going on.
-    async fn check_bounds(&self, archiver: &Archiver, bounds: &Range<u64>) -> Result<Range<u64>> {
+    async fn check_bounds(
+        &mut self,
+        archiver: &Archiver,
+        bounds: &Range<u64>,
+    ) -> Result<Range<u64>> {
         let mut archived = self.end();
         if bounds.end < archived {
             return Err(self.diverged(
@@ -165,6 +174,10 @@ impl Partition {
                 .description(&self.topic, place.topic)
                 .await?;
             archived = archived.max(description.map_or(0, |it| it.end(place.partition)));
+            // Objects that cannot be written again keep their names, so that readers see the loss.
+            if archived <= bounds.start {
+                self.start = archived;
+            }
         }
         // An archive can begin anywhere, but a table needs all records.
         if archived >= bounds.start || (archived == 0 && !self.is_compacted) {
@@ -198,6 +211,7 @@ impl Partition {
         if offsets.is_empty() {
             return Ok(object);
         }
+        let _reading = timeout(READ_WAIT_MAX, archiver.reading.acquire()).await;
         let mut reader = self.log.read(offsets, credit).await?;
         while let Some(mut batches) = reader.next().await? {
             if let Some(header) = known.take() {

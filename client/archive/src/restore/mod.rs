@@ -179,6 +179,11 @@ impl Restore {
         self.snapshots.values().any(Option::is_none)
     }
 
+    /// Names the first object of each partition where that has expired or is lost.
+    pub fn lost_beginnings(&self) -> impl Iterator<Item = &Error> {
+        self.sources.iter().flat_map(|it| &it.lost_beginning)
+    }
+
     /// The settings that the topic gets: at first, those of the archive.
     pub fn settings(&mut self) -> &mut BTreeMap<String, String> {
         &mut self.description.settings

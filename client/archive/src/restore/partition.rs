@@ -26,6 +26,7 @@ const APPEND_BATCHES: usize = 4096;
 pub(super) struct Source {
     pub(super) history: History,
     pub(super) extent: Extent,
+    pub(super) lost_beginning: Option<Error>,
 }
 
 impl Source {
@@ -38,7 +39,11 @@ impl Source {
             recent_from: start,
             gap: None,
         };
-        Ok(Self { history, extent })
+        Ok(Self {
+            history,
+            extent,
+            lost_beginning: None,
+        })
     }
 
     /// `end` is the one that an earlier run has fixed.
@@ -63,6 +68,7 @@ impl Source {
             .rfind(|it| it.start < end);
         let offsets = gap.as_ref().map_or(start, |it| it.end.min(end))..end;
         Ok(Self {
+            lost_beginning: history.lost_beginning().await?,
             history,
             extent: Extent {
                 offsets,

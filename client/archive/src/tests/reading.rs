@@ -1,4 +1,5 @@
 use qute_client::TopicSpec;
+use qute_client::archive::ArchiveReader as _;
 
 use super::*;
 use crate::Origin;
@@ -105,6 +106,23 @@ async fn expiry_keeps_the_end_and_an_empty_place_is_no_archive() {
         assert_eq!(world.read(0, 0).await.unwrap(), Vec::from_iter(name + 2..4));
         let found = world.archive.verify(&[], |_, _| ()).await.unwrap();
         assert_eq!((found.problems.len(), found.expired.len()), (0, 1));
+        let named = format!(
+            "{} is missing: the offsets 0 to {}",
+            world.path(0),
+            name + 1
+        );
+        assert_error(
+            &history.lost_beginning().await.unwrap().unwrap(),
+            ErrorKind::Missing,
+            &named,
+        );
+        for offset in 0..5 {
+            let read = world.archive.read(TOPIC, world.id(), 0, offset).await;
+            assert_eq!(
+                read.err().map(|it| it.to_string().contains(&named)),
+                (offset < name + 2).then_some(true)
+            );
+        }
     }
     world.take(&"qute-archive".into()).await;
     assert_error(
@@ -115,7 +133,10 @@ async fn expiry_keeps_the_end_and_an_empty_place_is_no_archive() {
     world.write(0, 1);
     world.trim(4).await;
     to_end(&world.archiver()).await.unwrap();
-    world.assert_has(4..6).await;
+    assert_eq!(world.read(0, 0).await.unwrap(), [4, 5]);
+    let found = world.archive.verify(&[], |_, _| ()).await.unwrap();
+    assert_eq!((found.problems.len(), found.partitions[0].records), (0, 2));
+    assert_error(&found.expired[0], ErrorKind::Missing, world.path(0));
 }
 
 #[tokio::test(start_paused = true)]

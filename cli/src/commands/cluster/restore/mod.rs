@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::Path;
 
+use qute_archive::Archive;
 use qute_client::{Client, TopicDescription, TopicId};
 use qute_proto::topic::COMPACT_GROUP;
 use serde::Serialize;
@@ -116,7 +117,15 @@ pub(crate) async fn run(
     options: &RestoreOptions,
     global: &Global,
 ) -> Result<Exit, CommandError> {
-    let archive = options.source.open()?;
+    run_from(options.source.open()?, args, options, global).await
+}
+
+pub(crate) async fn run_from(
+    archive: Option<Archive>,
+    args: &Restore,
+    options: &RestoreOptions,
+    global: &Global,
+) -> Result<Exit, CommandError> {
     let (client, mut backup) = match (&archive, args.file.as_os_str().is_empty()) {
         (None, true) => return Err(CommandError::usage("the name of the file is empty")),
         (Some(archive), true) => {
@@ -169,7 +178,7 @@ pub(crate) async fn run(
     }
     let groups = groups::restore(&client, &backup, &rules).await?;
     for topic in loaded {
-        items.push(topic.finish().await);
+        items.push(topic.finish(&backup, &groups).await);
     }
     items.sort_by(|a, b| a.name.cmp(&b.name));
     items.extend(groups);

@@ -22,10 +22,24 @@ pub(super) struct Loaded {
 }
 
 impl Loaded {
-    pub(super) async fn finish(mut self) -> RestoredItem {
-        if let Some(restore) = &self.restore
-            && let Err(error) = restore.finish().await
-        {
+    /// After the failure of one of its groups, it stays unfinished: age deletes nothing, and the next run replaces the
+    /// positions that the group has got meanwhile.
+    pub(super) async fn finish(
+        mut self,
+        backup: &ClusterBackup,
+        groups: &[RestoredItem],
+    ) -> RestoredItem {
+        let Some(restore) = &self.restore else {
+            return self.item;
+        };
+        let readers = positions::readers(backup, &self.item.name);
+        let mut failed = groups.iter().filter(|it| it.action == RestoreAction::Fail);
+        if let Some(group) = failed.find(|it| readers.contains(&it.name.as_str())) {
+            self.item.notes.push(format!(
+                "unfinished until group {} is restored: repeat the command before programs start",
+                group.name
+            ));
+        } else if let Err(error) = restore.finish().await {
             self.item.action = RestoreAction::Fail;
             self.item.notes.push(error.to_string());
         }
@@ -185,6 +199,7 @@ impl Loading<'_> {
                 vec!["restored before; to load other records, delete it first".to_owned()],
             ));
         }
+        restore.lost_beginnings().for_each(warn);
         self.warn_of_lost_beginnings(name, &extents);
         self.warn_of_losses(name, &extents, restore.settings(), &unfinished);
         if restore.lacks_keys() {
@@ -260,8 +275,7 @@ impl Loading<'_> {
                 && log.start < extent.archived_from
             {
                 warn(format_args!(
-                    "the archive lacks the offsets {} to {} of {name}/{partition}, which were not deleted at the backup; \
-                     `qute archive --verify` names missing objects",
+                    "the archive lacks the offsets {} to {} of {name}/{partition}, which were not deleted at the backup",
                     log.start,
                     extent.archived_from - 1
                 ));
