@@ -142,3 +142,63 @@ fn s24_lost_broker_that_returns_is_refused() -> Result<()> {
     cluster.node(1)?.kill()?;
     cluster.stop()
 }
+
+#[test]
+fn s24_mirror_copies_the_records_at_reused_offsets_and_a_failover_passes_no_lost_one() -> Result<()>
+{
+    let (mut source, copy) = (Cluster::start(&bins(), 3)?, Cluster::start(&bins(), 1)?);
+    let ok = |cluster: &Cluster, line: &str, input: &str| {
+        let command = cluster.qute(line.split(' ')).limit(wait::LONG);
+        command.run_with(input.as_bytes())?.ok()
+    };
+    let mirror = format!("mirror t short -e -g m --to {}", copy.bootstrap());
+    let write = |source: &Cluster, input| {
+        ok(source, "produce t", input)?;
+        ok(source, "produce short", input)?;
+        ok(source, &mirror, "")
+    };
+    source.create_topic("t", 1, 3)?;
+    source.create_topic("short", 1, 3)?;
+    write(&source, "a\nb\nc\n")?;
+    wait::until_true("all records on the survivor", wait::LONG, || {
+        source.node(0)?.terminate()?;
+        let (_, said) = recover(&source, &["--unsafe", "--lost", "b1,b2"])?;
+        let has_all = |name: &&str| {
+            said.lines()
+                .any(|it| it.starts_with(name) && it.ends_with("offset 3"))
+        };
+        let is_whole = ["t/0", "short/0"].iter().all(has_all);
+        if !is_whole {
+            start(&mut source, 0..1)?;
+        }
+        Ok(is_whole)
+    })?;
+    write(&source, "L\nM\n")?;
+    source.node(1)?.kill()?;
+    source.node(2)?.kill()?;
+    let (code, said) = recover(&source, &["--unsafe", "--lost", "b1,b2", "--execute"])?;
+    ensure!(code == Some(0), "{said}");
+    start(&mut source, 0..1)?;
+
+    ok(&source, "produce t", "d\ne\nf\n")?;
+    // In a larger cluster, the last commit can outlive its records.
+    ok(
+        &source,
+        "group reset m --topic t --to 5 --execute --force",
+        "",
+    )?;
+    let first = ok(&source, &mirror, "")?;
+    ensure!(ok(&copy, "consume t -e -f %v", "")?.text() == "abcLMdef");
+    first
+        .says("t/0 differs from its copy from offset 3 on")?
+        .says("short/0 differs from its copy from offset 3 on")?;
+    ok(&source, "consume t -g g -e", "")?;
+    ok(&source, "produce short", "d\n")?;
+    ok(&source, "work short -q q -e -- true", "")?;
+    ensure!(!ok(&source, &mirror, "")?.stderr.contains("differs"));
+    ok(&copy, "failover --execute", "")?;
+    ensure!(ok(&copy, "consume t -g g -e -f %v", "")?.text() == "LMdef");
+    ok(&copy, "work short -q q -e -- grep -q [LM]", "")?.says("2 records done")?;
+    source.stop()?;
+    copy.stop()
+}

@@ -1,7 +1,6 @@
 //! `qute failover`. `tests/sim/src/copies.rs` kills mirrors.
 
 use std::ops::Range;
-use std::path::Path;
 
 use qute_client::group::{JobState, PartitionId, SavedJobs, SavedPartition, SavedQueue};
 
@@ -23,29 +22,8 @@ async fn group_of_the_example_goes_on_in_a_shifted_copy_and_is_not_rewound() {
         .await
         .expect(1)
         .says("no mirror has saved positions");
-    let programs = Path::new(env!("CARGO_BIN_EXE_qute"))
-        .parent()
-        .unwrap()
-        .display();
-    let example = Command::new(concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/../examples/failover.sh"
-    ))
-    .args([source.bootstrap(), copy.bootstrap()])
-    .env(
-        "PATH",
-        format!("{programs}:{}", std::env::var("PATH").unwrap()),
-    )
-    .env("QUTE_CONTEXTS", "/nowhere/contexts.toml")
-    .stdin(Stdio::null())
-    .stdout(Stdio::piped())
-    .stderr(Stdio::piped())
-    .kill_on_drop(true)
-    .spawn();
-    assert_eq!(
-        finish(example.unwrap()).await.expect(0).text(),
-        numbers(51..101)
-    );
+    let printed = example("failover.sh", &[source.bootstrap(), copy.bootstrap()]).await;
+    assert_eq!(printed.text(), numbers(51..101));
     source.stop().await;
 
     ok(&copy, "failover --execute")
@@ -197,6 +175,42 @@ async fn position_passes_repeats_but_no_foreign_record_and_none_of_an_earlier_to
     ok(&cluster, "failover")
         .await
         .says("can lack 1 record that g had not finished");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn short_lived_mirror_prunes_only_the_runs_whose_records_are_all_deleted() {
+    let cluster = one().await;
+    let mirror = format!("mirror a -e --prefix dr. --to {}", cluster.bootstrap());
+    cluster.create_topic("a", 1).await.unwrap();
+    // The foreign records at 5 and 11 part the runs.
+    for first in [0, 5] {
+        feed(&cluster, "produce a", &numbers(first..first + 5))
+            .await
+            .expect(0);
+        ok(&cluster, &mirror).await;
+        feed(&cluster, "produce dr.a", "foreign").await.expect(0);
+    }
+    ok(&cluster, "consume a -g g -n 8").await;
+    ok(&cluster, "topic trim dr.a --before 7").await;
+    ok(&cluster, &mirror).await;
+    let state = ok(
+        &cluster,
+        "consume --regex ^qute-mirror -g all -e --output json",
+    )
+    .await
+    .json();
+    let records = state.as_array().unwrap().iter();
+    let removed =
+        Vec::from_iter(records.filter(|it| it["partition"] == 1 && it["value"].is_null()));
+    assert!(
+        matches!(removed[..], [it] if it["key"].as_str().unwrap().ends_with(",0]]")),
+        "{state}"
+    );
+    ok(&cluster, "failover --execute").await;
+    assert_eq!(
+        ok(&cluster, "consume dr.a -g g -e").await.text(),
+        "8\n9\nforeign\n"
+    );
 }
 
 /// The records are those of the first version of the format.

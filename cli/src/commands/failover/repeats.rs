@@ -1,12 +1,12 @@
 //! Tells the repeats that a mirror has left after a crash from records of other origin, by their time, key, value and headers.
 
 use std::collections::HashSet;
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::ops::{ControlFlow, Range};
 
 use qute_client::{Client, ConsumedRecord};
 
 use crate::commands::mirror::state::map::read_range;
+use crate::commands::mirror::state::runs::digest;
 use crate::exit::CommandError;
 
 /// A longer gap is not compared, which bounds the memory.
@@ -74,16 +74,4 @@ async fn is_repeat(
         }
     }
     Ok(false)
-}
-
-fn digest(record: &ConsumedRecord) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    (
-        record.timestamp_ms,
-        &record.key,
-        &record.value,
-        &record.headers,
-    )
-        .hash(&mut hasher);
-    hasher.finish()
 }

@@ -17,7 +17,7 @@ use super::acknowledge::{self, Sent};
 use super::originals::{self, Originals};
 use super::recorder::Recorder;
 use super::topics::Copies;
-use super::{Mirroring, at, groups, upkeep};
+use super::{Mirroring, at, divergence, groups, upkeep};
 use crate::commands::consume::source::start;
 use crate::connection::failure;
 use crate::exit::CommandError;
@@ -273,6 +273,7 @@ impl Attempt<'_> {
                     ));
                     self.copies.check_gap(&partition.topic).await?;
                 }
+                Event::OffsetReset { partition, to, .. } => self.check_end(&partition, to).await,
                 Event::Failed(_, error) if error.kind() == ErrorKind::Denied => {
                     return Err(of_source(&error));
                 }
@@ -296,6 +297,9 @@ impl Attempt<'_> {
         self.copies.prepare(partitions).await?;
         // The links are stored by now. So of two opposed mirrors that start together, one sees those of the other.
         self.check_originals().await?;
+        // An attempt can be shorter than the interval of the upkeep.
+        self.copies.prune_runs().await?;
+        divergence::repair(self, partitions, &consumer.control()).await?;
         for it in partitions {
             self.in_flight.borrow_mut().entry(it.clone()).or_default();
             if self.copies.name(it).is_none() {
@@ -304,6 +308,14 @@ impl Attempt<'_> {
             }
         }
         Ok(())
+    }
+
+    /// If a log has lost copied records, the next attempt finds out from where on.
+    async fn check_end(&self, place: &TopicPartition, end: u64) {
+        if !divergence::runs_from(self, place, end).await.is_empty() {
+            self.ended.set(Ended::Outdated);
+            self.stopped.cancel();
+        }
     }
 
     async fn lose(&self, partitions: &[TopicPartition]) {

@@ -12,6 +12,7 @@
 //! | --- | --- |
 //! | `copy.rs` | one consumer and one producer, until the end or a failure |
 //! | `acknowledge.rs` | the way back from tickets to acknowledgements |
+//! | `divergence.rs` | originals that have lost copied records |
 //! | `upkeep.rs` | what is done at intervals |
 //! | `originals.rs`, `loops.rs` | which topics of the source are copied |
 //! | `topics.rs`, `growth.rs` | the topics of the destination, and when they grow |
@@ -21,6 +22,7 @@
 
 mod acknowledge;
 mod copy;
+mod divergence;
 mod groups;
 mod growth;
 mod loops;

@@ -1,11 +1,13 @@
 //! The offsets that records have got in their copy. Pure.
 //!
 //! A run is stored before its records are committed in the source. Each offset of the original is in one run at most. So the
-//! gaps between runs hold repeats, records of other producers, and records whose offsets a forced recovery has used again.
+//! gaps between runs hold repeats, records of other producers, and records that the original has lost in a forced recovery.
 
 use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::ops::Range;
 
+use qute_client::ConsumedRecord;
 use serde::{Deserialize, Serialize};
 
 use super::map::Changes;
@@ -109,6 +111,30 @@ pub(crate) fn changes(
     removed
         .chain(all.iter().map(|it| ((pair.clone(), it.copy), Some(*it))))
         .collect()
+}
+
+/// Forgets the offsets of the original from this one on. The last run goes last, since it shows that a cut is due.
+pub(crate) fn cut(
+    entries: &BTreeMap<RunKey, Run>,
+    pair: &Pair,
+    offset: u64,
+) -> Changes<RunKey, Run> {
+    let runs = of_pair(entries, pair).into_iter();
+    runs.map(|it| ((pair.clone(), it.copy), it.within_original(0..offset)))
+        .collect()
+}
+
+/// Equal for a record and its copy.
+pub(crate) fn digest(record: &ConsumedRecord) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    (
+        record.timestamp_ms,
+        &record.key,
+        &record.value,
+        &record.headers,
+    )
+        .hash(&mut hasher);
+    hasher.finish()
 }
 
 fn with(mut runs: Vec<Run>, new: Run) -> Vec<Run> {
