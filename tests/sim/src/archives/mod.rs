@@ -1,7 +1,13 @@
 //! Two archivers work on a growing topic with a short retention, while they, the brokers and the store fail. A group that begins
-//! late reads from the archive into the log. Then all disks are lost, and a restore that is killed brings the topic back.
+//! late reads from the archive into the log. A queue and a table are archived, too. Then all disks are lost.
+//!
+//! This file has the life of the first cluster, and `successor.rs` that of the restored one.
 
+mod queue;
+mod restore;
 mod store;
+mod successor;
+mod table;
 mod verdict;
 
 use std::collections::BTreeMap;
@@ -11,15 +17,14 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use parking_lot::Mutex;
-use qute_archive::{Archive, Archiver, GROUP, Restore, Selection};
+use qute_archive::{Archive, Archiver, GROUP};
+use qute_cli::text::cluster_backup::ClusterBackup;
 use qute_client::{
-    Client, ConsumedRecord, Position, ProducerConfig, Record, TopicDescription, TopicId, TopicSpec,
-    raw,
+    Client, ConsumedRecord, ProducerConfig, Record, TopicChanges, TopicId, TopicSpec, raw,
 };
 use qute_env::random::rng;
-use qute_env::time::unix_ms;
 use rand::RngExt as _;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use crate::jobs::{insist, one_of, up_to};
 use crate::world::net::CallFault;
@@ -39,6 +44,8 @@ struct Run {
     written: Mutex<BTreeMap<Place, u64>>,
     /// By the group, in order.
     handled: Mutex<Vec<(Place, u64)>>,
+    jobs: queue::Jobs,
+    prices: table::Prices,
     programs: Mutex<Vec<Arc<Process>>>,
     counts: Mutex<BTreeMap<String, u64>>,
 }
@@ -50,6 +57,8 @@ pub(crate) async fn run(world: &Arc<World>) -> Result<BTreeMap<String, u64>> {
         store: Store::default(),
         written: Mutex::default(),
         handled: Mutex::default(),
+        jobs: queue::Jobs::default(),
+        prices: table::Prices::default(),
         programs: Mutex::default(),
         counts: Mutex::default(),
     });
@@ -64,7 +73,16 @@ pub(crate) async fn run(world: &Arc<World>) -> Result<BTreeMap<String, u64>> {
                 .config("segment_ms", "1000"),
         )
         .await?;
-    let began_ms = unix_ms();
+    queue::Jobs::create(&client).await?;
+    let needs_snapshot = run.prices.create(&client, run.sound_archive()).await?;
+    run.count("tables_from_snapshots", needs_snapshot.into());
+    let is_ahead = rng().random_ratio(1, 3);
+    run.count("backups_ahead", is_ahead.into());
+    let life = async {
+        run.live(&client, topic.id).await?;
+        run.prepare_loss(&client).await?;
+        run.leave_work_unfinished(&client, is_ahead).await
+    };
     let late_member = async {
         let has_deleted = async || Ok(logs(&client).await?.into_iter().find(|it| it.start > 0));
         until("retention deletes a record", WITHIN, has_deleted).await?;
@@ -75,21 +93,22 @@ pub(crate) async fn run(world: &Arc<World>) -> Result<BTreeMap<String, u64>> {
         tokio::try_join!(
             run.keep("archiver", Run::archiver),
             run.keep("archiver", Run::archiver),
+            run.keep("worker", Run::worker),
             late_member
         )
     };
     tokio::select! {
         biased;
         ended = programs => ended.map(drop)?,
-        lived = run.live(&client, topic.id) => lived?,
+        lived = Box::pin(life) => lived?,
     }
     run.programs.lock().iter().for_each(|it| it.kill());
+    let originals = insist(async || client.list_topics().await).await;
     run.cluster.machines.iter().for_each(|it| it.replace_disk());
     drop(client);
-    let since_ms = one_of([None, Some(rng().random_range(began_ms..unix_ms() + 5000))]);
     crate::rules::forget_cluster();
     run.cluster.start_all().await?;
-    run.come_back(&topic, since_ms).await?;
+    Box::pin(run.come_back(&originals, is_ahead)).await?;
     Ok(run.counts.lock().clone())
 }
 
@@ -142,14 +161,22 @@ impl Run {
 
     async fn archiver(self: Arc<Self>) -> Result<()> {
         let client = self.cluster.client().await?;
-        let archiver = Archiver::new(&client, self.faulty_archive(), [TOPIC]);
+        let archiver = Archiver::new(
+            &client,
+            self.faulty_archive(),
+            [TOPIC, queue::TOPIC, table::TOPIC],
+        );
         let archiver = archiver
             .every(Duration::from_secs(one_of([2, 5])))
             .object_bytes(one_of([200, 1 << 20]));
         Ok(archiver
-            .backup(move || backup(client.clone()))
+            .backup(move || qute_cli::backup_bytes(client.clone()))
             .run()
             .await?)
+    }
+
+    async fn worker(self: Arc<Self>) -> Result<()> {
+        self.jobs.work(&self.cluster.client().await?).await
     }
 
     async fn member(self: Arc<Self>) -> Result<()> {
@@ -178,7 +205,7 @@ impl Run {
         }
     }
 
-    /// The life of the first cluster.
+    /// Work amid faults, until all have caught up.
     async fn live(&self, client: &Client, id: TopicId) -> Result<()> {
         let grow = async {
             for partitions in [3, 5].into_iter().take(one_of([0, 1, 2])) {
@@ -189,6 +216,8 @@ impl Run {
         };
         tokio::try_join!(
             self.produce(client, 0..30),
+            self.jobs.produce(client, 12, 4000, 30_000),
+            self.prices.change(client, 8, 5000),
             self.cause_faults(7, 5000),
             grow
         )?;
@@ -197,7 +226,7 @@ impl Run {
             let all = Vec::from_iter(logs.iter().map(|it| 0..it.end));
             check_records(&self.written.lock(), &all, &self.handled.lock())?;
             ensure!(
-                self.archived(id).await? == all
+                self.archived(TOPIC, id).await? == all
                     && !self.sound_archive().backups().await?.is_empty(),
                 "the archive is behind"
             );
@@ -208,8 +237,53 @@ impl Run {
             WITHIN,
             caught_up,
         )
-        .await?;
-        self.produce(client, 30..38).await?;
+        .await
+    }
+
+    /// Ends retention, which would delete restored records before they are judged, and waits for a backup that says so.
+    async fn prepare_loss(&self, client: &Client) -> Result<()> {
+        let noted = async || self.jobs.note_states(client).await.map(Some);
+        until("the queue lists its jobs", WITHIN, noted).await?;
+        let changes = || TopicChanges::new().set("retention_ms", "-1");
+        insist(async || client.alter_topic(TOPIC, changes()).await).await;
+        let changed_ms = qute_env::time::unix_ms();
+        let is_saved = async || {
+            let backups = self.sound_archive().backups().await?;
+            Ok(backups
+                .iter()
+                .any(|it| it.time_ms > changed_ms)
+                .then_some(()))
+        };
+        until("a backup has the new setting", WITHIN, is_saved).await
+    }
+
+    /// `is_ahead`: the last backup is that of an archiver of the table alone, so it has positions beyond the archived ends.
+    async fn leave_work_unfinished(&self, client: &Client, is_ahead: bool) -> Result<()> {
+        let freeze = async |name: &str, is_frozen: bool| {
+            sleep(up_to(one_of([0, 3000]))).await;
+            for it in self.programs.lock().iter().filter(|it| it.name == name) {
+                it.set_frozen(is_frozen);
+            }
+            anyhow::Ok(())
+        };
+        tokio::try_join!(
+            self.produce(client, 30..38),
+            self.jobs.produce(client, 12, 1000, 35_000),
+            self.prices.change(client, 6, 2000),
+            freeze("archiver", is_ahead),
+            freeze("member", !is_ahead && rng().random_ratio(3, 4)),
+            freeze("worker", one_of([true, false])),
+        )?;
+        if is_ahead {
+            let (archiver, client) = (
+                Archiver::new(client, self.sound_archive(), [table::TOPIC]),
+                client.clone(),
+            );
+            archiver
+                .backup(move || qute_cli::backup_bytes(client.clone()))
+                .run_to_end()
+                .await?;
+        }
         check_order(&self.handled.lock())
     }
 
@@ -267,17 +341,17 @@ impl Run {
         Ok(())
     }
 
-    async fn archived(&self, id: TopicId) -> Result<Vec<Range<u64>>> {
+    async fn archived(&self, topic: &str, id: TopicId) -> Result<Vec<Range<u64>>> {
         let description = self
             .sound_archive()
-            .description(TOPIC, id)
+            .description(topic, id)
             .await?
             .context("no description")?;
         let mut ranges = Vec::new();
         for (partition, _) in (0..).zip(description.partitions) {
             ranges.push(
                 self.sound_archive()
-                    .history(TOPIC, id, partition)
+                    .history(topic, id, partition)
                     .await?
                     .range()
                     .await?,
@@ -286,127 +360,13 @@ impl Run {
         Ok(ranges)
     }
 
-    /// Its first run is killed after one of its appends.
-    async fn restore(self: Arc<Self>, id: TopicId, selection: Selection) -> Result<()> {
-        let (client, archive) = (self.cluster.client().await?, self.faulty_archive());
-        let mut restore = Restore::plan(&client, &archive, TOPIC, id, &selection).await?;
-        let progress = |_, _| {
-            if !self.counts.lock().contains_key("archives.restores_killed")
-                && rng().random_ratio(1, 4)
-            {
-                self.programs.lock().iter().for_each(|it| it.kill());
-            }
-        };
-        let topic = restore.load(&progress).await?;
-        ensure!(
-            restore.keeps_order(&topic),
-            "the barriers are lost: {topic:?}"
-        );
-        Ok(())
-    }
-
-    /// The life of the second cluster.
-    async fn come_back(
-        self: &Arc<Self>,
-        original: &TopicDescription,
-        since_ms: Option<u64>,
-    ) -> Result<()> {
-        let (archive, archived) = (self.sound_archive(), self.archived(original.id).await?);
-        let backup = archive
+    async fn last_backup(&self) -> Result<ClusterBackup> {
+        let archive = self.sound_archive();
+        let bytes = archive
             .backup(archive.backups().await?.last().context("no backup")?)
             .await?;
-        let selection = Selection {
-            since_ms,
-            keep_from: serde_json::from_slice(&backup)?,
-        };
-        let restoring = self.keep("restore", |run| run.restore(original.id, selection.clone()));
-        tokio::try_join!(restoring, self.cause_faults(3, 1500))?;
-
-        let client = self.cluster.client().await?;
-        let restored = logs(&client).await?;
-        ensure!(
-            restored.len() == archived.len(),
-            "{restored:?} is restored of {archived:?}"
-        );
-        for ((partition, log), archived) in (0..).zip(&restored).zip(&archived) {
-            let position = selection
-                .keep_from
-                .get(&partition)
-                .copied()
-                .unwrap_or(log.start);
-            let has_start = log.start <= position && (since_ms.is_some() || log.start == 0);
-            ensure!(
-                has_start && position <= log.end && log.end == archived.end,
-                "{log:?} is restored of {archived:?} for {selection:?}"
-            );
-            self.count("restored", log.end - log.start);
-        }
-        self.read(&client, None, &restored)
-            .await
-            .context("in the restored log")?;
-        let mut again = Restore::plan(&client, &archive, TOPIC, original.id, &selection).await?;
-        again
-            .load(&|records, _| assert_eq!(records, 0, "a repeat appends"))
-            .await?;
-        again.finish().await?;
-        ensure!(
-            client.describe_topic(TOPIC).await?.config == original.config,
-            "the settings differ"
-        );
-
-        // New records take the offsets of the lost ones, and continue the archive.
-        self.produce(&client, 40..42).await?;
-        Archiver::new(&client, archive.clone(), [TOPIC])
-            .run_to_end()
-            .await?;
-        let all = Vec::from_iter(logs(&client).await?.iter().map(|it| 0..it.end));
-        for (partition, log) in (0..).zip(&all) {
-            client.trim(TOPIC, partition, one_of([0, log.end])).await?;
-        }
-        let found = archive.verify(&[], |_, _| {}).await?;
-        ensure!(
-            found.problems.is_empty() && found.expired.is_empty(),
-            "{found:?}"
-        );
-        self.read(&client, Some(archive), &all)
-            .await
-            .context("through the origin")
+        Ok(serde_json::from_slice(&bytes)?)
     }
-
-    async fn read(
-        &self,
-        client: &Client,
-        archive: Option<Archive>,
-        offsets: &[Range<u64>],
-    ) -> Result<()> {
-        let reader = client
-            .consumer(TOPIC)
-            .start(Position::Start)
-            .until(Position::End);
-        let mut reader = archive
-            .into_iter()
-            .fold(reader, |it, archive| it.archive(archive))
-            .open()
-            .await?;
-        let mut read = Vec::new();
-        while let Some(record) = timeout(WITHIN, reader.next()).await? {
-            read.push(numbered(&*record?)?);
-        }
-        let repeats = check_records(&self.written.lock(), offsets, &read)?;
-        ensure!(repeats == 0, "{repeats} records come again");
-        check_order(&read)
-    }
-}
-
-/// The group's offsets by partition.
-async fn backup(client: Client) -> Result<Vec<u8>, String> {
-    let offsets = client
-        .groups()
-        .offsets(READERS)
-        .await
-        .map_err(|it| it.to_string())?;
-    let offsets = BTreeMap::from_iter(offsets.iter().map(|it| (it.partition.partition, it.offset)));
-    serde_json::to_vec(&offsets).map_err(|it| it.to_string())
 }
 
 async fn logs(client: &Client) -> qute_client::Result<Vec<Range<u64>>> {

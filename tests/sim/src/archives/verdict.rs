@@ -1,4 +1,4 @@
-//! Each record is at its offset wherever it is read, nothing is skipped, and keys keep their order. Pure.
+//! Each record is at its offset wherever it is read, nothing is skipped, keys keep their order, and a table has their last values. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -10,6 +10,15 @@ pub(super) const KEYS: u64 = 13;
 
 /// A partition and an offset.
 pub(super) type Place = (u32, u64);
+
+/// A key of a table, and its value unless it is deleted.
+pub(super) type Write = (u64, Option<u64>);
+
+/// Whether the offset is below the end of its partition.
+pub(super) fn is_below((partition, offset): Place, logs: &[Range<u64>]) -> bool {
+    logs.get(partition as usize)
+        .is_some_and(|it| offset < it.end)
+}
 
 /// A reader has got exactly the written records within these offsets, by partition. Returns how many came again.
 pub(super) fn check_records(
@@ -56,9 +65,36 @@ pub(super) fn check_order(read: &[(Place, u64)]) -> Result<()> {
     Ok(())
 }
 
+/// The table has each key's last write at its offset, unless that is a deletion.
+pub(super) fn check_table(
+    written: &BTreeMap<Place, Write>,
+    table: &BTreeMap<u64, (Place, u64)>,
+) -> Result<()> {
+    let mut expected = BTreeMap::new();
+    for (&place, &(key, value)) in written {
+        match value {
+            Some(value) => expected.insert(key, (place, value)),
+            None => expected.remove(&key),
+        };
+    }
+    ensure!(*table == expected, "it has {table:?}, not {expected:?}");
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn missing_stale_and_deleted_keys_are_found() {
+        let writes = [(1, Some(10)), (2, Some(20)), (1, Some(11)), (2, None)];
+        let written = (0..).map(|it| (0, it)).zip(writes).collect();
+        let [stale, deleted, last] = [(1, ((0, 0), 10)), (2, ((0, 1), 20)), (1, ((0, 2), 11))];
+        check_table(&written, &[last].into()).unwrap();
+        for table in [[].into(), [stale].into(), [last, deleted].into()] {
+            assert!(check_table(&written, &table).is_err(), "{table:?}");
+        }
+    }
 
     #[test]
     fn each_violation_is_found() {

@@ -1,0 +1,156 @@
+//! The life of the second cluster: it is restored, and the group, the queue, the table and the archive go on in it.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use anyhow::{Context as _, Result, ensure};
+use qute_archive::Archiver;
+use qute_client::{Client, ConsumerBuilder, Position, TopicDescription};
+use tokio::time::timeout;
+
+use super::verdict::{check_order, check_records};
+use super::{READERS, Run, TOPIC, WITHIN, logs, numbered, queue, table};
+use crate::jobs::{one_of, up_to};
+
+impl Run {
+    pub(super) async fn come_back(
+        &self,
+        originals: &[TopicDescription],
+        is_ahead: bool,
+    ) -> Result<()> {
+        let archived = async |name: &str| {
+            let original = originals.iter().find(|it| it.name == name);
+            self.archived(name, original.context("no topic")?.id).await
+        };
+        let (events, jobs, prices) = tokio::try_join!(
+            archived(TOPIC),
+            archived(queue::TOPIC),
+            archived(table::TOPIC)
+        )?;
+        let load = one_of([None, Some(up_to(one_of([2000, 60_000])))]);
+        let flags = load.map_or_else(String::new, |it| format!(" --load {}ms", it.as_millis()));
+        self.restore(&flags, is_ahead).await?;
+
+        let client = self.cluster.client().await?;
+        let restored = logs(&client).await?;
+        ensure!(
+            restored
+                .iter()
+                .map(|it| it.end)
+                .eq(events.iter().map(|it| it.end))
+                && (load.is_some() || restored.iter().all(|it| it.start == 0)),
+            "{restored:?} is restored of {events:?}"
+        );
+        self.count(
+            "restored",
+            restored.iter().map(|it| it.end - it.start).sum(),
+        );
+        for it in originals {
+            let config = client.describe_topic(&it.name).await?.config;
+            ensure!(
+                config == it.config,
+                "{} has the settings {config:?}",
+                it.name
+            );
+        }
+        self.restore_again(&flags).await?;
+        self.read(client.consumer(TOPIC), &restored)
+            .await
+            .context("in the restored log")?;
+
+        let (unfinished, delayed) = self.jobs.keep(&jobs);
+        self.count("unfinished_jobs", unfinished);
+        self.count("delayed_jobs", delayed);
+        tokio::try_join!(
+            async {
+                self.jobs
+                    .judge(&client)
+                    .await
+                    .context("in the restored queue")
+            },
+            async {
+                self.prices
+                    .judge(&client, &prices)
+                    .await
+                    .context("in the restored table")
+            },
+            async {
+                self.continue_group(&client, &restored, is_ahead)
+                    .await
+                    .context("in the restored group")?;
+                self.continue_archive(&client).await
+            },
+        )
+        .map(drop)
+    }
+
+    /// The group gets all from the backup's positions on, and the new records that take the offsets of lost ones.
+    async fn continue_group(
+        &self,
+        client: &Client,
+        restored: &[Range<u64>],
+        is_ahead: bool,
+    ) -> Result<()> {
+        let mut groups = self.last_backup().await?.groups;
+        let saved: BTreeMap<_, _> = groups
+            .remove(READERS)
+            .and_then(|mut it| it.remove(TOPIC))
+            .unwrap_or_default();
+        self.produce(client, 40..42).await?;
+        let mut unread = logs(client).await?;
+        for ((partition, log), unread) in (0..).zip(restored).zip(&mut unread) {
+            let position = saved.get(&partition).copied().unwrap_or(log.start);
+            ensure!(
+                log.start <= position && (is_ahead || position <= log.end),
+                "partition {partition} has {log:?} for the position {position}"
+            );
+            // The first cluster's group has left no holes.
+            ensure!(
+                position == 0
+                    || self
+                        .handled
+                        .lock()
+                        .iter()
+                        .any(|it| it.0 == (partition, position - 1)),
+                "the position {position} in partition {partition} passes unhandled records"
+            );
+            unread.start = position.min(log.end);
+            self.count("unread_records", log.end - unread.start);
+            self.count("positions_beyond_the_end", (position > log.end).into());
+        }
+        self.read(client.consumer(TOPIC).group(READERS), &unread)
+            .await
+    }
+
+    async fn continue_archive(&self, client: &Client) -> Result<()> {
+        let archive = self.sound_archive();
+        Archiver::new(client, archive.clone(), [TOPIC])
+            .run_to_end()
+            .await?;
+        let all = Vec::from_iter(logs(client).await?.iter().map(|it| 0..it.end));
+        for (partition, log) in (0..).zip(&all) {
+            client.trim(TOPIC, partition, one_of([0, log.end])).await?;
+        }
+        let found = archive.verify(&[], |_, _| {}).await?;
+        ensure!(
+            found.problems.is_empty() && found.expired.is_empty(),
+            "{found:?}"
+        );
+        self.read(client.consumer(TOPIC).archive(archive), &all)
+            .await
+            .context("through the origin")
+    }
+
+    async fn read(&self, reader: ConsumerBuilder, offsets: &[Range<u64>]) -> Result<()> {
+        let reader = reader.start(Position::Start).until(Position::End);
+        let (mut reader, mut read) = (reader.open().await?, Vec::new());
+        while let Some(record) = timeout(WITHIN, reader.next()).await? {
+            let record = record?;
+            read.push(numbered(&record)?);
+            record.ack();
+        }
+        let repeats = check_records(&self.written.lock(), offsets, &read)?;
+        ensure!(repeats == 0, "{repeats} records come again");
+        check_order(&read)
+    }
+}
