@@ -98,6 +98,7 @@ impl Topic {
         if self.stored.is_none() {
             self.stored = archive.numbered_description(self.name(), id).await?;
         }
+        self.confirm_settings(archiver).await?;
         while let Some(description) = self.changed_description(cluster_id(archiver)?) {
             let number = self
                 .stored
@@ -109,6 +110,21 @@ impl Topic {
             } else {
                 let other = archive.json(&path).await?;
                 self.stored = Some((number, other.ok_or_else(|| archive.being_uploaded(&path))?));
+                self.confirm_settings(archiver).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Stored settings that differ can be newer: another archiver may have listed the topic since this pass began.
+    async fn confirm_settings(&mut self, archiver: &Archiver) -> Result<()> {
+        let stored = self.stored.as_ref();
+        if stored.is_some_and(|(_, it)| it.settings != self.listed.config) {
+            // The list is then no older than what the controller has said.
+            raw::Topic::open(&archiver.client, self.name()).await?;
+            let listed = archiver.client.list_topics().await?;
+            if let Some(topic) = listed.into_iter().find(|it| it.id == self.listed.id) {
+                self.listed.config = topic.config;
             }
         }
         Ok(())
@@ -131,7 +147,7 @@ impl Topic {
                 source: source.map(|it| it.partition),
                 barrier: match source.map(|it| it.barrier) {
                     Some(Barrier::At(offset)) => Some(offset),
-                    _ => None,
+                    _ => stored.and_then(|it| it.partitions.get(number as usize)?.barrier),
                 },
                 end: end.max(stored.map_or(0, |it| it.end(number))),
             }

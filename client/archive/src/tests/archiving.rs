@@ -299,3 +299,21 @@ async fn backup_that_is_too_large_does_not_stop_the_records() {
     world.assert_warned("an archive takes at most");
     assert_eq!(archiver.status().backup_ms, None);
 }
+
+#[tokio::test(start_paused = true)]
+async fn slow_archiver_does_not_bring_back_the_settings_of_its_start() {
+    let world = World::archived(1).await;
+    world.set("retention_ms", "2000").await;
+    world.write(0, 1);
+    world.store.script.lock().put_delay = Duration::from_secs(10);
+    let slow = world.archiver();
+    let (slow, quick) = tokio::join!(to_end(&slow), async {
+        sleep(Duration::from_secs(1)).await;
+        world.store.script.lock().put_delay = Duration::ZERO;
+        world.set("retention_ms", "-1").await;
+        to_end(&world.archiver()).await
+    });
+    slow.and(quick).unwrap();
+    let description = world.archive.description(TOPIC, world.id()).await;
+    assert_eq!(description.unwrap().unwrap().settings["retention_ms"], "-1");
+}
