@@ -81,6 +81,7 @@ fn case(cluster: &Cluster, partitions: u32, input: &[u8], copies: usize) -> Resu
     let produce = run(r"produce t -K \t")?;
     let consume = read("")?;
     let archive = run("archive t --to archive --end")?;
+    let disk = write_objects(dir.path(), copies * input.len())?;
     run("topic trim t --before end")?;
     let read_archive = read("--archive archive")?;
     run("topic delete t")?;
@@ -100,9 +101,34 @@ fn case(cluster: &Cluster, partitions: u32, input: &[u8], copies: usize) -> Resu
         "produce": figures(&produce, &produce),
         "consume": figures(&consume, &consume),
         "archive": figures(&archive, &consume),
+        "disk": {"ratio": rounded(consume.seconds / disk.as_secs_f64())},
         "read_archive": figures(&read_archive, &consume),
         "restore": figures(&restore, &produce),
     }))
+}
+
+/// How long the disk alone needs for so many bytes, in files of an object's size with an fsync each.
+fn write_objects(dir: &Path, bytes: usize) -> Result<Duration> {
+    const THREADS: usize = 8;
+    let mut object = vec![0_u8; 16 << 20];
+    rand::fill(&mut object[..]);
+    let write = |thread: usize| -> std::io::Result<()> {
+        let share = bytes / THREADS;
+        for start in (0..share).step_by(object.len()) {
+            let mut file = File::create(dir.join(format!("disk-{thread}-{start}")))?;
+            file.write_all(&object[..object.len().min(share - start)])?;
+            file.sync_all()?;
+        }
+        Ok(())
+    };
+    let began = Instant::now();
+    std::thread::scope(|scope| {
+        let threads = Vec::from_iter((0..THREADS).map(|it| scope.spawn(move || write(it))));
+        for thread in threads {
+            thread.join().ok().context("a writer has panicked")??;
+        }
+        Ok(began.elapsed())
+    })
 }
 
 /// Runs `qute` in `dir`, between the files `input` and `output`.
