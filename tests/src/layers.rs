@@ -68,10 +68,11 @@ const CLIENT: Layers = &[
     &["client"],
     &["admin"],
     &["fetch", "member", "producer", "queue"],
-    &["raw", "transform"],
+    &["transform"],
     &["consumer"],
     &["table"],
     &["group"],
+    &["raw"],
     &["testing"],
     &["fuzz"],
 ];
