@@ -187,6 +187,13 @@ groups:
         annotations:
           summary: "The archiver {{ $labels.instance }} is down, or has not completed its last rounds."
           runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#qutearchivebehind'
+      - alert: QuteKafkaGatewayDown
+        expr: qute_kafka_ready == 0 or up{job="qute-kafka"} == 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "The Kafka gateway {{ $labels.instance }} is down, or not ready."
+          runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#qutekafkagatewaydown'
       - alert: QuteLagUnknown
         expr: qute_exporter_complete == 0
         for: 10m

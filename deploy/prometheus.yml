@@ -20,3 +20,5 @@ scrape_configs:
         labels: { cluster: prod }
   # For `qute archive --listen 127.0.0.1:7791`:
   # - { job_name: qute-archive, static_configs: [{ targets: ["127.0.0.1:7791"], labels: { cluster: prod } }] }
+  # For `qute kafka --http 127.0.0.1:7792`:
+  # - { job_name: qute-kafka, static_configs: [{ targets: ["127.0.0.1:7792"], labels: { cluster: prod } }] }

@@ -79,6 +79,11 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
             logging::start(global.verbose, "off");
             Ok(block_on(commands::archive::run(&command, &global)))
         }
+        None if let Some(args) = args::Kafka::read(&matches)? => {
+            let global = Global::from_arg_matches(&matches)?;
+            logging::start(global.verbose, "warn,qute_kafka=info");
+            Ok(block_on(commands::kafka::run(args, &global)))
+        }
         None if let Some(args) = args::Failover::read(&matches)? => {
             let global = Global::from_arg_matches(&matches)?;
             logging::start(global.verbose, "off");
@@ -227,7 +232,9 @@ async fn connected(
     // Signals end all other commands at once, which have nothing to finish.
     let interrupt = Interrupt::listen;
     match command {
-        Command::Dev(args) => commands::dev::run(&args, global, &interrupt()?).await,
+        Command::Dev(args) => {
+            commands::dev::run_with(&args, &args::options(matches), global, &interrupt()?).await
+        }
         Command::Topic(args::TopicCommand::AddPartitions { name, partitions })
             if matches.is_some_and(args::is_unordered) =>
         {
@@ -235,7 +242,9 @@ async fn connected(
         }
         Command::Topic(command) => commands::topic::run(command, global).await,
         Command::Partition(command) => commands::partition::run(command, global).await,
-        Command::Produce(args) => commands::produce::run(args, global, &interrupt()?).await,
+        Command::Produce(args) => {
+            commands::produce::run_with(args, args::options(matches), global, &interrupt()?).await
+        }
         Command::Consume(args) => {
             commands::consume::run_with(args, &args::options(matches), global, &interrupt()?).await
         }
@@ -266,7 +275,9 @@ async fn connected(
         Command::Cert(command) => commands::cert::run(command),
         Command::Context(command) => commands::context::run(command, global),
         Command::Man(args) => commands::man::run(&args),
-        Command::PartitionOf(args) => commands::partition_of::run(&args, global).await,
+        Command::PartitionOf(args) => {
+            commands::partition_of::run_with(&args, args::options(matches), global).await
+        }
         Command::Completion { shell } => completion(shell),
     }
 }

@@ -91,6 +91,30 @@ fn usage_errors_exit_2_with_nothing_on_stdout() {
 }
 
 #[test]
+fn gateway_that_cannot_start_names_the_flag() {
+    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+    let taken = taken.local_addr().unwrap().to_string();
+    for (line, exit, says) in [
+        ("kafka --listen TAKEN", 1, "--listen"),
+        ("kafka --http TAKEN", 1, "--http"),
+        ("kafka --listen 0.0.0.0:0", 2, "--gateways"),
+        ("kafka --id 3 --gateways 1=a:1,2=b:1", 2, "--id 3"),
+        ("kafka --gateways 1=a:1,2=a:1", 2, "--gateways"),
+        ("kafka --gateways 1=a:1,1=b:1", 2, "twice"),
+        ("kafka --gateways a:1", 2, "ID=HOST:PORT"),
+        ("kafka --listen-key k.pem", 2, "--listen-certificate"),
+        ("kafka --memory 512", 2, "64MiB"),
+        ("kafka --partitions 0", 2, "--partitions"),
+        ("dev --kafka-port 0", 2, "--kafka"),
+    ] {
+        let line = format!("{line} -b TAKEN").replace("TAKEN", &taken);
+        let output = qute(&Vec::from_iter(line.split(' ')));
+        assert_eq!((code(&output), out(&output)), (exit, ""), "{line}");
+        assert!(err(&output).contains(says), "{line}: {}", err(&output));
+    }
+}
+
+#[test]
 fn partition_of_prints_the_number_alone() {
     for (key, partition) in [("k1", 5), ("k2", 5), ("key1", 3), ("N14228", 1), ("", 0)] {
         let output = qute(&["partition-of", key, "-n", "6"]);

@@ -15,8 +15,7 @@ use qute_proto::v1::{self, ErrorCode};
 
 use crate::record::ConsumedRecord;
 use crate::retry::CodecError;
-pub(crate) use code::Code;
-pub use code::ErrorKind;
+pub use code::{Code, ErrorKind};
 pub use send::{AppendError, FailedWrites, SendError, Undelivered};
 
 /// The result of the client's calls.

@@ -359,7 +359,7 @@ pub use error::{
 };
 pub use interceptor::{Interceptor, Received};
 pub use partitions::{Progress, SourceWait};
-pub use producer::{Append, Producer, ProducerConfig, Ticket, TopicTemplate};
+pub use producer::{Append, KafkaPartitioner, Producer, ProducerConfig, Ticket, TopicTemplate};
 pub use qute_proto::batch::{Codec as Compression, RecordHeader};
 pub use qute_proto::ids::{BrokerId, ClusterId, TopicId};
 pub use qute_proto::partition::{

@@ -62,6 +62,10 @@ def test_compose(boot):
     wait_until_ready(host)
     published = {f"{port['host_ip']}:{port['published']}" for port in services["network"]["ports"]}
     assert {broker["address"] for broker in json.loads(host.sh("qute cluster brokers --output json"))} < published
+    start("kafka")
+    host.until("curl --fail --silent http://127.0.0.1:7792/readyz")
+    (gateway,) = json.loads(host.sh(f"kcat -b {host.address}:9092 -L -J"))["brokers"]
+    assert gateway["name"] in published
     for job in yaml.safe_load((ROOT / "deploy/prometheus.yml").read_text())["scrape_configs"]:
         for target in job["static_configs"][0]["targets"]:
             host.until(f"curl --fail --silent http://{target}/metrics | grep qute_")
@@ -72,9 +76,9 @@ def test_compose(boot):
 
 def start_api_server(host):
     host.sh("qute cert ca --dir api; qute cert broker 127.0.0.1 --dir api; echo secret,admin,1,system:masters > tokens")
-    host.start("etcd --data-dir etcd 2> etcd.log")
+    host.start("echo $$ > etcd.pid; exec etcd --data-dir etcd 2> etcd.log")
     host.sh("openssl genrsa -out accounts.pem 2048")
-    host.start(f"""kube-apiserver --etcd-servers http://127.0.0.1:2379 --token-auth-file tokens \
+    host.start(f"""echo $$ > api.pid; exec kube-apiserver --etcd-servers http://127.0.0.1:2379 --token-auth-file tokens \
         --bind-address 127.0.0.1 --advertise-address {host.address} --service-cluster-ip-range 10.78.0.0/24 \
         --tls-cert-file api/127.0.0.1.pem --tls-private-key-file api/127.0.0.1-key.pem \
         --service-account-issuer https://127.0.0.1 \
@@ -86,19 +90,18 @@ def start_api_server(host):
     host.until("kubectl get --raw /readyz")
 
 
-def apply_manifests(host):
+def apply_manifests(host, steps, file, name):
     """Returns the pods' template and the secret, as the API server has accepted them."""
-    start_api_server(host)
-    host.sh(BLOCKS["DEPLOY#Kubernetes"][1])
-    host.sh("kubectl label namespace queue pod-security.kubernetes.io/warn=restricted")
-    host.sh("kubectl -n queue replace --validate=strict --warnings-as-errors --dry-run=server -f deploy/kubernetes.yml")
+    host.sh(steps)
+    host.sh("kubectl label --overwrite namespace queue pod-security.kubernetes.io/warn=restricted")
+    host.sh(f"kubectl -n queue replace --validate=strict --warnings-as-errors --dry-run=server -f deploy/{file}")
 
     def get(what):
         return json.loads(host.sh(f"kubectl -n queue get -o json {what}"))
 
-    template = get("statefulset qute")["spec"]["template"]
-    assert get("service qute")["spec"]["selector"] == template["metadata"]["labels"]
-    assert get("poddisruptionbudget qute")["spec"]["selector"]["matchLabels"] == template["metadata"]["labels"]
+    template = get(f"statefulset {name}")["spec"]["template"]
+    assert get(f"service {name}")["spec"]["selector"] == template["metadata"]["labels"]
+    assert get(f"poddisruptionbudget {name}")["spec"]["selector"]["matchLabels"] == template["metadata"]["labels"]
     (secret,) = [volume["secret"] for volume in template["spec"]["volumes"]]
     return template["spec"], get(f"secret {secret['secretName']}")["data"], secret["defaultMode"]
 
@@ -109,6 +112,7 @@ class Pod:
         self.name = f"{host.name}.qute.queue.svc"
         fields = {"metadata.name": host.name, "metadata.namespace": "queue"}
         fields["metadata.labels['topology.kubernetes.io/zone']"] = zone
+        fields["metadata.labels['apps.kubernetes.io/pod-index']"] = host.name.rpartition("-")[2]
         self.environment = {}
         for variable in self.container["env"]:
             field = variable.get("valueFrom", {}).get("fieldRef", {}).get("fieldPath")
@@ -117,9 +121,10 @@ class Pod:
         context = spec["securityContext"]
         assert IMAGE["USER"] == f"{context['runAsUser']}:{context['fsGroup']}"
         mounts = {mount["name"]: mount["mountPath"] for mount in self.container["volumeMounts"]}
-        assert mounts["data"] == IMAGE["VOLUME"]
-        prepare_image(host)
-        host.sh(f"chown 0:{context['fsGroup']} {mounts['data']}; chmod 2775 {mounts['data']}")
+        if self.container["name"] == "broker":
+            assert mounts["data"] == IMAGE["VOLUME"]
+            prepare_image(host)
+            host.sh(f"chown 0:{context['fsGroup']} {mounts['data']}; chmod 2775 {mounts['data']}")
         for file, content in secret.items():
             path = Path(mounts["tls"], file)
             host.write(path, base64.b64decode(content).decode())
@@ -129,8 +134,9 @@ class Pod:
         return re.sub(r"\$\((\w+)\)", lambda name: self.environment[name[1]], text)
 
     def start(self):
-        words = json.loads(IMAGE["ENTRYPOINT"]) + [self.expand(word) for word in self.container["args"]]
-        self.process = start_container(self.host, "broker", self.environment, words)
+        program = self.container.get("command") or json.loads(IMAGE["ENTRYPOINT"])
+        words = program + [self.expand(word) for word in self.container["args"]]
+        self.process = start_container(self.host, self.container["name"], self.environment, words)
         until("the startup probe", lambda: self.probe("startupProbe"))
 
     def probe(self, kind):
@@ -144,10 +150,25 @@ class Pod:
             return False
 
 
+def check_gateway(admin, pod):
+    """The second of the two serves alone."""
+    pod.start()
+    until("the gateway's probes", lambda: pod.probe("readinessProbe") and pod.probe("livenessProbe"))
+    admin.sh(f"echo {pod.host.address} {{,qute-kafka-1.}}qute-kafka.queue.svc >> /etc/hosts")
+    kcat = """kcat -b qute-kafka.queue.svc -X security.protocol=SASL_SSL -X ssl.ca.location=kafka-certs/ca.pem \
+        -X sasl.mechanism=PLAIN -X sasl.username=shop -X sasl.password=$(cat shop.token) -t letters"""
+    assert admin.sh(f"echo hello | {kcat} -P; {kcat} -C -c 1") == "hello\n"
+    pod.host.sh("kill $(cat gateway.pid)")
+    assert pod.process.wait(60) == 0
+
+
 def test_kubernetes(boot):
     admin, *hosts = boot("admin", "qute-0", "qute-1", "qute-2")
-    accepted = apply_manifests(admin)
-    admin.sh("pkill -9 --ns $$ --nslist pid 'kube-apiserver|etcd'")
+    start_api_server(admin)
+    accepted = apply_manifests(admin, BLOCKS["DEPLOY#Kubernetes"][1], "kubernetes.yml", "qute")
+    gateways_rule, steps = BLOCKS["KAFKA#Containers"][0].split("\n", 1)
+    gateway = apply_manifests(admin, steps, "kubernetes-kafka.yml", "qute-kafka")
+    admin.sh("kill -9 $(cat api.pid etcd.pid)")
     pods = [Pod(host, zone, *accepted) for host, zone in zip(hosts, "abc", strict=True)]
 
     def publish_names():
@@ -171,6 +192,8 @@ def test_kubernetes(boot):
         "export QUTE_BOOTSTRAP=qutes://qute.queue.svc QUTE_CLIENT_CA=certs/ca.pem QUTE_CLIENT_TOKEN_FILE=shop.token; "
     )
     assert racks(admin, shop) == ["a", "b", "c"]
+    execute(gateways_rule.split(" -- ")[1])
+    check_gateway(admin, Pod(hosts[1], "b", *gateway))
     carry_flights(admin, lambda: hosts[2].sh("kill -9 $(cat broker.pid)"), shop)
 
     # The pod comes back with another address, while all still resolve its name to the old one.

@@ -61,6 +61,15 @@ def test_three_brokers_by_hand(boot):
     host.until("qute consume orders -o start -e | grep again")
 
 
+def test_kafka_on_a_laptop(boot):
+    (host,) = boot("laptop")
+    start, walk = BLOCKS["KAFKA#Try it"]
+    host.start(f"exec > dev.log 2>&1\n{start}")
+    host.until("grep -x 'kafka 127.0.0.1:9092' dev.log")
+    assert host.sh(walk).startswith("from Kafka\nfrom Qute\n")
+    assert host.sh("echo later | qute produce letters; qute consume letters -g readers -e") == "later\n"
+
+
 def test_contexts_and_mirrors(boot):
     source, destination = boot("a.example", "b.example")
     source.know({"a.example": source.address, "b.example": destination.address, "s.example": source.address})

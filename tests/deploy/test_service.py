@@ -52,6 +52,24 @@ def test_founder_that_waits_for_the_others_is_started_and_says_why(boot):
     assert host.path("/var/log/qute/audit.jsonl").exists()
 
 
+def kafka_gateways(admin, brokers):
+    """On the hosts of the first two brokers."""
+    prepare, each_host, client = BLOCKS["KAFKA#Several gateways with TLS"]
+    gateways = {"k1.example": brokers[0], "k2.example": brokers[1]}
+    admin.sh(prepare)
+    for number, (name, host) in enumerate(gateways.items(), 1):
+        admin.sh(f"echo {host.address} {name} >> /etc/hosts")
+        shutil.copytree(admin.path("kafka-certs"), host.path("kafka-certs"))
+        host.sh("systemd-analyze verify --man=no qute-kafka.service")
+        host.sh(each_host.replace("id=1", f"id={number}"))
+        admin.until(f"curl --fail --silent http://{name}:7792/readyz")
+    admin.sh(client)
+    for host in gateways.values():
+        admin.until("timeout 20 kcat -F shop.properties -C -t orders -e | grep shipped")
+        host.sh("systemctl stop qute-kafka")
+        assert host.sh("systemctl show qute-kafka --value --property Result") == "success\n"
+
+
 def test_three_hosts(boot):
     admin, *brokers = boot("admin", "b1.example", "b2.example", "b3.example")
     certificates, each_host, administrator, as_broker = BLOCKS["DEPLOY#Three hosts with TLS"]
@@ -79,6 +97,7 @@ def test_three_hosts(boot):
     assert not admin.succeeds(f"{shop}qute topic create other")
     assert '"orders"' in admin.sh(BLOCKS["PROTOCOL#TLS and tokens"][0].splitlines()[1])
     admin.sh(*BLOCKS["ACCESS#ACLs"])
+    kafka_gateways(admin, brokers)
 
     carry_flights(admin, lambda: brokers[0].sh("systemctl kill --signal KILL qute-broker"))
     wait_until_ready(admin)

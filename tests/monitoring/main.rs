@@ -24,8 +24,9 @@ struct Watched {
     worker: Running,
     exporter: Node,
     archiver: Node,
+    gateway: Node,
     archiving: Running,
-    _programs: [Running; 2],
+    _programs: [Running; 3],
     cluster: Cluster,
 }
 
@@ -60,15 +61,18 @@ impl Watched {
             archiver.http()
         );
         let archiving = spawn(&Vec::from_iter(line.split(' ')))?;
+        let gateway = Node::new("gateway", cluster.dir())?;
+        let serving = spawn(&["kafka", "--listen=127.0.0.1:0", "--http", &gateway.http()])?;
         Ok(Self {
             archiving,
-            prometheus: Prometheus::start(&cluster, &exporter.http(), &archiver.http())?,
+            prometheus: Prometheus::start(&cluster, [&exporter, &archiver, &gateway])?,
             input: writer.stdin().context("no standard input")?,
             member,
             worker,
             exporter,
             archiver,
-            _programs: [writer, exporting],
+            gateway,
+            _programs: [writer, exporting, serving],
             cluster,
         })
     }
@@ -156,7 +160,7 @@ fn healthy(watched: &mut Watched) -> Result<()> {
     watched.write(100)?;
     watched
         .prometheus
-        .wait_for("sum(up) == 5 and sum(qute_consumer_group_members) == 2")?;
+        .wait_for("sum(up) == 6 and sum(qute_consumer_group_members) == 2")?;
     watched.calms_down()?;
     for _ in 0..20 {
         watched.write(100)?;
@@ -207,11 +211,12 @@ fn neglected_queue(watched: &mut Watched) -> Result<()> {
 }
 
 fn metrics_are_valid(watched: &Watched) -> Result<()> {
-    for node in watched
-        .cluster
-        .nodes
-        .iter()
-        .chain([&watched.exporter, &watched.archiver])
+    for node in
+        watched
+            .cluster
+            .nodes
+            .iter()
+            .chain([&watched.exporter, &watched.archiver, &watched.gateway])
     {
         let text = http::get(&node.http(), "/metrics")?.body;
         Qute::new(Path::new("promtool"))

@@ -21,16 +21,13 @@ pub(crate) struct Prometheus {
 }
 
 impl Prometheus {
-    pub(crate) fn start(cluster: &Cluster, exporter: &str, archiver: &str) -> Result<Self> {
+    /// `tools` are the exporter, the archiver and the Kafka gateway.
+    pub(crate) fn start(cluster: &Cluster, tools: [&Node; 3]) -> Result<Self> {
         let dir = cluster.dir();
         let mut config =
             std::fs::read_to_string(repository("deploy/prometheus.yml"))?.replace("# - {", "- {");
-        let targets = cluster
-            .nodes
-            .iter()
-            .map(Node::http)
-            .chain([exporter.to_owned(), archiver.to_owned()]);
-        for (sample, target) in ["7780", "7781", "7782", "7790", "7791"]
+        let targets = cluster.nodes.iter().chain(tools).map(Node::http);
+        for (sample, target) in ["7780", "7781", "7782", "7790", "7791", "7792"]
             .into_iter()
             .zip(targets)
         {

@@ -37,6 +37,7 @@
 //! | `groups` | members that are processes, refusals, many groups |
 //! | `work` | queues, conditional appends and transforms |
 //! | `tables` | tables and compactors |
+//! | `kafka` | idempotent Kafka producers through kills of gateways and leaders |
 //! | `cost` | each record byte written once per replica |
 //! | `scale` | a hundred partitions of three replicas |
 
@@ -57,6 +58,7 @@ mod identity;
 mod impaired;
 mod input;
 mod interface;
+mod kafka;
 mod metrics;
 mod moves;
 mod peers;

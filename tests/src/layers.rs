@@ -1,4 +1,4 @@
-//! Keeps the layers of the log, Raft, the broker and the client: each module may use only those of lower layers.
+//! Keeps the layers of the log, Raft, the broker, the client and the gateway: each module may use only those of lower layers.
 //!
 //! Facts travel up by channels and traits that the lower layer defines, so the imports show every dependency.
 
@@ -75,6 +75,19 @@ const CLIENT: Layers = &[
     &["raw"],
     &["testing"],
     &["fuzz"],
+];
+
+const KAFKA: Layers = &[
+    &["budget", "error"],
+    &["config", "wire"],
+    &["metrics", "records", "tls"],
+    &["context"],
+    &["callers", "gateways"],
+    &["admin", "fetch", "groups", "produce"],
+    &["metadata"],
+    &["dispatch"],
+    &["connection"],
+    &["fuzz", "gateway"],
 ];
 
 pub(crate) fn rust_files(dir: &Path) -> Vec<PathBuf> {
@@ -175,8 +188,14 @@ fn cycles(imports: &Imports, parent: &[&str]) -> Vec<String> {
 
 #[test]
 fn module_uses_only_layers_below() {
-    let [log, raft, broker, client] =
-        ["broker/log", "broker/raft", "broker", "client"].map(imports_of);
+    let [log, raft, broker, client, kafka] = [
+        "broker/log",
+        "broker/raft",
+        "broker",
+        "client",
+        "client/kafka",
+    ]
+    .map(imports_of);
     let faults = [
         upward_uses(&log, &[], LOG),
         cycles(&log, &[]),
@@ -186,6 +205,8 @@ fn module_uses_only_layers_below() {
         upward_uses(&broker, &["cluster"], CLUSTER),
         cycles(&broker, &["cluster"]),
         upward_uses(&client, &[], CLIENT),
+        upward_uses(&kafka, &[], KAFKA),
+        cycles(&kafka, &[]),
     ];
     assert!(faults.concat().is_empty(), "{faults:#?}");
 }
@@ -221,7 +242,7 @@ fn layer_scan_finds_uses_in_every_form() {
 
 #[test]
 fn client_and_proto_never_depend_on_the_broker() {
-    for package in ["client", "proto"] {
+    for package in ["client", "client/kafka", "proto"] {
         let manifest = std::fs::read_to_string(root().join(package).join("Cargo.toml")).unwrap();
         assert!(
             !manifest.contains("qute-broker"),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::{Declaration, Kind, archiver, broker, exporter};
+use crate::{Declaration, Kind, archiver, broker, exporter, kafka};
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/METRICS.md");
 const BEGIN: &str =
@@ -14,6 +14,7 @@ fn sections() -> impl Iterator<Item = &'static (&'static str, &'static [&'static
         .iter()
         .chain(exporter::SECTIONS)
         .chain(archiver::SECTIONS)
+        .chain(kafka::SECTIONS)
 }
 
 fn tables() -> String {

@@ -13,6 +13,7 @@ mod context;
 mod dev;
 mod exporter;
 mod group;
+mod kafka;
 mod man;
 mod mirror;
 mod partition;
@@ -45,12 +46,14 @@ pub use context::ContextCommand;
 pub use dev::Dev;
 pub use exporter::Exporter;
 pub use group::{GroupCommand, Reset};
+pub(crate) use kafka::{DevKafka, Kafka};
 pub use man::Man;
 pub use mirror::Mirror;
 pub(crate) use mirror::{Failover, MirrorOptions};
 pub use partition::PartitionCommand;
 pub(crate) use partition::Recreate;
 pub use partition_of::PartitionOf;
+pub(crate) use produce::KeyOptions;
 pub use produce::{Compression, Delimiter, InputForm, KeyPartitioner, Produce, RecordInput};
 pub(crate) use queue::{JobSelection, QueueCommand};
 pub(crate) use table::{Compact, PrintTable, TableCommand};
@@ -81,7 +84,7 @@ const EVERYWHERE: &str = "Options of every command";
     version,
     long_version = qute_env::build::long_version(),
     arg_required_else_help = true,
-    subcommands = [archive::command(), queue::command(), Failover::command(), table::command()],
+    subcommands = [archive::command(), queue::command(), Failover::command(), table::command(), Kafka::command()],
     after_help = "Data goes to standard output, everything else to standard error.\n\
                   Encrypted clusters: -b qutes://HOST,.. --tls-ca FILE; see `qute cert --help`.\n\
                   Exit codes: 0 done, 1 error, 2 usage, 3 timeout, 4 partly delivered."

@@ -5,10 +5,11 @@ use std::ffi::OsString;
 use clap::Args;
 use qute_proto::partition::PARTITIONS_MAX;
 
-use super::KeyPartitioner;
+use super::{KeyOptions, KeyPartitioner};
 
 /// `qute partition-of`
 #[derive(Debug, Args)]
+#[command(args = KeyOptions::flags(&["partitioner"]))]
 pub struct PartitionOf {
     /// The key
     #[arg(allow_hyphen_values = true)]

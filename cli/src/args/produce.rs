@@ -6,8 +6,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::builder::TypedValueParser as _;
-use clap::{Args, ValueEnum};
+use clap::{Arg, Args, ValueEnum};
+use qute_client::KafkaPartitioner;
 
+use super::work::flags_of;
 use crate::exit::CommandError;
 use crate::text::rate::{self, Rate};
 use crate::text::{duration, escape, key_value};
@@ -15,6 +17,7 @@ use crate::text::{duration, escape, key_value};
 /// `qute produce`
 #[derive(Debug, Args)]
 #[command(
+    args = KeyOptions::flags(&["partitioner", "partition", "keep_partitions"]),
     after_help = "With --output jsonl each acknowledgement is a line of JSON on standard output, with \
                         --output json all are one array; otherwise nothing is printed there.\n\
                         A tombstone is a record with a key and no value. Brokers store it like any other \
@@ -195,6 +198,28 @@ pub enum KeyPartitioner {
     Remainder,
 }
 
+#[derive(Clone, Copy, Debug, Default, Args)]
+pub(crate) struct KeyOptions {
+    /// Place keys as Kafka's clients do: murmur2 (Java, kafka-python, aiokafka, kafkajs) or crc32 (librdkafka)
+    #[arg(long, value_name = "HASH", value_parser = kafka_partitioner)]
+    pub(crate) kafka_partitioner: Option<KafkaPartitioner>,
+}
+
+impl KeyOptions {
+    pub(super) fn flags(conflicts: &[&'static str]) -> Vec<Arg> {
+        let flags = flags_of::<Self>().into_iter();
+        flags.map(|it| it.conflicts_with_all(conflicts)).collect()
+    }
+}
+
+fn kafka_partitioner(text: &str) -> Result<KafkaPartitioner, &'static str> {
+    match text {
+        "murmur2" => Ok(KafkaPartitioner::Murmur2),
+        "crc32" => Ok(KafkaPartitioner::Crc32),
+        _ => Err("write murmur2 or crc32"),
+    }
+}
+
 /// How batches are compressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Compression {
@@ -289,6 +314,8 @@ mod tests {
             &["produce", "t", "-H", "novalue"],
             &["produce", "t", "--compression", "gzip"],
             &["produce", "t", "--partitioner", "random"],
+            &["produce", "t", "--kafka-partitioner", "ranges"],
+            &["produce", "t", "--kafka-partitioner", "crc32", "-p", "1"],
             &["produce", "t", "--partitioner", "remainder", "-p", "1"],
         ]);
     }

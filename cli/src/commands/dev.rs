@@ -2,7 +2,7 @@
 //!
 //! Broker i keeps its data in `<data dir>/broker-<i>`, so that the same command finds the same
 //! cluster again. Standard output gets one line, `ready <bootstrap list>`, once every broker
-//! serves, and with `--console` a second one; SIGINT or SIGTERM stops them all in order.
+//! serves, and one more for each of `--kafka` and `--console`; SIGINT or SIGTERM stops them all in order.
 
 use std::path::Path;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use futures::future::join_all;
 use qute_broker::Config;
 use qute_broker::{Broker, StartError};
 
-use crate::args::{Console, Credentials, Dev, Global, Output};
+use crate::args::{Console, Credentials, Dev, DevKafka, Global, Output};
 use crate::connection::failure;
 use crate::exit::{CommandError, Exit};
 use crate::interrupt::Interrupt;
@@ -29,6 +29,15 @@ const CONSOLE_INTERVAL: Duration = Duration::from_secs(1);
 /// # Errors
 /// A broker does not start, the cluster does not form in time, or a broker fails later.
 pub async fn run(args: &Dev, global: &Global, interrupt: &Interrupt) -> Result<Exit, CommandError> {
+    run_with(args, &DevKafka::default(), global, interrupt).await
+}
+
+pub(crate) async fn run_with(
+    args: &Dev,
+    kafka: &DevKafka,
+    global: &Global,
+    interrupt: &Interrupt,
+) -> Result<Exit, CommandError> {
     let (data_dir, temporary) = match &args.data_dir {
         Some(dir) => (dir.clone(), None),
         None => {
@@ -52,11 +61,19 @@ pub async fn run(args: &Dev, global: &Global, interrupt: &Interrupt) -> Result<E
             formed = form(&brokers, timeout, global.output) => formed?,
             () = interrupt.wait() => return Ok(Exit::Done),
         };
-        if args.console {
-            return serve_console(&brokers, global, interrupt).await;
+        let console = async {
+            if args.console {
+                return serve_console(&brokers, global, interrupt).await;
+            }
+            interrupt.wait().await;
+            Ok(Exit::Done)
+        };
+        if !kafka.kafka {
+            return console.await;
         }
-        interrupt.wait().await;
-        Ok(Exit::Done)
+        let gateway = super::kafka::bind_for_dev(kafka, &target(&brokers)?, global).await?;
+        let gateway = super::kafka::serve(gateway, global.output, interrupt);
+        Ok(tokio::try_join!(gateway, console)?.1)
     };
     let ended = tokio::select! {
         biased;
@@ -157,27 +174,30 @@ async fn form(brokers: &[Broker], timeout: Duration, output: Output) -> Result<E
     })
 }
 
-/// For these brokers, whatever cluster the flags or a context name.
-async fn serve_console(
-    brokers: &[Broker],
-    global: &Global,
-    interrupt: &Interrupt,
-) -> Result<Exit, CommandError> {
+/// These brokers, whatever cluster the flags or a context name.
+fn target(brokers: &[Broker]) -> Result<Target, CommandError> {
     let addresses: Vec<&str> = brokers.iter().map(Broker::address).collect();
-    let target = Target {
+    Ok(Target {
         bootstrap: addresses
             .join(",")
             .parse()
             .map_err(|error| failure(&error))?,
         credentials: Credentials::default(),
         source: TargetOrigin::Flag,
-    };
+    })
+}
+
+async fn serve_console(
+    brokers: &[Broker],
+    global: &Global,
+    interrupt: &Interrupt,
+) -> Result<Exit, CommandError> {
     let args = Console {
         port: 0,
         read_only: false,
         interval: CONSOLE_INTERVAL,
     };
-    super::console::serve(&args, target, global, interrupt).await
+    super::console::serve(&args, target(brokers)?, global, interrupt).await
 }
 
 async fn any_fatal(brokers: &[Broker]) -> CommandError {

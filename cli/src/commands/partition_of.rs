@@ -6,7 +6,7 @@ use qute_client::KeyRanges;
 use qute_proto::partition::remainder_partition_of;
 use serde::Serialize;
 
-use crate::args::{Global, KeyPartitioner, Output, PartitionOf};
+use crate::args::{Global, KeyOptions, KeyPartitioner, Output, PartitionOf};
 use crate::commands::topic::described_topic;
 use crate::connection::connect;
 use crate::exit::{CommandError, Exit};
@@ -35,6 +35,14 @@ impl Report for Place<'_> {
 /// # Errors
 /// The topic does not exist, no broker answers, or standard output can't be written.
 pub async fn run(args: &PartitionOf, global: &Global) -> Result<Exit, CommandError> {
+    run_with(args, KeyOptions::default(), global).await
+}
+
+pub(crate) async fn run_with(
+    args: &PartitionOf,
+    options: KeyOptions,
+    global: &Global,
+) -> Result<Exit, CommandError> {
     let key = args.key.as_bytes();
     let ranges = match &args.topic {
         Some(topic) => {
@@ -48,6 +56,9 @@ pub async fn run(args: &PartitionOf, global: &Global) -> Result<Exit, CommandErr
         key: Binary(key),
         partitions: ranges.partitions(),
         partition: match args.partitioner {
+            _ if let Some(rule) = options.kafka_partitioner => {
+                rule.partition_of(key, ranges.partitions())
+            }
             KeyPartitioner::Ranges => ranges.partition_of(key),
             KeyPartitioner::Remainder => remainder_partition_of(key, ranges.partitions()),
         },

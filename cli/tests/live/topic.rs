@@ -181,5 +181,13 @@ async fn partition_of_a_key_is_where_its_records_go_also_after_partitions_were_a
         let told = run(&cluster, &["partition-of", key, "--topic", "orders"]).await;
         assert_eq!(told.expect(0).text(), format!("{partition}\n"));
     }
+    for (hash, partition) in [("murmur2", 1), ("crc32", 2)] {
+        let flag = format!("--kafka-partitioner={hash}");
+        let args = ["produce", "orders", "-k", "k3", &flag, "--output=jsonl"];
+        let written = run_with(&cluster, &args, b"x\n").await.expect(0).json();
+        assert_eq!(written["partition"], partition, "{hash}");
+        let told = run(&cluster, &["partition-of", "k3", "-t", "orders", &flag]).await;
+        assert_eq!(told.expect(0).text(), format!("{partition}\n"));
+    }
     cluster.stop().await;
 }

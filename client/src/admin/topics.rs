@@ -274,6 +274,11 @@ impl Client {
         check_name(name).map_err(|error| Error::topic_name(&error))?;
         let deadline = env::deadline(self.shared.config.call_timeout);
         let topic = self.incarnation(name, deadline).await?;
+        self.delete_incarnation(&topic, deadline).await
+    }
+
+    pub(crate) async fn delete_incarnation(&self, topic: &Topic, deadline: Instant) -> Result<()> {
+        let name = &*topic.name;
         let request = v1::DeleteTopicRequest {
             name: name.to_owned(),
             topic_id: topic.id.to_wire(),
@@ -307,7 +312,7 @@ impl Client {
     }
 
     /// What any broker says that is not behind this client (S28).
-    pub(super) async fn metadata(
+    pub(crate) async fn metadata(
         &self,
         topics: Vec<String>,
         deadline: Instant,

@@ -1,5 +1,6 @@
 //! How connections to brokers are encrypted.
 
+use std::fmt;
 use std::path::PathBuf;
 
 /// Certificates for encrypted connections (`qutes://`), all in PEM files. They are read before each connection, so renewed ones are
@@ -18,7 +19,24 @@ pub struct Tls {
     pub(crate) certificate: Option<PathBuf>,
     pub(crate) key: Option<PathBuf>,
     pub(crate) token: Option<PathBuf>,
+    pub(crate) fixed_token: Option<FixedToken>,
     pub(crate) accepts_any_certificate: bool,
+}
+
+/// A token in memory, which `Debug` does not show. Unlike a file, it is never renewed.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct FixedToken(pub(crate) String);
+
+impl From<&str> for FixedToken {
+    fn from(token: &str) -> Self {
+        Self(token.to_owned())
+    }
+}
+
+impl fmt::Debug for FixedToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("..")
+    }
 }
 
 impl Tls {

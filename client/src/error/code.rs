@@ -46,7 +46,7 @@ macro_rules! codes {
     ($($(#[doc = $meaning:literal])+ $code:ident = $text:literal, $kind:ident, $retriable:literal;)+) => {
         /// The exact cause of an error.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-        pub(crate) enum Code {
+        pub enum Code {
             $($(#[doc = $meaning])+ $code,)+
         }
 

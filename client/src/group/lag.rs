@@ -30,7 +30,8 @@ pub struct PartitionLag {
     /// The partition's offset range; `None` if its leader did not answer, or the topic is gone.
     pub bounds: Option<OffsetBounds>,
     /// How many retained offsets the group has yet to read: all of them if it has committed nothing. `None` if the bounds are
-    /// not known. In a queue, records that are done or delayed do not count.
+    /// not known. In a queue, records that are done or delayed do not count. In a group of Kafka's clients it is also `None`
+    /// for a partition with records and no commit: they may have begun at its end, and commit only once they have read.
     pub lag: Option<u64>,
     /// The age of the oldest of these records; zero without any. Only [`GroupAdmin::lags`] requests it, and brokers of 0.1.0
     /// at feature level 2 do not report it. In a queue at feature level 4, a delayed record counts from its due time.
@@ -47,6 +48,7 @@ pub struct PartitionLag {
     /// The lowest ready job that was never delayed.
     pub(super) first_ready: Option<u64>,
     first_ready_age: Option<Duration>,
+    is_kafka: bool,
 }
 
 /// The lag of a group.
@@ -61,6 +63,8 @@ pub struct GroupLag {
     pub queue: Option<QueueSummary>,
     /// Set if it is a queue.
     pub jobs: Option<QueueStatus>,
+    /// See [`GroupDescription::is_kafka`].
+    pub is_kafka: bool,
 }
 
 impl GroupAdmin {
@@ -108,6 +112,7 @@ impl GroupAdmin {
                 members: described.members.len(),
                 queue: described.listing.queue,
                 jobs: None,
+                is_kafka: described.is_kafka(),
                 partitions: unmeasured(&described, &topics),
             })
         });
@@ -226,7 +231,11 @@ fn find_waits(lags: &mut [PartitionLag], topics: &TopicsById) {
         lags.iter()
             .map(|it| (key(&it.partition), (it.committed, it.bounds))),
     );
-    for lag in lags.iter_mut().filter(|it| it.lag != Some(0)) {
+    // Kafka's clients know no barriers.
+    for lag in lags
+        .iter_mut()
+        .filter(|it| it.lag != Some(0) && !it.is_kafka)
+    {
         let place = key(&lag.partition);
         let mut sources = ancestors(place.partition, |it| topics.get(place.topic)?.source(it));
         lag.waits_for = sources.find_map(|source| {
@@ -267,7 +276,8 @@ impl PartitionLag {
         let active = self
             .backlog
             .map_or(0, |it| it.active.min(it.next.saturating_sub(start)));
-        self.lag = Some(unread.saturating_add(active));
+        let is_known = !self.is_kafka || next.is_some() || unread == 0;
+        self.lag = is_known.then_some(unread.saturating_add(active));
         self.bounds = Some(bounds);
     }
 }
@@ -304,6 +314,7 @@ pub(super) fn unmeasured(described: &GroupDescription, topics: &TopicsById) -> V
     let claims = described.claims.iter();
     let holders: BTreeMap<_, _> = claims.map(|it| (key(&it.partition), it.member)).collect();
     let partitions = concerned(described, topics).into_iter();
+    let is_kafka = described.is_kafka();
     let unmeasured = partitions.map(|partition| PartitionLag {
         committed: committed.get(&key(&partition)).copied(),
         member: holders.get(&key(&partition)).copied(),
@@ -317,6 +328,7 @@ pub(super) fn unmeasured(described: &GroupDescription, topics: &TopicsById) -> V
         overdue: None,
         first_ready: None,
         first_ready_age: None,
+        is_kafka,
     });
     unmeasured.collect()
 }
@@ -345,6 +357,7 @@ mod tests {
                 overdue: None,
                 first_ready: None,
                 first_ready_age: None,
+                is_kafka: false,
             };
             lag.measure(OffsetBounds {
                 log_start_offset,

@@ -9,11 +9,13 @@
 //! | `commit.rs` | commits without membership |
 //! | `status.rs` | the counts of a queue's jobs |
 //! | `jobs.rs` | listing, running and cancelling jobs; pauses |
+//! | `kafka.rs` | what shows that Kafka's clients use a group |
 //! | `saved.rs` | the state of a queue, for backups |
 
 mod commit;
 mod describe;
 mod jobs;
+pub(crate) mod kafka;
 mod lag;
 mod reset;
 mod saved;

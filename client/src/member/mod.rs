@@ -56,17 +56,19 @@ use crate::record::{Position, TopicPartition};
 use claims::MemberClaim;
 pub(crate) use session::{SelectTopics, Session, SessionConfig, SessionHandle, fetch_offsets};
 use start::OffsetLookup;
+#[cfg(feature = "raw")]
+pub(crate) use {session::by_partition, stream::SessionEvent, stream::SessionStream};
 
 /// Heartbeats are sent at this fraction of the session timeout, and at this interval at least.
-const HEARTBEATS_PER_TIMEOUT: u32 = 3;
+pub(crate) const HEARTBEATS_PER_TIMEOUT: u32 = 3;
 const HEARTBEAT_MAX: Duration = Duration::from_secs(3);
 /// Partitions change hands much sooner, unless their former member has crashed.
 const LONG_WAIT: Duration = Duration::from_secs(2);
 /// How much longer than a session timeout the first join may take.
-const JOIN_PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const JOIN_PATIENCE: Duration = Duration::from_secs(30);
 
 /// The offsets of one request. Each one can have 3 KiB of metadata.
-const OFFSETS_MAX: Threshold<usize> = Threshold::new("client.offsets_max", 500, &[2, 5]);
+pub(crate) const OFFSETS_MAX: Threshold<usize> = Threshold::new("client.offsets_max", 500, &[2, 5]);
 
 /// How a member behaves.
 #[derive(Debug, Clone)]

@@ -474,7 +474,7 @@ pub(crate) async fn fetch_offsets(
     Ok(by_partition(offsets))
 }
 
-pub(super) fn by_partition(offsets: Vec<v1::CommittedOffset>) -> CommittedOffsets {
+pub(crate) fn by_partition(offsets: Vec<v1::CommittedOffset>) -> CommittedOffsets {
     let keyed = offsets.into_iter().filter_map(|offset| {
         let (topic, partition) = (TopicId::from_wire(&offset.topic_id)?, offset.partition);
         Some((PartitionId { topic, partition }, offset))

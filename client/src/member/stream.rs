@@ -30,7 +30,7 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What happens on the stream.
-pub(super) enum SessionEvent {
+pub(crate) enum SessionEvent {
     /// The coordinator is reached, and waits for [`SessionStream::join`].
     Connected,
     Response(Response),
@@ -64,25 +64,27 @@ struct OpenStream {
 }
 
 /// See the module header.
-pub(super) struct SessionStream {
+pub(crate) struct SessionStream {
     connections: Arc<Connections>,
+    lane: Arc<Lane>,
     /// `None` while [`Stage::Searching`] has it.
     search: Option<LeaderSearch>,
     stage: Stage,
 }
 
 impl SessionStream {
-    pub(super) fn new(shared: &Shared, group: &str) -> Self {
+    pub(crate) fn new(shared: &Shared, group: &str) -> Self {
         let coordinator = Destination::Coordinator(group.into());
         Self {
             connections: Arc::clone(&shared.connections),
+            lane: shared.connections.session_lane(),
             search: Some(LeaderSearch::new(&shared.routing, coordinator)),
             stage: Stage::Closed,
         }
     }
 
     /// Looks for the coordinator, unless there is a stream or an attempt at one.
-    pub(super) fn find(&mut self) {
+    pub(crate) fn find(&mut self) {
         if !matches!(self.stage, Stage::Closed) {
             return;
         }
@@ -96,7 +98,7 @@ impl SessionStream {
     }
 
     /// Opens the stream with this message.
-    pub(super) fn join(&mut self, join: v1::Join) {
+    pub(crate) fn join(&mut self, join: v1::Join) {
         match std::mem::replace(&mut self.stage, Stage::Closed) {
             Stage::Connected(target) => {
                 let opening = open(Arc::clone(&self.connections), target, join);
@@ -115,7 +117,7 @@ impl SessionStream {
     }
 
     /// False if there is no stream.
-    pub(super) fn send(&self, request: Request) -> bool {
+    pub(crate) fn send(&self, request: Request) -> bool {
         let request = v1::SessionRequest {
             request: Some(request),
         };
@@ -123,7 +125,7 @@ impl SessionStream {
     }
 
     /// Leaves a coordinator that does not do what it should.
-    pub(super) fn fail(&mut self, error: Error) {
+    pub(crate) fn fail(&mut self, error: Error) {
         if !matches!(self.stage, Stage::Searching(_)) {
             self.stage = Stage::Closed;
         }
@@ -136,7 +138,7 @@ impl SessionStream {
     ///
     /// # Cancel safety
     /// Safe: nothing is lost.
-    pub(super) async fn next(&mut self) -> SessionEvent {
+    pub(crate) async fn next(&mut self) -> SessionEvent {
         loop {
             let error = match &mut self.stage {
                 Stage::Closed | Stage::Connected(_) => std::future::pending().await,
@@ -146,7 +148,8 @@ impl SessionStream {
                     self.stage = Stage::Closed;
                     match found {
                         Ok((_, address)) => {
-                            let connecting = connect(Arc::clone(&self.connections), address);
+                            let connecting =
+                                connect(Arc::clone(&self.connections), address, *self.lane);
                             self.stage = Stage::Connecting(Box::pin(connecting));
                             continue;
                         }
@@ -245,8 +248,12 @@ async fn next_response(
     }
 }
 
-async fn connect(connections: Arc<Connections>, address: Address) -> Result<Coordinator> {
-    let connection = connections.ready(&address, Lane::Control).await?;
+async fn connect(
+    connections: Arc<Connections>,
+    address: Address,
+    lane: Lane,
+) -> Result<Coordinator> {
+    let connection = connections.ready(&address, lane).await?;
     Ok(Coordinator {
         address,
         connection,

@@ -29,6 +29,9 @@ use crate::error::{Code, EndpointFailure, Error, Result};
 use crate::stats::Stats;
 use crate::trace;
 
+/// Half of the calls that a broker takes on one connection.
+const SESSIONS_PER_LANE: usize = 128;
+
 /// The connections. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Connections {
@@ -47,6 +50,8 @@ struct Inner {
     brokers: Mutex<HashMap<Address, KnownBroker>>,
     /// S28: the cluster of the first view; every connection is checked against it.
     cluster: OnceLock<ClusterId>,
+    /// Each session holds a clone of its lane.
+    session_lanes: Mutex<Vec<Arc<Lane>>>,
     limits: KnownLimits,
     budget: Budget,
     is_closed: AtomicBool,
@@ -97,6 +102,7 @@ impl Connections {
                 slots: Mutex::default(),
                 brokers: Mutex::default(),
                 cluster: OnceLock::new(),
+                session_lanes: Mutex::new(vec![Arc::new(Lane::Control)]),
                 limits: KnownLimits::default(),
                 budget: Budget::new(env::now()),
                 is_closed: AtomicBool::new(false),
@@ -130,6 +136,17 @@ impl Connections {
             Found::Open(connection) => Ok(connection),
             Found::Dialling(dialling) => dialling.await,
         }
+    }
+
+    /// A lane with room for one more session, which counts until the result is dropped.
+    pub(crate) fn session_lane(&self) -> Arc<Lane> {
+        let mut lanes = self.inner.session_lanes.lock();
+        let has_room = |lane: &&Arc<Lane>| Arc::strong_count(lane) <= SESSIONS_PER_LANE;
+        lanes.iter().find(has_room).cloned().unwrap_or_else(|| {
+            let lane = Arc::new(Lane::Session(lanes.len()));
+            lanes.push(Arc::clone(&lane));
+            lane
+        })
     }
 
     /// Makes one call and reports what became of it to the breaker of the address.

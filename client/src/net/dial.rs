@@ -270,6 +270,7 @@ impl Dialer {
                     return Error::new(Code::Tls, refusal.clone()).with_cause(&status);
                 }
                 let code = match Error::status(&status).exact() {
+                    code if self.config.tls.fixed_token.is_some() => code,
                     Code::Unauthenticated if !self.login().refuse(env::now()) => Code::NotReady,
                     code => code,
                 };
@@ -305,15 +306,16 @@ impl Dialer {
 
     /// Read anew for each connection, so that a renewed token is used.
     fn token(&self) -> Result<String> {
-        let Some(path) = &self.config.tls.token else {
-            return Ok(String::new());
-        };
-        if !self.config.bootstrap.is_encrypted() {
+        let (path, fixed) = (&self.config.tls.token, &self.config.tls.fixed_token);
+        if (path.is_some() || fixed.is_some()) && !self.config.bootstrap.is_encrypted() {
             return Err(Error::new(
                 Code::Tls,
                 "a token is sent over encrypted connections only: use qutes://",
             ));
         }
+        let Some(path) = path else {
+            return Ok(fixed.clone().map(|it| it.0).unwrap_or_default());
+        };
         let unusable = |reason: &dyn fmt::Display| {
             Error::new(Code::Tls, format!("{}: {reason}", path.display()))
         };

@@ -59,6 +59,8 @@ pub(crate) enum Lane {
     Wait,
     /// With a number, because very many subscriptions need several connections.
     Fetch(usize),
+    /// The sessions of groups for which `Control` has no room.
+    Session(usize),
 }
 
 pub(crate) fn access_client(channel: Channel) -> AccessClient<Channel> {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use qute_proto::batch::{BATCH_BYTES_MAX, BatchError, Codec};
 use qute_proto::partition::{KeyRanges, remainder_partition_of};
 
+use super::KafkaPartitioner;
 use crate::admin::TopicSpec;
 use crate::env::capped;
 use crate::error::{Error, Result};
@@ -203,6 +204,17 @@ impl ProducerConfig {
         self.partitioner(|record, ranges| {
             let key = record.key.as_deref()?;
             Some(remainder_partition_of(key, ranges.partitions()))
+        })
+    }
+
+    /// Chooses the partition of a key as Kafka's clients do. Use it for topics that they write to as well.
+    ///
+    /// It applies to all topics of the producer, and replaces a [`partitioner`](Self::partitioner). Adding partitions
+    /// moves most keys.
+    #[must_use]
+    pub fn kafka_partitioner(self, rule: KafkaPartitioner) -> Self {
+        self.partitioner(move |record, ranges| {
+            Some(rule.partition_of(record.key.as_deref()?, ranges.partitions()))
         })
     }
 

@@ -6,6 +6,7 @@
 //! | `config.rs` | settings |
 //! | `accept.rs` | how a record is accepted: topic, partition, space, batch |
 //! | `topics.rs` | per topic incarnation, its partitions; where records without a key go; missing topics |
+//! | `kafka_partitioner.rs` | the partitions that Kafka's clients choose for keys |
 //! | `buffer.rs` | [`buffer::SendBuffer`]: the bytes of records without a result |
 //! | `queue.rs` | per partition, what waits: the open batch and full ones |
 //! | `window.rs` | per partition, what is in flight: sequences, rounds, what may be written (pure) |
@@ -25,12 +26,13 @@ mod accept;
 mod buffer;
 pub(crate) mod conditional;
 mod config;
+mod kafka_partitioner;
 mod queue;
 mod result;
-mod stream;
+pub(crate) mod stream;
 mod topics;
 mod turns;
-mod window;
+pub(crate) mod window;
 #[cfg(test)]
 mod window_model;
 mod writer;
@@ -49,6 +51,7 @@ use crate::record::{Record, Written};
 use accept::Inner;
 pub use conditional::Append;
 pub use config::{ProducerConfig, TopicTemplate};
+pub use kafka_partitioner::KafkaPartitioner;
 pub use result::Ticket;
 
 /// How long before the limit of a close what is left is given up, at most: its tickets need their results by then.

@@ -35,7 +35,7 @@ const BASE_OFFSET_MAX: u64 = u64::MAX - u32::MAX as u64;
 
 /// What a partition's writer hears.
 #[derive(Debug)]
-pub(super) enum ProduceEvent {
+pub(crate) enum ProduceEvent {
     Acknowledged {
         key: Key,
         base_offset: u64,
@@ -128,7 +128,7 @@ impl Drop for Ending {
 
 /// A produce stream.
 #[derive(Debug)]
-pub(super) struct ProduceStream {
+pub(crate) struct ProduceStream {
     address: Address,
     requests: mpsc::Sender<v1::ProduceRequest>,
     pending: Arc<Mutex<Pending>>,
@@ -137,7 +137,7 @@ pub(super) struct ProduceStream {
 }
 
 /// Space for one request in the stream.
-pub(super) type Permit = mpsc::OwnedPermit<v1::ProduceRequest>;
+pub(crate) type Permit = mpsc::OwnedPermit<v1::ProduceRequest>;
 
 impl ProduceStream {
     fn open(connections: Arc<Connections>, address: Address, stop: CancellationToken) -> Self {
@@ -168,7 +168,7 @@ impl ProduceStream {
         &self.address
     }
 
-    pub(super) fn is_broken(&self) -> bool {
+    pub(crate) fn is_broken(&self) -> bool {
         self.pending.lock().broken || self.requests.is_closed()
     }
 
@@ -191,13 +191,13 @@ impl ProduceStream {
     ///
     /// # Cancel safety
     /// Nothing is sent by this alone.
-    pub(super) async fn reserve(&self) -> Option<Permit> {
+    pub(crate) async fn reserve(&self) -> Option<Permit> {
         self.requests.clone().reserve_owned().await.ok()
     }
 
     /// Sends a batch, without waiting. The answer, or the end of the stream, comes as an event.
     /// False (and no event) if the stream had ended.
-    pub(super) fn send(
+    pub(crate) fn send(
         &self,
         permit: Permit,
         key: Key,
@@ -346,14 +346,14 @@ fn event_of(key: Key, result: Option<ProduceResult>) -> ProduceEvent {
 
 /// The produce streams of a producer: one per broker.
 #[derive(Debug)]
-pub(super) struct ProduceStreams {
+pub(crate) struct ProduceStreams {
     connections: Arc<Connections>,
     open: Mutex<HashMap<BrokerId, Arc<ProduceStream>>>,
     stop: CancellationToken,
 }
 
 impl ProduceStreams {
-    pub(super) fn new(shared: &Shared, stop: CancellationToken) -> Self {
+    pub(crate) fn new(shared: &Shared, stop: CancellationToken) -> Self {
         Self {
             connections: Arc::clone(&shared.connections),
             open: Mutex::default(),
@@ -362,14 +362,14 @@ impl ProduceStreams {
     }
 
     /// A stream to there is alive.
-    pub(super) fn is_alive(&self, address: &Address) -> bool {
+    pub(crate) fn is_alive(&self, address: &Address) -> bool {
         let open = self.open.lock();
         let mut streams = open.values();
         streams.any(|stream| stream.address() == address && stream.is_alive())
     }
 
     /// The stream to a broker, opened anew if it has ended or the broker has moved.
-    pub(super) fn get(&self, broker: BrokerId, address: &Address) -> Arc<ProduceStream> {
+    pub(crate) fn get(&self, broker: BrokerId, address: &Address) -> Arc<ProduceStream> {
         let mut open = self.open.lock();
         if let Some(stream) = open.get(&broker)
             && stream.address() == address

@@ -3,7 +3,14 @@
 //! A [`Topic`] and its [`Partition`]s are one incarnation: nothing here touches a later topic of the same name (S28).
 
 mod append;
+mod feed;
+mod follow;
+mod group;
+mod login;
+mod membership;
+mod metadata;
 mod read;
+mod stamped;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -16,12 +23,21 @@ use tokio::time::Instant;
 use crate::admin::{ListedOffset, OffsetSpec, list_each_offset, list_offsets};
 use crate::client::{Client, Shared};
 use crate::env;
-use crate::error::{Code, Error, Result};
+use crate::error::{Error, Result};
 use crate::routing::{self, Destination};
 
+pub use crate::error::Code;
+pub use crate::group::kafka::{ASSIGNOR as KAFKA_ASSIGNOR, FIELD as KAFKA_FIELD};
 pub use crate::table::format::{Header as SnapshotHeader, Marker as SnapshotMarker};
 pub use append::Appender;
+pub use feed::Feeds;
+pub use follow::{Fetched, Follower, ReadTurn, Tail};
+pub use group::{Commit, Group};
+pub use login::{check_login, with_token};
+pub use membership::{Membership, MembershipConfig};
+pub use metadata::{ListedTopic, list_topics};
 pub use read::Reader;
+pub use stamped::{AppendFailure, AppendStreams, Pipeline};
 
 /// A batch as its partition has stored it.
 #[derive(Debug, Clone)]
@@ -41,6 +57,12 @@ impl Batch {
         let records = self.batch.header().record_count;
         self.base_offset.saturating_add(records.into())
     }
+}
+
+/// [`Error::code`], for a match that has to be exhaustive.
+#[must_use]
+pub fn code(error: &Error) -> Code {
+    error.exact()
 }
 
 /// The id of the client's cluster, once a broker has answered. It needs no right.

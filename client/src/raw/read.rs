@@ -76,6 +76,25 @@ pub struct Reader {
 }
 
 impl Partition {
+    /// Checks and counts a batch that has to hold the offset `next`.
+    pub(super) fn verify(&self, fetched: v1::FetchedBatch, next: u64) -> Result<Batch> {
+        let bytes = fetched.batch.len();
+        let batch = Batch {
+            base_offset: fetched.base_offset,
+            broker_time_ms: fetched.broker_time_ms,
+            batch: BatchView::parse(fetched.batch).map_err(|error| Error::batch(&error))?,
+        };
+        if !(batch.base_offset..batch.end()).contains(&next) {
+            let message = format!("the broker sent the batch at {}", batch.base_offset);
+            return Err(Error::new(Code::Protocol, message));
+        }
+        self.topic
+            .shared
+            .stats
+            .fetched(batch.batch.header().record_count, bytes);
+        Ok(batch)
+    }
+
     /// Reads the batches that hold these committed offsets, but stops with the batch that reaches `bytes`.
     pub async fn read(&self, offsets: Range<u64>, bytes: u64) -> Result<Reader> {
         let open = Open {
@@ -133,17 +152,7 @@ impl Reader {
                 break;
             }
             let bytes = one.batch.len();
-            let batch = Batch {
-                base_offset: one.base_offset,
-                broker_time_ms: one.broker_time_ms,
-                batch: BatchView::parse(one.batch).map_err(|error| Error::batch(&error))?,
-            };
-            if !(batch.base_offset..batch.end()).contains(&self.offsets.start) {
-                let message = format!("the broker sent the batch at {}", batch.base_offset);
-                return Err(Error::new(Code::Protocol, message));
-            }
-            let stats = &self.partition.topic.shared.stats;
-            stats.fetched(batch.batch.header().record_count, bytes);
+            let batch = self.partition.verify(one, self.offsets.start)?;
             self.credit = self.credit.saturating_sub(bytes as u64);
             self.offsets.start = batch.end();
             batches.push(batch);

@@ -262,7 +262,7 @@ impl Routing {
 }
 
 /// Whether asking again would give the same refusal.
-fn is_final(refusal: &v1::Error) -> bool {
+pub(crate) fn is_final(refusal: &v1::Error) -> bool {
     match refusal.code() {
         ErrorCode::NotLeader
         | ErrorCode::NotReady

@@ -89,6 +89,24 @@ impl Drop for TopicsInUse {
     }
 }
 
+#[cfg(feature = "raw")]
+impl Routing {
+    /// Has a broker push the changes of this topic, until nobody has asked for it for [`UNUSED_MAX`].
+    pub(crate) fn cache_topic(&self, name: &Arc<str>) {
+        if !std::mem::replace(&mut self.users.lock().of(name).is_cached, true) {
+            self.grown.notify_one();
+        }
+    }
+
+    /// The topic, if [`Self::cache_topic`] still holds for it. Others in the view can be of any age.
+    pub(crate) fn cached_topic(&self, name: &str) -> Option<Arc<super::Topic>> {
+        let mut users = self.users.lock();
+        let topic = users.topics.get_mut(name).filter(|it| it.is_cached)?;
+        topic.used_at = env::now();
+        self.known_topic(name)
+    }
+}
+
 /// All users of topics.
 #[derive(Default)]
 pub(super) struct Users {
@@ -102,6 +120,8 @@ struct TopicUsers {
     wakes: BTreeMap<u64, watch::Sender<u64>>,
     /// Callers that wait for an answer about the topic.
     questions: usize,
+    /// It is watched even if nobody is to be woken.
+    is_cached: bool,
     used_at: Instant,
 }
 
@@ -123,6 +143,7 @@ impl Users {
         let topic = topic.or_insert_with(|| TopicUsers {
             wakes: BTreeMap::new(),
             questions: 0,
+            is_cached: false,
             used_at: env::now(),
         });
         topic.used_at = env::now();
@@ -144,7 +165,7 @@ impl Users {
 
     /// The topics that somebody uses at present.
     pub(super) fn used(&self) -> impl Iterator<Item = &Arc<str>> {
-        self.topics_with(|users| !users.wakes.is_empty())
+        self.topics_with(|users| users.is_cached || !users.wakes.is_empty())
     }
 
     /// The topics that callers wait for an answer about.

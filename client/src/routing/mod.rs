@@ -53,6 +53,8 @@ use crate::error::{Code, Error, Result};
 use crate::net::{Address, Connections, STAGGER, race};
 use crate::trace;
 
+#[cfg(feature = "raw")]
+pub(crate) use ask::is_final;
 pub(crate) use ask::{Answering, AskError, Destination, RoutedRequest};
 pub(crate) use in_use::TopicsInUse;
 pub(crate) use majority::CoordinatorWarnings;

@@ -6,7 +6,10 @@ use bytes::{Bytes, BytesMut};
 
 use super::codec::Compressor;
 use super::header::{self, BatchHeader};
-use super::{BATCH_BYTES_MAX, BatchError, Codec, HEADER_BYTES, ProducerStamp, RecordRef, varint};
+use super::{
+    BATCH_BYTES_MAX, BatchError, Codec, HEADER_BYTES, ProducerStamp, RecordRef,
+    UNCOMPRESSED_BYTES_MAX, varint,
+};
 
 /// Most of what is allocated for a batch before its records need it.
 const CAPACITY_MAX: usize = 64 * 1024;
@@ -53,6 +56,18 @@ impl BatchBuilder {
             max_timestamp_ms: i64::MIN,
             largest_record_bytes: 0,
             capacity: 0,
+        }
+    }
+
+    /// A builder of a body of about `body_bytes`, which may grow to [`UNCOMPRESSED_BYTES_MAX`]. The caller has to check that
+    /// compression brings the batch within [`BATCH_BYTES_MAX`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_body(body_bytes: usize) -> Self {
+        Self {
+            batch_bytes_max: HEADER_BYTES + UNCOMPRESSED_BYTES_MAX,
+            capacity: HEADER_BYTES + body_bytes.min(UNCOMPRESSED_BYTES_MAX),
+            ..Self::new(0)
         }
     }
 
@@ -163,7 +178,7 @@ impl UnsealedBatch {
     /// [`BatchError::Compress`] if the codec fails.
     pub fn compressed(&self, codec: Codec) -> Result<Option<Self>, BatchError> {
         let body = self.buffer.get(HEADER_BYTES..).unwrap_or_default();
-        COMPRESSOR.with_borrow_mut(|compressor| {
+        let compress = |compressor: &mut Compressor| {
             let Some(compressed) = compressor.compress(codec, body)? else {
                 return Ok(None);
             };
@@ -177,7 +192,12 @@ impl UnsealedBatch {
                 ..self.header
             };
             Ok(Some(Self { header, buffer }))
-        })
+        };
+        // The thread's compressor would keep an output of this size.
+        match body.len() > BATCH_BYTES_MAX {
+            true => compress(&mut Compressor::default()),
+            false => COMPRESSOR.with_borrow_mut(compress),
+        }
     }
 
     /// How many records, and so sequences, it takes.

@@ -13,7 +13,8 @@ pub fn put(out: &mut impl BufMut, mut value: u64) {
 }
 
 /// How many bytes [`put`] writes.
-pub(super) fn len(value: u64) -> usize {
+#[inline]
+pub fn len(value: u64) -> usize {
     let bits = 64 - (value | 1).leading_zeros();
     // At most 10: the cast can't fail.
     usize::try_from(bits.div_ceil(7)).unwrap_or(10)
@@ -39,12 +40,14 @@ pub fn take(input: &mut &[u8]) -> Option<u64> {
 }
 
 /// Small magnitudes, of either sign, become small numbers.
-pub(super) fn zigzag(value: i64) -> u64 {
+#[inline]
+pub fn zigzag(value: i64) -> u64 {
     ((value << 1) ^ (value >> 63)).cast_unsigned()
 }
 
 /// The inverse of [`zigzag`].
-pub(super) fn unzigzag(value: u64) -> i64 {
+#[inline]
+pub fn unzigzag(value: u64) -> i64 {
     (value >> 1).cast_signed() ^ -(value & 1).cast_signed()
 }
 

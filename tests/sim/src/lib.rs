@@ -11,6 +11,7 @@
 //! | `tables` | the seeds in which tables are read while compactors are killed |
 //! | `growth` | the seeds in which a topic grows under lagging consumers |
 //! | `copies` | the seeds in which a mirror is killed, and groups fail over to its copy |
+//! | `kafka` | the seeds in which Kafka's clients use gateways that fail |
 //! | [`batch`] | many seeds, each in a process of its own |
 //! | [`rare_paths`] | which paths the seeds should take |
 //! | [`scale`] | what the loss of a rack costs in a large cluster |
@@ -22,6 +23,7 @@ pub mod cluster;
 mod copies;
 mod growth;
 mod jobs;
+mod kafka;
 pub mod rare_paths;
 mod rules;
 pub mod scale;

@@ -20,6 +20,8 @@ pub const TABLE_SEEDS: std::ops::Range<u64> = 3_000_000_000..4_000_000_000;
 pub const GROWTH_SEEDS: std::ops::Range<u64> = 5_000_000_000..6_000_000_000;
 /// These seeds mirror a topic to a second cluster, and fail over to it.
 pub const COPY_SEEDS: std::ops::Range<u64> = 4_000_000_000..5_000_000_000;
+/// These seeds run Kafka's clients behind three gateways.
+pub const KAFKA_SEEDS: std::ops::Range<u64> = 6_000_000_000..7_000_000_000;
 
 /// What a seed has shown.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -49,6 +51,7 @@ pub fn run(seed: u64) -> Result<SeedReport> {
         || ARCHIVE_SEEDS.contains(&seed)
         || TABLE_SEEDS.contains(&seed)
         || COPY_SEEDS.contains(&seed)
+        || KAFKA_SEEDS.contains(&seed)
     {
         // Jobs that never end would fill a queue with a small limit.
         options.small_thresholds_percent = 0;
@@ -83,6 +86,9 @@ pub fn run(seed: u64) -> Result<SeedReport> {
         }
         if GROWTH_SEEDS.contains(&seed) {
             return report_of("growth", Box::pin(crate::growth::run(&world)).await);
+        }
+        if KAFKA_SEEDS.contains(&seed) {
+            return report_of("kafka", Box::pin(crate::kafka::run(&world)).await);
         }
         let plan = Plan::from_seed(seed);
         tracing::info!(options = ?world.options, "the world of seed {seed}");

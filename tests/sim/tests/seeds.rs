@@ -5,7 +5,7 @@ use std::process::Command;
 
 use qute_sim::batch::Batch;
 use qute_sim::seed::{
-    ARCHIVE_SEEDS, COPY_SEEDS, GROWTH_SEEDS, QUEUE_SEEDS, SeedReport, TABLE_SEEDS,
+    ARCHIVE_SEEDS, COPY_SEEDS, GROWTH_SEEDS, KAFKA_SEEDS, QUEUE_SEEDS, SeedReport, TABLE_SEEDS,
 };
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_qute-sim");
@@ -100,6 +100,22 @@ fn failover_to_a_copy_passes_no_unfinished_record() {
     .run();
     assert!(
         totals.failed.is_empty() && totals.counts["copies.records"] > 0,
+        "{totals}"
+    );
+}
+
+#[test]
+fn kafka_clients_lose_and_skip_nothing_while_gateways_fail() {
+    let totals = Batch {
+        program: PROGRAM.into(),
+        seeds: KAFKA_SEEDS.start..KAFKA_SEEDS.start + 2,
+        jobs: NonZero::new(2).unwrap(),
+        is_repeated: false,
+        failures_max: 1,
+    }
+    .run();
+    assert!(
+        totals.failed.is_empty() && totals.counts["kafka.acknowledged"] > 0,
         "{totals}"
     );
 }

@@ -9,6 +9,7 @@ use crate::connection::connect;
 use crate::exit::{CommandError, Exit};
 use crate::output::{self, Report, say};
 use crate::progress::waiting;
+use crate::target::Target;
 
 /// Runs `qute quota`.
 ///
@@ -61,6 +62,11 @@ pub async fn quota(command: QuotaCommand, global: &Global) -> Result<Exit, Comma
         return Ok(Exit::Done);
     }
     say(format_args!("the quota of {principal} is set"));
+    if !Target::resolve(global)?.bootstrap.is_encrypted() {
+        say(format_args!(
+            "warning: brokers without TLS know no principals, so it has no effect"
+        ));
+    }
     if !dropped.is_empty() {
         say(format_args!(
             "note: it no longer has {}; --keep keeps the limits that are not named",

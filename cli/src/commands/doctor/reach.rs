@@ -169,7 +169,7 @@ pub(super) fn one_broker(findings: &Findings, broker: &BrokerDescription) -> Che
             "broker",
             &name,
             format!("it is draining (at {at})"),
-            "wait until that is done",
+            "wait until it has no replicas, and then run `qute cluster remove` or `qute cluster undrain`",
         ),
         Some(Ok(_)) => ok("broker", &name, format!("alive, reached at {at}")),
     }

@@ -1,4 +1,4 @@
-//! Serves the last round over HTTP, to a few connections at a time.
+//! Serves metrics and other pages of text over HTTP, to a few connections at a time.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -35,6 +35,18 @@ pub(crate) async fn listen(address: &str) -> Result<TcpListener, CommandError> {
 }
 
 pub(crate) async fn serve(listener: TcpListener, metrics: watch::Receiver<Bytes>) -> Infallible {
+    let page = move |path: &str| match path {
+        "/metrics" => (StatusCode::OK, metrics.borrow().clone()),
+        _ => (StatusCode::NOT_FOUND, "served here: /metrics\n".into()),
+    };
+    serve_pages(listener, page).await
+}
+
+/// `page` gives the answer for a path.
+pub(crate) async fn serve_pages(
+    listener: TcpListener,
+    page: impl Fn(&str) -> (StatusCode, Bytes) + Clone + Send + 'static,
+) -> Infallible {
     let mut connections = JoinSet::new();
     loop {
         let accepted = tokio::select! {
@@ -45,9 +57,9 @@ pub(crate) async fn serve(listener: TcpListener, metrics: watch::Receiver<Bytes>
             tokio::time::sleep(ACCEPT_PAUSE).await;
             continue;
         };
-        let text = metrics.borrow().clone();
-        let service = service_fn(move |request| {
-            std::future::ready(Ok::<_, Infallible>(respond(&request, &text)))
+        let page = page.clone();
+        let service = service_fn(move |request: Request<_>| {
+            std::future::ready(Ok::<_, Infallible>(respond(page(request.uri().path()))))
         });
         let served = http1::Builder::new()
             .keep_alive(false)
@@ -56,11 +68,7 @@ pub(crate) async fn serve(listener: TcpListener, metrics: watch::Receiver<Bytes>
     }
 }
 
-fn respond<B>(request: &Request<B>, metrics: &Bytes) -> Response<Full<Bytes>> {
-    let (status, body) = match request.uri().path() {
-        "/metrics" => (StatusCode::OK, metrics.clone()),
-        _ => (StatusCode::NOT_FOUND, "served here: /metrics\n".into()),
-    };
+fn respond((status, body): (StatusCode, Bytes)) -> Response<Full<Bytes>> {
     let mut response = Response::new(Full::new(body));
     *response.status_mut() = status;
     response.headers_mut().insert(

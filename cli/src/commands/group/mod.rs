@@ -123,6 +123,14 @@ fn note_unknown_ends(lags: &[PartitionLag]) {
     if let Some(more @ 1..) = unknown().count().checked_sub(NOTES_MAX) {
         say(format_args!("note: {more} more ends are not known"));
     }
+    if lags
+        .iter()
+        .any(|it| it.lag.is_none() && it.bounds.is_some())
+    {
+        say(format_args!(
+            "note: Kafka's clients choose their own start, so a partition's lag is known from its first commit"
+        ));
+    }
 }
 
 async fn delete(group: &str, global: &Global) -> Result<Exit, CommandError> {

@@ -87,7 +87,8 @@ pub struct PartitionProgress {
     pub log_start_offset: Option<u64>,
     /// One past the last committed record.
     pub high_watermark: Option<u64>,
-    /// Records that are there and that the group has yet to read; null if the ends are not known.
+    /// Records that are there and that the group has yet to read; null if the ends are not known, or if Kafka's clients
+    /// have yet to commit.
     pub lag: Option<u64>,
     /// The age of the oldest of them, if it was asked for.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -43,7 +43,7 @@ use qute_client::{Client, Producer, ProducerConfig, Record};
 use qute_proto::batch::RECORD_BYTES_MAX;
 use tokio::sync::mpsc;
 
-use crate::args::{Global, KeyPartitioner, Output, Produce, RecordInput};
+use crate::args::{Global, KeyOptions, KeyPartitioner, Output, Produce, RecordInput};
 use crate::connection::{connect, explain, failure};
 use crate::exit::{CommandError, Exit};
 use crate::interrupt::Interrupt;
@@ -74,6 +74,15 @@ pub async fn run(
     global: &Global,
     interrupt: &Interrupt,
 ) -> Result<Exit, CommandError> {
+    run_with(args, KeyOptions::default(), global, interrupt).await
+}
+
+pub(crate) async fn run_with(
+    args: Produce,
+    options: KeyOptions,
+    global: &Global,
+    interrupt: &Interrupt,
+) -> Result<Exit, CommandError> {
     let source = args.input()?;
     // Before anything connects: a file that can't be sent needs no cluster.
     let prepared = async {
@@ -95,7 +104,7 @@ pub async fn run(
             }
             RecordInput::Tombstone => Input::One(None),
         };
-        Ok::<_, CommandError>((input, open(&args, global).await?))
+        Ok::<_, CommandError>((input, open(&args, options, global).await?))
     };
     let (input, (client, producer)) = tokio::select! {
         prepared = prepared => prepared?,
@@ -178,7 +187,11 @@ pub async fn run(
     .say()
 }
 
-async fn open(args: &Produce, global: &Global) -> Result<(Client, Producer), CommandError> {
+async fn open(
+    args: &Produce,
+    options: KeyOptions,
+    global: &Global,
+) -> Result<(Client, Producer), CommandError> {
     let client = connect(global).await?;
     // An unknown topic is said before a line is read; the leaders may still be on their way.
     if let Err(error) = client.list_offsets(&args.topic, &[]).await {
@@ -192,6 +205,7 @@ async fn open(args: &Produce, global: &Global) -> Result<(Client, Producer), Com
         .compression(args.compression.into())
         .delivery_timeout(global.delivery_timeout());
     let config = match args.partitioner {
+        _ if let Some(rule) = options.kafka_partitioner => config.kafka_partitioner(rule),
         KeyPartitioner::Ranges => config,
         KeyPartitioner::Remainder => config.remainder_partitioner(),
     };

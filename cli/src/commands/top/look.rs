@@ -135,7 +135,7 @@ impl Looker {
             match (answer, self.groups.get_mut(name)) {
                 (Ok(told), Some(sample)) => {
                     (sample.offsets, sample.lags, sample.age) = (told.offsets, told.lags, told.age);
-                    sample.jobs = told.jobs;
+                    (sample.jobs, sample.is_kafka) = (told.jobs, told.is_kafka);
                     sample.told_at = Some(Instant::now());
                 }
                 (Err(error), _) => trouble.push(format!("group {name}: {error}")),
@@ -198,6 +198,7 @@ fn plain_sample(offsets: Vec<CommittedOffset>) -> GroupSample {
             .iter()
             .map(|it| (key(&it.partition), it.offset))
             .collect(),
+        is_kafka: offsets.iter().all(CommittedOffset::is_kafka),
         ..GroupSample::default()
     }
 }
@@ -212,13 +213,14 @@ fn measured_sample(lag: GroupLag) -> GroupSample {
     let existing = lag
         .partitions
         .iter()
-        .filter(|it| it.partition.topic.is_some());
+        .filter(|it| it.partition.topic.is_some() && (it.committed.is_some() || !lag.is_kafka));
     let ages: Option<Vec<_>> = existing.map(|it| it.age).collect();
     GroupSample {
         offsets: of(|it| it.committed),
         lags: of(|it| it.lag),
         age: ages.and_then(|ages| ages.into_iter().max()),
         jobs: lag.jobs,
+        is_kafka: lag.is_kafka,
         ..GroupSample::default()
     }
 }

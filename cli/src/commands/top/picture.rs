@@ -35,6 +35,8 @@ pub struct GroupSample {
     pub age: Option<Duration>,
     /// It is a queue.
     pub is_queue: bool,
+    /// Kafka's clients use it, so a partition without a commit does not count as unread.
+    pub is_kafka: bool,
     /// The jobs of a queue at that time.
     pub jobs: Option<QueueStatus>,
 }
@@ -286,7 +288,12 @@ fn lags<'a>(group: &GroupSample, now: &'a Sample) -> Vec<(&'a TopicDescription, 
             return group.lags.get(&key).copied();
         }
         let ends = now.ends.get(&key)?;
-        let committed = group.offsets.get(&key).copied().unwrap_or(0);
+        let start = if group.is_kafka {
+            ends.high_watermark
+        } else {
+            0
+        };
+        let committed = group.offsets.get(&key).copied().unwrap_or(start);
         let next = committed.max(ends.log_start_offset);
         Some(ends.high_watermark.saturating_sub(next))
     };
@@ -499,6 +506,9 @@ pub(super) mod tests {
             Picture::between(Some(&before), &now).groups[0].lag,
             Some(15)
         );
+        // Kafka's clients may have begun at its end.
+        now.groups.get_mut("g").unwrap().is_kafka = true;
+        assert_eq!(Picture::between(None, &now).groups[0].lag, Some(10));
         // Without one of the ends the lag is not known.
         now.ends.remove(&(id(1), 1));
         assert_eq!(Picture::between(Some(&before), &now).groups[0].lag, None);

@@ -78,7 +78,7 @@ fn tell_order(ranges: &KeyRanges, first_added: u32, keep_order: bool) {
             "moved keys keep their order: a group reads a new partition once it has committed their older records",
         );
         return say(
-            "note: no order is promised for clients of releases below feature level 4, for results of transforms, and where programs choose the partition",
+            "note: no order is promised for clients of releases below feature level 4, for Kafka's clients, for results of transforms, and where programs choose the partition",
         );
     }
     say(

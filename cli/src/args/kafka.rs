@@ -1,0 +1,161 @@
+//! `qute kafka` and the flags of `qute dev --kafka` as `clap` reads them. They are no variant and no fields, because those types
+//! are released as exhaustive.
+
+use std::collections::BTreeMap;
+use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::builder::RangedU64ValueParser;
+use clap::{ArgMatches, Args, Command, FromArgMatches as _};
+use qute_kafka::{Address, Compression};
+use qute_proto::partition::PARTITIONS_MAX;
+
+use crate::text::{duration, size};
+
+/// With less, the batches of ordinary clients exceed their share.
+const MEMORY_BYTES_MIN: usize = 64 << 20;
+
+/// Run a gateway for Kafka's clients
+#[derive(Debug, Args)]
+#[command(
+    after_help = "It prints `kafka HOST:PORT` once it is ready, and stores nothing itself.\n\
+                  With qutes://, clients log in by SASL/PLAIN, with a token as their password.\n\
+                  Several gateways need the same --gateways, and `read` for group:kafka-gateways."
+)]
+pub(crate) struct Kafka {
+    /// Listen address for Kafka's clients; port 0 is a free one
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:9092", value_parser = listen_address)]
+    pub listen: SocketAddr,
+
+    /// This gateway's broker id
+    #[arg(long, value_name = "ID", default_value_t = 1, value_parser = clap::value_parser!(i32).range(0..))]
+    pub id: i32,
+
+    /// All gateways, as clients reach them [default: this one, at --listen]
+    #[arg(long, value_name = "ID=HOST:PORT,..", value_parser = gateways)]
+    pub gateways: Option<BTreeMap<i32, Address>>,
+
+    /// Serve TLS with this certificate
+    #[arg(long, value_name = "FILE", requires = "listen_key")]
+    pub listen_certificate: Option<PathBuf>,
+
+    /// The key of that certificate
+    #[arg(long, value_name = "FILE", requires = "listen_certificate")]
+    pub listen_key: Option<PathBuf>,
+
+    /// Listen beyond loopback without TLS or without logins
+    #[arg(long)]
+    pub insecure: bool,
+
+    /// Serve /metrics, /readyz and /healthz here, unencrypted
+    #[arg(long, value_name = "HOST:PORT")]
+    pub http: Option<String>,
+
+    /// Do not create missing topics that clients ask for
+    #[arg(long)]
+    pub no_auto_create: bool,
+
+    /// Partitions of topics that are created without a count
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = partitions())]
+    pub partitions: u32,
+
+    /// Codec of fetched batches: none, gzip, snappy, lz4 or zstd
+    #[arg(long, value_name = "CODEC", default_value = "none", value_parser = codec)]
+    pub fetch_compression: Compression,
+
+    /// How long an empty group waits for further members before it assigns partitions
+    #[arg(long, value_name = "DURATION", default_value = "3s", value_parser = duration::parse)]
+    pub initial_rebalance_delay: Duration,
+
+    /// Memory for requests, records and groups
+    #[arg(long, value_name = "SIZE", default_value = "512MiB", value_parser = memory)]
+    pub memory: usize,
+
+    /// The most open connections
+    #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = count())]
+    pub connections_max: usize,
+
+    /// The most tokens in use at once
+    #[arg(long, value_name = "N", default_value_t = 256, value_parser = count())]
+    pub tokens_max: usize,
+}
+
+impl Kafka {
+    pub(super) fn command() -> Command {
+        // Beside `mirror`.
+        Self::augment_args(Command::new("kafka")).display_order(17)
+    }
+
+    /// Reads a whole command line; `None` for another command.
+    pub(crate) fn read(matches: &ArgMatches) -> Result<Option<Self>, clap::Error> {
+        matches
+            .subcommand_matches("kafka")
+            .map(Self::from_arg_matches)
+            .transpose()
+    }
+}
+
+#[derive(Debug, Default, Args)]
+pub(crate) struct DevKafka {
+    /// Also serve Kafka's clients
+    #[arg(long)]
+    pub kafka: bool,
+
+    /// Their port; 0 is a free one
+    #[arg(long, value_name = "PORT", default_value_t = 9092, requires = "kafka")]
+    pub kafka_port: u16,
+
+    /// Partitions of the topics that they create without a count
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = partitions(), requires = "kafka")]
+    pub kafka_partitions: u32,
+}
+
+fn partitions() -> RangedU64ValueParser<u32> {
+    (1..=u64::from(PARTITIONS_MAX)).into()
+}
+
+fn count() -> RangedU64ValueParser<usize> {
+    (1..=1_000_000).into()
+}
+
+fn listen_address(text: &str) -> Result<SocketAddr, String> {
+    let addresses = text.to_socket_addrs().map_err(|error| error.to_string())?;
+    // Some clients try only IPv4 for `localhost`.
+    addresses
+        .min_by_key(SocketAddr::is_ipv6)
+        .ok_or_else(|| "the host has no address".to_owned())
+}
+
+fn gateways(text: &str) -> Result<BTreeMap<i32, Address>, String> {
+    let mut gateways = BTreeMap::new();
+    for entry in text.split(',').map(str::trim) {
+        let parts = entry
+            .split_once('=')
+            .and_then(|(id, address)| Some((id.parse().ok()?, address)));
+        let (id, address): (i32, _) =
+            parts.ok_or_else(|| format!("`{entry}` is no ID=HOST:PORT"))?;
+        if gateways.insert(id, address.parse()?).is_some() {
+            return Err(format!("id {id} is there twice"));
+        }
+    }
+    Ok(gateways)
+}
+
+fn codec(text: &str) -> Result<Compression, &'static str> {
+    Ok(match text {
+        "none" => Compression::None,
+        "gzip" => Compression::Gzip,
+        "snappy" => Compression::Snappy,
+        "lz4" => Compression::Lz4,
+        "zstd" => Compression::Zstd,
+        _ => return Err("the codecs are none, gzip, snappy, lz4 and zstd"),
+    })
+}
+
+fn memory(text: &str) -> Result<usize, String> {
+    match usize::try_from(size::parse(text)?) {
+        Ok(bytes @ MEMORY_BYTES_MIN..) => Ok(bytes),
+        _ => Err("a gateway needs at least 64MiB".to_owned()),
+    }
+}

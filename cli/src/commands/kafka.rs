@@ -1,0 +1,146 @@
+//! `qute kafka`: runs a gateway for Kafka's clients, with its HTTP port.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use bytes::Bytes;
+use hyper::StatusCode;
+use qute_client::ErrorKind;
+use qute_kafka::{Certificate, Config, Gateway, Monitor, StartError};
+use rustix::process::{Resource, getrlimit, setrlimit};
+use tokio_util::sync::CancellationToken;
+
+use super::exporter::server;
+use crate::args::{DevKafka, Global, Kafka, Output};
+use crate::connection::{config_for, failure, nobody_answers};
+use crate::exit::{CommandError, Exit};
+use crate::interrupt::Interrupt;
+use crate::output::{print_text, say};
+use crate::target::Target;
+
+const READINESS_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Runs until a signal comes. An outage of the cluster ends only the start.
+pub(crate) async fn run(args: Kafka, global: &Global) -> Result<Exit, CommandError> {
+    let (target, interrupt) = (Target::resolve(global)?, Interrupt::listen()?);
+    let mut config = Config::new(config_for(&target, global)?);
+    (config.id, config.listen, config.insecure) = (args.id, args.listen, args.insecure);
+    config.gateways = args.gateways.unwrap_or_default();
+    let files = args.listen_certificate.zip(args.listen_key);
+    config.certificate = files.map(|(chain, key)| Certificate { chain, key });
+    config.auto_create_topics = !args.no_auto_create;
+    config.default_partitions = args.partitions;
+    config.fetch_compression = args.fetch_compression;
+    config.initial_rebalance_delay = args.initial_rebalance_delay;
+    config.limits.memory_bytes = args.memory;
+    config.limits.connections_max = args.connections_max;
+    config.limits.tokens_max = args.tokens_max;
+    raise_file_limit(args.connections_max);
+    // First, so that a taken port leaves no dead member in the gateways' group.
+    let http = match &args.http {
+        Some(address) => {
+            let listener = server::listen(address).await;
+            Some(listener.map_err(|it| it.hint("--http chooses another address"))?)
+        }
+        None => None,
+    };
+    let gateway = tokio::select! {
+        gateway = bind(config, &target, "--listen") => gateway?,
+        () = interrupt.wait() => return Ok(Exit::Done),
+    };
+    if let Some(listener) = http {
+        let monitor = gateway.monitor();
+        tokio::spawn(server::serve_pages(listener, move |path| {
+            page(&monitor, path)
+        }));
+    }
+    serve(gateway, global.output, &interrupt).await
+}
+
+/// The gateway of `qute dev --kafka`.
+pub(super) async fn bind_for_dev(
+    args: &DevKafka,
+    target: &Target,
+    global: &Global,
+) -> Result<Gateway, CommandError> {
+    let mut config = Config::new(config_for(target, global)?);
+    config.listen.set_port(args.kafka_port);
+    config.default_partitions = args.kafka_partitions;
+    bind(config, target, "--kafka-port").await
+}
+
+async fn bind(config: Config, target: &Target, port_flag: &str) -> Result<Gateway, CommandError> {
+    Err(match Box::pin(Gateway::bind(config)).await {
+        Ok(gateway) => return Ok(gateway),
+        Err(StartError::Config(text)) => CommandError::usage(text),
+        Err(StartError::Cluster(error)) if error.kind() == ErrorKind::Denied => failure(&error)
+            .hint("a gateway needs its own token or certificate, and several need `read` for group:kafka-gateways"),
+        Err(StartError::Cluster(error)) => nobody_answers(&error, target).await,
+        Err(error) => CommandError::error(error.to_string()).hint(format!("{port_flag} chooses another one")),
+    })
+}
+
+/// Serves until a signal has come and the gateway has stopped.
+pub(super) async fn serve(
+    gateway: Gateway,
+    output: Output,
+    interrupt: &Interrupt,
+) -> Result<Exit, CommandError> {
+    let (address, monitor) = (gateway.address().to_string(), gateway.monitor());
+    let announcing = async {
+        while monitor.ready().is_err() {
+            tokio::time::sleep(READINESS_INTERVAL).await;
+        }
+        print_text(&match output {
+            Output::Json | Output::Jsonl => {
+                format!("{}\n", serde_json::json!({ "kafka": address }))
+            }
+            Output::Table | Output::Raw => format!("kafka {address}\n"),
+        })?;
+        std::future::pending::<Result<Infallible, CommandError>>().await
+    };
+    let stop = CancellationToken::new();
+    let ending = async {
+        let _stop = stop.clone().drop_guard();
+        tokio::select! {
+            biased;
+            () = interrupt.wait() => Ok(Exit::Done),
+            failed = announcing => failed.map(|never| match never {}),
+        }
+    };
+    tokio::join!(biased; ending, Box::pin(gateway.run(stop.clone()))).0
+}
+
+fn page(monitor: &Monitor, path: &str) -> (StatusCode, Bytes) {
+    match path {
+        "/metrics" => (StatusCode::OK, monitor.metrics().into()),
+        "/healthz" => (StatusCode::OK, "ok\n".into()),
+        "/readyz" => match monitor.ready() {
+            Ok(()) => (StatusCode::OK, "ready\n".into()),
+            Err(reason) => (
+                StatusCode::SERVICE_UNAVAILABLE,
+                format!("{reason}\n").into(),
+            ),
+        },
+        _ => (
+            StatusCode::NOT_FOUND,
+            "served here: /metrics /readyz /healthz\n".into(),
+        ),
+    }
+}
+
+/// The usual soft limit is 1,024 files.
+fn raise_file_limit(connections: usize) {
+    let mut limit = getrlimit(Resource::Nofile);
+    limit.current = limit.maximum;
+    // If this fails, the warning names the limit that stays.
+    let _ = setrlimit(Resource::Nofile, limit);
+    if let Some(files) = getrlimit(Resource::Nofile)
+        .current
+        .filter(|it| *it <= connections as u64)
+    {
+        say(format_args!(
+            "warning: {files} open files are too few for --connections-max {connections}; raise `ulimit -n`"
+        ));
+    }
+}

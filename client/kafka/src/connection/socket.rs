@@ -1,0 +1,174 @@
+//! Frames on a socket, and how long a peer may take for them.
+//!
+//! A transfer holds memory, so it goes in steps of [`STEP_BYTES`]. A peer that takes more than [`STEP_TIME`] for a step is cut off as
+//! soon as somebody waits for memory. Until then it has the idle timeout: many consumers read their socket only when they are polled.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use tokio::io::{
+    AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufWriter, ReadHalf, WriteHalf,
+};
+use tokio::time::{sleep, timeout};
+
+use crate::context::Shared;
+use crate::error::{Close, Reason};
+
+/// A frame up to this size fits into the buffer that each connection has, and needs no budget.
+pub(super) const SMALL_BYTES: usize = 8 << 10;
+const SIZE_BYTES: usize = 4;
+const BUFFER_BYTES: usize = SIZE_BYTES + SMALL_BYTES;
+const STEP_BYTES: usize = 256 << 10;
+const STEP_TIME: Duration = Duration::from_secs(5);
+/// How long a closing connection waits for its peer to close, too.
+const LINGER: Duration = Duration::from_secs(1);
+
+/// A connection with or without TLS.
+pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+
+pub(super) struct Socket {
+    pub(super) reader: Reader,
+    pub(super) writer: Writer,
+}
+
+impl Socket {
+    pub(super) fn new(stream: Box<dyn Stream>, shared: &Arc<Shared>) -> Self {
+        let (read, write) = tokio::io::split(stream);
+        Self {
+            reader: Reader {
+                stream: read,
+                buffer: BytesMut::new(),
+                shared: Arc::clone(shared),
+            },
+            writer: Writer {
+                stream: BufWriter::with_capacity(2 << 10, write),
+                shared: Arc::clone(shared),
+            },
+        }
+    }
+
+    /// Closing with unread bytes would reset the connection. The peer could lose acknowledgements, and send their records again.
+    pub(super) async fn close(mut self) {
+        let linger = async {
+            self.writer.stream.shutdown().await?;
+            tokio::io::copy(&mut self.reader.stream, &mut tokio::io::sink()).await
+        };
+        let _ = timeout(LINGER, linger).await;
+    }
+}
+
+pub(super) struct Reader {
+    stream: ReadHalf<Box<dyn Stream>>,
+    buffer: BytesMut,
+    shared: Arc<Shared>,
+}
+
+impl Reader {
+    /// Waits until the next frame has arrived or fills the buffer, so that a size alone reserves no memory. Returns the frame's size
+    /// and its first bytes.
+    pub(super) async fn peek(&mut self, bytes_max: usize) -> Result<(usize, &[u8]), Close> {
+        self.fill(SIZE_BYTES).await?;
+        let size = (&self.buffer[..]).get_u32() as usize;
+        if size > bytes_max {
+            return Err(match self.buffer[..] {
+                [0x16, 3, ..] => Reason::Tls
+                    .because("the client uses TLS, and the gateway has no --listen-certificate"),
+                _ => Reason::Limit.because(format!(
+                    "a request has {size} bytes, and the limit is {bytes_max}"
+                )),
+            });
+        }
+        let end = SIZE_BYTES + size.min(SMALL_BYTES);
+        self.fill(end).await?;
+        Ok((size, &self.buffer[SIZE_BYTES..end]))
+    }
+
+    /// Reads the frame whose size [`Self::peek`] has returned. It is not cancel-safe.
+    pub(super) async fn frame(&mut self, size: usize) -> Result<Bytes, Close> {
+        self.buffer.advance(SIZE_BYTES);
+        let mut frame = Vec::with_capacity(size);
+        frame.put((&mut self.buffer).take(size));
+        while frame.len() < size {
+            let step = STEP_BYTES.min(size - frame.len());
+            let mut room = (&mut frame).limit(step);
+            let read = async {
+                while room.has_remaining_mut() {
+                    if self.stream.read_buf(&mut room).await? == 0 {
+                        return Err(io::ErrorKind::UnexpectedEof.into());
+                    }
+                }
+                Ok(())
+            };
+            in_time(&self.shared, read).await?;
+        }
+        self.shared
+            .metrics
+            .received_bytes
+            .add((SIZE_BYTES + size) as u64);
+        Ok(frame.into())
+    }
+
+    /// Returns when the peer has closed, unless its further requests fill the buffer. They stay readable. It is cancel-safe.
+    pub(super) async fn closed(&mut self) {
+        if self.fill(BUFFER_BYTES).await.is_ok() {
+            std::future::pending::<()>().await;
+        }
+    }
+
+    async fn fill(&mut self, bytes: usize) -> Result<(), Close> {
+        while self.buffer.len() < bytes {
+            let room = BUFFER_BYTES - self.buffer.len();
+            self.buffer.reserve(room);
+            if self
+                .stream
+                .read_buf(&mut (&mut self.buffer).limit(room))
+                .await?
+                == 0
+            {
+                return Err(Reason::Ended.because("the client has closed it"));
+            }
+        }
+        Ok(())
+    }
+}
+
+pub(super) struct Writer {
+    stream: BufWriter<WriteHalf<Box<dyn Stream>>>,
+    shared: Arc<Shared>,
+}
+
+impl Writer {
+    /// Writes a frame that has its size in front. Small ones wait for [`Self::flush`].
+    pub(super) async fn write(&mut self, frame: &[u8]) -> Result<(), Close> {
+        for step in frame.chunks(STEP_BYTES) {
+            in_time(&self.shared, self.stream.write_all(step)).await?;
+        }
+        self.shared.metrics.sent_bytes.add(frame.len() as u64);
+        Ok(())
+    }
+
+    pub(super) async fn flush(&mut self) -> Result<(), Close> {
+        in_time(&self.shared, self.stream.flush()).await
+    }
+}
+
+async fn in_time(shared: &Shared, step: impl Future<Output = io::Result<()>>) -> Result<(), Close> {
+    let overdue = async {
+        sleep(STEP_TIME).await;
+        // The box keeps this rare wait out of the size of every connection.
+        timeout(
+            shared.config.limits.idle_timeout,
+            Box::pin(shared.memory.contended()),
+        )
+        .await
+    };
+    tokio::select! {
+        biased;
+        done = step => Ok(done?),
+        _ = overdue => Err(Reason::Slow.because("the client has stalled within a request or an answer")),
+    }
+}

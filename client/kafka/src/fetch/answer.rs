@@ -1,0 +1,185 @@
+//! Makes the answer to a Fetch from what the queues have.
+//!
+//! Only its first batch may exceed a byte limit. The partition that has waited longest comes first, so none starves.
+
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use kafka_protocol::messages::fetch_response::{FetchableTopicResponse, PartitionData};
+use kafka_protocol::messages::{FetchRequest, FetchResponse};
+use qute_proto::ids::TopicId;
+use tokio::time::Instant;
+use tracing::warn;
+
+use super::queue::{Queue, State};
+use crate::Compression;
+use crate::budget::Reservation;
+use crate::context::Context;
+use crate::error::ResponseError;
+use crate::gateways::Gateways;
+
+pub(super) const TOPIC_IDS_SINCE: i16 = 13;
+const ZSTD_SINCE: i16 = 10;
+const ANSWER_BYTES_MAX: usize = 8 << 20;
+/// Many consumers ask ahead, and read the answer only at their next poll. So that they leave memory for the others, an answer
+/// takes one of so many shares of what is free, or what fits into a socket's buffer.
+const SHARES: usize = 8;
+const SOCKET_BYTES: usize = 64 << 10;
+
+/// One partition of a request.
+pub(super) enum Part {
+    Wanted(Wanted),
+    Refused(ResponseError),
+    /// No broker has said whether it exists.
+    Unserved,
+}
+
+pub(super) struct Wanted {
+    pub(super) topic: TopicId,
+    pub(super) partition: u32,
+    pub(super) queue: Arc<Queue>,
+    pub(super) started_at: Instant,
+    pub(super) bytes_max: usize,
+    pub(super) is_compacted: bool,
+}
+
+pub(super) async fn answer(
+    cx: &Context,
+    gateways: &Gateways,
+    request: FetchRequest,
+    parts: &[Part],
+) -> (FetchResponse, Reservation) {
+    let budget = &cx.shared.memory.fetch;
+    let share =
+        ((budget.capacity() - budget.used()) / SHARES).clamp(SOCKET_BYTES, ANSWER_BYTES_MAX);
+    let sizes = plan(parts, share.min(request.max_bytes.try_into().unwrap_or(0)));
+    // Small record sets are copied once more, into the frame.
+    let memory = budget.reserve(2 * sizes.iter().sum::<usize>()).await;
+    let mut parts = parts.iter().zip(sizes);
+    let responses = request.topics.into_iter().map(|topic| {
+        let partitions = topic
+            .partitions
+            .iter()
+            .zip(&mut parts)
+            .map(|(asked, (part, bytes))| {
+                let mut data = PartitionData::default()
+                    .with_partition_index(asked.partition)
+                    .with_high_watermark(-1);
+                let error = match part {
+                    Part::Wanted(wanted) => fill(cx, gateways, wanted, bytes, &mut data),
+                    Part::Refused(error) => Some(*error),
+                    Part::Unserved => Some(ResponseError::NotLeaderOrFollower),
+                };
+                if let Some(error) = error {
+                    cx.shared.metrics.fetch_errors.add(1);
+                    data.error_code = error.code();
+                }
+                data
+            });
+        FetchableTopicResponse::default()
+            .with_partitions(partitions.collect())
+            .with_topic(topic.topic)
+            .with_topic_id(topic.topic_id)
+    });
+    (
+        FetchResponse::default().with_responses(responses.collect()),
+        memory,
+    )
+}
+
+/// The bytes that each part may take.
+fn plan(parts: &[Part], bytes_max: usize) -> Vec<usize> {
+    let mut ready = Vec::from_iter(parts.iter().enumerate().filter_map(|(index, part)| {
+        let Part::Wanted(wanted) = part else {
+            return None;
+        };
+        let state = wanted.queue.state.lock();
+        Some((
+            state.waits_since,
+            index,
+            state.front()?.encoded_bytes_max,
+            state.bytes.min(wanted.bytes_max),
+        ))
+    }));
+    ready.sort_unstable();
+    let (mut sizes, mut total) = (vec![0; parts.len()], 0);
+    for (_, index, first, all) in ready {
+        let allowed = all.min(bytes_max.saturating_sub(total));
+        if total == 0 || first <= allowed {
+            sizes[index] = allowed.max(first);
+            total += sizes[index];
+        }
+    }
+    sizes
+}
+
+/// Returns the partition's error, once all records before it are sent.
+fn fill(
+    cx: &Context,
+    gateways: &Gateways,
+    wanted: &Wanted,
+    bytes: usize,
+    data: &mut PartitionData,
+) -> Option<ResponseError> {
+    let mut state = wanted.queue.state.lock();
+    state.is_wanted = false;
+    if let Some(bounds) = &state.bounds {
+        data.high_watermark = bounds.end.cast_signed();
+        data.last_stable_offset = data.high_watermark;
+        data.log_start_offset = if wanted.is_compacted {
+            0
+        } else {
+            bounds.start.cast_signed()
+        };
+    }
+    let mut records = BytesMut::with_capacity(bytes);
+    let error = take(cx, &mut state, bytes, &mut records).err();
+    if !records.is_empty() {
+        // An answer keeps its buffers until it is written, and counts by its length.
+        data.records = Some(match records.len() < bytes / 4 * 3 {
+            true => records.to_vec().into(),
+            false => records.freeze(),
+        });
+        wanted.queue.demand.notify_one();
+        return None;
+    }
+    let Some(error) = error else {
+        // A gateway that is cut off from the brokers names the others as leaders.
+        let is_elsewhere =
+            || gateways.living().leader(wanted.topic, wanted.partition).id != gateways.me().id;
+        return (state.bounds.is_none() && is_elsewhere())
+            .then_some(ResponseError::NotLeaderOrFollower);
+    };
+    state.close();
+    Some(match error {
+        ResponseError::UnknownTopicOrPartition if cx.version >= TOPIC_IDS_SINCE => {
+            ResponseError::UnknownTopicId
+        }
+        error => error,
+    })
+}
+
+fn take(
+    cx: &Context,
+    state: &mut State,
+    bytes: usize,
+    out: &mut BytesMut,
+) -> Result<(), ResponseError> {
+    let compression = match cx.config().fetch_compression {
+        Compression::Zstd if cx.version < ZSTD_SINCE => Compression::None,
+        compression => compression,
+    };
+    let now = Instant::now();
+    while let Some(next) = state.front() {
+        if out.len() + next.encoded_bytes_max > bytes {
+            return Ok(());
+        }
+        let records = next.item.encode(out, state.position, compression).map_err(|error| {
+            warn!(offset = state.position, client_id = &*cx.client_id, %error, "a stored batch cannot be decoded");
+            ResponseError::CorruptMessage
+        })?;
+        cx.shared.metrics.fetched_records.add(records);
+        state.advance(now);
+    }
+    state.error.map_or(Ok(()), Err)
+}

@@ -1,0 +1,199 @@
+//! The task that reads one partition for one connection, from one offset on. A seek replaces it.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use qute_client::raw::{self, Code};
+use tokio::time::{Instant, sleep};
+use tracing::{debug, warn};
+
+use super::item::Item;
+use super::log::{Failure, Log, Result};
+use super::queue::Queue;
+use super::table::{Load, Replay};
+use crate::budget::Reservation;
+use crate::context::Context;
+
+/// A partition that has not been served for so long is logged and counted.
+const OUTAGE_MAX: Duration = Duration::from_secs(30);
+const SNAPSHOT_RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+pub(super) struct Cursor {
+    cx: Context,
+    topic: raw::Topic,
+    partition: u32,
+    log: Log,
+    queue: Arc<Queue>,
+    load: Arc<Mutex<Load>>,
+    /// The offset after what is queued.
+    next: u64,
+    failing_since: Option<Instant>,
+}
+
+impl Cursor {
+    pub(super) fn new(
+        cx: &Context,
+        topic: &raw::Topic,
+        partition: u32,
+        queue: &Arc<Queue>,
+        load: &Arc<Mutex<Load>>,
+    ) -> Self {
+        Self {
+            cx: cx.clone(),
+            topic: topic.clone(),
+            partition,
+            log: Log::new(cx, topic.partition(partition)),
+            queue: Arc::clone(queue),
+            load: Arc::clone(load),
+            next: queue.state.lock().position,
+            failing_since: None,
+        }
+    }
+
+    /// Runs until a failure that the consumer has to hear of.
+    pub(super) async fn run(mut self) {
+        let failure = loop {
+            match self.serve().await {
+                Ok(()) => {}
+                Err(failure) if failure.is_retriable() => self.note_outage(&failure),
+                Err(failure) => break failure,
+            }
+        };
+        let (topic, partition, offset) = (self.topic.name(), self.partition, self.next);
+        if self.load.lock().is_warning_due() {
+            warn!(topic, partition, offset, client_id = &*self.cx.client_id, error = %failure, "a fetch is refused");
+        }
+        self.queue.report(|state| {
+            state.error = Some(failure.kafka_error());
+            state.has_started = true;
+        });
+    }
+
+    fn note_outage(&mut self, failure: &Failure) {
+        let (topic, partition) = (self.topic.name(), self.partition);
+        debug!(topic, partition, error = %failure, "reading is retried");
+        self.queue.report(|state| state.bounds = None);
+        if self
+            .failing_since
+            .get_or_insert_with(Instant::now)
+            .elapsed()
+            >= OUTAGE_MAX
+        {
+            warn!(topic, partition, error = %failure, "a partition cannot be read at present: retrying");
+            self.cx.shared.metrics.fetch_errors.add(1);
+            self.failing_since = Some(Instant::now());
+        }
+    }
+
+    /// Returns after a snapshot, or with a failure.
+    async fn serve(&mut self) -> Result<()> {
+        if self.next == 0 && self.topic.is_compacted() {
+            self.begin_table().await?;
+        }
+        if !self.load.lock().needs_snapshot_at(self.next) {
+            // S18: this refusal of the leader is the only source of OFFSET_OUT_OF_RANGE.
+            let Err(failure) = self.serve_log().await;
+            let bounds = match &failure {
+                Failure::Client(error) if failure.is(Code::OffsetOutOfRange) => error.bounds(),
+                _ => None,
+            };
+            let Some(bounds) = bounds else {
+                return Err(failure);
+            };
+            self.set_bounds(bounds.log_start_offset..bounds.high_watermark);
+            let present = raw::Topic::try_cached(self.cx.client(), self.topic.name());
+            if self.next >= bounds.log_start_offset
+                || !present.as_ref().unwrap_or(&self.topic).is_compacted()
+            {
+                return Err(failure);
+            }
+        }
+        self.serve_snapshot().await
+    }
+
+    /// Like a table, a load begins with the snapshot even if the log starts at 0: a recreated partition lacks its keys.
+    async fn begin_table(&mut self) -> Result<()> {
+        let bounds = self.log.follower.locate(0).await?;
+        self.set_bounds(bounds);
+        match self.serve_snapshot().await {
+            Err(Failure::NoSnapshot(_)) => Ok(()),
+            Err(failure) if failure.is(Code::Denied) => Ok(()),
+            served => served,
+        }
+    }
+
+    async fn serve_log(&mut self) -> Result<std::convert::Infallible> {
+        let bounds = self.log.follower.locate(self.next).await?;
+        let mut end = self.set_bounds(bounds);
+        loop {
+            while self.next < end {
+                let bytes = self.queue.space(&self.cx.shared.memory.fetch_buffers).await;
+                let (fetched, memory) = Box::pin(self.log.read(self.next, bytes)).await?;
+                end = self.set_bounds(fetched.bounds);
+                self.push(fetched.batches.into_iter().map(Item::Log).collect(), memory);
+            }
+            end = self.follow().await?;
+        }
+    }
+
+    /// Takes what the leader pushes until there is no space for it, and returns the high watermark.
+    async fn follow(&mut self) -> Result<u64> {
+        let (mut tail, bounds) = self.log.follower.subscribe(self.next).await?;
+        self.failing_since = None;
+        if self.next >= self.set_bounds(bounds) {
+            self.queue.report(|state| state.has_started = true);
+        }
+        loop {
+            let fetched = self.log.follower.receive(&mut tail).await?;
+            let end = self.set_bounds(fetched.bounds);
+            let budget = &self.cx.shared.memory.fetch_buffers;
+            let is_full = self.queue.state.lock().is_full();
+            let memory = budget.try_reserve(self.log.memory_bytes(&fetched.batches));
+            let Some(memory) = memory.filter(|_| !is_full) else {
+                qute_env::reached("kafka.fetch_falls_behind");
+                return Ok(end);
+            };
+            self.push(fetched.batches.into_iter().map(Item::Log).collect(), memory);
+        }
+    }
+
+    async fn serve_snapshot(&mut self) -> Result<()> {
+        let served = Box::pin(self.replay()).await;
+        if served.as_ref().is_err_and(Failure::is_retriable) {
+            qute_env::reached("kafka.snapshot_retried");
+            sleep(SNAPSHOT_RETRY_PAUSE).await;
+        }
+        served
+    }
+
+    async fn replay(&mut self) -> Result<()> {
+        let (mut replay, bounds) =
+            Replay::open(&self.cx, &self.topic, self.partition, &self.load, self.next).await?;
+        self.set_bounds(bounds);
+        while !replay.is_done() {
+            let bytes = self.queue.space(&self.cx.shared.memory.fetch_buffers).await;
+            let (items, memory) = replay.read(bytes).await?;
+            self.push(items, memory);
+        }
+        Ok(())
+    }
+
+    fn set_bounds(&self, bounds: Range<u64>) -> u64 {
+        let end = bounds.end;
+        self.queue.state.lock().bounds = Some(bounds);
+        end
+    }
+
+    fn push(&mut self, items: Vec<Item>, memory: Reservation) {
+        let mut load = self.load.lock();
+        for item in &items {
+            load.note(item, self.next);
+            self.next = item.end();
+        }
+        drop(load);
+        self.failing_since = None;
+        self.queue.push(items, memory);
+    }
+}

@@ -1,0 +1,204 @@
+//! Reads one partition within the budget for fetched batches.
+
+use std::ops::{ControlFlow, Range};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use qute_client::raw::{self, Code};
+use qute_proto::batch::BatchError;
+use tokio::time::Instant;
+
+use super::queue::is_scarce;
+use crate::budget::{Budget, Reservation};
+use crate::context::Context;
+use crate::error::{Resource, ResponseError, kafka_error};
+
+pub(super) const READ_BYTES_MIN: usize = 16 << 10;
+pub(super) const READ_BYTES_MAX: usize = 2 << 20;
+/// The memory of a queued batch beside its bytes.
+const BATCH_OVERHEAD_BYTES: usize = 256;
+/// A read that waits for a quota holds its memory. So the reads of one login have one of so many shares of the budget.
+const LOGIN_SHARES: usize = 4;
+const SLOW_READ: Duration = Duration::from_secs(5);
+
+pub(super) type Result<T> = std::result::Result<T, Failure>;
+
+/// Why a partition is not read.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Failure {
+    #[error(transparent)]
+    Client(#[from] qute_client::Error),
+    #[error("a stored batch cannot be decoded: {0}")]
+    Batch(#[from] BatchError),
+    /// A compacted partition cannot be served whole.
+    #[error("{0}")]
+    Table(String),
+    /// No snapshot covers the beginning of a compacted partition.
+    #[error("{0}")]
+    NoSnapshot(String),
+    #[error("records were deleted while they were read")]
+    Overtaken,
+}
+
+impl Failure {
+    pub(super) fn is_retriable(&self) -> bool {
+        match self {
+            Self::Client(error) => error.is_retriable(),
+            Self::Batch(_) | Self::Table(_) | Self::NoSnapshot(_) => false,
+            Self::Overtaken => true,
+        }
+    }
+
+    pub(super) fn is(&self, code: Code) -> bool {
+        matches!(self, Self::Client(error) if raw::code(error) == code)
+    }
+
+    pub(super) fn kafka_error(&self) -> ResponseError {
+        match self {
+            _ if self.is(Code::InvalidTopicName) => ResponseError::UnknownTopicOrPartition,
+            Self::Client(error) if !error.is_retriable() => kafka_error(error, Resource::Topic),
+            // Java's consumer fails on most other retriable codes.
+            Self::Client(_) | Self::Overtaken => ResponseError::NotLeaderOrFollower,
+            Self::Batch(_) => ResponseError::CorruptMessage,
+            Self::Table(_) | Self::NoSnapshot(_) => ResponseError::PolicyViolation,
+        }
+    }
+}
+
+/// Limits the reads of one caller.
+struct Share {
+    under_way: Budget,
+    read_bytes_max: AtomicUsize,
+}
+
+impl Share {
+    fn new(bytes: usize) -> Self {
+        Self {
+            under_way: Budget::new(bytes),
+            read_bytes_max: READ_BYTES_MAX.into(),
+        }
+    }
+
+    /// Behind a low quota, each large read would time out and lose what it has got. So after a slow one, reads begin small again.
+    fn note_read(&self, bytes: usize, time: Duration) {
+        match time < SLOW_READ {
+            true => _ = self.read_bytes_max.fetch_max(2 * bytes, Ordering::Relaxed),
+            false => self.read_bytes_max.store(READ_BYTES_MIN, Ordering::Relaxed),
+        }
+    }
+}
+
+pub(super) struct Log {
+    pub(super) follower: raw::Follower,
+    budget: Budget,
+    share: Arc<Share>,
+    /// What the caller keeps for each record.
+    pub(super) record_overhead_bytes: usize,
+}
+
+impl Log {
+    pub(super) fn new(cx: &Context, partition: raw::Partition) -> Self {
+        let budget = cx.shared.memory.fetch_buffers.clone();
+        let shares = if cx.config().has_logins() {
+            LOGIN_SHARES
+        } else {
+            1
+        };
+        Self {
+            follower: raw::Follower::new(partition, cx.caller.state(raw::Feeds::default)),
+            share: cx.caller.state(|| Share::new(budget.capacity() / shares)),
+            budget,
+            record_overhead_bytes: 0,
+        }
+    }
+
+    pub(super) fn memory_bytes(&self, batches: &[raw::Batch]) -> usize {
+        let bytes = batches.iter().map(|it| {
+            let records = it.batch.header().record_count as usize;
+            it.batch.as_bytes().len() + BATCH_OVERHEAD_BYTES + records * self.record_overhead_bytes
+        });
+        bytes.sum()
+    }
+
+    /// Reads about so many bytes. The last batch can exceed them by far: if there is no memory for that, it is read once more.
+    pub(super) async fn read(
+        &mut self,
+        offset: u64,
+        bytes: usize,
+    ) -> Result<(raw::Fetched, Reservation)> {
+        let turn = self.follower.turn().await?;
+        // What does not fit into the next answer would keep the memory of the whole read.
+        let bytes = if is_scarce(&self.budget) {
+            bytes / 2
+        } else {
+            bytes
+        };
+        let bytes = bytes.min(self.share.read_bytes_max.load(Ordering::Relaxed));
+        let mut expected = 2 * bytes;
+        loop {
+            let _share = self.share.under_way.reserve(expected).await;
+            let mut memory = self.budget.reserve(expected).await;
+            let began = Instant::now();
+            let fetched = self.follower.read(&turn, offset, bytes as u64).await;
+            self.share.note_read(bytes, began.elapsed());
+            let fetched = fetched?;
+            let needed = self
+                .memory_bytes(&fetched.batches)
+                .min(self.budget.capacity());
+            if let Some(more) = self
+                .budget
+                .try_reserve(needed.saturating_sub(memory.bytes()))
+            {
+                memory.merge(more);
+                memory.shrink_to(needed);
+                return Ok((fetched, memory));
+            }
+            qute_env::reached("kafka.read_exceeds_memory");
+            expected = needed + bytes;
+        }
+    }
+
+    /// Reads at least one batch at an offset that the gateway has chosen. Its absence must not reset a consumer.
+    pub(super) async fn read_existing(
+        &mut self,
+        offset: u64,
+        bytes: usize,
+    ) -> Result<(Vec<raw::Batch>, Reservation)> {
+        match self.read(offset, bytes).await {
+            Ok((fetched, memory)) if !fetched.batches.is_empty() => Ok((fetched.batches, memory)),
+            Err(failure) if !failure.is(Code::OffsetOutOfRange) => Err(failure),
+            _ => Err(Failure::Overtaken),
+        }
+    }
+
+    /// Looks at the batch with this offset.
+    pub(super) async fn peek<T>(
+        &mut self,
+        offset: u64,
+        look: impl FnOnce(&raw::Batch) -> T,
+    ) -> Result<T> {
+        let (batches, _memory) = self.read_existing(offset, 1).await?;
+        batches.first().map(look).ok_or(Failure::Overtaken)
+    }
+
+    /// Visits the batches with these offsets, until one of them has a result.
+    pub(super) async fn scan<T>(
+        &mut self,
+        mut offsets: Range<u64>,
+        mut visit: impl FnMut(&raw::Batch) -> Result<ControlFlow<T>>,
+    ) -> Result<Option<T>> {
+        let (mut bytes, end) = (READ_BYTES_MIN, offsets.end);
+        while !offsets.is_empty() {
+            let (batches, _memory) = self.read_existing(offsets.start, bytes).await?;
+            for batch in batches.iter().take_while(|it| it.base_offset < end) {
+                if let ControlFlow::Break(result) = visit(batch)? {
+                    return Ok(Some(result));
+                }
+                offsets.start = batch.end();
+            }
+            bytes = READ_BYTES_MAX.min(4 * bytes);
+        }
+        Ok(None)
+    }
+}

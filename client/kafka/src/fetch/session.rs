@@ -1,0 +1,318 @@
+//! The cursors of one connection, and when its Fetch is answered.
+//!
+//! A cursor outlives requests that leave its partition out, as Java's consumer does while it has records of it. A sweeper closes
+//! those that are idle, and those whose batches lie unused while memory is scarce.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::{StreamExt as _, stream};
+use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
+use kafka_protocol::messages::{FetchRequest, FetchResponse};
+use parking_lot::Mutex;
+use qute_client::raw::{self, Code};
+use qute_proto::ids::TopicId;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout_at};
+use tokio_util::task::AbortOnDropHandle;
+use tracing::warn;
+
+use super::answer::{Part, TOPIC_IDS_SINCE, Wanted, answer};
+use super::cursor::Cursor;
+use super::log::{Failure, READ_BYTES_MAX, READ_BYTES_MIN, Result};
+use super::queue::{Queue, is_scarce};
+use super::table::Load;
+use crate::budget::{Budget, Reservation};
+use crate::context::Context;
+use crate::error::ResponseError;
+use crate::gateways::Gateways;
+
+/// A Kafka broker has its log at hand. So a request waits this long for records that exist, whatever its own limit is.
+const READ_PATIENCE: Duration = Duration::from_secs(1);
+const LOOKUP_PATIENCE: Duration = Duration::from_secs(2);
+const LOOKUPS_MAX: usize = 64;
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+/// How long batches may lie unused while memory is scarce.
+const UNUSED_MAX: Duration = Duration::from_millis(200);
+const IDLE_MAX: Duration = Duration::from_secs(30);
+/// The reads of all partitions of a request together.
+const READS_BYTES: usize = 8 << 20;
+/// The memory of a slot with its task and its subscription.
+const SLOT_BYTES: usize = 6 << 10;
+
+type Slots = Mutex<BTreeMap<(TopicId, u32), Slot>>;
+
+/// One partition of a connection.
+struct Slot {
+    cursor: Option<Running>,
+    load: Arc<Mutex<Load>>,
+    /// The number of the last request that named it, and when that is answered at the latest.
+    request: u64,
+    wanted_until: Instant,
+    _memory: Reservation,
+}
+
+struct Running {
+    queue: Arc<Queue>,
+    started_at: Instant,
+    _task: AbortOnDropHandle<()>,
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.queue.state.lock().close();
+    }
+}
+
+/// See the module header.
+#[derive(Default)]
+pub(crate) struct Session {
+    slots: Arc<Slots>,
+    news: Arc<Notify>,
+    requests: u64,
+    has_met_limit: bool,
+    sweeper: Option<AbortOnDropHandle<()>>,
+}
+
+impl Session {
+    /// The reservation covers the answer until it is written. It is cancel-safe.
+    pub(crate) async fn fetch(
+        &mut self,
+        cx: &Context,
+        gateways: &Gateways,
+        request: FetchRequest,
+    ) -> (FetchResponse, Reservation) {
+        if request.session_epoch > 0 {
+            let code = ResponseError::FetchSessionIdNotFound.code();
+            return (
+                FetchResponse::default().with_error_code(code),
+                Reservation::default(),
+            );
+        }
+        let budget = &cx.shared.memory.fetch_buffers;
+        self.requests += 1;
+        self.sweeper.get_or_insert_with(|| {
+            let sweeping = sweep(
+                Arc::clone(&self.slots),
+                budget.clone(),
+                Arc::clone(&self.news),
+            );
+            AbortOnDropHandle::new(qute_env::task::spawn(sweeping))
+        });
+        let wait = Duration::from_millis(request.max_wait_ms.try_into().unwrap_or(0));
+        let deadline = Instant::now() + wait.min(cx.config().limits.idle_timeout / 2);
+        let parts = self.parts(cx, &request, deadline).await;
+        let read_deadline = deadline.max(Instant::now() + READ_PATIENCE);
+        let bytes_min = request.min_bytes.try_into().unwrap_or(0);
+        while let Some(due) = due(
+            &parts,
+            bytes_min,
+            deadline,
+            read_deadline,
+            is_scarce(budget),
+        )
+        .filter(|it| *it > Instant::now())
+        {
+            let _ = timeout_at(due, self.news.notified()).await;
+        }
+        answer(cx, gateways, request, &parts).await
+    }
+
+    /// One part for each partition of the request, in its order.
+    async fn parts(
+        &mut self,
+        cx: &Context,
+        request: &FetchRequest,
+        deadline: Instant,
+    ) -> Vec<Part> {
+        let count: usize = request.topics.iter().map(|it| it.partitions.len()).sum();
+        let share = (READS_BYTES / count.max(1)).min(request.max_bytes.try_into().unwrap_or(0));
+        let limit = Instant::now() + LOOKUP_PATIENCE;
+        let lookups = stream::iter(0..request.topics.len())
+            .map(|it| timeout_at(limit, find_topic(cx, &request.topics[it])));
+        let topics: Vec<_> = lookups.buffered(LOOKUPS_MAX).collect().await;
+        let mut parts = Vec::with_capacity(count);
+        for (asked, topic) in request.topics.iter().zip(topics) {
+            parts.extend(asked.partitions.iter().map(|partition| match &topic {
+                Ok(Ok(topic)) => self.part(cx, topic, partition, share, deadline),
+                Ok(Err(failure))
+                    if failure.is(Code::UnknownTopic) && cx.version >= TOPIC_IDS_SINCE =>
+                {
+                    Part::Refused(ResponseError::UnknownTopicId)
+                }
+                Ok(Err(failure)) if !failure.is_retriable() => Part::Refused(failure.kafka_error()),
+                _ => Part::Unserved,
+            }));
+        }
+        parts
+    }
+
+    fn part(
+        &mut self,
+        cx: &Context,
+        topic: &raw::Topic,
+        asked: &FetchPartition,
+        share: usize,
+        deadline: Instant,
+    ) -> Part {
+        let Some(partition) = u32::try_from(asked.partition)
+            .ok()
+            .filter(|it| *it < topic.partitions())
+        else {
+            return Part::Refused(ResponseError::UnknownTopicOrPartition);
+        };
+        let Ok(offset) = u64::try_from(asked.fetch_offset) else {
+            return Part::Refused(ResponseError::OffsetOutOfRange);
+        };
+        let bytes_max = asked.partition_max_bytes.try_into().unwrap_or(0);
+        let read_bytes = share.min(bytes_max).clamp(READ_BYTES_MIN, READ_BYTES_MAX);
+        let mut slots = self.slots.lock();
+        let slot = match slots.entry((topic.id(), partition)) {
+            Entry::Occupied(slot) => slot.into_mut(),
+            Entry::Vacant(vacant) => {
+                let Some(_memory) = cx.shared.memory.cursors.try_reserve(SLOT_BYTES) else {
+                    if !std::mem::replace(&mut self.has_met_limit, true) {
+                        warn!(
+                            client_id = &*cx.client_id,
+                            "consumers read too many partitions at this gateway: raise --memory"
+                        );
+                    }
+                    return Part::Refused(ResponseError::PolicyViolation);
+                };
+                vacant.insert(Slot {
+                    cursor: None,
+                    load: Arc::default(),
+                    request: 0,
+                    wanted_until: deadline,
+                    _memory,
+                })
+            }
+        };
+        if slot.request == self.requests {
+            return Part::Refused(ResponseError::InvalidRequest);
+        }
+        (slot.request, slot.wanted_until) = (self.requests, deadline);
+        slot.resume(offset, read_bytes);
+        let running = slot.cursor.get_or_insert_with(|| {
+            if offset == 0 && topic.is_compacted() {
+                slot.load.lock().begin(&cx.shared.memory.table_keys);
+            }
+            let queue = Arc::new(Queue::new(offset, read_bytes, Arc::clone(&self.news)));
+            let cursor = Cursor::new(cx, topic, partition, &queue, &slot.load);
+            let _task = AbortOnDropHandle::new(qute_env::task::spawn(cursor.run()));
+            Running {
+                queue,
+                started_at: Instant::now(),
+                _task,
+            }
+        });
+        Part::Wanted(Wanted {
+            topic: topic.id(),
+            partition,
+            queue: Arc::clone(&running.queue),
+            started_at: running.started_at,
+            bytes_max,
+            is_compacted: topic.is_compacted(),
+        })
+    }
+}
+
+impl Slot {
+    /// Keeps the cursor if it is at this offset.
+    fn resume(&mut self, offset: u64, read_bytes: usize) {
+        let Some(running) = self.cursor.take() else {
+            return;
+        };
+        let mut state = running.queue.state.lock();
+        if state.is_closed || state.position != offset {
+            return drop(state);
+        }
+        (state.is_wanted, state.read_bytes) = (true, read_bytes);
+        let is_at_end = state.bounds.is_some() && !state.is_behind();
+        drop(state);
+        if is_at_end {
+            self.load.lock().finish();
+        }
+        running.queue.demand.notify_one();
+        self.cursor = Some(running);
+    }
+}
+
+/// The topic, with any partitions that were just added.
+async fn find_topic(cx: &Context, asked: &FetchTopic) -> Result<raw::Topic> {
+    let topic = match cx.version >= TOPIC_IDS_SINCE {
+        true => raw::Topic::cached_by_id(cx.client(), TopicId(asked.topic_id)).await?,
+        false => raw::Topic::cached(cx.client(), &asked.topic).await?,
+    };
+    if asked
+        .partitions
+        .iter()
+        .all(|it| i64::from(it.partition) < i64::from(topic.partitions()))
+    {
+        return Ok(topic);
+    }
+    let current = Box::pin(raw::Topic::current(cx.client(), topic.name())).await?;
+    (current.id() == topic.id() || cx.version < TOPIC_IDS_SINCE)
+        .then_some(current)
+        .ok_or(Failure::Overtaken)
+}
+
+/// When the request is answered unless something changes; `None` means at once.
+fn due(
+    parts: &[Part],
+    bytes_min: usize,
+    deadline: Instant,
+    read_deadline: Instant,
+    is_scarce: bool,
+) -> Option<Instant> {
+    let (mut bytes, mut is_urgent, mut is_behind, mut started_by) =
+        (0, parts.is_empty(), false, None);
+    for part in parts {
+        let Part::Wanted(wanted) = part else {
+            is_urgent |= matches!(part, Part::Refused(_));
+            continue;
+        };
+        let state = wanted.queue.state.lock();
+        bytes += state.bytes;
+        is_urgent |= state.error.is_some() || state.is_closed || state.is_full();
+        is_behind |= state.is_behind();
+        if !state.has_started {
+            started_by = started_by.max(Some(wanted.started_at + READ_PATIENCE));
+        }
+    }
+    match bytes {
+        1.. if is_scarce => None,
+        0 if is_behind && !is_urgent => started_by.max(Some(read_deadline)),
+        _ if is_urgent || bytes >= bytes_min => started_by,
+        _ => started_by.max(Some(deadline)),
+    }
+}
+
+async fn sweep(slots: Arc<Slots>, budget: Budget, news: Arc<Notify>) {
+    loop {
+        let pause = if is_scarce(&budget) {
+            UNUSED_MAX
+        } else {
+            SWEEP_INTERVAL
+        };
+        sleep(pause).await;
+        let (now, is_scarce) = (Instant::now(), is_scarce(&budget));
+        slots.lock().retain(|_, slot| {
+            let is_idle = now > slot.wanted_until + IDLE_MAX;
+            let is_unused = |running: &Running| {
+                let state = running.queue.state.lock();
+                !state.is_wanted && state.bytes > 0 && now >= state.waits_since + UNUSED_MAX
+            };
+            if is_idle || (is_scarce && slot.cursor.as_ref().is_some_and(is_unused)) {
+                qute_env::reached("kafka.cursor_swept");
+                slot.cursor = None;
+            }
+            !is_idle || slot.load.lock().is_under_way()
+        });
+        if is_scarce {
+            news.notify_one();
+        }
+    }
+}

@@ -1,0 +1,203 @@
+//! Builds the parts of a gateway, accepts connections, and stops.
+//!
+//! The public futures are boxed, so that their code is generated once, in this crate.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use qute_client::Client;
+use qute_env::net::TcpListener;
+use qute_metrics::{Scrape, kafka};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use crate::callers::Callers;
+use crate::config::Config;
+use crate::connection::Service;
+use crate::context::{Caller, Shared};
+use crate::dispatch::Handlers;
+use crate::error::{Reason, StartError};
+use crate::gateways::Gateways;
+use crate::groups::Groups;
+use crate::tls::Tls;
+
+const BACKLOG: u32 = 4096;
+/// The pause after a failed accept. The usual cause is the limit of open files.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(500);
+/// How long a stop waits for requests that have begun, and for the gateway to leave its groups.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A gateway that has its port and has reached the cluster. Dropping it ends its connections and tasks.
+pub struct Gateway {
+    address: SocketAddr,
+    listener: TcpListener,
+    tls: Option<Tls>,
+    connections: JoinSet<()>,
+    monitor: Monitor,
+    _stop_on_drop: [DropGuard; 2],
+}
+
+impl Gateway {
+    /// Checks the settings, binds the port and connects to the cluster. Clients are served by [`Self::run`].
+    pub fn bind(config: Config) -> BoxFuture<'static, Result<Self, StartError>> {
+        Box::pin(Self::build(config))
+    }
+
+    async fn build(mut config: Config) -> Result<Self, StartError> {
+        config.check()?;
+        let tls = config.certificate.as_ref().map(Tls::load);
+        let tls = tls.transpose().map_err(StartError::Config)?;
+        let unbound = |cause| StartError::Listen {
+            address: config.listen,
+            cause,
+        };
+        let listener = TcpListener::bind(config.listen, BACKLOG).map_err(unbound)?;
+        let address = listener.local_addr().map_err(unbound)?;
+        config
+            .gateways
+            .entry(config.id)
+            .or_insert_with(|| address.into());
+
+        let (shared, stopped) = (Shared::new(config), CancellationToken::new());
+        let stop_on_drop = [&shared.stopping, &stopped].map(|it| it.clone().drop_guard());
+        // The gateway's lease has connections of its own, which no client can fill.
+        let connect = || Client::connect_with(shared.config.client.clone());
+        let anonymous = match shared.config.has_logins() {
+            true => None,
+            false => Some(Caller::new(connect().await?, stopped.child_token())),
+        };
+        let gateways = Gateways::start(&shared, &connect().await?).await?;
+        let groups = Groups::new(&shared, gateways.clone());
+        let service = Arc::new(Service {
+            handlers: Arc::new(Handlers { gateways, groups }),
+            callers: Callers::new(&shared.config, stopped),
+            anonymous,
+            warned_at: Default::default(),
+            shared,
+        });
+        let draining = service.shared.stopping.child_token();
+        Ok(Self {
+            address,
+            listener,
+            tls,
+            connections: JoinSet::new(),
+            monitor: Monitor { service, draining },
+            _stop_on_drop: stop_on_drop,
+        })
+    }
+
+    /// Where it listens.
+    #[must_use]
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    #[must_use]
+    pub fn monitor(&self) -> Monitor {
+        self.monitor.clone()
+    }
+
+    /// Serves clients until `stop` is cancelled. Then it lets the members of its groups commit, answers the requests that have begun,
+    /// and leaves the other gateways.
+    pub fn run(self, stop: CancellationToken) -> BoxFuture<'static, ()> {
+        Box::pin(self.serve(stop))
+    }
+
+    async fn serve(mut self, stop: CancellationToken) {
+        let Monitor { service, draining } = self.monitor();
+        let handed_over = async {
+            stop.cancelled().await;
+            draining.cancel();
+            service.handlers.groups.hand_over().await;
+        };
+        tokio::select! {
+            biased;
+            () = handed_over => {}
+            () = self.accept(&service) => {}
+        }
+        drop(self.listener);
+        service.shared.stopping.cancel();
+        service.shared.tasks.close();
+        let drained = async {
+            while self.connections.join_next().await.is_some() {}
+            service.shared.tasks.wait().await;
+        };
+        if timeout(DRAIN_TIMEOUT, drained).await.is_err() {
+            let connections = self.connections.len();
+            tracing::warn!(
+                connections,
+                "the gateway stops although clients or brokers still keep it waiting"
+            );
+        }
+    }
+
+    /// Runs until it is dropped.
+    async fn accept(&mut self, service: &Arc<Service>) {
+        let (open, limit) = (
+            &service.shared.metrics.connections,
+            service.shared.config.limits.connections_max,
+        );
+        loop {
+            open.set(self.connections.len() as u64);
+            tokio::select! {
+                biased;
+                Some(ended) = self.connections.join_next() => {
+                    if let Err(error) = ended {
+                        service.shared.metrics.closed(Reason::Failed);
+                        tracing::error!(%error, "the connection of a Kafka client has hit a bug");
+                    }
+                }
+                accepted = self.listener.accept() => match accepted {
+                    Ok((_, peer)) if self.connections.len() >= limit => {
+                        let text = format!("{limit} connections are open: raise --connections-max");
+                        service.report(peer, &Reason::Limit.because(text));
+                    }
+                    Ok((stream, peer)) => {
+                        let tls = self.tls.as_mut().map(Tls::acceptor);
+                        let connection = Arc::clone(service).serve(stream, peer, tls);
+                        qute_env::task::spawn_in(&mut self.connections, Box::pin(connection));
+                    }
+                    Err(error) => {
+                        tracing::warn!(%error, "cannot accept the connection of a Kafka client");
+                        sleep(ACCEPT_PAUSE).await;
+                    }
+                },
+            }
+        }
+    }
+}
+
+/// The readiness and the metrics of a gateway.
+#[derive(Clone)]
+pub struct Monitor {
+    service: Arc<Service>,
+    draining: CancellationToken,
+}
+
+impl Monitor {
+    /// # Errors
+    /// Why clients should go to another gateway.
+    pub fn ready(&self) -> Result<(), String> {
+        if self.draining.is_cancelled() {
+            return Err("the gateway stops".to_owned());
+        }
+        self.service.handlers.gateways.ready()
+    }
+
+    /// In the text format of Prometheus.
+    #[must_use]
+    pub fn metrics(&self) -> String {
+        let (shared, mut scrape) = (&self.service.shared, Scrape::default());
+        scrape.add(&kafka::READY, [], u8::from(self.ready().is_ok()));
+        scrape.add(&kafka::TOKENS, [], self.service.callers.count());
+        for (name, budget) in shared.memory.budgets() {
+            scrape.add(&kafka::MEMORY, [name], budget.used());
+            scrape.add(&kafka::MEMORY_LIMIT, [name], budget.capacity());
+        }
+        shared.metrics.sample(&mut scrape);
+        scrape.to_string()
+    }
+}

@@ -1,0 +1,137 @@
+//! OffsetCommit.
+//!
+//! A commit without a member goes straight to the brokers. They never let such a commit go back, so for one that does, the gateway
+//! joins the group for a moment.
+
+use kafka_protocol::messages::offset_commit_request::{
+    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
+use kafka_protocol::messages::offset_commit_response::{
+    OffsetCommitResponsePartition, OffsetCommitResponseTopic,
+};
+use kafka_protocol::messages::{OffsetCommitRequest, OffsetCommitResponse};
+use qute_client::raw::{self, Code};
+
+use super::classic::Sender;
+use super::{Groups, Outcome, each, partition_of, refusal, refuse_transform, stored, topic_error};
+use crate::context::Context;
+use crate::error::ResponseError;
+
+/// Qute's clients start at the present end of the log, and Kafka's as if nothing was committed.
+const UNSET: i64 = -1;
+/// kafkajs commits this to reset a group to the start of the log.
+const EARLIEST: i64 = -2;
+
+impl Groups {
+    pub(crate) async fn offset_commit(
+        &self,
+        cx: &Context,
+        request: OffsetCommitRequest,
+    ) -> OffsetCommitResponse {
+        let topics = request.topics.iter().map(|topic| {
+            let indexes = topic.partitions.iter().map(|it| it.partition_index);
+            let partitions =
+                indexes.map(|it| OffsetCommitResponsePartition::default().with_partition_index(it));
+            OffsetCommitResponseTopic::default()
+                .with_name(topic.name.clone())
+                .with_partitions(partitions.collect())
+        });
+        let mut answers = Vec::from_iter(topics);
+        if let Err(error) = self.commit(cx, &request, &mut answers).await {
+            let partitions = answers.iter_mut().flat_map(|it| &mut it.partitions);
+            for partition in partitions.filter(|it| it.error_code == 0) {
+                partition.error_code = error.code();
+            }
+        }
+        OffsetCommitResponse::default().with_topics(answers)
+    }
+
+    /// Notes the errors of single partitions in `answers`, and returns that of all others.
+    async fn commit(
+        &self,
+        cx: &Context,
+        request: &OffsetCommitRequest,
+        answers: &mut [OffsetCommitResponseTopic],
+    ) -> Outcome<()> {
+        let name = request.group_id.as_str();
+        let sender = Sender {
+            id: &request.member_id,
+            instance: request.group_instance_id.as_deref(),
+            generation: request.generation_id_or_member_epoch,
+        };
+        let entered = self.enter(cx, name).await?;
+        let (mut topics, mut commits) = (Vec::new(), Vec::new());
+        let found = each(&request.topics, |it| look_up(cx, it)).await;
+        for ((asked, topic), answer) in request.topics.iter().zip(found).zip(answers) {
+            for (asked, answer) in asked.partitions.iter().zip(&mut answer.partitions) {
+                match convert(&topic, asked).await {
+                    Ok(commit) => commits.push(commit),
+                    Err(error @ ResponseError::CoordinatorNotAvailable) => return Err(error),
+                    Err(error) => answer.error_code = error.code(),
+                }
+            }
+            topics.extend(topic);
+        }
+        let visit = match entered {
+            _ if commits.is_empty() => return Ok(()),
+            _ if !sender.is_standalone() => entered.ok_or(ResponseError::UnknownMemberId)?,
+            None if commit_forward(cx, name, &commits).await? => return Ok(()),
+            _ => self.open(cx, name).await?,
+        };
+        let committed = visit.commit(cx, sender, &topics, &commits).await;
+        visit.finish().await;
+        committed
+    }
+}
+
+/// False if the commit needs a member: it goes back, or another gateway may still hold the group.
+async fn commit_forward(cx: &Context, name: &str, commits: &[raw::Commit]) -> Outcome<bool> {
+    refuse_transform(cx, name).await?;
+    match raw::Group::new(cx.client(), name).commit(commits).await {
+        Ok(stored) => Ok(commits.iter().map(|it| it.offset).eq(stored)),
+        Err(error) if raw::code(&error) == Code::GroupNotEmpty => Ok(false),
+        Err(error) => Err(refusal(name, &error)),
+    }
+}
+
+/// Asks the controller if the cached topic lacks a partition, which may just have been added.
+async fn look_up(cx: &Context, asked: &OffsetCommitRequestTopic) -> Outcome<raw::Topic> {
+    let highest = asked
+        .partitions
+        .iter()
+        .map(|it| i64::from(it.partition_index))
+        .max();
+    match raw::Topic::try_cached(cx.client(), &asked.name) {
+        Some(topic) if highest < Some(topic.partitions().into()) => Ok(topic),
+        _ => Box::pin(raw::Topic::current(cx.client(), &asked.name))
+            .await
+            .map_err(topic_error),
+    }
+}
+
+async fn convert(
+    topic: &Outcome<raw::Topic>,
+    asked: &OffsetCommitRequestPartition,
+) -> Outcome<raw::Commit> {
+    let partition = partition_of(topic, asked.partition_index)?;
+    let (offset, text) = (asked.committed_offset, asked.committed_metadata.as_deref());
+    let metadata = stored::encode(text.unwrap_or_default(), offset == UNSET);
+    let metadata = metadata.ok_or(ResponseError::OffsetMetadataTooLarge)?;
+    let offset = match (offset, topic) {
+        (UNSET | EARLIEST, Ok(topic)) => {
+            let log = topic.partition(partition.partition);
+            let bounds = Box::pin(log.bounds()).await.map_err(topic_error)?;
+            if offset == UNSET {
+                bounds.end
+            } else {
+                bounds.start
+            }
+        }
+        _ => u64::try_from(offset).map_err(|_| ResponseError::OffsetOutOfRange)?,
+    };
+    Ok(raw::Commit {
+        partition,
+        offset,
+        metadata,
+    })
+}

@@ -1,0 +1,262 @@
+//! OffsetFetch and OffsetDelete. Every gateway serves them for every group.
+//!
+//! A consumer that is told of no offset resets its position. So the failure of a fetch is set for the group and also for each
+//! partition, because aiokafka reads only the latter. A passing one is NOT_COORDINATOR, on which all clients ask again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use kafka_protocol::messages::offset_delete_response::{
+    OffsetDeleteResponsePartition, OffsetDeleteResponseTopic,
+};
+use kafka_protocol::messages::offset_fetch_response::{
+    OffsetFetchResponseGroup, OffsetFetchResponsePartition, OffsetFetchResponsePartitions,
+    OffsetFetchResponseTopic, OffsetFetchResponseTopics,
+};
+use kafka_protocol::messages::{
+    GroupId, OffsetDeleteRequest, OffsetDeleteResponse, OffsetFetchRequest, OffsetFetchResponse,
+    TopicName,
+};
+use qute_client::raw;
+use qute_proto::ids::PartitionId;
+use qute_proto::v1::CommittedOffset;
+use tokio::time::timeout;
+
+use super::classic::Classic;
+use super::{
+    Groups, Outcome, check_name, code, each, group_error, partition_of, stored, subscription, text,
+    topic_error,
+};
+use crate::context::Context;
+use crate::error::ResponseError;
+
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Partitions by topic, each once, so that a small request cannot ask for a huge answer.
+type Asked = Vec<(TopicName, BTreeSet<i32>)>;
+
+impl Groups {
+    pub(crate) async fn offset_fetch(
+        &self,
+        cx: &Context,
+        request: OffsetFetchRequest,
+    ) -> OffsetFetchResponse {
+        let response = OffsetFetchResponse::default();
+        if cx.version < 8 {
+            let asked = request
+                .topics
+                .map(|all| distinct(all.into_iter().map(|it| (it.name, it.partition_indexes))));
+            let group = self
+                .fetch_group(cx, &request.group_id, asked.as_ref())
+                .await;
+            let topics = group.topics.into_iter().map(before_version_8);
+            return response
+                .with_error_code(group.error_code)
+                .with_topics(topics.collect());
+        }
+        let mut groups = BTreeMap::new();
+        for group in request.groups {
+            match (
+                groups.entry(group.group_id).or_insert(Some(Vec::new())),
+                group.topics,
+            ) {
+                (Some(all), Some(more)) => {
+                    all.extend(more.into_iter().map(|it| (it.name, it.partition_indexes)))
+                }
+                (all, _) => *all = None,
+            }
+        }
+        let groups = Vec::from_iter(
+            groups
+                .into_iter()
+                .map(|(name, asked)| (name, asked.map(distinct))),
+        );
+        response.with_groups(each(&groups, |it| self.fetch_group(cx, &it.0, it.1.as_ref())).await)
+    }
+
+    async fn fetch_group(
+        &self,
+        cx: &Context,
+        name: &GroupId,
+        asked: Option<&Asked>,
+    ) -> OffsetFetchResponseGroup {
+        if let Some(held) = self.find(name) {
+            held.commits_ended().await;
+        }
+        let group = raw::Group::new(cx.client(), name);
+        let fetched = match asked {
+            Some(asked) => fetch_some(cx, &group, asked).await,
+            None => fetch_all(cx, &group).await,
+        };
+        let answer = OffsetFetchResponseGroup::default().with_group_id(name.clone());
+        let error = match fetched {
+            Ok(topics) => return answer.with_topics(topics),
+            Err(ResponseError::CoordinatorNotAvailable) => ResponseError::NotCoordinator,
+            Err(error) => error,
+        };
+        let topics = asked.into_iter().flatten();
+        let topics = topics.map(|(name, indexes)| {
+            topic_answer(name.clone(), indexes.iter().map(|it| (*it, Err(error))))
+        });
+        answer
+            .with_error_code(error.code())
+            .with_topics(topics.collect())
+    }
+
+    pub(crate) async fn offset_delete(
+        &self,
+        cx: &Context,
+        request: OffsetDeleteRequest,
+    ) -> OffsetDeleteResponse {
+        let deleted = self.delete_offsets(cx, request).await;
+        OffsetDeleteResponse::default()
+            .with_error_code(code(&deleted))
+            .with_topics(deleted.unwrap_or_default())
+    }
+
+    async fn delete_offsets(
+        &self,
+        cx: &Context,
+        request: OffsetDeleteRequest,
+    ) -> Outcome<Vec<OffsetDeleteResponseTopic>> {
+        check_name(&request.group_id)?;
+        let group = raw::Group::new(cx.client(), &request.group_id);
+        // This checks the right, and that the group exists.
+        group.delete_offsets(&[]).await.map_err(group_error)?;
+        let described = group.describe().await.map_err(group_error)?;
+        if described.group.is_some_and(|it| it.queue.is_some()) {
+            return Err(ResponseError::InconsistentGroupProtocol);
+        }
+        super::refuse_transform(cx, &request.group_id).await?;
+        let mut subscribed = BTreeSet::new();
+        if let Some(held) = self.find(&request.group_id) {
+            if held.read(|it| it.protocol_type() != subscription::CONSUMER) {
+                return Err(ResponseError::NonEmptyGroup);
+            }
+            subscribed = held.read(Classic::topics);
+            held.release_unsubscribed();
+            // The broker refuses what is still claimed.
+            let _ = timeout(RELEASE_TIMEOUT, held.membership.released()).await;
+        }
+        let found = each(&request.topics, |it| look_up(cx, &it.name)).await;
+        let (mut doomed, mut answers) = (BTreeSet::new(), Vec::new());
+        for (asked, topic) in request.topics.into_iter().zip(found) {
+            let partitions = asked.partitions.iter().map(|it| {
+                let outcome = match partition_of(&topic, it.partition_index) {
+                    Ok(id) if subscribed.contains(&id.topic) => {
+                        Err(ResponseError::GroupSubscribedToTopic)
+                    }
+                    found => found.map(|id| doomed.insert(id)),
+                };
+                OffsetDeleteResponsePartition::default()
+                    .with_partition_index(it.partition_index)
+                    .with_error_code(code(&outcome))
+            });
+            let answer = OffsetDeleteResponseTopic::default().with_partitions(partitions.collect());
+            answers.push(answer.with_name(asked.name));
+        }
+        group
+            .delete_offsets(&Vec::from_iter(doomed))
+            .await
+            .map_err(group_error)?;
+        Ok(answers)
+    }
+}
+
+fn distinct(topics: impl IntoIterator<Item = (TopicName, Vec<i32>)>) -> Asked {
+    let mut asked = BTreeMap::<_, BTreeSet<_>>::new();
+    for (name, indexes) in topics {
+        asked.entry(name).or_default().extend(indexes);
+    }
+    Vec::from_iter(asked)
+}
+
+/// A cached topic could be a deleted one of the same name, with other offsets.
+async fn look_up(cx: &Context, name: &str) -> Outcome<raw::Topic> {
+    raw::Topic::current(cx.client(), name)
+        .await
+        .map_err(topic_error)
+}
+
+async fn fetch_some(
+    cx: &Context,
+    group: &raw::Group,
+    asked: &Asked,
+) -> Outcome<Vec<OffsetFetchResponseTopics>> {
+    let found = each(asked, |it| look_up(cx, &it.0)).await;
+    let mut partitions = Vec::new();
+    for ((_, indexes), topic) in asked.iter().zip(&found) {
+        match topic {
+            Ok(_) => partitions.extend(indexes.iter().flat_map(|it| partition_of(topic, *it))),
+            Err(
+                ResponseError::UnknownTopicOrPartition | ResponseError::TopicAuthorizationFailed,
+            ) => {}
+            Err(error) => return Err(*error),
+        }
+    }
+    if partitions.is_empty() {
+        group.check_describe().await.map_err(group_error)?;
+    }
+    let offsets = group.offsets_of(&partitions).await.map_err(group_error)?;
+    let topics = asked.iter().zip(&found).map(|((name, indexes), topic)| {
+        let partitions = indexes
+            .iter()
+            .map(|&index| match partition_of(topic, index) {
+                Err(ResponseError::UnknownTopicOrPartition) => (index, Ok(None)),
+                id => (index, id.map(|id| offsets.get(&id))),
+            });
+        topic_answer(name.clone(), partitions)
+    });
+    Ok(topics.collect())
+}
+
+/// Leaves out the topics that are deleted, or that the caller may not describe.
+async fn fetch_all(cx: &Context, group: &raw::Group) -> Outcome<Vec<OffsetFetchResponseTopics>> {
+    let offsets = group.offsets().await.map_err(group_error)?;
+    let topics = raw::list_topics(cx.client()).await.map_err(group_error)?;
+    let topics = topics.into_iter().map(|listed| {
+        let at = |partition| PartitionId {
+            topic: listed.id,
+            partition,
+        };
+        let partitions = offsets.range(at(0)..=at(u32::MAX));
+        topic_answer(
+            text(&listed.name).into(),
+            partitions.map(|(id, it)| (id.partition.cast_signed(), Ok(Some(it)))),
+        )
+    });
+    Ok(topics.filter(|it| !it.partitions.is_empty()).collect())
+}
+
+fn topic_answer<'a>(
+    name: TopicName,
+    partitions: impl Iterator<Item = (i32, Outcome<Option<&'a CommittedOffset>>)>,
+) -> OffsetFetchResponseTopics {
+    let partitions = partitions.map(|(index, found)| {
+        let (offset, metadata) = match found {
+            Ok(Some(it)) => stored::decode(it.offset, &it.metadata),
+            Ok(None) | Err(_) => (-1, String::new()),
+        };
+        OffsetFetchResponsePartitions::default()
+            .with_partition_index(index)
+            .with_committed_offset(offset)
+            .with_metadata(Some(text(metadata)))
+            .with_error_code(code(&found))
+    });
+    OffsetFetchResponseTopics::default()
+        .with_name(name)
+        .with_partitions(partitions.collect())
+}
+
+fn before_version_8(topic: OffsetFetchResponseTopics) -> OffsetFetchResponseTopic {
+    let partitions = topic.partitions.into_iter().map(|it| {
+        OffsetFetchResponsePartition::default()
+            .with_partition_index(it.partition_index)
+            .with_committed_offset(it.committed_offset)
+            .with_metadata(it.metadata)
+            .with_error_code(it.error_code)
+    });
+    OffsetFetchResponseTopic::default()
+        .with_name(topic.name)
+        .with_partitions(partitions.collect())
+}

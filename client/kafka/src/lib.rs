@@ -1,0 +1,56 @@
+//! A gateway through which Kafka's clients use a Qute cluster (`docs/KAFKA.md`). It is a client of the brokers, and has no disk.
+//!
+//! ```text
+//! listener -> connection -> wire (check, decode) -> dispatch -> handler -> the caller's qute_client::Client -> brokers
+//! ```
+//!
+//! | module | holds |
+//! | --- | --- |
+//! | `gateway` | [`Gateway`]: builds the parts, accepts connections, and stops |
+//! | `connection` | one connection: login, frames, the order of requests and answers |
+//! | `dispatch` | which handler serves which request |
+//! | `produce`, `fetch`, `groups`, `metadata`, `admin` | the handlers |
+//! | `gateways` | which gateways live, and which of them clients are sent to |
+//! | `records` | Kafka's record batches, to and from Qute's |
+//! | `wire` | the offered requests, and the check of their counts and lengths |
+//! | `tls`, `callers` | the listener's certificate; one client for each token |
+//! | `context` | what a handler gets with a request |
+//! | `config`, `budget`, `error`, `metrics` | settings, memory limits, Kafka's error codes, counters |
+//!
+//! This library is internal to Qute. It runs as `qute kafka`.
+
+#![cfg_attr(not(qute_internal_docs), doc(hidden))]
+#![cfg_attr(
+    test,
+    allow(
+        clippy::disallowed_methods,
+        clippy::disallowed_types,
+        reason = "test code"
+    )
+)]
+
+mod admin;
+mod budget;
+mod callers;
+mod config;
+mod connection;
+mod context;
+mod dispatch;
+mod error;
+mod fetch;
+#[cfg(any(test, fuzzing))]
+#[doc(hidden)]
+pub mod fuzz;
+mod gateway;
+mod gateways;
+mod groups;
+mod metadata;
+mod metrics;
+mod produce;
+mod records;
+mod tls;
+mod wire;
+
+pub use config::{Address, Certificate, Compression, Config, Limits};
+pub use error::StartError;
+pub use gateway::{Gateway, Monitor};

@@ -1,0 +1,242 @@
+//! Metadata and DescribeCluster: the gateways as brokers, and the topics that the caller may describe.
+//!
+//! Topics come from the controller, so a change through one gateway shows in the next answer of any other. A partition has its
+//! gateway as leader and only replica, also during an election in Qute, which the gateway waits out.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures::future::join_all;
+use kafka_protocol::messages::describe_cluster_response::DescribeClusterBroker;
+use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
+use kafka_protocol::messages::metadata_response::{
+    MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
+};
+use kafka_protocol::messages::{
+    BrokerId, DescribeClusterRequest, DescribeClusterResponse, MetadataRequest, MetadataResponse,
+    TopicName,
+};
+use kafka_protocol::protocol::StrBytes;
+use qute_client::raw::{self, ListedTopic};
+use qute_client::{ErrorKind, TopicSpec};
+use qute_proto::ids::TopicId;
+use tokio::time::{Instant, timeout_at};
+use tracing::{info, warn};
+
+use crate::context::Context;
+use crate::error::{Resource, ResponseError, kafka_error, message};
+use crate::gateways::{Gateways, Living};
+
+/// Shorter than the 5 s for which tools wait, so that they get a cause.
+const ANSWER_WITHIN: Duration = Duration::from_secs(4);
+/// For more topics than this, one listing of all is cheaper than lookups.
+const LOOKUPS_AT_ONCE: usize = 16;
+/// Further missing topics of a request are unknown, and are not created before the client asks again.
+const LOOKUPS_MAX: usize = 256;
+/// The endpoint type of brokers, as opposed to controllers.
+const BROKER_ENDPOINTS: i8 = 1;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Wanted<'a> {
+    Name(&'a str),
+    Id(TopicId),
+}
+
+type Found = Result<ListedTopic, ResponseError>;
+
+/// `None` closes the connection. A request for all topics has no field for an error, and an empty list would say that they are deleted.
+pub(crate) async fn metadata(
+    cx: &Context,
+    gateways: &Gateways,
+    request: MetadataRequest,
+) -> Option<MetadataResponse> {
+    let deadline = Instant::now() + ANSWER_WITHIN;
+    let living = gateways.living();
+    let topics = match request.topics.filter(|it| cx.version > 0 || !it.is_empty()) {
+        None => {
+            let topics = list(cx, deadline).await?;
+            topics.into_iter().map(|it| present(it, &living)).collect()
+        }
+        Some(named) => {
+            let creates = request.allow_auto_topic_creation && cx.config().auto_create_topics;
+            let wanted = distinct(&named);
+            let mut found = find(cx, &wanted, creates, deadline).await;
+            let answer = |wanted| match found.remove(&wanted) {
+                Some(Ok(topic)) => present(topic, &living),
+                failed => absent(wanted, failed.and_then(Result::err), cx.version),
+            };
+            wanted.into_iter().map(answer).collect()
+        }
+    };
+    let brokers = living.nodes().into_iter().map(|node| {
+        MetadataResponseBroker::default()
+            .with_node_id(BrokerId(node.id))
+            .with_host(node.host.clone().into())
+            .with_port(node.port.into())
+    });
+    let response = MetadataResponse::default()
+        .with_brokers(brokers.collect())
+        .with_cluster_id(cluster_id(cx))
+        .with_controller_id(BrokerId(gateways.me().id));
+    Some(response.with_topics(topics))
+}
+
+pub(crate) fn describe_cluster(
+    cx: &Context,
+    gateways: &Gateways,
+    request: &DescribeClusterRequest,
+) -> DescribeClusterResponse {
+    if request.endpoint_type != BROKER_ENDPOINTS {
+        return DescribeClusterResponse::default()
+            .with_error_code(ResponseError::MismatchedEndpointType.code())
+            .with_error_message(Some(message(
+                "a gateway is no KRaft controller: use bootstrap.servers",
+            )));
+    }
+    let living = gateways.living();
+    let brokers = living.nodes().into_iter().map(|node| {
+        DescribeClusterBroker::default()
+            .with_broker_id(BrokerId(node.id))
+            .with_host(node.host.clone().into())
+            .with_port(node.port.into())
+    });
+    DescribeClusterResponse::default()
+        .with_brokers(brokers.collect())
+        .with_cluster_id(cluster_id(cx).unwrap_or_default())
+        .with_controller_id(BrokerId(gateways.me().id))
+}
+
+fn cluster_id(cx: &Context) -> Option<StrBytes> {
+    raw::cluster_id(cx.client()).map(|id| id.to_string().into())
+}
+
+/// Each topic once, so that a small request cannot multiply a large answer.
+fn distinct(topics: &[MetadataRequestTopic]) -> Vec<Wanted<'_>> {
+    let wanted = topics.iter().map(|topic| match &topic.name {
+        Some(name) if !name.is_empty() || topic.topic_id.is_nil() => Wanted::Name(name.as_str()),
+        _ => Wanted::Id(TopicId(topic.topic_id)),
+    });
+    let mut seen = BTreeSet::new();
+    wanted.filter(|it| seen.insert(*it)).collect()
+}
+
+async fn list(cx: &Context, deadline: Instant) -> Option<Vec<ListedTopic>> {
+    timeout_at(deadline, raw::list_topics(cx.client()))
+        .await
+        .ok()?
+        .ok()
+}
+
+/// What the result lacks is unknown.
+async fn find<'a>(
+    cx: &Context,
+    wanted: &[Wanted<'a>],
+    creates: bool,
+    deadline: Instant,
+) -> BTreeMap<Wanted<'a>, Found> {
+    let mut found = BTreeMap::new();
+    if wanted.len() > LOOKUPS_AT_ONCE || wanted.iter().any(|it| matches!(it, Wanted::Id(_))) {
+        found = select(wanted, list(cx, deadline).await);
+    }
+    let mut missing = Vec::new();
+    for wanted in wanted {
+        if let Wanted::Name(name) = *wanted
+            && missing.len() < LOOKUPS_MAX
+            && !found.contains_key(wanted)
+        {
+            missing.push(name);
+        }
+    }
+    for names in missing.chunks(LOOKUPS_AT_ONCE) {
+        let lookups = Vec::from_iter(
+            names
+                .iter()
+                .map(|name| look_up(cx, name, creates, deadline)),
+        );
+        let topics = join_all(lookups).await;
+        found.extend(names.iter().copied().map(Wanted::Name).zip(topics));
+    }
+    found
+}
+
+fn select<'a>(wanted: &[Wanted<'a>], all: Option<Vec<ListedTopic>>) -> BTreeMap<Wanted<'a>, Found> {
+    let Some(all) = all else {
+        return wanted
+            .iter()
+            .map(|it| (*it, Err(ResponseError::LeaderNotAvailable)))
+            .collect();
+    };
+    let keys = all
+        .iter()
+        .flat_map(|it| [(Wanted::Name(&it.name), it), (Wanted::Id(it.id), it)]);
+    let topics = BTreeMap::from_iter(keys);
+    let found = |it: &Wanted<'a>| Some((*it, Ok(ListedTopic::clone(topics.get(it)?))));
+    wanted.iter().filter_map(found).collect()
+}
+
+async fn look_up(cx: &Context, name: &str, creates: bool, deadline: Instant) -> Found {
+    let lookup = async {
+        match raw::Topic::current(cx.client(), name).await {
+            Err(error) if creates && error.kind() == ErrorKind::NotFound => {
+                Box::pin(create(cx, name)).await
+            }
+            found => found,
+        }
+    };
+    match timeout_at(deadline, lookup).await {
+        Ok(Ok(topic)) => Ok(ListedTopic {
+            name: name.to_owned(),
+            id: topic.id(),
+            partitions: topic.partitions(),
+        }),
+        Ok(Err(error)) if !error.is_retriable() => Err(kafka_error(&error, Resource::Topic)),
+        // On this code, clients keep their records and assignments, and ask again.
+        _ => Err(ResponseError::LeaderNotAvailable),
+    }
+}
+
+async fn create(cx: &Context, topic: &str) -> qute_client::Result<raw::Topic> {
+    let spec = TopicSpec::new(topic).partitions(cx.config().default_partitions);
+    match cx.client().create_topic(spec).await {
+        Ok(_) => info!(topic, peer = %cx.peer, "created a topic that a client asked for"),
+        Err(error) if error.kind() == ErrorKind::Exists => {}
+        // The brokers' audit log has it, and the client's code says why.
+        Err(error) if error.kind() == ErrorKind::Denied => return Err(error),
+        Err(error) => {
+            warn!(topic, peer = %cx.peer, %error, "cannot create a topic that a client asked for");
+            return Err(error);
+        }
+    }
+    raw::Topic::current(cx.client(), topic).await
+}
+
+fn present(topic: ListedTopic, living: &Living) -> MetadataResponseTopic {
+    let partitions = (0..topic.partitions).map(|partition| {
+        let leader = BrokerId(living.leader(topic.id, partition).id);
+        MetadataResponsePartition::default()
+            .with_partition_index(partition.cast_signed())
+            .with_leader_id(leader)
+            .with_replica_nodes(vec![leader])
+            .with_isr_nodes(vec![leader])
+    });
+    MetadataResponseTopic::default()
+        .with_partitions(partitions.collect())
+        .with_topic_id(topic.id.0)
+        .with_name(Some(TopicName(topic.name.into())))
+}
+
+fn absent(wanted: Wanted<'_>, error: Option<ResponseError>, version: i16) -> MetadataResponseTopic {
+    match wanted {
+        Wanted::Name(name) => MetadataResponseTopic::default()
+            .with_name(Some(TopicName(name.to_owned().into())))
+            .with_error_code(
+                error
+                    .unwrap_or(ResponseError::UnknownTopicOrPartition)
+                    .code(),
+            ),
+        Wanted::Id(id) => MetadataResponseTopic::default()
+            .with_name((version < 12).then(TopicName::default))
+            .with_topic_id(id.0)
+            .with_error_code(error.unwrap_or(ResponseError::UnknownTopicId).code()),
+    }
+}

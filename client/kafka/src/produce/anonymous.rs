@@ -1,0 +1,184 @@
+//! The lane for a partition's batches without a producer id. It numbers them itself, so that its own retries store nothing twice.
+//!
+//! Brokers recognize only five batches in flight. Small batches that have to wait for them are merged, or a partition would take
+//! only five requests for each commit. The records of one request stay together.
+//!
+//! After a failure the lane goes on in a new epoch. Batches are sent again in it only if the oldest one is certainly not stored,
+//! because then no later one is (S11). Otherwise their clients are told that the outcome is unknown.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use qute_client::raw::{AppendFailure, Pipeline};
+use qute_proto::batch::{
+    BATCH_BYTES_MAX, BatchBuilder, BatchError, BatchView, Codec, ProducerStamp,
+};
+use qute_proto::v1::ErrorCode;
+use tokio::time::Instant;
+
+use super::job::{Job, Refusal, new_producer_id};
+use super::sequences::IN_FLIGHT_MAX;
+use super::writer::{Message, Writer};
+
+const MERGED_BYTES_MAX: usize = 256 << 10;
+// Timestamps from another base make a record three times as long at most, so the builder is never full.
+const _: () = assert!(3 * MERGED_BYTES_MAX < BATCH_BYTES_MAX);
+
+pub(super) struct Anonymous {
+    next: ProducerStamp,
+    /// Those in flight come first.
+    jobs: VecDeque<Job>,
+    /// How many jobs each batch in flight has.
+    in_flight: VecDeque<usize>,
+    last_stored_at: Option<Instant>,
+}
+
+impl Anonymous {
+    pub(super) fn new() -> Self {
+        Self {
+            next: ProducerStamp {
+                producer_id: new_producer_id(),
+                ..ProducerStamp::NONE
+            },
+            jobs: VecDeque::new(),
+            in_flight: VecDeque::new(),
+            last_stored_at: None,
+        }
+    }
+
+    fn sent(&self) -> usize {
+        self.in_flight.iter().sum()
+    }
+
+    /// All open jobs wait to be sent again.
+    fn begin_epoch(&mut self, pipeline: &mut Pipeline) {
+        pipeline.clear();
+        self.in_flight.clear();
+        self.jobs.retain(Job::is_open);
+        self.next.base_sequence = 0;
+        self.next.epoch += 1;
+        // S32: the last epoch is that of marks.
+        if self.next.epoch == u32::MAX {
+            self.next = Self::new().next;
+        }
+    }
+
+    fn on_failure(&mut self, failure: &AppendFailure) {
+        let oldest = self.in_flight.front().copied().unwrap_or_default();
+        let failed = match failure.code {
+            _ if failure.may_be_stored => self.sent(),
+            // The partition has forgotten this lane, or has lost its last batches in a forced recovery.
+            Some(ErrorCode::UnknownProducer | ErrorCode::OutOfOrderSequence) => 0,
+            // The limit has just been lowered. One client's record must not fail those of others.
+            Some(ErrorCode::RecordTooLarge) if oldest > 1 => {
+                self.jobs
+                    .range_mut(..oldest)
+                    .for_each(|it| it.may_merge = false);
+                0
+            }
+            _ => oldest,
+        };
+        for job in self.jobs.range_mut(..failed) {
+            job.answer(Err(failure.into()));
+        }
+    }
+}
+
+impl Writer for Anonymous {
+    fn push(&mut self, message: Message) {
+        self.jobs.extend(message.job.map(|job| *job));
+    }
+
+    fn send(&mut self, pipeline: &mut Pipeline) {
+        while self.in_flight.len() < IN_FLIGHT_MAX && self.sent() < self.jobs.len() {
+            let (first, mut bytes) = (self.sent(), 0);
+            let fitting = self.jobs.range(first..).take_while(|job| {
+                bytes += job.size_bytes;
+                job.may_merge && bytes <= MERGED_BYTES_MAX
+            });
+            let count = fitting.count();
+            let merged =
+                (count > 1).then(|| merge(self.jobs.range_mut(first..first + count), self.next));
+            let (batch, count) = match merged {
+                Some(Ok(batch)) => (batch, count),
+                Some(Err(_)) | None => (self.jobs[first].sealed(self.next), 1),
+            };
+            pipeline.push(batch);
+            self.in_flight.push_back(count);
+            for job in self.jobs.range(first..first + count) {
+                self.next.base_sequence += u64::from(job.records);
+            }
+        }
+    }
+
+    fn on_answer(&mut self, answer: Result<u64, AppendFailure>, pipeline: &mut Pipeline) {
+        match answer {
+            Ok(mut offset) => {
+                self.last_stored_at = Some(Instant::now());
+                let count = self.in_flight.pop_front().unwrap_or_default();
+                for mut job in self.jobs.drain(..count) {
+                    job.answer(Ok(offset));
+                    offset += u64::from(job.records);
+                }
+            }
+            Err(failure) => {
+                self.on_failure(&failure);
+                self.begin_epoch(pipeline);
+            }
+        }
+    }
+
+    fn expire(&mut self, now: Instant, pipeline: &mut Pipeline) -> Option<Instant> {
+        let (delay, sent) = (pipeline.delay(), self.sent());
+        let mut index = 0;
+        self.jobs.retain_mut(|job| {
+            let is_sent = index < sent;
+            index += 1;
+            // Behind a quota, each batch is sent just before its deadline. If it timed out, its client would store it again.
+            if is_sent && let Some(at) = self.last_stored_at {
+                job.deadline = job.deadline.max(at + job.timeout);
+            }
+            if job.deadline <= now {
+                job.answer(Err(match is_sent || !delay.may_be_stored {
+                    true => Refusal::from(&delay),
+                    false => Refusal::retry("earlier batches have had no answer in time"),
+                }));
+            }
+            is_sent || job.is_open()
+        });
+        let open = self.jobs.range(..sent).filter(|it| it.is_open()).count();
+        // One client's short timeout must not leave the others without their outcome.
+        if open < sent && (open == 0 || !delay.may_be_stored) {
+            self.begin_epoch(pipeline);
+        }
+        self.jobs
+            .iter()
+            .filter(|it| it.is_open())
+            .map(|it| it.deadline)
+            .min()
+    }
+
+    fn is_idle(&self) -> bool {
+        self.jobs.is_empty()
+    }
+
+    /// Each new lane takes a place in the partition's producer table.
+    fn is_spared(&self) -> bool {
+        true
+    }
+}
+
+fn merge<'a>(
+    jobs: impl Iterator<Item = &'a mut Job>,
+    stamp: ProducerStamp,
+) -> Result<Bytes, BatchError> {
+    qute_env::reached("kafka.batches_merged");
+    let parts = Vec::from_iter(jobs.map(|job| job.sealed(ProducerStamp::NONE)));
+    let mut builder = BatchBuilder::for_body(parts.iter().map(Bytes::len).sum());
+    for part in parts {
+        for record in BatchView::parse(part)?.records()? {
+            builder.push(&record?.as_ref())?;
+        }
+    }
+    Ok(builder.finish(Codec::None)?.seal(stamp))
+}

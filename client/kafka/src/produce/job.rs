@@ -1,0 +1,168 @@
+//! A converted batch that waits for its offset, and the errors that it can get instead.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use kafka_protocol::protocol::StrBytes;
+use qute_client::raw::AppendFailure;
+use qute_proto::batch::{ProducerStamp, UnsealedBatch, reseal};
+use qute_proto::ids::ProducerId;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use crate::budget::Reservation;
+use crate::error::{Resource, ResponseError, kafka_error, message};
+use crate::metrics::Metrics;
+use crate::records;
+
+pub(super) const NO_TRANSACTIONS: &str =
+    "Qute does not offer Kafka's transactions: remove transactional.id from the producer";
+
+/// Random, and positive as a signed number.
+pub(super) fn new_producer_id() -> ProducerId {
+    ProducerId((qute_env::random::random::<u64>() >> 1).max(1))
+}
+
+pub(super) struct Job {
+    pub(super) records: u32,
+    pub(super) size_bytes: usize,
+    pub(super) may_merge: bool,
+    pub(super) deadline: Instant,
+    pub(super) timeout: Duration,
+    /// Until it is first sealed.
+    unsealed: Option<UnsealedBatch>,
+    sealed: Bytes,
+    /// Until it is answered.
+    reply: Option<oneshot::Sender<Result<u64, Refusal>>>,
+    _memory: Reservation,
+}
+
+impl Job {
+    pub(super) fn new(
+        batch: UnsealedBatch,
+        memory: Reservation,
+        may_merge: bool,
+        deadline: Instant,
+    ) -> (Self, Ticket) {
+        let ((reply, answer), records) = (oneshot::channel(), batch.record_count());
+        let job = Self {
+            records,
+            size_bytes: batch.size_bytes(),
+            may_merge,
+            deadline,
+            timeout: deadline.saturating_duration_since(Instant::now()),
+            unsealed: Some(batch),
+            sealed: Bytes::new(),
+            reply: Some(reply),
+            _memory: memory,
+        };
+        (job, Ticket { records, answer })
+    }
+
+    /// The batch under this stamp. Only the first call needs no copy.
+    pub(super) fn sealed(&mut self, stamp: ProducerStamp) -> Bytes {
+        self.sealed = match self.unsealed.take() {
+            Some(batch) => batch.seal(stamp),
+            // It fails only if memory is damaged. The broker then refuses the empty batch as corrupt.
+            None => reseal(&self.sealed, stamp).unwrap_or_default(),
+        };
+        self.sealed.clone()
+    }
+
+    /// The first answer counts.
+    pub(super) fn answer(&mut self, result: Result<u64, Refusal>) {
+        if let Some(reply) = self.reply.take() {
+            // The connection may be gone.
+            let _ = reply.send(result);
+        }
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        self.reply.is_some()
+    }
+}
+
+pub(super) struct Ticket {
+    records: u32,
+    answer: oneshot::Receiver<Result<u64, Refusal>>,
+}
+
+impl Ticket {
+    /// Waits for the offset of the first record, and counts the records.
+    pub(super) async fn offset(self, metrics: &Metrics) -> Result<u64, Refusal> {
+        let ended = |_| {
+            Refusal::new(
+                ResponseError::RequestTimedOut,
+                "the gateway or the login has ended",
+            )
+        };
+        let offset = self.answer.await.map_err(ended)??;
+        metrics.produced_records.add(self.records.into());
+        Ok(offset)
+    }
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct Refusal {
+    pub(super) code: ResponseError,
+    pub(super) text: StrBytes,
+    /// The indexes of the records that are at fault.
+    pub(super) records: Vec<i32>,
+}
+
+impl Refusal {
+    pub(super) fn new(code: ResponseError, text: impl ToString) -> Self {
+        Self {
+            code,
+            text: message(text),
+            records: Vec::new(),
+        }
+    }
+
+    /// All clients retry on this code, and librdkafka does not count the attempt.
+    pub(super) fn retry(text: &str) -> Self {
+        Self::new(ResponseError::NotLeaderOrFollower, text)
+    }
+
+    /// On most other codes, librdkafka retries until its timeout.
+    pub(super) fn of_transaction() -> Self {
+        Self::new(
+            ResponseError::TransactionalIdAuthorizationFailed,
+            NO_TRANSACTIONS,
+        )
+    }
+}
+
+impl From<&qute_client::Error> for Refusal {
+    fn from(error: &qute_client::Error) -> Self {
+        Self::new(kafka_error(error, Resource::Topic), error.message())
+    }
+}
+
+impl From<&AppendFailure> for Refusal {
+    fn from(failure: &AppendFailure) -> Self {
+        if !failure.may_be_stored {
+            return Self::from(&failure.error);
+        }
+        let text = format!("the batch may be stored: {}", failure.error.message());
+        Self::new(ResponseError::RequestTimedOut, text)
+    }
+}
+
+impl From<records::Error> for Refusal {
+    fn from(error: records::Error) -> Self {
+        use records::Error;
+        match &error {
+            Error::Corrupt => Self::new(ResponseError::CorruptMessage, error),
+            Error::Invalid(_) => Self::new(ResponseError::InvalidRecord, error),
+            Error::Transactional => Self::of_transaction(),
+            Error::Keyless(records) => Self {
+                records: records.clone(),
+                ..Self::new(ResponseError::InvalidRecord, &error)
+            },
+            Error::RecordTooLarge { .. } | Error::BodyTooLarge(_) | Error::BatchTooLarge(_) => {
+                Self::new(ResponseError::MessageTooLarge, error)
+            }
+        }
+    }
+}

@@ -1,0 +1,26 @@
+//! What the two kinds of lanes have in common.
+
+use qute_client::raw::{AppendFailure, Pipeline};
+use tokio::time::Instant;
+
+use super::job::Job;
+use super::stamps::Numbers;
+
+pub(super) struct Message {
+    pub(super) numbers: Numbers,
+    /// `None` if the gateway has refused the batch for good.
+    pub(super) job: Option<Box<Job>>,
+}
+
+/// What a lane does with its batches.
+pub(super) trait Writer: Send {
+    fn push(&mut self, message: Message);
+    /// Fills the pipeline.
+    fn send(&mut self, pipeline: &mut Pipeline);
+    fn on_answer(&mut self, answer: Result<u64, AppendFailure>, pipeline: &mut Pipeline);
+    /// Fails the batches whose time is over, and returns the next deadline.
+    fn expire(&mut self, now: Instant, pipeline: &mut Pipeline) -> Option<Instant>;
+    fn is_idle(&self) -> bool;
+    /// Whether an idle lane stays for a moment even if its memory is wanted.
+    fn is_spared(&self) -> bool;
+}

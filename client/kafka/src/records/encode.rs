@@ -1,0 +1,183 @@
+//! Writes Qute's records as the batches that Kafka's consumers read.
+
+use bytes::{BufMut as _, BytesMut};
+use qute_client::raw;
+use qute_proto::batch::{BatchError, BatchHeader, RecordRef, varint};
+
+use super::{CHECKED_FROM, COUNTED_FROM, Compression, FORMAT, HEADER_BYTES, compression};
+
+/// What a record can gain: attributes, the offset delta, a timestamp from another base, and longer lengths.
+const RECORD_GROWTH_MAX: usize = 1 + 4 + 9 + 2;
+/// A length that is shorter than this takes one byte in both formats. Any other can take one more in Kafka's.
+const LONG_FIELD_BYTES: usize = 64;
+
+/// The most that [`encode_batch`] appends for this batch.
+pub(crate) fn encoded_bytes_max(header: &BatchHeader) -> usize {
+    let body = header.uncompressed_bytes as usize;
+    HEADER_BYTES + body + body / LONG_FIELD_BYTES + header.record_count as usize * RECORD_GROWTH_MAX
+}
+
+/// Appends one batch with the records from `from_offset` on, if there are any. An error leaves `out` as it was.
+pub(crate) fn encode_batch(
+    out: &mut BytesMut,
+    batch: &raw::Batch,
+    from_offset: u64,
+    codec: Compression,
+) -> Result<(), BatchError> {
+    let records = batch.batch.records()?;
+    let mut encoder = Encoder::new(out, codec);
+    for (offset, record) in (batch.base_offset..).zip(records) {
+        match record {
+            // The offsets of one batch are always near enough.
+            Ok(record) if offset >= from_offset => _ = encoder.push(offset, &record.as_ref()),
+            Ok(_) => {}
+            Err(error) => {
+                encoder.out.truncate(encoder.start);
+                return Err(error);
+            }
+        }
+    }
+    encoder.finish();
+    Ok(())
+}
+
+/// Appends one batch to a buffer. The offsets of its records rise, and may have gaps.
+pub(crate) struct Encoder<'a> {
+    out: &'a mut BytesMut,
+    /// Where the batch begins in `out`.
+    start: usize,
+    codec: Compression,
+    records: i32,
+    base_offset: u64,
+    last_delta: i32,
+    base_timestamp_ms: i64,
+    max_timestamp_ms: i64,
+}
+
+impl<'a> Encoder<'a> {
+    pub(crate) fn new(out: &'a mut BytesMut, codec: Compression) -> Self {
+        Self {
+            start: out.len(),
+            out,
+            codec,
+            records: 0,
+            base_offset: 0,
+            last_delta: 0,
+            base_timestamp_ms: -1,
+            max_timestamp_ms: -1,
+        }
+    }
+
+    /// Returns false, and adds nothing, if the offset is too far from the first one for 32 bits.
+    pub(crate) fn push(&mut self, offset: u64, record: &RecordRef<'_>) -> bool {
+        if self.is_empty() {
+            self.out.put_bytes(0, HEADER_BYTES);
+            self.base_offset = offset;
+            self.base_timestamp_ms = record.timestamp_ms;
+        }
+        let Ok(delta) = i32::try_from(offset.wrapping_sub(self.base_offset)) else {
+            return false;
+        };
+        let time = record.timestamp_ms.wrapping_sub(self.base_timestamp_ms);
+        let count = signed(record.headers.len());
+        let mut length =
+            1 + integer_bytes(time) + integer_bytes(delta.into()) + integer_bytes(count);
+        length += field_bytes(record.key) + field_bytes(record.value);
+        for header in record.headers {
+            length +=
+                field_bytes(Some(header.name.as_bytes())) + field_bytes(header.value.as_deref());
+        }
+        put_integer(self.out, signed(length));
+        self.out.put_u8(0);
+        put_integer(self.out, time);
+        put_integer(self.out, delta.into());
+        put_field(self.out, record.key);
+        put_field(self.out, record.value);
+        put_integer(self.out, count);
+        for header in record.headers {
+            put_field(self.out, Some(header.name.as_bytes()));
+            put_field(self.out, header.value.as_deref());
+        }
+        (self.records, self.last_delta) = (self.records + 1, delta);
+        self.max_timestamp_ms = self.max_timestamp_ms.max(record.timestamp_ms);
+        true
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.records == 0
+    }
+
+    /// Before compression.
+    pub(crate) fn size_bytes(&self) -> usize {
+        self.out.len() - self.start
+    }
+
+    /// Returns the codec, which is none unless it makes the batch smaller.
+    fn compress(&mut self) -> Compression {
+        let body = self.start + HEADER_BYTES;
+        if self.codec != Compression::None
+            && let Ok(compressed) = compression::compress(self.codec, &self.out[body..])
+            && HEADER_BYTES + compressed.len() < self.size_bytes()
+        {
+            self.out.truncate(body);
+            self.out.extend_from_slice(&compressed);
+            return self.codec;
+        }
+        Compression::None
+    }
+
+    /// Without records, it writes nothing.
+    pub(crate) fn finish(mut self) {
+        if self.is_empty() {
+            return;
+        }
+        let codec = self.compress();
+        let batch = &mut self.out[self.start..];
+        let mut checked = &mut batch[CHECKED_FROM..];
+        checked.put_u16(compression::to_attributes(codec));
+        checked.put_i32(self.last_delta);
+        checked.put_i64(self.base_timestamp_ms);
+        checked.put_i64(self.max_timestamp_ms);
+        // No producer id, epoch or sequence.
+        checked.put_i64(-1);
+        checked.put_i16(-1);
+        checked.put_i32(-1);
+        checked.put_i32(self.records);
+        seal(batch, self.base_offset);
+    }
+}
+
+/// Writes the fields up to the checksum.
+pub(super) fn seal(mut batch: &mut [u8], base_offset: u64) {
+    let (length, crc) = (
+        batch.len() - COUNTED_FROM,
+        crc32c::crc32c(&batch[CHECKED_FROM..]),
+    );
+    batch.put_u64(base_offset);
+    batch.put_uint(length as u64, 4);
+    // No leader epoch: Qute never takes back what was read.
+    batch.put_i32(-1);
+    batch.put_u8(FORMAT);
+    batch.put_u32(crc);
+}
+
+fn signed(length: usize) -> i64 {
+    (length as u64).cast_signed()
+}
+
+fn put_integer(out: &mut BytesMut, value: i64) {
+    varint::put(out, varint::zigzag(value));
+}
+
+fn integer_bytes(value: i64) -> usize {
+    varint::len(varint::zigzag(value))
+}
+
+fn put_field(out: &mut BytesMut, field: Option<&[u8]>) {
+    put_integer(out, field.map_or(-1, |it| signed(it.len())));
+    out.extend_from_slice(field.unwrap_or_default());
+}
+
+fn field_bytes(field: Option<&[u8]>) -> usize {
+    field.map_or(1, |it| integer_bytes(signed(it.len())) + it.len())
+}

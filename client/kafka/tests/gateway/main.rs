@@ -1,0 +1,14 @@
+//! Real brokers and gateways in the simulation, driven by `qute-kafka-testing`.
+//!
+//! `TEST_QUTE_SEED` chooses other latencies and ids, and `QUTE_LOG=info` shows the logs of all processes.
+
+mod access;
+mod admin;
+mod connections;
+mod failover;
+mod fetch;
+mod groups;
+mod harness;
+mod metadata;
+mod produce;
+mod snapshots;

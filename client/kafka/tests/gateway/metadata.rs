@@ -1,0 +1,240 @@
+//! What gateways say of topics and of each other.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::Result;
+use messages::metadata_request::MetadataRequestTopic;
+use messages::{DescribeClusterRequest, MetadataRequest};
+use tokio::time::{Instant, sleep};
+
+use crate::harness::*;
+
+fn two_gateways() -> Setup {
+    Setup {
+        gateways: 2,
+        ..Setup::default()
+    }
+}
+
+/// The number of partitions of each topic in the answer.
+async fn partitions(
+    kafka: &mut Connection,
+    version: i16,
+    request: &MetadataRequest,
+) -> Result<Vec<Result<usize, ResponseError>>> {
+    let topics = kafka.call(version, request).await?.topics;
+    Ok(topics
+        .iter()
+        .map(|it| check(it.error_code).map(|()| it.partitions.len()))
+        .collect())
+}
+
+fn creating(topics: &[&str]) -> MetadataRequest {
+    requests::metadata(topics).with_allow_auto_topic_creation(true)
+}
+
+#[test]
+fn every_version_answers_each_topic_once_by_name_or_id() -> Result<()> {
+    let setup = Setup {
+        configure: |it| it.auto_create_topics = false,
+        ..Setup::default()
+    };
+    setup.run(async |rig| {
+        rig.create_topic("t", 2).await?;
+        let kafka = &mut rig.connect(0).await?;
+        let (unknown, invalid) = (
+            Err(ResponseError::UnknownTopicOrPartition),
+            Err(ResponseError::InvalidTopicException),
+        );
+        for version in 0..=12 {
+            let request = creating(&["t", "missing", "t", "a$", "__groups"]);
+            assert_eq!(
+                partitions(kafka, version, &request).await?,
+                [Ok(2), unknown, invalid, invalid]
+            );
+        }
+        assert_eq!(partitions(kafka, 0, &creating(&[])).await?, [Ok(2)]);
+        assert_eq!(partitions(kafka, 1, &creating(&[])).await?, []);
+        let all = kafka.call(12, &creating(&[]).with_topics(None)).await?;
+        let id = rig.client.describe_topic("t").await?.id.0;
+        assert_eq!(
+            (
+                all.topics[0].topic_id,
+                all.topics[0].partitions[0].leader_epoch
+            ),
+            (id, -1)
+        );
+        let ids = [id, uuid::Uuid::from_u128(7)]
+            .map(|it| MetadataRequestTopic::default().with_topic_id(it));
+        let by_id = creating(&[]).with_topics(Some(ids.into()));
+        assert_eq!(
+            partitions(kafka, 12, &by_id).await?,
+            [Ok(2), Err(ResponseError::UnknownTopicId)]
+        );
+
+        let cluster = kafka.call(1, &DescribeClusterRequest::default()).await?;
+        assert_eq!(
+            (cluster.controller_id.0, cluster.brokers[0].port),
+            (1, 9092)
+        );
+        assert_eq!(Some(cluster.cluster_id), all.cluster_id);
+        Ok(())
+    })
+}
+
+#[test]
+fn changes_through_one_gateway_show_at_once_at_another() -> Result<()> {
+    two_gateways().run(async |rig| {
+        let (one, two) = (&mut rig.connect(0).await?, &mut rig.connect(1).await?);
+        let names = Vec::from_iter((0..20).map(|it| format!("t{it}")));
+        let names = Vec::from_iter(names.iter().map(String::as_str));
+        let (asking, batch) = (requests::metadata(&names), Batch::of(["v"]));
+        assert_eq!(
+            partitions(two, 12, &asking).await?,
+            [Err(ResponseError::UnknownTopicOrPartition); 20]
+        );
+        let rival = two.send(12, &creating(&["t0"])).await?;
+        assert_eq!(partitions(one, 12, &creating(&names)).await?, [Ok(1); 20]);
+        check(two.receive(rival).await?.topics[0].error_code)?;
+        for name in names.iter().rev() {
+            assert_eq!(two.produce(name, 0, &batch).await?, 0);
+        }
+        assert_eq!(partitions(two, 12, &asking).await?, [Ok(1); 20]);
+
+        rig.client.add_partitions("t0", 2).await?;
+        assert_eq!(two.produce("t0", 1, &batch).await?, 0);
+        rig.client.delete_topic("t0").await?;
+        rig.create_topic("t0", 3).await?;
+        assert_eq!(two.leaders("t0").await?.len(), 3);
+        assert_eq!(two.produce("t0", 0, &batch).await?, 0);
+        Ok(())
+    })
+}
+
+#[test]
+fn cached_topic_follows_its_recreation_without_a_failed_request() -> Result<()> {
+    simulate(async |rig| {
+        rig.create_topic("t", 1).await?;
+        let client = rig.cluster.client().await?;
+        let old = qute_client::raw::Topic::cached(&client, "t").await?;
+        rig.client.delete_topic("t").await?;
+        rig.create_topic("t", 2).await?;
+        let cached = async || {
+            Ok(qute_client::raw::Topic::try_cached(&client, "t").filter(|it| it.id() != old.id()))
+        };
+        assert_eq!(
+            until("the new topic", Duration::from_secs(2), cached)
+                .await?
+                .partitions(),
+            2
+        );
+        assert!(old.delete(&client).await.is_err());
+        Ok(())
+    })
+}
+
+#[test]
+fn gateway_leaves_the_metadata_when_it_stops_dies_or_freezes_and_returns() -> Result<()> {
+    two_gateways().run(async |rig| {
+        rig.create_topic("t", 2).await?;
+        let (kafka, other) = (&mut rig.connect(0).await?, &rig.gateways[1]);
+        let leaders = rig.connect(1).await?.leaders("t").await?;
+        for (fault, seconds) in [("stop", 2), ("kill", 9), ("freeze", 9)] {
+            let start = Instant::now();
+            match fault {
+                "stop" => other.stop().await?,
+                "kill" => other.kill(),
+                _ => other.set_frozen(true),
+            }
+            rig.until_living(&[0]).await?;
+            assert!(
+                start.elapsed().as_secs() < seconds,
+                "{fault}: {:?}",
+                start.elapsed()
+            );
+            assert_eq!(
+                kafka.leaders("t").await?,
+                [rig.gateways[0].address.as_str(); 2]
+            );
+            match fault {
+                "freeze" => other.set_frozen(false),
+                _ => other.start().await?,
+            }
+            rig.until_living(&[0, 1]).await?;
+            assert_eq!(kafka.leaders("t").await?, leaders);
+        }
+
+        // Before its old lease has ended, a restarted gateway serves without being ready.
+        other.launch().await?;
+        assert!(
+            other
+                .monitor()?
+                .ready()
+                .is_err_and(|it| it.contains("--id 2"))
+        );
+        assert_eq!(
+            rig.connect(1)
+                .await?
+                .produce("t", 0, &Batch::of(["v"]))
+                .await?,
+            0
+        );
+        Ok(())
+    })
+}
+
+#[test]
+fn gateway_that_is_cut_off_sends_clients_away_and_calls_no_topic_deleted() -> Result<()> {
+    two_gateways().run(async |rig| {
+        rig.create_topic("t", 8).await?;
+        let (kafka, monitor) = (&mut rig.connect(0).await?, rig.gateways[0].monitor()?);
+        kafka.leaders("t").await?;
+        rig.cut_off(&[0]);
+        let reason = async || {
+            Ok(monitor
+                .ready()
+                .err()
+                .filter(|it| it.contains("does not serve")))
+        };
+        until("the gateway knows", LONG, reason).await?;
+        let leaders = BTreeSet::from_iter(kafka.leaders("t").await?);
+        assert_eq!(leaders, [rig.gateways[1].address.clone()].into());
+        assert_eq!(
+            error_of(&kafka.leaders("other").await),
+            Some(ResponseError::LeaderNotAvailable)
+        );
+        assert_eq!(kafka.call(12, &creating(&[])).await?.brokers.len(), 2);
+        kafka.send(12, &creating(&[]).with_topics(None)).await?;
+        kafka.closed().await?;
+
+        rig.cut_off(&[]);
+        until("it is ready", LONG, async || Ok(monitor.ready().ok())).await?;
+        rig.until_living(&[0, 1]).await
+    })
+}
+
+#[test]
+fn gateway_that_the_list_lacks_is_logged_and_not_named_to_clients() -> Result<()> {
+    two_gateways().run(async |rig| {
+        let stranger = &rig.gateways[1];
+        stranger.stop().await?;
+        {
+            let mut config = stranger.config.lock();
+            let address = config.gateways.remove(&2).map(|it| (3, it));
+            config.gateways.extend(address);
+            config.id = 3;
+        }
+        stranger.start().await?;
+        sleep(Duration::from_secs(3)).await;
+        assert_eq!(
+            rig.gateways[0]
+                .host
+                .log()
+                .matches("--gateways lacks")
+                .count(),
+            1
+        );
+        rig.until_living(&[0]).await
+    })
+}

@@ -1,0 +1,301 @@
+//! Reads a partition from its leader, for a server with very many readers and limited memory.
+//!
+//! A reader that is behind asks for so many bytes at a time. One at the end subscribes on a shared stream. Each call is one
+//! attempt: after a retriable error, the next one backs off and finds the leader again.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use qute_proto::batch::BatchHeader;
+use qute_proto::v1::{self, fetch_request::Request, fetch_response::Response};
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::time::timeout;
+use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::Status;
+use tonic::transport::Channel;
+
+use super::feed::{Feed, Feeds, Subscriber, batch_bytes};
+use super::{Batch, Partition, Topic};
+use crate::admin::{ListedOffset, OffsetSpec, list_each_offset};
+use crate::env;
+use crate::error::{Code, Error, Result};
+use crate::net::{Lane, log_client};
+use crate::routing::{LeaderSearch, is_final};
+
+/// A quota or a slow link can hold an answer up. Keep-alive finds a dead broker much sooner.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+/// A smaller message of a shared stream is copied, since it would keep the stream's large buffer alive.
+const SHARED_BYTES_MIN: u64 = 256 << 10;
+
+/// Consecutive batches. The first one can begin below the offset that was asked for.
+#[derive(Debug, Default)]
+pub struct Fetched {
+    /// There are none at the end of the log.
+    pub batches: Vec<Batch>,
+    /// The log start and the high watermark.
+    pub bounds: Range<u64>,
+}
+
+/// See the module header.
+pub struct Follower {
+    partition: Partition,
+    feeds: Arc<Feeds>,
+    search: LeaderSearch,
+    /// Leads to a leader that has answered.
+    feed: Option<Arc<Feed>>,
+}
+
+/// The permission for one [`Follower::read`].
+pub struct ReadTurn {
+    address: Arc<str>,
+    _permit: Option<OwnedSemaphorePermit>,
+}
+
+/// A subscription. Its holder calls [`Follower::receive`] without delay or drops it, since it holds up the shared stream.
+pub struct Tail {
+    subscriber: Subscriber,
+    next: u64,
+}
+
+impl Topic {
+    /// Asks confirmed leaders for offsets (S18). A partition that has none within `limit` does not hide the others.
+    pub async fn offsets(
+        &self,
+        queries: &[(u32, OffsetSpec)],
+        limit: Duration,
+    ) -> Vec<Result<ListedOffset>> {
+        list_each_offset(&self.shared, &self.known, queries, env::deadline(limit)).await
+    }
+}
+
+impl Follower {
+    /// The feeds must be used with no other client than that of the partition.
+    #[must_use]
+    pub fn new(partition: Partition, feeds: Arc<Feeds>) -> Self {
+        let search = LeaderSearch::new(&partition.topic.shared.routing, partition.leader());
+        Self {
+            partition,
+            feeds,
+            search,
+            feed: None,
+        }
+    }
+
+    /// The log start and the high watermark. It fails if a confirmed leader's log ends before `offset` (S18).
+    pub async fn locate(&mut self, offset: u64) -> Result<Range<u64>> {
+        Ok(Box::pin(self.open(offset, true)).await?.1)
+    }
+
+    /// Subscribes, and also returns the bounds.
+    pub async fn subscribe(&mut self, offset: u64) -> Result<(Tail, Range<u64>)> {
+        let (subscriber, bounds) = Box::pin(self.open(offset, false)).await?;
+        self.search.succeeded();
+        Ok((
+            Tail {
+                subscriber,
+                next: offset,
+            },
+            bounds,
+        ))
+    }
+
+    /// Waits for the next message of the subscription. An error ends it.
+    pub async fn receive(&mut self, tail: &mut Tail) -> Result<Fetched> {
+        let mut response = self.while_leading(tail.subscriber.receive()).await?;
+        if batch_bytes(&response) < SHARED_BYTES_MIN
+            && let Response::Batches(message) = &mut response
+        {
+            for one in &mut message.batches {
+                one.batch = Bytes::copy_from_slice(&one.batch);
+            }
+        }
+        self.accept([response], &mut tail.next)
+    }
+
+    /// Waits until a leader has answered and can take another read, so that memory need not be reserved meanwhile.
+    pub async fn turn(&mut self) -> Result<ReadTurn> {
+        loop {
+            let Some(feed) = self.feed.clone() else {
+                match self.locate(0).await {
+                    Err(error) if error.exact() != Code::OffsetOutOfRange => return Err(error),
+                    _ => continue,
+                }
+            };
+            let permit = async { Ok(Arc::clone(&feed.reads).acquire_owned().await.ok()) };
+            return Ok(ReadTurn {
+                address: Arc::clone(&feed.address),
+                _permit: self.while_leading(permit).await?,
+            });
+        }
+    }
+
+    /// Reads up to the high watermark, but stops with the batch that reaches `bytes`.
+    pub async fn read(&mut self, turn: &ReadTurn, mut offset: u64, bytes: u64) -> Result<Fetched> {
+        let connections = Arc::clone(&self.partition.topic.shared.connections);
+        let subscribe = self.request(offset, false);
+        let runtime = connections.runtime.clone();
+        let send = move |channel| read_range(runtime, channel, subscribe, bytes.max(1));
+        let deadline = env::deadline(ANSWER_TIMEOUT);
+        let call = async {
+            Ok(connections
+                .call(&turn.address, Lane::Fetch(0), deadline, send)
+                .await?)
+        };
+        let responses = self.while_leading(Box::pin(call)).await?;
+        let fetched = self.accept(responses, &mut offset)?;
+        self.search.succeeded();
+        Ok(fetched)
+    }
+
+    async fn open(
+        &mut self,
+        mut offset: u64,
+        bounds_only: bool,
+    ) -> Result<(Subscriber, Range<u64>)> {
+        let topic = &self.partition.topic;
+        topic.shared.connections.check_open()?;
+        self.feed = None;
+        let (_, address) = self.search.next(topic.deadline()).await?;
+        let feed = self.feeds.to(&topic.shared, &address);
+        let mut subscriber = feed.subscribe(self.request(offset, bounds_only));
+        let silent = |_| {
+            Error::new(
+                Code::Timeout,
+                "the leader did not answer the subscription in time",
+            )
+        };
+        let answer = async {
+            timeout(ANSWER_TIMEOUT, subscriber.receive())
+                .await
+                .map_err(silent)?
+        };
+        let response = self.while_leading(answer).await?;
+        self.feed = Some(feed);
+        Ok((subscriber, self.accept([response], &mut offset)?.bounds))
+    }
+
+    fn request(&self, offset: u64, bounds_only: bool) -> v1::Subscribe {
+        v1::Subscribe {
+            subscription_id: 1,
+            topic_id: self.partition.topic.id().to_wire(),
+            partition: self.partition.number,
+            offset,
+            follower: false,
+            bounds_only,
+        }
+    }
+
+    /// A leader that is cut off says nothing, so only the view tells that it has a successor.
+    async fn while_leading<T>(&mut self, wait: impl Future<Output = Result<T>>) -> Result<T> {
+        let result = tokio::select! {
+            biased;
+            result = wait => result,
+            () = self.search.deposed() => Err(Error::new(Code::NoLeader, "the partition has a new leader")),
+        };
+        result.map_err(|error| self.fail(error))
+    }
+
+    /// Leaves the leader. The error becomes retriable, unless it is a denial.
+    fn fail(&mut self, error: Error) -> Error {
+        self.feed = None;
+        self.search.failed(error.clone());
+        match error.is_denial() || error.is_retriable() {
+            true => self.partition.locate(error),
+            false => self.partition.error(Code::Unreachable, error.message()),
+        }
+    }
+
+    fn refused(&mut self, refusal: &v1::Error) -> Error {
+        let error = self.partition.locate(Error::from_wire(refusal));
+        if error.exact() == Code::OffsetOutOfRange {
+            return error;
+        }
+        self.feed = None;
+        self.search.refused(refusal);
+        match is_final(refusal) && error.exact() != Code::Internal {
+            true => error,
+            false => self.partition.error(Code::NoLeader, error.message()),
+        }
+    }
+
+    fn accept(
+        &mut self,
+        responses: impl IntoIterator<Item = Response>,
+        next: &mut u64,
+    ) -> Result<Fetched> {
+        let mut fetched = Fetched::default();
+        for response in responses {
+            match response {
+                Response::Subscribed(it) => fetched.bounds = it.log_start_offset..it.high_watermark,
+                Response::Batches(message) => {
+                    fetched.bounds = message.log_start_offset..message.high_watermark;
+                    for one in message.batches {
+                        let batch = self
+                            .partition
+                            .verify(one, *next)
+                            .map_err(|error| self.fail(error))?;
+                        *next = batch.end();
+                        fetched.batches.push(batch);
+                    }
+                }
+                Response::Error(refusal) if fetched.batches.is_empty() => {
+                    return Err(self.refused(&refusal));
+                }
+                // It is about a later offset, and the next read meets it again.
+                Response::Error(_) => break,
+            }
+        }
+        Ok(fetched)
+    }
+}
+
+/// The messages of a stream of its own, until the credit is used or the high watermark is reached.
+async fn read_range(
+    runtime: env::Runtime,
+    channel: Channel,
+    subscribe: v1::Subscribe,
+    mut bytes: u64,
+) -> Result<tonic::Response<Vec<Response>>, Status> {
+    let offset = subscribe.offset;
+    let (requests, outbound) = mpsc::unbounded_channel();
+    for request in [
+        Request::Subscribe(subscribe),
+        Request::Credit(v1::Credit { bytes }),
+    ] {
+        let _ = requests.send(v1::FetchRequest {
+            request: Some(request),
+        });
+    }
+    let outbound = UnboundedReceiverStream::new(outbound);
+    let mut stream = log_client(channel).fetch(outbound).await?.into_inner();
+    let (mut responses, mut is_done) = (Vec::new(), false);
+    while !is_done {
+        let response = stream.message().await?.and_then(|it| it.response);
+        let response =
+            response.ok_or_else(|| Status::unavailable("the broker ended the stream"))?;
+        bytes = bytes.saturating_sub(batch_bytes(&response));
+        is_done = match &response {
+            Response::Subscribed(it) => offset >= it.high_watermark,
+            Response::Batches(message) => bytes == 0 || reaches_end(message),
+            Response::Error(_) => true,
+        };
+        responses.push(response);
+    }
+    // HTTP/2 closes a connection on which too many streams are reset, so this one ends in order.
+    let request = Some(Request::Unsubscribe(v1::Unsubscribe { subscription_id: 1 }));
+    let _ = requests.send(v1::FetchRequest { request });
+    let drain = async move { while let Ok(Some(_)) = stream.message().await {} };
+    runtime.spawn(timeout(Duration::from_secs(1), drain));
+    Ok(tonic::Response::new(responses))
+}
+
+fn reaches_end(message: &v1::Batches) -> bool {
+    message.batches.last().is_some_and(|last| {
+        let header = BatchHeader::parse(&last.batch);
+        !header.is_ok_and(|it| {
+            last.base_offset.saturating_add(it.record_count.into()) < message.high_watermark
+        })
+    })
+}

@@ -1,0 +1,184 @@
+//! The calls about a group that need no membership, with topics by id and a result for each partition.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use qute_proto::ids::PartitionId;
+use qute_proto::v1;
+
+use crate::client::{Client, Shared};
+use crate::env;
+use crate::error::{Code, Error, Result};
+use crate::group::check_name;
+use crate::member::{OFFSETS_MAX, by_partition, fetch_offsets};
+use crate::routing::{Destination, RoutedRequest};
+
+/// An offset to be committed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Commit {
+    /// The partition.
+    pub partition: PartitionId,
+    /// The next offset to read.
+    pub offset: u64,
+    /// 4 KiB at most.
+    pub metadata: String,
+}
+
+impl Commit {
+    pub(super) fn to_wire(&self) -> v1::OffsetCommit {
+        v1::OffsetCommit {
+            topic_id: self.partition.topic.to_wire(),
+            partition: self.partition.partition,
+            offset: self.offset,
+            metadata: self.metadata.clone(),
+            ..Default::default()
+        }
+    }
+}
+
+/// A group, which need not exist, as one client may use it.
+pub struct Group {
+    shared: Arc<Shared>,
+    name: String,
+}
+
+impl Group {
+    /// Asks nobody.
+    #[must_use]
+    pub fn new(client: &Client, name: &str) -> Self {
+        Self {
+            shared: Arc::clone(&client.shared),
+            name: name.to_owned(),
+        }
+    }
+
+    /// Succeeds if the client has the right `describe`.
+    pub async fn check_describe(&self) -> Result<()> {
+        let group = self.name.clone();
+        let request = v1::FindCoordinatorRequest { group };
+        self.ask_at(Destination::Any, request).await.map(drop)
+    }
+
+    /// Succeeds if the client has the right `read`. It writes nothing.
+    pub async fn check_read(&self) -> Result<()> {
+        let request = v1::ExchangeRequest {
+            group: self.name.clone(),
+            ..Default::default()
+        };
+        match self.ask_at(Destination::Any, request).await {
+            // The feature level is checked after the right.
+            Err(error) if error.exact() == Code::InvalidArgument => Ok(()),
+            // The broker is older than that call.
+            Err(error) if error.exact() == Code::Protocol => self.commit_nothing().await,
+            answer => answer.map(drop),
+        }
+    }
+
+    async fn commit_nothing(&self) -> Result<()> {
+        let request = v1::CommitOffsetsRequest {
+            group: self.name.clone(),
+            ..Default::default()
+        };
+        match self.ask(request).await {
+            Err(error) if error.exact() == Code::GroupNotEmpty => Ok(()),
+            answer => answer.map(drop),
+        }
+    }
+
+    /// The stable names of its members.
+    pub async fn instances(&self) -> Result<Vec<String>> {
+        let members = self.describe().await?.members.into_iter();
+        let names = members.map(|it| it.instance);
+        Ok(names.filter(|it| !it.is_empty()).collect())
+    }
+
+    /// The coordinator's description.
+    pub async fn describe(&self) -> Result<v1::DescribeGroupResponse> {
+        let group = self.name.clone();
+        self.ask(v1::DescribeGroupRequest { group }).await
+    }
+
+    /// All of its committed offsets.
+    pub async fn offsets(&self) -> Result<BTreeMap<PartitionId, v1::CommittedOffset>> {
+        let request = v1::FetchOffsetsRequest {
+            group: self.name.clone(),
+            partitions: Vec::new(),
+        };
+        match self.ask(request).await {
+            // With their metadata, they do not fit into one response.
+            Err(error) if error.exact() == Code::InvalidArgument => {
+                let all = by_partition(self.describe().await?.offsets);
+                self.offsets_of(&Vec::from_iter(all.into_keys())).await
+            }
+            answer => Ok(by_partition(answer?.offsets)),
+        }
+    }
+
+    /// The committed offsets that these partitions have.
+    pub async fn offsets_of(
+        &self,
+        partitions: &[PartitionId],
+    ) -> Result<BTreeMap<PartitionId, v1::CommittedOffset>> {
+        check_name(&self.name)?;
+        let limit = self.shared.config.call_timeout;
+        fetch_offsets(&self.shared.routing, &self.name, partitions, limit).await
+    }
+
+    /// Commits for a group without members. Returns each stored offset, which is higher if it was higher before.
+    pub async fn commit(&self, commits: &[Commit]) -> Result<Vec<u64>> {
+        let offsets = Vec::from_iter(commits.iter().map(Commit::to_wire));
+        self.commit_as(Default::default(), &offsets).await
+    }
+
+    /// `sender` names the member. After an error, some of the offsets may be stored.
+    pub(super) async fn commit_as(
+        &self,
+        sender: v1::CommitOffsetsRequest,
+        offsets: &[v1::OffsetCommit],
+    ) -> Result<Vec<u64>> {
+        let mut stored = Vec::with_capacity(offsets.len());
+        for some in offsets.chunks(OFFSETS_MAX.get()) {
+            let request = v1::CommitOffsetsRequest {
+                group: self.name.clone(),
+                offsets: some.to_vec(),
+                ..sender.clone()
+            };
+            let results = self.ask(request).await?.results;
+            if results.len() != some.len() {
+                let message = "the coordinator left commits unanswered";
+                return Err(Error::new(Code::Protocol, message));
+            }
+            if let Some(error) = results.iter().find_map(|it| it.error.as_ref()) {
+                return Err(Error::from_wire(error));
+            }
+            stored.extend(results.iter().map(|it| it.offset));
+        }
+        Ok(stored)
+    }
+
+    /// Deletes the offsets of these partitions, or none if a member has a claim on one of them.
+    pub async fn delete_offsets(&self, partitions: &[PartitionId]) -> Result<()> {
+        let offsets = partitions.iter().map(|it| v1::OffsetReset {
+            topic_id: it.topic.to_wire(),
+            partition: it.partition,
+            offset: None,
+        });
+        let request = v1::ResetOffsetsRequest {
+            group: self.name.clone(),
+            offsets: offsets.collect(),
+            force: false,
+        };
+        self.ask(request).await.map(drop)
+    }
+
+    async fn ask<R: RoutedRequest>(&self, request: R) -> Result<R::Answer> {
+        let coordinator = Destination::Coordinator(self.name.as_str().into());
+        self.ask_at(coordinator, request).await
+    }
+
+    async fn ask_at<R: RoutedRequest>(&self, to: Destination, request: R) -> Result<R::Answer> {
+        check_name(&self.name)?;
+        let deadline = env::deadline(self.shared.config.call_timeout);
+        Ok(Box::pin(self.shared.routing.ask(&to, deadline, request)).await?)
+    }
+}

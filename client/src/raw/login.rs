@@ -1,0 +1,50 @@
+//! Clients that act for somebody else, with a token from memory.
+
+use qute_proto::v1;
+
+use crate::client::Client;
+use crate::config::{ClientConfig, Tls};
+use crate::env;
+use crate::error::Result;
+use crate::routing::Destination;
+
+/// The same cluster and CAs, with this token in place of any certificate or token file.
+#[must_use]
+pub fn with_token(config: &ClientConfig, token: &str) -> ClientConfig {
+    config.clone().tls(Tls {
+        ca: config.tls.ca.clone(),
+        accepts_any_certificate: config.tls.accepts_any_certificate,
+        fixed_token: Some(token.into()),
+        ..Tls::default()
+    })
+}
+
+/// Makes the cheapest call that needs a known caller and no right.
+pub async fn check_login(client: &Client) -> Result<()> {
+    let request = v1::MetadataRequest {
+        selected: true,
+        ..Default::default()
+    };
+    let deadline = env::deadline(client.config().call_timeout);
+    let routing = &client.shared.routing;
+    routing.ask(&Destination::Any, deadline, request).await?;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn token_replaces_the_own_identity_and_is_never_shown() {
+        let tls = Tls::new("ca.pem").certificate("own.pem", "own-key.pem");
+        let config = ClientConfig::new("qutes://broker").unwrap();
+        let config = with_token(&config.tls(tls.token_file("own.token")), "secret");
+        let shown = format!("{:?}", config.tls);
+        assert!(shown.contains("ca.pem"), "{shown}");
+        assert!(
+            !shown.contains("own") && !shown.contains("secret"),
+            "{shown}"
+        );
+    }
+}

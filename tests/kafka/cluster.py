@@ -1,0 +1,167 @@
+"""Brokers, gateways and other processes, on loopback addresses of their own."""
+
+import json
+import os
+import random
+import subprocess
+import time
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any, final
+
+ROOT = Path(__file__).resolve().parents[2]
+TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
+IS_FULL = os.environ.get("TEST_QUTE_FULL") == "1"
+DEADLINE_S = 300 if IS_FULL else 60
+BROKER_PORT, HTTP_PORT, KAFKA_PORT = 27700, 27780, 27092
+RECORD_FORMAT = r"%p\t%o\t%k\t%v\n"
+
+
+def program(name: str) -> Path:
+    directory = os.environ.get("TEST_QUTE_PROGRAMS")
+    return Path(directory, name) if directory else TARGET / "debug" / f"{name}-under-test"
+
+
+def until(what: str, condition: Callable[[], object]) -> None:
+    began = time.monotonic()
+    while not condition():
+        waited = time.monotonic() - began
+        assert waited < DEADLINE_S, f"timed out waiting until {what}"
+        time.sleep(min(0.05 + waited / 4, 1))
+
+
+class Process:
+    """A program whose output goes to files, so that it never waits for a reader."""
+
+    def __init__(self, stem: Path, command: Sequence[str | Path]) -> None:
+        self.name = stem.name
+        self._out, self._log = stem.with_suffix(".out"), stem.with_suffix(".log")
+        # No variable of the caller may lead to a real cluster.
+        variables = {
+            "PATH": os.environ["PATH"],
+            "HOME": str(stem.parent),
+            "NODE_PATH": str(TARGET / "kafka/node/node_modules"),
+            "KAFKAJS_NO_PARTITIONER_WARNING": "1",
+            "PYTHONPYCACHEPREFIX": str(TARGET / "kafka/bytecode"),
+        }
+        with self._out.open("w") as out, self._log.open("w") as log:
+            self.child = subprocess.Popen(
+                command, cwd=stem.parent, env=variables, stdin=subprocess.PIPE, stdout=out, stderr=log, text=True
+            )
+
+    def lines(self) -> list[str]:
+        """The complete lines of standard output so far."""
+        return self._out.read_text().split("\n")[:-1]
+
+    def log(self) -> str:
+        return self._log.read_text()
+
+    def assert_running(self) -> None:
+        assert self.child.poll() is None, f"{self.name} has ended: {self.log()[-3000:]}"
+
+    def write(self, lines: Sequence[str]) -> None:
+        """Passes on a few lines, which must fit into the pipe."""
+        print(*lines, sep="\n", file=self.child.stdin, flush=True)
+
+    def wait(self, lines: Sequence[str] = ()) -> int:
+        self.child.communicate("".join(f"{it}\n" for it in lines), timeout=DEADLINE_S)
+        return self.child.returncode
+
+    def finish(self, lines: Sequence[str] = ()) -> list[str]:
+        """Passes on the rest of the input, expects success, and returns the output."""
+        assert self.wait(lines) == 0, f"{self.name} has failed: {self.log()[-3000:]}"
+        return self.lines()
+
+    def stop(self) -> list[str]:
+        self.child.terminate()
+        return self.finish()
+
+    def kill(self) -> None:
+        self.child.kill()
+        self.child.wait(DEADLINE_S)
+        if self.child.stdin:
+            self.child.stdin.close()
+
+
+@final
+class Cluster:
+    """Owns all processes that it starts. With TLS, `qute` runs with a broker's rights."""
+
+    def __init__(self, directory: Path, brokers: int = 1, gateways: int = 1, tls: bool = False) -> None:
+        self.directory = directory
+        self.tls = tls
+        net = f"127.{random.randrange(2, 255)}.{random.randrange(256)}"
+        self.hosts = [f"{net}.{it + 1}" for it in range(max(brokers, gateways))]
+        self.seeds = [f"{it}:{BROKER_PORT}" for it in self.hosts[:brokers]]
+        self.listeners = [f"{it}:{KAFKA_PORT}" for it in self.hosts[:gateways]]
+        self.bootstrap = ",".join(self.listeners)
+        self.processes: list[Process] = []
+        self.brokers: dict[int, Process] = {}
+        self.gateways: dict[int, Process] = {}
+        first = self.hosts[0]
+        self._identity = f"--tls-ca ca.pem --tls-certificate {first}.pem --tls-key {first}-key.pem" if tls else ""
+
+    def __enter__(self) -> "Cluster":
+        try:
+            if self.tls:
+                self.qute("cert ca")
+                self.qute(f"cert broker {' '.join(self.hosts)}")
+            for number in range(len(self.seeds)):
+                self.start_broker(number)
+            self.until_ready()
+            for number in range(len(self.listeners)):
+                self.start_gateway(number)
+        except BaseException:
+            self.__exit__()
+            raise
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        for process in self.processes:
+            process.kill()
+
+    def start(self, name: str, command: Sequence[str | Path]) -> Process:
+        self.processes.append(Process(self.directory / f"{len(self.processes)}-{name}", command))
+        return self.processes[-1]
+
+    def start_broker(self, number: int) -> None:
+        flags = f"--name b{number} --data-dir b{number} --listen {self.seeds[number]} {self._identity}"
+        flags += f" --http {self.hosts[number]}:{HTTP_PORT}"
+        if len(self.seeds) > 1:
+            flags += f" --seeds {','.join(self.seeds)} --expect {len(self.seeds)}"
+        self.brokers[number] = self.start("broker", [program("qute-broker"), *flags.split()])
+
+    def start_gateway(self, number: int) -> None:
+        flags = f"--listen {self.listeners[number]}"
+        if len(self.listeners) > 1:
+            gateways = ",".join(f"{id}={address}" for id, address in enumerate(self.listeners, 1))
+            flags += f" --id {number + 1} --gateways {gateways}"
+        if self.tls:
+            flags += f" --listen-certificate {self.hosts[0]}.pem --listen-key {self.hosts[0]}-key.pem"
+        gateway = self.gateways[number] = self.start_qute(f"kafka {flags}", "gateway")
+        until("the gateway is ready", lambda: gateway.lines() or gateway.child.poll() is not None)
+        gateway.assert_running()
+
+    def until_ready(self) -> None:
+        until("the cluster is ready", lambda: self.start_qute("cluster info").wait() == 0)
+
+    def start_qute(self, command: str, name: str = "qute") -> Process:
+        seeds = ("qutes://" if self.tls else "") + ",".join(self.seeds)
+        return self.start(name, [program("qute"), *f"-b {seeds} {self._identity} {command}".split()])
+
+    def qute(self, command: str, lines: Sequence[str] = ()) -> list[str]:
+        return self.start_qute(command).finish(lines)
+
+    def json(self, command: str) -> Any:
+        return json.loads("".join(self.qute(f"{command} --output json")))
+
+    def write(self, topic: str, lines: Sequence[str], flags: str = "") -> None:
+        """Writes lines of a key, a tab and a value with the Rust client."""
+        self.qute(rf"produce {topic} -K \t {flags}", lines)
+
+    def read(self, topic: str, flags: str = "") -> list[str]:
+        """Reads a topic to its end with the Rust client."""
+        return self.qute(f"consume {topic} -e -f {RECORD_FORMAT} {flags}")
+
+    def partitions(self, topic: str) -> Any:
+        return self.json(f"topic describe {topic}")["partitions"]

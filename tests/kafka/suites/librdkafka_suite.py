@@ -1,0 +1,87 @@
+"""Finds and runs those of librdkafka's tests that use a real broker."""
+
+import os
+import re
+import subprocess
+from collections import defaultdict
+from dataclasses import dataclass
+from pathlib import Path
+
+from outcomes import FAILS, PASSES, SKIPS, Outcome
+from servers import KAFKA_VERSION, gateway
+
+NAME = "librdkafka"
+PASSES_MIN = 75
+SOURCE = Path(os.environ["TEST_QUTE_SUITES"], NAME)
+
+# This test would end at its first request that the gateway does not offer, so each of its parts also runs alone.
+SPLIT = "0081_admin"
+
+
+@dataclass(frozen=True)
+class Job:
+    """One run of the test program, which selects tests by their number and scenario."""
+
+    tests: list[str]
+    scenario: str = "default"
+    part: str = ""
+
+    @property
+    def name(self) -> str:
+        return self.label(self.tests[0])
+
+    def label(self, test: str) -> str:
+        return f"{test}/{self.part}" if self.part else test
+
+    def run(self, logs: Path) -> list[Outcome]:
+        log = logs / "test.log"
+        command = [SOURCE / "tests/test-runner", "-L", "-V", KAFKA_VERSION, "-s", self.scenario]
+        # Quick mode has smaller inputs. But it also leaves out slow parts, and passes a test that has only those.
+        if not re.search(r"\bSUB_TEST\(|Test skipped due to quick mode", source_of(self.name)):
+            command.append("-Q")
+        # A test reads a schema from ../src.
+        (logs / "src").symlink_to(SOURCE / "src")
+        work = logs / "tests"
+        work.mkdir()
+        with gateway(logs, creates_topics=self.scenario == "default") as address, log.open("w") as file:
+            (work / "test.conf").write_text(f"bootstrap.servers={address}\n")
+            environment = os.environ | {
+                "BROKERS": address,
+                "KAFKA_PATH": str(Path(__file__).resolve().parent),
+                "LD_LIBRARY_PATH": f"{SOURCE}/src:{SOURCE}/src-cpp",
+                "TESTS": self.name[:4],
+                "SUBTESTS": f"do_test_{self.part}:" if self.part else "",
+            }
+            subprocess.run(command, cwd=work, env=environment, stdout=file, stderr=file, timeout=1800, check=False)
+        output = re.sub(r"\x1b\[[\d;]*m", "", log.read_text(errors="replace"))
+        return [Outcome(self.label(test), *self.verdict(test, output), output) for test in self.tests]
+
+    def verdict(self, test: str, output: str) -> tuple[str, str]:
+        # The program's own verdict overlooks a failure after which the test went on.
+        if failure := re.search(rf'### Test "{test}\b.* failed at (\S+) .*\n(.*)', output):
+            return FAILS, " ".join(failure.groups())
+        if skip := re.search(rf"\[{test} */.*SKIPPING TEST: (.*)", output):
+            return SKIPS, skip[1]
+        if f"Test {test} PASSED" not in output:
+            return FAILS, "the program ended before the test did"
+        if self.part and not re.search(rf"do_test_{self.part}:.*: PASS", output):
+            return SKIPS, "the part did not run"
+        return PASSES, ""
+
+
+def source_of(test: str) -> str:
+    (path,) = SOURCE.glob(f"tests/{test[:4]}-*.c*")
+    return path.read_text()
+
+
+def jobs() -> list[Job]:
+    table = (SOURCE / "tests/test.c").read_text().split("struct test tests[] = {")[1].split("{NULL}")[0]
+    groups = defaultdict(list)
+    for entry in table.split("_TEST(")[1:]:
+        test = entry.split(",")[0]
+        if not re.search("TEST_F_LOCAL|TEST_F_MANUAL", entry) and not test.endswith("_mock"):
+            scenario = "noautocreate" if "noautocreate" in entry else "default"
+            groups[test[:4], scenario].append(test)
+    parts = [it for it in re.findall(r"void\s+do_test_(\w+)\(", source_of(SPLIT)) if it[0].isupper()]
+    whole = [Job(tests, scenario) for (_, scenario), tests in groups.items()]
+    return whole + [Job([SPLIT], part=part) for part in parts]

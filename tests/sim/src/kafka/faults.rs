@@ -1,0 +1,217 @@
+//! The three gateways, and what happens to them and to the brokers. Each fault is healed before the next of its kind.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use qute_broker::Broker;
+use qute_client::ClientConfig;
+use qute_env::random::rng;
+use qute_kafka::{Config, Gateway};
+use qute_kafka_testing::Bootstrap;
+use rand::RngExt as _;
+use rand::seq::SliceRandom as _;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::{GROUP, Run, TOPIC};
+use crate::Cluster;
+use crate::jobs::{one_of, up_to};
+use crate::world::net::CallFault;
+use crate::world::{Host, Process};
+
+const STOP_DEADLINE: Duration = Duration::from_secs(25);
+
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    Kill,
+    Stop,
+    Freeze,
+    /// From the brokers. Kafka's clients still reach it.
+    CutOff,
+}
+
+/// One start of a gateway.
+struct Running {
+    config: Config,
+    process: Arc<Process>,
+    sigterm: CancellationToken,
+}
+
+impl Running {
+    fn start(host: &Arc<Host>, config: Config) -> Self {
+        let (process, sigterm) = (
+            Process::new(host, &format!("gateway{}", config.id)),
+            CancellationToken::new(),
+        );
+        let running = Self {
+            config: config.clone(),
+            process: Arc::clone(&process),
+            sigterm: sigterm.clone(),
+        };
+        running.process.spawn(async move {
+            while let Some(bound) = sigterm
+                .run_until_cancelled(Gateway::bind(config.clone()))
+                .await
+            {
+                match bound {
+                    Ok(gateway) => gateway.run(sigterm.clone()).await,
+                    // Its service manager starts it again.
+                    Err(_) => sleep(Duration::from_secs(1)).await,
+                }
+            }
+            process.kill();
+        });
+        running
+    }
+}
+
+pub(super) struct Gateways([Running; 3]);
+
+impl Gateways {
+    pub(super) fn start(cluster: &Cluster) -> Result<Self> {
+        let hosts = [1, 2, 3].map(|id| (id, cluster.new_client_host()));
+        let address = |host: &Host| SocketAddr::new(host.ip, 9092);
+        let mut config = Config::new(ClientConfig::new(&cluster.bootstrap())?);
+        config.gateways = hosts
+            .iter()
+            .map(|(id, host)| (*id, address(host).into()))
+            .collect();
+        Ok(Self(hosts.map(|(id, host)| {
+            (config.id, config.listen) = (id, address(&host));
+            Running::start(&host, config.clone())
+        })))
+    }
+
+    pub(super) fn bootstrap(&self) -> Bootstrap {
+        Bootstrap {
+            addresses: self
+                .0
+                .iter()
+                .map(|it| it.config.listen.to_string())
+                .collect(),
+            timeout: Duration::from_secs(one_of([2, 4])),
+        }
+    }
+
+    pub(super) async fn hit(mut self, run: &Run) -> Result<()> {
+        let network = &run.cluster.world.network;
+        sleep(up_to(10_000)).await;
+        while run.goes_on() {
+            let coordinator = async { run.bootstrap.any().await?.coordinator(GROUP).await };
+            let coordinator = coordinator.await.unwrap_or_default();
+            let place = run
+                .bootstrap
+                .addresses
+                .iter()
+                .position(|it| *it == coordinator);
+            let victim = &mut self.0[one_of([place, None]).unwrap_or(one_of([0, 1, 2]))];
+            let process = Arc::clone(&victim.process);
+            let fault = one_of([
+                Fault::Kill,
+                Fault::Kill,
+                Fault::Stop,
+                Fault::Freeze,
+                Fault::Freeze,
+                Fault::CutOff,
+            ]);
+            amid_requests(run).await;
+            tracing::info!(?fault, process.name, "a gateway fails");
+            run.count(&format!("gateways.{fault:?}"), 1);
+            match fault {
+                Fault::Kill => process.kill(),
+                Fault::Stop => {
+                    victim.sigterm.cancel();
+                    timeout(STOP_DEADLINE, process.ended())
+                        .await
+                        .context("a gateway does not stop")?;
+                }
+                Fault::Freeze => process.set_frozen(true),
+                Fault::CutOff => {
+                    let (brokers, own) = (
+                        run.cluster.machines.iter().map(|it| it.host.ip),
+                        process.host.ip,
+                    );
+                    network.set_faults(
+                        brokers.flat_map(|it| [(it, own), (own, it)]).collect(),
+                        Vec::new(),
+                    );
+                }
+            }
+            sleep(up_to(one_of([1000, 10_000, 30_000]))).await;
+            tracing::info!(process.name, "the gateway is back");
+            process.set_frozen(false);
+            network.set_faults(BTreeSet::new(), Vec::new());
+            if !process.is_alive() {
+                *victim = Running::start(&process.host, victim.config.clone());
+            }
+            sleep(up_to(10_000)).await;
+        }
+        Ok(())
+    }
+}
+
+async fn amid_requests(run: &Run) {
+    if timeout(Duration::from_secs(2), run.burst.notified())
+        .await
+        .is_ok()
+    {
+        sleep(run.cluster.world.options.network_latency_max * rng().random_range(1..5)).await;
+    }
+}
+
+pub(super) async fn hit_brokers(run: &Run) -> Result<()> {
+    let (cluster, pause_ms) = (&run.cluster, one_of([10_000, 25_000]));
+    while run.goes_on() {
+        let fault = one_of([CallFault::LostAnswer, CallFault::LateRequest]);
+        cluster
+            .world
+            .network
+            .set_call_fault(fault, one_of([false, false, true]));
+        sleep(up_to(pause_ms)).await;
+        cluster.world.network.set_call_fault(fault, false);
+        let described = run
+            .client
+            .describe_topic(one_of([TOPIC, super::table::TOPIC, "__groups"]))
+            .await;
+        let leader = described
+            .ok()
+            .and_then(|it| cluster.machine_of(it.partitions[0].leader?));
+        let Some(machine) = leader
+            .filter(|_| run.goes_on())
+            .map(|it| &cluster.machines[it])
+        else {
+            continue;
+        };
+        let fault = one_of([Fault::Kill, Fault::Freeze]);
+        amid_requests(run).await;
+        tracing::info!(?fault, machine.name, "a leader fails");
+        run.count(&format!("leaders.{fault:?}"), 1);
+        match fault {
+            Fault::Kill => machine.kill(),
+            _ => machine.set_frozen(true),
+        }
+        sleep(up_to(8000)).await;
+        machine.set_frozen(false);
+        machine.start()?;
+    }
+    Ok(())
+}
+
+pub(super) async fn move_partition(run: &Run, replicas: u32) -> Result<()> {
+    let mut brokers = Vec::from_iter(
+        run.cluster
+            .machines
+            .iter()
+            .filter_map(|it| it.with_broker(Broker::broker_id)),
+    );
+    brokers.shuffle(&mut rng());
+    brokers.truncate(replicas.try_into()?);
+    sleep(up_to(12_000)).await;
+    // It is refused while one of these brokers is dead.
+    let moved = run.client.move_replicas(TOPIC, 0, &brokers).await;
+    run.count("moves", moved.is_ok().into());
+    Ok(())
+}
