@@ -1,13 +1,14 @@
 """Three brokers and three gateways, which are killed while clients work."""
 
 import random
+import signal
 import time
 
 import pytest
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient
 
-from clients import until_read
+from clients import Client, until_read
 from cluster import DEADLINE_S, IS_FULL, RECORD_FORMAT, until
 from flights import FLIGHTS, assert_same, contents
 
@@ -22,10 +23,11 @@ def leading_broker(cluster, topic, partition):
     return cluster.seeds.index(address)
 
 
-def until_gateways_agree(cluster):
-    for address in cluster.listeners:
+def until_gateways_agree(cluster, dead=0):
+    heading = f" {3 - dead} brokers:"
+    for address in cluster.listeners[dead:]:
         listing = ["kcat", "-L", "-m", str(DEADLINE_S), "-b", address]
-        until("it lists all gateways", lambda listing=listing: " 3 brokers:" in cluster.start("kcat", listing).finish())
+        until("it lists all gateways", lambda listing=listing: heading in cluster.start("kcat", listing).finish())
 
 
 def test_idempotent_records_are_stored_once_and_in_order_through_kills(cluster, topic):
@@ -89,3 +91,21 @@ def test_a_member_reads_on_and_commits_after_its_coordinator_is_killed(cluster, 
     until_read([member], 1000)
     until("all is committed", lambda: sum(it["committed"] or 0 for it in cluster.json(f"group lag {topic}")) == 1000)
     assert set(contents(member.stop())) == set(FLIGHTS[:1000])
+
+
+def test_kafkajs_loses_nothing_when_gateways_die_during_a_send(cluster, topic):
+    def until_stored(count):
+        until("all is stored", lambda: set(contents(cluster.read(topic))) == set(FLIGHTS[:count]))
+
+    until_gateways_agree(cluster)
+    producer = Client("kafkajs", cluster).start("produce", topic)
+    producer.write(FLIGHTS[:200])
+    until_stored(200)
+    for victim in range(2):
+        end = 400 + 200 * victim
+        cluster.gateways[victim].child.send_signal(signal.SIGSTOP)
+        producer.write(FLIGHTS[end - 200 : end])
+        until_gateways_agree(cluster, victim + 1)
+        cluster.gateways[victim].kill()
+        until_stored(end)
+    producer.finish()

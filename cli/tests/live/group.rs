@@ -1,7 +1,9 @@
 //! `qute group`.
 
 use std::io::Write as _;
+use std::time::Duration;
 
+use qute_client::raw;
 use qute_testkit::Cluster;
 
 use crate::{one, qute, run, run_with, signal, until};
@@ -272,4 +274,40 @@ async fn cluster_without_groups_has_none_to_show() {
         .expect(1)
         .says("group 'g' does not exist");
     cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn running_kafka_group_has_lag_without_a_commit_and_forgetting_its_offsets_warns() {
+    let cluster = with_group().await;
+    let client = cluster.client().await.unwrap();
+    let config = raw::MembershipConfig {
+        group: "app".to_owned(),
+        instance: "kafka".to_owned(),
+        client: "gateway".to_owned(),
+        assignor: raw::KAFKA_ASSIGNOR.to_owned(),
+        session_timeout: Duration::from_secs(30),
+    };
+    let gateway = raw::Membership::start(&client, config);
+    gateway.claim([(raw::Topic::open(&client, "orders").await.unwrap().id(), 1)]);
+    until(&cluster, &["group", "lag", "app"], |it| {
+        it[0]["member"].is_string()
+    })
+    .await;
+    let ask = async |line: &str| {
+        run(&cluster, &Vec::from_iter(line.split(' ')))
+            .await
+            .expect(0)
+    };
+    let lag = ask("group lag app --output json").await;
+    assert_eq!(lag.json()[0]["lag"], 15);
+    assert!(lag.err.contains("--to end --force"), "{lag:?}");
+    let top = ask("top --interval 100ms --output json").await.json();
+    let row = &top["groups"][0];
+    assert!(row["name"] == "app" && row["lag"] == 15, "{top}");
+
+    let reset = ask("group reset app --topic orders -p 0 --to end --force --execute").await;
+    assert!(!reset.err.contains("warning"), "{reset:?}");
+    assert_eq!(ask("group lag app --output json").await.json()[0]["lag"], 0);
+    let forget = ask("group reset app --topic orders --to forget --force --execute").await;
+    assert!(forget.err.contains("forgotten offsets"), "{forget:?}");
 }

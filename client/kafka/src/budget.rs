@@ -19,6 +19,8 @@ pub(crate) struct Memory {
     pub(crate) cursors: Budget,
     /// Fetched batches, until a request takes them.
     pub(crate) fetch_buffers: Budget,
+    /// The part of `fetch_buffers` that stalled reads may keep while others wait.
+    pub(crate) stalled_reads: Budget,
     /// The keys that consumers have got while they load compacted topics. Nobody waits for this budget.
     pub(crate) table_keys: Budget,
     /// The answers of fetches, until they are written to the client.
@@ -36,6 +38,7 @@ impl Memory {
             produce: sixteenths(5),
             cursors: Budget::new(bytes.max(16 << 20)),
             fetch_buffers: sixteenths(2),
+            stalled_reads: Budget::new(bytes / 32),
             table_keys: sixteenths(1),
             fetch: sixteenths(2),
             groups: sixteenths(1),
@@ -53,6 +56,13 @@ impl Memory {
             ("fetch", &self.fetch),
             ("groups", &self.groups),
         ]
+    }
+
+    /// Whether more than so many quarters are used of a budget that Produce requests need.
+    pub(crate) fn writes_exceed(&self, quarters: usize) -> bool {
+        [&self.requests, &self.decoded, &self.produce]
+            .iter()
+            .any(|it| it.used() > it.capacity() / 4 * quarters)
     }
 
     /// Returns once somebody waits for a budget of which a stalled peer can hold a part.

@@ -1,5 +1,7 @@
 //! What a handler gets with a request.
 
+mod origin;
+
 use std::any::Any;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -12,6 +14,7 @@ use tokio_util::task::TaskTracker;
 use crate::budget::Memory;
 use crate::config::Config;
 use crate::metrics::Metrics;
+pub(crate) use origin::{LaneKey, Origin};
 
 /// The circumstances of one request. It is cheap to clone.
 #[derive(Clone)]
@@ -25,6 +28,7 @@ pub(crate) struct Context {
     /// The client has named its software in ApiVersions, as all but those with an old protocol do.
     pub(crate) names_software: bool,
     pub(crate) peer: SocketAddr,
+    pub(crate) origin: Arc<Origin>,
 }
 
 impl Context {

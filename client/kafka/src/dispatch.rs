@@ -45,6 +45,8 @@ type Call<'a> = BoxFuture<'a, Result<Outcome, Close>>;
 pub(crate) struct Dispatch {
     handlers: Arc<Handlers>,
     fetches: fetch::Session,
+    /// A consumer repeats a retired request, so only the first one is logged.
+    has_warned: bool,
 }
 
 impl Dispatch {
@@ -52,6 +54,7 @@ impl Dispatch {
         Self {
             handlers: Arc::clone(handlers),
             fetches: fetch::Session::default(),
+            has_warned: false,
         }
     }
 
@@ -103,6 +106,18 @@ impl Dispatch {
             }
             Request::ApiVersions(_) | Request::NewerApiVersions => {
                 answer(ready(wire::api_versions(&request)))
+            }
+            Request::RetiredListOffsets(it) => {
+                answer(fetch::list_offsets(cx, it).map(wire::listed_offsets))
+            }
+            Request::RetiredDescribeConfigs(it) => {
+                answer(admin::describe_configs(cx, it).map(wire::described_configs))
+            }
+            Request::Retired { refusal, cause } => {
+                if !std::mem::replace(&mut self.has_warned, true) {
+                    tracing::warn!(peer = %cx.peer, client = &*cx.client_id, "{cause}");
+                }
+                answer(ready(refusal))
             }
             Request::ConsumerGroupHeartbeat(it) => answer(ready(
                 ConsumerGroupHeartbeatResponse::default()

@@ -3,13 +3,16 @@
 use bytes::Bytes;
 
 use crate::config::Address;
-use crate::wire::{self, Checked};
+use crate::wire::{self, Checked, Request};
 
 /// A request without its size, a SASL/PLAIN message, and an address of `--gateways`.
 pub fn kafka_requests(data: &[u8]) {
     if let Ok(checked) = Checked::new(Bytes::copy_from_slice(data), 1000) {
         assert!(checked.elements <= data.len());
-        let _ = checked.decode();
+        let (header, bytes_max) = (checked.header, data.len() + 128 * checked.elements);
+        if let Ok(Request::Retired { refusal, .. }) = checked.decode() {
+            assert!(header.answer(&refusal, bytes_max).is_ok());
+        }
     }
     assert_ne!(wire::plain_password(data), Some(""));
     if let Ok(address) = String::from_utf8_lossy(data).parse::<Address>() {

@@ -56,7 +56,17 @@ impl Living {
 
     pub(crate) fn leader(&self, topic: TopicId, partition: u32) -> &Node {
         let key = (u64::from(hash_of(topic.0.as_bytes())) << 32) | u64::from(partition);
-        self.choose(key, self.is_member && !self.is_cut_off)
+        self.choose(key, self.leads())
+    }
+
+    /// The leader of all partitions for one client.
+    pub(crate) fn sole_leader(&self, client: &str) -> &Node {
+        self.choose(hash_of(client.as_bytes()).into(), self.leads())
+    }
+
+    /// Whether clients are sent to this gateway for partitions.
+    pub(crate) fn leads(&self) -> bool {
+        self.others.is_empty() || (self.is_member && !self.is_cut_off)
     }
 
     /// An outage moves no group: if it hit all gateways, each would send the members to the others.

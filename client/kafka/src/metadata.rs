@@ -25,7 +25,7 @@ use tracing::{info, warn};
 
 use crate::context::Context;
 use crate::error::{Resource, ResponseError, kafka_error, message};
-use crate::gateways::{Gateways, Living};
+use crate::gateways::{Gateways, Living, Node};
 
 /// Shorter than the 5 s for which tools wait, so that they get a cause.
 const ANSWER_WITHIN: Duration = Duration::from_secs(4);
@@ -35,6 +35,9 @@ const LOOKUPS_AT_ONCE: usize = 16;
 const LOOKUPS_MAX: usize = 256;
 /// The endpoint type of brokers, as opposed to controllers.
 const BROKER_ENDPOINTS: i8 = 1;
+/// Clients with an older Metadata get one leader for all partitions. kafkajs is one: it repeats a send only at the brokers that have
+/// not answered, and silently drops the records of a partition that moves to one that has.
+const SEVERAL_LEADERS_SINCE: i16 = 7;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Wanted<'a> {
@@ -52,17 +55,20 @@ pub(crate) async fn metadata(
 ) -> Option<MetadataResponse> {
     let deadline = Instant::now() + ANSWER_WITHIN;
     let living = gateways.living();
+    let sole_leader = (cx.version < SEVERAL_LEADERS_SINCE)
+        .then(|| living.sole_leader(&format!("{}@{}", cx.client_id, cx.peer.ip())));
+    let present = |topic| present(topic, &living, sole_leader);
     let topics = match request.topics.filter(|it| cx.version > 0 || !it.is_empty()) {
         None => {
             let topics = list(cx, deadline).await?;
-            topics.into_iter().map(|it| present(it, &living)).collect()
+            topics.into_iter().map(present).collect()
         }
         Some(named) => {
             let creates = request.allow_auto_topic_creation && cx.config().auto_create_topics;
             let wanted = distinct(&named);
             let mut found = find(cx, &wanted, creates, deadline).await;
             let answer = |wanted| match found.remove(&wanted) {
-                Some(Ok(topic)) => present(topic, &living),
+                Some(Ok(topic)) => present(topic),
                 failed => absent(wanted, failed.and_then(Result::err), cx.version),
             };
             wanted.into_iter().map(answer).collect()
@@ -210,9 +216,14 @@ async fn create(cx: &Context, topic: &str) -> qute_client::Result<raw::Topic> {
     raw::Topic::current(cx.client(), topic).await
 }
 
-fn present(topic: ListedTopic, living: &Living) -> MetadataResponseTopic {
+fn present(
+    topic: ListedTopic,
+    living: &Living,
+    sole_leader: Option<&Node>,
+) -> MetadataResponseTopic {
     let partitions = (0..topic.partitions).map(|partition| {
-        let leader = BrokerId(living.leader(topic.id, partition).id);
+        let leader = sole_leader.unwrap_or_else(|| living.leader(topic.id, partition));
+        let leader = BrokerId(leader.id);
         MetadataResponsePartition::default()
             .with_partition_index(partition.cast_signed())
             .with_leader_id(leader)

@@ -31,7 +31,7 @@ pub struct PartitionLag {
     pub bounds: Option<OffsetBounds>,
     /// How many retained offsets the group has yet to read: all of them if it has committed nothing. `None` if the bounds are
     /// not known. In a queue, records that are done or delayed do not count. In a group of Kafka's clients it is also `None`
-    /// for a partition with records and no commit: they may have begun at its end, and commit only once they have read.
+    /// for a partition with records and no commit, unless a member subscribes to its topic: they may read only other partitions.
     pub lag: Option<u64>,
     /// The age of the oldest of these records; zero without any. Only [`GroupAdmin::lags`] requests it, and brokers of 0.1.0
     /// at feature level 2 do not report it. In a queue at feature level 4, a delayed record counts from its due time.
@@ -49,6 +49,8 @@ pub struct PartitionLag {
     pub(super) first_ready: Option<u64>,
     first_ready_age: Option<Duration>,
     is_kafka: bool,
+    /// A member subscribes to its topic.
+    is_subscribed: bool,
 }
 
 /// The lag of a group.
@@ -276,7 +278,7 @@ impl PartitionLag {
         let active = self
             .backlog
             .map_or(0, |it| it.active.min(it.next.saturating_sub(start)));
-        let is_known = !self.is_kafka || next.is_some() || unread == 0;
+        let is_known = !self.is_kafka || self.is_subscribed || next.is_some() || unread == 0;
         self.lag = is_known.then_some(unread.saturating_add(active));
         self.bounds = Some(bounds);
     }
@@ -315,7 +317,10 @@ pub(super) fn unmeasured(described: &GroupDescription, topics: &TopicsById) -> V
     let holders: BTreeMap<_, _> = claims.map(|it| (key(&it.partition), it.member)).collect();
     let partitions = concerned(described, topics).into_iter();
     let is_kafka = described.is_kafka();
+    let subscribed = described.members.iter().flat_map(|it| &it.topics);
+    let subscribed = BTreeSet::from_iter(subscribed.map(|it| it.topic_id));
     let unmeasured = partitions.map(|partition| PartitionLag {
+        is_subscribed: subscribed.contains(&partition.topic_id),
         committed: committed.get(&key(&partition)).copied(),
         member: holders.get(&key(&partition)).copied(),
         backlog: described.backlogs.get(&key(&partition)).copied(),
@@ -358,6 +363,7 @@ mod tests {
                 first_ready: None,
                 first_ready_age: None,
                 is_kafka: false,
+                is_subscribed: false,
             };
             lag.measure(OffsetBounds {
                 log_start_offset,

@@ -115,7 +115,9 @@ fn kafka_clients_lose_and_skip_nothing_while_gateways_fail() {
     }
     .run();
     assert!(
-        totals.failed.is_empty() && totals.counts["kafka.acknowledged"] > 0,
+        totals.failed.is_empty()
+            && totals.counts["kafka.acknowledged"] > 0
+            && totals.reached.contains_key("kafka.batches_merged"),
         "{totals}"
     );
 }

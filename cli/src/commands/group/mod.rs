@@ -74,6 +74,7 @@ async fn describe(group: &str, global: &Global) -> Result<Exit, CommandError> {
         .find(|broker| broker.id == described.coordinator);
     let address = coordinator.map(|broker| broker.address);
     note_unknown_ends(&lags);
+    note_unknown_starts(&client, group, &lags).await;
     let described = Described {
         jobs,
         ..Described::new(&described, &lags, address)
@@ -111,6 +112,7 @@ async fn lag(group: &str, global: &Global) -> Result<Exit, CommandError> {
         Err(error) => return Err(refused(&client, group, &error).await),
     };
     note_unknown_ends(&lags);
+    note_unknown_starts(&client, group, &lags).await;
     let partitions: Vec<PartitionProgress> = lags.iter().map(PartitionProgress::from).collect();
     output::print(&partitions, global.output)
 }
@@ -123,14 +125,29 @@ fn note_unknown_ends(lags: &[PartitionLag]) {
     if let Some(more @ 1..) = unknown().count().checked_sub(NOTES_MAX) {
         say(format_args!("note: {more} more ends are not known"));
     }
+}
+
+/// Kafka's clients choose where they start, and tell their group only by a commit.
+async fn note_unknown_starts(client: &Client, group: &str, lags: &[PartitionLag]) {
+    let is_assumed = |it: &PartitionLag| it.committed.is_none() && it.lag > Some(0);
+    if lags.iter().any(is_assumed) && is_kafka(client, group).await {
+        say(format_args!(
+            "note: without a commit, all records count as lag; if Kafka's clients are meant to skip them, run `qute group reset {group} --topic TOPIC -p PARTITION --to end --force --execute`"
+        ));
+    }
     if lags
         .iter()
         .any(|it| it.lag.is_none() && it.bounds.is_some())
     {
         say(format_args!(
-            "note: Kafka's clients choose their own start, so a partition's lag is known from its first commit"
+            "note: a partition without a commit has a lag only while Kafka's clients subscribe to its topic"
         ));
     }
+}
+
+async fn is_kafka(client: &Client, group: &str) -> bool {
+    let described = client.groups().describe(group).await;
+    described.is_ok_and(|it| it.is_kafka())
 }
 
 async fn delete(group: &str, global: &Global) -> Result<Exit, CommandError> {
@@ -192,6 +209,15 @@ async fn reset_offsets(args: &Reset, global: &Global) -> Result<Exit, CommandErr
         ));
     }
     if args.force {
+        // A forgotten offset leaves nothing by which another gateway could recognize the reset.
+        let forgets_held = moves
+            .iter()
+            .any(|it| it.to.is_none() && it.member.is_some());
+        if forgets_held && is_kafka(&client, &args.group).await {
+            say(
+                "warning: if their gateway changes or restarts before they have joined again, Kafka's clients can bring the forgotten offsets back; --to start and --to end are safe from that",
+            );
+        }
         planned = planned.force();
     } else if args.execute && moves.iter().any(|it| it.member.is_some()) {
         return Err(held(&args.group, &moves));

@@ -88,7 +88,7 @@ pub struct PartitionProgress {
     /// One past the last committed record.
     pub high_watermark: Option<u64>,
     /// Records that are there and that the group has yet to read; null if the ends are not known, or if Kafka's clients
-    /// have yet to commit.
+    /// neither subscribe to the topic nor have committed.
     pub lag: Option<u64>,
     /// The age of the oldest of them, if it was asked for.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -5,6 +5,7 @@ use std::ops::Bound;
 
 use futures::future::{OptionFuture, join_all};
 use qute_client::group::{CommittedOffset, GroupLag, GroupListing, GroupPartition, PartitionLag};
+use qute_client::raw::KAFKA_ASSIGNOR;
 use qute_client::{Client, OffsetBounds, OffsetQuery, OffsetSpec, Result, TopicDescription};
 use tokio::time::Instant;
 
@@ -97,6 +98,9 @@ impl Looker {
             let mut sample = known.remove(&group.group).unwrap_or_default();
             sample.state = group.state.to_string();
             sample.is_queue = group.queue.is_some();
+            if let Some(assignor) = &group.assignor {
+                sample.is_kafka = assignor.name == KAFKA_ASSIGNOR;
+            }
             sample.members = u64::from(group.members);
             self.groups.insert(group.group, sample);
         }
@@ -108,10 +112,11 @@ impl Looker {
         let names = self.groups.range(after).chain(&self.groups);
         let count = self.groups.len().min(GROUPS_AT_ONCE);
         let names: Vec<String> = names.take(count).map(|(name, _)| name.clone()).collect();
-        let (measured, plain): (Vec<&str>, Vec<&str>) =
-            names.iter().map(String::as_str).partition(|name| {
-                self.asks_for_ages || self.groups.get(*name).is_some_and(|it| it.is_queue)
-            });
+        let needs_lags = |it: &GroupSample| it.is_queue || it.is_kafka && it.members > 0;
+        let (measured, plain): (Vec<&str>, Vec<&str>) = names
+            .iter()
+            .map(String::as_str)
+            .partition(|name| self.asks_for_ages || self.groups.get(*name).is_some_and(needs_lags));
         let groups = self.client.groups();
         let (lags, offsets) = tokio::join!(
             OptionFuture::from((!measured.is_empty()).then(|| groups.lags(&measured))),
@@ -213,7 +218,7 @@ fn measured_sample(lag: GroupLag) -> GroupSample {
     let existing = lag
         .partitions
         .iter()
-        .filter(|it| it.partition.topic.is_some() && (it.committed.is_some() || !lag.is_kafka));
+        .filter(|it| it.partition.topic.is_some() && (it.lag.is_some() || it.bounds.is_none()));
     let ages: Option<Vec<_>> = existing.map(|it| it.age).collect();
     GroupSample {
         offsets: of(|it| it.committed),

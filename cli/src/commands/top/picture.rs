@@ -35,7 +35,7 @@ pub struct GroupSample {
     pub age: Option<Duration>,
     /// It is a queue.
     pub is_queue: bool,
-    /// Kafka's clients use it, so a partition without a commit does not count as unread.
+    /// Kafka's clients use it, so a partition without a commit counts as unread only if it is in `lags`.
     pub is_kafka: bool,
     /// The jobs of a queue at that time.
     pub jobs: Option<QueueStatus>,
@@ -288,7 +288,7 @@ fn lags<'a>(group: &GroupSample, now: &'a Sample) -> Vec<(&'a TopicDescription, 
             return group.lags.get(&key).copied();
         }
         let ends = now.ends.get(&key)?;
-        let start = if group.is_kafka {
+        let start = if group.is_kafka && !group.lags.contains_key(&key) {
             ends.high_watermark
         } else {
             0
@@ -506,9 +506,11 @@ pub(super) mod tests {
             Picture::between(Some(&before), &now).groups[0].lag,
             Some(15)
         );
-        // Kafka's clients may have begun at its end.
+        // Kafka's clients may read only the other one, unless they subscribe to the topic.
         now.groups.get_mut("g").unwrap().is_kafka = true;
         assert_eq!(Picture::between(None, &now).groups[0].lag, Some(10));
+        now.groups.get_mut("g").unwrap().lags = [((id(1), 1), 5)].into();
+        assert_eq!(Picture::between(None, &now).groups[0].lag, Some(15));
         // Without one of the ends the lag is not known.
         now.ends.remove(&(id(1), 1));
         assert_eq!(Picture::between(Some(&before), &now).groups[0].lag, None);

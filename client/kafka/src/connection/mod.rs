@@ -110,6 +110,7 @@ impl Service {
                 client_id: "".into(),
                 names_software,
                 peer,
+                origin: Arc::default(),
             },
             dispatch: Dispatch::new(&self.handlers),
             closing: &closing,

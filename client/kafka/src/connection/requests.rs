@@ -6,6 +6,7 @@
 //! A small request that runs alone needs no budget. Heartbeats and commits therefore go on while producers wait for memory.
 
 use std::future::{pending, ready};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,9 +26,10 @@ use crate::wire::{Checked, Header, Request, Response};
 
 /// Unanswered Produce requests of a connection. librdkafka sends one for each partition.
 pub(super) const IN_FLIGHT_MAX: usize = 1024;
-/// Large ones count several times, so that a connection has about one of so many shares of the budget. A producer whose partition
-/// has no leader, or whose quota is used up, thus does not hold up the others.
+/// Large ones count several times, so that a connection has about one of so many shares of the budget.
 const SHARES: usize = 6;
+/// The same once half of the memory is used. The backlog of stalled producers then stays in their sockets.
+const CROWDED_SHARES: usize = 96;
 /// The memory of one element of a request, decoded and with its part of the answer.
 const ELEMENT_BYTES: usize = 512;
 /// So many elements are reserved together with the bytes of a Produce request.
@@ -50,8 +52,17 @@ impl Requests<'_> {
     /// Returns why no further request is read.
     pub(super) async fn run(mut self, answers: Sender<Pending>) -> Close {
         let turns = Budget::new(IN_FLIGHT_MAX);
+        let origin = Arc::clone(&self.context.origin);
+        let mut ended = pin!(origin.ended());
         loop {
-            let started = match self.closing.run_until_cancelled(self.read(&turns)).await {
+            let read = tokio::select! {
+                biased;
+                () = &mut ended => return Reason::Slow.because(
+                    "its batches wait for a leader or a quota, and their memory is needed",
+                ),
+                read = self.closing.run_until_cancelled(self.read(&turns)) => read,
+            };
+            let started = match read {
                 Some(Ok((request, held))) => self.start(request, held).await,
                 Some(Err(close)) => Err(close),
                 None => Err(Reason::Ended.because("the gateway stops")),
@@ -74,7 +85,11 @@ impl Requests<'_> {
         let (size, start) = next.map_err(|_| Reason::Idle.because("it is idle"))??;
         let (turn, bytes, free_elements) =
             if start.starts_with(&(ApiKey::Produce as i16).to_be_bytes()) {
-                let turn_bytes = memory.requests.capacity().div_ceil(SHARES * IN_FLIGHT_MAX);
+                let shares = match memory.writes_exceed(2) {
+                    true => CROWDED_SHARES,
+                    false => SHARES,
+                };
+                let turn_bytes = memory.requests.capacity().div_ceil(shares * IN_FLIGHT_MAX);
                 (
                     size.div_ceil(turn_bytes),
                     size + PRODUCE_ELEMENTS * ELEMENT_BYTES,
@@ -107,7 +122,11 @@ impl Requests<'_> {
         if *self.context.client_id != *request.client_id {
             self.context.client_id = request.client_id.as_str().into();
         }
+        let mut answer_bytes = request.elements.min(PRODUCE_ELEMENTS) * ELEMENT_BYTES;
         let request = request.decode()?;
+        if let Request::Produce(it) = &request {
+            answer_bytes += it.topic_data.iter().map(|it| it.name.len()).sum::<usize>();
+        }
         if let Request::ApiVersions(it) = &request {
             self.context.names_software |= !it.client_software_name.is_empty();
         }
@@ -122,6 +141,10 @@ impl Requests<'_> {
                 return Ok(Box::pin(ready(Err(close))));
             }
         };
+        if matches!(outcome, Outcome::Submitted { .. }) {
+            // The frame is gone, and the converted batches have memory of their own.
+            held.request.shrink_to(answer_bytes);
+        }
         match outcome {
             Outcome::Submitted {
                 response,

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use kafka_protocol::messages::fetch_response::{FetchableTopicResponse, PartitionData};
 use kafka_protocol::messages::{FetchRequest, FetchResponse};
-use qute_proto::ids::TopicId;
 use tokio::time::Instant;
 use tracing::warn;
 
@@ -35,8 +34,6 @@ pub(super) enum Part {
 }
 
 pub(super) struct Wanted {
-    pub(super) topic: TopicId,
-    pub(super) partition: u32,
     pub(super) queue: Arc<Queue>,
     pub(super) started_at: Instant,
     pub(super) bytes_max: usize,
@@ -145,9 +142,7 @@ fn fill(
     }
     let Some(error) = error else {
         // A gateway that is cut off from the brokers names the others as leaders.
-        let is_elsewhere =
-            || gateways.living().leader(wanted.topic, wanted.partition).id != gateways.me().id;
-        return (state.bounds.is_none() && is_elsewhere())
+        return (!state.has_leader && !gateways.living().leads())
             .then_some(ResponseError::NotLeaderOrFollower);
     };
     state.close();

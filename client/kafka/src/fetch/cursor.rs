@@ -74,7 +74,7 @@ impl Cursor {
     fn note_outage(&mut self, failure: &Failure) {
         let (topic, partition) = (self.topic.name(), self.partition);
         debug!(topic, partition, error = %failure, "reading is retried");
-        self.queue.report(|state| state.bounds = None);
+        self.queue.report(|state| state.has_leader = false);
         if self
             .failing_since
             .get_or_insert_with(Instant::now)
@@ -182,7 +182,8 @@ impl Cursor {
 
     fn set_bounds(&self, bounds: Range<u64>) -> u64 {
         let end = bounds.end;
-        self.queue.state.lock().bounds = Some(bounds);
+        let mut state = self.queue.state.lock();
+        (state.bounds, state.has_leader) = (Some(bounds), true);
         end
     }
 

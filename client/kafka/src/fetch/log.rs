@@ -1,5 +1,9 @@
 //! Reads one partition within the budget for fetched batches.
+//!
+//! A read that waits for a quota or a silent leader is stalled. Such reads keep a part of the budget, so that they get on. Those that
+//! do not fit into it are cancelled when somebody waits for memory, and begin again smaller.
 
+use std::future::pending;
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -7,7 +11,7 @@ use std::time::Duration;
 
 use qute_client::raw::{self, Code};
 use qute_proto::batch::BatchError;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::queue::is_scarce;
 use crate::budget::{Budget, Reservation};
@@ -18,8 +22,10 @@ pub(super) const READ_BYTES_MIN: usize = 16 << 10;
 pub(super) const READ_BYTES_MAX: usize = 2 << 20;
 /// The memory of a queued batch beside its bytes.
 const BATCH_OVERHEAD_BYTES: usize = 256;
-/// A read that waits for a quota holds its memory. So the reads of one login have one of so many shares of the budget.
+/// Until they stall, the reads of one login have one of so many shares of the budget.
 const LOGIN_SHARES: usize = 4;
+const QUICK_READ: Duration = Duration::from_millis(250);
+const STALLED_READ: Duration = Duration::from_secs(1);
 const SLOW_READ: Duration = Duration::from_secs(5);
 
 pub(super) type Result<T> = std::result::Result<T, Failure>;
@@ -70,6 +76,8 @@ impl Failure {
 struct Share {
     under_way: Budget,
     read_bytes_max: AtomicUsize,
+    /// The limit while memory is scarce: about what the caller has got quickly.
+    quick_bytes: AtomicUsize,
 }
 
 impl Share {
@@ -77,11 +85,20 @@ impl Share {
         Self {
             under_way: Budget::new(bytes),
             read_bytes_max: READ_BYTES_MAX.into(),
+            quick_bytes: READ_BYTES_MIN.into(),
         }
     }
 
     /// Behind a low quota, each large read would time out and lose what it has got. So after a slow one, reads begin small again.
     fn note_read(&self, bytes: usize, time: Duration) {
+        match time < QUICK_READ {
+            true => _ = self.quick_bytes.fetch_max(2 * bytes, Ordering::Relaxed),
+            false => {
+                _ = self
+                    .quick_bytes
+                    .fetch_min(READ_BYTES_MIN.max(bytes / 2), Ordering::Relaxed)
+            }
+        }
         match time < SLOW_READ {
             true => _ = self.read_bytes_max.fetch_max(2 * bytes, Ordering::Relaxed),
             false => self.read_bytes_max.store(READ_BYTES_MIN, Ordering::Relaxed),
@@ -92,6 +109,7 @@ impl Share {
 pub(super) struct Log {
     pub(super) follower: raw::Follower,
     budget: Budget,
+    stalled_reads: Budget,
     share: Arc<Share>,
     /// What the caller keeps for each record.
     pub(super) record_overhead_bytes: usize,
@@ -109,6 +127,7 @@ impl Log {
             follower: raw::Follower::new(partition, cx.caller.state(raw::Feeds::default)),
             share: cx.caller.state(|| Share::new(budget.capacity() / shares)),
             budget,
+            stalled_reads: cx.shared.memory.stalled_reads.clone(),
             record_overhead_bytes: 0,
         }
     }
@@ -134,14 +153,44 @@ impl Log {
         } else {
             bytes
         };
-        let bytes = bytes.min(self.share.read_bytes_max.load(Ordering::Relaxed));
-        let mut expected = 2 * bytes;
+        let mut bytes = bytes.min(self.share.read_bytes_max.load(Ordering::Relaxed));
+        let (mut known_bytes, mut pause) = (0, Duration::ZERO);
         loop {
-            let _share = self.share.under_way.reserve(expected).await;
-            let mut memory = self.budget.reserve(expected).await;
+            let expected = |bytes: usize| bytes + bytes.max(known_bytes);
+            // The stall can be over long before those of others are.
+            let place = match pause.is_zero() {
+                true => None,
+                false => timeout(pause, self.stalled_reads.reserve(expected(bytes)))
+                    .await
+                    .ok(),
+            };
+            let mut share = self.share.under_way.reserve(expected(bytes)).await;
+            if is_scarce(&self.budget) {
+                bytes = bytes.min(self.share.quick_bytes.load(Ordering::Relaxed));
+                share.shrink_to(expected(bytes));
+            }
+            let mut memory = self.budget.reserve(expected(bytes)).await;
             let began = Instant::now();
-            let fetched = self.follower.read(&turn, offset, bytes as u64).await;
+            let displaced = async {
+                sleep(STALLED_READ).await;
+                match place.or_else(|| self.stalled_reads.try_reserve(memory.bytes())) {
+                    Some(_place) => {
+                        share.shrink_to(0);
+                        pending::<()>().await;
+                    }
+                    None => self.budget.contended().await,
+                }
+            };
+            let fetched = tokio::select! {
+                biased;
+                fetched = self.follower.read(&turn, offset, bytes as u64) => Some(fetched),
+                () = displaced => None,
+            };
             self.share.note_read(bytes, began.elapsed());
+            let Some(fetched) = fetched else {
+                (bytes, pause) = (bytes.min(READ_BYTES_MIN), STALLED_READ.max(2 * pause));
+                continue;
+            };
             let fetched = fetched?;
             let needed = self
                 .memory_bytes(&fetched.batches)
@@ -155,7 +204,7 @@ impl Log {
                 return Ok((fetched, memory));
             }
             qute_env::reached("kafka.read_exceeds_memory");
-            expected = needed + bytes;
+            known_bytes = needed;
         }
     }
 

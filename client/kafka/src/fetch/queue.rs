@@ -38,8 +38,9 @@ pub(super) struct State {
     items: VecDeque<Queued>,
     /// The most that the items take in an answer.
     pub(super) bytes: usize,
-    /// `None` while no leader serves.
+    /// The last that a leader has told. They outlast it, because several clients take -1 for a high watermark.
     pub(super) bounds: Option<Range<u64>>,
+    pub(super) has_leader: bool,
     /// It follows the items, and ends the cursor.
     pub(super) error: Option<ResponseError>,
     pub(super) read_bytes: usize,
@@ -82,7 +83,7 @@ impl State {
     pub(super) fn is_behind(&self) -> bool {
         self.bounds
             .as_ref()
-            .is_some_and(|it| self.position < it.end)
+            .is_some_and(|it| self.has_leader && self.position < it.end)
     }
 }
 
@@ -93,6 +94,7 @@ impl Queue {
             items: VecDeque::new(),
             bytes: 0,
             bounds: None,
+            has_leader: false,
             error: None,
             read_bytes,
             is_wanted: true,

@@ -209,8 +209,6 @@ impl Session {
             }
         });
         Part::Wanted(Wanted {
-            topic: topic.id(),
-            partition,
             queue: Arc::clone(&running.queue),
             started_at: running.started_at,
             bytes_max,
@@ -230,7 +228,7 @@ impl Slot {
             return drop(state);
         }
         (state.is_wanted, state.read_bytes) = (true, read_bytes);
-        let is_at_end = state.bounds.is_some() && !state.is_behind();
+        let is_at_end = state.has_leader && !state.is_behind();
         drop(state);
         if is_at_end {
             self.load.lock().finish();

@@ -11,9 +11,13 @@ use kafka_protocol::messages::offset_commit_response::{
 };
 use kafka_protocol::messages::{OffsetCommitRequest, OffsetCommitResponse};
 use qute_client::raw::{self, Code};
+use tracing::warn;
 
 use super::classic::Sender;
-use super::{Groups, Outcome, each, partition_of, refusal, refuse_transform, stored, topic_error};
+use super::{
+    Groups, Outcome, all_offsets, each, group_error, partition_of, refusal, refuse_transform,
+    stored, topic_error,
+};
 use crate::context::Context;
 use crate::error::ResponseError;
 
@@ -72,21 +76,63 @@ impl Groups {
             }
             topics.extend(topic);
         }
-        let visit = match entered {
-            _ if commits.is_empty() => return Ok(()),
-            _ if !sender.is_standalone() => entered.ok_or(ResponseError::UnknownMemberId)?,
-            None if commit_forward(cx, name, &commits).await? => return Ok(()),
-            _ => self.open(cx, name).await?,
+        if commits.is_empty() {
+            return Ok(());
+        }
+        let visit = if sender.is_standalone() {
+            let reset = self.unread_reset(cx, name, &commits).await?;
+            if reset.is_some() && has_had_members(cx, name).await? {
+                return Err(undoes_reset(cx, name));
+            }
+            if entered.is_none() && commit_forward(cx, name, &commits).await? {
+                return Ok(());
+            }
+            let visit = self.open(cx, name).await?;
+            // The lock can take seconds.
+            if self.unread_reset(cx, name, &commits).await? > reset {
+                return Err(undoes_reset(cx, name));
+            }
+            visit
+        } else {
+            entered.ok_or(ResponseError::UnknownMemberId)?
         };
         let committed = visit.commit(cx, sender, &topics, &commits).await;
         visit.finish().await;
         committed
     }
+
+    /// The time of a reset that these commits would replace unread. It fails for the group of a transform.
+    async fn unread_reset(
+        &self,
+        cx: &Context,
+        name: &str,
+        commits: &[raw::Commit],
+    ) -> Outcome<Option<u64>> {
+        let offsets = all_offsets(cx, name).await?;
+        refuse_transform(name, &offsets)?;
+        Ok(self.reset_readers.unread(cx, name, &offsets, commits))
+    }
+}
+
+/// Workers do not count: the brokers refuse a commit to their queue with the real cause.
+async fn has_had_members(cx: &Context, name: &str) -> Outcome<bool> {
+    let described = raw::Group::new(cx.client(), name).describe().await;
+    let listing = described.map_err(group_error)?.group;
+    Ok(listing.is_some_and(|it| it.generation > 0 && it.queue.is_none()))
+}
+
+fn undoes_reset(cx: &Context, group: &str) -> ResponseError {
+    warn!(
+        group,
+        client = &*cx.client_id,
+        peer = %cx.peer,
+        "a commit without a member would undo a recent reset, and is refused until its client joins or reads the group's offsets"
+    );
+    ResponseError::UnknownMemberId
 }
 
 /// False if the commit needs a member: it goes back, or another gateway may still hold the group.
 async fn commit_forward(cx: &Context, name: &str, commits: &[raw::Commit]) -> Outcome<bool> {
-    refuse_transform(cx, name).await?;
     match raw::Group::new(cx.client(), name).commit(commits).await {
         Ok(stored) => Ok(commits.iter().map(|it| it.offset).eq(stored)),
         Err(error) if raw::code(&error) == Code::GroupNotEmpty => Ok(false),

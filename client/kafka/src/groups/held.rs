@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::classic::{Classic, Sender};
-use super::{Outcome, refusal, refuse_transform};
+use super::{Outcome, all_offsets, refusal, refuse_transform};
 use crate::context::{Caller, Context, Shared};
 use crate::error::ResponseError;
 use crate::gateways::Gateways;
@@ -154,7 +154,7 @@ impl Held {
             Err(error) => return Err(refusal(&self.name, &error)),
         };
         if self.state.lock().checked != tenure {
-            refuse_transform(cx, &self.name).await?;
+            refuse_transform(&self.name, &all_offsets(cx, &self.name).await?)?;
             self.state.lock().checked = tenure;
         }
         Ok(())

@@ -10,6 +10,7 @@
 //! | `classic/` | the rebalance protocol (pure) |
 //! | `members.rs` | FindCoordinator, JoinGroup, SyncGroup, Heartbeat, LeaveGroup |
 //! | `commit.rs` | OffsetCommit |
+//! | `resets.rs` | which commits without a member would undo a reset |
 //! | `offsets.rs` | OffsetFetch, OffsetDelete |
 //! | `describe.rs` | DescribeGroups, ListGroups, DeleteGroups |
 //! | `stored.rs` | the stored form of a commit's metadata (pure) |
@@ -21,6 +22,7 @@ mod describe;
 mod held;
 mod members;
 mod offsets;
+mod resets;
 mod stored;
 mod subscription;
 
@@ -33,6 +35,7 @@ use parking_lot::Mutex;
 use qute_client::raw::{self, Code};
 use qute_proto::group_state::has_plan;
 use qute_proto::ids::PartitionId;
+use qute_proto::v1::CommittedOffset;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
@@ -40,11 +43,13 @@ use crate::context::{Context, Shared};
 use crate::error::{Resource, ResponseError, kafka_error};
 use crate::gateways::{self, Gateways};
 use held::{Held, Visit};
+use resets::ResetReaders;
 
 /// So many groups or topics of one request are asked for at a time.
 const CALLS_AT_ONCE: usize = 32;
 
 type Outcome<T> = Result<T, ResponseError>;
+type Offsets = BTreeMap<PartitionId, CommittedOffset>;
 
 /// The groups of one gateway. Clones share them.
 #[derive(Clone)]
@@ -52,6 +57,7 @@ pub(crate) struct Groups {
     shared: Arc<Shared>,
     gateways: Gateways,
     held: Arc<Mutex<BTreeMap<String, Arc<Held>>>>,
+    reset_readers: Arc<ResetReaders>,
     handing_over: CancellationToken,
 }
 
@@ -61,6 +67,7 @@ impl Groups {
             shared: Arc::clone(shared),
             gateways,
             held: Arc::default(),
+            reset_readers: Arc::default(),
             handing_over: shared.stopping.child_token(),
         }
     }
@@ -141,14 +148,14 @@ fn check_name(name: &str) -> Outcome<()> {
     is_valid.then_some(()).ok_or(ResponseError::InvalidGroupId)
 }
 
-/// A commit would erase the plan of a transform, which would then store its results again (S32).
-async fn refuse_transform(cx: &Context, name: &str) -> Outcome<()> {
+async fn all_offsets(cx: &Context, name: &str) -> Outcome<Offsets> {
     let offsets = raw::Group::new(cx.client(), name).offsets().await;
-    if offsets
-        .map_err(group_error)?
-        .values()
-        .any(|it| has_plan(&it.metadata))
-    {
+    offsets.map_err(group_error)
+}
+
+/// A commit would erase the plan of a transform, which would then store its results again (S32).
+fn refuse_transform(name: &str, offsets: &Offsets) -> Outcome<()> {
+    if offsets.values().any(|it| has_plan(&it.metadata)) {
         warn!(
             group = name,
             "Kafka's clients cannot use the group of a transform"

@@ -24,8 +24,8 @@ use tokio::time::timeout;
 
 use super::classic::Classic;
 use super::{
-    Groups, Outcome, check_name, code, each, group_error, partition_of, stored, subscription, text,
-    topic_error,
+    Groups, Offsets, Outcome, check_name, code, each, group_error, partition_of, stored,
+    subscription, text, topic_error,
 };
 use crate::context::Context;
 use crate::error::ResponseError;
@@ -34,6 +34,8 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Partitions by topic, each once, so that a small request cannot ask for a huge answer.
 type Asked = Vec<(TopicName, BTreeSet<i32>)>;
+/// An answer, and the stored offsets that it is made of.
+type Fetched = (Vec<OffsetFetchResponseTopics>, Offsets);
 
 impl Groups {
     pub(crate) async fn offset_fetch(
@@ -90,7 +92,10 @@ impl Groups {
         };
         let answer = OffsetFetchResponseGroup::default().with_group_id(name.clone());
         let error = match fetched {
-            Ok(topics) => return answer.with_topics(topics),
+            Ok((topics, offsets)) => {
+                self.reset_readers.note(cx, name, &offsets);
+                return answer.with_topics(topics);
+            }
             Err(ResponseError::CoordinatorNotAvailable) => ResponseError::NotCoordinator,
             Err(error) => error,
         };
@@ -127,7 +132,8 @@ impl Groups {
         if described.group.is_some_and(|it| it.queue.is_some()) {
             return Err(ResponseError::InconsistentGroupProtocol);
         }
-        super::refuse_transform(cx, &request.group_id).await?;
+        let offsets = group.offsets().await.map_err(group_error)?;
+        super::refuse_transform(&request.group_id, &offsets)?;
         let mut subscribed = BTreeSet::new();
         if let Some(held) = self.find(&request.group_id) {
             if held.read(|it| it.protocol_type() != subscription::CONSUMER) {
@@ -178,11 +184,7 @@ async fn look_up(cx: &Context, name: &str) -> Outcome<raw::Topic> {
         .map_err(topic_error)
 }
 
-async fn fetch_some(
-    cx: &Context,
-    group: &raw::Group,
-    asked: &Asked,
-) -> Outcome<Vec<OffsetFetchResponseTopics>> {
+async fn fetch_some(cx: &Context, group: &raw::Group, asked: &Asked) -> Outcome<Fetched> {
     let found = each(asked, |it| look_up(cx, &it.0)).await;
     let mut partitions = Vec::new();
     for ((_, indexes), topic) in asked.iter().zip(&found) {
@@ -207,11 +209,11 @@ async fn fetch_some(
             });
         topic_answer(name.clone(), partitions)
     });
-    Ok(topics.collect())
+    Ok((topics.collect(), offsets))
 }
 
 /// Leaves out the topics that are deleted, or that the caller may not describe.
-async fn fetch_all(cx: &Context, group: &raw::Group) -> Outcome<Vec<OffsetFetchResponseTopics>> {
+async fn fetch_all(cx: &Context, group: &raw::Group) -> Outcome<Fetched> {
     let offsets = group.offsets().await.map_err(group_error)?;
     let topics = raw::list_topics(cx.client()).await.map_err(group_error)?;
     let topics = topics.into_iter().map(|listed| {
@@ -225,7 +227,8 @@ async fn fetch_all(cx: &Context, group: &raw::Group) -> Outcome<Vec<OffsetFetchR
             partitions.map(|(id, it)| (id.partition.cast_signed(), Ok(Some(it)))),
         )
     });
-    Ok(topics.filter(|it| !it.partitions.is_empty()).collect())
+    let topics = topics.filter(|it| !it.partitions.is_empty());
+    Ok((topics.collect(), offsets))
 }
 
 fn topic_answer<'a>(

@@ -158,8 +158,19 @@ impl Writer for Anonymous {
             .min()
     }
 
-    fn is_idle(&self) -> bool {
-        self.jobs.is_empty()
+    fn shed(&mut self, is_down: bool, pipeline: &mut Pipeline) -> Vec<Job> {
+        let may_go = |job: &Job| job.is_retried || is_down;
+        if !pipeline.delay().may_be_stored && self.jobs.range(..self.sent()).any(may_go) {
+            self.begin_epoch(pipeline);
+        }
+        let unsent = self.jobs.split_off(self.sent());
+        let (shed, kept): (Vec<_>, _) = unsent.into_iter().partition(may_go);
+        self.jobs.extend(kept);
+        shed
+    }
+
+    fn oldest(&self) -> Option<&Job> {
+        self.jobs.front()
     }
 
     /// Each new lane takes a place in the partition's producer table.

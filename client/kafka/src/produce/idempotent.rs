@@ -104,8 +104,22 @@ impl Writer for Idempotent {
         }
     }
 
-    fn is_idle(&self) -> bool {
-        self.sequences.batches().next().is_none()
+    fn shed(&mut self, is_down: bool, pipeline: &mut Pipeline) -> Vec<Job> {
+        let unsent = self.sequences.take_unsent().map(|job| *job).collect();
+        // Behind a quota, a sent batch stays in its stream, and its retry would use the quota again.
+        if is_down || !pipeline.delay().may_be_stored {
+            self.on_failure(pipeline.delay());
+            pipeline.clear();
+        }
+        unsent
+    }
+
+    fn oldest(&self) -> Option<&Job> {
+        self.sequences.batches().next().map(|job| &**job)
+    }
+
+    fn expects_gap(&self) -> bool {
+        self.sequences.expects_gap()
     }
 
     fn is_spared(&self) -> bool {

@@ -1,5 +1,6 @@
 //! A converted batch that waits for its offset, and the errors that it can get instead.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,6 +12,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::budget::Reservation;
+use crate::context::Origin;
 use crate::error::{Resource, ResponseError, kafka_error, message};
 use crate::metrics::Metrics;
 use crate::records;
@@ -23,7 +25,19 @@ pub(super) fn new_producer_id() -> ProducerId {
     ProducerId((qute_env::random::random::<u64>() >> 1).max(1))
 }
 
+/// What the batches of one request have in common.
+#[derive(Clone, Copy)]
+pub(super) struct Terms<'a> {
+    pub(super) origin: &'a Arc<Origin>,
+    pub(super) deadline: Instant,
+    /// With `acks=0`, a refused batch is lost.
+    pub(super) is_retried: bool,
+}
+
 pub(super) struct Job {
+    pub(super) origin: Arc<Origin>,
+    pub(super) is_retried: bool,
+    pub(super) queued_at: Instant,
     pub(super) records: u32,
     pub(super) size_bytes: usize,
     pub(super) may_merge: bool,
@@ -42,15 +56,19 @@ impl Job {
         batch: UnsealedBatch,
         memory: Reservation,
         may_merge: bool,
-        deadline: Instant,
+        terms: Terms<'_>,
     ) -> (Self, Ticket) {
         let ((reply, answer), records) = (oneshot::channel(), batch.record_count());
+        let (deadline, queued_at) = (terms.deadline, Instant::now());
         let job = Self {
+            origin: Arc::clone(terms.origin),
+            is_retried: terms.is_retried,
+            queued_at,
             records,
             size_bytes: batch.size_bytes(),
             may_merge,
             deadline,
-            timeout: deadline.saturating_duration_since(Instant::now()),
+            timeout: deadline.saturating_duration_since(queued_at),
             unsealed: Some(batch),
             sealed: Bytes::new(),
             reply: Some(reply),

@@ -35,6 +35,7 @@ use kafka_protocol::messages::produce_response::{
 use kafka_protocol::messages::{
     InitProducerIdRequest, InitProducerIdResponse, ProduceRequest, ProduceResponse, TransactionalId,
 };
+use kafka_protocol::protocol::StrBytes;
 use qute_client::raw::Topic;
 use tokio::time::{Instant, timeout_at};
 use tracing::{debug, warn};
@@ -42,7 +43,7 @@ use tracing::{debug, warn};
 use crate::context::Context;
 use crate::error::ResponseError;
 use crate::records::Incoming;
-use job::{Job, NO_TRANSACTIONS, Refusal, Ticket, new_producer_id};
+use job::{Job, NO_TRANSACTIONS, Refusal, Terms, Ticket, new_producer_id};
 use lanes::{LANE_BYTES, Lanes};
 use stamps::Numbers;
 use writer::Message;
@@ -62,6 +63,9 @@ pub(crate) async fn init_producer_id(
             .with_error_code(Refusal::of_transaction().code.code())
             .with_producer_epoch(-1);
     }
+    if cx.version == 1 && !cx.names_software {
+        warn!(peer = %cx.peer, client = &*cx.client_id, "an idempotent producer looks like kafkajs, which reuses sequences after an error and can then lose records: turn its `idempotent` off");
+    }
     response.with_producer_id(new_producer_id().0.cast_signed().into())
 }
 
@@ -80,6 +84,11 @@ pub(crate) async fn submit(
     // Most clients wait no longer than the timeout that they send, and would miss the cause.
     let deadline =
         Instant::now() + Duration::from_millis(timeout_ms.unsigned_abs().into()) * 9 / 10;
+    let terms = Terms {
+        origin: &cx.origin,
+        deadline,
+        is_retried: request.acks != 0,
+    };
     let refusal = match request.acks {
         _ if is_transactional(request.transactional_id.as_ref()) => Some(Refusal::of_transaction()),
         -1..=1 => None,
@@ -98,13 +107,15 @@ pub(crate) async fn submit(
         for partition in data.partition_data {
             let index = partition.index;
             let ticket = match &topic {
-                Ok(topic) => submit_batch(cx, topic, partition, deadline).await,
+                Ok(topic) => submit_batch(cx, topic, partition, terms).await,
                 Err(refusal) => Err(refusal.clone()),
             };
             tickets.push((index, ticket));
         }
+        // The copy lets go of the frame.
+        let name = StrBytes::from_string(data.name.as_str().to_owned());
         topics.push((
-            TopicProduceResponse::default().with_name(data.name),
+            TopicProduceResponse::default().with_name(name.into()),
             tickets,
         ));
     }
@@ -151,7 +162,7 @@ async fn submit_batch(
     cx: &Context,
     topic: &Topic,
     data: PartitionProduceData,
-    deadline: Instant,
+    terms: Terms<'_>,
 ) -> Result<Ticket, Refusal> {
     let partition = data.index.cast_unsigned();
     if partition >= topic.partitions() {
@@ -171,7 +182,7 @@ async fn submit_batch(
     let spare = memory.split(LANE_BYTES);
     let (message, ticket) = match converted {
         Ok(batch) => {
-            let (job, ticket) = Job::new(batch, memory, !incoming.is_compressed(), deadline);
+            let (job, ticket) = Job::new(batch, memory, !incoming.is_compressed(), terms);
             (
                 Message {
                     numbers,

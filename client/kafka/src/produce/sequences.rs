@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Invariants:
-//! - All state is a cache. Without it a batch takes a search or one more retry, and has the same result.
+//! - All state but `skipped` is a cache. Without it a batch takes a search or one more retry, and has the same result.
 //! - A batch is pipelined only directly behind its predecessor, so the broker stores none behind a refused one (S11).
 //! - A missing predecessor may be on its way through another gateway, or about to be retried. So the batch first fails retriably.
 //!   Clients retry from their oldest open batch: if this one comes again and no earlier one has, **nothing before it is open**.
@@ -80,6 +80,15 @@ impl<B> Sequences<B> {
 
     pub(super) fn batches(&self) -> impl Iterator<Item = &B> {
         self.queue.iter().map(|(_, batch)| batch)
+    }
+
+    /// Forgets the batches behind those in flight, as if their connections had broken before them.
+    pub(super) fn take_unsent(&mut self) -> impl Iterator<Item = B> {
+        self.queue.drain(self.in_flight.len()..).map(|it| it.1)
+    }
+
+    pub(super) fn expects_gap(&self) -> bool {
+        !self.skipped.is_empty()
     }
 
     pub(super) fn awaits_retry(&self) -> bool {

@@ -20,7 +20,15 @@ pub(super) trait Writer: Send {
     fn on_answer(&mut self, answer: Result<u64, AppendFailure>, pipeline: &mut Pipeline);
     /// Fails the batches whose time is over, and returns the next deadline.
     fn expire(&mut self, now: Instant, pipeline: &mut Pipeline) -> Option<Instant>;
-    fn is_idle(&self) -> bool;
+    /// Removes the batches that are certainly not stored. If the partition `is_down`, also those with `acks=0`, and sent ones fail if
+    /// their retry would be recognized.
+    fn shed(&mut self, is_down: bool, pipeline: &mut Pipeline) -> Vec<Job>;
+    /// `None` if the lane is idle.
+    fn oldest(&self) -> Option<&Job>;
     /// Whether an idle lane stays for a moment even if its memory is wanted.
     fn is_spared(&self) -> bool;
+    /// Whether a new lane would refuse the next batch as out of order.
+    fn expects_gap(&self) -> bool {
+        false
+    }
 }

@@ -10,29 +10,37 @@ use super::{CHECKED_FROM, COUNTED_FROM, Compression, FORMAT, HEADER_BYTES, compr
 const RECORD_GROWTH_MAX: usize = 1 + 4 + 9 + 2;
 /// A length that is shorter than this takes one byte in both formats. Any other can take one more in Kafka's.
 const LONG_FIELD_BYTES: usize = 64;
+/// kafkajs passes the records of a batch as the arguments of one call. About 125,000 overflow its stack, at each attempt.
+const BATCH_RECORDS_MAX: i32 = 1 << 15;
 
 /// The most that [`encode_batch`] appends for this batch.
 pub(crate) fn encoded_bytes_max(header: &BatchHeader) -> usize {
     let body = header.uncompressed_bytes as usize;
-    HEADER_BYTES + body + body / LONG_FIELD_BYTES + header.record_count as usize * RECORD_GROWTH_MAX
+    let records = header.record_count as usize;
+    let headers = records.div_ceil(BATCH_RECORDS_MAX as usize) * HEADER_BYTES;
+    headers + body + body / LONG_FIELD_BYTES + records * RECORD_GROWTH_MAX
 }
 
-/// Appends one batch with the records from `from_offset` on, if there are any. An error leaves `out` as it was.
+/// Appends the records from `from_offset` on, as one batch unless they are too many. An error leaves `out` as it was.
 pub(crate) fn encode_batch(
     out: &mut BytesMut,
     batch: &raw::Batch,
     from_offset: u64,
     codec: Compression,
 ) -> Result<(), BatchError> {
-    let records = batch.batch.records()?;
+    let (records, start) = (batch.batch.records()?, out.len());
     let mut encoder = Encoder::new(out, codec);
     for (offset, record) in (batch.base_offset..).zip(records) {
         match record {
-            // The offsets of one batch are always near enough.
-            Ok(record) if offset >= from_offset => _ = encoder.push(offset, &record.as_ref()),
+            Ok(record) if offset >= from_offset => {
+                while !encoder.push(offset, &record.as_ref()) {
+                    encoder.finish();
+                    encoder = Encoder::new(out, codec);
+                }
+            }
             Ok(_) => {}
             Err(error) => {
-                encoder.out.truncate(encoder.start);
+                out.truncate(start);
                 return Err(error);
             }
         }
@@ -68,8 +76,11 @@ impl<'a> Encoder<'a> {
         }
     }
 
-    /// Returns false, and adds nothing, if the offset is too far from the first one for 32 bits.
+    /// Returns false, and adds nothing, if the batch is full or the offset is too far from the first one for 32 bits.
     pub(crate) fn push(&mut self, offset: u64, record: &RecordRef<'_>) -> bool {
+        if self.records == BATCH_RECORDS_MAX {
+            return false;
+        }
         if self.is_empty() {
             self.out.put_bytes(0, HEADER_BYTES);
             self.base_offset = offset;

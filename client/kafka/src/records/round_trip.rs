@@ -5,12 +5,13 @@
     reason = "a panic is how a fuzzer learns of a fault"
 )]
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf as _, Bytes, BytesMut};
 use qute_client::raw;
 use qute_proto::batch::{BatchView, ProducerStamp, RECORD_BYTES_MAX};
 
 use super::{
-    Compression, Error, HEADER_BYTES, Incoming, Rules, encode, encode_batch, encoded_bytes_max,
+    COUNTED_FROM, Compression, Error, HEADER_BYTES, Incoming, Rules, encode, encode_batch,
+    encoded_bytes_max,
 };
 
 pub(super) const ANY_TOPIC: Rules = Rules {
@@ -26,8 +27,17 @@ pub(crate) fn fuzz(input: &[u8]) {
         encode::seal(&mut input, 0);
     }
     if let Ok(first) = stored(&input.freeze(), 1 << 20) {
-        let second = stored(&fetched(&first, 0, Compression::None), 8 << 20).unwrap();
-        assert!(first.records().unwrap().eq(second.records().unwrap()));
+        let mut rest = fetched(&first, 0, Compression::None);
+        let mut expected = first.records().unwrap();
+        while !rest.is_empty() {
+            let length = rest.slice(COUNTED_FROM - 4..).get_u32() as usize;
+            let second = stored(&rest.split_to(COUNTED_FROM + length), 8 << 20).unwrap();
+            for record in second.records().unwrap() {
+                let expected = expected.next().unwrap().unwrap();
+                assert_eq!(record.unwrap().as_ref(), expected.as_ref());
+            }
+        }
+        assert!(expected.next().is_none());
     }
 }
 

@@ -158,6 +158,23 @@ fn batch_over_four_mib_is_stored_only_if_lz4_makes_it_fit() {
 }
 
 #[test]
+fn batch_with_very_many_records_is_fetched_in_parts() {
+    let batch = Batch::of(vec!["1"; 65_537]);
+    let whole = stored(&batch.encode(), MIB).unwrap();
+    for (skipped, counts) in [(0, &[32_768, 32_768, 1][..]), (1, &[32_768; 2])] {
+        let bytes = fetched(&whole, skipped as u64, Compression::None);
+        let parts = Batch::decode_all(&Some(bytes)).unwrap();
+        assert_eq!(
+            Vec::from_iter(parts.iter().map(|it| it.records.len())),
+            counts
+        );
+        let records = parts.iter().flat_map(|it| &it.records);
+        assert!(records.eq(&batch.records[skipped..]));
+    }
+    fuzz(&batch.encode());
+}
+
+#[test]
 fn each_fault_of_a_batch_has_its_error() {
     let good = Batch::of(["a", "b"]);
     let changed = |change: fn(&mut Batch)| {

@@ -64,7 +64,14 @@ impl<'a> Cursor<'a> {
         Ok(())
     }
 
-    fn field(&mut self, field: &Field) -> Result<(), Close> {
+    /// Passes one structure, and returns it as it is encoded.
+    pub(super) fn bytes_of(&mut self, fields: &[Field]) -> Result<&'a [u8], Close> {
+        let start = self.rest;
+        self.fields(fields)?;
+        Ok(start.split_at(start.len() - self.rest.len()).0)
+    }
+
+    pub(super) fn field(&mut self, field: &Field) -> Result<(), Close> {
         match *field {
             Field::Fixed(bytes) => self.take(bytes).map(drop),
             Field::Text => self.text().map(drop),
@@ -89,7 +96,7 @@ impl<'a> Cursor<'a> {
         self.take(bytes)
     }
 
-    fn array(&mut self) -> Result<usize, Close> {
+    pub(super) fn array(&mut self) -> Result<usize, Close> {
         let length = self.length()?;
         self.count(length)
     }
@@ -137,6 +144,10 @@ impl<'a> Cursor<'a> {
 
     pub(super) fn int32(&mut self) -> Result<i32, Close> {
         self.chunk().map(i32::from_be_bytes)
+    }
+
+    pub(super) fn int64(&mut self) -> Result<i64, Close> {
+        self.chunk().map(i64::from_be_bytes)
     }
 
     fn chunk<const N: usize>(&mut self) -> Result<[u8; N], Close> {

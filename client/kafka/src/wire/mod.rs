@@ -10,8 +10,10 @@
 #![cfg_attr(not(test), deny(clippy::indexing_slicing))]
 
 mod check;
+mod encoded;
 mod fetched;
 mod offered;
+mod retired;
 #[cfg(test)]
 mod tests;
 
@@ -22,7 +24,9 @@ use kafka_protocol::protocol::Encodable;
 
 use crate::error::{Close, Reason, ResponseError};
 use check::Cursor;
+use offered::Api;
 pub(crate) use offered::{OFFERED, Request};
+pub(crate) use retired::{described_configs, listed_offsets};
 
 /// The longest client id that is passed on. Groups keep it for each member.
 const CLIENT_ID_BYTES_MAX: usize = 512;
@@ -35,12 +39,13 @@ pub(crate) struct Header {
     correlation_id: i32,
 }
 
-/// An offered request whose counts and lengths all lie within its frame.
+/// An offered or retired request whose counts and lengths all lie within its frame.
 pub(crate) struct Checked {
     pub(crate) header: Header,
     pub(crate) client_id: String,
     /// Its array elements and tagged fields, by which the decoded form grows.
     pub(crate) elements: usize,
+    api: &'static Api,
     /// `None` for an ApiVersions request that is newer than the gateway.
     body: Option<Bytes>,
 }
@@ -55,13 +60,14 @@ impl Checked {
             return Err(Reason::Unsupported.because(format!("the request {name} is not offered")));
         };
         let key = api.key;
-        if !api.versions.contains(&version) {
+        let fields = if (0..*api.versions.start()).contains(&version) {
+            retired::fields(key)
+        } else {
+            api.versions.contains(&version).then_some(api.fields)
+        };
+        let Some(fields) = fields else {
             if key != ApiKey::ApiVersions {
-                let (first, last) = (api.versions.start(), api.versions.end());
-                let text = format!(
-                    "version {version} of {key:?} is not offered, only {first} to {last}: upgrade the client, or let it choose its versions"
-                );
-                return Err(Reason::Unsupported.because(text));
+                return Err(Reason::Unsupported.because(api.not_offered(version)));
             }
             // Every client can read version 0, and asks again with a version from that answer.
             let header = Header {
@@ -73,9 +79,10 @@ impl Checked {
                 header,
                 client_id: String::new(),
                 elements: 0,
+                api,
                 body: None,
             });
-        }
+        };
         let client_id = cursor.text()?;
         let client_id = client_id.get(..CLIENT_ID_BYTES_MAX).unwrap_or(client_id);
         let client_id = String::from_utf8_lossy(client_id).into_owned();
@@ -87,7 +94,7 @@ impl Checked {
             correlation_id,
         };
         cursor
-            .fields(api.fields)
+            .fields(fields)
             .map_err(|close| header.fault(close.reason, &close.text))?;
         let elements = cursor.elements();
         frame.advance(header_bytes);
@@ -95,6 +102,7 @@ impl Checked {
             header,
             client_id,
             elements,
+            api,
             body: Some(frame),
         })
     }
@@ -103,6 +111,9 @@ impl Checked {
         let (header, Some(mut body)) = (self.header, self.body) else {
             return Ok(Request::NewerApiVersions);
         };
+        if !self.api.versions.contains(&header.version) {
+            return retired::decode(header, &body, self.api.not_offered(header.version));
+        }
         Request::decode(header.key, header.version, &mut body)
             .map_err(|error| header.fault(Reason::Malformed, &error))
     }

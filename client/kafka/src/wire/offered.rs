@@ -9,12 +9,13 @@ use kafka_protocol::messages::{self, ApiKey};
 use kafka_protocol::protocol::Decodable;
 
 use super::check::Field::{self, Blob, Fixed, List, Rows, Since, Text, Until};
+use super::encoded::Encoded;
 
-const FLAG: Field = Fixed(1);
-const I8: Field = Fixed(1);
-const I16: Field = Fixed(2);
-const I32: Field = Fixed(4);
-const I64: Field = Fixed(8);
+pub(super) const FLAG: Field = Fixed(1);
+pub(super) const I8: Field = Fixed(1);
+pub(super) const I16: Field = Fixed(2);
+pub(super) const I32: Field = Fixed(4);
+pub(super) const I64: Field = Fixed(8);
 const UUID: Field = Fixed(16);
 /// Topics by name, each with the numbers of partitions.
 const PARTITIONS: Field = Rows(&[Text, List(&I32)]);
@@ -23,6 +24,15 @@ pub(crate) struct Api {
     pub(crate) key: ApiKey,
     pub(super) versions: RangeInclusive<i16>,
     pub(super) fields: &'static [Field],
+}
+
+impl Api {
+    pub(super) fn not_offered(&self, version: i16) -> String {
+        let (key, first, last) = (self.key, self.versions.start(), self.versions.end());
+        format!(
+            "version {version} of {key:?} is not offered, only {first} to {last}: upgrade the client, or let it choose its versions"
+        )
+    }
 }
 
 macro_rules! offered {
@@ -35,6 +45,10 @@ macro_rules! offered {
         pub(crate) enum Request {
             $($key(messages::$request),)+
             NewerApiVersions,
+            RetiredListOffsets(messages::ListOffsetsRequest),
+            RetiredDescribeConfigs(messages::DescribeConfigsRequest),
+            /// Any other request of a retired version.
+            Retired { refusal: Encoded, cause: String },
         }
 
         impl Request {
@@ -52,7 +66,7 @@ macro_rules! offered {
                 let mut body = bytes::BytesMut::new();
                 match self {
                     $(Self::$key(request) => request.encode(&mut body, version).unwrap(),)+
-                    Self::NewerApiVersions => {}
+                    _ => {}
                 }
                 body
             }

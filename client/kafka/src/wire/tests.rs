@@ -97,6 +97,39 @@ fn table_agrees_with_the_codec_in_every_offered_version() {
 }
 
 #[test]
+fn every_retired_version_is_checked_like_an_offered_one() {
+    // Version 0 of this one was only a preview.
+    for api in OFFERED
+        .iter()
+        .filter(|it| it.key != ApiKey::ShareGroupHeartbeat)
+    {
+        for version in 0..*api.versions.start() {
+            println!("{:?} {version}", api.key);
+            let mut sample = Sample {
+                bytes: Vec::new(),
+                version,
+                is_flexible: false,
+                elements: 0,
+            };
+            sample.fields(retired::fields(api.key).unwrap());
+            let frame = frame(api.key, version, &sample.bytes);
+            crate::fuzz::kafka_requests(&frame);
+            let checked = Checked::new(frame.clone(), sample.elements).unwrap();
+            assert!(matches!(
+                checked.decode(),
+                Ok(Request::Retired { .. }
+                    | Request::RetiredListOffsets(_)
+                    | Request::RetiredDescribeConfigs(_))
+            ));
+            for end in 0..frame.len() {
+                assert_eq!(refusal(frame.slice(..end), 100), Some(Reason::Malformed));
+            }
+            assert_eq!(refusal(frame, sample.elements - 1), Some(Reason::Limit));
+        }
+    }
+}
+
+#[test]
 fn count_that_the_frame_cannot_hold_never_reaches_the_decoder() {
     let long_name = [&[2, 0x81, 0x80, 2], &[0; 32_800][..]].concat();
     for (version, body) in [

@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result};
 use qute_kafka::Gateway;
 use tokio::time::{Instant, sleep};
 
-use crate::harness::messages::{ApiVersionsRequest, SaslHandshakeRequest};
+use crate::harness::messages::{ApiKey, ApiVersionsRequest, SaslHandshakeRequest};
 use crate::harness::*;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -122,9 +122,9 @@ fn bad_request_closes_only_its_connection_after_the_earlier_answers() -> Result<
             ),
             (b"\x01\0\0\x01", "limit", 2),
             (b"\xff\xff\xff\xff", "limit", 3),
-            // EndTxn, and Produce 2.
+            // EndTxn, and Produce 99.
             (b"\0\0\0\x0a\0\x1a\0\0abcd\0\0", "unsupported", 1),
-            (b"\0\0\0\x0a\0\0\0\x02abcd\0\0", "unsupported", 2),
+            (b"\0\0\0\x0a\0\0\0\x63abcd\0\0", "unsupported", 2),
             (b"\x16\x03\x01\x02\0", "tls", 1),
         ];
         for (offset, (bytes, reason, count)) in (0..).zip(cases) {
@@ -143,6 +143,73 @@ fn bad_request_closes_only_its_connection_after_the_earlier_answers() -> Result<
         let code = bystander.call(1, &handshake).await?.error_code;
         assert_eq!(check(code), Err(ResponseError::UnsupportedSaslMechanism));
         Ok(())
+    })
+}
+
+#[test]
+fn retired_versions_get_an_error_in_their_own_layout_and_one_warning() -> Result<()> {
+    use ApiKey::{
+        CreateTopics, DeleteTopics, Fetch, ListOffsets, OffsetCommit, OffsetFetch, Produce,
+    };
+    type Parts = &'static [&'static [u8]];
+    // The topic `t` in an array, and the same with its partition 0.
+    const T: &[u8] = b"\0\0\0\x01\0\x01t";
+    const T0: &[u8] = b"\0\0\0\x01\0\x01t\0\0\0\x01\0\0\0\0";
+    const G: &[u8] = b"\0\x01g";
+    const CODE: &[u8] = &[0, 35];
+    const NONE: &[u8] = &[0xff; 8];
+    const ZERO: &[u8] = &[0; 4];
+    const ONE: &[u8] = &[0, 0, 0, 1];
+    const WRITE: Parts = &[&[0, 1], ONE, T0, ONE, b"x"];
+    const READ: Parts = &[&[0; 12], T0, &[0; 12]];
+    const CASES: &[(ApiKey, u8, Parts, Parts)] = &[
+        (Produce, 0, WRITE, &[T0, CODE, NONE]),
+        (Produce, 1, WRITE, &[T0, CODE, NONE, ZERO]),
+        (Produce, 2, WRITE, &[T0, CODE, NONE, NONE, ZERO]),
+        (Fetch, 0, READ, &[T0, CODE, NONE, ZERO]),
+        (Fetch, 1, READ, &[ZERO, T0, CODE, NONE, ZERO]),
+        (Fetch, 2, READ, &[ZERO, T0, CODE, NONE, ZERO]),
+        (
+            Fetch,
+            3,
+            &[&[0; 16], T0, &[0; 12]],
+            &[ZERO, T0, CODE, NONE, ZERO],
+        ),
+        (OffsetCommit, 0, &[G, T0, &[0; 10]], &[T0, CODE]),
+        (OffsetCommit, 1, &[G, &[0; 6], T0, &[0; 18]], &[T0, CODE]),
+        (OffsetFetch, 0, &[G, T0], &[T0, NONE, &[0, 0], CODE]),
+        (CreateTopics, 0, &[T, &[0; 18]], &[T, CODE]),
+        (DeleteTopics, 0, &[T, ONE], &[T, CODE]),
+        // It is served: the log still ends at 1, and no record is from the far future.
+        (
+            ListOffsets,
+            0,
+            &[ZERO, T0, NONE, ONE],
+            &[T0, &[0, 0], ONE, ZERO, ONE],
+        ),
+        (ListOffsets, 0, &[ZERO, T0, &[1; 8], ONE], &[T0, &[0; 6]]),
+    ];
+    simulate(async |rig| {
+        let frame = |key: ApiKey, version: u8, body: Parts| {
+            [&[0, key as u8, 0, version][..], b"abcd\0\0", &body.concat()].concat()
+        };
+        rig.create_topic("t", 1).await?;
+        let mut kafka = rig.connect(0).await?;
+        kafka.produce("t", 0, &Batch::of(["a"])).await?;
+        for &(key, version, request, answer) in CASES {
+            kafka.send_frame(&frame(key, version, request)).await?;
+            let wanted = [&b"abcd"[..], &answer.concat()].concat();
+            assert_eq!(kafka.receive_frame().await?, wanted, "{key:?} {version}");
+        }
+        let log = rig.gateways[0].host.log();
+        assert!(log.contains("version 0 of Produce is not offered, only 3 to 10"));
+        assert_eq!(log.matches("upgrade the client").count(), 1);
+
+        let without_acks = frame(Produce, 2, &[&[0, 0], ONE, T0, ZERO]);
+        kafka.send_frame(&without_acks).await?;
+        kafka.closed().await?;
+        until_closed(rig, "unsupported", 1).await?;
+        until_metric(rig, "memory_bytes{budget=\"requests\"}", 0).await
     })
 }
 
@@ -179,12 +246,8 @@ fn producers_that_want_more_than_all_memory_take_turns() -> Result<()> {
             stuck.send_frame(&frame).await?;
         }
         assert!(stuck.is_silent_for(SECOND).await);
-        until_metric(
-            rig,
-            "memory_bytes{budget=\"requests\"}",
-            frame.len() as u64 + 4096,
-        )
-        .await?;
+        // What is left of it is its answer: two elements and the name of the topic.
+        until_metric(rig, "memory_bytes{budget=\"requests\"}", 2 * 512 + 1).await?;
         assert!(stuck.is_silent_for(SECOND).await);
         Ok(())
     })

@@ -407,3 +407,17 @@ fn search_goes_by_the_timestamps_of_records() -> Result<()> {
         Ok(())
     })
 }
+
+#[test]
+fn high_watermark_outlasts_its_leader() -> Result<()> {
+    simulate(async |rig| {
+        rig.create_topic("t", 1).await?;
+        let mut kafka = rig.connect(0).await?;
+        kafka.produce("t", 0, &Batch::of(["a"])).await?;
+        assert_eq!(offsets(kafka.fetch("t", 0, 0).await?), [0]);
+        rig.leader("t", 0).await?.kill();
+        let parts = parts(&mut kafka, 12, &fetch("t", &[(0, 1)])).await?;
+        assert_eq!((parts[0].error_code, parts[0].high_watermark), (0, 1));
+        Ok(())
+    })
+}

@@ -12,3 +12,4 @@ mod harness;
 mod metadata;
 mod produce;
 mod snapshots;
+mod stalls;

@@ -238,3 +238,23 @@ fn gateway_that_the_list_lacks_is_logged_and_not_named_to_clients() -> Result<()
         rig.until_living(&[0]).await
     })
 }
+
+#[test]
+fn version_of_kafkajs_gets_one_leader_for_all_partitions() -> Result<()> {
+    two_gateways().run(async |rig| {
+        rig.create_topic("a", 12).await?;
+        rig.create_topic("b", 12).await?;
+        sleep(Duration::from_secs(3)).await;
+        for (version, expected) in [(6, 1), (7, 2)] {
+            let mut leaders = BTreeSet::new();
+            for gateway in 0..2 {
+                let kafka = &mut rig.connect(gateway).await?;
+                for topic in kafka.call(version, &creating(&["a", "b"])).await?.topics {
+                    leaders.extend(topic.partitions.iter().map(|it| it.leader_id));
+                }
+            }
+            assert_eq!(leaders.len(), expected);
+        }
+        Ok(())
+    })
+}

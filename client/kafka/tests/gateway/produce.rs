@@ -336,3 +336,24 @@ fn backlog_behind_a_quota_leaves_no_batch_with_an_unknown_outcome() -> Result<()
         Ok(())
     })
 }
+
+#[test]
+fn producer_goes_on_behind_a_refused_batch_after_a_long_pause() -> Result<()> {
+    simulate(async |rig| {
+        let topic = TopicSpec::new("t").config("record_bytes_max", "2000");
+        rig.client.create_topic(topic.partitions(1)).await?;
+        let kafka = &mut rig.connect(0).await?;
+        let large = request(&Batch::of([vec![0; 3000]]).stamped(7, 0, 1));
+        assert_eq!(
+            answers(kafka, &[numbered(7, 0, 0), large]).await?,
+            [Ok(0), Err(MessageTooLarge)]
+        );
+        sleep(Duration::from_secs(130)).await;
+        let twice = [2; 2].map(|it| numbered(7, 0, it));
+        assert_eq!(
+            answers(kafka, &twice).await?,
+            [Err(NotLeaderOrFollower), Ok(1)]
+        );
+        Ok(())
+    })
+}

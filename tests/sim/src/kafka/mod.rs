@@ -3,10 +3,12 @@
 //! | module | holds |
 //! | --- | --- |
 //! | `faults` | the gateways, and what happens to them and to the brokers |
+//! | `anonymous` | a producer without idempotence |
 //! | `member` | an eager or cooperative member of a group, which can be static |
 //! | `table` | a compacted topic: its writer, compactor, reader and checker |
 //! | `records`, `commits` | the checkers of the other topic and of its group |
 
+mod anonymous;
 mod commits;
 mod faults;
 mod member;
@@ -99,6 +101,8 @@ pub(crate) async fn run(world: &Arc<World>) -> Result<BTreeMap<String, u64>> {
                 run.produce(0, first),
                 run.produce_anew(0),
                 run.produce_anew(1),
+                anonymous::produce(&run, -1, 1),
+                anonymous::produce(&run, -2, one_of([0, 1])),
                 run.grow(),
                 table.write()
             )
@@ -211,11 +215,12 @@ impl Run {
     }
 
     async fn judge(&self) -> Result<()> {
-        let queries = [0, 1, 2].map(|it| (it, OffsetSpec::End));
-        let listed = insist(async || self.client.list_offsets(TOPIC, &queries).await).await;
-        for (partition, listed) in (0..).zip(listed) {
-            let end: i64 = listed.high_watermark.try_into()?;
-            until("the group commits everything", CATCH_UP, async || {
+        for partition in 0..3_i32 {
+            let query = [(partition.cast_unsigned(), OffsetSpec::End)];
+            let (start, end) = until("the group commits everything", CATCH_UP, async || {
+                // A record in doubt can still arrive.
+                let listed = self.client.list_offsets(TOPIC, &query).await?;
+                let end: i64 = listed[0].high_watermark.try_into()?;
                 let (offset, _) = self
                     .bootstrap
                     .coordinator(GROUP)
@@ -226,13 +231,13 @@ impl Run {
                     offset == end,
                     "partition {partition} is at {offset} of {end}"
                 );
-                Ok(Some(()))
+                Ok(Some((listed[0].log_start_offset, end)))
             })
             .await?;
             self.records.lock().judge(partition, end)?;
             self.count(
                 "partitions_with_deleted_records",
-                usize::from(partition > 0 && listed.log_start_offset > 0),
+                usize::from(partition > 0 && start > 0),
             );
         }
         Ok(())

@@ -1,8 +1,9 @@
 //! Checks that no acknowledged record is lost, doubled or reordered, and that the group skips none.
 //!
-//! Producers retry until each record is acknowledged, so the acknowledged records are exactly the log.
+//! Idempotent producers retry until each record is acknowledged, and the others never retry. So the log has exactly the acknowledged
+//! records, and at most once each record whose outcome is unknown.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, ensure};
 
@@ -15,6 +16,8 @@ pub(super) struct Records {
     /// By producer.
     last: BTreeMap<i64, Place>,
     acknowledged: BTreeMap<Place, String>,
+    /// Records with an unknown outcome, and their partitions.
+    in_doubt: BTreeSet<(i32, String)>,
     handled: BTreeMap<Place, String>,
 }
 
@@ -36,6 +39,10 @@ impl Records {
         Ok(())
     }
 
+    pub(super) fn doubt(&mut self, partition: i32, value: String) {
+        self.in_doubt.insert((partition, value));
+    }
+
     pub(super) fn handle(&mut self, place: Place, value: &str) -> Result<()> {
         let (partition, offset) = place;
         let follows =
@@ -51,10 +58,15 @@ impl Records {
 
     /// Once the group has committed the partition's `end`.
     pub(super) fn judge(&self, partition: i32, end: i64) -> Result<()> {
+        let mut in_doubt = self.in_doubt.clone();
         for place in (self.start(partition)..end).map(|it| (partition, it)) {
             let (wanted, found) = (self.acknowledged.get(&place), self.handled.get(&place));
+            let is_right = found.is_some_and(|found| match wanted {
+                Some(wanted) => wanted == found,
+                None => in_doubt.remove(&(partition, found.clone())),
+            });
             ensure!(
-                wanted.is_some() && wanted == found,
+                is_right,
                 "at {place:?}, {wanted:?} was acknowledged and {found:?} was read"
             );
         }
@@ -85,6 +97,21 @@ mod tests {
                 .iter()
                 .all(|&(at, it)| records.handle((0, at), it).is_ok())
             && records.judge(0, end).is_ok()
+    }
+
+    #[test]
+    fn record_in_doubt_is_stored_at_most_once_and_replaces_no_other() {
+        let passes = |log: &[&str]| {
+            let mut records = Records::default();
+            records.acknowledge(7, (0, 0), "a".to_owned()).unwrap();
+            records.doubt(0, "b".to_owned());
+            for (offset, value) in (0..).zip(log) {
+                records.handle((0, offset), value).unwrap();
+            }
+            records.judge(0, log.len().try_into().unwrap()).is_ok()
+        };
+        assert!(passes(&["a"]) && passes(&["a", "b"]));
+        assert!(!passes(&["a", "b", "b"]) && !passes(&["b"]) && !passes(&["a", "refused"]));
     }
 
     #[test]

@@ -30,7 +30,7 @@ use crate::error::ResponseError;
 /// would undo the reset that caused it. So such commits are refused until the next generation: for the members' session timeout,
 /// in which they learn of it, and from then on for their rebalance timeout. Both are brought within these bounds.
 const FENCE_MIN: Duration = Duration::from_secs(10);
-const FENCE_MAX: Duration = Duration::from_secs(300);
+pub(super) const FENCE_MAX: Duration = Duration::from_secs(300);
 
 pub(super) type Answer<T> = oneshot::Receiver<Outcome<T>>;
 type Waiter<T> = Option<oneshot::Sender<Outcome<T>>>;

@@ -2,6 +2,7 @@
 
 mod moves;
 mod offsets;
+mod resets;
 mod tools;
 
 use std::time::Duration;

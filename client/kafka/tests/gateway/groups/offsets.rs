@@ -61,7 +61,7 @@ fn member_goes_on_when_its_topic_grows_or_is_recreated() -> Result<()> {
         assert!(lags.iter().all(|it| it.waits_for.is_none()));
         assert_eq!(
             Vec::from_iter(lags.iter().map(|it| it.lag)),
-            [Some(5), None, Some(2)]
+            [Some(5), Some(10), Some(2)]
         );
 
         rig.client.delete_topic("t").await?;
@@ -70,6 +70,43 @@ fn member_goes_on_when_its_topic_grows_or_is_recreated() -> Result<()> {
         kafka.commit(&member.commit(0)).await?;
         assert_eq!(kafka.committed("g", "t", 0).await?.0, 0);
         member.beat(&mut kafka).await
+    })
+}
+
+#[test]
+fn subscribed_partitions_have_lag_before_their_first_commit() -> Result<()> {
+    setup().run(async |rig| {
+        let (mut kafka, groups) = (prepare(rig).await?, rig.client.groups());
+        let lags = async || {
+            let all = groups.lag("g").await?;
+            anyhow::Ok(Vec::from_iter(all.iter().map(|it| it.lag)))
+        };
+        let member = Member::join(&mut kafka, "g").await?;
+        let waited = Duration::from_secs(20);
+        sleep(waited).await;
+        assert_eq!(lags().await?, [Some(10); 2]);
+        for it in groups.lags(&["g"]).await?.remove(0)?.partitions {
+            assert!(
+                it.committed.is_none() && it.age > Some(waited / 2),
+                "{it:?}"
+            );
+        }
+        assert_eq!(kafka.committed("g", "t", 0).await?.0, -1);
+
+        rig.gateways[0].start().await?;
+        let mut kafka = rig.connect(0).await?;
+        member
+            .beat_until(&mut kafka, ResponseError::UnknownMemberId)
+            .await?;
+        let member = Member::join(&mut kafka, "g").await?;
+        kafka.commit(&member.commit(4)).await?;
+        rig.client.grow_topic("t", 3).await?;
+        kafka.produce("t", 2, &Batch::of(["x"; 3])).await?;
+        assert_eq!(lags().await?, [Some(6), Some(10), Some(3)]);
+        // A consumer that is no member may read partition 0 alone.
+        member.leave(&mut kafka).await?;
+        assert_eq!(lags().await?, [Some(6), None, None]);
+        Ok(())
     })
 }
 
