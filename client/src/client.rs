@@ -1,13 +1,15 @@
 //! [`Client`]: the connected handle that everything starts from; and [`shutdown_signal`].
 
 use std::fmt;
+use std::num::NonZero;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, LazyLock, Weak};
+use std::thread::available_parallelism;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::sleep_until;
 use tokio_util::sync::CancellationToken;
 
@@ -36,6 +38,8 @@ pub(crate) struct Shared {
     pub(crate) connections: Arc<Connections>,
     pub(crate) routing: Arc<Routing>,
     pub(crate) stats: Arc<Stats>,
+    /// No more threads compress than there are cores: each keeps a compressor and its output.
+    pub(crate) compressors: LazyLock<Semaphore>,
     /// Cancelled once [`Client::close`] has begun.
     pub(crate) closing: CancellationToken,
     /// The producers and consumers.
@@ -154,6 +158,9 @@ impl Client {
                 connections,
                 routing,
                 stats,
+                compressors: LazyLock::new(|| {
+                    Semaphore::new(available_parallelism().map_or(1, NonZero::get))
+                }),
                 closing: CancellationToken::new(),
                 handles: Mutex::default(),
                 stop,

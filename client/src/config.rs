@@ -183,6 +183,9 @@ pub struct ClientConfig {
     pub rack: Option<String>,
     /// The certificates for `qutes://`. Default none.
     pub tls: Tls,
+    /// Before the first connection, a denial or a TLS error fails producers and consumers at once, instead of at their deadline.
+    #[doc(hidden)]
+    pub fails_on_bad_credentials: bool,
     pub(crate) hooks: Hooks,
 }
 
@@ -204,6 +207,7 @@ impl ClientConfig {
             metadata_max_age: Duration::from_secs(5 * 60),
             rack: None,
             tls: Tls::default(),
+            fails_on_bad_credentials: false,
             hooks: Hooks::default(),
         })
     }
@@ -212,7 +216,8 @@ impl ClientConfig {
     ///
     /// # Errors
     /// [`crate::ErrorKind::Invalid`] for those that no call could succeed with.
-    pub(crate) fn checked(mut self) -> Result<Self> {
+    #[doc(hidden)]
+    pub fn checked(mut self) -> Result<Self> {
         // It is sent as a header.
         if self.client_name.contains(|c: char| c.is_ascii_control()) {
             return Err(Error::config(format!(

@@ -34,8 +34,8 @@ pub(crate) fn capped(limit: Duration) -> Duration {
     limit.min(LIMIT_MAX)
 }
 
-/// The time of day, in milliseconds since 1970. It stops and advances with tokio's clock: both clocks were read
-/// together once, so that a stopped clock always gives the same time. A simulated machine has its own clock.
+/// The time of day, in milliseconds since 1970. Once a test has stopped tokio's clock, it stops and advances with that:
+/// both clocks were read together once, so that a stopped clock always gives the same time. Otherwise it is the machine's.
 #[cfg(feature = "testing")]
 pub(crate) fn unix_ms() -> u64 {
     use std::sync::LazyLock;
@@ -52,7 +52,20 @@ pub(crate) fn unix_ms() -> u64 {
     let now = now().into_std();
     let time = time + now.saturating_duration_since(start) - start.saturating_duration_since(now);
     let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+    let pinned = u64::try_from(since.as_millis()).unwrap_or(u64::MAX);
+    // They differ only after a stop or a step, so most records do not pay for the question which it was.
+    match time::unix_ms() {
+        real if real != pinned && is_system_clock() => real,
+        _ => pinned,
+    }
+}
+
+/// Whether tokio's clock is that of the system, which it is until a test stops it.
+#[cfg(feature = "testing")]
+fn is_system_clock() -> bool {
+    let before = qute_env::time::monotonic();
+    let now = now().into_std();
+    (before..=qute_env::time::monotonic()).contains(&now)
 }
 
 /// A connection that is not encrypted.
@@ -103,6 +116,17 @@ impl Runtime {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn clock_is_the_systems_until_it_is_stopped() {
+        assert!(is_system_clock());
+        tokio::time::pause();
+        std::thread::sleep(Duration::from_millis(1));
+        assert!(!is_system_clock());
+        tokio::time::advance(Duration::from_secs(3600)).await;
+        tokio::time::resume();
+        assert!(!is_system_clock());
+    }
 
     #[tokio::test(start_paused = true)]
     async fn time_of_day_moves_with_a_stopped_clock() {

@@ -82,7 +82,11 @@ impl ClientConfig {
         Self::from_variables(std::env::vars_os())
     }
 
-    fn from_variables(variables: impl IntoIterator<Item = (OsString, OsString)>) -> Result<Self> {
+    /// As [`Self::from_env`], from these names and values.
+    #[doc(hidden)]
+    pub fn from_variables(
+        variables: impl IntoIterator<Item = (OsString, OsString)>,
+    ) -> Result<Self> {
         let mut config = Self::new(BOOTSTRAP_DEFAULT)?;
         for (name, value) in variables {
             let Some(name) = name.to_str() else { continue };

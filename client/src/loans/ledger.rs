@@ -93,6 +93,8 @@ pub(crate) struct Ledger {
     is_rejoining: bool,
     intake: Intake,
     slots: Option<usize>,
+    /// Slots that a run's late handlers occupy.
+    withheld: usize,
     run: Option<RunTerms>,
     skipped: BTreeSet<(PartitionId, Skip)>,
     /// Of the newest response.
@@ -147,6 +149,10 @@ impl Ledger {
         (self.run, self.news.for_worker) = (Some(terms), true);
     }
 
+    pub(crate) fn withhold(&mut self, slots: usize) {
+        (self.withheld, self.news.for_worker) = (slots, true);
+    }
+
     /// Whether a dropped record has had an attempt. A run reports its failures itself.
     pub(crate) fn counts_drops(&self) -> bool {
         self.run.is_none() && self.intake != Intake::Draining
@@ -197,7 +203,7 @@ impl Ledger {
     fn slots(&self) -> usize {
         match self.intake == Intake::Open && !self.is_rejoining {
             true => (self.slots.unwrap_or(SLOTS_DEFAULT) + self.surplus)
-                .saturating_sub(self.orphans.len())
+                .saturating_sub(self.orphans.len() + self.withheld)
                 .min(SLOTS_MAX),
             false => 0,
         }

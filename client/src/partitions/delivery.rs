@@ -300,6 +300,11 @@ impl Partitions {
         self.state.lock().has_lease()
     }
 
+    /// A run drops records on purpose when it ends or loses a partition, which is worth no warning.
+    pub(crate) fn expect_drops(&self) {
+        self.update(|state| state.has_dropped = true);
+    }
+
     /// Waits for a lease.
     ///
     /// # Cancel safety

@@ -353,7 +353,7 @@ impl Producer {
         }
         let compressed = match inner.config.compression {
             qute_proto::batch::Codec::None => None,
-            codec => compress(Arc::clone(&batch), codec).await,
+            codec => compress(Arc::clone(&inner.shared), Arc::clone(&batch), codec).await,
         };
         Ok((
             topic,

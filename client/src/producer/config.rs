@@ -233,7 +233,9 @@ impl ProducerConfig {
         self
     }
 
-    pub(crate) fn check(&self) -> Result<()> {
+    /// Refuses what [`crate::Client::producer`] would refuse.
+    #[doc(hidden)]
+    pub fn check(&self) -> Result<()> {
         if !(1..=5).contains(&self.in_flight_max) {
             return Err(Error::config("in_flight_max must be 1 to 5"));
         }

@@ -265,8 +265,15 @@ mod tests {
             panic!("{batch:?}");
         };
         assert!(body.size_bytes() > BYTES);
+        // Another client's permits do not matter: after a fork, nothing would return them.
+        let other = Client::lazy(client.config().clone()).unwrap();
+        other.shared.compressors.forget_permits(usize::MAX);
         // It happens on another thread, and this one goes on meanwhile.
-        let mut compressing = Box::pin(writer::compress(Arc::clone(body), Codec::Lz4));
+        let mut compressing = Box::pin(writer::compress(
+            client.shared,
+            Arc::clone(body),
+            Codec::Lz4,
+        ));
         assert!(futures::poll!(&mut compressing).is_pending());
         assert!(compressing.await.unwrap().size_bytes() < BYTES / 100);
     }

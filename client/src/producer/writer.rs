@@ -12,10 +12,8 @@
 //! A leader is left for another only on a newer epoch; otherwise the writer backs off, asks for new metadata and goes
 //! to whoever is known then.
 
-use std::num::NonZero;
 use std::ops::RangeInclusive;
-use std::sync::{Arc, LazyLock};
-use std::thread::available_parallelism;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -24,7 +22,7 @@ use qute_env::task::spawn_blocking;
 use qute_proto::batch::{Codec, ProducerStamp, UnsealedBatch};
 use qute_proto::ids::ProducerId;
 use qute_proto::v1::{self, ErrorCode};
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
@@ -208,7 +206,8 @@ impl PartitionWriter {
             };
             match &batch.body {
                 Body::Unsealed(body) if self.codec != Codec::None => {
-                    let compressed = compress(Arc::clone(body), self.codec);
+                    let compressed =
+                        compress(Arc::clone(&self.shared), Arc::clone(body), self.codec);
                     self.compressing = Some((batch, Box::pin(compressed)));
                 }
                 _ => self.admit(batch),
@@ -732,17 +731,18 @@ async fn finished(compressing: &mut Option<Compressing>) -> Option<UnsealedBatch
 }
 
 /// Returns nothing if compression fails or does not make the batch smaller.
-pub(super) async fn compress(batch: Arc<UnsealedBatch>, codec: Codec) -> Option<UnsealedBatch> {
-    /// No more threads than cores: each keeps a compressor and its output.
-    static THREADS: LazyLock<Semaphore> =
-        LazyLock::new(|| Semaphore::new(available_parallelism().map_or(1, NonZero::get)));
+pub(super) async fn compress(
+    shared: Arc<Shared>,
+    batch: Arc<UnsealedBatch>,
+    codec: Codec,
+) -> Option<UnsealedBatch> {
     if batch.size_bytes() <= COMPRESSED_INLINE_BYTES.get() {
         return batch.compressed(codec).ok()?;
     }
-    // Simulated processes share statics, and a frozen one would keep its permit.
+    // A simulation must not depend on the number of cores.
     let _permit = match qute_env::simulation::is_active() {
         true => None,
-        false => Some(THREADS.acquire().await.ok()?),
+        false => Some(shared.compressors.acquire().await.ok()?),
     };
     let compressed = spawn_blocking(move || batch.compressed(codec).ok()?);
     compressed.await.ok()?

@@ -414,12 +414,30 @@ impl Routing {
             let index = self.view.load().cluster_index;
             self.fetch(topics, false, index).await
         };
-        let _ = timeout_at(deadline, self.looking_up.run(look_up)).await;
+        let looked_up = timeout_at(deadline, self.looking_up.run(look_up)).await;
         question.is_answered = true;
         if let Some(topic) = self.known_topic(name) {
             return Ok(topic);
         }
-        self.topic_by_controller(name, deadline).await
+        // A client that has never reached its cluster knows no leader to ask, so only this failure has the cause.
+        let is_unconnected = || self.view.load().cluster_id.is_none();
+        let failure = looked_up.ok().and_then(Result::err);
+        let failure = match failure.filter(|_| is_unconnected()) {
+            Some(error)
+                if self.config.fails_on_bad_credentials
+                    && (error.is_denial() || error.exact() == Code::Tls) =>
+            {
+                return Err(error);
+            }
+            failure => failure,
+        };
+        match (self.topic_by_controller(name, deadline).await, failure) {
+            (Err(error), Some(failure)) if error.exact() == Code::Timeout && is_unconnected() => {
+                let message = format!("connecting took too long: {}", failure.message());
+                Err(Error::new(Code::Timeout, message).with_endpoints(failure.endpoints().to_vec()))
+            }
+            (found, _) => found,
+        }
     }
 
     /// The topic by the word of the leader of `__cluster`: what is known here may be an older incarnation.

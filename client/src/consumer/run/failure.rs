@@ -114,12 +114,17 @@ impl Run {
                 offset = delivery.offset, attempts, %error, "a record becomes a dead letter"
             );
         }
-        *step = Step::DeadLetter(Box::new(Letter {
+        let letter = Letter {
             record: to.topic.record(delivery, &error, attempts),
             producer: to.producer.clone(),
-        }));
+        };
+        *step = Step::DeadLetter(Box::new(letter.clone()));
         job.attempts.backoff = None;
-        self.schedule.retry(job, now);
+        match self.policy.late_handlers {
+            // They may occupy all slots.
+            Some(_) => self.write_letter(job, letter),
+            None => self.schedule.retry(job, now),
+        }
     }
 
     /// The job's dead letter is not stored.

@@ -224,6 +224,7 @@ impl Run {
             };
             loans.with(|it| it.lend_to_run(terms));
         }
+        consumer.partitions.expect_drops();
         let store = |received: &mut OpenRecord| received.delivery.store();
         Self {
             consumer,
@@ -253,7 +254,11 @@ impl Run {
             opened = async { self.open_dead_letters().await?; self.open_outlet().await } => opened?,
         }
         self.take_collected();
+        let mut late = self.policy.late_handlers.as_ref().map(|it| it.0.clone());
         while self.is_running() {
+            if let Some(late) = &mut late {
+                self.withhold_slots(*late.borrow_and_update());
+            }
             self.start();
             if !self.is_running() {
                 break;
@@ -269,6 +274,7 @@ impl Run {
                 Some(done) = self.tasks.join_next() => self.finish_all(done),
                 Some(()) = OptionFuture::from(self.sink.outlet_mut().map(Outlet::changed)) => {}
                 () = until(next_at), if next_at.is_some() => {}
+                Some(Ok(())) = OptionFuture::from(late.as_mut().map(|it| it.changed())) => {}
                 () = partitions.leased(), if !partitions.has_lease() => {}
                 event = poll_fn(|cx| stream.poll_event(cx, wanted, may_end)) => match event {
                     Some(event) => {
@@ -290,6 +296,15 @@ impl Run {
             Phase::Failing(failure) => Err(failure),
             Phase::Stopping(end) => left.map(|()| RunReport { end, ..self.report }),
             Phase::Running => left.map(|()| self.report),
+        }
+    }
+
+    /// Neither starts nor borrows records for the slots of late handlers.
+    fn withhold_slots(&mut self, slots: usize) {
+        if std::mem::replace(&mut self.schedule.withheld, slots) != slots
+            && let Some(loans) = self.consumer.stream.source.loans()
+        {
+            loans.with(|it| it.withhold(slots));
         }
     }
 

@@ -1,8 +1,10 @@
 //! How handlers are called, and what follows a failure. Pure.
 
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::schedule::Attempts;
@@ -25,6 +27,7 @@ pub struct RunPolicy {
     pub(super) dead_letters: Option<Arc<str>>,
     pub(super) crashes_max: u32,
     pub(super) cancels_when_lost: bool,
+    pub(super) late_handlers: Option<Arc<AssertUnwindSafe<watch::Receiver<usize>>>>,
 }
 
 /// Which records are handled one after the other.
@@ -84,6 +87,7 @@ impl Default for RunPolicy {
             attempts_max: u32::MAX,
             keeps_going: false,
             cancels_when_lost: false,
+            late_handlers: None,
         }
     }
 }
@@ -185,6 +189,26 @@ impl RunPolicy {
     pub fn cancel_when_lost(mut self, cancels: bool) -> Self {
         self.cancels_when_lost = cancels;
         self
+    }
+
+    /// For handlers that go on after their future is dropped, as threads do: so many of them still occupy a slot.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn late_handlers(mut self, count: watch::Receiver<usize>) -> Self {
+        // The wrapper keeps the policy unwind-safe.
+        self.late_handlers = Some(Arc::new(AssertUnwindSafe(count)));
+        self
+    }
+
+    /// Returns the concurrency, the attempt timeout and the stop timeout.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn limits(&self) -> (usize, Duration, Duration) {
+        (
+            self.concurrency,
+            env::capped(self.attempt_timeout),
+            env::capped(self.stop_timeout),
+        )
     }
 
     /// The attempts of a queue's record, which may all have been at other workers.

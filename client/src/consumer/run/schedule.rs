@@ -131,6 +131,8 @@ pub(super) struct Schedule<T> {
     /// Jobs that wait for their next attempt.
     delayed: BTreeMap<(Instant, u64), Job<T>>,
     running: usize,
+    /// Slots that late handlers occupy.
+    pub(super) withheld: usize,
     running_retries: usize,
     share: RetryShare,
     last_number: u64,
@@ -152,6 +154,7 @@ impl<T> Schedule<T> {
             ready_since: None,
             delayed: BTreeMap::new(),
             running: 0,
+            withheld: 0,
             running_retries: 0,
             share: RetryShare::default(),
             last_number: 0,
@@ -164,7 +167,10 @@ impl<T> Schedule<T> {
     /// How many more records could start now, or should be ready beside retries.
     pub(super) fn wanted(&self) -> usize {
         let jobs = match self.running_retries + self.delayed.len() {
-            0 => self.limits.jobs.saturating_sub(self.running),
+            0 => self
+                .limits
+                .jobs
+                .saturating_sub(self.running + self.withheld),
             _ => self.limits.jobs.saturating_mul(JOBS_AHEAD),
         };
         let records = jobs.saturating_mul(self.limits.records);
@@ -240,7 +246,7 @@ impl<T> Schedule<T> {
 
     /// The next job to start, if there is one.
     pub(super) fn next(&mut self, now: Instant) -> Option<Job<T>> {
-        if self.running >= self.limits.jobs {
+        if self.running + self.withheld >= self.limits.jobs {
             return None;
         }
         let first = self.delayed.first_key_value();
@@ -272,7 +278,7 @@ impl<T> Schedule<T> {
 
     /// When [`Self::next`] has a job, unless something changes before.
     pub(super) fn next_at(&self, now: Instant) -> Option<Instant> {
-        if self.running >= self.limits.jobs {
+        if self.running + self.withheld >= self.limits.jobs {
             return None;
         }
         let delayed = self.delayed.first_key_value().map(|((at, _), _)| *at);

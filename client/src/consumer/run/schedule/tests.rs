@@ -212,3 +212,17 @@ fn partition_with_too_many_waiting_records_pauses_until_half_are_gone() {
     assert!(schedule.is_empty());
     assert!(schedule.crowds.is_empty());
 }
+
+#[test]
+fn withheld_slots_take_no_records() {
+    let (mut schedule, now) = (schedule(2, 1, Duration::ZERO), Instant::now());
+    schedule.withheld = 1;
+    assert_eq!(schedule.wanted(), 1);
+    for number in 0..2 {
+        schedule.push(PARTITION, None, (None, number), false, now);
+    }
+    assert_eq!(numbers(&schedule.next(now).unwrap()), [0]);
+    assert!(schedule.next_at(now).is_none() && schedule.next(now).is_none());
+    schedule.withheld = 0;
+    assert_eq!(numbers(&schedule.next(now).unwrap()), [1]);
+}

@@ -1,0 +1,126 @@
+"""Measures the Python package in turn with Celery, RQ and confluent-kafka, and prints the tables of docs/BENCH.md."""
+
+import argparse
+import json
+import shutil
+import sys
+import tempfile
+import uuid
+from collections.abc import Callable, Sequence
+from functools import partial
+from pathlib import Path
+from statistics import median
+from typing import TypeVar
+
+from cluster import TARGET, Cluster
+from jobs import CASES, Case, Servers
+from load import BATCH_RECORDS, PARTITIONS
+
+Who = TypeVar("Who")
+Figures = TypeVar("Figures")
+
+CLIENTS = {"blocking": "with_qute.py", "asyncio": "with_asyncio.py", "confluent-kafka": "with_confluent.py"}
+VERBS = {
+    "enqueue": "writing",
+    "records": "reading by record",
+    "batches": f"reading in batches of {BATCH_RECORDS}",
+    "send": "writing, and waiting for each record",
+}
+STREAM = ["enqueue", "records", "batches"]
+# With the bytes of a value, and the number of records.
+LOADS = [("100 B", STREAM, 100, 1_000_000), ("1 KiB", STREAM, 1024, 300_000), ("100 B", ["send"], 100, 1000)]
+
+
+def row(*cells: object) -> None:
+    print("|", " | ".join(map(str, cells)), "|", flush=True)
+
+
+def head(*cells: object) -> None:
+    row(*cells)
+    row(*["---"] * len(cells))
+
+
+def in_turn(rounds: int, order: Sequence[Who], measure: Callable[[Who], Figures]) -> list[dict[Who, Figures]]:
+    return [{it: measure(it) for it in (order[::-1] if number % 2 else order)} for number in range(rounds)]
+
+
+def run_loads(
+    cluster: Cluster, options: argparse.Namespace, verbs: list[str], value_bytes: int, count: int, client: str
+) -> dict[str, dict[str, float]]:
+    """Each verb gets a new process, and the readers read what the first one has written."""
+    topic, count = uuid.uuid4().hex, max(1, round(count * options.scale))
+    address = cluster.bootstrap if client == "confluent-kafka" else cluster.seeds[0]
+    program = str(Path(__file__).with_name(CLIENTS[client]))
+    cluster.qute(f"topic create {topic} --partitions {PARTITIONS}")
+    figures = {}
+    for verb in verbs:
+        command = [sys.executable, program, verb, address, topic, str(count), str(value_bytes), *options.X]
+        figures[verb] = json.loads(cluster.start("load", command).finish()[0])
+    assert sum(it["high_watermark"] for it in cluster.partitions(topic)) == PARTITIONS + count
+    cluster.qute(f"topic delete {topic}")
+    print(client, value_bytes, *(f"{it} {figures[it]['records_per_s']:.0f}" for it in verbs), file=sys.stderr)
+    return figures
+
+
+def jobs(cluster: Cluster, options: argparse.Namespace) -> None:
+    servers = Servers(cluster)
+
+    def measure(case: Case) -> float:
+        # No worker may prefetch the whole backlog.
+        count = max(75 * options.workers, round(case.jobs * options.scale))
+        rate = servers.jobs_per_s(case, uuid.uuid4().hex, count, options.workers)
+        print(case.title, round(rate), file=sys.stderr)
+        return rate
+
+    rounds = in_turn(options.rounds, CASES, measure)
+    head(f"{options.workers} worker processes", "jobs a second", "Qute's ratio to it", "with `concurrency=1`")
+    for case in CASES:
+        ratios = [f"{median(it[ours] / it[case] for it in rounds):.1f}" for ours in CASES[:2]]
+        row(case.title, f"{median(it[case] for it in rounds):,.0f}", *(["", ""] if case.system == "Qute" else ratios))
+
+
+def records(cluster: Cluster, options: argparse.Namespace) -> None:
+    rows = []
+    for size, verbs, value_bytes, count in LOADS:
+        rounds = in_turn(options.rounds, list(CLIENTS), partial(run_loads, cluster, options, verbs, value_bytes, count))
+        for verb in verbs:
+            rates = [{client: it[client][verb]["records_per_s"] for client in CLIENTS} for it in rounds]
+            medians = [f"{median(it[client] for it in rates):,.0f}" for client in CLIENTS]
+            ratio = median(it["blocking"] / it["confluent-kafka"] for it in rates)
+            rows.append([f"{size}, {VERBS[verb]}", *medians, f"{ratio:.2f}"])
+    head("records a second", *CLIENTS, "blocking to confluent-kafka")
+    for cells in rows:
+        row(*cells)
+
+
+def memory(cluster: Cluster, options: argparse.Namespace) -> None:
+    runs = {it: run_loads(cluster, options, STREAM, 100, it, "blocking") for it in (1_000_000, 10_000_000)}
+    head("records of 100 B", *(VERBS[it] for it in STREAM))
+    for count, figures in runs.items():
+        row(f"{count * options.scale:,.0f}", *(f"{figures[it]['peak_mb']:.0f} MB" for it in STREAM))
+
+
+def main() -> None:
+    parts = {"jobs": jobs, "records": records, "memory": memory}
+    parser = argparse.ArgumentParser(
+        "bench/python/run", description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter
+    )
+    parser.add_argument("--parts", nargs="+", choices=parts, default=list(parts), help="what to measure")
+    parser.add_argument("--rounds", type=int, default=3, help="turns of each system; memory is measured once")
+    parser.add_argument("--workers", type=int, default=2, help="processes that run jobs")
+    parser.add_argument("--scale", type=float, default=1, help="factor for the numbers of jobs and records")
+    parser.add_argument("-X", action="append", default=[], metavar="NAME=VALUE", help="a property of librdkafka")
+    options = parser.parse_args()
+    if min(options.rounds, options.workers, options.scale) <= 0:
+        parser.error("--rounds, --workers and --scale must be positive")
+    if "jobs" in options.parts and not shutil.which("redis-server"):
+        parser.error("the part `jobs` needs redis-server")
+    for part in options.parts:
+        gateways = 1 if part == "records" else 0
+        with tempfile.TemporaryDirectory(dir=TARGET) as directory, Cluster(Path(directory), 1, gateways) as cluster:
+            parts[part](cluster, options)
+        print()
+
+
+if __name__ == "__main__":
+    main()

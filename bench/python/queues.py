@@ -1,0 +1,62 @@
+"""The job queues that are compared. As a program it is a worker: `queues.py SYSTEM ADDRESS NAME SETTING..`."""
+
+import os
+import sys
+from pathlib import Path
+
+import celery
+import qute_client
+import redis
+import rq
+
+import empty_job
+
+
+class Qute:
+    def __init__(self, address: str, name: str) -> None:
+        self._client, self._name = qute_client.Client(address), name
+
+    def fill(self, jobs: int) -> None:
+        with self._client as client:
+            client.create_topic(self._name, partitions=1)
+            for number in range(jobs):
+                client.enqueue(self._name, json=[number])
+
+    def work(self, *settings: str) -> None:
+        jobs = self._client.consumer(self._name, queue=self._name)
+        jobs.run(lambda job: empty_job.run(*job.json()), concurrency=int(settings[0]) if settings else None)
+
+
+class Celery:
+    def __init__(self, address: str, name: str) -> None:
+        self._app = celery.Celery(broker=address)
+        self._app.conf.update(task_default_queue=name, task_ignore_result=True, worker_enable_remote_control=False)
+        self._task = self._app.task(empty_job.run, shared=False)
+
+    def fill(self, jobs: int) -> None:
+        with self._app, self._app.producer_or_acquire() as producer:
+            for number in range(jobs):
+                self._task.apply_async([number], producer=producer)
+
+    def work(self, *settings: str) -> None:
+        quiet = ["--loglevel=WARNING", "--without-gossip", "--without-mingle", "--without-heartbeat"]
+        self._app.worker_main(["worker", f"--hostname={os.getpid()}@localhost", *quiet, *settings])
+
+
+class RQ:
+    def __init__(self, address: str, name: str) -> None:
+        self._queue = rq.Queue(name, connection=redis.Redis.from_url(address))
+
+    def fill(self, jobs: int) -> None:
+        self._queue.enqueue_many([rq.Queue.prepare_data(empty_job.run, [it], result_ttl=0) for it in range(jobs)])
+
+    def work(self, *settings: str) -> None:
+        getattr(rq, settings[0])([self._queue], connection=self._queue.connection).work(logging_level="WARNING")
+
+
+SYSTEMS: dict[str, type[Qute | Celery | RQ]] = {"Qute": Qute, "Celery": Celery, "RQ": RQ}
+
+if __name__ == "__main__":
+    system, address, name, *settings = sys.argv[1:]
+    empty_job.times = empty_job.Times(Path(name).resolve())
+    SYSTEMS[system](address, name).work(*settings)

@@ -1,0 +1,79 @@
+"""At the exit, clients deliver their records, commit, and leave their groups. What fails is logged."""
+
+import atexit
+import gc
+import multiprocessing
+import multiprocessing.util
+import sys
+import threading
+import time
+
+from . import _native
+from ._errors import QuteError
+from ._log import forwarder
+from ._wait import finish
+
+# Above that of multiprocessing's queues, which a log handler may need.
+EXIT_PRIORITY = 20
+COLLECTION_TIMEOUT_S = 2.0
+
+
+def register() -> None:
+    atexit.register(_shut_down)
+    # The children of multiprocessing skip `atexit`, and forget inherited finalizers.
+    _register_finalizer()
+    multiprocessing.util.register_after_fork(_native, lambda _: _register_finalizer())
+
+
+def _shut_down() -> None:
+    _silence_daemon_threads()
+    if call := _native.shut_down():
+        finish(call)
+        forwarder.close()
+        if sys.version_info < (3, 12):
+            _stop_collector()
+
+
+def _stop_collector() -> None:
+    """It runs destructors inside native calls, where the end of a daemon thread would abort the process."""
+    gc.set_threshold(0)
+    before, deadline = gc.get_stats(), time.monotonic() + COLLECTION_TIMEOUT_S
+    gc.collect(0)  # It does nothing while another thread collects.
+    while gc.get_stats() == before and time.monotonic() < deadline:
+        time.sleep(0.001)
+
+
+def _silence_daemon_threads() -> None:
+    """Their calls are about to fail, and a thread that prints a traceback during the exit can abort the process."""
+    previous = threading.excepthook
+
+    def hook(failure: threading.ExceptHookArgs) -> None:
+        if not isinstance(failure.exc_value, QuteError):
+            previous(failure)
+
+    threading.excepthook = hook
+
+
+def _register_finalizer() -> None:
+    multiprocessing.util.Finalize(None, _shut_down_child, exitpriority=EXIT_PRIORITY)
+
+
+def _shut_down_child() -> None:
+    if multiprocessing.parent_process() is None:
+        return
+    # Finalizers run before the process waits for its threads, which may still use a client.
+    if _other_threads():
+        threading.Thread(target=_shut_down_last, name="qute-exit", daemon=False).start()
+    else:
+        _shut_down()
+
+
+def _shut_down_last() -> None:
+    while threads := _other_threads():
+        threads[0].join()
+    _shut_down()
+
+
+def _other_threads() -> list[threading.Thread]:
+    own = threading.main_thread(), threading.current_thread()
+    return [it for it in threading.enumerate() if not it.daemon and it.is_alive() and it not in own]

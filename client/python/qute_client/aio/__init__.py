@@ -1,0 +1,13 @@
+"""The client for asyncio. Records, results and exceptions are those of `qute_client`.
+
+Example:
+    async with qute_client.aio.Client() as client:
+        await client.send("orders", "melon")
+        async for record in client.consumer("orders", group="billing"):
+            record.ack()
+"""
+
+from ._client import Client
+from ._consumer import Consumer
+
+__all__ = ["Client", "Consumer"]

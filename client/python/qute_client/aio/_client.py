@@ -1,0 +1,161 @@
+"""The asyncio client."""
+
+from __future__ import annotations
+
+from asyncio import current_task
+from collections.abc import Iterable, Mapping
+from datetime import datetime
+from time import monotonic
+from typing import TYPE_CHECKING
+
+from .._arguments import Data, Duration, Headers, count, seconds
+from .._base import BaseClient, preserving
+from .._native import check_topic
+from .._outgoing import UNSET, NewRecord, extras, json_value
+from .._results import Topic, Written, topic_of
+from .._settings import topic_config
+from ._consumer import Consumer
+from ._wait import TimeSliced, finish
+
+if TYPE_CHECKING:
+    from typing_extensions import Self
+
+
+class Client(BaseClient[Consumer], TimeSliced):
+    """A client of one cluster, which all tasks, loops and threads can share.
+
+    It connects at its first use, and again in a forked child, so it can be a global. `async with` closes it.
+    """
+
+    _consumer_class = Consumer
+
+    async def send(
+        self,
+        topic: str,
+        value: Data | None = None,
+        *,
+        json: object = UNSET,
+        key: Data | None = None,
+        headers: Headers | None = None,
+        partition: int | None = None,
+        timestamp: datetime | None = None,
+        delay: Duration | None = None,
+        deliver_at: datetime | None = None,
+    ) -> Written:
+        """Write a record, and wait until a majority of its replicas has it on disk.
+
+        Retries never store it twice. A cancelled call may still store it.
+
+        Args:
+            topic: The name of the topic.
+            value: Bytes or text.
+            json: An object to encode as the value.
+            key: Records with the same key keep their order.
+            headers: A mapping, or pairs of a name and a value.
+            partition: By default that of the key, or the least loaded one.
+            timestamp: An aware datetime. Default now.
+            delay: Queues do not deliver the record for so long. Other consumers get it at once.
+            deliver_at: The same, until an aware datetime.
+
+        Raises:
+            NotWritten: The record is not stored.
+            MaybeWritten: It may be stored.
+        """
+        if json is not UNSET:
+            value = json_value(value, json)
+        call = self._native.send(topic, value, key, extras(headers, partition, timestamp, delay, deliver_at))
+        return Written(*await finish(call))
+
+    async def enqueue(
+        self,
+        topic: str,
+        value: Data | None = None,
+        *,
+        json: object = UNSET,
+        key: Data | None = None,
+        headers: Headers | None = None,
+        partition: int | None = None,
+        timestamp: datetime | None = None,
+        delay: Duration | None = None,
+        deliver_at: datetime | None = None,
+    ) -> None:
+        """Write a record as `send` does, but wait only for buffer space and for the first lookup of the topic.
+
+        A record that is not accepted raises `NotWritten`. Later failures are logged, and raised by `flush` or `close`.
+        """
+        if json is not UNSET:
+            value = json_value(value, json)
+        if (caller := self._callers.of_task(current_task())).since is None:
+            caller.begin(self._native)
+        rest = None
+        if not (headers is None and partition is None and timestamp is None and delay is None and deliver_at is None):
+            rest = extras(headers, partition, timestamp, delay, deliver_at)
+        if call := self._native.enqueue(topic, value, key, rest):
+            await finish(call)
+        elif monotonic() > self._slice_end:
+            await self._yield()
+
+    async def flush(self) -> None:
+        """Wait for all enqueued records, and raise `Undelivered` if some have failed.
+
+        If it returns, the caller's records are stored. A failure can also be that of another thread or task.
+        """
+        with self._callers.of_task(current_task()).flushing(self._native) as call:
+            if call:
+                await finish(call)
+
+    async def append_at(self, topic: str, partition: int, offset: int, records: Iterable[NewRecord | Data]) -> int:
+        """Store all records from exactly this offset on, or none, and return the offset after them.
+
+        Raises:
+            Conflict: The partition ends elsewhere.
+            NotWritten: The records are not stored.
+            MaybeWritten: They may be stored.
+        """
+        return await finish(self._append_at(topic, partition, offset, records))
+
+    async def create_topic(
+        self,
+        name: str,
+        *,
+        partitions: int | None = None,
+        replicas: int | None = None,
+        config: Mapping[str, str | int] | None = None,
+        exist_ok: bool = False,
+    ) -> Topic:
+        """Create a topic. An existing one raises `Exists`, or with `exist_ok` is returned as it is."""
+        return topic_of(await finish(self._create_topic(name, partitions, replicas, config, exist_ok)))
+
+    async def describe_topic(self, name: str) -> Topic:
+        """Return a topic's settings, leaders and offsets, or raise `NotFound`."""
+        return topic_of(await finish(self._native.describe_topic(check_topic("name", name))))
+
+    async def list_topics(self) -> list[Topic]:
+        """Return all topics except the internal ones."""
+        return [topic_of(it) for it in await finish(self._native.list_topics())]
+
+    async def alter_topic(self, name: str, config: Mapping[str, str | int | None]) -> Topic:
+        """Change these settings of a topic. None resets one to its default."""
+        return topic_of(await finish(self._native.alter_topic(check_topic("name", name), topic_config(config))))
+
+    async def grow_topic(self, name: str, partitions: int) -> Topic:
+        """Raise the number of partitions to this total. The records of each key keep their order."""
+        return topic_of(
+            await finish(self._native.grow_topic(check_topic("name", name), count("partitions", partitions)))
+        )
+
+    async def delete_topic(self, name: str) -> None:
+        """Delete a topic with all its records, or raise `NotFound`."""
+        await finish(self._native.delete_topic(check_topic("name", name)))
+
+    async def close(self, timeout: Duration = 10) -> None:
+        """Deliver what is enqueued, or raise `Undelivered`, and close all consumers. Later calls raise `Closed`."""
+        if call := self._native.close(seconds("timeout", timeout)):
+            await finish(call)
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, traceback: object) -> None:
+        with preserving(error):
+            await self.close()

@@ -1,0 +1,76 @@
+"""Callers that share a client keep their order, and each hears of its failures."""
+
+import asyncio
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from apis import stored, texts
+from qute_client import Client, NotWritten, Undelivered, aio
+
+
+@pytest.mark.parametrize("size", [1, 20_000], ids=["lookup", "full buffer"])
+def test_concurrent_sends_keep_the_order_of_a_key(cluster, topic, size):
+    async def main():
+        async with aio.Client(cluster.bootstrap, buffer_bytes=8 << 20) as client:
+            return await asyncio.gather(*(client.send(topic, bytes(size), key="k") for _ in range(1000)))
+
+    assert [it.offset for it in asyncio.run(main())] == list(range(1000))
+
+
+def test_waiting_sends_do_not_time_out_one_after_another(nowhere):
+    async def main():
+        async with aio.Client(nowhere, delivery_timeout=0.5) as client:
+            return await asyncio.gather(*(client.send("jobs", key="k") for _ in range(1000)), return_exceptions=True)
+
+    assert {type(it) for it in asyncio.run(main())} == {NotWritten}
+
+
+def test_another_threads_flush_hides_no_failure(qute_cluster):
+    client = qute_cluster.client(create_topics=1, delivery_timeout=1)
+    qute_cluster.lose_answers(10**6, stored=False)
+    client.enqueue("jobs", "lost")
+    with ThreadPoolExecutor(1) as pool:
+        assert isinstance(pool.submit(client.flush).exception(), Undelivered)
+    with pytest.raises(Undelivered):
+        client.flush()
+    client.flush()
+
+
+def test_another_tasks_flush_hides_no_failure(qute_cluster):
+    async def main():
+        client = aio.Client(create_topics=1, delivery_timeout=1)
+        await client.enqueue("jobs", "lost")
+        for flush in asyncio.create_task(client.flush()), client.flush():
+            with pytest.raises(Undelivered):
+                await flush
+        await client.flush()
+
+    qute_cluster.lose_answers(10**6, stored=False)
+    asyncio.run(main())
+
+
+def test_a_late_thread_holds_up_its_key(client, topic):
+    done = []
+
+    def handle(record):
+        if (record.text(), record.attempt) == ("old", 1):
+            time.sleep(1)
+        done.append(record.text())
+
+    for value in "old", "new":
+        client.send(topic, value, key="k")
+    client.consumer(topic, group=topic, until="end").run(handle, attempt_timeout=0.3, backoff=(0, 0))
+    assert done == ["old", "old", "new"]
+
+
+def test_closing_the_client_fails_no_job(cluster, client, topic, dead_letters):
+    def handle(job):
+        worker.close()
+        worker.send(topic, "result")
+
+    client.send(topic, "job")
+    worker = Client(cluster.bootstrap)
+    report = worker.consumer(topic, queue=topic).run(handle, attempts_max=1, dead_letters=dead_letters)
+    assert (report.failed_attempts, texts(stored(client, dead_letters))) == (0, [])

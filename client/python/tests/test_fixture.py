@@ -1,0 +1,89 @@
+"""The cluster in memory, and the fixture `qute_cluster`."""
+
+import pytest
+
+import qute_client.aio
+from apis import stored, texts
+from cluster import DEADLINE_S
+
+
+def test_a_users_tests_get_new_clusters_and_never_the_real_one(pytester, monkeypatch, cluster, client, topic):
+    monkeypatch.setenv("QUTE_BOOTSTRAP", cluster.bootstrap)
+    pytester.makepyfile(f"""
+        import asyncio, pytest, qute_client, qute_client.aio
+
+        blocking, awaited = qute_client.Client(), qute_client.aio.Client()
+
+        def test_before():
+            blocking.send("{topic}", "before")
+
+        @pytest.mark.parametrize("value", ["first", "second"])
+        def test_in_memory(qute_cluster, value):
+            qute_cluster.create_topic("{topic}")
+            blocking.send("{topic}", value)
+            asyncio.run(awaited.send("{topic}", value))
+            qute_client.Client().send("{topic}", value)
+            assert [it.text() for it in qute_cluster.records("{topic}")] == [value] * 3
+            blocking.enqueue("{topic}", "never flushed")
+
+        def test_after():
+            blocking.send("{topic}", "after")
+    """)
+    pytester.runpytest_subprocess("-W", "error", timeout=DEADLINE_S).assert_outcomes(passed=4)
+    assert texts(stored(client, topic)) == ["before", "after"]
+
+
+def test_the_credentials_of_the_environment_are_not_needed(monkeypatch, nowhere, request):
+    monkeypatch.setenv("QUTE_BOOTSTRAP", f"qutes://{nowhere}")
+    monkeypatch.setenv("QUTE_CLIENT_CA", "missing.pem")
+    monkeypatch.setenv("QUTE_CLIENT_TOKEN_FILE", "missing.token")
+    request.getfixturevalue("qute_cluster").create_topic("jobs")
+    assert qute_client.Client().send("jobs").offset == 0
+
+
+@pytest.mark.parametrize("kind", ["group", "queue"])
+def test_drain_waits_for_retries_and_dead_letters(qute_cluster, kind):
+    def handle(job):
+        if job.attempt < job.json():
+            raise OSError
+
+    client = qute_cluster.client(create_topics=2)
+    qute_cluster.create_topic("dead")
+    for attempts in 1, 2, 3:
+        client.send("jobs", json=attempts)
+    for expected in (2, 1), (0, 0):
+        report = qute_cluster.drain(client.consumer("jobs", **{kind: "w"}), handle, attempts_max=2, dead_letters="dead")
+        assert (report.handled, report.dead_lettered) == expected
+    assert texts(qute_cluster.records("dead")) == ["3"]
+
+
+def test_drain_runs_async_handlers(qute_cluster):
+    async def handle(job):
+        await client.send("results", job.value)
+
+    client = qute_client.aio.Client(create_topics=1)
+    qute_cluster.client(create_topics=1).send("jobs", "x")
+    assert qute_cluster.drain(client.consumer("jobs", queue="w"), handle).handled == 1
+    assert texts(qute_cluster.records("results")) == ["x"]
+
+
+def test_waits_for_an_unfinished_job_time_out(qute_cluster):
+    client = qute_cluster.client(create_topics=1)
+    client.send("jobs", delay=3600)
+    with pytest.raises(qute_client.Timeout):
+        qute_cluster.drain(client.consumer("jobs", queue="w"), id, timeout=0.2)
+    with pytest.raises(qute_client.Timeout):
+        qute_cluster.wait_until_read("w", timeout=0.1)
+
+
+def test_a_lost_answer_repeats_nothing_and_a_crash_repeats_the_job(qute_cluster):
+    client = qute_cluster.client(create_topics=1)
+    qute_cluster.lose_answers(1, stored=True)
+    client.send("jobs", "once")
+    assert texts(qute_cluster.records("jobs")) == ["once"]
+    with client.consumer("jobs", queue="w") as jobs:
+        lost = next(jobs)
+        qute_cluster.expire_members("w")
+        again = next(jobs)
+        assert again.offset == lost.offset and again.ack()
+        qute_cluster.wait_until_read("w")

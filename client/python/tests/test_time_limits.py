@@ -1,0 +1,143 @@
+"""Handlers that take too long, or end with an unusual exception, never count as done or cost a worker its slots."""
+
+import asyncio
+import threading
+import time
+
+import pytest
+from child import Child, fill, next_job, run
+
+from apis import stored, texts
+from cluster import DEADLINE_S, until
+from qute_client import Client, aio
+
+
+def errors(client, topic):
+    return {it.text(): it.dead_letter.error for it in stored(client, topic)}
+
+
+@pytest.mark.parametrize("kind", ["group", "queue"])
+def test_late_threads_keep_their_slots_and_cost_other_jobs_no_attempt(client, topic, dead_letters, kind):
+    fill(client, topic, range(6))
+    consumer = client.consumer(topic, **{kind: topic})
+    pair, running, began = threading.Barrier(2, timeout=DEADLINE_S), set(), []
+
+    def handle(job):
+        running.add(job.offset)
+        began.append((job.offset, job.attempt, len(running) <= 2))
+        pair.wait()
+        until("the attempt has failed", lambda: job.text() in errors(client, dead_letters))
+        if job.offset < 2:
+            time.sleep(0.4)  # A job that waited for this thread would exceed its own limit.
+        running.remove(job.offset)
+        if len(began) == 6 and not running:
+            consumer.stop()
+        assert job.offset % 2
+
+    report = consumer.run(handle, concurrency=2, attempt_timeout=0.2, attempts_max=1, dead_letters=dead_letters)
+    assert sorted(began) == [(it, 1, True) for it in range(6)]
+    assert (report.handled, report.dead_lettered) == (0, 6)
+    assert all("longer than" in it for it in errors(client, dead_letters).values())
+
+
+def test_worker_without_a_free_thread_leaves_jobs_to_others(cluster, client, topic, dead_letters):
+    fill(client, topic, ["late"])
+
+    def program():
+        policy = {"concurrency": 1, "attempt_timeout": 0.2, "attempts_max": 1, "stop_timeout": 3600}
+        Client().consumer(topic, queue=topic).run(lambda _: time.sleep(3600), dead_letters=dead_letters, **policy)
+
+    with Child(cluster, program) as child:
+        until("the attempt has failed", lambda: stored(client, dead_letters) or child.assert_running())
+        client.send(topic, "healthy")
+        time.sleep(0.3)  # The stuck worker gets the chance to take it.
+        assert next_job(client, topic) == ("healthy", 1)
+        child.assert_running()
+
+
+def test_thread_that_never_returns_ends_the_process_with_a_failure(cluster, client, topic):
+    fill(client, topic, ["endless"])
+
+    def program():
+        consumer = Client().consumer(topic, queue=topic, session_timeout=1800)
+        consumer.run(lambda _: time.sleep(3600), concurrency=1, attempt_timeout=0.2, stop_timeout=0.1)
+
+    assert "stop_timeout" in run(cluster, program, status=1).log().splitlines()[-1]
+    assert next_job(client, topic) == ("endless", 2)
+
+
+def test_late_and_cancelled_tasks_are_retried_and_keep_their_own_reason(cluster, client, topic, dead_letters):
+    ended = []
+
+    async def handle(job):
+        try:
+            if job.text() == "healthy":
+                return
+            future = asyncio.Future()
+            if job.text() == "cancelled":
+                future.cancel()
+            await future
+        except asyncio.CancelledError:
+            if job.text() != "stubborn":
+                raise
+        finally:
+            ended.append(job.text())
+
+    async def work(values, **policy):
+        fill(client, topic, values)
+        async with aio.Client(cluster.bootstrap) as shared:
+            consumer = shared.consumer(topic, group=topic, until="end")
+            return await consumer.run(handle, attempts_max=2, dead_letters=dead_letters, **policy)
+
+    assert asyncio.run(work(["late", "stubborn"], attempt_timeout=0.2)).handled == 0
+    assert asyncio.run(work(["cancelled", "healthy"], concurrency=1)).handled == 1
+    assert sorted(ended) == sorted(["late", "stubborn", "cancelled"] * 2 + ["healthy"])
+    reasons = errors(client, dead_letters)
+    assert "longer than" in reasons["late"] and "longer than" in reasons["stubborn"]
+    assert "CancelledError" in reasons["cancelled"]
+
+
+@pytest.mark.parametrize("error", [GeneratorExit, StopIteration])
+def test_unusual_exception_fails_only_its_job(api, qute, client, topic, dead_letters, error):
+    fill(client, topic, ["failing", "healthy"])
+
+    def handle(job):
+        if job.text() == "failing":
+            raise error
+
+    consumer = qute.consumer(topic, group=topic, until="end")
+    assert consumer.run(api.handler(handle), concurrency=1, attempts_max=1, dead_letters=dead_letters).handled == 1
+    assert texts(stored(client, dead_letters)) == ["failing"]
+    assert error.__name__ in errors(client, dead_letters)["failing"]
+
+
+@pytest.mark.parametrize("error", [SystemExit, KeyboardInterrupt])
+def test_exit_in_a_handler_fails_the_attempt_and_is_raised_by_run(api, qute, client, topic, error):
+    fill(client, topic, ["job"])
+
+    def handle(job):
+        raise error(0)
+
+    with pytest.raises(error):
+        qute.consumer(topic, queue=topic, session_timeout=1800).run(api.handler(handle), concurrency=1)
+    assert next_job(client, topic) == ("job", 2)
+
+
+def test_blocked_loop_costs_no_attempt_of_a_job_that_has_not_begun(cluster, client, topic):
+    fill(client, topic, ["blocking"])
+    shared, attempts = aio.Client(cluster.bootstrap), {}
+    consumer = shared.consumer(topic, queue=topic)
+
+    def block():
+        fill(client, topic, range(3))
+        time.sleep(0.7)
+
+    async def handle(job):
+        attempts.setdefault(job.text(), job.attempt)
+        if len(attempts) == 1 and job.attempt == 1:
+            block()
+        if len(attempts) == 4:
+            consumer.stop()
+
+    asyncio.run(consumer.run(handle, concurrency=2, attempt_timeout=0.2))
+    assert attempts == {"blocking": 1, "0": 1, "1": 1, "2": 1}
