@@ -17,6 +17,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// A transfer gets the time that it needs at this rate, too.
 const BYTES_PER_SECOND_MIN: u64 = 16 << 10;
 const SEARCHES_MAX: usize = 8;
+/// Of an upload whose connection has broken.
+const RETRIES_MAX: usize = 8;
 
 /// An archive in a directory or a bucket. Cheap to clone.
 #[derive(Clone)]
@@ -44,13 +46,17 @@ impl Archive {
         let payload = PutPayload::from_iter(parts);
         let bytes = payload.content_length() as u64;
         let created = async {
-            match self
-                .store
-                .put_opts(path, payload, PutMode::Create.into())
-                .await
-            {
-                Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
-                result => result.map(|_| true),
+            let mut retries = 0..RETRIES_MAX;
+            loop {
+                let put = self
+                    .store
+                    .put_opts(path, payload.clone(), PutMode::Create.into());
+                match put.await {
+                    Err(object_store::Error::AlreadyExists { .. }) => return Ok(false),
+                    // object_store retries only reads then. MinIO resets the connection after it has refused an upload.
+                    Err(error) if is_disconnect(&error) && retries.next().is_some() => {}
+                    result => return result.map(|_| true),
+                }
             }
         };
         self.request("create", path, bytes, created).await
@@ -194,6 +200,18 @@ fn chain(error: &object_store::Error) -> impl Iterator<Item = &(dyn std::error::
     std::iter::successors(Some(error as &(dyn std::error::Error + 'static)), |it| {
         it.source()
     })
+}
+
+fn is_disconnect(error: &object_store::Error) -> bool {
+    use std::io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
+    chain(error)
+        .filter_map(|it| it.downcast_ref::<std::io::Error>())
+        .any(|it| {
+            matches!(
+                it.kind(),
+                BrokenPipe | ConnectionAborted | ConnectionReset | UnexpectedEof
+            )
+        })
 }
 
 fn kind_of(error: &object_store::Error) -> ErrorKind {

@@ -317,3 +317,15 @@ async fn slow_archiver_does_not_bring_back_the_settings_of_its_start() {
     let description = world.archive.description(TOPIC, world.id()).await;
     assert_eq!(description.unwrap().unwrap().settings["retention_ms"], "-1");
 }
+
+#[tokio::test(start_paused = true)]
+async fn start_survives_some_reset_connections() {
+    let world = World::archived(1).await;
+    world.write(0, 1);
+    world.store.script.lock().resets = usize::MAX;
+    let error = to_end(&world.archiver()).await.unwrap_err();
+    assert_error(&error, ErrorKind::Unavailable, "connection reset");
+    world.store.script.lock().resets = 2;
+    to_end(&world.archiver()).await.unwrap();
+    world.assert_has(0..4).await;
+}

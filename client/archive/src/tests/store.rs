@@ -28,6 +28,8 @@ pub(super) struct Script {
     pub put_delay: Duration,
     pub denies_reads: bool,
     pub overwrites: bool,
+    /// So many uploads of any kind lose their connection.
+    pub resets: usize,
     pub uploads: usize,
     pub uploads_max: usize,
 }
@@ -52,6 +54,13 @@ impl ObjectStore for Faulty {
         payload: PutPayload,
         mut options: PutOptions,
     ) -> Result<PutResult> {
+        if let resets @ 1.. = &mut self.script.lock().resets {
+            *resets -= 1;
+            return Err(Error::Generic {
+                store: "memory",
+                source: std::io::Error::from(std::io::ErrorKind::ConnectionReset).into(),
+            });
+        }
         if self.script.lock().overwrites {
             options.mode = PutMode::Overwrite;
         }
