@@ -7,7 +7,9 @@
 
 use std::fs::{File, TryLockError};
 use std::io;
-use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+
+use tokio::net::TcpSocket;
 
 const FIRST: u16 = 17_000;
 const LAST: u16 = 31_000;
@@ -38,9 +40,7 @@ impl Port {
                 Err(TryLockError::WouldBlock) => continue,
                 Err(TryLockError::Error(error)) => return Err(error),
             }
-            let free = TcpListener::bind((Ipv4Addr::LOCALHOST, number)).is_ok()
-                && UdpSocket::bind((Ipv4Addr::LOCALHOST, number)).is_ok();
-            if free {
+            if probe((Ipv4Addr::LOCALHOST, number).into()).is_ok() {
                 return Ok(Self {
                     number,
                     _lock: lock,
@@ -64,9 +64,35 @@ impl Port {
     }
 }
 
+/// Fails unless the port is free for TCP and UDP.
+fn probe(address: SocketAddr) -> io::Result<()> {
+    let listener = TcpListener::bind(address)?;
+    drop(UdpSocket::bind(address)?);
+    drop(listener);
+    // A child that another thread has forked meanwhile holds these sockets until its exec, and then this bind fails.
+    // A copy of this socket is in nobody's way, because it does not listen.
+    let socket = TcpSocket::new_v4()?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn port_is_free_although_another_thread_starts_processes() {
+        let starter = std::thread::spawn(|| {
+            for _ in 0..100 {
+                std::process::Command::new("true").status().unwrap();
+            }
+        });
+        while !starter.is_finished() {
+            let port = Port::take().unwrap();
+            let _listener = TcpListener::bind(port.address()).unwrap();
+            UdpSocket::bind(port.address()).unwrap();
+        }
+    }
 
     #[test]
     fn port_taken_twice_differs() {
