@@ -172,8 +172,12 @@ impl Consumer {
     fn run(&self, settings: RunSettings, can_cancel: bool) -> Result<Run> {
         self.check_open()?;
         let order = match self.settings.queue {
+            Some(_) if settings.order().is_some_and(|it| it != OrderBy::None) => {
+                let message = "order_by needs a group: a queue has no order";
+                return Err(Error::Argument(message.to_owned()));
+            }
             Some(_) => OrderBy::None,
-            None => settings.order(),
+            None => settings.order().unwrap_or(OrderBy::Key),
         };
         Ok(Run::new(
             Arc::clone(&self.connector),

@@ -172,16 +172,16 @@ pub(crate) struct RunSettings {
 }
 
 impl RunSettings {
-    pub(crate) fn order(&self) -> OrderBy {
-        match self.order_by.as_deref() {
-            Some("partition") => OrderBy::Partition,
-            Some("none") => OrderBy::None,
+    pub(crate) fn order(&self) -> Option<OrderBy> {
+        Some(match self.order_by.as_deref()? {
+            "partition" => OrderBy::Partition,
+            "none" => OrderBy::None,
             _ => OrderBy::Key,
-        }
+        })
     }
 
     pub(crate) fn into_policy(self) -> RunPolicy {
-        let mut policy = RunPolicy::default().order_by(self.order());
+        let mut policy = RunPolicy::default().order_by(self.order().unwrap_or(OrderBy::Key));
         apply!(policy, self: concurrency, dead_letters, attempts_max, keep_going, crashes_max);
         apply!(policy, self: retry_for, attempt_timeout, stop_timeout => Duration::from);
         match self.backoff {

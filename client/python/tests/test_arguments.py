@@ -111,4 +111,5 @@ def test_policy_of_a_run(api, offline):
     assert_refused(run, concurrency=COUNT, attempts_max=COUNT, crashes_max=COUNT, keep_going=FLAG, handle_signals=FLAG)
     assert_refused(run, retry_for=DURATION, attempt_timeout=DURATION, stop_timeout=DURATION)
     assert_refused(run, backoff=([1, ("a", 1)], [(-1, 1), (2, 1)]))
+    assert_refused(run, order_by=([], ["key", "partition"]))
     assert_refused(RetryAfter, pause=DURATION)

@@ -90,7 +90,7 @@ class Consumer(BaseConsumer, TimeSliced):
             backoff: The first and the longest pause between attempts. Default (0.1, 10).
             attempt_timeout: A longer attempt has failed, and its task is cancelled. Default 5 minutes.
             stop_timeout: How long a handler may go on after a stop or after `attempt_timeout`. Default 30 s.
-            order_by: Which records of a group wait for each other. Default "key".
+            order_by: Which records of a group wait for each other. Default "key". A queue has no order.
             keep_going: In a queue, go on after a job is parked because it cannot become a dead letter.
             crashes_max: In a queue, a job fails permanently once so many workers have died with it. Default 3.
             handle_signals: In the main thread, SIGINT and SIGTERM act as `stop`, and a second Ctrl-C raises at once.
