@@ -13,7 +13,9 @@ step() (
 )
 
 end_step() {
-  local status=$? began=$1 name=$2
+  local status=$? began=$1 name=$2 stat
   ((status == 0)) || name+=": FAILED with $status"
-  printf '== %5d s  %s\n' "$((SECONDS - began))" "$name" | tee -a "$step_times"
+  # Fields 16 and 17 are the ticks of the children that have ended.
+  read -ra stat <"/proc/$BASHPID/stat"
+  printf '== %5d s %5d s of CPU  %s\n' "$((SECONDS - began))" "$(((stat[15] + stat[16]) / $(getconf CLK_TCK)))" "$name" | tee -a "$step_times"
 }
