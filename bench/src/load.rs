@@ -1,5 +1,6 @@
 //! `produce`, `consume` and `end-to-end`: the load of `qute-load`, on a topic made if it is missing.
 
+use std::num::NonZeroUsize;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -7,6 +8,8 @@ use clap::Args;
 use qute_client::{Client, ClientConfig, Compression, ErrorKind, TopicSpec};
 use qute_load::{Control, Load};
 use serde_json::{Value, json};
+
+use crate::client::AcknowledgingBroker;
 
 /// What to send and how.
 #[derive(Args, Clone, Debug)]
@@ -89,10 +92,14 @@ impl LoadArgs {
     }
 }
 
+async fn connect(config: ClientConfig) -> Result<Client> {
+    let config = config.client_name("qute-bench");
+    Ok(Client::connect_with(config.call_timeout(Duration::from_secs(60))).await?)
+}
+
 /// Connects and makes sure that the topic is there.
 async fn open(config: ClientConfig, args: &LoadArgs) -> Result<Client> {
-    let config = config.client_name("qute-bench");
-    let client = Client::connect_with(config.call_timeout(Duration::from_secs(60))).await?;
+    let client = connect(config).await?;
     let mut spec = TopicSpec::new(&args.topic).partitions(args.partitions);
     if let Some(replicas) = args.replicas {
         spec = spec.replicas(replicas);
@@ -118,14 +125,45 @@ pub async fn prepare(config: ClientConfig, args: &LoadArgs) -> Result<()> {
 /// # Errors
 /// When the cluster can't be reached; refused records are counted.
 pub async fn produce(config: ClientConfig, args: &LoadArgs) -> Result<Value> {
-    let client = open(config, args).await?;
-    let report = qute_load::produce(&client, &args.load(), &Control::new()).await?;
+    prepare(config.clone(), args).await?;
+    produce_through(config, args, NonZeroUsize::MIN).await
+}
+
+/// Writes to an existing topic, with the producers spread over so many clients.
+///
+/// # Errors
+/// As [`produce`].
+pub async fn produce_through(
+    config: ClientConfig,
+    args: &LoadArgs,
+    count: NonZeroUsize,
+) -> Result<Value> {
+    let mut clients = Vec::new();
+    for _ in 0..count.get() {
+        clients.push(connect(config.clone()).await?);
+    }
+    let report = qute_load::produce_through(&clients, &args.load(), &Control::new()).await?;
     if let Some(error) = &report.first_error {
         eprintln!("{} records failed, the first: {error}", report.errors);
     }
     let mut report = report.to_json("produce", args.settings());
-    report["batches"] = client.stats().batches_sent.into();
+    report["batches"] = clients
+        .iter()
+        .map(|it| it.stats().batches_sent)
+        .sum::<u64>()
+        .into();
+    report["clients"] = count.get().into();
     Ok(report)
+}
+
+/// As [`produce_through`], against a tonic server on one thread that only answers.
+///
+/// # Errors
+/// The server gets no port or no thread.
+pub fn floor(args: &LoadArgs, clients: NonZeroUsize) -> Result<Value> {
+    let server = AcknowledgingBroker::start(&args.topic, args.partitions, Vec::new())?;
+    let config = ClientConfig::new(&server.address())?;
+    tokio::runtime::Runtime::new()?.block_on(produce_through(config, args, clients))
 }
 
 /// Reads a topic from its start to its end. An empty topic is filled first.

@@ -1,5 +1,6 @@
 //! `qute-bench`: load and measurements, one JSON object on standard output.
 
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -41,7 +42,16 @@ struct Cli {
 #[derive(Subcommand)]
 enum Command {
     /// Write records and measure acknowledgement latency
-    Produce(LoadCommand),
+    Produce {
+        #[command(flatten)]
+        args: LoadCommand,
+        /// Clients that share the producers, each with connections of its own
+        #[arg(long, default_value = "1")]
+        clients: NonZeroUsize,
+        /// Write to a tonic server in this process that only answers
+        #[arg(long, conflicts_with = "brokers")]
+        floor: bool,
+    },
     /// Read a topic from start to end; an empty one is filled first
     Consume(LoadCommand),
     /// Write and read, and measure end-to-end latency
@@ -182,8 +192,13 @@ struct LoadCommand {
 
 fn main() -> Result<()> {
     let report = match Cli::parse().command {
-        Command::Produce(args) => with_target(&args, |config, load| async move {
-            load::produce(config, &load).await
+        Command::Produce {
+            args,
+            clients,
+            floor: true,
+        } => load::floor(&args.load, clients),
+        Command::Produce { args, clients, .. } => with_target(&args, |config, load| async move {
+            load::produce_through(config, &load, clients).await
         }),
         Command::Consume(args) => with_target(&args, |config, load| async move {
             load::consume(config, &load).await

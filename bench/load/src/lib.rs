@@ -38,7 +38,7 @@ pub use control::Control;
 pub use latency::Latencies;
 pub use read::{consume, end_to_end};
 pub use report::Report;
-pub use write::produce;
+pub use write::{produce, produce_through};
 
 /// Why there are no figures.
 #[derive(Debug, thiserror::Error)]

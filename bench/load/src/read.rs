@@ -84,7 +84,7 @@ pub async fn end_to_end(client: &Client, load: &Load, control: &Control) -> Resu
     let schedule = Arc::new(Schedule::new(load, control.clone()));
     let (all_sent, sent) = oneshot::channel();
     let reading = tokio::spawn(read_run(stream, Arc::clone(&schedule), load.warmup, sent));
-    let written = send_all(client, load, schedule, control).await?;
+    let written = send_all(std::slice::from_ref(client), load, schedule, control).await?;
     // Whoever reads may have failed already: its own error says more.
     let _ = all_sent.send(written.acknowledged);
     let read = reading

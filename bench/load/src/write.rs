@@ -29,9 +29,21 @@ const CLOSE: Duration = Duration::from_secs(30);
 /// # Cancel safety
 /// Dropped, records in flight may still be written.
 pub async fn produce(client: &Client, load: &Load, control: &Control) -> Result<Report, Error> {
+    produce_through(std::slice::from_ref(client), load, control).await
+}
+
+/// As [`produce`], with the producers spread over these clients, each of which has its own connections.
+///
+/// # Errors
+/// As [`produce`].
+pub async fn produce_through(
+    clients: &[Client],
+    load: &Load,
+    control: &Control,
+) -> Result<Report, Error> {
     load.check()?;
     let schedule = Arc::new(Schedule::new(load, control.clone()));
-    Ok(send_all(client, load, schedule, control).await?.report)
+    Ok(send_all(clients, load, schedule, control).await?.report)
 }
 
 /// What all senders saw.
@@ -69,7 +81,7 @@ struct Job {
 
 /// Sends everything.
 pub(crate) async fn send_all(
-    client: &Client,
+    clients: &[Client],
     load: &Load,
     schedule: Arc<Schedule>,
     control: &Control,
@@ -79,7 +91,11 @@ pub(crate) async fn send_all(
         .batch_bytes(load.batch_bytes)
         .compression(load.compression)
         .delivery_timeout(load.delivery_timeout);
-    let producers = (0..load.producers.max(1)).map(|_| client.producer(config.clone()));
+    let producers = clients
+        .iter()
+        .cycle()
+        .take(load.producers.max(1))
+        .map(|client| client.producer(config.clone()));
     let job = Arc::new(Job {
         producers: producers.collect::<Result<_, _>>()?,
         schedule,

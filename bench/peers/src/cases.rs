@@ -19,6 +19,7 @@ const KEYS: u64 = 100_000;
 const TOPIC: &str = "records";
 /// Records a second of [`LoadCase::Rate`].
 pub const RATE: f64 = 5_000.0;
+const WRITERS: usize = 128;
 /// Records that are read at most.
 const READ_MAX: u64 = 500_000;
 /// Until the servers have formed a cluster.
@@ -51,10 +52,10 @@ pub const SETUPS: [Setup; 4] = [
 ];
 
 impl Setup {
-    fn cases(self) -> &'static [LoadCase] {
-        use LoadCase::{EndToEnd, Full, FullBatches, Rate, Read, Single};
+    pub fn cases(self) -> &'static [LoadCase] {
+        use LoadCase::{EndToEnd, Full, FullBatches, Rate, Read, Single, Writers};
         match self.partitions {
-            FEW_PARTITIONS => &[Full, FullBatches, Rate, EndToEnd, Single, Read],
+            FEW_PARTITIONS => &[Full, FullBatches, Rate, EndToEnd, Single, Read, Writers],
             _ => &[Full, FullBatches],
         }
     }
@@ -76,6 +77,8 @@ pub enum LoadCase {
     Single,
     /// Reading what the others have written.
     Read,
+    /// [`WRITERS`] with connections of their own, and one record in flight each.
+    Writers,
 }
 
 /// How much each load does at most.
@@ -117,12 +120,13 @@ enum Cluster {
 pub async fn run(
     system: System,
     setup: Setup,
+    cases: &[LoadCase],
     size: Size,
     programs: &Programs,
     data_dir: &Path,
 ) -> Result<Vec<Measured>> {
     let mut servers = Servers::start(system, setup.servers, programs, data_dir)?;
-    let measured = run_cases(system, setup, &mut servers, size).await;
+    let measured = run_cases(system, setup, cases, &mut servers, size).await;
     if measured.is_err() {
         eprintln!("{}", servers.log_ends());
     }
@@ -132,6 +136,7 @@ pub async fn run(
 async fn run_cases(
     system: System,
     setup: Setup,
+    cases: &[LoadCase],
     servers: &mut Servers,
     size: Size,
 ) -> Result<Vec<Measured>> {
@@ -143,18 +148,24 @@ async fn run_cases(
     if setup.partitions > FEW_PARTITIONS {
         load.keys = KEYS;
     }
-    cluster.run(LoadCase::Full, &load).await?;
+    cluster
+        .run(LoadCase::Full, &load, &servers.addresses)
+        .await?;
 
     let mut measured = Vec::new();
-    for &case in setup.cases() {
+    for &case in cases {
         if case == LoadCase::FullBatches && system == System::Qute {
             continue;
         }
         load.duration = Some(Duration::from_secs(size.seconds));
         load.rate = matches!(case, LoadCase::Rate | LoadCase::EndToEnd).then_some(RATE);
-        load.concurrency = if case == LoadCase::Single { 1 } else { 4096 };
+        (load.producers, load.concurrency) = match case {
+            LoadCase::Single => (1, 1),
+            LoadCase::Writers => (WRITERS, WRITERS),
+            _ => (1, 4096),
+        };
         let before = servers.used()?;
-        let report = cluster.run(case, &load).await;
+        let report = cluster.run(case, &load, &servers.addresses).await;
         let report = report.with_context(|| format!("{case:?}"))?;
         servers.check()?;
         if let Some(error) = report.first_error {
@@ -229,7 +240,7 @@ async fn connect(system: System, partitions: u32, servers: &mut Servers) -> Resu
 }
 
 impl Cluster {
-    async fn run(&self, case: LoadCase, load: &Load) -> Result<Report> {
+    async fn run(&self, case: LoadCase, load: &Load, addresses: &[String]) -> Result<Report> {
         let control = Control::new();
         let run = async {
             Ok(match (self, case) {
@@ -238,6 +249,16 @@ impl Cluster {
                 }
                 (Self::Qute(client), LoadCase::EndToEnd) => {
                     qute_load::end_to_end(client, load, &control).await?
+                }
+                (Self::Qute(_), LoadCase::Writers) => {
+                    let mut clients = Vec::new();
+                    for _ in 0..WRITERS {
+                        clients.push(Client::connect(&addresses.join(",")).await?);
+                    }
+                    qute_load::produce_through(&clients, load, &control).await?
+                }
+                (Self::Nats(nats), LoadCase::Writers) => {
+                    nats.produce_apart(addresses, load, &control).await?
                 }
                 (Self::Qute(client), _) => qute_load::produce(client, load, &control).await?,
                 (Self::Nats(nats), LoadCase::Read) => nats.consume(READ_MAX).await?,

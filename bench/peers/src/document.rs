@@ -166,7 +166,7 @@ struct Table {
     metrics: &'static [Metric],
 }
 
-const TABLES: [Table; 7] = [
+const TABLES: [Table; 8] = [
     Table {
         partitions: FEW_PARTITIONS,
         case: LoadCase::Full,
@@ -202,6 +202,12 @@ const TABLES: [Table; 7] = [
         case: LoadCase::Single,
         title: "One record in flight",
         metrics: &[RECORDS_PER_S, P50, P99, P99_9],
+    },
+    Table {
+        partitions: FEW_PARTITIONS,
+        case: LoadCase::Writers,
+        title: "128 writers, each with its own connections and one record in flight",
+        metrics: &[RECORDS_PER_S, P50, P99, CPU],
     },
     Table {
         partitions: FEW_PARTITIONS,
@@ -295,7 +301,7 @@ pub fn write(docs: &Path, machine: &Machine, measured: &[Measured]) -> Result<()
                 servers,
                 partitions: table.partitions,
             };
-            if !SETUPS.contains(&setup) {
+            if !SETUPS.contains(&setup) || measured.iter().all(|it| it.case != table.case) {
                 continue;
             }
             let rows = rows(measured, setup, table.case);

@@ -30,7 +30,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use clap::Parser;
 
-use crate::cases::{Measured, SETUPS, Size};
+use crate::cases::{LoadCase, Measured, SETUPS, Size};
 use crate::document::Machine;
 use crate::servers::{Programs, System};
 
@@ -53,6 +53,9 @@ struct Args {
     /// Compare work queues instead, and print the figures as JSON
     #[arg(long, conflicts_with_all = ["document_only", "records"])]
     queues: bool,
+    /// Compare only 128 writers on three servers, and print the figures as JSON
+    #[arg(long, conflicts_with_all = ["document_only", "queues"])]
+    writers: bool,
     /// Directory of qute-broker, built for release
     #[arg(long, value_name = "DIR")]
     qute: PathBuf,
@@ -73,6 +76,9 @@ fn main() -> Result<()> {
         let (limit, programs) = (Duration::from_secs(args.seconds), prepare(&args)?);
         let measured = queues::measure(args.rounds, limit, &programs, &args.data_dir);
         return tokio::runtime::Runtime::new()?.block_on(measured);
+    }
+    if args.writers {
+        return tokio::runtime::Runtime::new()?.block_on(measure_writers(&args));
     }
     let results = args.docs.join("performance/results.jsonl");
     if !args.document_only {
@@ -100,6 +106,21 @@ fn prepare(args: &Args) -> Result<Programs> {
     Ok(programs)
 }
 
+async fn measure_writers(args: &Args) -> Result<()> {
+    let (programs, seconds, records) = (prepare(args)?, args.seconds, args.records);
+    let (cases, size) = ([LoadCase::Writers], Size { seconds, records });
+    for _ in 0..args.rounds {
+        for system in [System::Qute, System::NatsDefault] {
+            for line in
+                cases::run(system, SETUPS[0], &cases, size, &programs, &args.data_dir).await?
+            {
+                println!("{}", serde_json::to_string(&line)?);
+            }
+        }
+    }
+    Ok(())
+}
+
 /// Runs everything. After each round, the file of results has all complete ones: the machine in the first line, then the
 /// figures.
 fn measure(args: &Args, results: &Path) -> Result<()> {
@@ -124,7 +145,14 @@ fn measure(args: &Args, results: &Path) -> Result<()> {
         for setup in SETUPS {
             for system in systems {
                 let measured = runtime
-                    .block_on(cases::run(system, setup, size, &programs, &args.data_dir))
+                    .block_on(cases::run(
+                        system,
+                        setup,
+                        setup.cases(),
+                        size,
+                        &programs,
+                        &args.data_dir,
+                    ))
                     .with_context(|| format!("{system:?} with {setup:?}"))?;
                 for line in measured {
                     let line = serde_json::to_string(&line)?;

@@ -92,6 +92,30 @@ impl Nats {
         job.report(load)
     }
 
+    /// Each of [`Load::producers`] writes to one of few streams, through a connection of its own to that stream's leader.
+    pub async fn produce_apart(
+        &self,
+        servers: &[String],
+        load: &Load,
+        control: &Control,
+    ) -> Result<Report> {
+        let mut writers = Vec::new();
+        let led = self.streams.iter().zip(servers.iter().cycle());
+        for (stream, leader) in led.cycle().take(load.producers) {
+            let (jetstream, name) = (connect(leader).await?, stream.name.clone());
+            writers.push(Arc::from([NatsStream { jetstream, name }]));
+        }
+        let job = Arc::new(PublishJob::new(load, control)?);
+        finish(
+            writers
+                .into_iter()
+                .map(|it| publish(Arc::clone(&job), it))
+                .collect(),
+        )
+        .await?;
+        job.report(load)
+    }
+
     /// Writes as [`Self::produce`] does, and reads at the same time; latency runs from a record's due time to its reading.
     pub async fn end_to_end(&self, load: &Load, control: &Control) -> Result<Report> {
         let mut consumers = Vec::new();
@@ -138,19 +162,7 @@ impl Nats {
     async fn publish_all(&self, job: &Arc<PublishJob>, load: &Load) -> Result<()> {
         let mut senders = JoinSet::new();
         for _ in 0..load.concurrency {
-            let (job, streams) = (Arc::clone(job), Arc::clone(&self.streams));
-            senders.spawn(async move {
-                while let Some((number, due)) = job.schedule.next().await {
-                    let stream = &streams[usize::try_from(number)? % streams.len()];
-                    let mut attempt = 1;
-                    while let Err(error) = stream.publish(job.value(due)).await {
-                        job.check_retry(&error, attempt)?;
-                        attempt += 1;
-                    }
-                    job.acknowledged([due]);
-                }
-                Ok(())
-            });
+            senders.spawn(publish(Arc::clone(job), Arc::clone(&self.streams)));
         }
         finish(senders).await
     }
@@ -261,6 +273,20 @@ impl NatsStream {
         }
         Ok(())
     }
+}
+
+/// Writes one record after the other, to the streams in turn.
+async fn publish(job: Arc<PublishJob>, streams: Arc<[NatsStream]>) -> Result<()> {
+    while let Some((number, due)) = job.schedule.next().await {
+        let stream = &streams[usize::try_from(number)? % streams.len()];
+        let mut attempt = 1;
+        while let Err(error) = stream.publish(job.value(due)).await {
+            job.check_retry(&error, attempt)?;
+            attempt += 1;
+        }
+        job.acknowledged([due]);
+    }
+    Ok(())
 }
 
 /// Reads a stream's first records and returns how many there were, and their bytes.
