@@ -25,6 +25,15 @@ def refused_in_time(cluster, request):
     assert f"of {request} is not offered" in cluster.gateways[0].log()[logged:]
 
 
+@contextmanager
+def pinned_consumer(topic, **settings):
+    with closing(KafkaConsumer(**settings)) as consumer:
+        # With an `api_version`, it bootstraps in the background, and never asks for a topic subscribed meanwhile.
+        consumer.bootstrap(DEADLINE_S * 1000)
+        consumer.subscribe([topic])
+        yield consumer
+
+
 @pytest.mark.parametrize("release", RELEASES, ids=str)
 def test_pinned_kafka_python_raises_the_cause(cluster, topic, release):
     settings = {"bootstrap_servers": cluster.bootstrap, "api_version": release}
@@ -35,7 +44,7 @@ def test_pinned_kafka_python_raises_the_cause(cluster, topic, release):
     ):
         producer.send(topic, b"old").get(DEADLINE_S)
     with (
-        closing(KafkaConsumer(topic, **settings)) as consumer,
+        pinned_consumer(topic, **settings) as consumer,
         refused_in_time(cluster, "Fetch"),
         pytest.raises(UnsupportedVersionError),
     ):
@@ -65,7 +74,7 @@ def test_client_pinned_to_the_oldest_offered_release_works(cluster, name):
     settings = {"bootstrap_servers": cluster.bootstrap, "api_version": (0, 11)}
     with closing(KafkaProducer(**settings)) as producer:
         producer.send(name, b"new").get(DEADLINE_S)
-    with closing(KafkaConsumer(name, **settings, auto_offset_reset="earliest")) as consumer:
+    with pinned_consumer(name, **settings, auto_offset_reset="earliest") as consumer:
         [[record]] = consumer.poll(DEADLINE_S * 1000).values()
         assert record.value == b"new"
     with closing(KafkaAdminClient(**settings)) as admin:
