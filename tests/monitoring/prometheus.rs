@@ -90,6 +90,8 @@ impl Prometheus {
                 );
             }
         }
+        // It goes by the speed of the machine. `latency-alerts.yml` tests it.
+        names.remove("QuteProduceSlow");
         Ok(names)
     }
 
