@@ -2,7 +2,8 @@
 # Sourced by .ci/run and .ci/release: times their steps, and lists the times at the end, also after a failure.
 
 step_times=$(mktemp)
-trap 'cat "$step_times"; rm "$step_times"; printf "== %5d s  in all\n" "$SECONDS"' EXIT
+step_failures=$(mktemp)
+trap 'cat "$step_times"; rm "$step_times" "$step_failures"; printf "== %5d s  in all\n" "$SECONDS"' EXIT
 
 # step COMMAND..: runs a command or function, which ends at its first error, and returns its status.
 step() (
@@ -11,6 +12,22 @@ step() (
   echo "== $*"
   "$@"
 )
+
+# held_step PROGRAM..: a step beside others. Its output comes in one piece, and its failure is left to report_failures.
+held_step() {
+  local log
+  log=$(mktemp)
+  echo "== $*: writes to $log"
+  step "$@" >"$log" 2>&1 || tail -n 100 "$log" >>"$step_failures"
+  cat "$log"
+  rm "$log"
+}
+
+# Repeats the end of each held step that has failed, and fails if there is one.
+report_failures() {
+  cat "$step_failures"
+  [[ ! -s $step_failures ]]
+}
 
 end_step() {
   local status=$? began=$1 name=$2 stat
