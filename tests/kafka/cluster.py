@@ -131,8 +131,8 @@ class Cluster:
             flags += f" --seeds {','.join(self.seeds)} --expect {len(self.seeds)}"
         self.brokers[number] = self.start("broker", [program("qute-broker"), *flags.split()])
 
-    def start_gateway(self, number: int) -> None:
-        flags = f"--listen {self.listeners[number]}"
+    def start_gateway(self, number: int, more_flags: str = "") -> None:
+        flags = f"--listen {self.listeners[number]} {more_flags}"
         if len(self.listeners) > 1:
             gateways = ",".join(f"{id}={address}" for id, address in enumerate(self.listeners, 1))
             flags += f" --id {number + 1} --gateways {gateways}"

@@ -3,9 +3,16 @@
 //! There is no deadlock because the budgets of [`Memory`] have an order: a task waits for a budget only while it holds nothing of that
 //! one or of a later one, except for what is released without its help. Waiters are served in turn, so large ones do not starve.
 
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::time::{sleep, timeout};
+
+/// Stalled batches and connections give up what they can sooner than this.
+const STARVED_AFTER: Duration = Duration::from_secs(8);
+const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The shares of `Limits::memory_bytes`.
 pub(crate) struct Memory {
@@ -74,6 +81,24 @@ impl Memory {
             () = self.fetch.contended() => {}
         }
     }
+
+    /// Runs until it is dropped.
+    pub(crate) async fn warn_of_starvation(&self) {
+        loop {
+            let budget = tokio::select! {
+                biased;
+                () = self.produce.starved() => "produce",
+                () = self.decoded.starved() => "decoded",
+                () = self.requests.starved() => "requests",
+            };
+            tracing::warn!(
+                budget,
+                "requests have waited {STARVED_AFTER:?} for memory that unanswered ones hold: \
+                 look for offline partitions and exhausted quotas, or raise --memory"
+            );
+            sleep(WARNING_INTERVAL).await;
+        }
+    }
 }
 
 /// A number of bytes that tasks reserve. Clones share it.
@@ -82,6 +107,8 @@ pub(crate) struct Budget {
     free: Arc<Semaphore>,
     capacity: usize,
     waiters: watch::Sender<usize>,
+    /// Those that have waited for `STARVED_AFTER`.
+    starving: watch::Sender<usize>,
 }
 
 impl Budget {
@@ -91,6 +118,7 @@ impl Budget {
             free: Arc::new(Semaphore::new(capacity)),
             capacity,
             waiters: watch::Sender::new(0),
+            starving: watch::Sender::new(0),
         }
     }
 
@@ -108,11 +136,15 @@ impl Budget {
         if let Some(reservation) = self.try_reserve(bytes) {
             return reservation;
         }
-        self.waiters.send_modify(|waiters| *waiters += 1);
-        let _waiter = Waiter(&self.waiters);
+        let _waiter = Waiter::new(&self.waiters);
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
         // The semaphore is never closed.
-        Reservation(Arc::clone(&self.free).acquire_many_owned(bytes).await.ok())
+        let mut permit = pin!(Arc::clone(&self.free).acquire_many_owned(bytes));
+        if let Ok(permit) = timeout(STARVED_AFTER, &mut permit).await {
+            return Reservation(permit.ok());
+        }
+        let _starving = Waiter::new(&self.starving);
+        Reservation(permit.await.ok())
     }
 
     /// Takes so many bytes if they are free and nobody waits.
@@ -125,9 +157,20 @@ impl Budget {
     pub(crate) async fn contended(&self) {
         let _ = self.waiters.subscribe().wait_for(|it| *it > 0).await;
     }
+
+    async fn starved(&self) {
+        let _ = self.starving.subscribe().wait_for(|it| *it > 0).await;
+    }
 }
 
 struct Waiter<'a>(&'a watch::Sender<usize>);
+
+impl<'a> Waiter<'a> {
+    fn new(waiters: &'a watch::Sender<usize>) -> Self {
+        waiters.send_modify(|waiters| *waiters += 1);
+        Self(waiters)
+    }
+}
 
 impl Drop for Waiter<'_> {
     fn drop(&mut self) {
@@ -182,6 +225,21 @@ mod tests {
         drop(small);
         assert_eq!(large.now_or_never().unwrap().bytes(), 100);
         assert_eq!(budget.used(), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn long_wait_is_noticed_and_keeps_its_place() {
+        let budget = Budget::new(100);
+        let held = budget.reserve(100).await;
+        let (mut first, mut second) = (pin!(budget.reserve(60)), pin!(budget.reserve(60)));
+        assert!(timeout(STARVED_AFTER / 2, &mut first).await.is_err());
+        assert!(poll!(&mut second).is_pending());
+        assert!(budget.starved().now_or_never().is_none());
+        assert!(timeout(STARVED_AFTER, &mut first).await.is_err());
+        assert!(budget.starved().now_or_never().is_some());
+        drop(held);
+        assert_eq!(first.now_or_never().unwrap().bytes(), 60);
+        assert!(budget.starved().now_or_never().is_none());
     }
 
     #[tokio::test]

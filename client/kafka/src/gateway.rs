@@ -117,6 +117,7 @@ impl Gateway {
             biased;
             () = handed_over => {}
             () = self.accept(&service) => {}
+            () = service.shared.memory.warn_of_starvation() => {}
         }
         drop(self.listener);
         service.shared.stopping.cancel();
