@@ -485,13 +485,13 @@ mod tests {
             key_ranges: KeyRanges::equal(1),
         };
         let mut view = ClusterView::default();
-        view.topics_by_id.insert(topic.id, Arc::new(topic));
+        view.put_topic(topic);
         let tombstone = Tombstone {
             partition,
             replica,
             broker: OWNER,
         };
-        view.tombstones.insert(replica, tombstone);
+        view.put_tombstone(tombstone);
 
         let initialized = |topic: TopicId| PartitionsInitialized {
             partitions: vec![InitializedPartition {
@@ -527,7 +527,10 @@ mod tests {
             version: 1,
         }];
         assert!(check_has_replicas(&view, OTHER, &targets).is_err());
-        view.tombstones.get_mut(&replica).unwrap().broker = OTHER;
+        view.put_tombstone(Tombstone {
+            broker: OTHER,
+            ..tombstone
+        });
         assert_eq!(check_has_replicas(&view, OTHER, &targets), Ok(()), "S24");
     }
 

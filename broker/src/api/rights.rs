@@ -432,7 +432,7 @@ mod tests {
             key_ranges: KeyRanges::equal(1),
         };
         views.send_modify(|view| {
-            Arc::make_mut(view).topics_by_id.insert(id, Arc::new(topic));
+            Arc::make_mut(view).put_topic(topic);
         });
         assert_eq!(rights.check(id).unwrap_err().code(), ErrorCode::Denied);
     }

@@ -45,14 +45,20 @@ enum Step {
     },
 }
 
-/// Runs until the view closes. `leaders` wakes it up when a leader has changed.
-pub(super) async fn run(metadata: Metadata, replicas: Replicas, mut leaders: watch::Receiver<u64>) {
-    let mut view = metadata.watch_view();
+/// Runs until the view closes. `view` and `leaders` wake it up when a partition or a leader has changed.
+pub(super) async fn run(
+    metadata: Metadata,
+    replicas: Replicas,
+    mut view: watch::Receiver<Arc<ClusterView>>,
+    mut leaders: watch::Receiver<u64>,
+) {
     let mut working = FuturesUnordered::new();
     let mut busy = BTreeSet::new();
     loop {
         leaders.borrow_and_update();
-        let now = Arc::clone(&view.borrow_and_update());
+        view.mark_unchanged();
+        // `view` can still lack a barrier that an attempt has just seen.
+        let now = metadata.view();
         let steps = steps(&now, &replicas);
         let pause = (!steps.is_empty()).then(|| sleep(LOOK_INTERVAL));
         for (partition, replica, step) in steps {

@@ -1,15 +1,20 @@
 //! Passes the view on to the lower layers: brokers and topics to the directory, members to the peer connections.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use qute_proto::ids::BrokerId;
 use qute_proto::internal::BrokerAddress;
 use qute_raft::Peers;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::cluster::metadata::view::ClusterView;
 use crate::directory::Directory;
 use crate::directory::topics::TopicEntry;
+
+/// After this time any change is passed on, so that the directory forgets the leaders of deleted topics.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Keeps the directory and the addresses of peers up to date with the view.
 pub(super) async fn run(
@@ -46,8 +51,14 @@ pub(super) async fn run(
             .filter(|(id, _)| is_member(id))
             .collect();
         peers.set_addresses(addresses);
+        let sweep_at = Instant::now() + SWEEP_INTERVAL;
+        let is_news = |next: &Arc<ClusterView>| {
+            !next.has_members_of(&now)
+                || !Arc::ptr_eq(&next.catalog, &now.catalog)
+                || Instant::now() >= sweep_at
+        };
         tokio::select! {
-            changed = view.changed() => {
+            changed = view.wait_for(is_news) => {
                 if changed.is_err() {
                     return;
                 }

@@ -3,6 +3,7 @@
 //! | module | holds |
 //! | --- | --- |
 //! | `startup` | starts the tasks below, in their order |
+//! | `own_view` | wakes `reconciler`, `moves` and `barriers` for the changes that concern this broker |
 //! | `reconciler` | which replicas this broker shall have, and what became of them |
 //! | `spent_ids` | lets the store summarize its removed replicas |
 //! | `moves` | changes the members of the partitions that it leads |
@@ -23,6 +24,7 @@ mod directory_sync;
 mod failure_detector;
 pub mod health;
 mod moves;
+mod own_view;
 pub mod readiness;
 mod reconciler;
 mod reconnect;

@@ -12,7 +12,7 @@ use super::moves::Moves;
 use super::reconciler::Reconciler;
 use super::reconciler::desired::cluster_replica;
 use super::reconnect::Reconnect;
-use super::{barriers, directory_sync, registration, replacement, spent_ids, survivors};
+use super::{barriers, directory_sync, own_view, registration, replacement, spent_ids, survivors};
 use crate::cluster::bootstrap::ClusterBootstrap;
 use crate::cluster::bootstrap::record::ClusterMembership;
 use crate::cluster::config::Dependencies;
@@ -110,16 +110,20 @@ impl Startup {
             proposer: Arc::clone(proposer),
             unknown: self.unknown.clone(),
         };
+        let (passed_on, view) = watch::channel(Arc::clone(&base.view.borrow()));
+        let own = BrokerId(reconciler.me.broker_id);
         self.tasks
-            .spawn(reconciler.run(base.view.clone(), leaders.changes()));
+            .spawn(own_view::run(own, base.view.clone(), passed_on));
+        self.tasks
+            .spawn(reconciler.run(view.clone(), leaders.changes()));
         self.tasks
             .spawn(spent_ids::run(base.store.clone(), base.view.clone()));
         let moves = Moves::new(base.replicas.clone(), Arc::clone(proposer));
-        self.tasks
-            .spawn(moves.run(base.view.clone(), leaders.changes()));
+        self.tasks.spawn(moves.run(view.clone(), leaders.changes()));
         self.tasks.spawn(barriers::run(
             self.metadata.clone(),
             base.replicas.clone(),
+            view,
             leaders.changes(),
         ));
         key

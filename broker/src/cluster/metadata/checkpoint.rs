@@ -96,24 +96,19 @@ pub(super) fn view_from_wire(
         view.brokers.insert(broker.id, Arc::new(broker));
     }
     for topic in &state.topics {
-        let topic = Arc::new(topic_from_wire(topic)?);
-        view.topics_by_id.insert(topic.id, Arc::clone(&topic));
-        view.topics.insert(topic.name.clone(), topic);
+        view.put_topic(topic_from_wire(topic)?);
     }
     for tombstone in &state.tombstones {
         let topic = TopicId::from_wire(&tombstone.topic_id);
         let replica = ReplicaId(tombstone.replica_id);
-        view.tombstones.insert(
-            replica,
-            Tombstone {
-                partition: PartitionId {
-                    topic: topic.ok_or(ClusterCheckpointError::Malformed("topic id"))?,
-                    partition: tombstone.partition,
-                },
-                replica,
-                broker: BrokerId(tombstone.broker_id),
+        view.put_tombstone(Tombstone {
+            partition: PartitionId {
+                topic: topic.ok_or(ClusterCheckpointError::Malformed("topic id"))?,
+                partition: tombstone.partition,
             },
-        );
+            replica,
+            broker: BrokerId(tombstone.broker_id),
+        });
     }
     let access = access_from_wire(state);
     view.access =

@@ -49,7 +49,7 @@ impl ConfirmedView {
             key_ranges: qute_proto::partition::KeyRanges::equal(1),
         };
         let mut view = ClusterView::default();
-        view.topics_by_id.insert(id, Arc::new(topic));
+        view.put_topic(topic);
         Self {
             view: Arc::new(view),
             asked: Instant::now(),

@@ -32,7 +32,7 @@ use tokio::sync::watch;
 
 use super::checkpoint::{self, ClusterCheckpointError, broker_from};
 use super::placement::PlacedReplica;
-use super::view::{ClusterView, Tombstone, Topic};
+use super::view::{ClusterView, Tombstone};
 use crate::gossip::GossipKey;
 
 /// The newest key for gossip, and those before it.
@@ -175,9 +175,7 @@ impl ClusterState {
             }
             Command::ReplicasDeleted(deleted) => {
                 for replica in &deleted.replicas {
-                    self.edit()
-                        .tombstones
-                        .remove(&ReplicaId(replica.replica_id));
+                    self.edit().remove_tombstone(ReplicaId(replica.replica_id));
                 }
                 Ok(None)
             }
@@ -239,14 +237,6 @@ impl ClusterState {
         )))
     }
 
-    /// Adds or replaces a topic.
-    fn put_topic(&mut self, topic: Topic) {
-        let topic = Arc::new(topic);
-        let view = self.edit();
-        view.topics_by_id.insert(topic.id, Arc::clone(&topic));
-        view.topics.insert(topic.name.clone(), topic);
-    }
-
     /// S22: the permission to delete exactly these replicas.
     fn permit_deletion(&mut self, partition: PartitionId, replicas: Vec<PlacedReplica>) {
         let tombstones = replicas.into_iter().map(|it| Tombstone {
@@ -254,9 +244,7 @@ impl ClusterState {
             replica: it.replica,
             broker: it.broker,
         });
-        self.edit()
-            .tombstones
-            .extend(tombstones.map(|it| (it.replica, it)));
+        tombstones.for_each(|it| self.edit().put_tombstone(it));
     }
 
     /// S25: a repeated command has no effect.

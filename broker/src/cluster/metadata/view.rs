@@ -3,6 +3,8 @@
 //! The state machine ([`super::state`]) publishes a new view after each entry that it applies, so that all
 //! other code reads without locks. The `index` of the views only rises within a process.
 
+mod hosted;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -10,7 +12,9 @@ use qute_proto::ids::{BrokerId, ClusterId, PartitionId, ReplicaId, TopicId};
 use qute_proto::internal::BrokerAddress;
 use qute_proto::partition::KeyRanges;
 use qute_proto::v1::{self, Drain, ErrorCode};
+use rpds::RedBlackTreeMapSync;
 
+use self::hosted::Hosted;
 use super::access::AccessTable;
 use super::placement::Placement;
 use super::settings::TopicSettings;
@@ -137,12 +141,16 @@ pub struct ClusterView {
     pub brokers: BTreeMap<BrokerId, Arc<RegisteredBroker>>,
     /// Former members, which cannot return.
     pub removed_brokers: BTreeSet<BrokerId>,
-    /// All topics, by name.
-    pub topics: BTreeMap<String, Arc<Topic>>,
+    /// All topics, by name. Only `hosted.rs` changes this field and those below it.
+    pub topics: RedBlackTreeMapSync<String, Arc<Topic>>,
     /// The same topics, by id.
-    pub topics_by_id: BTreeMap<TopicId, Arc<Topic>>,
+    pub topics_by_id: RedBlackTreeMapSync<TopicId, Arc<Topic>>,
     /// Replicas that may be deleted.
-    pub tombstones: BTreeMap<ReplicaId, Tombstone>,
+    pub tombstones: RedBlackTreeMapSync<ReplicaId, Tombstone>,
+    /// The partitions and tombstones of each broker that has some.
+    pub hosted: BTreeMap<BrokerId, Arc<Hosted>>,
+    /// Another pointer after a topic was created, enlarged or deleted.
+    pub catalog: Arc<()>,
 }
 
 impl ClusterView {
@@ -252,14 +260,6 @@ impl ClusterView {
     pub fn drain(&self, broker: BrokerId) -> Drain {
         let found = self.brokers.get(&broker);
         found.map_or(Drain::Unspecified, |it| it.drain)
-    }
-
-    /// How many replicas of topics a broker has, or shall get.
-    #[must_use]
-    pub fn replicas_on(&self, broker: BrokerId) -> usize {
-        let placements = self.topics.values().flat_map(|topic| &topic.partitions);
-        let here = placements.filter(|it| it.all().iter().any(|it| it.broker == broker));
-        here.count()
     }
 
     /// The highest feature level that all registered brokers know.

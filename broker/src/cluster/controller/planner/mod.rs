@@ -291,6 +291,7 @@ impl<'a> ActivePlanner<'a> {
             bytes: &overview.bytes,
             faults: &overview.faults,
             leaderless: &overview.leaderless,
+            leaders: &self.reports.leaders(view),
             stalled: &self.progress.stalled(now),
             postponed: &self.progress.postponed(now),
             balance,

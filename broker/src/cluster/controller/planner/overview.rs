@@ -51,6 +51,7 @@ impl Overview {
             bytes: &admission.sizes,
             faults: &faults,
             leaderless: &BTreeSet::new(),
+            leaders: &BTreeMap::new(),
             stalled: &BTreeSet::new(),
             postponed: &BTreeSet::new(),
             balance: Balance::UntilEven,

@@ -1,6 +1,6 @@
 //! Decides which replicas go to which brokers. Pure functions of what the controller knows.
 //!
-//! The order of the moves, because few are made at once:
+//! The order of the moves, because each broker takes part in few at once:
 //!
 //! 1. Replicas that are lost or have failed are replaced, those of partitions with the fewest live replicas first.
 //! 2. Partitions get the number of replicas that they shall have.
@@ -26,9 +26,11 @@ use crate::cluster::metadata::placement::{PlacedReplica, Placement};
 use crate::cluster::metadata::settings::TopicSettings;
 use crate::cluster::metadata::view::ClusterView;
 
-/// Partitions whose replicas are moved at the same time.
-const MOVES_MAX: Threshold<usize> = Threshold::new("cluster.moves_max", 16, &[1, 2, 4]);
-/// Of them, those that one broker receives.
+/// Moves that only spread replicas begin while the whole cluster has fewer than so many. That leaves room for those that are needed.
+const SPREADING_MAX: Threshold<usize> = Threshold::new("cluster.moves_max", 16, &[1, 2, 4]);
+/// Moving partitions that one broker leads: it sends their copies.
+const SENT_MAX: Threshold<usize> = Threshold::new("cluster.sent_moves_max", 16, &[1, 2, 4]);
+/// Moving partitions that one broker receives.
 const RECEIVED_MAX: Threshold<usize> = Threshold::new("cluster.received_moves_max", 8, &[1, 2]);
 
 /// What the controller knows about a broker.
@@ -76,6 +78,8 @@ pub struct Situation<'a> {
     pub stalled: &'a BTreeSet<PartitionId>,
     /// Partitions without a leader: their members cannot be changed.
     pub leaderless: &'a BTreeSet<PartitionId>,
+    /// The brokers that have reported to lead.
+    pub leaders: &'a BTreeMap<PartitionId, BrokerId>,
     /// Partitions that are left alone, unless a replica has to be replaced.
     pub postponed: &'a BTreeSet<PartitionId>,
     /// Whether to spread replicas evenly.
@@ -119,6 +123,8 @@ struct Load {
     /// Partitions that it receives now, and the bytes that are not there yet.
     receiving: usize,
     expected_bytes: u64,
+    /// Moving partitions that it leads.
+    sending: usize,
 }
 
 static NO_LOAD: Load = Load {
@@ -129,6 +135,7 @@ static NO_LOAD: Load = Load {
     of_topic: BTreeMap::new(),
     receiving: 0,
     expected_bytes: 0,
+    sending: 0,
 };
 
 struct Planning<'a> {
@@ -333,6 +340,9 @@ impl<'a> Planning<'a> {
             load.receiving += usize::from(is_active);
             load.expected_bytes += bytes;
         }
+        if let Some(sender) = self.sender(partition) {
+            self.loads.entry(sender).or_default().sending += usize::from(is_active);
+        }
         self.moving += usize::from(is_active);
         self.chosen.insert(partition);
     }
@@ -370,6 +380,25 @@ impl<'a> Planning<'a> {
         self.situation.is_limited && self.load(broker).receiving >= RECEIVED_MAX.get()
     }
 
+    fn are_all_busy(&self) -> bool {
+        let brokers = self.situation.brokers.keys();
+        let mut used = brokers.filter(|it| self.is_used(**it)).peekable();
+        used.peek().is_some() && used.all(|it| self.is_busy(*it))
+    }
+
+    /// The broker of the leader, or of the likeliest one.
+    fn sender(&self, partition: PartitionId) -> Option<BrokerId> {
+        self.situation.leaders.get(&partition).copied().or_else(|| {
+            let replicas = &self.situation.view.placement(partition)?.replicas;
+            Some(replicas.iter().find(|it| self.runs(it))?.broker)
+        })
+    }
+
+    fn can_send(&self, partition: PartitionId) -> bool {
+        let has_room = |sender| self.load(sender).sending < SENT_MAX.get();
+        !self.situation.is_limited || self.sender(partition).is_none_or(has_room)
+    }
+
     fn can_receive(&self, broker: BrokerId, partition: PartitionId) -> bool {
         self.can_take(broker, partition) && !self.is_busy(broker)
     }
@@ -389,7 +418,7 @@ impl<'a> Planning<'a> {
     }
 
     fn has_room(&self) -> bool {
-        !self.situation.is_limited || self.moving < MOVES_MAX.get()
+        !self.situation.is_limited || self.moving < SPREADING_MAX.get()
     }
 
     fn runs(&self, replica: &PlacedReplica) -> bool {

@@ -21,7 +21,7 @@ const STALLED_AFTER: Threshold<Duration> = Threshold::new(
     Duration::from_secs(30),
     &[Duration::from_secs(8)],
 );
-/// Copies take turns within `copy_bytes_per_second`, so that time is at least this long for each one that has begun.
+/// The copies of a broker take turns within `copy_bytes_per_second`, so that time is at least this long for each one that has begun.
 /// Otherwise slow copies would give way to more copies, and get slower still.
 const TURN_OF_A_COPY: Threshold<Duration> = Threshold::new(
     "cluster.turn_of_a_copy",
@@ -73,6 +73,8 @@ struct Postponed {
 #[derive(Debug, Default)]
 pub(super) struct Progress {
     stages: BTreeMap<PartitionId, (Stage, Instant)>,
+    /// The brokers that lead these partitions.
+    senders: BTreeMap<PartitionId, BrokerId>,
     postponed: BTreeMap<PartitionId, Postponed>,
 }
 
@@ -88,6 +90,7 @@ impl Progress {
     ) -> Vec<PlannedMove> {
         let mut cancellations = Vec::new();
         let known = std::mem::take(&mut self.stages);
+        self.senders.clear();
         self.postponed.retain(|_, it| now < it.until + it.next);
         for (partition, _, placement) in view.placements().filter(|it| !it.2.target.is_empty()) {
             let copies = reports.incomplete_copies(placement, view.feature_level);
@@ -99,6 +102,8 @@ impl Progress {
             let unchanged = known.get(&partition).filter(|(before, _)| *before == stage);
             let since = unchanged.map_or(now, |(_, since)| *since);
             self.stages.insert(partition, (stage, since));
+            self.senders
+                .extend(reports.leader(placement).map(|it| (partition, it)));
             let limit = time_limit(placement, stage.has_leader, reports, &is_alive);
             let known_until = match stage.has_leader {
                 true => now,
@@ -131,16 +136,16 @@ impl Progress {
     }
 
     pub(super) fn stalled(&self, now: Instant) -> BTreeSet<PartitionId> {
-        let copying = self
-            .stages
-            .values()
-            .filter(|(it, _)| it.has_leader && it.copied_bytes > Some(0));
-        let limit = copying
-            .map(|_| TURN_OF_A_COPY.get())
-            .sum::<Duration>()
-            .max(STALLED_AFTER.get());
+        let mut turns = BTreeMap::<_, Duration>::new();
+        for (partition, (stage, _)) in &self.stages {
+            let turns = turns.entry(self.senders.get(partition)).or_default();
+            if stage.has_leader && stage.copied_bytes > Some(0) {
+                *turns += TURN_OF_A_COPY.get();
+            }
+        }
+        let limit = |partition| turns[&self.senders.get(partition)].max(STALLED_AFTER.get());
         let stages = self.stages.iter();
-        let stalled = stages.filter(|(_, (_, since))| now >= *since + limit);
+        let stalled = stages.filter(|(partition, (_, since))| now >= *since + limit(*partition));
         stalled.map(|(partition, _)| *partition).collect()
     }
 
@@ -238,7 +243,7 @@ mod tests {
         };
         view.brokers
             .extend((1..=5).map(|id| (BrokerId(id), Arc::default())));
-        view.topics_by_id.insert(topic.id, Arc::new(topic));
+        view.put_topic(topic);
         let (mut progress, mut reports) = (Progress::default(), Reports::default());
         let (began, mut stalled) = (Instant::now(), None);
         for second in 0..1000 {
@@ -328,6 +333,12 @@ mod tests {
         assert_eq!(
             progress.stalled(began + 16 * TURN_OF_A_COPY.get()).len(),
             16
+        );
+        let alone = *progress.stages.keys().next().unwrap();
+        progress.senders.insert(alone, BrokerId(2));
+        assert_eq!(
+            progress.stalled(began + STALLED_AFTER.get()),
+            [alone].into()
         );
     }
 

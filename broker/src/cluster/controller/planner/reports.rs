@@ -84,6 +84,22 @@ impl Reports {
         leaderless.map(|(partition, ..)| partition).collect()
     }
 
+    /// The broker that has reported to lead each partition.
+    pub(super) fn leaders(&self, view: &ClusterView) -> BTreeMap<PartitionId, BrokerId> {
+        let leaders = view
+            .placements()
+            .filter_map(|(id, _, it)| Some((id, self.leader(it)?)));
+        leaders.collect()
+    }
+
+    pub(super) fn leader(&self, placement: &Placement) -> Option<BrokerId> {
+        let mut all = placement.all().into_iter();
+        Some(
+            all.find(|it| self.replicas.get(&it.replica).is_some_and(|it| it.leads))?
+                .broker,
+        )
+    }
+
     /// Whether most replicas are dead or have failed, and none reports a quorum all the same, as it can during a move or after
     /// a forced recovery.
     fn lacks_quorum(&self, placement: &Placement, is_alive: impl Fn(BrokerId) -> bool) -> bool {
@@ -191,9 +207,6 @@ impl UnhealthyPartitions {
 
 #[cfg(test)]
 mod tests {
-
-    use std::sync::Arc;
-
     use qute_proto::ids::TopicId;
     use qute_proto::partition::KeyRanges;
 
@@ -220,8 +233,8 @@ mod tests {
             broker: BrokerId(4),
         };
         let (mut view, mut reports) = (ClusterView::default(), Reports::default());
-        view.topics_by_id.insert(topic.id, Arc::new(topic));
-        view.tombstones.insert(former.replica, former);
+        view.put_topic(topic);
+        view.put_tombstone(former);
         for (leads, is_alive) in [(true, true), (false, true), (true, false)] {
             let report = ReportResponse {
                 replicas: vec![ReplicaReport {

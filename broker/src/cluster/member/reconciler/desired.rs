@@ -51,7 +51,7 @@ pub(super) fn desired_replicas(
 ) -> DesiredReplicas {
     let mut replicas = BTreeMap::new();
     let has_leaders = |broker| view.drain(broker) == Drain::Unspecified;
-    for (partition, settings, placement) in view.placements().filter(|it| it.2.includes(own)) {
+    for (partition, settings, placement) in view.placements_on(own) {
         for (rank, assignment) in (0u32..).zip(placement.all()) {
             if assignment.broker != own {
                 continue;
@@ -75,7 +75,7 @@ pub(super) fn desired_replicas(
             replicas.insert(ReplicaKey { partition, replica }, spec);
         }
     }
-    let tombstones = view.tombstones.values().filter(|it| it.broker == own);
+    let tombstones = view.tombstones_on(own).into_iter();
     let tombstones = tombstones.map(|it| ReplicaKey {
         partition: it.partition,
         replica: it.replica,

@@ -44,29 +44,27 @@ fn view(partitions: u32, is_initialized: bool) -> ClusterView {
             }
         })
         .collect();
-    let topic = Arc::new(Topic {
+    let topic = Topic {
         name: "t".to_owned(),
         id: partition(0).topic,
         config: BTreeMap::new(),
         settings: TopicSettings::default(),
         key_ranges: KeyRanges::equal(partitions),
         partitions: placements,
-    });
+    };
     let mut view = ClusterView {
         index: 1,
         cluster_id: Some(ClusterId(uuid::Uuid::from_u128(1))),
         ..ClusterView::default()
     };
-    view.topics_by_id.insert(topic.id, Arc::clone(&topic));
-    view.topics.insert(topic.name.clone(), topic);
+    view.put_topic(topic);
     view
 }
 
 /// The view after the topic has been deleted.
 fn deleted(partitions: u32) -> ClusterView {
     let mut after = view(0, true);
-    after.topics.clear();
-    after.topics_by_id.clear();
+    after.remove_topic(partition(0).topic);
     for (partition, _, placement) in view(partitions, true).placements() {
         for assignment in &placement.replicas {
             let tombstone = Tombstone {
@@ -74,7 +72,7 @@ fn deleted(partitions: u32) -> ClusterView {
                 replica: assignment.replica,
                 broker: assignment.broker,
             };
-            after.tombstones.insert(assignment.replica, tombstone);
+            after.put_tombstone(tombstone);
         }
     }
     after
@@ -103,7 +101,7 @@ fn s10_replica_outside_the_first_placement_waits_as_a_learner() {
     let mut moved = view(1, false);
     let mut topic = Topic::clone(&moved.topics["t"]);
     topic.partitions[0].replicas[0].replica = ReplicaId(50);
-    moved.topics_by_id.insert(topic.id, Arc::new(topic));
+    moved.put_topic(topic);
     assert_eq!(
         desired_replicas(OWN, &moved, SEGMENT_BYTES).replicas[&key(0, 50)].first,
         None
@@ -125,7 +123,9 @@ fn s22_only_tombstones_of_this_broker_permit_a_removal() {
     let mut absent = deleted(3);
     let removable = desired_replicas(OWN, &absent, SEGMENT_BYTES).tombstones;
     assert_eq!(removable, BTreeSet::from([key(0, 1), key(1, 6), key(2, 8)]));
-    absent.tombstones.clear();
+    removable
+        .iter()
+        .for_each(|it| absent.remove_tombstone(it.replica));
     assert_eq!(
         desired_replicas(OWN, &absent, SEGMENT_BYTES),
         DesiredReplicas::default()
@@ -212,7 +212,7 @@ fn s22_replica_of_the_cluster_goes_only_when_the_record_names_a_newer_one() {
 #[test]
 fn s24_renewed_replica_opens_again_while_its_partition_has_lost_its_majority() {
     let mut view = view(1, true);
-    let topic = Arc::make_mut(view.topics_by_id.values_mut().next().unwrap());
+    let topic = Arc::make_mut(view.topics_by_id.get_mut(&partition(0).topic).unwrap());
     topic.partitions[0].set_target(&[1, 2, 3].map(BrokerId), &[OWN], &mut 9);
     let open = |lost: &[u64]| {
         let mut all = desired_replicas(OWN, &view, SEGMENT_BYTES);
@@ -228,7 +228,7 @@ fn s24_renewed_replica_opens_again_while_its_partition_has_lost_its_majority() {
 #[test]
 fn s24_running_survivor_of_a_renewal_is_reported_until_it_is_kept() {
     fn placement(view: &mut ClusterView) -> &mut Placement {
-        &mut Arc::make_mut(view.topics_by_id.values_mut().next().unwrap()).partitions[0]
+        &mut Arc::make_mut(view.topics_by_id.get_mut(&partition(0).topic).unwrap()).partitions[0]
     }
     for survivor in [key(0, 1), key(0, 9)] {
         let reported = |view: &ClusterView, lost: [u64; 2], running: &[u64]| {

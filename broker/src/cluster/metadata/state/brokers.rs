@@ -109,7 +109,9 @@ impl ClusterState {
         let view = self.edit();
         view.brokers.remove(&id);
         view.removed_brokers.insert(id);
-        view.tombstones.retain(|_, it| it.broker != id);
+        for tombstone in view.tombstones_on(id) {
+            view.remove_tombstone(tombstone.replica);
+        }
         Ok(())
     }
 

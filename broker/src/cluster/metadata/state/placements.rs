@@ -40,7 +40,7 @@ impl ClusterState {
                 }
             }
             if topic != **before {
-                self.put_topic(topic);
+                self.edit().put_topic(topic);
             }
         }
     }

@@ -163,7 +163,10 @@ impl TestedState {
             command: Some(command),
         }
         .encode_to_vec();
-        self.state.apply_command(self.index, &bytes).unwrap()
+        let before = Arc::clone(self.state.view());
+        let reply = self.state.apply_command(self.index, &bytes).unwrap();
+        targets::check_hosted(&before, self.state.view());
+        reply
     }
 
     fn accepted(&mut self, command: Command) -> CommandReply {
@@ -307,7 +310,7 @@ fn s22_deletion_leaves_tombstones_until_each_is_reported_gone() {
     assert_eq!(owners, [1, 2, 3, 2]);
     machine.accepted(deleted(10, 0, 2));
     machine.accepted(deleted(10, 0, 2));
-    assert_eq!(machine.state.view().tombstones.len(), 3);
+    assert_eq!(machine.state.view().tombstones.size(), 3);
 }
 
 #[test]
@@ -357,7 +360,7 @@ fn s9_s10_added_partitions_get_new_replica_ids_and_a_first_placement_of_their_ow
     assert_eq!((ids(1), ids(2)), (vec![5, 6, 7], vec![8, 9, 10]));
     // Deleted whole (S22).
     machine.accepted(delete("t", 10));
-    assert_eq!(machine.state.view().tombstones.len(), 9);
+    assert_eq!(machine.state.view().tombstones.size(), 9);
 }
 
 #[test]

@@ -50,7 +50,7 @@ impl ClusterState {
         }
         let (partitions, next) = self.place(&create.placement)?;
         self.next_replica = next;
-        self.put_topic(Topic {
+        self.edit().put_topic(Topic {
             settings: TopicSettings::from_config(&create.config),
             name: create.name,
             id,
@@ -95,7 +95,7 @@ impl ClusterState {
         } else {
             topic.key_ranges = KeyRanges::equal(add.partitions);
         }
-        self.put_topic(topic);
+        self.edit().put_topic(topic);
         Ok(())
     }
 
@@ -106,7 +106,7 @@ impl ClusterState {
     ) -> Result<(), v1::Error> {
         let mut topic = Arc::unwrap_or_clone(self.topic_of(&set.topic_id)?);
         topic.key_ranges.set_barrier(set.source, set.fence, set.end);
-        self.put_topic(topic);
+        self.edit().put_topic(topic);
         Ok(())
     }
 
@@ -133,7 +133,7 @@ impl ClusterState {
             config.remove(key);
         }
         if config != topic.config {
-            self.put_topic(Topic {
+            self.edit().put_topic(Topic {
                 settings: TopicSettings::from_config(&config),
                 config,
                 ..Topic::clone(&topic)
@@ -157,9 +157,7 @@ impl ClusterState {
             );
         };
         refuse_internal(&topic)?;
-        let view = self.edit();
-        view.topics.remove(&topic.name);
-        view.topics_by_id.remove(&topic.id);
+        self.edit().remove_topic(topic.id);
         for (number, placement) in (0..).zip(&topic.partitions) {
             let partition = PartitionId {
                 topic: topic.id,

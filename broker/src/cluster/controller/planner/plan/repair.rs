@@ -63,12 +63,13 @@ impl Planning<'_> {
             });
         let mut needed: Vec<_> = needed.collect();
         needed.sort_by_key(|(reason, partition, ..)| (*reason, *partition));
+        let mut are_all_busy = self.are_all_busy();
         for (reason, partition, settings, placement) in needed {
             if let Some(obstacle) = self.obstacle(partition, placement, reason) {
                 self.wait(partition, &format!("{}, and {obstacle}", reason.text()));
                 continue;
             }
-            if !self.has_room() {
+            if are_all_busy || !self.can_send(partition) {
                 qute_env::reached("cluster.moves_at_limit");
                 continue;
             }
@@ -98,6 +99,7 @@ impl Planning<'_> {
                     Reason::Drain => qute_env::reached("cluster.replica_drained"),
                 }
                 self.decide(partition, placement, brokers, renewed);
+                are_all_busy = self.are_all_busy();
             }
         }
     }

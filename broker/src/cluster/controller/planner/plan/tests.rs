@@ -27,6 +27,7 @@ struct Example {
     stalled: BTreeSet<PartitionId>,
     postponed: BTreeSet<PartitionId>,
     leaderless: BTreeSet<PartitionId>,
+    leaders: BTreeMap<PartitionId, BrokerId>,
     next_replica: u64,
 }
 
@@ -40,6 +41,7 @@ impl Example {
             stalled: BTreeSet::new(),
             postponed: BTreeSet::new(),
             leaderless: BTreeSet::new(),
+            leaders: BTreeMap::new(),
             next_replica: 1,
         };
         for id in 1..=brokers {
@@ -91,11 +93,7 @@ impl Example {
             partitions: placements.collect(),
             key_ranges: KeyRanges::equal(1),
         };
-        let topic = Arc::new(topic);
-        self.view
-            .topics
-            .insert(topic.name.clone(), Arc::clone(&topic));
-        self.view.topics_by_id.insert(TOPIC, topic);
+        self.view.put_topic(topic);
     }
 
     fn lose(&mut self, broker: u64) {
@@ -116,6 +114,7 @@ impl Example {
             faults: &self.faults,
             stalled: &self.stalled,
             leaderless: &self.leaderless,
+            leaders: &self.leaders,
             postponed: &self.postponed,
             balance,
             is_limited: true,
@@ -149,23 +148,21 @@ impl Example {
             "{one:?}"
         );
         let number = usize::try_from(one.partition.partition).unwrap();
-        let topic = self.view.topics_by_id.get_mut(&TOPIC).unwrap();
-        let placement = &mut Arc::make_mut(topic).partitions[number];
+        let mut topic = Topic::clone(&self.view.topics_by_id[&TOPIC]);
+        let placement = &mut topic.partitions[number];
         assert_eq!(placement.version, one.version);
         placement.set_target(&one.brokers, &one.renewed, &mut self.next_replica);
         placement.reach_target();
-        let topic = Arc::clone(topic);
-        self.view.topics.insert(topic.name.clone(), topic);
+        self.view.put_topic(topic);
     }
 
     /// Begins a move that does not end.
     fn set_target(&mut self, number: u32, brokers: &[u64]) {
-        let topic = self.view.topics_by_id.get_mut(&TOPIC).unwrap();
-        let placement = &mut Arc::make_mut(topic).partitions[number as usize];
+        let mut topic = Topic::clone(&self.view.topics_by_id[&TOPIC]);
+        let placement = &mut topic.partitions[number as usize];
         let brokers: Vec<_> = brokers.iter().copied().map(BrokerId).collect();
         placement.set_target(&brokers, &[], &mut self.next_replica);
-        let topic = Arc::clone(topic);
-        self.view.topics.insert(topic.name.clone(), topic);
+        self.view.put_topic(topic);
     }
 
     /// The replica of the first partition on this broker runs, and cannot be repaired.
@@ -459,7 +456,7 @@ fn recovered(brokers: u64, placed: &[u64]) -> Example {
         replica: ReplicaId(1),
         broker: BrokerId(4),
     };
-    example.view.tombstones.insert(former.replica, former);
+    example.view.put_tombstone(former);
     example.next_replica = 100;
     example
 }
@@ -661,4 +658,45 @@ proptest::proptest! {
             proptest::prop_assert_eq!(racks_of(&|id| brokers.contains(&id)), possible);
         }
     }
+}
+
+#[test]
+fn more_brokers_heal_more_partitions_at_once() {
+    for brokers in [6, 12, 48] {
+        let mut example = Example::new(brokers + 1);
+        let lost = brokers + 1;
+        let placed = (0..1000).map(|it| [lost, it % brokers + 1, (it + 1) % brokers + 1]);
+        let placed = Vec::from_iter(placed);
+        example.topic(Some(3), &Vec::from_iter(placed.iter().map(|it| &it[..])));
+        example.lose(lost);
+        let mut received = BTreeMap::<u64, usize>::new();
+        for one in example.plan(Balance::Never).moves {
+            let old = placed[one.partition.partition as usize];
+            let new = one.brokers.iter().find(|it| !old.contains(&it.0));
+            *received.entry(new.unwrap().0).or_default() += 1;
+        }
+        assert_eq!(
+            received,
+            (1..=brokers).map(|it| (it, RECEIVED_MAX.get())).collect()
+        );
+    }
+}
+
+#[test]
+fn move_counts_for_the_leader_that_sends_it_and_holds_up_no_other_leader() {
+    let mut example = Example::new(20);
+    example.topic(Some(3), &[&[1_u64, 2, 3][..]; 100]);
+    example
+        .leaders
+        .extend((0..100).map(|it| (partition(it), BrokerId(2))));
+    example.drain(3);
+    assert_eq!(example.plan(Balance::Never).moves.len(), SENT_MAX.get());
+    (0..16).for_each(|it| example.set_target(it, &[1, 2, u64::from(it) + 4]));
+    assert_eq!(example.plan(Balance::Never).moves, []);
+    example.leaders.insert(partition(99), BrokerId(1));
+    let moved = example.plan(Balance::Never).moves.into_iter();
+    assert_eq!(
+        Vec::from_iter(moved.map(|it| it.partition)),
+        [partition(99)]
+    );
 }

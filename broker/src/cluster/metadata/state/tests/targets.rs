@@ -199,3 +199,44 @@ fn s9_term_beyond_all_replica_ids_fails_the_replica() {
     qute_raft::StateMachine::apply(&mut machine.state, &entry).unwrap_err();
     assert_eq!(machine.state.checkpoint(), before);
 }
+
+/// Compares the index of what brokers host with a search, and checks that each change concerns its brokers.
+pub(super) fn check_hosted(before: &ClusterView, view: &ClusterView) {
+    let search = |view: &ClusterView, broker| {
+        let placed = view.placements().filter(|it| it.2.includes(broker));
+        let placed = placed.map(|(id, settings, placement)| {
+            let ranges = format!("{:?}", view.topics_by_id[&id.topic].key_ranges);
+            (id, settings.clone(), placement.clone(), ranges)
+        });
+        let tombstones = view.tombstones.values().filter(|it| it.broker == broker);
+        (Vec::from_iter(placed), Vec::from_iter(tombstones.copied()))
+    };
+    for &broker in before.brokers.keys() {
+        let found = search(view, broker);
+        assert!(
+            view.placements_on(broker)
+                .map(|it| it.0)
+                .eq(found.0.iter().map(|it| it.0))
+        );
+        assert_eq!(view.replicas_on(broker), found.0.len());
+        assert_eq!(view.tombstones_on(broker), found.1);
+        assert!(view.concerns(broker, before) || found == search(before, broker));
+    }
+}
+
+#[test]
+fn move_concerns_only_the_brokers_of_its_partition() {
+    let mut machine = machine();
+    machine.accepted(create("b", 11, &[&[1], &[2]]));
+    machine.accepted(initialized(11, 0));
+    let mut concerned = |command| {
+        let before = Arc::clone(machine.state.view());
+        machine.accepted(command);
+        let view = machine.state.view();
+        assert!(Arc::ptr_eq(&view.catalog, &before.catalog));
+        Vec::from_iter((1..=4).filter(|it| view.concerns(BrokerId(*it), &before)))
+    };
+    assert_eq!(concerned(set(11, 1, &[4])), [1, 4]);
+    assert_eq!(concerned(check(11, 2)), [0; 0]);
+    assert_eq!(concerned(reached(11, 2)), [1, 4]);
+}
