@@ -126,7 +126,7 @@ declare! {
         STORAGE_PREALLOCATION_FAILURES: Counter Counter = "qute_storage_preallocation_failures_total";
         /// fsyncs of segment files
         STORAGE_SYNCS: Counter Counter = "qute_storage_syncs_total";
-        /// fsyncs of the journal, each replacing four or more segment fsyncs
+        /// fsyncs of the journal, each replacing two or more segment fsyncs
         STORAGE_JOURNAL_SYNCS: Counter Counter = "qute_storage_journal_syncs_total";
         /// duration of a round of fsyncs
         STORAGE_SYNC_SECONDS: Histogram Summary = "qute_storage_sync_seconds";

@@ -9,7 +9,7 @@ use qute_env::Threshold;
 use crate::fs::{Fs, RealFs};
 
 const JOURNAL_SEGMENTS_MIN: Threshold<usize> =
-    Threshold::new("log.journal_segments_min", 4, &[1, 2]);
+    Threshold::new("log.journal_segments_min", 2, &[1, 4]);
 const SCRUB_INTERVAL: Threshold<Duration> = Threshold::new(
     "log.scrub_interval",
     Duration::from_secs(7 * 24 * 3600),

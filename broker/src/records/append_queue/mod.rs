@@ -79,6 +79,8 @@ struct AppendWorker {
     needs_confirmation: bool,
     /// When a majority has answered last.
     confirmed_at: Option<Instant>,
+    /// The last batch was proposed while another one was in flight.
+    is_busy: bool,
 }
 
 impl AppendWorker {
@@ -123,8 +125,10 @@ impl AppendWorker {
                 },
                 Ok(()) = applied.changed(), if is_elected => self.open_if_applied(),
                 // After a change of leadership: a new leader does not refuse its first batches.
-                Some(batch) = self.submitted.recv(), if self.waiting.is_empty() =>
-                    self.waiting.push_back(batch),
+                Some(batch) = self.submitted.recv(), if self.waiting.is_empty() => {
+                    self.waiting.push_back(batch);
+                    self.gather().await;
+                }
                 _ = stall_check.tick(), if !is_idle => self.check_for_stall(),
             }
         }

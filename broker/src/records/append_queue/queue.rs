@@ -93,6 +93,7 @@ impl AppendQueue {
             confirmation: None,
             needs_confirmation: false,
             confirmed_at: None,
+            is_busy: false,
         };
         let worker = qute_env::task::spawn(worker.run(stop.clone()));
         Self {

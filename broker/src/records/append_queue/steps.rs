@@ -42,6 +42,7 @@ impl AppendWorker {
         self.acceptance = None;
         self.confirmation = None;
         self.needs_confirmation = false;
+        self.is_busy = false;
         for mut batch in self.in_log.drain(..).chain(self.proposed.drain(..)) {
             // S11: the batch can be in a log. The producer finds out by sending it again.
             qute_env::reached("append.outcome_unknown");
@@ -71,6 +72,15 @@ impl AppendWorker {
     pub(super) fn refuse_waiting(&mut self, refused: Refused) {
         while let Some(mut batch) = self.next_waiting() {
             batch.answer(Err(refused.into()));
+        }
+    }
+
+    /// On a busy partition, streams that are ready add their batches first. Batches that are proposed together share runs of Raft,
+    /// messages and fsyncs, and tokio would otherwise run this task after each single one.
+    pub(super) async fn gather(&mut self) {
+        if self.is_busy {
+            qute_env::reached("append.round_gathered");
+            tokio::task::yield_now().await;
         }
     }
 
@@ -128,6 +138,7 @@ impl AppendWorker {
         {
             return next.answer(Err(error));
         }
+        self.is_busy = !self.in_log.is_empty() || !self.proposed.is_empty();
         let bytes = next.batch.bytes.clone();
         let admission = match next.admission.take() {
             Some(admission) => Ok(admission),
