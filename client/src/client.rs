@@ -1,5 +1,6 @@
 //! [`Client`]: the connected handle that everything starts from; and [`shutdown_signal`].
 
+use std::any::Any;
 use std::fmt;
 use std::num::NonZero;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -44,8 +45,10 @@ pub(crate) struct Shared {
     pub(crate) closing: CancellationToken,
     /// The producers and consumers.
     handles: Mutex<Vec<Weak<dyn Close>>>,
-    /// Stops the metadata watch.
-    stop: CancellationToken,
+    /// The shared streams that the next producer joins. Their type belongs to the layer above.
+    pub(crate) produce_pool: Mutex<Option<Weak<dyn Any + Send + Sync>>>,
+    /// Stops the metadata watch and the shared produce streams.
+    pub(crate) stop: CancellationToken,
 }
 
 /// A producer or a consumer, as [`Client::close`] sees it.
@@ -163,6 +166,7 @@ impl Client {
                 }),
                 closing: CancellationToken::new(),
                 handles: Mutex::default(),
+                produce_pool: Mutex::default(),
                 stop,
             }),
         })

@@ -29,7 +29,7 @@ use super::conditional::SpareStamps;
 use super::config::ProducerConfig;
 use super::queue::PartitionQueue;
 use super::result::{Results, Ticket};
-use super::stream::ProduceStreams;
+use super::streams::StreamChoice;
 use super::topics::{Choice, Lookups, ProducerTopics, TopicQueues};
 use crate::client::Shared;
 use crate::env;
@@ -52,7 +52,7 @@ pub(super) struct Inner {
     pub(super) producer_id: ProducerId,
     pub(super) topics: ProducerTopics,
     pub(super) buffer: Arc<SendBuffer>,
-    pub(super) streams: Arc<ProduceStreams>,
+    pub(super) streams: Arc<StreamChoice>,
     pub(super) results: Arc<Results>,
     pub(super) lookups: Lookups,
     pub(super) stamps: SpareStamps,
@@ -110,7 +110,7 @@ impl Inner {
         shared.stats.watch_buffer(Arc::downgrade(&watched));
         let results = Results::new(config.hooks.clone(), Arc::clone(&shared.stats));
         Self {
-            streams: Arc::new(ProduceStreams::new(&shared, stop.clone())),
+            streams: Arc::new(StreamChoice::new(&shared, stop.clone())),
             shared,
             // 0 stands for "no producer".
             producer_id: ProducerId(random::<u64>().max(1)),

@@ -12,6 +12,7 @@
 //! | `window.rs` | per partition, what is in flight: sequences, rounds, what may be written (pure) |
 //! | `writer.rs` | per partition, the task that compresses batches and sends them through the window |
 //! | `stream.rs` | per broker, the produce stream |
+//! | `streams.rs` | whether a producer has its own streams, or shares those of its client |
 //! | `turns.rs` | per broker, which partitions wait and collect more records while it is busy (pure) |
 //! | `conditional.rs` | batches with a condition, which take a way of their own |
 //! | `result.rs` | tickets, and failures that no ticket reports |
@@ -30,6 +31,7 @@ mod kafka_partitioner;
 mod queue;
 mod result;
 pub(crate) mod stream;
+pub(crate) mod streams;
 mod topics;
 mod turns;
 pub(crate) mod window;

@@ -41,7 +41,9 @@ pub(super) struct ProducerBatch {
     originals: Vec<Record>,
     space: Arc<PartitionSpace>,
     /// What its records hold of the space.
-    bytes: usize,
+    pub(super) bytes: usize,
+    /// See [`super::streams::StreamChoice::count`].
+    pub(super) counted: Option<Arc<()>>,
     opened_at: Instant,
     /// The last attempt.
     sent_at: Option<Instant>,
@@ -143,6 +145,8 @@ impl ProducerBatch {
     }
 
     fn finish(&mut self, outcome: Outcome) {
+        // Before the program can send the next record.
+        self.counted = None;
         self.trace(&outcome);
         let stats = &self.result.results.stats;
         match &outcome {
@@ -356,6 +360,7 @@ impl PartitionQueue {
             bytes: 0,
             opened_at: now,
             sent_at: None,
+            counted: None,
             attempts: 0,
             span: Span::none(),
         }

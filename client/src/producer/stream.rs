@@ -8,18 +8,17 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use qute_env::Threshold;
 use qute_env::collections::HashMap;
-use qute_proto::ids::BrokerId;
 use qute_proto::v1::{self, produce_response::Result as ProduceResult};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep_until, timeout};
+use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
-use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 use super::queue::PartitionQueue;
 use super::turns::{Turns, Waiter};
 use super::window::Key;
-use crate::client::Shared;
 use crate::env;
 use crate::error::Result;
 use crate::net::{Address, Connections, Lane, log_client, never_sent};
@@ -78,8 +77,8 @@ struct Pending {
     waiting: HashMap<u64, WaitingBatch>,
     /// Calls the queues, which never call a stream.
     turns: Turns<Arc<PartitionQueue>>,
-    /// Notified when the first partition waits for its turn.
-    first_waits: Arc<Notify>,
+    /// Notified when the first partition waits for its turn, and when batches are withdrawn.
+    changed: Arc<Notify>,
     /// Requests may have left.
     begun: bool,
     /// The broker has accepted the stream.
@@ -130,25 +129,33 @@ impl Drop for Ending {
 #[derive(Debug)]
 pub(crate) struct ProduceStream {
     address: Address,
+    /// Several producers use it, each with too few batches to take turns.
+    is_shared: bool,
     requests: mpsc::Sender<v1::ProduceRequest>,
     pending: Arc<Mutex<Pending>>,
-    /// Tells the task that nobody sends any more.
-    _unused: DropGuard,
+    /// The stream ends once no batch waits for its answer.
+    retired: CancellationToken,
 }
 
 /// Space for one request in the stream.
 pub(crate) type Permit = mpsc::OwnedPermit<v1::ProduceRequest>;
 
 impl ProduceStream {
-    fn open(connections: Arc<Connections>, address: Address, stop: CancellationToken) -> Self {
+    pub(super) fn open(
+        connections: Arc<Connections>,
+        address: Address,
+        is_shared: bool,
+        stop: CancellationToken,
+    ) -> Self {
         let (requests, outbound) = mpsc::channel(QUEUED_REQUESTS.get());
         let pending = Arc::new(Mutex::new(Pending::default()));
-        let unused = CancellationToken::new();
+        let retired = CancellationToken::new();
         let stream = Self {
             address: Arc::clone(&address),
+            is_shared,
             requests,
             pending: Arc::clone(&pending),
-            _unused: unused.clone().drop_guard(),
+            retired: retired.clone(),
         };
         let runtime = connections.runtime.clone();
         runtime.spawn(async move {
@@ -156,7 +163,7 @@ impl ProduceStream {
                 pending,
                 cause: "the task of the stream has ended".to_owned(),
             };
-            let running = run(&connections, &address, outbound, &ending.pending, &unused);
+            let running = run(&connections, &address, outbound, &ending.pending, &retired);
             let ended = stop.run_until_cancelled(running).await;
             ending.cause = ended.unwrap_or_else(|| "the producer was closed".to_owned());
             debug!(target: trace::PRODUCE, %address, cause = ending.cause, "produce stream ended");
@@ -168,21 +175,25 @@ impl ProduceStream {
         &self.address
     }
 
+    pub(super) fn is_shared(&self) -> bool {
+        self.is_shared
+    }
+
     pub(crate) fn is_broken(&self) -> bool {
         self.pending.lock().broken || self.requests.is_closed()
     }
 
     /// The broker has accepted the stream, and it has not ended.
-    fn is_alive(&self) -> bool {
+    pub(super) fn is_alive(&self) -> bool {
         self.pending.lock().accepted && !self.is_broken()
     }
 
     /// Whether the broker is busy. If so, the queue is told when its turn has come.
     pub(super) fn wait_for_turn(&self, queue: &Arc<PartitionQueue>) -> bool {
         let mut pending = self.pending.lock();
-        let is_busy = pending.turns.is_busy();
+        let is_busy = !self.is_shared && pending.turns.is_busy();
         if is_busy && queue.begin_turn_wait() && pending.turns.wait(Arc::clone(queue)) {
-            pending.first_waits.notify_one();
+            pending.changed.notify_one();
         }
         is_busy
     }
@@ -221,6 +232,34 @@ impl ProduceStream {
         permit.send(request);
         true
     }
+
+    /// Takes back the batches of one writer, which get no event, and says whether they may have left. Those that are still queued
+    /// never do. The others would take the broker's room for this stream, so it retires.
+    pub(super) fn withdraw(
+        &self,
+        events: &mpsc::UnboundedSender<ProduceEvent>,
+    ) -> (Vec<Key>, bool) {
+        let mut pending = self.pending.lock();
+        let withdrawn = pending
+            .waiting
+            .extract_if(|_, it| it.events.same_channel(events));
+        let keys = Vec::from_iter(withdrawn.map(|(_, it)| it.key));
+        if !keys.is_empty() {
+            self.retired.cancel();
+            pending.changed.notify_one();
+        }
+        (keys, pending.begun)
+    }
+
+    pub(super) fn is_retired(&self) -> bool {
+        self.retired.is_cancelled()
+    }
+}
+
+impl Drop for ProduceStream {
+    fn drop(&mut self) {
+        self.retired.cancel();
+    }
 }
 
 /// Runs the stream until it ends, and returns why it did.
@@ -228,8 +267,8 @@ async fn run(
     connections: &Connections,
     address: &Address,
     outbound: mpsc::Receiver<v1::ProduceRequest>,
-    pending: &Mutex<Pending>,
-    unused: &CancellationToken,
+    pending: &Arc<Mutex<Pending>>,
+    retired: &CancellationToken,
 ) -> String {
     let connection = match connections.ready(address, Lane::Produce).await {
         Ok(connection) => connection,
@@ -240,7 +279,10 @@ async fn run(
     };
     let mut client = log_client(connection.channel());
     pending.lock().begun = true;
-    let opening = client.produce(ReceiverStream::new(outbound));
+    let awaited = Arc::clone(pending);
+    let is_awaited =
+        move |it: &v1::ProduceRequest| awaited.lock().waiting.contains_key(&it.correlation_id);
+    let opening = client.produce(ReceiverStream::new(outbound).filter(is_awaited));
     let mut responses = match timeout(OPEN_TIMEOUT, opening).await {
         Ok(Ok(response)) => response.into_inner(),
         Ok(Err(status)) => {
@@ -256,16 +298,15 @@ async fn run(
     };
     pending.lock().accepted = true;
     connections.answered(address);
-    let first_waits = Arc::clone(&pending.lock().first_waits);
+    let changed = Arc::clone(&pending.lock().changed);
     let mut stall = pin!(sleep_until(env::now()));
     loop {
         let stalls_at = pending.lock().turns.stalls_at();
         if let Some(at) = stalls_at {
             stall.as_mut().reset(at);
         }
-        // Once nobody sends, nobody begins to wait.
         let idle = async {
-            unused.cancelled().await;
+            retired.cancelled().await;
             if !pending.lock().waiting.is_empty() {
                 std::future::pending().await
             }
@@ -277,7 +318,7 @@ async fn run(
                 pending.lock().turns.on_time(env::now());
                 continue;
             }
-            () = first_waits.notified() => continue,
+            () = changed.notified() => continue,
             () = idle => return "the stream is idle".to_owned(),
         };
         let response = match response {
@@ -341,49 +382,6 @@ fn event_of(key: Key, result: Option<ProduceResult>) -> ProduceEvent {
             key,
             error: v1::Error::default(),
         },
-    }
-}
-
-/// The produce streams of a producer: one per broker.
-#[derive(Debug)]
-pub(crate) struct ProduceStreams {
-    connections: Arc<Connections>,
-    open: Mutex<HashMap<BrokerId, Arc<ProduceStream>>>,
-    stop: CancellationToken,
-}
-
-impl ProduceStreams {
-    pub(crate) fn new(shared: &Shared, stop: CancellationToken) -> Self {
-        Self {
-            connections: Arc::clone(&shared.connections),
-            open: Mutex::default(),
-            stop,
-        }
-    }
-
-    /// A stream to there is alive.
-    pub(crate) fn is_alive(&self, address: &Address) -> bool {
-        let open = self.open.lock();
-        let mut streams = open.values();
-        streams.any(|stream| stream.address() == address && stream.is_alive())
-    }
-
-    /// The stream to a broker, opened anew if it has ended or the broker has moved.
-    pub(crate) fn get(&self, broker: BrokerId, address: &Address) -> Arc<ProduceStream> {
-        let mut open = self.open.lock();
-        if let Some(stream) = open.get(&broker)
-            && stream.address() == address
-            && !stream.is_broken()
-        {
-            return Arc::clone(stream);
-        }
-        let stream = Arc::new(ProduceStream::open(
-            Arc::clone(&self.connections),
-            Arc::clone(address),
-            self.stop.clone(),
-        ));
-        open.insert(broker, Arc::clone(&stream));
-        stream
     }
 }
 

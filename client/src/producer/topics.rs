@@ -242,7 +242,8 @@ impl TopicQueues {
         self.answers(partition)
             && !topic.awaits_barrier(partition)
             && view.address(leader.broker).is_none_or(|address| {
-                connections.refused_until(address).is_none() || producer.streams.is_alive(address)
+                connections.refused_until(address).is_none()
+                    || producer.streams.current().is_alive(address)
             })
     }
 

@@ -29,7 +29,8 @@ use tracing::{debug, warn};
 
 use super::accept::Inner;
 use super::queue::{Body, PartitionQueue, ProducerBatch};
-use super::stream::{Permit, ProduceEvent, ProduceStream, ProduceStreams};
+use super::stream::{Permit, ProduceEvent, ProduceStream};
+use super::streams::StreamChoice;
 use super::window::{GivenUp, Key, Refusal, SendWindow};
 use crate::client::Shared;
 use crate::env;
@@ -62,7 +63,7 @@ type Compressing = (ProducerBatch, BoxFuture<'static, Option<UnsealedBatch>>);
 
 pub(super) struct PartitionWriter {
     shared: Arc<Shared>,
-    streams: Arc<ProduceStreams>,
+    streams: Arc<StreamChoice>,
     topic: Arc<Topic>,
     queue: Arc<PartitionQueue>,
     producer_id: ProducerId,
@@ -144,7 +145,7 @@ impl PartitionWriter {
             let waits = self.route.due().is_some() && !self.window.is_empty();
             queue.set_available(!waits && !self.silent);
             self.look_for_barrier();
-            let sends = self.window.wants_send() && !self.is_held();
+            let sends = self.window.wants_send() && !self.is_held() && !self.is_leaving_stream();
             let stream = self.route.target().filter(|_| sends).map(Arc::clone);
             let timer = self.next_timer();
             tokio::select! {
@@ -163,7 +164,8 @@ impl PartitionWriter {
                 () = until(timer), if timer.is_some() => self.on_timer(),
             }
         }
-        // The streams end by the same token, and say what became of each batch that was passed to them.
+        self.withdraw();
+        // Its own streams end by the same token, and say what became of each batch that was passed to them.
         while !self.window.is_drained()
             && let Some(event) = self.events.recv().await
         {
@@ -191,6 +193,28 @@ impl PartitionWriter {
     /// S36: keys wait for the barrier. Until then, another producer can write later records of theirs to the source.
     fn is_held(&self) -> bool {
         self.awaits_barrier && self.window.batches().any(|it| it.routed_by != 0)
+    }
+
+    /// A batch on the next stream could overtake those on the shared one, so it waits for their answers.
+    fn is_leaving_stream(&self) -> bool {
+        let stream = self.route.target();
+        stream.is_some_and(|it| it.is_shared() && self.streams.is_outdated(it))
+            && !self.window.is_drained()
+    }
+
+    /// Takes back what is unanswered on a shared stream. Returns whether the stream is one.
+    fn withdraw(&mut self) -> bool {
+        let Some(stream) = self.route.target().filter(|it| it.is_shared()) else {
+            return false;
+        };
+        let (keys, refusal) = match stream.withdraw(&self.sender) {
+            (keys, true) => (keys, Refusal::Unclear),
+            (keys, false) => (keys, Refusal::Retriable),
+        };
+        for key in keys {
+            self.window.refuse(key, refusal);
+        }
+        true
     }
 
     fn takes_batches(&self) -> bool {
@@ -230,7 +254,8 @@ impl PartitionWriter {
         }
     }
 
-    fn admit(&mut self, batch: ProducerBatch) {
+    fn admit(&mut self, mut batch: ProducerBatch) {
+        batch.counted = self.streams.count(batch.bytes);
         let records = batch.records();
         self.window.admit(batch, records);
     }
@@ -265,11 +290,12 @@ impl PartitionWriter {
 
     /// The leader, if one is known, and its stream; else waits for new metadata.
     fn find_route(&mut self) {
-        if self.route.target().is_some_and(|stream| stream.is_broken())
+        let is_over = |it: &Arc<ProduceStream>| it.is_broken() || self.streams.is_outdated(it);
+        if self.route.target().is_some_and(is_over)
             && self.window.is_drained()
             && !self.window.is_draining()
         {
-            // It broke while nothing was under way.
+            // Nothing is under way on it.
             self.window.rewind();
             self.route.leave();
         }
@@ -283,7 +309,7 @@ impl PartitionWriter {
         let partition = self.queue.partition.partition;
         let connections = &self.shared.connections;
         // Where a stream is alive, the broker is, whatever became of other calls.
-        let refused_until = |address: &Address| match self.streams.is_alive(address) {
+        let refused_until = |address: &Address| match self.streams.current().is_alive(address) {
             true => None,
             false => connections.refused_until(address),
         };
@@ -292,7 +318,7 @@ impl PartitionWriter {
             .find(&view, &self.topic, partition, refused_until);
         match next {
             NextRoute::To { leader, address } => {
-                let stream = self.streams.get(leader.broker, &address);
+                let stream = self.streams.current().get(leader.broker, &address);
                 self.heard();
                 self.asked = false;
                 self.queue.end_turn_wait();
@@ -614,6 +640,11 @@ impl PartitionWriter {
             } else {
                 self.last_failure = Some("the leader does not answer".to_owned());
                 self.shared.routing.request_refresh_elsewhere(leader.broker);
+                if self.withdraw() {
+                    self.streams.leave_shared();
+                    (self.drain_until, self.final_error) = (None, None);
+                    self.window.rewind();
+                }
             }
         }
         self.route.on_time(now);
@@ -676,6 +707,7 @@ impl PartitionWriter {
 
     /// Gives up the first batches and goes on with the rest from a new round.
     fn give_up(&mut self, count: usize, error: &Error) {
+        self.withdraw();
         let mut given_up = self.window.give_up(count).into_iter();
         fail(given_up.by_ref().take(count), error);
         let message = format!("an earlier batch failed ({})", error.message());

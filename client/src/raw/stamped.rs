@@ -19,7 +19,8 @@ use crate::client::{Client, Shared};
 use crate::env;
 use crate::error::{Code, Error, Result};
 use crate::net::{Address, until};
-use crate::producer::stream::{Permit, ProduceEvent, ProduceStream, ProduceStreams};
+use crate::producer::stream::{Permit, ProduceEvent, ProduceStream};
+use crate::producer::streams::ProduceStreams;
 use crate::producer::window::Key;
 use crate::routing::{NextRoute, RetryCost, Route, TopicsInUse};
 

@@ -20,6 +20,7 @@ mod producer;
 mod producer_cancel;
 mod producer_growth;
 mod producer_limits;
+mod producer_sharing;
 mod producer_topics;
 mod producer_turns;
 mod queue_admin;
