@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use qute_env::collections::HashMap;
 use qute_env::net::TcpStream;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 use tokio_rustls::TlsAcceptor;
 
 use crate::callers::Callers;
@@ -33,6 +33,8 @@ use socket::{Socket, Stream};
 
 /// Clients reconnect at once, so each reason for closing gets one warning in this time.
 const WARNING_INTERVAL: Duration = Duration::from_secs(1);
+/// kafka-python drops an answer that it reads together with the connection's end, and would not name the cause.
+const REFUSED_LOGIN_PAUSE: Duration = Duration::from_millis(100);
 
 /// What the connections of one gateway have in common.
 pub(crate) struct Service {
@@ -72,6 +74,9 @@ impl Service {
             Err(close) => close,
         };
         self.report(peer, &close);
+        if close.reason == Reason::Login {
+            sleep(REFUSED_LOGIN_PAUSE).await;
+        }
         socket.close().await;
     }
 
