@@ -33,8 +33,28 @@ struct KnownLeaders {
     leaders: HashMap<GroupId, KnownLeader>,
     /// The groups that this broker leads, with their terms.
     own: HashMap<GroupId, u64>,
-    /// Groups with unknown topics, and when that was noticed.
-    unknown_topics: HashMap<GroupId, Instant>,
+    /// The topics of `leaders`.
+    topics: HashMap<TopicId, KnownTopic>,
+    version: u64,
+}
+
+#[derive(Debug, Default)]
+struct KnownTopic {
+    /// Of the last change of its leaders.
+    version: u64,
+    /// When it was noticed that the view lacks it.
+    unknown_since: Option<Instant>,
+}
+
+impl KnownLeaders {
+    fn set(&mut self, group: GroupId, leader: KnownLeader) {
+        self.leaders.insert(group, leader);
+        self.version += 1;
+        self.topics
+            .entry(group.partition.topic)
+            .or_default()
+            .version = self.version;
+    }
 }
 
 /// See the module.
@@ -44,6 +64,7 @@ pub struct Leaders {
     // Held for single lookups and updates, never across an await.
     known: Mutex<KnownLeaders>,
     changes: watch::Sender<u64>,
+    hosted_changes: watch::Sender<u64>,
 }
 
 impl Leaders {
@@ -54,6 +75,7 @@ impl Leaders {
             own,
             known: Mutex::default(),
             changes: watch::Sender::new(0),
+            hosted_changes: watch::Sender::new(0),
         }
     }
 
@@ -61,6 +83,22 @@ impl Leaders {
     #[must_use]
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
+    }
+
+    /// A number that rises whenever a replica of this broker reports another leader, or closes.
+    #[must_use]
+    pub fn hosted_changes(&self) -> watch::Receiver<u64> {
+        self.hosted_changes.subscribe()
+    }
+
+    /// Another number after each change of this topic's leaders.
+    #[must_use]
+    pub fn version_of(&self, topic: TopicId) -> u64 {
+        self.known
+            .lock()
+            .topics
+            .get(&topic)
+            .map_or(0, |it| it.version)
     }
 
     /// The newest known leader of a partition.
@@ -79,7 +117,7 @@ impl Leaders {
             leader.term > before.term || (leader.term == before.term && is_elected)
         });
         if is_news && is_credible(leader.term, before.map_or(0, |before| before.term)) {
-            known.leaders.insert(group, leader);
+            known.set(group, leader);
             drop(known);
             self.changes.send_modify(|n| *n += 1);
         }
@@ -108,6 +146,7 @@ impl Leaders {
         let term = leadership.term;
         if leadership.is_local {
             self.known.lock().own.insert(group, term);
+            self.hosted_changes.send_modify(|n| *n += 1);
         } else {
             self.remove_own(group);
         }
@@ -119,11 +158,18 @@ impl Leaders {
     /// This broker does not lead the group, or no longer. Until there is another leader, clients must not
     /// be sent here.
     pub fn remove_own(&self, group: GroupId) {
+        self.hosted_changes.send_modify(|n| *n += 1);
         let mut known = self.known.lock();
         known.own.remove(&group);
-        let leader = known.leaders.get_mut(&group);
+        let leader = known.leaders.get(&group).copied();
         if let Some(leader) = leader.filter(|leader| leader.broker == Some(self.own)) {
-            leader.broker = None;
+            known.set(
+                group,
+                KnownLeader {
+                    broker: None,
+                    ..leader
+                },
+            );
             drop(known);
             self.changes.send_modify(|n| *n += 1);
         }
@@ -148,22 +194,21 @@ impl Leaders {
     /// Removes the leaders of topics that do not exist. A topic that is missing may only be too new, so
     /// it gets some time to appear.
     pub fn retain_topics(&self, exists: impl Fn(TopicId) -> bool) {
-        let exists = |group: &GroupId| {
-            group.partition == PartitionId::CLUSTER || exists(group.partition.topic)
-        };
-        let mut known = self.known.lock();
         let KnownLeaders {
-            leaders,
-            unknown_topics,
-            ..
-        } = &mut *known;
-        unknown_topics.retain(|group, _| leaders.contains_key(group) && !exists(group));
-        leaders.retain(|group, _| {
-            exists(group) || {
-                let since = unknown_topics.entry(*group).or_insert_with(Instant::now);
-                since.elapsed() < UNKNOWN_TOPIC_MAX
-            }
+            leaders, topics, ..
+        } = &mut *self.known.lock();
+        let before = topics.len();
+        topics.retain(|id, topic| {
+            let is_unknown = *id != PartitionId::CLUSTER.topic && !exists(*id);
+            topic.unknown_since =
+                is_unknown.then(|| topic.unknown_since.unwrap_or_else(Instant::now));
+            topic
+                .unknown_since
+                .is_none_or(|since| since.elapsed() < UNKNOWN_TOPIC_MAX)
         });
+        if topics.len() < before {
+            leaders.retain(|group, _| topics.contains_key(&group.partition.topic));
+        }
     }
 }
 
@@ -268,7 +313,21 @@ mod tests {
         leaders.retain_topics(|_| false);
         assert_eq!(leaders.get(group(0).partition), None);
         assert_eq!(leaders.get(PartitionId::CLUSTER), Some(known));
-        leaders.retain_topics(|_| false);
-        assert!(leaders.known.lock().unknown_topics.is_empty());
+        assert_eq!(leaders.known.lock().topics.len(), 1);
+    }
+
+    #[test]
+    fn hint_concerns_neither_other_topics_nor_the_replicas_of_this_broker() {
+        let leaders = Leaders::new(BrokerId(1));
+        let hosted = leaders.hosted_changes();
+        let versions =
+            || [group(0), GroupId::CLUSTER].map(|it| leaders.version_of(it.partition.topic));
+        hint(&leaders, 2, 5);
+        assert_eq!(versions(), [1, 0]);
+        assert!(!hosted.has_changed().unwrap());
+        leaders.learn_own(group(0), leadership(6, Some(1), 1));
+        assert!(hosted.has_changed().unwrap());
+        leaders.remove_own(group(0));
+        assert_eq!(versions(), [3, 0]);
     }
 }

@@ -533,3 +533,33 @@ async fn thousand_watches_share_the_metadata_and_all_see_every_change() {
     );
     node.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn watch_describes_no_topic_after_changes_of_others() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = start(dir.path(), seat(), &[], 0).await;
+    node.ready().await;
+    let mut client = node.client().await;
+    let request = WatchMetadataRequest {
+        selected: true,
+        topics: vec!["watched".to_owned()],
+        names: true,
+        ..WatchMetadataRequest::default()
+    };
+    let mut watch = client.watch_metadata(request).await.unwrap().into_inner();
+    let mut next = async || {
+        let message = tokio::time::timeout(LONG, watch.message()).await;
+        message.unwrap().unwrap().unwrap()
+    };
+    client.create_topic(topic("watched", 1, 1)).await.unwrap();
+    let is_led = |topic: &TopicInfo| topic.partitions.iter().any(|it| it.leader != 0);
+    while !next().await.topics.iter().any(is_led) {}
+    let before = node.api.metadata.computed();
+    for name in ["a", "b", "c", "d"] {
+        client.create_topic(topic(name, 2, 1)).await.unwrap();
+        while next().await.names != [name] {}
+    }
+    // The watched partition may be reported as initialized meanwhile.
+    assert!(node.api.metadata.computed() <= before + 1);
+    node.stop().await;
+}

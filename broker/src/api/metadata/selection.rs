@@ -1,13 +1,42 @@
 //! Which topics a client asks for, its part of the metadata, and what has changed of that part.
 //!
-//! Pure. The whole metadata lists topics in the order of their names.
+//! Pure.
 
 use std::cmp::Ordering;
+use std::sync::Arc;
 
 use qute_proto::v1::{self, ErrorCode, MetadataResponse, PartitionInfo, TopicInfo};
 
 /// Topic names in one request.
 const TOPICS_MAX: usize = 10_000;
+
+/// The metadata of a watch at one time. What has not changed is usually the same pointer in the next one.
+#[derive(Default)]
+pub(super) struct Snapshot {
+    /// Without topics.
+    pub(super) head: Arc<MetadataResponse>,
+    /// In the order of their names.
+    pub(super) topics: Vec<Arc<TopicInfo>>,
+    /// Of all topics but the internal ones, in order, if the watch wants them.
+    pub(super) names: Arc<[String]>,
+}
+
+impl Snapshot {
+    pub(super) fn whole(&self) -> MetadataResponse {
+        MetadataResponse {
+            topics: self.topics.iter().map(|it| TopicInfo::clone(it)).collect(),
+            ..MetadataResponse::clone(&self.head)
+        }
+    }
+
+    /// Whether both give the same [`Self::whole`].
+    pub(super) fn is_like(&self, other: &Self) -> bool {
+        let mut pairs = self.topics.iter().zip(&other.topics);
+        self.head == other.head
+            && self.topics.len() == other.topics.len()
+            && pairs.all(|(one, other)| Arc::ptr_eq(one, other) || one == other)
+    }
+}
 
 /// The topics of one request.
 #[derive(Debug)]
@@ -51,23 +80,19 @@ impl Selection {
     }
 
     /// The selected part of the whole metadata.
-    pub(super) fn of(&self, whole: &MetadataResponse) -> MetadataResponse {
-        let nothing = MetadataResponse::default();
+    pub(super) fn of(&self, whole: &Snapshot) -> MetadataResponse {
+        let nothing = Snapshot::default();
         MetadataResponse {
-            brokers: whole.brokers.clone(),
+            brokers: whole.head.brokers.clone(),
             changes: false,
             ..self.difference(&nothing, whole)
         }
     }
 
     /// What has changed of the selected part; `None`: nothing.
-    pub(super) fn changes(
-        &self,
-        before: &MetadataResponse,
-        now: &MetadataResponse,
-    ) -> Option<MetadataResponse> {
+    pub(super) fn changes(&self, before: &Snapshot, now: &Snapshot) -> Option<MetadataResponse> {
         let changes = self.difference(before, now);
-        let is_news = before.controller != now.controller
+        let is_news = before.head.controller != now.head.controller
             || !changes.brokers.is_empty()
             || !changes.topics.is_empty()
             || !changes.absent.is_empty()
@@ -75,18 +100,18 @@ impl Selection {
         is_news.then_some(changes)
     }
 
-    fn difference(&self, before: &MetadataResponse, now: &MetadataResponse) -> MetadataResponse {
+    fn difference(&self, before: &Snapshot, now: &Snapshot) -> MetadataResponse {
         let mut changes = MetadataResponse {
-            cluster_id: now.cluster_id.clone(),
-            cluster_index: now.cluster_index,
-            controller: now.controller.clone(),
+            cluster_id: now.head.cluster_id.clone(),
+            cluster_index: now.head.cluster_index,
+            controller: now.head.controller.clone(),
             changes: true,
             ..MetadataResponse::default()
         };
-        if before.brokers != now.brokers {
-            changes.brokers.clone_from(&now.brokers);
+        if before.head.brokers != now.head.brokers {
+            changes.brokers.clone_from(&now.head.brokers);
         }
-        let is_first = before.cluster_id.is_empty();
+        let is_first = before.head.cluster_id.is_empty();
         for name in &self.topics {
             match (find(before, name), find(now, name)) {
                 (before, Some(now)) => changes.topics.extend(topic_changes(before, now)),
@@ -94,23 +119,18 @@ impl Selection {
                 (_, None) => changes.absent.push(name.clone()),
             }
         }
-        if self.has_names && before.cluster_index != now.cluster_index {
+        if self.has_names && !Arc::ptr_eq(&before.names, &now.names) {
             self.compare_names(before, now, &mut changes);
         }
         changes
     }
 
-    fn compare_names(
-        &self,
-        before: &MetadataResponse,
-        now: &MetadataResponse,
-        changes: &mut MetadataResponse,
-    ) {
-        let mut old = before.topics.iter().filter(|it| !it.internal).peekable();
-        let mut new = now.topics.iter().filter(|it| !it.internal).peekable();
+    fn compare_names(&self, before: &Snapshot, now: &Snapshot, changes: &mut MetadataResponse) {
+        let mut old = before.names.iter().peekable();
+        let mut new = now.names.iter().peekable();
         loop {
             let order = match (old.peek(), new.peek()) {
-                (Some(old), Some(new)) => old.name.cmp(&new.name),
+                (Some(old), Some(new)) => old.cmp(new),
                 (Some(_), None) => Ordering::Less,
                 (None, Some(_)) => Ordering::Greater,
                 (None, None) => return,
@@ -118,21 +138,21 @@ impl Selection {
             let gone = old.next_if(|_| order.is_le());
             let created = new.next_if(|_| order.is_ge());
             match (gone, created) {
-                (Some(gone), None) if self.topics.binary_search(&gone.name).is_err() => {
-                    changes.absent.push(gone.name.clone());
+                (Some(gone), None) if self.topics.binary_search(gone).is_err() => {
+                    changes.absent.push(gone.clone());
                 }
-                (None, Some(created)) => changes.names.push(created.name.clone()),
+                (None, Some(created)) => changes.names.push(created.clone()),
                 _ => {}
             }
         }
     }
 }
 
-fn find<'a>(whole: &'a MetadataResponse, name: &str) -> Option<&'a TopicInfo> {
+fn find<'a>(whole: &'a Snapshot, name: &str) -> Option<&'a TopicInfo> {
     let at = whole
         .topics
         .binary_search_by(|topic| topic.name.as_str().cmp(name));
-    whole.topics.get(at.ok()?)
+    whole.topics.get(at.ok()?).map(Arc::as_ref)
 }
 
 /// The topic with the partitions that have changed, or with all if it is another one.
@@ -140,7 +160,7 @@ fn topic_changes(before: Option<&TopicInfo>, now: &TopicInfo) -> Option<TopicInf
     let Some(before) = before.filter(|before| before.topic_id == now.topic_id) else {
         return Some(now.clone());
     };
-    if before == now {
+    if std::ptr::eq(before, now) || before == now {
         return None;
     }
     // Partitions are listed by number, and none is ever taken away.
@@ -171,7 +191,7 @@ mod tests {
     /// Name, incarnation, and the leader of each partition.
     type TopicSketch<'a> = (&'a str, u8, &'a [u64]);
 
-    fn whole(cluster_index: u64, topics: &[TopicSketch<'_>]) -> MetadataResponse {
+    fn whole(cluster_index: u64, topics: &[TopicSketch<'_>]) -> Snapshot {
         let partition = |(partition, &leader): (u32, &u64)| PartitionInfo {
             partition,
             leader,
@@ -185,12 +205,17 @@ mod tests {
             internal: name.starts_with("__"),
             ..TopicInfo::default()
         };
-        MetadataResponse {
+        let head = MetadataResponse {
             cluster_id: vec![7; 16].into(),
             cluster_index,
             brokers: vec![BrokerInfo::default()],
-            topics: topics.iter().map(topic).collect(),
             ..MetadataResponse::default()
+        };
+        let names = topics.iter().map(topic).filter(|it| !it.internal);
+        Snapshot {
+            head: Arc::new(head),
+            topics: topics.iter().map(topic).map(Arc::new).collect(),
+            names: names.map(|it| it.name).collect(),
         }
     }
 
@@ -257,7 +282,7 @@ mod tests {
     fn changes_of_brokers_have_all_brokers() {
         let before = whole(5, &[]);
         let mut now = whole(5, &[]);
-        now.brokers.push(BrokerInfo {
+        Arc::make_mut(&mut now.head).brokers.push(BrokerInfo {
             state: BrokerState::Dead.into(),
             ..BrokerInfo::default()
         });

@@ -54,7 +54,10 @@ pub(super) async fn run(
 ) {
     let mut working = FuturesUnordered::new();
     let mut busy = BTreeSet::new();
+    // A replica can lead before it is listed.
+    let mut listed = replicas.watch();
     loop {
+        listed.mark_unchanged();
         leaders.borrow_and_update();
         view.mark_unchanged();
         // `view` can still lack a barrier that an attempt has just seen.
@@ -71,6 +74,7 @@ pub(super) async fn run(
                 return;
             },
             Ok(()) = leaders.changed() => gather(&mut view).await,
+            Ok(()) = listed.changed() => gather(&mut view).await,
             Some(partition) = working.next() => {
                 busy.remove(&partition);
             }

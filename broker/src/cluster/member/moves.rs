@@ -92,7 +92,10 @@ impl Moves {
         let mut failed_at: BTreeMap<PartitionId, Instant> = BTreeMap::new();
         // Targets that `__cluster` knows as reached. This broker's view can lag behind for long.
         let mut reported: BTreeSet<(PartitionId, u64)> = BTreeSet::new();
+        // A replica can lead before it is listed.
+        let mut listed = self.replicas.watch();
         loop {
+            listed.mark_unchanged();
             leaders.borrow_and_update();
             let now = Arc::clone(&view.borrow_and_update());
             let mut moves = self.moves(&now);
@@ -131,6 +134,7 @@ impl Moves {
                     return;
                 },
                 Ok(()) = leaders.changed() => gather(&mut view).await,
+                Ok(()) = listed.changed() => gather(&mut view).await,
                 Some((partition, outcome)) = working.next() => {
                     busy.remove(&partition);
                     failed_at.remove(&partition);

@@ -115,16 +115,17 @@ impl Startup {
         self.tasks
             .spawn(own_view::run(own, base.view.clone(), passed_on));
         self.tasks
-            .spawn(reconciler.run(view.clone(), leaders.changes()));
+            .spawn(reconciler.run(view.clone(), leaders.hosted_changes()));
         self.tasks
             .spawn(spent_ids::run(base.store.clone(), base.view.clone()));
         let moves = Moves::new(base.replicas.clone(), Arc::clone(proposer));
-        self.tasks.spawn(moves.run(view.clone(), leaders.changes()));
+        self.tasks
+            .spawn(moves.run(view.clone(), leaders.hosted_changes()));
         self.tasks.spawn(barriers::run(
             self.metadata.clone(),
             base.replicas.clone(),
             view,
-            leaders.changes(),
+            leaders.hosted_changes(),
         ));
         key
     }

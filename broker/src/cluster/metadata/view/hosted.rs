@@ -128,10 +128,13 @@ impl ClusterView {
     /// Whether the changes since `before` can matter to the replicas of this broker.
     #[must_use]
     pub fn concerns(&self, broker: BrokerId, before: &Self) -> bool {
+        let topic = |view: &Self, of: &Tombstone| {
+            view.topics_by_id.get(&of.partition.topic).map(Arc::as_ptr)
+        };
         let (now, then) = (self.hosted.get(&broker), before.hosted.get(&broker));
         now.map(Arc::as_ptr) != then.map(Arc::as_ptr)
             // S24, S35: what becomes of a former replica depends on a placement without it.
-            || now.is_some_and(|it| !it.tombstones.is_empty())
+            || self.tombstones_on(broker).iter().any(|it| topic(self, it) != topic(before, it))
             || !self.has_members_of(before)
             || self.feature_level != before.feature_level
     }

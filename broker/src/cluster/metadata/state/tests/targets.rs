@@ -228,6 +228,7 @@ pub(super) fn check_hosted(before: &ClusterView, view: &ClusterView) {
 fn move_concerns_only_the_brokers_of_its_partition() {
     let mut machine = machine();
     machine.accepted(create("b", 11, &[&[1], &[2]]));
+    machine.accepted(create("c", 12, &[&[2]]));
     machine.accepted(initialized(11, 0));
     let mut concerned = |command| {
         let before = Arc::clone(machine.state.view());
@@ -239,4 +240,7 @@ fn move_concerns_only_the_brokers_of_its_partition() {
     assert_eq!(concerned(set(11, 1, &[4])), [1, 4]);
     assert_eq!(concerned(check(11, 2)), [0; 0]);
     assert_eq!(concerned(reached(11, 2)), [1, 4]);
+    // Broker 1 has a tombstone now.
+    assert_eq!(concerned(initialized(12, 0)), [2]);
+    assert!(concerned(initialized(11, 1)).contains(&1));
 }
