@@ -452,7 +452,9 @@ fn log_changes(before: &GossipMembers, after: &GossipMembers) {
             }
             Liveness::Alive => tracing::info!(%broker, address = %member.address, "gossip: alive"),
             Liveness::Suspect => tracing::debug!(%broker, "gossip: suspected"),
-            Liveness::Dead => tracing::warn!(%broker, "gossip: dead or gone"),
+            Liveness::Dead => {
+                tracing::warn!(%broker, address = %member.address, "gossip: dead or gone")
+            }
         }
     }
 }

@@ -31,7 +31,7 @@ pub struct StoreConfig {
     pub sync_threads: usize,
     /// The disk reserve is this or 2% of the file system, whichever is smaller. Default 1 GiB.
     pub disk_reserve_bytes: u64,
-    /// A pass of the flusher that has so many segments to sync, each with few bytes, syncs one journal instead. Default 4.
+    /// A pass of the flusher that has so many segments to sync, each with few bytes, syncs one journal instead. Default 2.
     pub journal_segments_min: usize,
     /// Whether blocks are written before frames need them. Default true.
     pub preallocate: bool,
