@@ -22,7 +22,7 @@ pub struct ProducerConfig {
     /// How long the producer waits for more records before it sends a batch: at most half of the delivery timeout, and
     /// less if the buffer fills. With the default of 0, a batch is sent at once. If its partition has batches in flight,
     /// it waits until a response arrives, it is full, or half of the usual response time (1 to 50 ms) has passed. While
-    /// batches queue at a broker, its partitions send in turn, after at most 400 ms. So batches grow under load.
+    /// batches queue at a broker, its partitions send in turn, after at most 800 ms. So batches grow under load.
     pub linger: Duration,
     /// The maximum batch size before compression. The default is 1 MiB, the limit 4 MiB. A topic's setting `batch_bytes`
     /// can lower it.

@@ -12,6 +12,8 @@
 //! A leader is left for another only on a newer epoch; otherwise the writer backs off, asks for new metadata and goes
 //! to whoever is known then.
 
+mod answers;
+
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,32 +23,25 @@ use qute_env::Threshold;
 use qute_env::task::spawn_blocking;
 use qute_proto::batch::{Codec, ProducerStamp, UnsealedBatch};
 use qute_proto::ids::ProducerId;
-use qute_proto::v1::{self, ErrorCode};
+use qute_proto::v1;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use tracing::{debug, warn};
 
 use super::accept::Inner;
 use super::queue::{Body, PartitionQueue, ProducerBatch};
 use super::stream::{Permit, ProduceEvent, ProduceStream};
 use super::streams::StreamChoice;
-use super::window::{GivenUp, Key, Refusal, SendWindow};
+use super::window::{GivenUp, Refusal, SendWindow};
 use crate::client::Shared;
 use crate::env;
 use crate::error::{Code, Error};
 use crate::net::{Address, until};
 use crate::routing::{Incarnation, NextRoute, RetryCost, Route, Topic};
-use crate::trace;
 
-/// How long the answers still due are awaited after a refusal.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// A leader that accepts batches and answers none for this long may be cut off from its peers: others are asked
 /// whether it still leads, and records that any partition can take go elsewhere. It is left only for a newer epoch.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
-/// So often in a row the lowest batch may be refused as "out of order" before the sequence is given up: a deposed
-/// leader that does not know it yet may lack what its successor acknowledged.
-const OUT_OF_ORDER_MAX: u32 = 5;
 /// Larger batches are compressed on a blocking thread: it takes milliseconds, and the runtime has other tasks.
 const COMPRESSED_INLINE_BYTES: Threshold<usize> =
     Threshold::new("client.compressed_inline_bytes", 16 * 1024, &[256]);
@@ -55,8 +50,8 @@ const COMPRESSED_INLINE_BYTES: Threshold<usize> =
 /// these limits. Small batches would keep all brokers so busy that each of them took longer.
 const IN_FLIGHT_LINGER: RangeInclusive<Duration> =
     Duration::from_millis(1)..=Duration::from_millis(50);
-/// A batch waits no longer for its turn at a busy broker. After half a second without a write, a leader first has to confirm itself.
-const TURN_WAIT_MAX: Duration = Duration::from_millis(400);
+/// A batch waits no longer for its turn at a busy broker. After 900 ms without a write, a leader first has to confirm itself.
+const TURN_WAIT_MAX: Duration = Duration::from_millis(800);
 
 /// A batch, and what its compression will give.
 type Compressing = (ProducerBatch, BoxFuture<'static, Option<UnsealedBatch>>);
@@ -391,204 +386,6 @@ impl PartitionWriter {
             // The stream had ended before: nothing of this attempt left.
             self.end_round();
         }
-    }
-
-    /// Returns false once the topic is gone and everything has its result.
-    fn on_event(&mut self, event: ProduceEvent) -> bool {
-        if !matches!(event, ProduceEvent::TopicConfirmed(_)) {
-            self.heard();
-        }
-        match event {
-            ProduceEvent::Acknowledged {
-                key,
-                duplicate: true,
-                ..
-            } if !self.window.may_be_duplicate(key) => self.on_sequence_conflict(key),
-            ProduceEvent::Acknowledged {
-                key,
-                base_offset,
-                is_stale,
-                ..
-            } => {
-                if let Some(batch) = self.window.acknowledge(key) {
-                    self.route.succeeded(self.shared.connections.budget());
-                    self.out_of_order = 0;
-                    let answer_time = batch.answer_time().unwrap_or_default();
-                    self.answer_time = match self.answer_time {
-                        Duration::ZERO => answer_time,
-                        average => (average * 3 + answer_time) / 4,
-                    };
-                    if is_stale
-                        && self
-                            .newest()
-                            .is_some_and(|it| it.partitions() <= batch.routed_by)
-                    {
-                        // The watch lags behind.
-                        self.confirm_topic();
-                    }
-                    batch.written(Some(base_offset));
-                }
-            }
-            ProduceEvent::Refused { key, error }
-                if error.code() == ErrorCode::DuplicateSequence =>
-            {
-                if !self.window.may_be_duplicate(key) {
-                    self.on_sequence_conflict(key);
-                } else if let Some(batch) = self.window.acknowledge(key) {
-                    // It is stored, and the leader has forgotten where.
-                    batch.written(None);
-                }
-            }
-            ProduceEvent::Refused { key, error } => self.on_refused(key, &error),
-            ProduceEvent::Broken { key, unsent, cause } => {
-                self.last_failure = Some(cause.to_string());
-                self.asked |= !unsent;
-                let refusal = if unsent {
-                    Refusal::Retriable
-                } else {
-                    Refusal::Unclear
-                };
-                self.window.refuse(key, refusal);
-            }
-            ProduceEvent::TopicConfirmed(Ok(true)) => self.confirming = false,
-            ProduceEvent::TopicConfirmed(Err(denial)) => self.on_denied(&denial),
-            ProduceEvent::TopicConfirmed(Ok(false)) => {
-                self.give_up_all(&self.gone());
-                return false;
-            }
-        }
-        if self.window.is_draining() {
-            if self.window.is_drained() {
-                self.after_drain();
-            } else if self.drain_until.is_none() {
-                self.drain_until = Some(env::deadline(DRAIN_TIMEOUT));
-            }
-        }
-        true
-    }
-
-    /// What waits fails, unless a leader is being asked, which answers for itself. The queue stays open, since the
-    /// rights may return.
-    fn on_denied(&mut self, denial: &Error) {
-        self.confirming = false;
-        if self.route.target().is_none() {
-            // No record that is accepted expires later.
-            self.fail_expiring(env::deadline(self.delivery_timeout), |_| denial.clone());
-        }
-    }
-
-    /// Why the topic takes nothing any more.
-    fn gone(&self) -> Error {
-        match self.shared.routing.known_topic(&self.topic.name) {
-            Some(topic) if topic.id != self.topic.id => Error::new(
-                Code::TopicRecreated,
-                "the topic was deleted and created again, and this record was for the deleted one",
-            ),
-            _ => Error::new(Code::UnknownTopic, "the topic does not exist any more"),
-        }
-    }
-
-    fn on_refused(&mut self, key: Key, error: &v1::Error) {
-        debug!(
-            target: trace::PRODUCE,
-            topic = %self.queue.partition.topic,
-            partition = self.queue.partition.partition,
-            ?key,
-            code = error.code().as_str_name(),
-            cause = error.message,
-            "batch refused"
-        );
-        let refusal = match error.code() {
-            ErrorCode::RecordTooLarge
-            | ErrorCode::BatchTooLarge
-            | ErrorCode::CorruptBatch
-            | ErrorCode::InvalidArgument
-            | ErrorCode::Denied
-            | ErrorCode::StaleRanges
-            | ErrorCode::WrongCluster => Refusal::Final,
-            ErrorCode::OutcomeUnknown | ErrorCode::Internal | ErrorCode::Unspecified => {
-                Refusal::Unclear
-            }
-            ErrorCode::OutOfOrderSequence => Refusal::OutOfOrder,
-            ErrorCode::UnknownProducer | ErrorCode::ProducerFenced => Refusal::UnknownProducer,
-            _ => Refusal::Retriable,
-        };
-        self.shared.stats.batches_refused.increment();
-        self.asked = true;
-        let told = Error::from_wire(error);
-        // Later batches of the round are only refused because the first one was.
-        if !self.window.is_draining() {
-            self.last_failure = Some(told.message().to_owned());
-        }
-        if !self.window.refuse(key, refusal) {
-            return;
-        }
-        match error.code() {
-            ErrorCode::NotLeader => {
-                let partition = self.queue.partition.partition;
-                // S28: taken in only if it is newer than what is known.
-                self.shared
-                    .routing
-                    .learn(&self.topic, partition, error.leader_hint.as_ref());
-            }
-            ErrorCode::UnknownTopic | ErrorCode::UnknownPartition | ErrorCode::StaleRanges => {
-                self.confirm_topic()
-            }
-            _ => {}
-        }
-        let lower = |(sequence, _): &(u64, Error)| *sequence > key.sequence;
-        if refusal == Refusal::Final && self.final_error.as_ref().is_none_or(lower) {
-            // For the tickets of exactly this batch, once the round is drained.
-            self.final_error = Some((key.sequence, told));
-        }
-    }
-
-    /// The broker has the sequence of a batch that was sent only once: what it has is not ours, and to believe it would
-    /// lose the batch.
-    fn on_sequence_conflict(&mut self, key: Key) {
-        warn!(target: trace::PRODUCE, partition = %self.queue.partition, ?key, "broker reported a duplicate for a batch that was sent only once");
-        self.window.refuse(key, Refusal::SequenceConflict);
-    }
-
-    /// All answers of the round are in: that for the lowest batch decides.
-    fn after_drain(&mut self) {
-        match self.window.verdict() {
-            Some(Refusal::Final) => {
-                let error = match self.final_error.take() {
-                    Some((_, error)) => error,
-                    None => Error::new(Code::InvalidArgument, "the broker refused the batch"),
-                };
-                self.give_up(1, &error);
-            }
-            Some(Refusal::UnknownProducer | Refusal::SequenceConflict) => self.new_epoch(),
-            Some(Refusal::OutOfOrder) if self.out_of_order >= OUT_OF_ORDER_MAX => self.new_epoch(),
-            Some(Refusal::OutOfOrder) => {
-                self.out_of_order += 1;
-                self.end_round();
-            }
-            _ => self.end_round(),
-        }
-    }
-
-    /// S12: the broker has lost the sequence. What may be written fails as such, and the rest continues under a new
-    /// epoch.
-    fn new_epoch(&mut self) {
-        self.out_of_order = 0;
-        self.drain_until = None;
-        let given_up = self.window.restart_epoch();
-        warn!(
-            target: trace::PRODUCE,
-            topic = %self.queue.partition.topic,
-            partition = self.queue.partition.partition,
-            epoch = self.window.epoch(),
-            batches_unknown = given_up.len(),
-            "the partition does not know this producer's sequence any more; continuing in a new epoch"
-        );
-        let error = Error::new(
-            Code::ProducerReset,
-            "the partition does not know this producer's sequence any more",
-        );
-        fail(given_up, &error);
     }
 
     /// The next round begins at the lowest batch: at once with a newer leader, else after a

@@ -46,7 +46,7 @@ const COMMIT_DELAY: Duration = Duration::from_millis(2);
 const BUSY_REQUESTS: Threshold<usize> = Threshold::new("raft.busy_requests", 16, &[1]);
 /// On a busy connection, a commit waits so many times as long as the last answer took, but no longer than this.
 const BUSY_COMMIT_FACTOR: u32 = 16;
-const BUSY_COMMIT_DELAY_MAX: Duration = Duration::from_millis(500);
+const BUSY_COMMIT_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// Unanswered appends of one group, so that one group does not fill the connection.
 const IN_FLIGHT_MAX: Threshold<usize> = Threshold::new("raft.appends_in_flight_max", 64, &[4, 16]);
@@ -368,13 +368,13 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn commit_waits_longer_only_on_a_busy_connection_and_half_a_second_at_most() {
+    async fn commit_waits_longer_only_on_a_busy_connection_and_a_second_at_most() {
         let (sent_at, ms) = (Instant::now(), Duration::from_millis);
         assert_eq!(commit_delay(16, sent_at), ms(2));
         tokio::time::advance(ms(10)).await;
         assert_eq!(commit_delay(15, sent_at), ms(2));
         assert_eq!(commit_delay(16, sent_at), ms(160));
         tokio::time::advance(ms(4000)).await;
-        assert_eq!(commit_delay(16, sent_at), ms(500));
+        assert_eq!(commit_delay(16, sent_at), ms(1000));
     }
 }

@@ -77,8 +77,8 @@ struct AppendWorker {
     confirmation: Option<BoxFuture<'static, bool>>,
     /// S15: Raft has refused a proposal. The next one has to wait for a confirmation.
     needs_confirmation: bool,
-    /// When a majority has answered last.
-    confirmed_at: Option<Instant>,
+    /// Until then, a batch is proposed without a ReadIndex round.
+    confirmed_until: Option<Instant>,
     /// The last batch was proposed while another one was in flight.
     is_busy: bool,
 }

@@ -92,7 +92,7 @@ impl AppendQueue {
             acceptance: None,
             confirmation: None,
             needs_confirmation: false,
-            confirmed_at: None,
+            confirmed_until: None,
             is_busy: false,
         };
         let worker = qute_env::task::spawn(worker.run(stop.clone()));

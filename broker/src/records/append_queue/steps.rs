@@ -159,7 +159,10 @@ impl AppendWorker {
     pub(super) fn on_result(&mut self, mut batch: ProposedBatch, result: Result<Applied, Refused>) {
         match result.map(|applied| applied.base_offset) {
             Ok(Some(base_offset)) => {
-                self.confirmed_at = Some(Instant::now());
+                // The lease counts from when the entry was sent, which was after the batch had come.
+                let lease = self.raft.lease();
+                let by_batch = batch.queued.submitted_at + lease * 9 / 10;
+                self.confirmed_until = Some(by_batch.max(Instant::now() + lease / 2));
                 self.in_flight.applied(batch.id);
                 batch.queued.answer(Ok(Appended {
                     base_offset,
@@ -206,10 +209,8 @@ impl AppendWorker {
 
     /// S15: whether the lease may have run out, because nothing was written for a while. Only a batch that waits matters.
     pub(super) fn is_quiet(&self) -> bool {
-        let lease = self.raft.lease();
-        let is_recent = |at: Instant| at.elapsed() < lease / 2;
         let is_alone = self.in_log.is_empty() && self.proposed.is_empty();
-        is_alone && !self.waiting.is_empty() && !self.confirmed_at.is_some_and(is_recent)
+        is_alone && !self.waiting.is_empty() && self.confirmed_until <= Some(Instant::now())
     }
 
     /// Asks a quorum whether this replica still leads (S15).
@@ -232,7 +233,7 @@ impl AppendWorker {
         self.confirmation = None;
         if is_leader {
             self.needs_confirmation = false;
-            self.confirmed_at = Some(Instant::now());
+            self.confirmed_until = Some(Instant::now() + self.raft.lease() / 2);
         }
         // Followers can confirm the leader and still refuse its entries, for instance on full disks.
         self.expire_batches();
