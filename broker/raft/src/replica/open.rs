@@ -118,6 +118,8 @@ impl BuiltReplica {
             last_term: log.last().map_or(0, |it| it.term),
         });
 
+        // A new replica has its first entry at most.
+        let is_reopened = log.next_index() > 1;
         let network = network(peers, spec, &log);
         let Network {
             needed_from,
@@ -150,7 +152,7 @@ impl BuiltReplica {
                 log,
                 applied: watched.applied,
                 peers: peers.clone(),
-                contact: Contact::new(),
+                contact: Contact::new(is_reopened),
                 agreement,
                 survey,
                 permits_replacements: AtomicBool::new(false),

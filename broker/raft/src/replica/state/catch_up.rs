@@ -12,7 +12,10 @@ const STALE_FOR: Duration = Duration::from_secs(1);
 /// How a follower keeps up with the commits of its leaders.
 #[derive(Default)]
 pub(crate) struct CatchUp {
+    /// Set if the replica has run before.
+    reopened: Option<Instant>,
     first_report: Option<Instant>,
+    last_report: Option<Instant>,
     /// The number of committed entries that it has to reach next, and when a leader reported that.
     goal: Option<(u64, Instant)>,
     /// The highest number that was reported.
@@ -24,17 +27,37 @@ pub(crate) struct CatchUp {
 }
 
 impl CatchUp {
+    pub(crate) fn new(reopened: Option<Instant>) -> Self {
+        Self {
+            reopened,
+            ..Self::default()
+        }
+    }
+
     pub(crate) fn note(&mut self, committed: u64, applied: u64, now: Instant) {
+        let last = self
+            .last_report
+            .replace(now)
+            .filter(|_| applied >= self.committed);
         self.committed = self.committed.max(committed);
         let is_current = now >= *self.first_report.get_or_insert(now) + STALE_FOR;
         if is_current && self.goal.is_none_or(|(goal, _)| applied >= goal) {
             let before = self.goal.replace((self.committed, now));
-            self.reached = before.map(|(_, reported)| reported);
+            self.reached = before.map(|(_, reported)| reported).or(last);
         }
     }
 
+    /// Whether it may know only a commit from before its restart. A first report that comes much later follows its own leadership.
+    fn may_be_stale(&self, first_report: Instant, now: Instant) -> bool {
+        now < first_report + STALE_FOR
+            && self.reopened.is_some_and(|at| first_report < at + LAG_MAX)
+    }
+
     pub(crate) fn is_in_sync(&self, applied: u64, now: Instant) -> bool {
-        (self.first_report.is_some() && applied >= self.committed)
+        let knows_commit = self
+            .first_report
+            .is_some_and(|it| !self.may_be_stale(it, now));
+        (knows_commit && applied >= self.committed)
             || self
                 .reached
                 .is_some_and(|at| now.duration_since(at) < LAG_MAX)
@@ -62,6 +85,29 @@ mod tests {
         assert!(catch_up.is_in_sync(1500, at(61)));
         assert!(!catch_up.is_in_sync(1500, at(71)), "it has fallen behind");
         assert!(catch_up.is_in_sync(1510, at(90)), "nothing is written");
+    }
+
+    #[test]
+    fn s30_restarted_follower_stays_in_sync_once_it_is() {
+        let start = Instant::now();
+        let at = |ms| start + Duration::from_millis(ms);
+        let mut catch_up = CatchUp::new(Some(start));
+        for step in 0..30 {
+            let (applied, now) = (700 + step, at(100 * step));
+            catch_up.note(applied + 1, applied, now);
+            assert_eq!(catch_up.is_in_sync(applied, now), step >= 10, "{step}");
+            assert_eq!(catch_up.is_in_sync(applied + 1, now), step >= 10, "{step}");
+        }
+    }
+
+    #[test]
+    fn s30_new_replica_and_former_leader_are_in_sync_at_once() {
+        let start = Instant::now();
+        for (reopened, now) in [(None, start), (Some(start), start + LAG_MAX)] {
+            let mut catch_up = CatchUp::new(reopened);
+            catch_up.note(5, 4, now);
+            assert!(catch_up.is_in_sync(5, now));
+        }
     }
 
     #[test]

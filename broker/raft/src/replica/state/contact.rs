@@ -34,10 +34,10 @@ pub(crate) struct Contact {
 }
 
 impl Contact {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(is_reopened: bool) -> Self {
         Self {
             opened: Instant::now(),
-            catch_up: Mutex::default(),
+            catch_up: Mutex::new(CatchUp::new(is_reopened.then(Instant::now))),
             heard: AtomicU64::new(0),
             given_up: AtomicU64::new(0),
             leader_lost: Notify::new(),
@@ -92,7 +92,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn silence_is_counted_from_the_last_message() {
-        let contact = Contact::new();
+        let contact = Contact::new(false);
         tokio::time::advance(Duration::from_millis(10)).await;
         assert_eq!(contact.silence(), None);
         contact.heard();
@@ -102,7 +102,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn leader_is_gone_once_it_is_given_up_or_silent_for_long() {
-        let contact = Contact::new();
+        let contact = Contact::new(false);
         assert!(contact.has_leader());
         tokio::time::advance(FIRST_CONTACT_MAX).await;
         assert!(!contact.has_leader(), "it has never been heard");
