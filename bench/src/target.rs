@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use qute_client::Tls;
+use qute_client::{ClientConfig, Tls};
 use qute_e2e::binaries::Binaries;
 use qute_e2e::cluster::Cluster;
 use qute_e2e::procfs;
@@ -39,10 +39,13 @@ impl Target {
     /// Uses or starts what the arguments say.
     ///
     /// # Errors
-    /// When brokers of its own don't start.
+    /// When brokers of its own don't start, or a variable of the client is invalid.
     pub fn open(args: &TargetArgs) -> Result<Self> {
         match args.brokers {
-            None => Ok(Self::Running(args.bootstrap.clone())),
+            None => {
+                ClientConfig::from_env()?;
+                Ok(Self::Running(args.bootstrap.clone()))
+            }
             Some(count) => {
                 let cluster = own_encrypted(count, args.encrypted)?;
                 if args.with_rules {
@@ -66,7 +69,10 @@ impl Target {
     #[must_use]
     pub fn tls(&self) -> Tls {
         match self {
-            Self::Running(_) => Tls::default(),
+            // `open` has checked the variables.
+            Self::Running(_) => ClientConfig::from_env()
+                .map(|it| it.tls)
+                .unwrap_or_default(),
             Self::Own(cluster) => {
                 let file = |name: &str| cluster.certificates().join(name);
                 let user = file(&format!("{USER}.pem"));
