@@ -39,6 +39,8 @@ mod retention;
 mod wait;
 
 pub use broker::{Broker, StartError};
+#[doc(hidden)]
+pub use cluster::metadata::features::level_max as feature_level_max;
 pub use cluster::recovery::{RecoveryError, RecoveryOutcome, RecoveryPlan};
 #[doc(hidden)]
 pub use cluster::restore::accept_restored;

@@ -6,6 +6,8 @@ use std::process::ChildStdin;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use futures::future::try_join_all;
+use qute_client::{Client, ClientConfig, ProducerConfig, Record, Tls};
 use qute_e2e::cluster::Cluster;
 use qute_e2e::command::{Output, Qute, Running};
 use qute_e2e::wait;
@@ -304,5 +306,59 @@ fn quota_slows_a_producer_down_and_the_audit_log_says_who_did_what() -> Result<(
         let created = is_told(&["alice", "create", "topic:small", "\"allowed\":true"])?;
         Ok(created && is_told(&["alice", "alter", "cluster", "\"allowed\":false"])?)
     })?;
+    cluster.stop()
+}
+
+#[test]
+fn producers_on_shared_streams_store_each_record_once_behind_a_quota() -> Result<()> {
+    let cluster = start(1)?;
+    cluster.cert(&["client", "alice"])?;
+    acl(&cluster, &["add", "alice", "all", "topic:*"])?;
+    // One record of each producer takes two seconds, so some of them leave the shared stream.
+    cluster
+        .qute(["quota", "set", "alice", "--in", "64KiB"])
+        .run()?
+        .ok()?;
+    let file = |name: &str| cluster.certificates().join(name);
+    let tls = Tls::new(file("ca.pem")).certificate(file("alice.pem"), file("alice-key.pem"));
+    let config = ClientConfig::new(&cluster.bootstrap())?.tls(tls);
+    let value = |number: usize| format!("{number:04096}");
+    let began = Instant::now();
+    Runtime::new()?.block_on(async {
+        let client = Client::connect_with(config).await?;
+        let write = async |first: usize| {
+            let producer = client.producer(ProducerConfig::default())?;
+            for number in first..first + 3 {
+                producer
+                    .send(Record::to(TOPIC).value(value(number)))
+                    .await?;
+            }
+            anyhow::Ok(())
+        };
+        try_join_all((0..96).step_by(3).map(write)).await
+    })?;
+    ensure!(began.elapsed() > Duration::from_secs(2));
+    let read = cluster.qute(["consume", TOPIC, "-e"]).run()?.ok()?.text();
+    let mut read = Vec::from_iter(read.lines());
+    read.sort_unstable();
+    ensure!(read.into_iter().eq((0..96).map(value)));
+    cluster.stop()
+}
+
+#[test]
+fn rules_users_and_quotas_warn_without_tls() -> Result<()> {
+    let mut cluster = Cluster::prepare(&bins(), 1)?;
+    cluster.start_all()?;
+    for line in [
+        "acl add * read topic:secret --deny",
+        "acl test alice read topic:secret",
+        "user add alice",
+        "quota set alice --in 1MiB",
+    ] {
+        cluster
+            .qute(line.split(' '))
+            .run()?
+            .says("everybody may do everything")?;
+    }
     cluster.stop()
 }

@@ -318,6 +318,8 @@ fn s25_two_releases_found_a_cluster_that_both_can_run() -> Result<()> {
     node.set_wrap(older.wrap);
     node.start(&older.programs)?;
     cluster.start_all()?;
+    let finalized = cluster.qute(["cluster", "finalize"]).run()?.ok()?;
+    finalized.says("a broker has an older release")?;
     ensure!(levels(&cluster)? == [older.level; 2]);
     use_client(&cluster, &older)?;
     use_client(&cluster, &newer)?;

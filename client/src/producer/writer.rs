@@ -435,7 +435,12 @@ impl PartitionWriter {
                 // The watch may lag behind.
                 self.confirm_topic();
             } else {
-                self.last_failure = Some("the leader does not answer".to_owned());
+                // Only brokers with TLS have quotas.
+                let cause = match self.shared.config.bootstrap.is_encrypted() {
+                    true => "the leader does not answer, or a quota delays its answers",
+                    false => "the leader does not answer",
+                };
+                self.last_failure = Some(cause.to_owned());
                 self.shared.routing.request_refresh_elsewhere(leader.broker);
                 if self.withdraw() {
                     self.streams.leave_shared();

@@ -3,7 +3,7 @@
 use qute_client::AccessRule;
 use serde::Serialize;
 
-use super::{describe, explained};
+use super::{describe, explained, warn_without_tls};
 use crate::args::{AclCommand, Global, Rule};
 use crate::connection::{connect, failure};
 use crate::exit::{CommandError, Exit};
@@ -31,6 +31,7 @@ pub async fn acl(command: AclCommand, global: &Global) -> Result<Exit, CommandEr
             explained(&client, waiting("adding the rule", changed).await).await?;
             say(format_args!("added: {rule}"));
             note_unlikely_names(&rule);
+            warn_without_tls(global)?;
             Ok(Exit::Done)
         }
         AclCommand::Remove { rule, deny } => {
@@ -56,6 +57,7 @@ pub async fn acl(command: AclCommand, global: &Global) -> Result<Exit, CommandEr
             parse(&rule, false)?;
             let client = connect(global).await?;
             let access = describe(&client).await?;
+            warn_without_tls(global)?;
             let decided = access.decide(&rule.principal, &rule.operation, &rule.resource);
             let (is_allowed, decides) = decided.map_err(|error| failure(&error))?;
             let why = match decides {

@@ -9,9 +9,12 @@ use qute_client::{AccessDescription, Client};
 pub use self::acl::acl;
 pub use self::quota::quota;
 pub use self::user::user;
+use crate::args::Global;
 use crate::connection::explained;
 use crate::exit::CommandError;
+use crate::output::say;
 use crate::progress::waiting;
+use crate::target::Target;
 
 /// So many rules fit into one call.
 const RULES_AT_ONCE: usize = 500;
@@ -22,4 +25,13 @@ async fn describe(client: &Client) -> Result<AccessDescription, CommandError> {
         waiting("asking for users and rules", client.describe_access()).await,
     )
     .await
+}
+
+fn warn_without_tls(global: &Global) -> Result<(), CommandError> {
+    if !Target::resolve(global)?.bootstrap.is_encrypted() {
+        say(
+            "warning: brokers without TLS know no principals, so it has no effect: everybody may do everything",
+        );
+    }
+    Ok(())
 }

@@ -3,13 +3,12 @@
 use qute_client::Quota;
 use serde::Serialize;
 
-use super::{describe, explained};
+use super::{describe, explained, warn_without_tls};
 use crate::args::{Global, QuotaCommand};
 use crate::connection::connect;
 use crate::exit::{CommandError, Exit};
 use crate::output::{self, Report, say};
 use crate::progress::waiting;
-use crate::target::Target;
 
 /// Runs `qute quota`.
 ///
@@ -62,11 +61,7 @@ pub async fn quota(command: QuotaCommand, global: &Global) -> Result<Exit, Comma
         return Ok(Exit::Done);
     }
     say(format_args!("the quota of {principal} is set"));
-    if !Target::resolve(global)?.bootstrap.is_encrypted() {
-        say(format_args!(
-            "warning: brokers without TLS know no principals, so it has no effect"
-        ));
-    }
+    warn_without_tls(global)?;
     if !dropped.is_empty() {
         say(format_args!(
             "note: it no longer has {}; --keep keeps the limits that are not named",

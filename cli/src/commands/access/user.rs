@@ -6,7 +6,7 @@ use std::time::Duration;
 use qute_client::{AccessDescription, AccessRule, Client, Quota, UserDescription};
 use serde::Serialize;
 
-use super::{RULES_AT_ONCE, describe, explained};
+use super::{RULES_AT_ONCE, describe, explained, warn_without_tls};
 use crate::args::{Global, TokenOptions, UserCommand};
 use crate::connection::connect;
 use crate::exit::{CommandError, Exit};
@@ -27,7 +27,10 @@ pub async fn user(command: UserCommand, global: &Global) -> Result<Exit, Command
             name,
             valid,
             options,
-        } => add(&client, name, valid, options, global).await,
+        } => {
+            warn_without_tls(global)?;
+            add(&client, name, valid, options, global).await
+        }
         UserCommand::List => {
             let users = describe(&client)
                 .await?

@@ -126,8 +126,7 @@ async fn read_access(client: &Client) -> Result<SavedAccess, CommandError> {
         Some((it.name, user))
     });
     let users = users.collect::<Option<_>>().ok_or_else(|| {
-        CommandError::error("the broker does not show the hashes of tokens")
-            .hint("--with-access needs the right to alter the cluster, and brokers of this release")
+        CommandError::error("the broker does not show the hashes of tokens: --with-access needs the right to alter the cluster, and brokers of this release")
     })?;
     let rules = access.rules.iter().map(|it| SavedRule {
         principal: it.principal().to_owned(),

@@ -124,9 +124,15 @@ async fn rotate_keys(global: &Global) -> Result<Exit, CommandError> {
 
 async fn finalize(global: &Global) -> Result<Exit, CommandError> {
     let client = connect(global).await?;
-    match waiting("raising the feature level", client.finalize_features()).await {
-        Ok(level) => say(format_args!("the cluster has feature level {level}")),
+    let level = match waiting("raising the feature level", client.finalize_features()).await {
+        Ok(level) => level,
         Err(error) => return Err(explain(&client, &error).await),
+    };
+    say(format_args!("the cluster has feature level {level}"));
+    if level < qute_broker::feature_level_max() {
+        say(
+            "warning: a broker has an older release than this `qute`, so newer features stay off; upgrade or remove it, and finalize again",
+        );
     }
     Ok(Exit::Done)
 }

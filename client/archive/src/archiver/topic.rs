@@ -212,7 +212,7 @@ pub(super) fn check_retention(
     groups.push(group);
     let message = format!(
         "retention can delete records of topic {name} before they are archived: run \
-         `qute topic alter {name} --set retention_groups={}`, or pass --allow-gaps",
+         `qute topic alter {name} --set retention_groups={}` (feature level 4), or pass --allow-gaps",
         groups.join(",")
     );
     if refuse {
