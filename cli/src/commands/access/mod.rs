@@ -30,7 +30,7 @@ async fn describe(client: &Client) -> Result<AccessDescription, CommandError> {
 fn warn_without_tls(global: &Global) -> Result<(), CommandError> {
     if !Target::resolve(global)?.bootstrap.is_encrypted() {
         say(
-            "warning: brokers without TLS know no principals, so it has no effect: everybody may do everything",
+            "warning: this applies only to connections with TLS. On this one, everybody may do everything",
         );
     }
     Ok(())
