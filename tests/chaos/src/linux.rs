@@ -15,7 +15,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
-use rustix::process::{Signal, set_parent_process_death_signal};
+use rustix::io::Errno;
+use rustix::process::{Signal, getpid, getppid, set_parent_process_death_signal};
 
 /// A network namespace that this process has made.
 #[derive(Clone)]
@@ -76,13 +77,18 @@ pub fn shut_down_ext4(mount_point: &Path) -> Result<()> {
 /// A command that Ctrl-C does not reach, and that is killed when the thread ends that has started it.
 pub fn command(program: impl AsRef<Path>, namespace: Option<&Namespace>) -> Command {
     let namespace = namespace.cloned();
+    let parent = getpid();
     let prepare = move || {
         set_parent_process_death_signal(Some(Signal::KILL))?;
+        // A parent that was killed since the fork sends no signal.
+        if getppid() != Some(parent) {
+            return Err(Errno::SRCH.into());
+        }
         namespace.as_ref().map_or(Ok(()), Namespace::enter)
     };
     let mut command = Command::new(program.as_ref());
     command.stdin(Stdio::null()).process_group(0);
-    // SAFETY: `prepare` makes two system calls, and neither allocates nor locks.
+    // SAFETY: `prepare` makes three system calls, and neither allocates nor locks.
     unsafe { command.pre_exec(prepare) };
     command
 }
