@@ -14,7 +14,7 @@
 //!   open under the generation of their delivery; all others come again, and acknowledgements of their old
 //!   deliveries count for nothing.
 //! - **An offset is committed only if it exists.** Otherwise a group would skip everything up to it.
-//! - The committed offset never falls, unless a leader has said that it does not exist.
+//! - The committed offset never falls, unless a leader has said that it or the position is beyond the end.
 
 mod commit;
 mod order;
@@ -208,7 +208,7 @@ pub(crate) struct Partition {
     plan_revision: u64,
     revision: u64,
     committed_revision: u64,
-    /// The revision in which the committed offset turned out not to exist.
+    /// The revision in which the committed offset or the position turned out to be beyond the end.
     reset_revision: Option<u64>,
 }
 
@@ -428,6 +428,11 @@ impl Partition {
         }
         self.exists = true;
         let from = missing?;
+        // S27: only a shorter log lowers a commit. After a seek back, deleted records can end below it too.
+        if self.committed.max(Some(from)) > Some(high_watermark) {
+            self.revision += 1;
+            self.reset_revision = Some(self.revision);
+        }
         self.fetched = self.fetched.max(log_start);
         self.queue.push_back(Queued::Reset {
             from,
@@ -532,7 +537,6 @@ impl Partition {
                 Queued::Reset { from, to } => {
                     self.pass(to);
                     self.revision += 1;
-                    self.reset_revision = Some(self.revision);
                     return Some(Taken::Reset { from, to });
                 }
             };

@@ -380,6 +380,42 @@ fn deleted_records_are_passed_once_the_program_has_the_ones_before() {
 }
 
 #[test]
+fn s27_records_deleted_after_a_seek_back_do_not_lower_the_commit() {
+    for is_gap in [false, true] {
+        let mut partition = partition_at(Position::Offset(30), None);
+        partition.saw(LOG.end);
+        partition.committed(&partition.last_commit().unwrap());
+        partition.seek(5);
+        if is_gap {
+            assert!(partition.pass_missing(1, 5..LOG.start));
+        } else {
+            assert_eq!(partition.out_of_range(1, LOG.start, LOG.end), Some(5));
+        }
+        assert!(matches!(
+            partition.take(),
+            Some(Taken::Reset { to: 10, .. })
+        ));
+        assert_eq!(partition.commit(), None);
+        let last = partition.last_commit().unwrap();
+        assert_eq!((last.offset, last.replaces), (30, false));
+    }
+}
+
+#[test]
+fn commit_beyond_the_end_is_replaced_also_if_a_seek_or_a_revocation_comes_between() {
+    for (sought, offset) in [(100, LOG.end), (5, 5)] {
+        let mut partition = partition_at(Position::Offset(100), None);
+        partition.saw(100);
+        partition.committed(&partition.last_commit().unwrap());
+        partition.seek(sought);
+        assert_eq!(partition.out_of_range(1, LOG.start, LOG.end), Some(sought));
+        partition.revoke(env::now());
+        let last = partition.last_commit().unwrap();
+        assert_eq!((last.offset, last.replaces), (offset, true));
+    }
+}
+
+#[test]
 fn partition_begins_and_ends_at_the_offsets_of_times() {
     let at = |seconds| SystemTime::UNIX_EPOCH + std::time::Duration::from_secs(seconds);
     let mut partition = partition_at(Position::Time(at(100)), Some(Position::Time(at(500))));
