@@ -3,6 +3,9 @@
 //! The replicas of this broker report the leader of their Raft group, and other brokers send hints about the
 //! groups that they lead themselves. The newest term counts, so hints may arrive late, twice or in any order.
 //! Nothing durable depends on them: a broker that does not lead a partition refuses its clients.
+//!
+//! A term without a leader does not count in that order. The group may never hear of it, as with a restored replica that has
+//! been moved away since its snapshot. It hides the last leader only until a hint confirms that one, or the replica closes.
 
 use std::time::Duration;
 
@@ -28,9 +31,41 @@ pub struct KnownLeader {
     pub broker: Option<BrokerId>,
 }
 
+#[derive(Clone, Copy, Debug, Default)]
+struct KnownGroup {
+    /// The newest term that has had a leader.
+    term: u64,
+    /// `None`: that was this broker, which has stepped down.
+    broker: Option<BrokerId>,
+    /// The term in which this broker's replica knows no leader, or 0.
+    election: u64,
+}
+
+impl KnownGroup {
+    fn leader(&self) -> KnownLeader {
+        KnownLeader {
+            term: self.term.max(self.election),
+            broker: self.broker.filter(|_| self.election <= self.term),
+        }
+    }
+
+    fn learn(&mut self, KnownLeader { term, broker }: KnownLeader) {
+        if !is_credible(term, self.leader().term) {
+            return;
+        }
+        if broker.is_none() {
+            self.election = term;
+        } else if term > self.term {
+            (self.term, self.broker, self.election) = (term, broker, 0);
+        } else if term == self.term {
+            (self.broker, self.election) = (self.broker.or(broker), 0);
+        }
+    }
+}
+
 #[derive(Debug, Default)]
 struct KnownLeaders {
-    leaders: HashMap<GroupId, KnownLeader>,
+    leaders: HashMap<GroupId, KnownGroup>,
     /// The groups that this broker leads, with their terms.
     own: HashMap<GroupId, u64>,
     /// The topics of `leaders`.
@@ -44,17 +79,6 @@ struct KnownTopic {
     version: u64,
     /// When it was noticed that the view lacks it.
     unknown_since: Option<Instant>,
-}
-
-impl KnownLeaders {
-    fn set(&mut self, group: GroupId, leader: KnownLeader) {
-        self.leaders.insert(group, leader);
-        self.version += 1;
-        self.topics
-            .entry(group.partition.topic)
-            .or_default()
-            .version = self.version;
-    }
 }
 
 /// See the module.
@@ -105,19 +129,30 @@ impl Leaders {
     #[must_use]
     pub fn get(&self, partition: PartitionId) -> Option<KnownLeader> {
         let known = self.known.lock();
-        known.leaders.get(&GroupId::new(partition)).copied()
+        known
+            .leaders
+            .get(&GroupId::new(partition))
+            .map(KnownGroup::leader)
     }
 
-    /// Updates the leader of a group, unless the known one is as new.
+    /// Updates the leader of a group, unless the known one is newer.
     pub fn learn(&self, group: GroupId, leader: KnownLeader) {
+        self.update(group, |known| known.learn(leader));
+    }
+
+    fn update(&self, group: GroupId, change: impl FnOnce(&mut KnownGroup)) {
         let mut known = self.known.lock();
-        let before = known.leaders.get(&group);
-        let is_news = before.is_none_or(|before| {
-            let is_elected = before.broker.is_none() && leader.broker.is_some();
-            leader.term > before.term || (leader.term == before.term && is_elected)
-        });
-        if is_news && is_credible(leader.term, before.map_or(0, |before| before.term)) {
-            known.set(group, leader);
+        let before = known.leaders.get(&group).copied().unwrap_or_default();
+        let mut after = before;
+        change(&mut after);
+        if after.leader() != before.leader() {
+            known.leaders.insert(group, after);
+            known.version += 1;
+            known
+                .topics
+                .entry(group.partition.topic)
+                .or_default()
+                .version = known.version;
             drop(known);
             self.changes.send_modify(|n| *n += 1);
         }
@@ -146,33 +181,23 @@ impl Leaders {
         let term = leadership.term;
         if leadership.is_local {
             self.known.lock().own.insert(group, term);
-            self.hosted_changes.send_modify(|n| *n += 1);
         } else {
-            self.remove_own(group);
+            self.known.lock().own.remove(&group);
         }
+        self.hosted_changes.send_modify(|n| *n += 1);
         let broker = leadership.leader.map(|leader| leader.broker);
-        self.learn(group, KnownLeader { term, broker });
+        self.update(group, |known| {
+            known
+                .broker
+                .take_if(|it| *it == self.own && !leadership.is_local);
+            known.learn(KnownLeader { term, broker });
+        });
         leadership.is_local.then(|| self.hint(group, term))
     }
 
-    /// This broker does not lead the group, or no longer. Until there is another leader, clients must not
-    /// be sent here.
+    /// This broker's replica has closed. Clients must not be sent here, and its election is over.
     pub fn remove_own(&self, group: GroupId) {
-        self.hosted_changes.send_modify(|n| *n += 1);
-        let mut known = self.known.lock();
-        known.own.remove(&group);
-        let leader = known.leaders.get(&group).copied();
-        if let Some(leader) = leader.filter(|leader| leader.broker == Some(self.own)) {
-            known.set(
-                group,
-                KnownLeader {
-                    broker: None,
-                    ..leader
-                },
-            );
-            drop(known);
-            self.changes.send_modify(|n| *n += 1);
-        }
+        self.learn_own(group, Leadership::default());
     }
 
     /// Hints about all groups that this broker leads.
@@ -278,6 +303,28 @@ mod tests {
         assert_eq!(leaders.own_hints(), []);
         hint(&leaders, 3, 6);
         assert_eq!(leader(&leaders), Some((Some(3), 6)));
+    }
+
+    #[test]
+    fn term_that_the_group_never_reaches_does_not_hide_its_leaders() {
+        let leaders = Leaders::new(BrokerId(1));
+        let elect = || {
+            leaders.learn_own(group(0), leadership(1000, None, 1));
+            hint(&leaders, 3, 4);
+            assert_eq!(leader(&leaders), Some((None, 1000)));
+        };
+        hint(&leaders, 2, 5);
+        elect();
+        leaders.remove_own(group(0));
+        assert_eq!(leader(&leaders), Some((Some(2), 5)));
+        for term in [5, 6] {
+            elect();
+            hint(&leaders, 2, term);
+            assert_eq!(leader(&leaders), Some((Some(2), term)));
+        }
+        elect();
+        leaders.learn_own(group(0), leadership(7, Some(1), 1));
+        assert_eq!(leader(&leaders), Some((Some(1), 7)));
     }
 
     #[test]

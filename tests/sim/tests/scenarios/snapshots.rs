@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use qute_check::Snapshot;
+use qute_proto::v1::MetadataRequest;
+use qute_proto::v1::cluster_client::ClusterClient;
 use qute_sim::cluster::DATA_DIR;
 
 use crate::harness::*;
@@ -192,6 +194,35 @@ fn s34_single_replicas_do_not_return_to_the_placements_of_the_snapshot() -> Resu
         ensure_no_writes(&cluster).await?;
         b2.start()?;
         ensure_records(&cluster, 0..4).await
+    })
+}
+
+/// The restore raises the term of b1's former replica, which the group never hears of.
+#[test]
+fn s34_restored_broker_knows_the_leader_of_a_partition_that_has_left_it() -> Result<()> {
+    scenario(async |world| {
+        let cluster = Cluster::start(&world, 3).await?;
+        let b1 = &cluster.machines[1];
+        cluster.create_topic(TOPIC, 1, 1).await?;
+        produce(&cluster, 0..2).await?;
+        cluster.run("partition move t 0 --to b1").await?;
+        sleep(Duration::from_secs(5)).await;
+        let snapshot = take(b1)?;
+        cluster.run("partition move t 0 --to b2").await?;
+        sleep(Duration::from_secs(5)).await;
+        put_back(b1, &snapshot)?;
+        accept(b1, &[])?;
+        b1.start()?;
+        b1.wait_says("caught up after the restore").await?;
+        sleep(Duration::from_secs(5)).await;
+        let mut asked = ClusterClient::new(channel(b1).await?);
+        let request = MetadataRequest {
+            topics: vec![TOPIC.to_owned()],
+            ..Default::default()
+        };
+        let known = asked.metadata(request).await?.into_inner().topics;
+        ensure!(known[0].partitions[0].leader != 0, "{known:?}");
+        Ok(())
     })
 }
 
