@@ -102,7 +102,8 @@ pub fn segment(data: &[u8]) {
         scan::scan(file.as_ref(), &header, checksum, None, &|_, _| false)
     };
     if let Ok(found) = read() {
-        assert!(u64::from(found.end.pos) <= bytes.len() as u64);
+        // Recovery restores the padding of the last frame.
+        assert!(found.end.pos as usize <= padded(bytes.len()));
     }
 }
 

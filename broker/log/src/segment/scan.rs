@@ -286,6 +286,11 @@ fn look_behind(
             continue;
         }
         let frame = FrameHeader::decode(bytes).filter(FrameHeader::has_possible_length);
+        // If the file ends among its last zeros, preallocation makes it whole. So its flush batch is not used again.
+        let is_cut = |it: &&FrameHeader| pos + it.stored_len() > window.len && it.is_placed(nonce);
+        if let Some(cut) = frame.as_ref().filter(is_cut) {
+            found.flush_batch_max = found.flush_batch_max.max(cut.flush_batch);
+        }
         let Some(frame) = frame.map_or(Ok(None), |frame| window.whole(pos, frame))? else {
             pos += FRAME_ALIGN;
             continue;

@@ -410,3 +410,18 @@ fn checkpoints_are_read_when_they_are_used_and_unreadable_ones_passed_over() {
     // S1: nothing may be purged because of it.
     assert_eq!(log.checkpoint_indexes(), [10, 20]);
 }
+
+#[test]
+fn s2_segment_that_ends_in_padding_keeps_its_last_entry() {
+    for (config, missing) in [(one_segment(), 1), (one_segment(), 4), (small(), 4)] {
+        let fs = SimFs::new(1);
+        let frames = thirty(&fs, config).get(1).map_or(30, |base| *base as usize);
+        let file = fs.open(&segment_of(1, 0)).unwrap();
+        file.set_len((HEADER + frames * STORED - missing) as u64)
+            .unwrap();
+        let log = reopen(&fs, config).unwrap();
+        assert_eq!(content(&log).len(), 30);
+        fill(&log, 2, 3, 300);
+        assert_eq!(content(&log).len(), 33);
+    }
+}

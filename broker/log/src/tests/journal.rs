@@ -164,3 +164,28 @@ fn segment_that_cannot_be_restored_fails_only_its_log_and_loses_nothing() {
         }
     }
 }
+
+#[test]
+fn torn_frame_that_preallocation_completes_does_not_displace_its_successor() {
+    let fs = SimFs::new(1);
+    let store = open(&fs);
+    let log = store.create_log(key(1), one_segment()).unwrap();
+    fill(&log, 1, 1, 8);
+    append(&log, vec![batch(1, 1, vec![0; 6000])]).unwrap();
+    drop(log);
+    close(store);
+    let file = fs.open(&segment_of(1, 0)).unwrap();
+    file.set_len(4096).unwrap();
+
+    let store = journaled(&fs);
+    let log = store.open_log(key(1), one_segment()).unwrap();
+    assert_eq!(log.next_index(), 1);
+    file.set_len(16384).unwrap();
+    file.sync_data().unwrap();
+    fill(&log, 2, 1, 8);
+    let acknowledged = content(&log);
+
+    let store = journaled(&fs.crash());
+    let reopened = store.open_log(key(1), one_segment()).unwrap();
+    assert_eq!(content(&reopened), acknowledged);
+}

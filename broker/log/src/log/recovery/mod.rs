@@ -195,6 +195,7 @@ fn sealed(
         );
         return Err(damaged(key, reason));
     }
+    restore_padding(file.as_ref(), &scanned.end).at("extend", &segment.path)?;
     qute_env::reached("log.index_rebuilt");
     let path = index_path(&segment.path);
     let bytes = scanned.index.encode(&segment.header, &scanned.end);
@@ -235,6 +236,7 @@ fn open_active(
     if scanned.has_torn_tail {
         qute_env::reached("log.torn_tail");
     }
+    restore_padding(file, &scanned.end).at("extend", &active.path)?;
     // S4: if the last run's last sync failed, its pages may be in the cache and not on disk, marked
     // clean. Earlier flush batches were synced; the last one is written again before it counts. Where the journal was synced in place of
     // the segment, the same is true of all flush batches.
@@ -244,6 +246,14 @@ fn open_active(
     };
     rewrite(file, from, u64::from(scanned.end.pos)).at("sync", &active.path)?;
     Ok(scanned)
+}
+
+/// A frame is whole without its padding, but is read with it.
+fn restore_padding(file: &dyn File, end: &SegmentEnd) -> io::Result<()> {
+    if file.len()? < u64::from(end.pos) {
+        file.set_len(u64::from(end.pos))?;
+    }
+    Ok(())
 }
 
 fn rewrite(file: &dyn File, mut from: u64, to: u64) -> io::Result<()> {
