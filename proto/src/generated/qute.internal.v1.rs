@@ -2145,6 +2145,9 @@ pub struct SelectiveSweep {
 pub struct ForgetTopics {
     #[prost(bytes = "bytes", repeated, tag = "1")]
     pub topic_ids: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// Feature level 4: the state keeps the ids as tombstones.
+    #[prost(bool, tag = "2")]
+    pub keeps_tombstones: bool,
 }
 /// Feature level 3.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -17,7 +17,7 @@
 //! ```
 //!
 //! Version 2 is written only while there is a queue. It appends `queues n, (name text, length n, QueueState)...`, the last
-//! in protobuf.
+//! in protobuf. Version 3 is written only while there is a tombstone. It appends `tombstones n, id...` to version 2.
 //!
 //! The flags say which parts are present: 1 holder, 2 target, 4 claim epoch, 8 offset, 16 metadata, 32 resets. A topic
 //! is its number in the table. A holder or target is the number of the member in the order of joining,
@@ -42,6 +42,7 @@ use crate::v1::AssignorVersion;
 
 const VERSION: u8 = 1;
 const VERSION_QUEUES: u8 = 2;
+const VERSION_TOMBSTONES: u8 = 3;
 const HAS_HOLDER: u8 = 1;
 const HAS_TARGET: u8 = 2;
 const HAS_CLAIM_EPOCH: u8 = 4;
@@ -68,11 +69,12 @@ impl Groups {
         let queues: Vec<_> = queues
             .filter_map(|(name, group)| Some((name, group.queue()?)))
             .collect();
-        writer.out.put_u8(if queues.is_empty() {
-            VERSION
-        } else {
-            VERSION_QUEUES
-        });
+        let version = match (self.tombstones.is_empty(), queues.is_empty()) {
+            (true, true) => VERSION,
+            (true, false) => VERSION_QUEUES,
+            (false, _) => VERSION_TOMBSTONES,
+        };
+        writer.out.put_u8(version);
         writer.number(self.time_ms);
         writer.count(topics.len());
         for topic in &topics {
@@ -83,7 +85,7 @@ impl Groups {
             writer.text(name);
             writer.group(group);
         }
-        if !queues.is_empty() {
+        if version >= VERSION_QUEUES {
             writer.count(queues.len());
         }
         for (name, queue) in queues {
@@ -91,6 +93,12 @@ impl Groups {
             writer.text(name);
             writer.count(state.len());
             writer.out.put_slice(&state);
+        }
+        if version >= VERSION_TOMBSTONES {
+            writer.count(self.tombstones.len());
+        }
+        for topic in &self.tombstones {
+            writer.out.put_slice(topic.0.as_bytes());
         }
         writer.out.into()
     }
@@ -113,9 +121,9 @@ impl Groups {
     pub fn decode(input: &[u8]) -> Result<Self, CheckpointError> {
         let mut reader = CheckpointReader { input };
         let version = reader.byte()?;
-        if !(VERSION..=VERSION_QUEUES).contains(&version) {
+        if !(VERSION..=VERSION_TOMBSTONES).contains(&version) {
             return Err(CheckpointError(format!(
-                "version {version}, this broker reads up to {VERSION_QUEUES}"
+                "version {version}, this broker reads up to {VERSION_TOMBSTONES}"
             )));
         }
         let time_ms = reader.number()?;
@@ -137,11 +145,16 @@ impl Groups {
             let group = reader.group(&topics, time_ms)?;
             groups.groups.insert(Arc::from(name), Box::new(group));
         }
-        if version == VERSION_QUEUES {
+        if version >= VERSION_QUEUES {
             for _ in 0..reader.number()? {
                 let group = groups.groups.get_mut(reader.text()?);
                 let group = group.ok_or_else(|| malformed("name of a queue"))?;
                 group.queue = Some(Box::new(reader.queue()?));
+            }
+        }
+        if version >= VERSION_TOMBSTONES {
+            for _ in 0..reader.number()? {
+                groups.tombstones.push_back(reader.topic_id()?);
             }
         }
         if !reader.input.is_empty() {
@@ -312,10 +325,14 @@ impl<'a> CheckpointReader<'a> {
             .ok_or_else(|| malformed("queue"))
     }
 
+    fn topic_id(&mut self) -> Result<TopicId, CheckpointError> {
+        TopicId::from_wire(self.bytes(16)?).ok_or_else(|| malformed("topic id"))
+    }
+
     fn table(&mut self) -> Result<Vec<TopicId>, CheckpointError> {
         let mut topics: Vec<TopicId> = Vec::new();
         for _ in 0..self.number()? {
-            let id = TopicId::from_wire(self.bytes(16)?).ok_or_else(|| malformed("topic id"))?;
+            let id = self.topic_id()?;
             if topics.last().is_some_and(|last| *last >= id) {
                 return Err(malformed("table of topics"));
             }

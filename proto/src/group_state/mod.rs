@@ -40,11 +40,12 @@ mod partitions;
 mod queue;
 mod refusal;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 
 use crate::group::check_name;
+use crate::ids::TopicId;
 use crate::internal::groups_command::Command;
 use crate::internal::{GroupsReply, SelectiveSweep};
 use crate::v1::{self, ErrorCode};
@@ -55,6 +56,9 @@ pub use members::{Member, SubscribedTopic};
 pub use offsets::{commit_of, final_offset, transform_refusal};
 pub use partitions::{PartitionState, has_plan};
 use refusal::{refuse, refused_reply};
+
+/// Deleted topics that have a tombstone. It is a part of the format.
+const TOMBSTONES_MAX: usize = 1024;
 
 /// The position and the time of the log entry that is being applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -97,6 +101,8 @@ pub struct Groups {
     /// The highest time of an applied entry.
     time_ms: u64,
     totals: Totals,
+    /// Deleted topics whose offsets were removed, the oldest first.
+    tombstones: VecDeque<TopicId>,
 }
 
 impl Groups {
@@ -139,6 +145,22 @@ impl Groups {
     #[must_use]
     pub fn time_ms(&self) -> u64 {
         self.time_ms
+    }
+
+    /// Whether this is one of the latest topics that were removed from the groups after their deletion.
+    #[must_use]
+    pub fn has_tombstone(&self, topic: TopicId) -> bool {
+        self.tombstones.contains(&topic)
+    }
+
+    fn add_tombstones(&mut self, topics: impl Iterator<Item = TopicId>) {
+        for topic in topics {
+            if !self.has_tombstone(topic) {
+                self.tombstones.push_back(topic);
+            }
+        }
+        let excess = self.tombstones.len().saturating_sub(TOMBSTONES_MAX);
+        self.tombstones.drain(..excess);
     }
 
     /// Notes the time of an entry.
@@ -226,6 +248,10 @@ impl Groups {
                 Ok(GroupsReply::default())
             }
             Command::ForgetTopics(it) => {
+                if it.keeps_tombstones {
+                    let ids = it.topic_ids.iter();
+                    self.add_tombstones(ids.filter_map(|id| TopicId::from_wire(id)));
+                }
                 self.edit_all(changed, |_, group| {
                     group.forget_topics(&it, at);
                     true

@@ -42,6 +42,8 @@ pub const QUEUE_CONTROL: u32 = 4;
 pub const RETENTION_GROUPS: u32 = 4;
 /// From this level on, added partitions have sources, and can keep the order of their keys.
 pub const BARRIERS: u32 = 4;
+/// From this level on, `__groups` keeps tombstones of deleted topics.
+pub const TOPIC_TOMBSTONES: u32 = 4;
 
 /// Refuses what needs replicas to be moved.
 ///

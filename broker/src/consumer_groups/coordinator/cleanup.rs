@@ -1,8 +1,7 @@
 //! Removes what groups no longer need: offsets that have not been used for a long time, and topics that
 //! have been deleted.
 //!
-//! S22: a topic that this broker does not know may be too new. Only topics whose deletion the directory
-//! knows of are removed. S29: which groups never expire follows from the feature level and the settings of topics, so
+//! S29: which groups never expire follows from the feature level and the settings of topics, so
 //! nothing expires without a confirmed view.
 
 use std::collections::BTreeSet;
@@ -10,11 +9,11 @@ use std::time::Duration;
 
 use qute_env::Threshold;
 use qute_proto::group_state::{Group, Groups, PartitionState};
-use qute_proto::ids::TopicId;
 use qute_proto::internal::groups_command::Command;
-use qute_proto::internal::{ForgetTopics, SelectiveSweep, SweepOffsets};
+use qute_proto::internal::{SelectiveSweep, SweepOffsets};
 use tokio::time::{Instant, MissedTickBehavior};
 
+use super::deleted_topics;
 use super::partition::Coordinator;
 use crate::cluster::metadata::features;
 use crate::cluster::metadata::view::ClusterView;
@@ -27,8 +26,6 @@ const PERIOD_MAX: Threshold<Duration> = Threshold::new(
 );
 /// Expired offsets are looked for so many times within the retention time.
 const RUNS_PER_RETENTION: u32 = 10;
-/// Topics in one command.
-const TOPICS_MAX: Threshold<usize> = Threshold::new("groups.cleanup_topics_max", 1000, &[1]);
 
 /// Runs until it is dropped.
 pub(super) async fn run(coordinator: &Coordinator) {
@@ -37,38 +34,14 @@ pub(super) async fn run(coordinator: &Coordinator) {
     let mut ticker = tokio::time::interval_at(Instant::now() + period, period);
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut deletions = coordinator.context.directory.topics.deletions();
-    remove_deleted_topics(coordinator).await;
+    deleted_topics::remove(coordinator).await;
     loop {
         tokio::select! {
             _ = ticker.tick() => {
                 remove_expired_offsets(coordinator, retention).await;
-                remove_deleted_topics(coordinator).await;
+                deleted_topics::remove(coordinator).await;
             }
-            Ok(()) = deletions.changed() => remove_deleted_topics(coordinator).await,
-        }
-    }
-}
-
-async fn remove_deleted_topics(coordinator: &Coordinator) {
-    let known = &coordinator.context.directory.topics;
-    let topics: BTreeSet<TopicId> = coordinator.read(|groups| {
-        let groups = groups.iter_after("");
-        groups.flat_map(|(_, group)| group.topics()).collect()
-    });
-    let mut deleted = topics
-        .into_iter()
-        .filter(|topic| known.is_deleted(*topic))
-        .peekable();
-    while deleted.peek().is_some() {
-        let topic_ids: Vec<_> = deleted.by_ref().take(TOPICS_MAX.get()).collect();
-        tracing::info!(topics = ?topic_ids, "removing deleted topics from their groups");
-        let topic_ids = topic_ids.into_iter().map(TopicId::to_wire).collect();
-        qute_env::reached("groups.deleted_topic_forgotten");
-        let command = Command::ForgetTopics(ForgetTopics { topic_ids });
-        if let Err(refused) = coordinator.command(command).await {
-            // The next run finds them again.
-            tracing::debug!(error = refused.message, "deleted topics were not removed");
-            return;
+            Ok(()) = deletions.changed() => deleted_topics::remove(coordinator).await,
         }
     }
 }

@@ -15,6 +15,7 @@ use qute_proto::internal::{
 };
 use qute_proto::v1::{self, ErrorCode};
 
+use super::deleted_topics;
 use super::partition::{Coordinator, JoinStep, WaitResult};
 use super::session_updates::Mailbox;
 use super::sessions::{JoinDecision, MemberIdentity, SessionId, WaiterId};
@@ -325,8 +326,9 @@ impl MemberHandle {
     pub async fn publish(
         &self,
         generation: u64,
-        assignment: Vec<v1::MemberAssignment>,
+        mut assignment: Vec<v1::MemberAssignment>,
     ) -> CommandResult {
+        deleted_topics::unassign(&self.coordinator, &mut assignment).await?;
         let of_members = assignment.iter().flat_map(|it| &it.partitions);
         self.coordinator
             .check_assigned(of_members.map(|it| it.partitions.len()).sum())?;

@@ -25,11 +25,13 @@
 //! | `waiting_calls` | the members of queues that wait for work |
 //! | `offsets` | calls that need no session |
 //! | `misplaced` | the steps of a migration |
-//! | `cleanup` | removal of expired offsets and deleted topics |
+//! | `cleanup` | the periodic removal of expired offsets and deleted topics |
+//! | `deleted_topics` | takes deleted topics out of groups and assignments |
 
 pub mod assignment_request;
 mod cleanup;
 mod context;
+mod deleted_topics;
 mod driver;
 mod lending;
 mod limits;

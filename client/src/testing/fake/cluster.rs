@@ -401,7 +401,10 @@ impl Cluster for Endpoint {
             let found = state.topics.get(&name).is_some_and(|(id, _)| wanted(id));
             let gone = found.then(|| state.topics.remove(&name)).flatten();
             let topic_ids = gone.iter().map(|(id, _)| id.to_wire()).collect();
-            let forget = Command::ForgetTopics(ForgetTopics { topic_ids });
+            let forget = Command::ForgetTopics(ForgetTopics {
+                topic_ids,
+                ..ForgetTopics::default()
+            });
             state.apply(forget).unwrap();
             if let Some((_, partitions)) = &gone
                 && std::mem::take(&mut state.recreate_after_delete)

@@ -4,6 +4,9 @@ use proptest::prelude::*;
 
 use super::super::Groups;
 use super::fixture::*;
+use crate::ids::TopicId;
+use crate::internal::ForgetTopics;
+use crate::internal::groups_command::Command;
 use crate::v1::Join;
 
 /// Two groups: one with members, claims and every part of a state, one with an offset only.
@@ -65,11 +68,37 @@ fn checkpoint_is_restored_to_the_same_bytes() {
 }
 
 #[test]
+fn checkpoint_has_the_latest_tombstones_from_level_4_on() {
+    let id = |number| TopicId(uuid::Uuid::from_u128(number));
+    let forget = |last, keeps_tombstones| {
+        Command::ForgetTopics(ForgetTopics {
+            topic_ids: (1..=last).map(|number| id(number).to_wire()).collect(),
+            keeps_tombstones,
+        })
+    };
+    let mut log = CommandLog::default();
+    log.does(forget(1, false));
+    assert_eq!(log.groups.encode()[0], 1);
+
+    log.does(forget(1, true));
+    log.does(forget(1, true));
+    let bytes = log.groups.encode();
+    assert_eq!(bytes[0], 3);
+    // No topic, group or queue, and one tombstone.
+    assert!(bytes.ends_with(&[&[0, 0, 0, 1], &id(1).to_wire()[..]].concat()));
+
+    log.does(forget(1025, true));
+    let restored = Groups::decode(&log.groups.encode()).unwrap();
+    let kept = [1, 2, 1025].map(|number| restored.has_tombstone(id(number)));
+    assert_eq!(kept, [false, true, true]);
+}
+
+#[test]
 fn checkpoint_of_a_newer_version_is_refused() {
     let mut bytes = log().groups.encode().to_vec();
-    bytes[0] = 3;
+    bytes[0] = 4;
     let error = Groups::decode(&bytes).unwrap_err();
-    assert!(error.to_string().contains("version 3"), "{error}");
+    assert!(error.to_string().contains("version 4"), "{error}");
 }
 
 #[test]

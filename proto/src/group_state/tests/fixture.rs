@@ -214,6 +214,7 @@ pub fn sweeps(retention_ms: u64) -> Command {
 pub fn forgets(number: u8) -> Command {
     Command::ForgetTopics(ForgetTopics {
         topic_ids: vec![topic(number).to_wire()],
+        keeps_tombstones: true,
     })
 }
 

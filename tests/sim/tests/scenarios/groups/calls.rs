@@ -253,3 +253,34 @@ fn deleted_topic_is_forgotten_by_its_groups_and_an_unknown_one_is_not() -> Resul
         cluster.stop().await
     })
 }
+
+/// S27: its offsets are gone, and a leader with stale metadata would serve it from the start.
+#[test]
+fn member_with_stale_metadata_gets_no_claim_on_a_deleted_topic() -> Result<()> {
+    scenario(async |world| {
+        let cluster = Cluster::start(&world, 3).await?;
+        cluster.create_topic("t", 4, 3).await?;
+        let mut reader = join("g", FOREVER_MS);
+        reader.topics[0].topic_id = cluster.describe_topic("t").await?.id.to_wire();
+        let id = reader.member_id.clone();
+        let group = Group::find(&cluster, "g").await?;
+        let mut member = group.start(reader).await?;
+        member.take_all().await?;
+        cluster.client().await?.delete_topic("t").await?;
+        member.until_claims(&[]).await?;
+
+        let generation = member.update.generation + 1;
+        assert_eq!(member.subscribe(4).await?, None);
+        member
+            .until(|it| it.update.generation == generation && it.update.assign.is_some())
+            .await?;
+        assert_eq!(member.publish(generation, &[(&id, &[0, 1])]).await?, None);
+        member.until(|it| it.update.assign.is_none()).await?;
+        assert_eq!(member.claims(), []);
+
+        member.join.topics[0].topic_id = TOPIC_ID;
+        assert_eq!(member.subscribe(4).await?, None);
+        member.take_all().await?;
+        cluster.stop().await
+    })
+}
