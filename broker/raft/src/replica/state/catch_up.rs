@@ -15,7 +15,8 @@ pub(crate) struct CatchUp {
     /// Set if the replica has run before.
     reopened: Option<Instant>,
     first_report: Option<Instant>,
-    last_report: Option<Instant>,
+    /// When a report has last raised the commit. Unlike the first one, such a report is not stale.
+    last_rise: Option<Instant>,
     /// The number of committed entries that it has to reach next, and when a leader reported that.
     goal: Option<(u64, Instant)>,
     /// The highest number that was reported.
@@ -35,10 +36,10 @@ impl CatchUp {
     }
 
     pub(crate) fn note(&mut self, committed: u64, applied: u64, now: Instant) {
-        let last = self
-            .last_report
-            .replace(now)
-            .filter(|_| applied >= self.committed);
+        let last = self.last_rise.filter(|_| applied >= self.committed);
+        if self.first_report.is_some() && committed > self.committed {
+            self.last_rise = Some(now);
+        }
         self.committed = self.committed.max(committed);
         let is_current = now >= *self.first_report.get_or_insert(now) + STALE_FOR;
         if is_current && self.goal.is_none_or(|(goal, _)| applied >= goal) {
@@ -121,5 +122,18 @@ mod tests {
             assert!(!catch_up.is_in_sync(applied, at(ms)), "{applied}");
         }
         assert!(catch_up.is_in_sync(1000, at(2000)));
+    }
+
+    #[test]
+    fn s30_stale_commit_counts_for_nothing_when_the_next_report_is_late() {
+        let start = Instant::now();
+        let at = |ms| start + Duration::from_millis(ms);
+        for (reopened, stale_reports) in [(Some(start), 1), (Some(start), 2), (None, 1)] {
+            let mut catch_up = CatchUp::new(reopened);
+            (0..stale_reports).for_each(|ms| catch_up.note(700, 5, at(ms)));
+            catch_up.note(100_000, 720, at(1500));
+            assert!(!catch_up.is_in_sync(720, at(1500)));
+            assert!(catch_up.is_in_sync(100_000, at(1600)));
+        }
     }
 }
