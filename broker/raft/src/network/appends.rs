@@ -173,6 +173,10 @@ where
             // openraft can add a commit of this replica's next term as the leader. It says nothing about the log of this term.
             let term = request.vote.leader_id.term;
             request.leader_commit.take_if(|it| it.leader_id > term);
+            if self.sent.is_none() {
+                // S30: openraft builds an append before it backs off, so its commit can be from before the follower's restart.
+                request.leader_commit = request.leader_commit.max(self.client.committed_in(term));
+            }
             if let Err(error) = self.client.check_readable(&request) {
                 self.ended = true;
                 return Some(Err(error));

@@ -16,7 +16,7 @@ use super::answers::{Answered, Answers};
 use super::followers::{BackPressure, IsVoter, NeededFrom};
 use crate::codec;
 use crate::peer::{PeerConnection, Peers, RequestError, Traffic, Urgency, is_credible};
-use crate::types::{DecodeError, GroupId, LogId, ReplicaNode, TypeConfig, Vote};
+use crate::types::{DecodeError, GroupId, LogId, ReplicaNode, TypeConfig, Vote, log_id_at};
 
 /// Votes are lost after this; the election timer is the real limit.
 pub(super) const VOTE_DEADLINE: Duration = Duration::from_secs(1);
@@ -142,6 +142,12 @@ impl ReplicaClient {
             in_order: self.appends == Traffic::Data,
             ..self.frame(FrameKind::AppendRequest, Bytes::new())
         }
+    }
+
+    /// This replica's commit mark, if it is at an entry of that term.
+    pub(super) fn committed_in(&self, term: u64) -> Option<LogId> {
+        let committed = self.network.log.upgrade()?.committed()?;
+        (committed.term == term).then(|| log_id_at(committed))
     }
 
     /// S35: the entry in front of an append, if the target has not shown yet that it has the same one.

@@ -14,7 +14,7 @@ use qute_log::fs::SimFs;
 use qute_proto::ids::{BrokerId, Offset, ReplicaId};
 use tokio::time::{sleep, timeout};
 
-use super::harness::{Cluster, WAIT_MAX, batch, eventually, is_replication_by};
+use super::harness::{Broker, Cluster, WAIT_MAX, batch, eventually, is_replication_by};
 use super::paused::with_paused_clock;
 use crate::Refused;
 use crate::network::Network;
@@ -82,6 +82,37 @@ fn commit_of_a_later_term_does_not_travel_with_an_old_vote() {
             sleep(SECOND).await;
             assert_eq!(cluster.numbers[1].all(), [1]);
         }
+        cluster.stop_all().await;
+    });
+}
+
+#[test]
+fn s30_restarted_follower_hears_no_commit_from_before_its_start() {
+    with_paused_clock(async {
+        let mut cluster = Cluster::form(3).await;
+        let leader = cluster.lead_on(0).await;
+        cluster.stop(2).await;
+        // Meanwhile the leader's back-off reaches its maximum.
+        for number in 0..100 {
+            cluster.write(number..number + 1, 8).await;
+            sleep(MOMENT).await;
+        }
+        let committed = leader.applied().next_index - 1;
+
+        let broker = Broker::start(cluster.dir(2), cluster.cluster).await;
+        let (commits, heard) = std::sync::mpsc::channel();
+        broker.lose_frames(move |frame| {
+            if let Some(commit) = frame.append.as_ref().and_then(|it| it.leader_commit) {
+                commits.send(commit.index).unwrap();
+            }
+            false
+        });
+        cluster.brokers[2] = Some(broker);
+        cluster.introduce();
+        cluster.open(2).await;
+        cluster.converged(&Vec::from_iter(0..100)).await;
+        assert_eq!(heard.try_iter().min(), Some(committed));
+        drop(leader);
         cluster.stop_all().await;
     });
 }

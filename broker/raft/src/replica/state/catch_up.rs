@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 /// Under load, a follower never has the very last commit. It is in sync if it has one of this age.
 const LAG_MAX: Duration = Duration::from_secs(10);
-/// openraft builds a request before it backs off, so the first ones can report a commit from before this replica has started.
+/// The first requests of a leader of 0.1.0 can report a commit from before this replica has started.
 const STALE_FOR: Duration = Duration::from_secs(1);
 
 /// How a follower keeps up with the commits of its leaders.
@@ -15,7 +15,7 @@ pub(crate) struct CatchUp {
     /// Set if the replica has run before.
     reopened: Option<Instant>,
     first_report: Option<Instant>,
-    /// When a report has last raised the commit. Unlike the first one, such a report is not stale.
+    /// When a report has last raised the commit. The first one, which is the likeliest to be stale, does not count.
     last_rise: Option<Instant>,
     /// The number of committed entries that it has to reach next, and when a leader reported that.
     goal: Option<(u64, Instant)>,
