@@ -394,9 +394,9 @@ impl<'a> Planning<'a> {
         })
     }
 
-    fn can_send(&self, partition: PartitionId) -> bool {
-        let has_room = |sender| self.load(sender).sending < SENT_MAX.get();
-        !self.situation.is_limited || self.sender(partition).is_none_or(has_room)
+    /// Whether the broker can send one more partition, and still have `reserved` moves left.
+    fn can_send(&self, broker: BrokerId, reserved: usize) -> bool {
+        !self.situation.is_limited || self.load(broker).sending + reserved < SENT_MAX.get()
     }
 
     fn can_receive(&self, broker: BrokerId, partition: PartitionId) -> bool {

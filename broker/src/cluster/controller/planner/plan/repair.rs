@@ -64,12 +64,20 @@ impl Planning<'_> {
         let mut needed: Vec<_> = needed.collect();
         needed.sort_by_key(|(reason, partition, ..)| (*reason, *partition));
         let mut are_all_busy = self.are_all_busy();
+        // Each sender's most urgent move that waits for its receiver. Less urgent ones leave room for it, or it would begin
+        // only when both brokers happen to end a move in the same round.
+        let mut waiting: BTreeMap<BrokerId, Reason> = BTreeMap::new();
         for (reason, partition, settings, placement) in needed {
             if let Some(obstacle) = self.obstacle(partition, placement, reason) {
                 self.wait(partition, &format!("{}, and {obstacle}", reason.text()));
                 continue;
             }
-            if are_all_busy || !self.can_send(partition) {
+            let sender = self.sender(partition);
+            let can_send = sender.is_none_or(|sender| {
+                let yields = waiting.get(&sender).is_some_and(|it| *it < reason);
+                self.can_send(sender, usize::from(yields))
+            });
+            if are_all_busy || !can_send {
                 qute_env::reached("cluster.moves_at_limit");
                 continue;
             }
@@ -100,6 +108,8 @@ impl Planning<'_> {
                 }
                 self.decide(partition, placement, brokers, renewed);
                 are_all_busy = self.are_all_busy();
+            } else if let Some(sender) = sender {
+                waiting.entry(sender).or_insert(reason);
             }
         }
     }

@@ -700,3 +700,26 @@ fn move_counts_for_the_leader_that_sends_it_and_holds_up_no_other_leader() {
         [partition(99)]
     );
 }
+
+#[test]
+fn repair_that_waits_for_its_receiver_is_not_overtaken_by_drains_of_its_leader() {
+    let mut example = Example::new(30);
+    let mut placed = vec![&[1_u64, 2, 3][..]];
+    placed.extend([&[1_u64, 2, 5][..]; 20]);
+    placed.extend([&[6_u64, 7, 5][..]; 8]);
+    example.topic(Some(3), &placed);
+    example.lose(3);
+    example.drain(5);
+    // Only broker 4 has room for the lost replica, and it is busy. Broker 1 can send one more partition.
+    example.bytes.insert(partition(0), 1 << 40);
+    for (_, broker) in example.brokers.iter_mut().filter(|(id, _)| id.0 != 4) {
+        broker.room_bytes = 1 << 30;
+    }
+    (21..=28).for_each(|it| example.set_target(it, &[6, 7, 4]));
+    (1..=15).for_each(|it| example.set_target(it, &[1, 2, u64::from(it) + 10]));
+    assert_eq!(example.plan(Balance::Never).moves, []);
+
+    example.stalled.insert(partition(21));
+    let moved = example.plan(Balance::Never).moves;
+    assert_eq!(moved[0].partition, partition(0));
+}
