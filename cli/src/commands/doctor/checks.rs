@@ -157,7 +157,7 @@ fn cluster(findings: &Findings, view: &ClusterInfo) -> Check {
             "cluster",
             &id,
             "__cluster has no leader that could be reached: topics and groups can't be changed",
-            "start brokers until most of the founding ones run; `/readyz` of each says what it waits for",
+            "start brokers until most voters of __cluster run; `/readyz` of each says what it waits for",
         );
     };
     if missing > 0 {

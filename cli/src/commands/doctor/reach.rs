@@ -114,7 +114,7 @@ pub(super) fn one_broker(findings: &Findings, broker: &BrokerDescription) -> Che
                 "broker",
                 &name,
                 format!("other brokers consider it dead (it was at {at})"),
-                "start it with the data directory that it had. If that is lost, an empty one is filled again wherever a majority is left; else see `qute-broker recover --help`",
+                "start it with the data directory that it had. If that is lost, an empty one is filled again wherever a majority is left; else see `qute-broker recover --help`. To take it out for good, use `qute cluster drain`, then `qute cluster remove`",
             );
         }
         (BrokerState::Suspect, Some(Ok(_))) => {
