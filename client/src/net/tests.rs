@@ -304,6 +304,20 @@ async fn breaker_of_a_dead_broker_opens_and_closes_again_when_it_is_back() {
     assert_eq!(connections.refused_until(&address), None);
 }
 
+#[cfg(feature = "tls")]
+#[tokio::test(start_paused = true)]
+async fn missing_ca_file_never_looks_like_an_outage() {
+    let fake = Fake::start(1, 1).await;
+    let address = address_of(&fake).await;
+    let mut config = config(&format!("qutes://{address}"));
+    config.tls = crate::Tls::new("missing.pem");
+    let connections = connections(config, &Names::default());
+    for attempt in 0..20 {
+        let error = describe(&connections, &address).await.unwrap_err().error;
+        assert_eq!(error.exact(), Code::Tls, "attempt {attempt}: {error}");
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn all_addresses_changed_are_found_by_the_bootstrap_name() {
     let fake = Fake::start(1, 1).await;
