@@ -70,6 +70,8 @@ enum ConnectionSlot {
 struct KnownBroker {
     breaker: Breaker,
     last_failure: Option<Arc<str>>,
+    /// The last failure, if it was of TLS. The open breaker repeats it, because callers wait out `Unreachable`.
+    tls_error: Option<Error>,
 }
 
 /// A call that failed.
@@ -191,7 +193,7 @@ impl Connections {
                 if is_of_the_connection(&status) {
                     self.discard(&connection);
                     let cause = crate::error::cause_of(&status);
-                    self.inner.failed(address, CallFailure::Told, &cause);
+                    self.inner.failed(address, CallFailure::Told, &cause, None);
                 } else {
                     if status.code() == tonic::Code::Unauthenticated {
                         // Its token has ended, and there may be a new one.
@@ -207,7 +209,7 @@ impl Connections {
             Err(_) => {
                 if connection.is_closed() {
                     self.inner
-                        .failed(address, CallFailure::Told, "the connection was lost");
+                        .failed(address, CallFailure::Told, "the connection was lost", None);
                 }
                 Err(silent(false))
             }
@@ -363,8 +365,9 @@ impl Inner {
             Err(DialError { error, failure }) => {
                 self.stats.connections_failed.increment();
                 debug!(target: trace::CONNECTION, %address, ?lane, %error, "no connection");
+                let tls_error = (error.exact() == Code::Tls).then(|| error.clone());
                 match failure {
-                    Some(failure) => self.failed(address, failure, &causes(&error)),
+                    Some(failure) => self.failed(address, failure, &causes(&error), tls_error),
                     None => self.succeeded(address),
                 }
                 self.slots.lock().remove(&key);
@@ -379,9 +382,10 @@ impl Inner {
         let mut brokers = self.brokers.lock();
         let broker = brokers.entry(Arc::clone(address)).or_default();
         let probe_limit = self.dialer.config.connect_timeout * 2;
-        match broker.breaker.admit(now, probe_limit) {
-            CallPermission::Go | CallPermission::Probe => Ok(()),
-            CallPermission::Refused(until) => Err(Error::new(
+        match (broker.breaker.admit(now, probe_limit), &broker.tls_error) {
+            (CallPermission::Go | CallPermission::Probe, _) => Ok(()),
+            (CallPermission::Refused(_), Some(error)) => Err(error.clone()),
+            (CallPermission::Refused(until), None) => Err(Error::new(
                 Code::Unreachable,
                 format!(
                     "not asked: the last attempts failed ({}); next attempt in {} ms",
@@ -405,10 +409,17 @@ impl Inner {
         broker.breaker.succeeded();
     }
 
-    fn failed(&self, address: &Address, failure: CallFailure, cause: &str) {
+    fn failed(
+        &self,
+        address: &Address,
+        failure: CallFailure,
+        cause: &str,
+        tls_error: Option<Error>,
+    ) {
         let mut brokers = self.brokers.lock();
         let broker = brokers.entry(Arc::clone(address)).or_default();
         broker.last_failure = Some(cause.into());
+        broker.tls_error = tls_error;
         let opened = broker.breaker.failed(failure, env::now(), random());
         if opened {
             self.stats.breaker_openings.increment();

@@ -86,7 +86,7 @@ impl Connection {
 #[derive(Debug, Clone)]
 pub(super) struct DialError {
     pub(super) error: Error,
-    /// What it means for the breaker; `None`: it is no outage, and an open breaker would make it look like one.
+    /// What it means for the breaker; `None`: the broker is alive, but not ours, or refuses the login.
     pub(super) failure: Option<CallFailure>,
 }
 
@@ -179,7 +179,7 @@ impl Dialer {
             .await
             .map_err(|error| DialError {
                 failure: match error.exact() {
-                    Code::WrongCluster | Code::Unauthenticated | Code::Tls => None,
+                    Code::WrongCluster | Code::Unauthenticated => None,
                     _ if silent.load(Ordering::Relaxed) => Some(CallFailure::Silence),
                     _ => Some(CallFailure::Told),
                 },

@@ -306,16 +306,28 @@ async fn breaker_of_a_dead_broker_opens_and_closes_again_when_it_is_back() {
 
 #[cfg(feature = "tls")]
 #[tokio::test(start_paused = true)]
-async fn missing_ca_file_never_looks_like_an_outage() {
+async fn open_breaker_repeats_a_tls_error_until_a_probe_fails_otherwise() {
     let fake = Fake::start(1, 1).await;
-    let address = address_of(&fake).await;
-    let mut config = config(&format!("qutes://{address}"));
+    let names = Names::default();
+    names.set(&[address_of(&fake).await.parse().unwrap()]);
+    let mut config = config("qutes://cluster:1");
     config.tls = crate::Tls::new("missing.pem");
-    let connections = connections(config, &Names::default());
+    let connections = connections(config, &names);
+    let address: Address = "cluster:1".into();
     for attempt in 0..20 {
         let error = describe(&connections, &address).await.unwrap_err().error;
         assert_eq!(error.exact(), Code::Tls, "attempt {attempt}: {error}");
+        assert!(error.to_string().contains("missing.pem"), "{error}");
     }
+    assert_eq!(connections.stats.snapshot().connections_failed, 3);
+
+    names.set(&[refused_address()]);
+    tokio::time::sleep_until(connections.refused_until(&address).unwrap()).await;
+    for _ in 0..2 {
+        let error = describe(&connections, &address).await.unwrap_err().error;
+        assert_eq!(error.exact(), Code::Unreachable, "{error}");
+    }
+    assert_eq!(connections.stats.snapshot().connections_failed, 4);
 }
 
 #[tokio::test(start_paused = true)]
