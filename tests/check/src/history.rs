@@ -74,6 +74,12 @@ impl History {
         self.tick(&mut self.state.lock())
     }
 
+    /// Blocks [`Self::record`] until the result is dropped.
+    #[cfg(test)]
+    pub(crate) fn hold(&self) -> impl Sized {
+        self.state.lock()
+    }
+
     fn tick(&self, state: &mut State) -> Duration {
         let next = state.last_time + Duration::from_nanos(1);
         state.last_time = self.began.elapsed().max(next);

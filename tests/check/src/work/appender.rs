@@ -53,9 +53,7 @@ pub(super) async fn run(context: &Context, client: &Client, mut choices: Choices
                 filler_bytes: choices.up_to(200),
                 limit: Some(limit),
             };
-            let record = payload::record(*id, &sent);
-            context.record(Event::Sent(*id, sent));
-            record
+            payload::announce(history, *id, &sent)
         });
         let records = Vec::from_iter(records);
         context.record(Event::Expected {

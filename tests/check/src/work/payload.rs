@@ -8,7 +8,13 @@ use bytes::{Buf as _, BufMut as _};
 use qute_client::{ConsumedRecord, Record};
 use qute_proto::batch::RecordHeader;
 
-use crate::history::{RecordId, Sent};
+use crate::history::{Event, History, RecordId, Sent};
+
+/// Records that a record is sent, and then makes it: the checkers count its delay from that entry.
+pub(super) fn announce(history: &History, id: RecordId, sent: &Sent) -> Record {
+    history.record(Event::Sent(id, sent.clone()));
+    record(id, sent)
+}
 
 pub(super) fn record(id: RecordId, sent: &Sent) -> Record {
     let mut record =
@@ -70,7 +76,41 @@ fn value(id: RecordId, key: &[u8], filler_bytes: u16) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
+    use std::thread;
+    use std::time::{Duration, SystemTime};
+
     use super::*;
+
+    #[test]
+    fn delay_counts_from_the_entry_when_the_history_is_busy() {
+        let id = RecordId {
+            producer: 1,
+            sequence: 3,
+        };
+        let sent = Sent {
+            program: "producer".into(),
+            topic: "t1".into(),
+            partition: None,
+            key: None,
+            filler_bytes: 0,
+            limit: None,
+        };
+        let history = History::default();
+        let (record, freed) = thread::scope(|scope| {
+            let busy = history.hold();
+            let sender = scope.spawn(|| announce(&history, id, &sent));
+            thread::sleep(Duration::from_millis(50));
+            let freed = SystemTime::now();
+            drop(busy);
+            (sender.join().unwrap(), freed)
+        });
+        let due_ms = |record: Record| -> u64 {
+            let text = record.headers[0].value.as_deref().unwrap();
+            std::str::from_utf8(text).unwrap().parse().unwrap()
+        };
+        let earliest = Record::to("t1").deliver_at(freed + id.delay().unwrap());
+        assert!(due_ms(record) >= due_ms(earliest));
+    }
 
     #[test]
     fn identify_refuses_a_changed_key_byte_or_length() {

@@ -33,8 +33,7 @@ pub async fn probe(
         filler_bytes: 0,
         limit: None,
     };
-    let record = payload::record(id, &sent);
-    history.record(Event::Sent(id, sent));
+    let record = payload::announce(history, id, &sent);
     let result = producer.send(record).await;
     history.record(Event::Resolved(id, result_of(&result)));
     result
@@ -240,8 +239,7 @@ impl Program<'_> {
             filler_bytes: self.choices.up_to(self.habits.filler_bytes_max),
             limit: Some(self.delivery_timeout),
         };
-        let record = payload::record(id, &sent);
-        context.record(Event::Sent(id, sent));
+        let record = payload::announce(&context.shared.history, id, &sent);
         if self.choices.percent(self.habits.cancel_percent) {
             let patience = self.choices.millis(&[0, 2, 50]);
             let result = timeout(patience, self.producer.send(record)).await;

@@ -107,11 +107,12 @@ impl Habits {
                 filler_bytes: 20,
                 limit: None,
             };
-            let record = payload::record(id, &sent);
-            if self.context.shared.results.lock().insert(id) {
-                self.context.record(Event::Sent(id, sent));
+            // With the lock held, no other transformer can write the result before its entry.
+            let mut announced = self.context.shared.results.lock();
+            match announced.insert(id) {
+                true => payload::announce(&self.context.shared.history, id, &sent),
+                false => payload::record(id, &sent),
             }
-            record
         });
         Ok(results.collect())
     }
