@@ -82,6 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[expect(clippy::disallowed_methods, reason = "a real thread waits for a lock")]
     fn delay_counts_from_the_entry_when_the_history_is_busy() {
         let id = RecordId {
             producer: 1,
