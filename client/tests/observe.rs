@@ -350,3 +350,23 @@ async fn partition_that_is_held_up_warns_once_a_minute_of_its_source_and_barrier
         .map(|it| ["partition", "source", "barrier"].map(|name| it.fields[name].as_str()));
     assert_eq!(Vec::from_iter(named), [["1", "0", "1"]]);
 }
+
+#[cfg(feature = "tls")]
+#[tokio::test(start_paused = true)]
+async fn consumer_that_cannot_open_warns_once_a_minute_with_the_cause() {
+    let (recorder, _recording) = record();
+    let fake = Fake::start(1, 1).await;
+    let config = ClientConfig::new(&format!("qutes://{}", fake.bootstrap())).unwrap();
+    let client = Client::lazy(config.tls(qute_client::Tls::new("missing.pem"))).unwrap();
+    let opened = tokio::time::timeout(Duration::from_secs(100), client.consumer(TOPIC).open());
+    assert!(opened.await.is_err(), "the file may still appear");
+    let warnings = recorder.named(METADATA, "waiting for the cluster");
+    assert_eq!(warnings.len(), 2, "{warnings:?}");
+    for warning in warnings {
+        assert_eq!(warning.level, Level::WARN);
+        assert!(
+            warning.fields["error"].contains("missing.pem"),
+            "{warning:?}"
+        );
+    }
+}

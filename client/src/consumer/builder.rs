@@ -26,7 +26,6 @@ use crate::fetch::{ArchiveAccess, Continuity, Fetcher, FetcherConfig, KeyOrder, 
 use crate::interceptor::{Hooks, Interceptor};
 use crate::loans::Loans;
 use crate::member::{MemberSettings, Session, SessionConfig, assignor};
-use crate::net::Backoff;
 use crate::partitions::{Partitions, ReadMode};
 use crate::queue::{Worker, WorkerConfig, require_level};
 use crate::record::{Name, Position, TopicPartition, unix_ms_of};
@@ -641,25 +640,13 @@ impl ConsumerBuilder {
 
 /// Looks a topic up, and waits while the cluster cannot answer.
 pub(super) async fn find_topic(shared: &Shared, name: &str) -> Result<Arc<Topic>> {
-    let mut backoff = Backoff::new(&shared.config);
-    loop {
-        let deadline = env::deadline(shared.config.call_timeout);
-        match shared.routing.topic(name, deadline).await {
-            Err(error) if error.is_retriable() => tokio::time::sleep(backoff.step()).await,
-            found => return found,
-        }
-    }
+    let look_up = |deadline| shared.routing.topic(name, deadline);
+    shared.routing.retry_forever(look_up).await
 }
 
 async fn wait_for_cluster(shared: &Shared) -> Result<()> {
-    let mut backoff = Backoff::new(&shared.config);
-    loop {
-        let deadline = env::deadline(shared.config.call_timeout);
-        match shared.routing.first_view(deadline).await {
-            Err(error) if error.is_retriable() => tokio::time::sleep(backoff.step()).await,
-            connected => return connected,
-        }
-    }
+    let connect = |deadline| shared.routing.first_view(deadline);
+    shared.routing.retry_forever(connect).await
 }
 
 impl fmt::Debug for ConsumerBuilder {

@@ -317,18 +317,15 @@ pub(crate) async fn require_level(shared: &Shared, group: &str, feature: &str) -
 }
 
 async fn ask_level(shared: &Shared, group: &str, feature: &str) -> Result<()> {
-    let coordinator = Destination::Coordinator(group.into());
-    let mut backoff = Backoff::new(&shared.config);
-    loop {
+    let coordinator = &Destination::Coordinator(group.into());
+    let ask = |deadline| async move {
         let request = v1::ExchangeRequest {
             group: group.to_owned(),
             ..v1::ExchangeRequest::default()
         };
-        let deadline = env::deadline(shared.config.call_timeout);
-        match shared.routing.ask(&coordinator, deadline, request).await {
-            Ok(_) => return Ok(()),
-            Err(failed) if failed.error.is_retriable() => sleep(backoff.step()).await,
-            Err(failed) => return Err(failed.error.needing_upgrade(feature)),
-        }
-    }
+        let answer = shared.routing.ask(coordinator, deadline, request).await;
+        answer.map(drop).map_err(|failed| failed.error)
+    };
+    let asked = shared.routing.retry_forever(ask).await;
+    asked.map_err(|error| error.needing_upgrade(feature))
 }

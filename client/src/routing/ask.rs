@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use qute_proto::v1::{self, ErrorCode};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 use tonic::transport::Channel;
 use tonic::{Response, Status};
+use tracing::warn;
 
 use super::search::LeaderSearch;
 use super::{Routing, Topic};
@@ -17,6 +18,7 @@ use crate::net::{
     Address, Backoff, FailedCall, Lane, STAGGER, access_client, cluster_client, groups_client,
     log_client, race,
 };
+use crate::trace::{self, WarningLimit};
 
 /// Limit of one answer, before another broker is asked. A change may be made nevertheless, as if the answer
 /// had been lost. A leader gives a partition without a quorum less time, so that it can answer for the others.
@@ -204,6 +206,28 @@ impl Routing {
                     search.failed(error);
                 }
             }
+        }
+    }
+
+    /// Retries a call without a limit, each time with a new deadline. Its caller sees no retriable error, so this logs them.
+    ///
+    /// # Errors
+    /// The first one that is not retriable.
+    pub(crate) async fn retry_forever<T, F: Future<Output = Result<T>>>(
+        &self,
+        call: impl Fn(Instant) -> F,
+    ) -> Result<T> {
+        let mut backoff = Backoff::new(&self.config);
+        let mut warning = WarningLimit::default();
+        loop {
+            let error = match call(env::deadline(self.config.call_timeout)).await {
+                Err(error) if error.is_retriable() => error,
+                result => return result,
+            };
+            if warning.is_due() {
+                warn!(target: trace::METADATA, %error, "waiting for the cluster");
+            }
+            sleep(backoff.step()).await;
         }
     }
 
