@@ -370,3 +370,23 @@ async fn consumer_that_cannot_open_warns_once_a_minute_with_the_cause() {
         );
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn member_that_cannot_reach_its_coordinator_warns_with_the_cause() {
+    let (recorder, _recording) = record();
+    let fake = Fake::start(2, 1).await;
+    fake.set_coordinator("g", 2, 5);
+    let refused = qute_client::testing::fake::refused_address();
+    fake.change(|state| state.addresses.insert(2, refused));
+    let client = fake.client_by(1).await;
+    let opening = client.consumer(TOPIC).group("g").open();
+    let opened = tokio::time::timeout(Duration::from_secs(40), opening).await;
+    assert!(opened.is_err(), "the coordinator may return");
+    let message = "waiting for the group's coordinator: it is unreachable, or has no quorum";
+    let warnings = recorder.named(GROUP, message);
+    let cause = warnings[0].fields.get("cause");
+    assert!(
+        cause.is_some_and(|it| it.contains("refused")),
+        "{warnings:?}"
+    );
+}

@@ -382,7 +382,7 @@ impl Session {
                 warn!(target: trace::GROUP, group = self.group, "the member has lost its session, and waits for a coordinator");
             } else {
                 self.coordinator_warnings
-                    .warn(&self.shared.routing.view(), &self.group);
+                    .warn(&self.shared.routing, &self.group);
             }
         } else if open_for >= LONG_WAIT && self.wait_warnings.is_due() {
             warn!(target: trace::GROUP, group = self.group, "the member waits for its partitions: one that has crashed keeps them until its session expires");

@@ -133,10 +133,12 @@ impl Connections {
     /// No connection could be made within the connect timeout, or the breaker refuses: nothing was
     /// sent. [`ErrorKind::Invalid`] (S28).
     pub(crate) async fn ready(&self, address: &Address, lane: Lane) -> Result<Connection> {
-        let found = self.find(address, lane)?;
-        match found {
-            Found::Open(connection) => Ok(connection),
-            Found::Dialling(dialling) => dialling.await,
+        loop {
+            match self.find(address, lane)? {
+                Found::Open(connection) => return Ok(connection),
+                Found::Dialling(dialling) => return dialling.await,
+                Found::Probe(probe) => probe.await?,
+            };
         }
     }
 
@@ -271,6 +273,11 @@ impl Connections {
         brokers.get(address)?.breaker.refused_until(env::now())
     }
 
+    /// Why the last attempt to reach the address failed, if it did.
+    pub(crate) fn last_failure(&self, address: &Address) -> Option<Arc<str>> {
+        self.inner.brokers.lock().get(address)?.last_failure.clone()
+    }
+
     /// The open connection, or a dial that is under way, begun if need be.
     fn find(&self, address: &Address, lane: Lane) -> Result<Found> {
         self.check_open()?;
@@ -292,7 +299,17 @@ impl Connections {
             }
             _ => {}
         }
-        self.inner.admit(address)?;
+        if let Err(error) = self.inner.admit(address) {
+            if error.exact() != Code::Tls {
+                return Err(error);
+            }
+            // Callers give up on a TLS error, and the probe may show that it is repaired.
+            let probe = slots.iter().find_map(|((to, _), slot)| match slot {
+                ConnectionSlot::Dialling(it) if to == address && it.peek().is_none() => Some(it),
+                _ => None,
+            });
+            return probe.cloned().map(Found::Probe).ok_or(error);
+        }
         let dialling = self.inner.dial(&self.runtime, address, lane, expected);
         slots.insert(key, ConnectionSlot::Dialling(dialling.clone()));
         Ok(Found::Dialling(dialling))
@@ -302,6 +319,8 @@ impl Connections {
 enum Found {
     Open(Connection),
     Dialling(Dialling),
+    /// The dial of another lane, whose success closes the breaker.
+    Probe(Dialling),
 }
 
 impl Inner {
@@ -407,6 +426,7 @@ impl Inner {
         let mut brokers = self.brokers.lock();
         let broker = brokers.entry(Arc::clone(address)).or_default();
         broker.breaker.succeeded();
+        broker.last_failure = None;
     }
 
     fn failed(
@@ -454,5 +474,30 @@ fn is_of_the_connection(status: &Status) -> bool {
 impl fmt::Debug for Connections {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Connections").finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Client;
+    use crate::testing::fake::Fake;
+
+    #[tokio::test(start_paused = true)]
+    async fn lanes_that_dial_beside_a_probe_get_no_old_tls_error() {
+        let fake = Fake::start(1, 1).await;
+        let address = Address::from(fake.bootstrap());
+        let client = Client::lazy(ClientConfig::new(&address).unwrap()).unwrap();
+        let connections = &client.shared.connections;
+        let expired = Some(Error::new(Code::Tls, "expired"));
+        let inner = &connections.inner;
+        inner.failed(&address, CallFailure::Silence, "expired", expired);
+        tokio::time::sleep_until(connections.refused_until(&address).unwrap()).await;
+
+        let (probe, other) = tokio::join!(
+            connections.ready(&address, Lane::Fetch(0)),
+            connections.ready(&address, Lane::Fetch(1))
+        );
+        assert!(!probe.unwrap().is(&other.unwrap()));
     }
 }

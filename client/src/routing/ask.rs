@@ -1,8 +1,10 @@
 //! One request to whoever serves it: any broker, or the leader that decides. Tries again until the deadline.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use futures::TryFutureExt;
 use futures::future::BoxFuture;
 use qute_proto::v1::{self, ErrorCode};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -264,7 +266,40 @@ impl Routing {
         let ask = |address: Address| -> BoxFuture<'_, Result<R::Answer>> {
             Box::pin(async move { self.ask_broker(&address, deadline, request.clone()).await })
         };
-        race(endpoints, STAGGER, deadline, ask).await
+        self.race_brokers(endpoints, deadline, ask).await
+    }
+
+    /// The controller's answer to a request that the other brokers refuse. It waits for no election.
+    pub(crate) async fn ask_controller_once<R: RoutedRequest>(
+        &self,
+        deadline: Instant,
+        request: &R,
+    ) -> Result<R::Answer> {
+        let mut endpoints = self.endpoints();
+        if let Some((_, controller)) = self.view().leader_of(&Topic::cluster(), 0) {
+            endpoints.sort_by_key(|it| it != controller);
+        }
+        self.ask_one_of(endpoints, deadline, request).await
+    }
+
+    /// As [`race`]. Once the client has reached its cluster, a TLS error is final only if every endpoint has one:
+    /// a broker that is down may return, and be trusted.
+    pub(super) async fn race_brokers<'a, T>(
+        &self,
+        endpoints: Vec<Address>,
+        deadline: Instant,
+        ask: impl Fn(Address) -> BoxFuture<'a, Result<T>>,
+    ) -> Result<T> {
+        let is_connected = self.view().cluster_id.is_some();
+        let trusted = AtomicUsize::new(endpoints.len());
+        let classify = |error: Error| match error.exact() {
+            Code::Tls if is_connected && trusted.fetch_sub(1, Ordering::Relaxed) > 1 => {
+                Error::new(Code::Unreachable, error.message().to_owned())
+                    .with_endpoints(error.endpoints().to_vec())
+            }
+            _ => error,
+        };
+        race(endpoints, STAGGER, deadline, |it| ask(it).map_err(classify)).await
     }
 
     /// Asks this broker, once.

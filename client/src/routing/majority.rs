@@ -48,20 +48,21 @@ pub(crate) struct CoordinatorWarnings {
 }
 
 impl CoordinatorWarnings {
-    pub(crate) fn warn(&mut self, view: &View, group: &str) {
-        let lost = match view.topic(GROUPS_TOPIC) {
-            Some(topic) => {
-                view.lost_majority(topic, partition_of(group.as_bytes(), topic.partitions()))
-            }
+    pub(crate) fn warn(&mut self, routing: &Routing, group: &str) {
+        let view = routing.view();
+        let (topic, partition) = match view.topic(GROUPS_TOPIC) {
+            Some(topic) => (&**topic, partition_of(group.as_bytes(), topic.partitions())),
             // The first group of a cluster waits for the controller to create it.
-            None => view.lost_majority(&Topic::cluster(), 0),
+            None => (&Topic::cluster(), 0),
         };
-        match lost {
+        match view.lost_majority(topic, partition) {
             Some(lost) if self.no_quorum.is_due() => {
                 warn!(target: trace::GROUP, group, "the group's coordinator has no quorum{lost}");
             }
             None if self.no_answer.is_due() => {
-                warn!(target: trace::GROUP, group, "waiting for the group's coordinator: it is unreachable, or has no quorum");
+                let leader = view.leader_of(topic, partition);
+                let cause = leader.and_then(|(_, at)| routing.connections.last_failure(at));
+                warn!(target: trace::GROUP, group, cause = cause.as_deref(), "waiting for the group's coordinator: it is unreachable, or has no quorum");
             }
             _ => {}
         }
@@ -80,7 +81,7 @@ impl Routing {
         loop {
             match tokio::time::timeout(COORDINATOR_PATIENCE, &mut call).await {
                 Ok(answer) => return answer,
-                Err(_) => warnings.warn(&self.view(), group),
+                Err(_) => warnings.warn(self, group),
             }
         }
     }

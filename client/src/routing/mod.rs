@@ -50,7 +50,7 @@ use self::view::Wanted;
 use crate::config::ClientConfig;
 use crate::env;
 use crate::error::{Code, Error, Result};
-use crate::net::{Address, Connections, STAGGER, race};
+use crate::net::{Address, Connections};
 use crate::trace;
 
 #[cfg(feature = "raw")]
@@ -329,7 +329,7 @@ impl Routing {
                         self.take(&answer, names)
                     })
                 };
-                race(endpoints, STAGGER, deadline, ask).await?;
+                self.race_brokers(endpoints, deadline, ask).await?;
             }
             Ok(())
         };

@@ -187,3 +187,23 @@ async fn denial_of_the_controller_is_not_ended_by_a_watch_that_lacks_the_topic()
     routing(&client).take(&watched, false).unwrap();
     assert!(routing(&client).denied.lock().contains_key(TOPIC));
 }
+
+#[cfg(feature = "tls")]
+#[tokio::test(start_paused = true)]
+async fn tls_error_of_a_connected_client_is_final_only_if_every_broker_has_one() {
+    for is_second_down in [false, true] {
+        let fake = Fake::start(2, 1).await;
+        let mut view = fake.state.lock().view_of(1);
+        if is_second_down {
+            view.brokers[1].address = crate::testing::fake::refused_address();
+        }
+        let config = ClientConfig::new(&format!("qutes://{}", view.brokers[0].address)).unwrap();
+        let client = Client::lazy(config.tls(crate::Tls::new("missing.pem"))).unwrap();
+        routing(&client).take(&view, false).unwrap();
+
+        let error = client.list_topics().await.unwrap_err();
+        assert_eq!(error.is_retriable(), is_second_down, "{error}");
+        assert_eq!(error.exact() == Code::Tls, !is_second_down, "{error}");
+        assert!(error.to_string().contains("missing.pem"), "{error}");
+    }
+}
