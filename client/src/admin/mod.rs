@@ -3,6 +3,7 @@
 //! | file | holds |
 //! | --- | --- |
 //! | `topics.rs` | create, add partitions, list, describe, delete |
+//! | `missing_leaders.rs` | the leaders that one broker does not know, from the controller |
 //! | `growth.rs` | adding partitions while keys keep their order |
 //! | `brokers.rs` | draining and removing brokers, spreading replicas |
 //! | `access.rs` | users, and who may do what |
@@ -18,6 +19,7 @@ mod cluster;
 mod growth;
 mod health;
 mod leaders;
+mod missing_leaders;
 mod offsets;
 mod readiness;
 mod topics;

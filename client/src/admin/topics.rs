@@ -211,7 +211,7 @@ impl Client {
         wanted: impl Fn(&v1::TopicInfo) -> bool,
     ) -> Result<Vec<TopicDescription>> {
         let deadline = env::deadline(self.shared.config.call_timeout);
-        let mut response = self.metadata(Vec::new(), deadline).await?;
+        let mut response = self.metadata_with_leaders(Vec::new(), deadline).await?;
         response.topics.retain(wanted);
         let mut topics = read_topics(&response)?;
         topics.sort_by(|a, b| a.name.cmp(&b.name));
@@ -232,7 +232,9 @@ impl Client {
         routing.first_view(deadline).await?;
         let mut known = routing.topic(name, deadline).await?;
         let find = async || -> Result<Option<TopicDescription>> {
-            let response = self.metadata(vec![name.to_owned()], deadline).await?;
+            let response = self
+                .metadata_with_leaders(vec![name.to_owned()], deadline)
+                .await?;
             Ok(read_topics(&response)?.into_iter().next())
         };
         let mut topic = find().await?;

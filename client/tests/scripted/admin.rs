@@ -536,3 +536,35 @@ async fn s28_other_cluster_at_a_known_address_is_not_believed() {
         "{error}"
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn leaders_are_shown_although_a_broker_has_not_heard_of_them_yet() {
+    let fake = Fake::start(2, 1).await;
+    fake.change(|state| {
+        let mut view = state.view_of(2);
+        let partition = &mut view.topics[0].partitions[0];
+        (partition.leader, partition.leader_epoch) = (0, 0);
+        view.controller = None;
+        state.old_views.insert(2, view);
+    });
+    // Each call asks a broker at random.
+    for _ in 0..20 {
+        let client = fake.client().await;
+        let listed = client.list_topics().await.unwrap();
+        assert!(listed[0].partitions[0].leader.is_some());
+        let described = client.describe_topic(TOPIC).await.unwrap();
+        assert_eq!(described.partitions[0].high_watermark, Some(0));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn partition_without_a_leader_is_shown_soon_although_there_is_no_controller() {
+    let fake = Fake::start(2, 1).await;
+    fake.set_leader(0, 0, 2);
+    fake.change(|state| state.controller = 0);
+    let client = fake.client().await;
+    let began = Instant::now();
+    let listed = client.list_topics().await.unwrap();
+    assert_eq!(listed[0].partitions[0].leader, None);
+    assert!(began.elapsed() < Duration::from_secs(1));
+}
