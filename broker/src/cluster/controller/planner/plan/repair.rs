@@ -31,6 +31,8 @@ impl Reason {
 
 const NO_BROKER: &str = "no other broker can take one now: start another broker, or free space (new replicas fill a disk \
      up to 80%)";
+const NEW_BROKER: &str =
+    "the controller or another broker is new: that broker is considered in a few seconds";
 
 /// S24: the live brokers with a tombstone of each partition whose placement lacks a majority. After a forced recovery, they keep
 /// that replica open until a move ends, so that move cannot give them another one.
@@ -94,7 +96,8 @@ impl Planning<'_> {
                     });
             }
             let Some((brokers, renewed)) = chosen else {
-                self.wait(partition, &format!("{}, and {NO_BROKER}", reason.text()));
+                let obstacle = self.why_no_broker(partition, placement);
+                self.wait(partition, &format!("{}, and {obstacle}", reason.text()));
                 continue;
             };
             let new = brokers
@@ -111,6 +114,20 @@ impl Planning<'_> {
             } else if let Some(sender) = sender {
                 waiting.entry(sender).or_insert(reason);
             }
+        }
+    }
+
+    fn why_no_broker(&self, partition: PartitionId, placement: &Placement) -> &'static str {
+        let may_take_soon = |broker: &BrokerId| {
+            self.condition(*broker).is_new
+                && self.situation.view.drain(*broker) == Drain::Unspecified
+                && placement
+                    .replica_on(*broker)
+                    .is_none_or(|it| !self.is_good(partition, &it))
+        };
+        match self.situation.brokers.keys().any(may_take_soon) {
+            true => NEW_BROKER,
+            false => NO_BROKER,
         }
     }
 

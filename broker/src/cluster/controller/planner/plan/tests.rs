@@ -346,6 +346,19 @@ fn drained_broker_loses_its_replicas_if_another_one_can_take_them() {
 }
 
 #[test]
+fn new_controller_advises_no_further_broker_while_it_watches_the_present_ones() {
+    for (brokers, advice) in [(3, "start another broker"), (4, "in a few seconds")] {
+        let mut example = Example::new(brokers);
+        example.topic(Some(3), &[&[1, 2, 3]]);
+        example.drain(2);
+        example.brokers.values_mut().for_each(|it| it.is_new = true);
+        let plan = example.plan(Balance::Never);
+        assert_eq!(plan.moves, []);
+        assert!(plan.waits[0].contains(advice), "{:?}", plan.waits);
+    }
+}
+
+#[test]
 fn new_brokers_get_their_share_of_replicas_and_leaders() {
     let mut example = Example::new(3);
     let partitions: Vec<Vec<u64>> = (0..12)
