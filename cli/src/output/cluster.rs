@@ -25,6 +25,7 @@ pub struct Broker {
 
 /// The cluster, as `cluster info` shows it.
 #[derive(Clone, Debug, Serialize)]
+#[cfg_attr(test, derive(Default))]
 pub struct Cluster {
     /// Cluster id; null before it is formed.
     pub cluster_id: Option<String>,
@@ -38,7 +39,7 @@ pub struct Cluster {
     pub founding_brokers: u32,
     /// Brokers registered now.
     pub brokers: usize,
-    /// Of those, seen alive.
+    /// Of those, seen alive, whether draining or not.
     pub brokers_alive: usize,
     /// Topics.
     pub topics: u32,
@@ -213,6 +214,8 @@ impl Report for Cluster {
         };
         let shown_partitions = self.unsettled.iter().take(UNSETTLED_MAX);
         let unsettled = shown_partitions.map(|it| (it.partition.as_str(), it.describe()));
+        let more = self.unsettled.len().saturating_sub(UNSETTLED_MAX);
+        let more = (more > 0).then(|| ("and", format!("{more} more, which --output json lists")));
         let not_ready = self.not_ready.iter().flat_map(|it| {
             let reasons = it.reasons.iter();
             reasons.map(|reason| ("not ready", format!("{}: {reason}", it.broker)))
@@ -235,6 +238,7 @@ impl Report for Cluster {
         ]
         .into_iter()
         .chain(unsettled)
+        .chain(more)
         .chain(not_ready)
         .chain(self.waits.iter().map(|wait| ("waiting", wait.clone())))
         .chain(self.faults.iter().map(|fault| ("fault", fault.clone())))
@@ -261,6 +265,26 @@ mod tests {
     use super::super::render;
     use super::*;
     use crate::args::Output;
+
+    #[test]
+    fn cluster_info_says_how_many_partitions_it_leaves_out() {
+        let last_row = |partitions: usize| {
+            let unsettled = Unsettled {
+                partition: "t/0".to_owned(),
+                since_ms: 0,
+                led: false,
+                behind: vec![],
+                copies: vec![],
+            };
+            let cluster = Cluster {
+                unsettled: vec![unsettled; partitions],
+                ..Cluster::default()
+            };
+            cluster.rows().pop().unwrap().join(" ")
+        };
+        assert!(last_row(UNSETTLED_MAX).starts_with("t/0"));
+        assert!(last_row(UNSETTLED_MAX + 1).starts_with("and 1 more"));
+    }
 
     #[test]
     fn cluster_brokers_json_has_the_designed_shape() {

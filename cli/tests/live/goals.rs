@@ -75,6 +75,14 @@ async fn blocked_and_withdrawn_drains_fail_with_their_reason() {
         .spawn()
         .unwrap();
     until_state(&cluster, b, "draining").await;
+    let info = run(
+        &cluster,
+        &["cluster", "info", "--allow-unready", "--output", "json"],
+    )
+    .await;
+    assert_eq!(info.expect(0).json()["brokers_alive"], 3);
+    let removal = run(&cluster, &["cluster", "remove", b]).await;
+    removal.expect(1).says("drain it first\n");
     run(&cluster, &["cluster", "undrain", b]).await.expect(0);
     finish(drain)
         .await

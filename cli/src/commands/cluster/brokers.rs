@@ -251,7 +251,12 @@ pub async fn remove(broker: &str, global: &Global) -> Result<Exit, CommandError>
     let client = connect(global).await?;
     let id = find(&brokers(&client).await?, broker)?;
     if let Err(error) = client.remove_broker(id).await {
-        return Err(explain(&client, &error).await);
+        let mut refusal = explain(&client, &error).await;
+        if error.code() == "invalid_argument" {
+            // The broker's state is the cause, not a value, and the message says what to do.
+            refusal.hint = None;
+        }
+        return Err(refusal);
     }
     say(format_args!("{broker} was removed"));
     Ok(Exit::Done)

@@ -7,7 +7,7 @@ mod restore;
 
 use std::time::{Duration, Instant};
 
-use qute_client::{BrokerId, Client, ClusterInfo, Error, UnreadyBroker};
+use qute_client::{BrokerId, BrokerState, Client, ClusterInfo, Error, UnreadyBroker};
 
 use crate::args::{self, Global};
 use crate::connection::{check_cluster, config_for, connect, explain, failure, nobody_answers};
@@ -198,7 +198,7 @@ fn described(info: &ClusterInfo, unready: &[UnreadyBroker]) -> Cluster {
         brokers_alive: info
             .brokers
             .iter()
-            .filter(|broker| broker.state == qute_client::BrokerState::Alive)
+            .filter(|broker| matches!(broker.state, BrokerState::Alive | BrokerState::Draining))
             .count(),
         topics: info.topics,
         partitions: info.partitions,

@@ -494,3 +494,40 @@ fn long_lists_are_cut() {
     assert_eq!(listed(&names), "t/0, t/1, t/2, t/3, t/4 and 2 more");
     assert_eq!(listed(&names[..1]), "t/0");
 }
+
+#[test]
+fn bootstrap_address_of_a_removed_broker_is_a_warning() {
+    let mut findings = healthy();
+    let mut removed = status(3);
+    removed.view.cluster_index -= 1;
+    removed.view.brokers.push(broker(3, BrokerState::Alive));
+    findings.bootstrap.push(answer(removed));
+    assert_eq!(
+        trouble(&findings),
+        [(Status::Warn, "bootstrap", "h3:1".to_owned())]
+    );
+}
+
+#[tokio::test]
+async fn broker_is_said_to_have_no_replicas_only_if_all_topics_show_that() {
+    for state in [BrokerState::Draining, BrokerState::Dead] {
+        for (replicas, topics, is_empty) in
+            [([1, 2], 1, true), ([1, 3], 1, false), ([1, 2], 2, false)]
+        {
+            let mut findings = healthy();
+            findings.topics = Some(Ok(vec![topic(&replicas, Some(1))]));
+            findings.bootstrap.push(match state {
+                BrokerState::Dead => no_answer("h3:1", None).await,
+                _ => answer(status(3)),
+            });
+            edit_view(&mut findings, |view| view.topics = topics);
+            let check = one_broker(&findings, &broker(3, state));
+            let advice = check.advice.unwrap();
+            assert_eq!(
+                advice.starts_with("it has no replicas"),
+                is_empty,
+                "{advice}"
+            );
+        }
+    }
+}

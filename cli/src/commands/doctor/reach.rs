@@ -3,8 +3,9 @@
 
 use std::net::IpAddr;
 
-use qute_client::{BrokerDescription, BrokerState, Error, ErrorKind};
+use qute_client::{BrokerDescription, BrokerId, BrokerState, Error, ErrorKind};
 
+use super::access::hidden_topics;
 use super::checks::{fail, label, named, ok, warn};
 use super::gather::{Answer, Findings, alive};
 use super::report::Check;
@@ -32,6 +33,18 @@ pub(super) fn bootstrap(findings: &Findings, target: &Target) -> Vec<Check> {
     let check = |answer: &Answer| {
         let address = answer.address.as_str();
         match &answer.outcome {
+            Ok(status) if is_no_member(findings, status.id) => warn(
+                "bootstrap",
+                address,
+                format!(
+                    "{} answers, and is not a member of the cluster",
+                    named(status)
+                ),
+                format!(
+                    "wait if it is joining; if it was removed, stop it and take the address out of the list (from {})",
+                    target.source
+                ),
+            ),
             Ok(status) => {
                 let took = status.round_trip.as_secs_f64() * 1000.0;
                 let found = format!("{} answers in {took:.1} ms", named(status));
@@ -62,6 +75,21 @@ pub(super) fn bootstrap(findings: &Findings, target: &Target) -> Vec<Check> {
         }
     };
     answers.iter().map(check).collect()
+}
+
+fn is_no_member(findings: &Findings, broker: BrokerId) -> bool {
+    let view = findings.view().filter(|it| it.formed);
+    view.is_some_and(|view| view.brokers.iter().all(|it| it.id != broker))
+}
+
+/// False unless all topics are known.
+fn has_no_replicas(findings: &Findings, broker: BrokerId) -> bool {
+    let (Some(Ok(topics)), Some(view)) = (&findings.topics, findings.view()) else {
+        return false;
+    };
+    let partitions = topics.iter().flat_map(|it| &it.partitions);
+    let mut replicas = partitions.flat_map(|it| &it.replicas);
+    hidden_topics(topics, view).is_none() && replicas.all(|it| it.broker != broker)
 }
 
 /// A registered broker: what the others think of it, and whether it can be reached from here where
@@ -114,7 +142,14 @@ pub(super) fn one_broker(findings: &Findings, broker: &BrokerDescription) -> Che
                 "broker",
                 &name,
                 format!("other brokers consider it dead (it was at {at})"),
-                "start it with the data directory that it had. If that is lost, an empty one is filled again wherever a majority is left; else see `qute-broker recover --help`. To take it out for good, use `qute cluster drain`, then `qute cluster remove`",
+                match has_no_replicas(findings, broker.id) && findings.controller().is_some() {
+                    true => {
+                        "it has no replicas: if it was drained, run `qute cluster remove`; else start it with the data directory that it had"
+                    }
+                    false => {
+                        "start it with the data directory that it had. If that is lost, an empty one is filled again wherever a majority is left; else see `qute-broker recover --help`. To take it out for good, use `qute cluster drain`, then `qute cluster remove`"
+                    }
+                },
             );
         }
         (BrokerState::Suspect, Some(Ok(_))) => {
@@ -169,7 +204,14 @@ pub(super) fn one_broker(findings: &Findings, broker: &BrokerDescription) -> Che
             "broker",
             &name,
             format!("it is draining (at {at})"),
-            "wait until it has no replicas, and then run `qute cluster remove` or `qute cluster undrain`",
+            match has_no_replicas(findings, broker.id) {
+                true => {
+                    "it has no replicas: once `qute cluster drain` has ended, run `qute cluster remove` or `qute cluster undrain`"
+                }
+                false => {
+                    "wait until it has no replicas, and then run `qute cluster remove` or `qute cluster undrain`"
+                }
+            },
         ),
         Some(Ok(_)) => ok("broker", &name, format!("alive, reached at {at}")),
     }

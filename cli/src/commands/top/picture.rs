@@ -193,8 +193,8 @@ impl Picture {
     /// Brokers that are alive.
     #[must_use]
     pub fn brokers_alive(&self) -> usize {
-        let alive = BrokerState::Alive.to_string();
-        let alive = self.brokers.iter().filter(|broker| broker.state == alive);
+        let alive = [BrokerState::Alive, BrokerState::Draining].map(|it| it.to_string());
+        let alive = self.brokers.iter().filter(|it| alive.contains(&it.state));
         alive.count()
     }
 }
@@ -571,5 +571,12 @@ pub(super) mod tests {
         assert_eq!(row(1), (0, 0, false));
         assert_eq!(picture.brokers_alive(), 1);
         assert_eq!(picture.topics[0].leaderless, 1);
+    }
+
+    #[test]
+    fn draining_broker_counts_as_alive() {
+        let mut picture = Picture::between(None, &looks().1);
+        picture.brokers[1].state = BrokerState::Draining.to_string();
+        assert_eq!(picture.brokers_alive(), 2);
     }
 }
