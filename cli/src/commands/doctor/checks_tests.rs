@@ -456,7 +456,10 @@ fn faults_fail_and_an_address_that_another_broker_has_is_told() {
     edit(&mut findings, 1, |status| status.id = BrokerId(9));
     assert_eq!(
         trouble(&findings),
-        [(Status::Fail, "broker", "b2".to_owned())]
+        [
+            (Status::Warn, "bootstrap", "h2:1".to_owned()),
+            (Status::Fail, "broker", "b2".to_owned())
+        ]
     );
 }
 
