@@ -568,3 +568,20 @@ async fn partition_without_a_leader_is_shown_soon_although_there_is_no_controlle
     assert_eq!(listed[0].partitions[0].leader, None);
     assert!(began.elapsed() < Duration::from_secs(1));
 }
+
+#[tokio::test(start_paused = true)]
+async fn partition_without_a_leader_is_shown_soon_although_the_controller_is_silent() {
+    let fake = Fake::start(2, 1).await;
+    let black_hole = Proxy::start(None).await;
+    fake.set_leader(0, 0, 2);
+    fake.change(|state| {
+        state.controller = 2;
+        state.addresses.insert(2, black_hole.address.to_string());
+    });
+    let client = fake.client_by(1).await;
+    let began = Instant::now();
+    let listed = client.list_topics().await.unwrap();
+    assert_eq!(listed[0].partitions[0].leader, None);
+    let waited = began.elapsed();
+    assert!((500..1000).contains(&waited.as_millis()), "{waited:?}");
+}
