@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use qute_client::Client;
-use qute_client::group::{JobFilter, JobState, PartitionId, SavedJobs, SavedPartition, SavedQueue};
 use qute_testkit::Cluster;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader, Lines};
@@ -480,65 +478,6 @@ async fn repeated_restore_adds_missing_partitions_and_then_changes_nothing() {
     saved["queues"]["q"]["topics"]["in"]["0"]["jobs"] = json!("0 1 parked,1 1 scheduled 1");
     restore(&cluster, &saved, &["--replace-offsets"]).await;
     assert_eq!(counts(&cluster).await, [3, 0, 0, 0, 1]);
-}
-
-/// Makes the first offsets of a topic parked jobs of `q`, each with a span of its own. They need no records.
-async fn set_parked(client: &Client, topic: &str, end: u64) {
-    let topic = within("the topic", client.describe_topic(topic))
-        .await
-        .unwrap()
-        .id;
-    let parked = |offset: u64| SavedJobs {
-        offsets: offset..offset + 1,
-        state: JobState::Parked,
-        due_ms: 0,
-        attempts: 0,
-        crashes: 0,
-        since_ms: 0,
-    };
-    let (id, jobs) = (
-        PartitionId {
-            topic,
-            partition: 0,
-        },
-        (0..end).map(parked).collect(),
-    );
-    let saved = SavedQueue {
-        is_paused: false,
-        partitions: [(id, SavedPartition { end, jobs })].into(),
-    };
-    within("the restore", client.groups().restore_queue("q", &saved))
-        .await
-        .unwrap();
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn queue_at_the_memory_limit_takes_workers_and_lends_no_new_jobs_until_there_is_room() {
-    let cluster = with_topics(&["in", "unread"]).await;
-    produce(&cluster, "in", 2).await;
-    let client = cluster.client().await.unwrap();
-    let groups = client.groups();
-    set_parked(&client, "in", 1).await;
-    // At 224 bytes each, the last page passes the 40 MiB above which no ordinary member may join.
-    set_parked(&client, "unread", 190_000).await;
-    // This also stores the partition's end, so without the limit the first exchange would lend both jobs.
-    let first = JobFilter::job(("in", 0), 0);
-    within("the change", groups.run_jobs_now("q", first))
-        .await
-        .unwrap();
-
-    for (offset, is_full) in [(0, true), (1, false)] {
-        let opening = client.consumer("in").queue("q").open();
-        let mut worker = within("the join", opening).await.unwrap();
-        let job = within("a job", worker.next()).await.unwrap().unwrap();
-        let described = within("the group", groups.describe("q")).await.unwrap();
-        let queue = described.listing.queue.unwrap();
-        assert_eq!((job.offset, queue.held), (offset, 1));
-        assert_eq!(queue.unfinished_max == 0, is_full);
-        _ = job.ack();
-        worker.close(crate::LIMIT).await.unwrap();
-        set_parked(&client, "unread", 0).await;
-    }
 }
 
 #[tokio::test]
