@@ -3,10 +3,11 @@
 use futures::future::try_join_all;
 use qute_client::testing::received;
 use qute_client::{DeadLetter, ProducerConfig, Record, RunPolicy, Topics};
-use qute_testkit::Cluster;
+use qute_testkit::wire::ErrorCode;
+use qute_testkit::{Call, Cluster, Fault, Refusal};
 use tokio_util::sync::CancellationToken;
 
-use crate::work::{line, ok, with_topics, work};
+use crate::work::{eventually, line, ok, with_topics, work};
 use crate::{LIMIT, run, run_with, within};
 
 async fn give_up_all(cluster: &Cluster, topic: &str) {
@@ -129,6 +130,32 @@ async fn letter_that_cannot_go_back_is_named_and_waits_while_the_others_go() {
         .says("no dead letter waits at 0:2");
     ok(&cluster, "redrive dead --to in --execute").await;
     assert_eq!(ok(&cluster, "consume in -e").await.text(), "1\n3\n2\n0\n");
+}
+
+#[tokio::test]
+async fn letter_whose_retry_is_denied_after_a_lost_reply_waits_and_is_reported_as_maybe_stored() {
+    let cluster = with_topics(b"").await;
+    bury(&cluster, [("in", "e")]).await;
+    let proxy = cluster.proxy(0).unwrap();
+    let lost = proxy.inject(Fault::swallow_reply(Call::Produce));
+    let deny_the_retry = async {
+        eventually("the lost reply", || lost.hits() > 0).await;
+        proxy.inject(Fault::refuse(
+            Call::Produce,
+            Refusal::new(ErrorCode::Denied),
+        ));
+        proxy.cut_streams(Call::Produce);
+    };
+    let (ended, ()) = tokio::join!(line(&cluster, "redrive dead --execute"), deny_the_retry);
+    ended
+        .expect(1)
+        .says("(0:0) cannot go to in, and will wait: the record may be stored");
+    assert_eq!(ok(&cluster, "consume in -e").await.text(), "0\n");
+
+    line(&cluster, "redrive dead --execute")
+        .await
+        .expect(1)
+        .says("(0:0) cannot go to in, and will wait: the record is not stored");
 }
 
 #[tokio::test]
