@@ -30,6 +30,8 @@ pub struct Batch {
     pub is_repeated: bool,
     /// No further seed begins after so many have failed.
     pub failures_max: usize,
+    /// A folder for the reports of passed seeds. A seed that has one there counts without running again.
+    pub reports: Option<PathBuf>,
 }
 
 #[derive(Debug, Default)]
@@ -57,11 +59,13 @@ impl Batch {
             for _ in 0..self.jobs.get() {
                 scope.spawn(|| {
                     while let Some(seed) = next() {
-                        let report = self.check(seed).unwrap_or_else(|error| SeedReport {
-                            seed,
-                            violations: vec![format!("world: {error:#}")],
-                            ..SeedReport::default()
-                        });
+                        let report =
+                            self.recall_or_check(seed)
+                                .unwrap_or_else(|error| SeedReport {
+                                    seed,
+                                    violations: vec![format!("world: {error:#}")],
+                                    ..SeedReport::default()
+                                });
                         totals.lock().add(report);
                     }
                 });
@@ -70,6 +74,24 @@ impl Batch {
         let mut totals = totals.into_inner();
         totals.failed.sort_unstable();
         totals
+    }
+
+    fn recall_or_check(&self, seed: u64) -> Result<SeedReport> {
+        let Some(folder) = &self.reports else {
+            return self.check(seed);
+        };
+        let path = folder.join(format!("{seed}.json"));
+        // A report that is missing, or that a kill has cut short, does not parse.
+        let kept = std::fs::read(&path).unwrap_or_default();
+        if let Ok(report) = serde_json::from_slice::<SeedReport>(&kept) {
+            return Ok(report);
+        }
+        let report = self.check(seed)?;
+        if report.violations.is_empty() {
+            // An error here must not look like a violation, and only makes the seed run again.
+            let _ = std::fs::write(&path, serde_json::to_vec(&report)?);
+        }
+        Ok(report)
     }
 
     fn check(&self, seed: u64) -> Result<SeedReport> {

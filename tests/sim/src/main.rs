@@ -2,11 +2,13 @@
 
 use std::io::Write as _;
 use std::num::NonZero;
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result};
-use clap::Parser;
+use clap::{Parser, ValueEnum as _};
 use qute_sim::batch::{Batch, Totals};
+use qute_sim::seed::SeedRange;
 use qute_sim::{rare_paths, scale, seed};
 
 /// A seed takes a third less time than with the system's allocator, and less than with jemalloc.
@@ -39,7 +41,12 @@ enum Args {
         /// Stop after so many seeds have failed
         #[arg(long, default_value = "20")]
         failures: NonZero<usize>,
+        /// Keep the reports of passed seeds here, and continue from them; each build needs a folder of its own
+        #[arg(long, value_name = "DIR", conflicts_with = "twice")]
+        reports: Option<PathBuf>,
     },
+    /// Print the first seed and the name of each range of seeds
+    Ranges,
     /// Measure how a cluster with five racks heals after it has lost one; the default takes half an hour and 4.5 GB
     Scale {
         /// From 5 to 200
@@ -79,7 +86,12 @@ fn run(args: &Args) -> Result<ExitCode> {
             twice,
             jobs,
             failures,
+            ref reports,
         } => {
+            if let Some(folder) = reports {
+                std::fs::create_dir_all(folder)
+                    .with_context(|| format!("cannot create {}", folder.display()))?;
+            }
             let paths = rare_paths::all()?;
             let mut totals = Batch {
                 program: std::env::current_exe()?,
@@ -87,6 +99,7 @@ fn run(args: &Args) -> Result<ExitCode> {
                 jobs: jobs.map_or_else(std::thread::available_parallelism, Ok)?,
                 is_repeated: twice,
                 failures_max: failures.get(),
+                reports: reports.clone(),
             }
             .run();
             for path in paths {
@@ -96,6 +109,12 @@ fn run(args: &Args) -> Result<ExitCode> {
                 writeln!(out, "every seed has repeated its trace")?;
             }
             totals
+        }
+        Args::Ranges => {
+            for range in SeedRange::value_variants() {
+                writeln!(out, "{} {range:?}", range.first_seed())?;
+            }
+            return Ok(ExitCode::SUCCESS);
         }
         Args::Scale {
             brokers,

@@ -1,27 +1,54 @@
 //! One run whose world, cluster, work and faults all follow from a seed.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use anyhow::Result;
+use clap::ValueEnum;
 use qute_check::{Plan, Report, Violation};
 use serde::{Deserialize, Serialize};
 
 use crate::Cluster;
 use crate::cluster::Deployed;
-use crate::world::{self, Options};
+use crate::world::{self, Options, World};
 
-/// These seeds leave a queue alone with bad jobs.
-pub const QUEUE_SEEDS: std::ops::Range<u64> = 1_000_000_000..2_000_000_000;
-/// These seeds archive a topic, read the archive, lose the cluster and restore it.
-pub const ARCHIVE_SEEDS: std::ops::Range<u64> = 2_000_000_000..3_000_000_000;
-/// These seeds read tables while compactors are killed.
-pub const TABLE_SEEDS: std::ops::Range<u64> = 3_000_000_000..4_000_000_000;
-/// These seeds add partitions under lagging consumers.
-pub const GROWTH_SEEDS: std::ops::Range<u64> = 5_000_000_000..6_000_000_000;
-/// These seeds mirror a topic to a second cluster, and fail over to it.
-pub const COPY_SEEDS: std::ops::Range<u64> = 4_000_000_000..5_000_000_000;
-/// These seeds run Kafka's clients behind three gateways.
-pub const KAFKA_SEEDS: std::ops::Range<u64> = 6_000_000_000..7_000_000_000;
+const RANGE_LEN: u64 = 1_000_000_000;
+
+/// What a range of seeds runs. Its first seed is its number in billions.
+///
+/// `qute-sim ranges` lists the variants, so the checks of a release take seeds of each.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum SeedRange {
+    /// Runs a random plan, as do the seeds beyond all ranges.
+    General = 0,
+    /// Leaves a queue alone with bad jobs.
+    Queue = 1,
+    /// Archives a topic, reads the archive, loses the cluster and restores it.
+    Archive = 2,
+    /// Reads tables while compactors are killed.
+    Table = 3,
+    /// Mirrors a topic to a second cluster, and fails over to it.
+    Mirror = 4,
+    /// Adds partitions under lagging consumers.
+    Growth = 5,
+    /// Runs Kafka's clients behind three gateways.
+    Kafka = 6,
+}
+
+impl SeedRange {
+    #[must_use]
+    pub fn first_seed(self) -> u64 {
+        self as u64 * RANGE_LEN
+    }
+
+    fn of(seed: u64) -> Self {
+        Self::value_variants()
+            .iter()
+            .copied()
+            .find(|&range| range as u64 == seed / RANGE_LEN)
+            .unwrap_or(Self::General)
+    }
+}
 
 /// What a seed has shown.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -47,12 +74,8 @@ pub fn run(seed: u64) -> Result<SeedReport> {
         smallest_thresholds: vec!["cluster.segment_bytes_min"],
         ..Options::from_seed(seed)
     };
-    if QUEUE_SEEDS.contains(&seed)
-        || ARCHIVE_SEEDS.contains(&seed)
-        || TABLE_SEEDS.contains(&seed)
-        || COPY_SEEDS.contains(&seed)
-        || KAFKA_SEEDS.contains(&seed)
-    {
+    let range = SeedRange::of(seed);
+    if !matches!(range, SeedRange::General | SeedRange::Growth) {
         // Jobs that never end would fill a queue with a small limit.
         options.small_thresholds_percent = 0;
         options.smallest_thresholds.extend([
@@ -62,7 +85,7 @@ pub fn run(seed: u64) -> Result<SeedReport> {
         ]);
         options.time_max = std::time::Duration::from_mins(20);
     }
-    if GROWTH_SEEDS.contains(&seed) {
+    if range == SeedRange::Growth {
         options.small_thresholds_percent = 0;
         options
             .smallest_thresholds
@@ -71,39 +94,20 @@ pub fn run(seed: u64) -> Result<SeedReport> {
     }
     let outcome = world::run(options, move |world| async move {
         // The rules would take the metadata of two clusters for one Raft group.
-        if COPY_SEEDS.contains(&seed) {
-            return report_of("copies", Box::pin(crate::copies::run(&world)).await);
+        if range != SeedRange::Mirror {
+            crate::rules::watch();
         }
-        crate::rules::watch();
-        if QUEUE_SEEDS.contains(&seed) {
-            return report_of("jobs", Box::pin(crate::jobs::run(&world)).await);
+        match range {
+            SeedRange::General => Box::pin(run_plan(&world, seed)).await,
+            SeedRange::Queue => report_of("jobs", Box::pin(crate::jobs::run(&world)).await),
+            SeedRange::Archive => {
+                report_of("archives", Box::pin(crate::archives::run(&world)).await)
+            }
+            SeedRange::Table => report_of("tables", Box::pin(crate::tables::run(&world)).await),
+            SeedRange::Mirror => report_of("copies", Box::pin(crate::copies::run(&world)).await),
+            SeedRange::Growth => report_of("growth", Box::pin(crate::growth::run(&world)).await),
+            SeedRange::Kafka => report_of("kafka", Box::pin(crate::kafka::run(&world)).await),
         }
-        if ARCHIVE_SEEDS.contains(&seed) {
-            return report_of("archives", Box::pin(crate::archives::run(&world)).await);
-        }
-        if TABLE_SEEDS.contains(&seed) {
-            return report_of("tables", Box::pin(crate::tables::run(&world)).await);
-        }
-        if GROWTH_SEEDS.contains(&seed) {
-            return report_of("growth", Box::pin(crate::growth::run(&world)).await);
-        }
-        if KAFKA_SEEDS.contains(&seed) {
-            return report_of("kafka", Box::pin(crate::kafka::run(&world)).await);
-        }
-        let plan = Plan::from_seed(seed);
-        tracing::info!(options = ?world.options, "the world of seed {seed}");
-        let cluster = Cluster::new(&world, &plan.racks);
-        cluster.set_founders(plan.racks.len() - plan.spares);
-        for (key, value) in &plan.settings {
-            cluster.set(key, value);
-        }
-        let mut report = qute_check::run(Deployed::new(cluster), plan).await;
-        for (fault, method, hits) in world.network.hit_calls() {
-            report
-                .counts
-                .insert(format!("call.{fault:?}.{method}"), hits.into());
-        }
-        report
     })?;
     let (violations, counts) = match outcome.result {
         Ok(report) => {
@@ -132,6 +136,23 @@ pub fn run(seed: u64) -> Result<SeedReport> {
             .map(|(path, count)| (path.to_owned(), count))
             .collect(),
     })
+}
+
+async fn run_plan(world: &Arc<World>, seed: u64) -> Report {
+    let plan = Plan::from_seed(seed);
+    tracing::info!(options = ?world.options, "the world of seed {seed}");
+    let cluster = Cluster::new(world, &plan.racks);
+    cluster.set_founders(plan.racks.len() - plan.spares);
+    for (key, value) in &plan.settings {
+        cluster.set(key, value);
+    }
+    let mut report = qute_check::run(Deployed::new(cluster), plan).await;
+    for (fault, method, hits) in world.network.hit_calls() {
+        report
+            .counts
+            .insert(format!("call.{fault:?}.{method}"), hits.into());
+    }
+    report
 }
 
 /// The report of a run that has its own checker.

@@ -1,125 +1,113 @@
 //! A fixed set of seeds. `docs/RELIABILITY.md` has the commands for many more.
 
 use std::num::NonZero;
+use std::ops::Range;
+use std::path::Path;
 use std::process::Command;
 
-use qute_sim::batch::Batch;
-use qute_sim::seed::{
-    ARCHIVE_SEEDS, COPY_SEEDS, GROWTH_SEEDS, KAFKA_SEEDS, QUEUE_SEEDS, SeedReport, TABLE_SEEDS,
-};
+use qute_sim::batch::{Batch, Totals};
+use qute_sim::seed::{SeedRange, SeedReport};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_qute-sim");
 
-#[test]
-fn fixed_seeds_violate_nothing() {
+/// Runs `seeds`, counted from the start of `range`, and asserts that all of them pass.
+#[track_caller]
+fn pass(range: SeedRange, seeds: Range<u64>) -> Totals {
+    let first = range.first_seed();
     let totals = Batch {
         program: PROGRAM.into(),
-        seeds: 1..5,
-        jobs: NonZero::new(2).unwrap(),
+        seeds: first + seeds.start..first + seeds.end,
+        jobs: const { NonZero::new(2).unwrap() },
         is_repeated: false,
         failures_max: 1,
+        reports: None,
     }
     .run();
-    assert!(totals.failed.is_empty() && totals.seeds == 4, "{totals}");
+    assert!(totals.failed.is_empty(), "{totals}");
+    assert_eq!(totals.seeds, seeds.end - seeds.start, "{totals}");
+    totals
+}
+
+#[test]
+fn fixed_seeds_violate_nothing() {
+    let totals = pass(SeedRange::General, 1..5);
     assert!(totals.counts["records.acknowledged"] > 0, "{totals}");
 }
 
 #[test]
 fn queue_that_is_left_alone_does_its_good_jobs_and_counts_all() {
-    let totals = Batch {
-        program: PROGRAM.into(),
-        seeds: QUEUE_SEEDS.start..QUEUE_SEEDS.start + 4,
-        jobs: NonZero::new(2).unwrap(),
-        is_repeated: false,
-        failures_max: 1,
-    }
-    .run();
-    assert!(
-        totals.failed.is_empty() && totals.counts["jobs.finished"] > 0,
-        "{totals}"
-    );
+    let totals = pass(SeedRange::Queue, 0..4);
+    assert!(totals.counts["jobs.finished"] > 0, "{totals}");
 }
 
 #[test]
 fn archive_outlasts_faults_and_restores_a_lost_cluster() {
-    let totals = Batch {
-        program: PROGRAM.into(),
-        seeds: ARCHIVE_SEEDS.start + 1..ARCHIVE_SEEDS.start + 2,
-        jobs: NonZero::new(2).unwrap(),
-        is_repeated: false,
-        failures_max: 1,
-    }
-    .run();
+    let totals = pass(SeedRange::Archive, 1..2);
     assert!(
-        totals.failed.is_empty() && totals.counts["archives.handled_from_the_archive"] > 0,
+        totals.counts["archives.handled_from_the_archive"] > 0,
         "{totals}"
     );
 }
 
 #[test]
 fn tables_equal_their_oracle_while_compactors_are_killed() {
-    let totals = Batch {
-        program: PROGRAM.into(),
-        seeds: TABLE_SEEDS.start..TABLE_SEEDS.start + 2,
-        jobs: NonZero::new(2).unwrap(),
-        is_repeated: false,
-        failures_max: 1,
-    }
-    .run();
-    assert!(
-        totals.failed.is_empty() && totals.counts["tables.compactors_killed"] > 0,
-        "{totals}"
-    );
+    let totals = pass(SeedRange::Table, 0..2);
+    assert!(totals.counts["tables.compactors_killed"] > 0, "{totals}");
 }
 
 #[test]
 fn s36_keys_keep_their_order_while_a_topic_grows() {
-    let totals = Batch {
-        program: PROGRAM.into(),
-        seeds: GROWTH_SEEDS.start..GROWTH_SEEDS.start + 1,
-        jobs: NonZero::new(2).unwrap(),
-        is_repeated: false,
-        failures_max: 1,
-    }
-    .run();
-    assert!(
-        totals.failed.is_empty() && totals.counts["growth.sent"] > 0,
-        "{totals}"
-    );
+    let totals = pass(SeedRange::Growth, 0..1);
+    assert!(totals.counts["growth.sent"] > 0, "{totals}");
 }
 
 #[test]
 fn failover_to_a_copy_passes_no_unfinished_record() {
-    let totals = Batch {
-        program: PROGRAM.into(),
-        seeds: COPY_SEEDS.start..COPY_SEEDS.start + 2,
-        jobs: NonZero::new(2).unwrap(),
-        is_repeated: false,
-        failures_max: 1,
-    }
-    .run();
+    let totals = pass(SeedRange::Mirror, 0..2);
+    assert!(totals.counts["copies.records"] > 0, "{totals}");
+}
+
+#[test]
+fn kafka_clients_lose_and_skip_nothing_while_gateways_fail() {
+    let totals = pass(SeedRange::Kafka, 0..2);
+    assert!(totals.counts["kafka.acknowledged"] > 0, "{totals}");
     assert!(
-        totals.failed.is_empty() && totals.counts["copies.records"] > 0,
+        totals.reached.contains_key("kafka.batches_merged"),
         "{totals}"
     );
 }
 
 #[test]
-fn kafka_clients_lose_and_skip_nothing_while_gateways_fail() {
+fn ranges_are_listed_with_their_first_seeds() {
+    let output = Command::new(PROGRAM).arg("ranges").output().unwrap();
+    let text = String::from_utf8(output.stdout).unwrap();
+    assert!(text.starts_with("0 General\n1000000000 Queue\n"), "{text}");
+}
+
+#[test]
+fn continued_batch_counts_whole_reports_and_runs_the_other_seeds() {
+    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("seed-reports");
+    std::fs::create_dir_all(&folder).unwrap();
+    let report = SeedReport {
+        counts: [("events.queue".to_owned(), 7)].into(),
+        ..SeedReport::default()
+    };
+    let json = serde_json::to_vec(&report).unwrap();
+    std::fs::write(folder.join("0.json"), &json).unwrap();
+    std::fs::write(folder.join("1.json"), &json[..json.len() - 1]).unwrap();
     let totals = Batch {
-        program: PROGRAM.into(),
-        seeds: KAFKA_SEEDS.start..KAFKA_SEEDS.start + 2,
-        jobs: NonZero::new(2).unwrap(),
+        // Each seed that runs fails.
+        program: "false".into(),
+        seeds: 0..3,
+        jobs: NonZero::new(1).unwrap(),
         is_repeated: false,
-        failures_max: 1,
+        failures_max: 3,
+        reports: Some(folder),
     }
     .run();
-    assert!(
-        totals.failed.is_empty()
-            && totals.counts["kafka.acknowledged"] > 0
-            && totals.reached.contains_key("kafka.batches_merged"),
-        "{totals}"
-    );
+    assert_eq!(totals.seeds, 3);
+    assert_eq!(totals.failed, [1, 2]);
+    assert_eq!(totals.counts["events.queue"], 7);
 }
 
 #[test]
