@@ -44,3 +44,13 @@ mod added_in_38f9075 {
     pub mod queue;
     pub mod transform;
 }
+
+#[rustfmt::skip]
+#[path = "../../tests/data/releases/eb82717/examples"]
+mod added_in_eb82717 {
+    pub mod archive;
+    pub mod grow;
+    pub mod outbox;
+    pub mod queue;
+    pub mod table;
+}

@@ -1,0 +1,39 @@
+//! Keeps the latest price of each product in memory, and prints the changes.
+//!
+//! ```sh
+//! qute topic create prices --config cleanup=compact
+//! cargo run --example table
+//! ```
+
+use qute_client::{Client, ProducerConfig, Record};
+
+#[tokio::main]
+async fn main() -> qute_client::Result<()> {
+    let client = Client::from_env().await?;
+    let prices = client.table("prices").open().await?;
+
+    let producer = client.producer(ProducerConfig::default())?;
+    producer
+        .send(Record::to("prices").key("tea").value("2.7"))
+        .await?;
+    // A record without a value deletes its key.
+    producer.send(Record::to("prices").key("milk")).await?;
+    prices.caught_up().await?;
+    if let Some(tea) = prices.get("tea")? {
+        println!(
+            "{} prices, and tea costs {}",
+            prices.len()?,
+            tea.value_str()?
+        );
+    }
+
+    let mut changes = prices.watch();
+    while let Some(change) = changes.next().await {
+        let change = change?;
+        match change.new {
+            Some(price) => println!("{} = {}", price.key_str()?, price.value_str()?),
+            None => println!("{} is deleted", change.key.escape_ascii()),
+        }
+    }
+    Ok(())
+}
