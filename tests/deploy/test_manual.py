@@ -16,7 +16,7 @@ NOT_RUN_HERE = {
     "DEPLOY#Docker Compose": "needs a Docker engine",
     "PROTOCOL#Python": "needs PyPI; tests/python/run takes the same steps",
     "PYTHON#Install": "takes minutes; .ci/release installs the wheel, and from the source",
-    "RELIABILITY#Commands": "takes hours; .ci/release",
+    "RELIABILITY#Commands": "takes hours; .ci/soak",
     "SIMULATION#Simulation tests for your handlers": "cargo's commands: the example's own tests run both variants",
 }
 

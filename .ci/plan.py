@@ -1,0 +1,143 @@
+"""The parts of .ci/release and .ci/soak, in their order, and what each depends on. If in doubt, name an input."""
+
+import os
+import sys
+from dataclasses import replace
+from pathlib import Path
+
+from inputs import Inputs
+from runner import Part, main, select
+
+ROOT = Path(__file__).resolve().parent.parent
+PROGRAMS = ("qute-broker-daemon", "qute-cli")
+MANUAL = (":(glob)*.md", "docs")
+FLIGHTS = "tests/data/flights.tsv.xz"
+# What no Rust code reads, except for tests that .ci/run has too.
+NOT_RUST = (*MANUAL, ".ci/*.py", ".ci/run", "tests/deploy", "tests/kafka", "tests/python", "client/python/tests")
+RUST = Inputs((".",), without=NOT_RUST)
+SIMULATION = Inputs((".ci/parts/seeds",), ("qute-sim",), without=("tests/sim/faults",))
+CONSOLE = Inputs(("tests/console", "cli/console/web", "tests/data"), PROGRAMS)
+DEPLOY = Inputs(("tests/deploy", "tests/monitoring/install", "deploy", "examples", FLIGHTS, *MANUAL), PROGRAMS)
+
+# The same build as that of deploy/package.
+OPTIMIZED = Part(
+    "programs",
+    "cargo build --profile dist --locked --package qute-broker-daemon --package qute-cli",
+    Inputs(crates=PROGRAMS),
+    outputs=("dist/qute", "dist/qute-broker"),
+)
+PACKAGES = Part(
+    "packages/build",
+    "deploy/package",
+    Inputs(
+        ("deploy", "examples", "client/python", "LICENSE", *MANUAL),
+        PROGRAMS,
+        without=("client/python/tests/*.py",),
+        # The programs name their commit.
+        probe="git describe --always --dirty --abbrev=40 --exclude='*'",
+    ),
+    outputs=("packages/*",),
+)
+
+
+def also(inputs: Inputs, *paths: str) -> Inputs:
+    return replace(inputs, paths=inputs.paths + paths)
+
+
+def suite(name: str, command: str, inputs: Inputs, *needs: Part) -> Part:
+    """A whole suite at its full size, with the optimized programs."""
+    command = f'export TEST_QUTE_FULL=1 TEST_QUTE_PROGRAMS="$TARGET_DIR/dist"; {command}'
+    return Part(name, command, inputs, (*needs, OPTIMIZED))
+
+
+def release() -> list[Part]:
+    kafka = Inputs(("tests/kafka", "tests/data"), PROGRAMS)
+    python = also(kafka, "client/python", "deploy", "examples/python-jobs", "docs/PYTHON.md")
+    # pip installs the last commit, so a pass says nothing about uncommitted changes.
+    installed = "Cargo.toml Cargo.lock client proto"
+    committed = replace(python, probe=f"git diff HEAD -- {installed}; git status --porcelain -- {installed}")
+    # They are packaged, or included in rustdoc.
+    with_manual = replace(RUST, without=tuple(path for path in NOT_RUST if path not in MANUAL))
+    previous = Part(
+        "mixed/build",
+        "tests/build-release $(grep -v '^#' tests/previous-release)",
+        Inputs(("tests/build-release", "tests/previous-release")),
+        is_background=True,
+    )
+    return [
+        Part("ci", ".ci/run", Inputs((".",))),
+        # The tests have built this program, and have run the first seeds of each range.
+        Part(
+            "ranges",
+            'cargo test --workspace --locked --no-run; .ci/parts/seeds "$TARGET_DIR/debug/qute-sim" "$PROGRESS" 10 5 5',
+            SIMULATION,
+        ),
+        # These take the CPU time that linking and the suites leave. They lock cargo out of target/debug.
+        Part("features", ".ci/parts/features", with_manual, is_background=True),
+        Part("crates", ".ci/parts/crates", with_manual, is_background=True),
+        previous,
+        Part("semver", ".ci/parts/semver", RUST, is_background=True),
+        PACKAGES,
+        suite("packages/test", "tests/deploy/run --packages", DEPLOY, PACKAGES),
+        suite("kafka/clients", "tests/kafka/run", also(kafka, "bench/kafka", "tests/console")),
+        suite("kafka/suites", "tests/kafka/suites/run", kafka),
+        suite("console", "tests/console/run", CONSOLE),
+        suite(
+            "wheel/file",
+            'python3 -m zipfile --list "$TARGET_DIR"/packages/*.whl | grep licenses/LICENSE-THIRD-PARTY;'
+            'client/python/tests/as-user "$TARGET_DIR"/packages/*.whl',
+            python,
+            PACKAGES,
+        ),
+        suite("wheel/git", "client/python/tests/as-user git -k 'test_flights or test_package'", committed),
+        Part("mixed/test", "tests/mixed-releases", RUST, (previous,)),
+    ]
+
+
+def fault(patch: Path) -> Part:
+    has_test = any(line.startswith("Test: ") for line in patch.read_text().splitlines())
+    inputs = RUST if has_test else Inputs(("tests/sim/faults",), ("qute-sim",))
+    return Part(f"faults/{patch.stem}", f'tests/sim/faults/run --reports "$PROGRESS" {patch.stem}', inputs)
+
+
+def fuzz(corpus: Path) -> Part:
+    return Part(f"fuzz/{corpus.name}", f"TEST_QUTE_FUZZ={corpus.name} tests/fuzz/run", Inputs(crates=("qute-fuzz",)))
+
+
+def shares(name: str, count: int, inputs: Inputs) -> list[Part]:
+    return [Part(f"long/{name}/{k}", f"tests/long 10 {name} {k} {count}", inputs) for k in range(1, count + 1)]
+
+
+def soak() -> list[Part]:
+    # Each piece begins with a random seed.
+    chaos = 'tests/chaos/run --for 3m --programs "$TARGET_DIR/dist"'
+    return [
+        # It continues seed by seed. In smaller runs, the checkers' shares would not be enforced.
+        Part(
+            "seeds",
+            "cargo build --locked --profile sim --package qute-sim;"
+            '.ci/parts/seeds "$TARGET_DIR/sim/qute-sim" "$PROGRESS" 0 2000 200',
+            SIMULATION,
+        ),
+        *map(fuzz, sorted(ROOT.glob("tests/fuzz/corpus/*"))),
+        *shares("tests", 20, RUST),
+        *shares("power-cuts", 5, Inputs(("tests/long", "broker/log"), ("qute-log",))),
+        Part("long/console", "tests/long 10 console", also(CONSOLE, "tests/long")),
+        Part("long/deploy", "tests/long 10 deploy", also(DEPLOY, "tests/long")),
+        *map(fault, sorted(ROOT.glob("tests/sim/faults/*.patch"))),
+        *(
+            Part(f"chaos/{k}", chaos, Inputs(crates=("qute-chaos", "qute-broker-daemon")), (OPTIMIZED,))
+            for k in range(1, 21)
+        ),
+    ]
+
+
+if __name__ == "__main__":
+    os.chdir(ROOT)
+    # With CI, a test that cannot run fails. Parts share their builds only if they agree on incremental compilation.
+    os.environ.update(CI="true", CARGO_INCREMENTAL="0")
+    if sys.argv.pop(1) == "soak":
+        main(".ci/soak", soak(), {})
+    else:
+        fuzzing = select(soak(), "fuzz")
+        main(".ci/release", release(), {"fuzz": fuzzing, "long": [part for part in soak() if part not in fuzzing]})
