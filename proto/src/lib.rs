@@ -3,7 +3,7 @@
 //! | module | holds |
 //! | --- | --- |
 //! | [`v1`] | the public gRPC messages and services |
-//! | `internal` | broker-to-broker messages and services, which programs do not need |
+//! | `internal` | broker-to-broker messages and services, and the format of commit metadata, which programs do not need |
 //! | [`access`] | ACL evaluation |
 //! | [`group`] | group name validation |
 //! | [`ids`] | a newtype for each id and offset |
@@ -18,6 +18,7 @@
 
 pub mod access;
 pub mod batch;
+mod commit_metadata;
 mod error;
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]
@@ -49,9 +50,10 @@ pub mod v1 {
     include!("generated/qute.v1.rs");
 }
 
-/// Broker to broker, package `qute.internal.v1`.
+/// Broker to broker, package `qute.internal.v1`, and the format of commit metadata.
 #[cfg_attr(not(qute_internal_docs), doc(hidden))]
 pub mod internal {
+    pub use crate::commit_metadata::{CommitMetadata, Field, Plan, Spread};
     pub use v1::*;
 
     /// Generated code; used through [`super::internal`].

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::future::try_join_all;
+use qute_proto::internal::CommitMetadata;
 use qute_proto::v1;
 use tokio::time::Instant;
 
@@ -15,7 +16,7 @@ use crate::error::{Code, Error, OffsetBounds, Result};
 use crate::routing::{Destination, Topic};
 
 /// A metadata text is at most this long.
-const METADATA_BYTES_MAX: usize = 4096;
+const METADATA_BYTES_MAX: usize = CommitMetadata::BYTES_MAX;
 
 /// An offset to be committed without membership.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,17 +1,17 @@
 //! What shows that Kafka's clients use a group through a gateway.
 
+use qute_proto::internal::CommitMetadata;
+
 use super::{CommittedOffset, GroupDescription};
 
 /// The assignor of the gateway, which is one member for all of them.
 pub const ASSIGNOR: &str = "kafka-classic";
-/// The metadata of their commits begin with this field.
-pub const FIELD: &str = "kafka=";
 
 impl CommittedOffset {
     /// Whether one of Kafka's clients has committed it.
     #[must_use]
     pub fn is_kafka(&self) -> bool {
-        self.metadata.starts_with(FIELD)
+        CommitMetadata::new(&self.metadata).is_kafka()
     }
 }
 

@@ -9,12 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use qute_proto::ids::PartitionId;
+use qute_proto::internal::CommitMetadata;
 use qute_proto::v1;
 use tokio::time::Instant;
 
 use super::Member;
 use super::claims::read_place;
-use crate::partitions::initial_partitions;
 use crate::record::{Position, TopicPartition};
 
 /// The committed offsets of a group.
@@ -76,7 +76,7 @@ impl Member {
         for topic in topics {
             let commits = || offsets.iter().filter(|(place, _)| place.topic == topic);
             let stored = commits()
-                .filter_map(|(_, it)| initial_partitions(&it.metadata))
+                .filter_map(|(_, it)| CommitMetadata::new(&it.metadata).initial_partitions())
                 .min();
             let committed = commits()
                 .map(|(place, _)| place.partition.saturating_add(1))
@@ -98,7 +98,7 @@ impl Member {
         committed: Option<&v1::CommittedOffset>,
     ) -> Option<u32> {
         if let Some(committed) = committed {
-            return initial_partitions(&committed.metadata);
+            return CommitMetadata::new(&committed.metadata).initial_partitions();
         }
         let own = self
             .first_partitions

@@ -19,7 +19,7 @@
 //! | `order.rs` | which added partitions wait for their sources |
 //! | `plans.rs` | the part of commits that belongs to a transform |
 //! | `credit.rs` | the bytes that brokers may send |
-//! | `progress.rs` | the metadata of a commit |
+//! | `progress.rs` | what fits into the metadata of a commit |
 //!
 //! **How a group session uses it.** A claim that the coordinator grants becomes an [`Assignment`] with the stored
 //! offset and metadata, and [`Partitions::assign`] gives its id. After each acknowledged heartbeat, the session moves the
@@ -44,8 +44,6 @@ mod order;
 mod partition;
 mod plans;
 mod progress;
-#[cfg(any(test, fuzzing))]
-pub(crate) use progress::decode as finished_ranges;
 #[cfg(test)]
 mod tests;
 mod watching;
@@ -74,7 +72,6 @@ pub(crate) use partition::{
     ReturnedRecord, SourceFacts, WantedBatch,
 };
 use partition::{Partition, Taken};
-pub(crate) use progress::initial_partitions;
 use watching::Watch;
 pub(crate) use watching::{Membership, Standing};
 

@@ -28,10 +28,10 @@ use std::time::SystemTime;
 
 use qute_proto::batch::BatchView;
 use qute_proto::ids::PartitionId;
+use qute_proto::internal::CommitMetadata;
 use tokio::time::Instant;
 
 use super::credit::HeldCredit;
-use super::progress;
 use crate::record::{ConsumedRecord, Position, unix_ms_of};
 pub(crate) use commit::Commit;
 pub(crate) use order::SourceFacts;
@@ -244,9 +244,14 @@ impl Partition {
             queue: VecDeque::new(),
             open: BTreeMap::new(),
             returned: BTreeMap::new(),
-            plan: metadata.as_deref().map(progress::plan).unwrap_or_default(),
+            plan: metadata
+                .as_deref()
+                .map(|text| CommitMetadata::new(text).plan_fields())
+                .unwrap_or_default(),
             plan_revision: 0,
-            finished: metadata.map_or_else(Vec::new, |text| progress::decode(position, &text)),
+            finished: metadata.map_or_else(Vec::new, |text| {
+                CommitMetadata::new(&text).finished(position)
+            }),
             high_watermark: None,
             is_paused: false,
             crowds: 0,

@@ -27,7 +27,7 @@ use crate::error::{Error, Result};
 use crate::routing::{self, Destination};
 
 pub use crate::error::Code;
-pub use crate::group::kafka::{ASSIGNOR as KAFKA_ASSIGNOR, FIELD as KAFKA_FIELD};
+pub use crate::group::kafka::ASSIGNOR as KAFKA_ASSIGNOR;
 pub use crate::table::format::{Header as SnapshotHeader, Marker as SnapshotMarker};
 pub use append::Appender;
 pub use feed::Feeds;
@@ -38,6 +38,9 @@ pub use membership::{Membership, MembershipConfig};
 pub use metadata::{ListedTopic, list_topics};
 pub use read::Reader;
 pub use stamped::{AppendFailure, AppendStreams, Pipeline};
+
+/// The metadata of the commits of Kafka's clients begin with this field.
+pub const KAFKA_FIELD: &str = qute_proto::internal::Field::Kafka.prefix();
 
 /// A batch as its partition has stored it.
 #[derive(Debug, Clone)]

@@ -15,11 +15,11 @@ use std::time::Duration;
 
 use qute_env::Threshold;
 use qute_proto::ids::{PartitionId, TopicId};
+use qute_proto::internal::{Plan, Spread};
 use tokio::time::Instant;
 
 use super::Output;
 use super::pipe::Pipe;
-use super::plan::{Plan, Spread};
 use super::replay::Replay;
 use super::topics::OutputTopics;
 

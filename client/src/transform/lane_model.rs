@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use proptest::prelude::*;
 use qute_proto::ids::{PartitionId, ProducerId};
+use qute_proto::internal::Plan;
 
 use super::Output;
 use super::lane::Lane;
-use super::plan::Plan;
 use super::topics::OutputTopics;
 use crate::interceptor::Hooks;
 use crate::producer::conditional::PreparedRecord;

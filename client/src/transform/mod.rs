@@ -8,7 +8,6 @@
 //! | --- | --- |
 //! | `mod.rs` | the [`Outlet`]: the calls for all inputs, and their pace |
 //! | `lane.rs` | one input partition: the order, and when its plan changes |
-//! | `plan.rs` | what commits store |
 //! | `pipe.rs` | one pair of an input and an output partition |
 //! | `replay.rs` | whether a handler routes inputs as it did before |
 //! | `topics.rs` | the output topics, and the partition of a result |
@@ -17,7 +16,6 @@ mod lane;
 #[cfg(test)]
 mod lane_model;
 mod pipe;
-mod plan;
 mod replay;
 mod topics;
 
@@ -31,6 +29,7 @@ use qute_env::task::spawn_in;
 use qute_proto::MARK_EPOCH;
 use qute_proto::batch::ProducerStamp;
 use qute_proto::ids::{PartitionId, ProducerId, TopicId};
+use qute_proto::internal::{CommitMetadata, Plan};
 use qute_proto::v1::AppendIfRequest;
 use qute_proto::v1::append_if_request::Condition;
 use qute_proto::v1::append_if_response::Result as Answer;
@@ -47,7 +46,6 @@ use crate::producer::conditional::{ConditionalBatch, PreparedRecord, encode};
 use crate::routing::{RoutedRequest as _, Topic};
 use crate::trace::{self, WarningLimit};
 use lane::Lane;
-use plan::{Plan, TOPICS_MAX};
 use topics::OutputTopics;
 
 /// With so many bytes of results that are not stored, no more inputs are read. Those that wait behind slow or failing inputs
@@ -183,8 +181,9 @@ impl<T> Outlet<T> {
             .claim(id)
             .zip(self.partitions.plan(id, generation))
         {
-            let plan =
-                Plan::parse(&plan).unwrap_or_else(|| Plan::new(ProducerId(random::<u64>().max(1))));
+            let plan = CommitMetadata::new(&plan)
+                .plan()
+                .unwrap_or_else(|| Plan::new(ProducerId(random::<u64>().max(1))));
             let mut lane = Lane::new(claim.id.partition, generation, plan, env::now());
             lane.expect(input);
             self.lanes.insert(id, lane);
@@ -309,9 +308,10 @@ impl<T> Outlet<T> {
             self.partitions.acknowledged(id).unwrap_or(0)
         });
         if let Some(plan) = lane.propose(&self.topics, acknowledged, now) {
-            if plan.topics.len() > TOPICS_MAX {
+            if plan.topics.len() > Plan::TOPICS_MAX {
                 let cause = format!(
-                    "a transform can write to {TOPICS_MAX} topics; deleted ones count until its group is reset"
+                    "a transform can write to {} topics; deleted ones count until its group is reset",
+                    Plan::TOPICS_MAX
                 );
                 self.failure = Some(Error::new(Code::GroupLimit, cause));
                 return;

@@ -4,6 +4,7 @@
 //! of a topic, members are numbers, and each partition takes 56 bytes. Lookups are binary searches.
 
 use super::members::MemberIndex;
+use crate::commit_metadata::CommitMetadata;
 use crate::ids::TopicId;
 
 /// Stands for "no committed offset". No record can have this offset.
@@ -33,9 +34,7 @@ impl Committed<'_> {
 /// Whether the metadata of a commit have the plan of a transform (S32). Applied commands depend on it, so it must not change.
 #[must_use]
 pub fn has_plan(metadata: &str) -> bool {
-    let field = |name: &str| metadata.split(';').find_map(|it| it.strip_prefix(name));
-    let is_number = |name| field(name).is_some_and(|it| it.parse::<u64>().is_ok());
-    is_number("writer=") && is_number("limit=") && field("out=").is_some()
+    CommitMetadata::new(metadata).plan_writer().is_some()
 }
 
 /// Boxed once more, because a thin pointer is smaller and most commits have no metadata.

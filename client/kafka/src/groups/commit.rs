@@ -11,12 +11,13 @@ use kafka_protocol::messages::offset_commit_response::{
 };
 use kafka_protocol::messages::{OffsetCommitRequest, OffsetCommitResponse};
 use qute_client::raw::{self, Code};
+use qute_proto::internal::CommitMetadata;
 use tracing::warn;
 
 use super::classic::Sender;
 use super::{
     Groups, Outcome, all_offsets, each, group_error, partition_of, refusal, refuse_transform,
-    stored, topic_error,
+    topic_error,
 };
 use crate::context::Context;
 use crate::error::ResponseError;
@@ -161,7 +162,8 @@ async fn convert(
 ) -> Outcome<raw::Commit> {
     let partition = partition_of(topic, asked.partition_index)?;
     let (offset, text) = (asked.committed_offset, asked.committed_metadata.as_deref());
-    let metadata = stored::encode(text.unwrap_or_default(), offset == UNSET);
+    let metadata = CommitMetadata::from_kafka(text.unwrap_or_default(), offset == UNSET)
+        .map(CommitMetadata::into_string);
     let metadata = metadata.ok_or(ResponseError::OffsetMetadataTooLarge)?;
     let offset = match (offset, topic) {
         (UNSET | EARLIEST, Ok(topic)) => {

@@ -13,7 +13,6 @@
 //! | `resets.rs` | which commits without a member would undo a reset |
 //! | `offsets.rs` | OffsetFetch, OffsetDelete |
 //! | `describe.rs` | DescribeGroups, ListGroups, DeleteGroups |
-//! | `stored.rs` | the stored form of a commit's metadata (pure) |
 //! | `subscription.rs` | the bytes of subscriptions and assignments (pure) |
 
 mod classic;
@@ -23,7 +22,6 @@ mod held;
 mod members;
 mod offsets;
 mod resets;
-mod stored;
 mod subscription;
 
 use std::collections::BTreeMap;

@@ -19,13 +19,14 @@ use kafka_protocol::messages::{
 };
 use qute_client::raw;
 use qute_proto::ids::PartitionId;
+use qute_proto::internal::CommitMetadata;
 use qute_proto::v1::CommittedOffset;
 use tokio::time::timeout;
 
 use super::classic::Classic;
 use super::{
-    Groups, Offsets, Outcome, check_name, code, each, group_error, partition_of, stored,
-    subscription, text, topic_error,
+    Groups, Offsets, Outcome, check_name, code, each, group_error, partition_of, subscription,
+    text, topic_error,
 };
 use crate::context::Context;
 use crate::error::ResponseError;
@@ -237,7 +238,7 @@ fn topic_answer<'a>(
 ) -> OffsetFetchResponseTopics {
     let partitions = partitions.map(|(index, found)| {
         let (offset, metadata) = match found {
-            Ok(Some(it)) => stored::decode(it.offset, &it.metadata),
+            Ok(Some(it)) => CommitMetadata::new(&it.metadata).to_kafka(it.offset),
             Ok(None) | Err(_) => (-1, String::new()),
         };
         OffsetFetchResponsePartitions::default()

@@ -66,7 +66,7 @@ impl Partition {
     }
 
     fn metadata(&self, finished: String) -> String {
-        progress::compose(finished, self.initial_partitions, &self.plan)
+        progress::compose(&finished, self.initial_partitions, &self.plan)
     }
 
     /// The plan of a transform, unless the generation has ended.

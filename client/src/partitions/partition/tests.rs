@@ -239,7 +239,7 @@ impl Model {
                 owed.is_none_or(|owed| offset <= owed),
                 "{offset} passes {owed:?}"
             );
-            for range in progress::decode(*offset, text) {
+            for range in CommitMetadata::new(text).finished(*offset) {
                 assert_eq!(self.owed.range(range).next(), None, "{text} after {offset}");
             }
         }

@@ -1,34 +1,39 @@
 //! What all holders of an input partition have to agree on (S32). It is a part of each commit. Pure.
-//!
-//! `writer=7;limit=2000;out=ID:4>1500:6` says: the results are stored under writer id 7. No result of an input from
-//! offset 2000 on has left. The topic with this id counts as having 4 partitions, and 6 for the inputs from 1500 on.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
-use qute_proto::ids::{ProducerId, TopicId};
-
-/// So many fit into the metadata of a commit.
-pub(super) const TOPICS_MAX: usize = 48;
+use super::{CommitMetadata, Field};
+use crate::ids::{ProducerId, TopicId};
 
 /// The partitions of an output topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Spread {
-    pub(super) partitions: u32,
+pub struct Spread {
+    /// Their number.
+    pub partitions: u32,
     /// From this input on, so many.
-    pub(super) next: Option<(u64, u32)>,
+    pub next: Option<(u64, u32)>,
 }
 
+/// Where the results of a transform go. It is displayed as its stored fields.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Plan {
-    pub(super) writer: ProducerId,
-    pub(super) limit: u64,
-    pub(super) topics: BTreeMap<TopicId, Spread>,
+#[non_exhaustive]
+pub struct Plan {
+    /// The id under which the results are stored.
+    pub writer: ProducerId,
+    /// No result of an input from this offset on has left.
+    pub limit: u64,
+    /// The output topics.
+    pub topics: BTreeMap<TopicId, Spread>,
 }
 
 impl Plan {
+    /// So many topics fit into the metadata of a commit.
+    pub const TOPICS_MAX: usize = 48;
+
     /// Allows nothing yet.
-    pub(super) fn new(writer: ProducerId) -> Self {
+    #[must_use]
+    pub fn new(writer: ProducerId) -> Self {
         Self {
             writer,
             limit: 0,
@@ -37,20 +42,50 @@ impl Plan {
     }
 
     /// The number of partitions for the results of an input. `None` if they may not leave under this plan.
-    pub(super) fn partitions(&self, topic: TopicId, input: u64) -> Option<u32> {
+    #[must_use]
+    pub fn partitions(&self, topic: TopicId, input: u64) -> Option<u32> {
         let spread = self.topics.get(&topic).filter(|_| input < self.limit)?;
         Some(match spread.next {
             Some((from, partitions)) if input >= from => partitions,
             _ => spread.partitions,
         })
     }
+}
+
+impl CommitMetadata<'_> {
+    /// The writer, if brokers take the text for a plan. They ask less than [`Self::plan`], and applied commands depend on
+    /// this rule, so it must not change.
+    #[must_use]
+    pub fn plan_writer(&self) -> Option<ProducerId> {
+        let number = |field| self.get(field)?.parse::<u64>().ok();
+        let writer = number(Field::Writer)?;
+        (number(Field::Limit).is_some() && self.get(Field::Out).is_some())
+            .then_some(ProducerId(writer))
+    }
+
+    /// The fields of a plan, also of one that cannot be read. Members that do not transform keep them.
+    #[must_use]
+    pub fn plan_fields(&self) -> String {
+        self.rewrite(|field| field.is_some_and(Field::is_of_plan), None)
+    }
+
+    /// Whether the text ends as [`Plan::new`] is written.
+    #[must_use]
+    pub fn ends_with_empty_plan(&self) -> bool {
+        self.0.ends_with(";limit=0;out=")
+    }
+
+    /// Whether [`Field::Out`] names a topic, whose id is given as it is displayed.
+    #[must_use]
+    pub fn has_output(&self, topic_id: &str) -> bool {
+        let start = format!("{}:", topic_id.replace('-', "").trim_start_matches('0'));
+        let outputs = self.get(Field::Out).unwrap_or_default();
+        outputs.split(',').any(|output| output.starts_with(&start))
+    }
 
     /// `None` for a text that no transform has written.
-    pub(super) fn parse(text: &str) -> Option<Self> {
-        let field = |name| {
-            text.split(';')
-                .find_map(|field: &str| field.strip_prefix(name))
-        };
+    #[must_use]
+    pub fn plan(&self) -> Option<Plan> {
         let count = |text: &str| text.parse().ok().filter(|count| *count > 0);
         let topic = |text: &str| {
             let (id, counts) = text.split_once(':')?;
@@ -73,10 +108,11 @@ impl Plan {
                 },
             ))
         };
-        Some(Self {
-            writer: ProducerId(field("writer=")?.parse().ok().filter(|id| *id > 0)?),
-            limit: field("limit=")?.parse().ok()?,
-            topics: field("out=")?
+        Some(Plan {
+            writer: ProducerId(self.get(Field::Writer)?.parse().ok().filter(|id| *id > 0)?),
+            limit: self.get(Field::Limit)?.parse().ok()?,
+            topics: self
+                .get(Field::Out)?
                 .split_terminator(',')
                 .map(topic)
                 .collect::<Option<_>>()?,
@@ -86,7 +122,8 @@ impl Plan {
 
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "writer={};limit={};out=", self.writer.0, self.limit)?;
+        let [writer, limit, out] = [Field::Writer, Field::Limit, Field::Out].map(Field::prefix);
+        write!(f, "{writer}{};{limit}{};{out}", self.writer.0, self.limit)?;
         for (number, (id, spread)) in self.topics.iter().enumerate() {
             let separator = if number == 0 { "" } else { "," };
             write!(f, "{separator}{:x}:{}", id.0.as_u128(), spread.partitions)?;
@@ -109,9 +146,9 @@ mod tests {
     #[test]
     fn stored_text_says_where_results_go() {
         let text = "writer=7;limit=2000;out=1f:4>1500:6,20:1";
-        let plan = Plan::parse(text).unwrap();
+        let plan = CommitMetadata::new(text).plan().unwrap();
         assert_eq!(plan.to_string(), text);
-        assert!(qute_proto::group_state::has_plan(text));
+        assert!(crate::group_state::has_plan(text));
         let counts = [1499, 1500, 2000].map(|input| plan.partitions(id(31), input));
         assert_eq!(counts, [Some(4), Some(6), None]);
         assert_eq!(plan.partitions(id(33), 0), None);
@@ -121,7 +158,7 @@ mod tests {
             "writer=0;limit=1;out=",
             "writer=7;limit=1;out=1f:0",
         ] {
-            assert_eq!(Plan::parse(foreign), None, "{foreign}");
+            assert_eq!(CommitMetadata::new(foreign).plan(), None, "{foreign}");
         }
     }
 
@@ -135,7 +172,7 @@ mod tests {
             writer: ProducerId(u64::MAX),
             limit: u64::MAX,
             topics: (0..)
-                .take(TOPICS_MAX)
+                .take(Plan::TOPICS_MAX)
                 .map(|it| (id(u128::MAX - it), spread))
                 .collect(),
         };
