@@ -9,6 +9,7 @@
 //! | `budget.rs` | per client: how many retries the successes pay for (pure) |
 //! | `backoff.rs` | how long to wait: exponential, full jitter, a floor (pure) |
 //! | `limits.rs` | what the brokers accept, as they told |
+//! | `range_read.rs` | one attempt to read a range of a partition |
 
 mod backoff;
 mod breaker;
@@ -17,6 +18,7 @@ mod connections;
 mod dial;
 mod limits;
 mod race;
+pub(crate) mod range_read;
 #[cfg(feature = "tls")]
 mod tls;
 

@@ -13,7 +13,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use qute_env::Threshold;
 use qute_proto::ids::PartitionId;
-use qute_proto::v1::{self, fetch_request::Request, fetch_response::Response};
+use qute_proto::v1::{self, fetch_response::Response};
 use tokio::time::{Instant, sleep};
 use tonic::transport::Channel;
 use tracing::warn;
@@ -24,7 +24,8 @@ use crate::client::Shared;
 use crate::env;
 use crate::error::{Code, Error, Result};
 use crate::loans::{Loans, Skip, Unread};
-use crate::net::{Lane, log_client, until};
+use crate::net::range_read::RangeRequest;
+use crate::net::{Lane, until};
 use crate::partitions::{Claim, Next};
 use crate::routing::{Answering, Destination, RoutedRequest, Topic};
 use crate::trace::{self, WarningLimit};
@@ -43,11 +44,7 @@ const PREFERRED_MAX: usize = 16;
 
 /// A fetch stream that ends at the high watermark, or with its credit.
 #[derive(Clone)]
-struct ReadOnce {
-    id: PartitionId,
-    offset: u64,
-    bytes: u64,
-}
+struct ReadOnce(RangeRequest);
 
 type Fetched = Result<Vec<v1::FetchedBatch>, v1::Error>;
 
@@ -59,29 +56,13 @@ impl RoutedRequest for ReadOnce {
     const TIMEOUT: Duration = Duration::from_secs(30);
 
     fn send(self, channel: Channel) -> Answering<Fetched> {
-        let subscribe = v1::Subscribe {
-            topic_id: self.id.topic.to_wire(),
-            partition: self.id.partition,
-            offset: self.offset,
-            ..v1::Subscribe::default()
-        };
-        let requests = [
-            Request::Subscribe(subscribe),
-            Request::Credit(v1::Credit { bytes: self.bytes }),
-        ];
-        let requests = requests.map(|request| v1::FetchRequest {
-            request: Some(request),
-        });
         Box::pin(async move {
-            let mut responses = log_client(channel)
-                .fetch(tokio_stream::iter(requests))
-                .await?
-                .into_inner();
+            let mut read = self.0.open(channel).await?;
             let mut batches = Vec::new();
-            while let Some(message) = responses.message().await? {
-                match message.response {
-                    Some(Response::Batches(more)) => batches.extend(more.batches),
-                    Some(Response::Error(error)) if batches.is_empty() => {
+            while let Some(response) = read.next().await? {
+                match response {
+                    Response::Batches(more) => batches.extend(more.batches),
+                    Response::Error(error) if batches.is_empty() => {
                         return Ok(tonic::Response::new(Err(error)));
                     }
                     _ => {}
@@ -96,7 +77,7 @@ impl RoutedRequest for ReadOnce {
             };
             let has_first = batches
                 .first()
-                .is_some_and(|it: &v1::FetchedBatch| it.base_offset <= self.offset);
+                .is_some_and(|it: &v1::FetchedBatch| it.base_offset <= self.0.offset);
             Ok(tonic::Response::new(if has_first {
                 Ok(batches)
             } else {
@@ -251,14 +232,15 @@ impl Reader {
             return Ok(());
         }
         self.prefer(claim.id, offsets.start);
-        let request = ReadOnce {
+        let request = ReadOnce(RangeRequest {
             id: claim.id,
             offset: offsets.start,
             // Other workers get the records behind these, so little is read ahead.
-            bytes: (offsets.end - offsets.start)
+            credit_bytes: (offsets.end - offsets.start)
                 .saturating_mul(2 * self.record_bytes)
                 .min(READ_BYTES_MAX),
-        };
+            stays_open: false,
+        });
         let limit = self.slow.remove(&claim.id).map_or(SLOW_AFTER, |it| 2 * it);
         self.busy.insert(claim.id, Some(env::deadline(limit)));
         let began = env::now();

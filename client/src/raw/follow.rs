@@ -8,11 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use qute_proto::batch::BatchHeader;
-use qute_proto::v1::{self, fetch_request::Request, fetch_response::Response};
-use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use qute_proto::v1::{self, fetch_response::Response};
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
-use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::Status;
 use tonic::transport::Channel;
 
@@ -21,7 +21,8 @@ use super::{Batch, Partition, Topic};
 use crate::admin::{ListedOffset, OffsetSpec, list_each_offset};
 use crate::env;
 use crate::error::{Code, Error, Result};
-use crate::net::{Lane, log_client};
+use crate::net::Lane;
+use crate::net::range_read::RangeRequest;
 use crate::routing::{LeaderSearch, is_final};
 
 /// A quota or a slow link can hold an answer up. Keep-alive finds a dead broker much sooner.
@@ -85,12 +86,12 @@ impl Follower {
 
     /// The log start and the high watermark. It fails if a confirmed leader's log ends before `offset` (S18).
     pub async fn locate(&mut self, offset: u64) -> Result<Range<u64>> {
-        Ok(Box::pin(self.open(offset, true)).await?.1)
+        Ok(self.open(offset, true).await?.1)
     }
 
     /// Subscribes, and also returns the bounds.
     pub async fn subscribe(&mut self, offset: u64) -> Result<(Tail, Range<u64>)> {
-        let (subscriber, bounds) = Box::pin(self.open(offset, false)).await?;
+        let (subscriber, bounds) = self.open(offset, false).await?;
         self.search.succeeded();
         Ok((
             Tail {
@@ -133,47 +134,56 @@ impl Follower {
 
     /// Reads up to the high watermark, but stops with the batch that reaches `bytes`.
     pub async fn read(&mut self, turn: &ReadTurn, mut offset: u64, bytes: u64) -> Result<Fetched> {
-        let connections = Arc::clone(&self.partition.topic.shared.connections);
-        let subscribe = self.request(offset, false);
-        let runtime = connections.runtime.clone();
-        let send = move |channel| read_range(runtime, channel, subscribe, bytes.max(1));
-        let deadline = env::deadline(ANSWER_TIMEOUT);
-        let call = async {
-            Ok(connections
-                .call(&turn.address, Lane::Fetch(0), deadline, send)
-                .await?)
-        };
-        let responses = self.while_leading(Box::pin(call)).await?;
+        let call = self.call(turn, self.partition.range(offset, bytes.max(1)));
+        let responses = self.while_leading(call).await?;
         let fetched = self.accept(responses, &mut offset)?;
         self.search.succeeded();
         Ok(fetched)
     }
 
-    async fn open(
+    fn call<'a>(
+        &self,
+        turn: &'a ReadTurn,
+        range: RangeRequest,
+    ) -> BoxFuture<'a, Result<Vec<Response>>> {
+        let connections = Arc::clone(&self.partition.topic.shared.connections);
+        let runtime = connections.runtime.clone();
+        let send = move |channel| read_range(runtime, channel, range);
+        let deadline = env::deadline(ANSWER_TIMEOUT);
+        Box::pin(async move {
+            Ok(connections
+                .call(&turn.address, Lane::Fetch(0), deadline, send)
+                .await?)
+        })
+    }
+
+    fn open(
         &mut self,
         mut offset: u64,
         bounds_only: bool,
-    ) -> Result<(Subscriber, Range<u64>)> {
-        let topic = &self.partition.topic;
-        topic.shared.connections.check_open()?;
-        self.feed = None;
-        let (_, address) = self.search.next(topic.deadline()).await?;
-        let feed = self.feeds.to(&topic.shared, &address);
-        let mut subscriber = feed.subscribe(self.request(offset, bounds_only));
-        let silent = |_| {
-            Error::new(
-                Code::Timeout,
-                "the leader did not answer the subscription in time",
-            )
-        };
-        let answer = async {
-            timeout(ANSWER_TIMEOUT, subscriber.receive())
-                .await
-                .map_err(silent)?
-        };
-        let response = self.while_leading(answer).await?;
-        self.feed = Some(feed);
-        Ok((subscriber, self.accept([response], &mut offset)?.bounds))
+    ) -> BoxFuture<'_, Result<(Subscriber, Range<u64>)>> {
+        Box::pin(async move {
+            let topic = &self.partition.topic;
+            topic.shared.connections.check_open()?;
+            self.feed = None;
+            let (_, address) = self.search.next(topic.deadline()).await?;
+            let feed = self.feeds.to(&topic.shared, &address);
+            let mut subscriber = feed.subscribe(self.request(offset, bounds_only));
+            let silent = |_| {
+                Error::new(
+                    Code::Timeout,
+                    "the leader did not answer the subscription in time",
+                )
+            };
+            let answer = async {
+                timeout(ANSWER_TIMEOUT, subscriber.receive())
+                    .await
+                    .map_err(silent)?
+            };
+            let response = self.while_leading(answer).await?;
+            self.feed = Some(feed);
+            Ok((subscriber, self.accept([response], &mut offset)?.bounds))
+        })
     }
 
     fn request(&self, offset: u64, bounds_only: bool) -> v1::Subscribe {
@@ -255,39 +265,24 @@ impl Follower {
 async fn read_range(
     runtime: env::Runtime,
     channel: Channel,
-    subscribe: v1::Subscribe,
-    mut bytes: u64,
+    range: RangeRequest,
 ) -> Result<tonic::Response<Vec<Response>>, Status> {
-    let offset = subscribe.offset;
-    let (requests, outbound) = mpsc::unbounded_channel();
-    for request in [
-        Request::Subscribe(subscribe),
-        Request::Credit(v1::Credit { bytes }),
-    ] {
-        let _ = requests.send(v1::FetchRequest {
-            request: Some(request),
-        });
-    }
-    let outbound = UnboundedReceiverStream::new(outbound);
-    let mut stream = log_client(channel).fetch(outbound).await?.into_inner();
+    let mut read = range.open(channel).await?;
+    let mut bytes = range.credit_bytes;
     let (mut responses, mut is_done) = (Vec::new(), false);
     while !is_done {
-        let response = stream.message().await?.and_then(|it| it.response);
+        let response = read.next().await?;
         let response =
             response.ok_or_else(|| Status::unavailable("the broker ended the stream"))?;
         bytes = bytes.saturating_sub(batch_bytes(&response));
         is_done = match &response {
-            Response::Subscribed(it) => offset >= it.high_watermark,
+            Response::Subscribed(it) => range.offset >= it.high_watermark,
             Response::Batches(message) => bytes == 0 || reaches_end(message),
             Response::Error(_) => true,
         };
         responses.push(response);
     }
-    // HTTP/2 closes a connection on which too many streams are reset, so this one ends in order.
-    let request = Some(Request::Unsubscribe(v1::Unsubscribe { subscription_id: 1 }));
-    let _ = requests.send(v1::FetchRequest { request });
-    let drain = async move { while let Ok(Some(_)) = stream.message().await {} };
-    runtime.spawn(timeout(Duration::from_secs(1), drain));
+    read.close(&runtime);
     Ok(tonic::Response::new(responses))
 }
 

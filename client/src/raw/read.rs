@@ -3,32 +3,29 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use qute_proto::batch::BatchView;
-use qute_proto::v1::{self, fetch_request::Request, fetch_response::Response};
-use tokio::sync::mpsc;
+use qute_proto::ids::PartitionId;
+use qute_proto::v1::{self, fetch_response::Response};
 use tokio::time::timeout;
-use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::Status;
 use tonic::transport::Channel;
-use tonic::{Status, Streaming};
 
 use super::{Batch, Partition};
 use crate::error::{Code, Error, Result};
-use crate::net::{Lane, log_client};
+use crate::net::Lane;
+use crate::net::range_read::{RangeRead, RangeRequest};
 use crate::routing::{Answering, RoutedRequest};
 
 /// A quota or a slow link can hold a message up.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone)]
-struct Open {
-    subscribe: v1::Subscribe,
-    credit: v1::Credit,
-}
+struct Open(RangeRequest);
 
 struct Subscription {
     refusal: Option<v1::Error>,
-    responses: Streaming<v1::FetchResponse>,
-    _requests: mpsc::UnboundedSender<v1::FetchRequest>,
+    read: RangeRead,
 }
 
 impl RoutedRequest for Open {
@@ -38,27 +35,14 @@ impl RoutedRequest for Open {
     const TIMEOUT: Duration = MESSAGE_TIMEOUT;
 
     fn send(self, channel: Channel) -> Answering<Subscription> {
-        let (requests, outbound) = mpsc::unbounded_channel();
-        for request in [
-            Request::Subscribe(self.subscribe),
-            Request::Credit(self.credit),
-        ] {
-            let request = Some(request);
-            let _ = requests.send(v1::FetchRequest { request });
-        }
         Box::pin(async move {
-            let outbound = UnboundedReceiverStream::new(outbound);
-            let mut responses = log_client(channel).fetch(outbound).await?.into_inner();
-            let refusal = match responses.message().await?.and_then(|it| it.response) {
+            let mut read = self.0.open(channel).await?;
+            let refusal = match read.next().await? {
                 Some(Response::Subscribed(_)) => None,
                 Some(Response::Error(error)) => Some(error),
                 _ => return Err(Status::unavailable("the broker ended the stream")),
             };
-            Ok(tonic::Response::new(Subscription {
-                refusal,
-                responses,
-                _requests: requests,
-            }))
+            Ok(tonic::Response::new(Subscription { refusal, read }))
         })
     }
 
@@ -70,7 +54,7 @@ impl RoutedRequest for Open {
 /// Consecutive batches of a partition. It does not follow a new leader: after an error, read again.
 pub struct Reader {
     partition: Partition,
-    subscription: Subscription,
+    read: RangeRead,
     offsets: Range<u64>,
     credit: u64,
 }
@@ -97,24 +81,33 @@ impl Partition {
 
     /// Reads the batches that hold these committed offsets, but stops with the batch that reaches `bytes`.
     pub async fn read(&self, offsets: Range<u64>, bytes: u64) -> Result<Reader> {
-        let open = Open {
-            subscribe: v1::Subscribe {
-                subscription_id: 1,
-                topic_id: self.topic.id().to_wire(),
-                partition: self.number,
-                offset: offsets.start,
-                ..Default::default()
-            },
-            credit: v1::Credit { bytes },
-        };
-        let (routing, deadline) = (&self.topic.shared.routing, self.topic.deadline());
-        let opened = routing.ask(&self.leader(), deadline, open).await;
-        Ok(Reader {
-            partition: self.clone(),
-            subscription: opened.map_err(|it| self.locate(it.error))?,
-            offsets,
-            credit: bytes,
+        self.open_reader(offsets, bytes).await
+    }
+
+    fn open_reader(&self, offsets: Range<u64>, bytes: u64) -> BoxFuture<'_, Result<Reader>> {
+        Box::pin(async move {
+            let open = Open(self.range(offsets.start, bytes));
+            let (routing, deadline) = (&self.topic.shared.routing, self.topic.deadline());
+            let opened = routing.ask(&self.leader(), deadline, open).await;
+            Ok(Reader {
+                partition: self.clone(),
+                read: opened.map_err(|it| self.locate(it.error))?.read,
+                offsets,
+                credit: bytes,
+            })
         })
+    }
+
+    pub(super) fn range(&self, offset: u64, credit_bytes: u64) -> RangeRequest {
+        RangeRequest {
+            id: PartitionId {
+                topic: self.topic.id(),
+                partition: self.number,
+            },
+            offset,
+            credit_bytes,
+            stays_open: true,
+        }
     }
 }
 
@@ -133,11 +126,10 @@ impl Reader {
     }
 
     async fn receive(&mut self) -> Result<Vec<v1::FetchedBatch>> {
-        let message = timeout(MESSAGE_TIMEOUT, self.subscription.responses.message()).await;
+        let message = timeout(MESSAGE_TIMEOUT, self.read.next()).await;
         let message =
             message.map_err(|_| Error::new(Code::Timeout, "the leader sent nothing in time"))?;
-        let message = message.map_err(|status| Error::status(&status))?;
-        match message.and_then(|it| it.response) {
+        match message.map_err(|status| Error::status(&status))? {
             Some(Response::Batches(batches)) => Ok(batches.batches),
             Some(Response::Subscribed(_)) => Ok(Vec::new()),
             Some(Response::Error(error)) => Err(Error::from_wire(&error)),
