@@ -6,28 +6,25 @@
 
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+use futures::future::BoxFuture;
 use qute_proto::batch::{BatchView, ProducerStamp, reseal};
 use qute_proto::ids::ProducerId;
-use qute_proto::v1::{self, ErrorCode, append_if_request, append_if_response, produce_response};
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::UnboundedReceiverStream;
-use tonic::transport::Channel;
-use tonic::{Response, Status};
+use qute_proto::v1::{self, ErrorCode, append_if_request, append_if_response};
+use tokio::time::{Instant, timeout_at};
 
-use super::{Batch, Partition};
+use super::{AppendStreams, Batch, Partition, Pipeline};
 use crate::env;
 use crate::error::{Code, Error, Result};
-use crate::net::{Lane, log_client};
 use crate::producer::Append;
-use crate::routing::{Answering, RoutedRequest};
+use crate::routing::is_final;
 
 /// How long a partition may take no batch.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(120);
+/// After this time without a stored batch, a new stream is tried.
+const STREAM_TIMEOUT: Duration = Duration::from_secs(60);
 const IN_FLIGHT_BATCHES_MAX: usize = 256;
 const IN_FLIGHT_BYTES_MAX: usize = 2 << 20;
 /// A log that is trimmed to its end does not show the last epoch. It is searched for in so many steps, which double.
@@ -88,18 +85,12 @@ impl Appender {
             return Ok(Append::Conflict { end });
         }
         let mut sequence = u64::from(first.header().record_count);
-        let mut requests = VecDeque::with_capacity(others.len());
+        let mut left = VecDeque::with_capacity(others.len());
         for batch in others {
-            requests.push_back(v1::ProduceRequest {
-                correlation_id: base + sequence,
-                topic_id: self.partition.topic.id().to_wire(),
-                partition: self.partition.number,
-                batch: self.stamped(batch, sequence)?,
-                ..Default::default()
-            });
+            left.push_back((base + sequence, self.stamped(batch, sequence)?));
             sequence += u64::from(batch.header().record_count);
         }
-        self.send(Pipeline(Arc::new(Mutex::new(requests)))).await?;
+        self.send(left).await?;
         self.epoch = self.epoch.saturating_add(1);
         self.bounds.end = base + sequence;
         Ok(Append::Stored {
@@ -131,33 +122,90 @@ impl Appender {
         Err(self.partition.error(Code::InvalidArgument, message))
     }
 
-    async fn send(&self, pipeline: Pipeline) -> Result<()> {
-        while let left @ 1.. = pipeline.left() {
-            match self.ask(pipeline.clone()).await {
-                Ok(Sent::Displaced(offset)) => {
+    /// Stores the batches, each of which comes with the offset that it has to get.
+    fn send(&self, mut left: VecDeque<(u64, Bytes)>) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let stop = &self.partition.topic.shared.stop;
+            let closed = || self.partition.locate(Error::closed("client"));
+            let mut deadline = env::deadline(APPEND_TIMEOUT);
+            while !left.is_empty() {
+                let attempt = stop.run_until_cancelled(self.attempt(&mut left, &mut deadline));
+                attempt.await.ok_or_else(closed)??;
+            }
+            Ok(())
+        })
+    }
+
+    /// Sends through new streams, until they are silent, or refuse a batch after they have stored one. Each stored batch leaves
+    /// `left` and renews the deadline.
+    async fn attempt(
+        &self,
+        left: &mut VecDeque<(u64, Bytes)>,
+        deadline: &mut Instant,
+    ) -> Result<()> {
+        let shared = &self.partition.topic.shared;
+        let mut pipeline = Pipeline::new(AppendStreams::of(shared), self.partition.clone());
+        let (mut batches, mut bytes) = (0, 0);
+        let mut has_stored = false;
+        while let Some((offset, oldest)) = left.front().cloned() {
+            while batches < IN_FLIGHT_BATCHES_MAX
+                && bytes < IN_FLIGHT_BYTES_MAX
+                && let Some((_, batch)) = left.get(batches)
+            {
+                batches += 1;
+                bytes += batch.len();
+                pipeline.push(batch.clone());
+            }
+            let answer = pipeline.run(if has_stored { |_| true } else { is_final });
+            match timeout_at(env::deadline(STREAM_TIMEOUT).min(*deadline), answer).await {
+                Ok(Ok(stored)) if stored == offset => {}
+                Ok(Ok(_)) => {
                     let message =
                         "another producer has written here, so later batches have other offsets";
                     let error = self.partition.error(Code::InvalidArgument, message);
                     return Err(error.with_offset(offset));
                 }
-                Err(error) if error.exact() != Code::Timeout || pipeline.left() == left => {
-                    return Err(error);
-                }
-                Ok(_) | Err(_) => {}
+                Ok(Err(failure)) => match failure.code {
+                    // S12: it is stored, but only the newest batches still have their offsets.
+                    Some(ErrorCode::DuplicateSequence) => pipeline.on_stored(),
+                    _ if has_stored => break,
+                    Some(ErrorCode::UnknownTopic) => {
+                        // The view still has the deleted topic, whose name another one may have by now.
+                        shared.routing.request_refresh();
+                        return Err(failure.error);
+                    }
+                    _ => return Err(failure.error),
+                },
+                Err(_) if env::now() < *deadline => break,
+                Err(_) => return Err(self.timed_out(&pipeline.delay().error)),
             }
+            left.pop_front();
+            batches -= 1;
+            bytes -= oldest.len();
+            has_stored = true;
+            *deadline = env::deadline(APPEND_TIMEOUT);
         }
         Ok(())
     }
 
-    async fn ask<R: RoutedRequest>(&self, request: R) -> Result<R::Answer> {
-        let (routing, leader) = (
-            &self.partition.topic.shared.routing,
-            self.partition.leader(),
-        );
-        let answer = routing
-            .ask(&leader, env::deadline(APPEND_TIMEOUT), request)
-            .await;
-        answer.map_err(|it| self.partition.locate(it.error))
+    fn timed_out(&self, last: &Error) -> Error {
+        let Partition { topic, number } = &self.partition;
+        let view = topic.shared.routing.view();
+        let lost = view.lost_majority(&topic.known, *number);
+        let cause = lost.unwrap_or_else(|| format!("; last: {}", last.message()));
+        let message = format!("the leader did not answer in time{cause}");
+        self.partition.error(Code::Timeout, message)
+    }
+
+    fn ask(&self, request: v1::AppendIfRequest) -> BoxFuture<'_, Result<v1::AppendIfResponse>> {
+        Box::pin(async move {
+            let routing = &self.partition.topic.shared.routing;
+            let deadline = env::deadline(APPEND_TIMEOUT);
+            let answer = routing
+                .ask(&self.partition.leader(), deadline, request)
+                .await;
+            answer.map_err(|it| self.partition.locate(it.error))
+        })
     }
 
     fn stamped(&self, batch: &BatchView, base_sequence: u64) -> Result<Bytes> {
@@ -167,80 +215,5 @@ impl Appender {
             base_sequence,
         };
         reseal(batch.as_bytes(), stamp).map_err(|error| Error::batch(&error))
-    }
-}
-
-/// The requests that no attempt has had acknowledged. The correlation id of each is the offset that it has to get.
-#[derive(Clone)]
-struct Pipeline(Arc<Mutex<VecDeque<v1::ProduceRequest>>>);
-
-enum Sent {
-    /// At least one batch is stored.
-    Progress,
-    Refused(Box<v1::Error>),
-    /// The batch for this offset is stored at another.
-    Displaced(u64),
-}
-
-impl Pipeline {
-    fn left(&self) -> usize {
-        self.0.lock().len()
-    }
-
-    fn request(&self, index: usize) -> Option<v1::ProduceRequest> {
-        self.0.lock().get(index).cloned()
-    }
-
-    async fn run(self, channel: Channel) -> Result<Sent, Status> {
-        use produce_response::Result::{Ack, Error};
-        let (requests, outbound) = mpsc::unbounded_channel();
-        let outbound = UnboundedReceiverStream::new(outbound);
-        let mut responses = log_client(channel).produce(outbound).await?.into_inner();
-        let (left, mut batches, mut bytes) = (self.left(), 0, 0);
-        while let Some(oldest) = self.request(0) {
-            while batches < IN_FLIGHT_BATCHES_MAX
-                && bytes < IN_FLIGHT_BYTES_MAX
-                && let Some(request) = self.request(batches)
-            {
-                (batches, bytes) = (batches + 1, bytes + request.batch.len());
-                // The responses tell of a broken stream.
-                let _ = requests.send(request);
-            }
-            let offset = oldest.correlation_id;
-            let response = responses.message().await?;
-            match response
-                .filter(|it| it.correlation_id == offset)
-                .and_then(|it| it.result)
-            {
-                Some(Ack(ack)) if ack.base_offset != offset => return Ok(Sent::Displaced(offset)),
-                Some(Ack(_)) => {}
-                // S12: it is stored, but only the newest batches still have their offsets.
-                Some(Error(error)) if error.code() == ErrorCode::DuplicateSequence => {}
-                Some(Error(_)) if self.left() < left => break,
-                Some(Error(error)) => return Ok(Sent::Refused(Box::new(error))),
-                None => return Err(Status::unavailable("the broker left a batch unanswered")),
-            }
-            self.0.lock().pop_front();
-            (batches, bytes) = (batches - 1, bytes - oldest.batch.len());
-        }
-        Ok(Sent::Progress)
-    }
-}
-
-impl RoutedRequest for Pipeline {
-    type Answer = Sent;
-
-    const LANE: Lane = Lane::Produce;
-    const TIMEOUT: Duration = Duration::from_secs(60);
-
-    fn send(self, channel: Channel) -> Answering<Sent> {
-        Box::pin(async move { self.run(channel).await.map(Response::new) })
-    }
-
-    fn refusal(answer: &Sent) -> Option<&v1::Error> {
-        match answer {
-            Sent::Refused(error) => Some(error),
-            Sent::Progress | Sent::Displaced(_) => None,
-        }
     }
 }

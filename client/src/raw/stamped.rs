@@ -37,9 +37,13 @@ impl AppendStreams {
     /// Each stream opens with its first batch.
     #[must_use]
     pub fn new(client: &Client) -> Arc<Self> {
+        Self::of(&client.shared)
+    }
+
+    pub(super) fn of(shared: &Shared) -> Arc<Self> {
         let stop = CancellationToken::new();
         Arc::new(Self {
-            streams: ProduceStreams::new(&client.shared, stop.clone()),
+            streams: ProduceStreams::new(shared, stop.clone()),
             _stop: stop.drop_guard(),
         })
     }
@@ -165,21 +169,26 @@ impl Pipeline {
         if self.slots.is_empty() {
             return std::future::pending().await;
         }
-        let answer = self.run().await;
+        let answer = self.run(is_hopeless).await;
         if answer.is_err() {
             self.clear();
         }
         answer
     }
 
-    async fn run(&mut self) -> Result<u64, AppendFailure> {
+    /// As [`Self::answer`] with at least one batch, but `is_final` says which refusals are errors, and these clear nothing.
+    pub(super) async fn run(
+        &mut self,
+        is_final: fn(&v1::Error) -> bool,
+    ) -> Result<u64, AppendFailure> {
         loop {
             match self.slots.front().and_then(|it| it.answer.clone()) {
                 Some(Ok(offset)) => {
                     self.on_stored();
                     return Ok(offset);
                 }
-                Some(Err(refusal)) => self.on_refused(refusal)?,
+                Some(Err(refusal)) if is_final(&refusal) => return Err(self.refusal(&refusal)),
+                Some(Err(refusal)) => self.on_refused(refusal),
                 None => {}
             }
             self.find_route();
@@ -286,25 +295,16 @@ impl Pipeline {
         }
     }
 
-    fn on_stored(&mut self) {
+    /// Removes the oldest batch, which has an answer.
+    pub(super) fn on_stored(&mut self) {
         self.slots.pop_front();
         (self.first, self.sent) = (self.first + 1, self.sent - 1);
         (self.silent_at, self.last_refusal) = (None, None);
         self.route.succeeded(self.shared.connections.budget());
     }
 
-    fn on_refused(&mut self, refusal: v1::Error) -> Result<(), AppendFailure> {
+    fn on_refused(&mut self, refusal: v1::Error) {
         match refusal.code() {
-            ErrorCode::RecordTooLarge
-            | ErrorCode::BatchTooLarge
-            | ErrorCode::CorruptBatch
-            | ErrorCode::InvalidArgument
-            | ErrorCode::Denied
-            | ErrorCode::WrongCluster
-            | ErrorCode::DuplicateSequence
-            | ErrorCode::OutOfOrderSequence
-            | ErrorCode::UnknownProducer
-            | ErrorCode::ProducerFenced => return Err(self.refusal(&refusal)),
             ErrorCode::NotLeader => {
                 let Partition { topic, number } = &self.partition;
                 self.shared
@@ -316,7 +316,6 @@ impl Pipeline {
         }
         self.last_refusal = Some(refusal);
         self.end_round(true);
-        Ok(())
     }
 
     fn on_view(&mut self) {
@@ -381,4 +380,21 @@ impl Pipeline {
             may_be_stored: self.slots.front().is_some_and(is_open),
         }
     }
+}
+
+/// Whether no repetition of the batch can succeed, however long the caller waits.
+fn is_hopeless(refusal: &v1::Error) -> bool {
+    matches!(
+        refusal.code(),
+        ErrorCode::RecordTooLarge
+            | ErrorCode::BatchTooLarge
+            | ErrorCode::CorruptBatch
+            | ErrorCode::InvalidArgument
+            | ErrorCode::Denied
+            | ErrorCode::WrongCluster
+            | ErrorCode::DuplicateSequence
+            | ErrorCode::OutOfOrderSequence
+            | ErrorCode::UnknownProducer
+            | ErrorCode::ProducerFenced
+    )
 }
