@@ -13,11 +13,7 @@ use crate::exit::{CommandError, Exit};
 use crate::mixed_clusters::{self, MixedClusters};
 use crate::port::PortOwner;
 use crate::progress::waiting;
-use crate::suggest;
 use crate::target::Target;
-
-/// How long a failed command may look for the name that was meant.
-const SUGGESTION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The client's settings that the global flags ask for.
 ///
@@ -198,11 +194,7 @@ pub async fn may_describe_cluster(client: &Client) -> bool {
 /// How a client's error ends a command.
 #[must_use]
 pub fn failure(error: &Error) -> CommandError {
-    CommandError {
-        exit: exit_of(error),
-        message: error.to_string(),
-        hint: hint_of(error),
-    }
+    qute_operations::failure(error).into()
 }
 
 /// How a client's error ends a command that had connected: as [`failure`], and a topic that does
@@ -211,25 +203,7 @@ pub fn failure(error: &Error) -> CommandError {
 /// # Cancel safety
 /// Nothing is lost: it only reads.
 pub async fn explain(client: &Client, error: &Error) -> CommandError {
-    let mut told = failure(error);
-    if error.code() != "unknown_topic" {
-        return told;
-    }
-    let Some(name) = error.topic() else {
-        return told;
-    };
-    told.message = format!("topic '{name}' does not exist");
-    let listed = tokio::time::timeout(SUGGESTION_TIMEOUT, client.list_topics()).await;
-    // Without the list the hint has to do.
-    let Ok(Ok(topics)) = listed else {
-        return told;
-    };
-    let names = topics.iter().map(|topic| topic.name.as_str());
-    if let Some(question) = suggest::did_you_mean(name, names) {
-        let hint = format!("{question} `qute topic list` shows what there is");
-        told.hint = Some(hint);
-    }
-    told
+    qute_operations::explain(client, error).await.into()
 }
 
 /// The result, with its error [explained](explain).
@@ -241,76 +215,4 @@ pub async fn explained<T>(client: &Client, result: Result<T, Error>) -> Result<T
         Ok(done) => Ok(done),
         Err(error) => Err(explain(client, &error).await),
     }
-}
-
-/// The client retries until the deadline whatever a retry can help, so such an error means that
-/// the deadline has passed.
-fn exit_of(error: &Error) -> Exit {
-    match error.code() {
-        "config" => Exit::Usage,
-        "archive" | "not_enough_brokers" | "replica_damaged" => Exit::Error,
-        _ if error.is_retriable() => Exit::Timeout,
-        _ => Exit::Error,
-    }
-}
-
-fn hint_of(error: &Error) -> Option<String> {
-    let topic = error.topic().unwrap_or("NAME");
-    Some(match error.code() {
-        "unreachable" => "`qute doctor` says which brokers can be reached from here".to_owned(),
-        "timeout" | "no_leader" | "not_ready" => {
-            "`qute doctor` says which broker is missing or cannot write; --timeout allows more time"
-                .to_owned()
-        }
-        "unknown_topic" if qute_proto::topic::check_name(topic).is_err() => {
-            "`qute topic list --internal` shows what there is".to_owned()
-        }
-        "unknown_topic" => {
-            format!("`qute topic list` shows what there is, `qute topic create {topic}` makes it")
-        }
-        "unknown_partition" => {
-            format!("`qute topic describe {topic}` shows the partitions, numbered from 0")
-        }
-        "topic_exists" => format!("`qute topic describe {topic}` shows it"),
-        "not_enough_brokers" => "start more brokers or ask for fewer --replicas".to_owned(),
-        "record_too_large" => "split it, or send a reference to it".to_owned(),
-        "storage_full" => {
-            "`qute doctor` names the brokers whose disk is full: free space there, or delete topics"
-                .to_owned()
-        }
-        "replica_damaged" => "the log of that broker says what is damaged".to_owned(),
-        "overloaded" => "retry with less load".to_owned(),
-        "wrong_cluster" => {
-            "the bootstrap list names brokers of different clusters: name one cluster's with -b"
-                .to_owned()
-        }
-        "corrupt_batch" => "`qute consume` with -p and -o can skip past it".to_owned(),
-        "internal" => "the log of that broker says more".to_owned(),
-        "config" | "invalid_argument" => {
-            "correct the value; --help says what is accepted".to_owned()
-        }
-        "invalid_topic_name" | "invalid_group_name" => "choose another name".to_owned(),
-        "batch_too_large" => "send smaller records".to_owned(),
-        "offset_out_of_range" => {
-            "begin at start or end, or at an offset that is still there".to_owned()
-        }
-        "topic_recreated" => {
-            "the topic was deleted and recreated: check it and start over".to_owned()
-        }
-        "outcome_unknown" | "producer_reset" => {
-            "check whether it was written before you retry".to_owned()
-        }
-        "protocol" => {
-            "program and brokers may be of different versions: `qute doctor` says so".to_owned()
-        }
-        "unknown_group" => "`qute group list` shows what there is".to_owned(),
-        "unknown_member" | "claim_fenced" | "stale_generation" => {
-            "its coordinator was out of reach, or another member has taken over: run the command again to rejoin".to_owned()
-        }
-        "inconsistent_assignor" => "let all members of the group run the same version".to_owned(),
-        "group_not_empty" => "`qute group describe` shows its members: stop them first".to_owned(),
-        "group_limit" => "delete unused groups, or raise the brokers' limits".to_owned(),
-        "offset_behind" => "only `qute group reset` rewinds committed offsets".to_owned(),
-        _ => return None,
-    })
 }

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::process::ExitCode;
 
+use qute_operations::ErrorKind;
+
 use crate::terminal::{self, Painter};
 
 /// The exit codes of `qute`. Scripts depend on the numbers.
@@ -94,6 +96,28 @@ impl fmt::Display for CommandError {
 }
 
 impl std::error::Error for CommandError {}
+
+impl From<qute_operations::Error> for CommandError {
+    fn from(error: qute_operations::Error) -> Self {
+        let exit = match error.kind {
+            ErrorKind::Invalid => Exit::Usage,
+            // Whatever a retry can help is retried until the deadline.
+            ErrorKind::Retriable => Exit::Timeout,
+            _ => Exit::Error,
+        };
+        Self {
+            exit,
+            message: error.message,
+            hint: error.hint,
+        }
+    }
+}
+
+impl From<qute_archive::Error> for CommandError {
+    fn from(error: qute_archive::Error) -> Self {
+        qute_operations::Error::from(error).into()
+    }
+}
 
 /// One line, whatever the text holds: a name from the network must not break the terminal.
 pub(crate) struct OneLine<'a>(pub(crate) &'a str);

@@ -43,11 +43,12 @@ pub mod output;
 pub mod port;
 pub mod progress;
 pub mod sink;
-pub mod suggest;
 pub mod target;
 pub mod terminal;
 pub mod text;
 pub mod whole_file;
+
+pub use qute_operations::text::suggest;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -174,10 +175,10 @@ pub fn restore_captured(
     Box::pin(capture(async { running.await.unwrap_or_else(report) }))
 }
 
-/// The backup that `qute archive` stores with each round. The simulation uses it.
+/// The backup that `qute archive` stores with each round.
 #[doc(hidden)]
 pub async fn backup_bytes(client: qute_client::Client) -> Result<Vec<u8>, String> {
-    commands::cluster::backup_bytes(&client, false).await
+    qute_operations::backup::for_archive(client, false).await
 }
 
 fn report(failure: CommandError) -> Exit {

@@ -17,6 +17,7 @@ pub mod group;
 pub(crate) mod kafka;
 pub mod man;
 pub mod mirror;
+mod operation;
 pub mod partition;
 pub mod partition_of;
 pub mod produce;

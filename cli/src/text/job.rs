@@ -4,7 +4,7 @@ use std::fmt;
 use std::ops::Range;
 
 use qute_client::TopicPartition;
-use qute_client::group::JobState;
+pub(crate) use qute_operations::text::parse_state;
 
 /// One job, or consecutive ones.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,17 +29,6 @@ pub(crate) fn parse(text: &str) -> Result<JobName, String> {
         "write TOPIC/PARTITION@OFFSET, such as mail/0@17, or a range such as mail/0@17-20"
             .to_owned()
     })
-}
-
-pub(crate) fn parse_state(text: &str) -> Result<JobState, String> {
-    match text {
-        "ready" => Ok(JobState::Ready),
-        "running" => Ok(JobState::Running),
-        "scheduled" => Ok(JobState::Scheduled),
-        "retrying" => Ok(JobState::Retrying),
-        "parked" => Ok(JobState::Parked),
-        _ => Err("the states are ready, running, scheduled, retrying and parked".to_owned()),
-    }
 }
 
 impl fmt::Display for JobName {

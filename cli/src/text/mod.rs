@@ -15,17 +15,11 @@
 //! | [`rate`] | `--rate`: records a second |
 //! | [`record_json`] | a record as JSON |
 //! | [`reset_target`] | `group reset --to` |
-//! | `saved_jobs` | the unfinished jobs in a backup |
 //! | [`time`] | Unix milliseconds and RFC 3339 |
 
-/// `1 record`, `2 records`.
-pub fn counted(number: impl TryInto<u64>, what: &str) -> String {
-    let number = number.try_into().unwrap_or(u64::MAX);
-    let plural = if number == 1 { "" } else { "s" };
-    format!("{number} {what}{plural}")
-}
+pub use qute_operations::backup::document as cluster_backup;
+pub use qute_operations::text::{counted, time};
 
-pub mod cluster_backup;
 pub mod duration;
 pub mod escape;
 pub mod format;
@@ -38,6 +32,4 @@ pub mod position;
 pub mod rate;
 pub mod record_json;
 pub mod reset_target;
-pub(crate) mod saved_jobs;
 pub mod size;
-pub mod time;

@@ -1,25 +1,27 @@
-//! `qute mirror` copies a growing topic through kills and outages, while a group and a queue work on it. Then the source is lost,
-//! and `qute failover` must pass no unfinished record. A record's value is its number.
+//! A mirror copies a growing topic through kills and outages, while a group and a queue work on it. Then the source is lost,
+//! and a failover must pass no unfinished record. A record's value is its number.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
-use qute_cli::exit::Exit;
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use qute_client::group::PartitionId;
 use qute_client::{
     Client, ConsumedRecord, ConsumerBuilder, Position, ProducerConfig, Record, TopicSpec,
 };
 use qute_env::random::rng;
 use qute_env::time::wall_clock;
+use qute_operations::failover;
+use qute_operations::mirror::{self, Mirroring};
 use rand::RngExt as _;
-use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
 use crate::Cluster;
 use crate::jobs::{insist, one_of, up_to};
+use crate::operation::{Notices, connect};
 use crate::world::net::CallFault;
 use crate::world::{Process, World};
 
@@ -41,6 +43,13 @@ struct Run {
     destination: Client,
     /// What the programs of the group and the queue have acknowledged.
     done: RefCell<BTreeSet<(&'static str, u64)>>,
+}
+
+#[derive(Debug)]
+struct MirrorEnd {
+    /// How the copying has ended, or why it has not begun.
+    copying: Result<Result<(), qute_operations::Error>>,
+    notices: Notices,
 }
 
 /// Returns the counts of the run, or its violation.
@@ -129,18 +138,6 @@ async fn unfinished(
     records.iter().filter(is_unfinished).map(number).collect()
 }
 
-async fn qute(line: String, signal: watch::Receiver<bool>) -> (Exit, String) {
-    let (exit, printed) = qute_cli::run_line_captured(&line, signal).await;
-    tracing::info!(
-        line,
-        ?exit,
-        "a command has ended:\n{}{}",
-        printed.stdout,
-        printed.stderr
-    );
-    (exit, printed.stderr)
-}
-
 impl Run {
     async fn produce(&self, numbers: std::ops::Range<u64>) -> Result<()> {
         let producer = self.source.producer(ProducerConfig::default())?;
@@ -175,18 +172,29 @@ impl Run {
         bail!("{name} has ended")
     }
 
-    fn mirror(&self) -> String {
-        format!(
-            "qute mirror {TOPIC} -b {} --to {}",
-            self.hosts.machines[0].address, self.hosts.machines[1].address
-        )
+    async fn mirror(&self, end: bool, stop: &CancellationToken) -> MirrorEnd {
+        let notices = Notices::default();
+        let mut options = mirror::Options::new(vec![TOPIC.to_owned()]);
+        options.end = end;
+        let preparing = async {
+            let source = connect(&self.hosts.machines[0].address).await?;
+            let destination = connect(&self.hosts.machines[1].address).await?;
+            Mirroring::prepare(source, destination, &options, &notices).await
+        };
+        let copying = match stop.run_until_cancelled(preparing).await {
+            Some(Ok(mirroring)) => Ok(mirroring.run(stop, &mut |_| {}).await),
+            Some(Err(error)) => Err(error.into()),
+            None => Err(anyhow!("it was stopped")),
+        };
+        tracing::info!(?copying, "a mirror has ended");
+        MirrorEnd { copying, notices }
     }
 
     async fn mirror_to_the_end(&self) -> Result<()> {
-        let (exit, said) = qute(format!("{} -e", self.mirror()), watch::channel(false).1).await;
+        let ended = self.mirror(true, &CancellationToken::new()).await;
         ensure!(
-            exit == Exit::Done && !said.contains("warning"),
-            "{exit:?}: {said}"
+            matches!(ended.copying, Ok(Ok(()))) && ended.notices.warnings().is_empty(),
+            "{ended:?}"
         );
         Ok(())
     }
@@ -234,20 +242,22 @@ impl Run {
     async fn keep_mirror(&self, latest: &RefCell<Option<Arc<Process>>>) -> Result<()> {
         let host = self.hosts.new_client_host();
         loop {
-            let (process, (stop, signal)) = (Process::new(&host, "mirror"), watch::channel(false));
+            let process = Process::new(&host, "mirror");
+            let stop = CancellationToken::new();
             latest.replace(Some(Arc::clone(&process)));
             let mut mirror =
-                Box::pin(process.enter(|| qute_env::task::bind(qute(self.mirror(), signal))));
-            if let Ok((_, said)) = timeout(up_to(one_of([6_000, 25_000])), &mut mirror).await {
+                Box::pin(process.enter(|| qute_env::task::bind(self.mirror(false, &stop))));
+            if let Ok(ended) = timeout(up_to(one_of([6_000, 25_000])), &mut mirror).await {
                 ensure!(
-                    !said.contains("copying"),
-                    "a mirror has ended by itself: {said}"
+                    ended.copying.is_err(),
+                    "a mirror has ended by itself: {ended:?}"
                 );
             } else if rng().random() {
-                stop.send_replace(true);
-                let (_, said) = timeout(Duration::from_secs(40), &mut mirror)
+                stop.cancel();
+                let ended = timeout(Duration::from_secs(40), &mut mirror)
                     .await
                     .context("a mirror does not stop")?;
+                let said = format!("{ended:?}");
                 ensure!(
                     !said.contains("out of order") && !said.contains("has lost"),
                     "{said}"
@@ -277,12 +287,11 @@ impl Run {
         let address = &self.hosts.machines[1].address;
         // What the killed mirror has sent or begun takes effect.
         sleep(Duration::from_secs(4)).await;
-        let (exit, said) = qute(
-            format!("qute failover --execute -b {address}"),
-            watch::channel(false).1,
-        )
-        .await;
-        ensure!(exit == Exit::Done, "{said}");
+        let notices = Notices::default();
+        let mut options = failover::Options::default();
+        options.execute = true;
+        let report = failover::run(&connect(address).await?, &options, &notices).await?;
+        ensure!(report.failed_groups == 0, "{notices:?}");
         let client = Client::connect(address).await?;
         let records = read(client.consumer(TOPIC)).await?;
         let copies = check_order(&client, &records).await?;

@@ -12,6 +12,7 @@
 //! | `growth` | the seeds in which a topic grows under lagging consumers |
 //! | `copies` | the seeds in which a mirror is killed, and groups fail over to its copy |
 //! | `kafka` | the seeds in which Kafka's clients use gateways that fail |
+//! | `operation` | the clients and the notices of mirrors, failovers and restores |
 //! | [`batch`] | many seeds, each in a process of its own |
 //! | [`rare_paths`] | which paths the seeds should take |
 //! | [`scale`] | what the loss of a rack costs in a large cluster |
@@ -24,6 +25,7 @@ mod copies;
 mod growth;
 mod jobs;
 mod kafka;
+mod operation;
 pub mod rare_paths;
 mod rules;
 pub mod scale;

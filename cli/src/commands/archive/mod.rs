@@ -7,16 +7,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use indicatif::BinaryBytes;
-use qute_archive::{Archive, Archiver, ErrorKind, Status};
+use qute_archive::{Archive, Archiver, Status};
 use qute_client::Client;
 use qute_metrics::{Scrape, archiver as metrics};
+use qute_operations::backup;
 use regex_lite::Regex;
 use tokio::sync::watch;
 
-use super::cluster::{backup_bytes, hidden_warnings};
 use super::exporter::server;
 use crate::args::{ArchiveCommand, Global};
-use crate::connection::{connect, failure};
+use crate::connection::connect;
 use crate::exit::{CommandError, Exit};
 use crate::interrupt::Interrupt;
 use crate::output::say;
@@ -25,16 +25,6 @@ use crate::text::counted;
 
 const REPORT_EVERY: Duration = Duration::from_millis(250);
 
-impl From<qute_archive::Error> for CommandError {
-    fn from(error: qute_archive::Error) -> Self {
-        match (error.cluster(), error.kind()) {
-            (Some(cause), _) => failure(cause),
-            (None, ErrorKind::Invalid) => Self::usage(error.to_string()),
-            (None, _) => Self::error(error.to_string()),
-        }
-    }
-}
-
 pub(crate) async fn run(args: &ArchiveCommand, global: &Global) -> Result<Exit, CommandError> {
     let (patterns, archive) = (patterns(args)?, args.open()?);
     if args.verify {
@@ -42,7 +32,7 @@ pub(crate) async fn run(args: &ArchiveCommand, global: &Global) -> Result<Exit, 
     }
     let client = connect(global).await?;
     if !args.no_backup {
-        hidden_warnings(&client).await.iter().for_each(say);
+        backup::hidden_warnings(&client).await.iter().for_each(say);
     }
     let archiver = archiver(args, patterns, client, archive.clone());
     let (publish, published) = watch::channel(scrape(args, Status::default()));
@@ -111,10 +101,7 @@ fn archiver(
     }
     if !args.no_backup {
         let with_access = args.with_access;
-        archiver = archiver.backup(move || {
-            let client = client.clone();
-            async move { backup_bytes(&client, with_access).await }
-        });
+        archiver = archiver.backup(move || backup::for_archive(client.clone(), with_access));
     }
     archiver
 }

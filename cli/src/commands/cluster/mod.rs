@@ -16,7 +16,6 @@ use crate::output::{self, Broker, Cluster, Copying, NotReady, Unsettled, say};
 use crate::progress::waiting;
 use crate::target::Target;
 use crate::text::counted;
-pub(crate) use backup::{backup_bytes, hidden_warnings};
 pub(crate) use restore::{run as restore, run_from as restore_from};
 
 /// Brokers that were started a moment ago may not listen yet.

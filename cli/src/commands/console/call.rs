@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use qute_console::{Answer, PlannedMove, Protocol};
+use qute_operations::redrive::Selection;
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::commands::redrive::Selection;
 use crate::text::job;
 
 pub(super) enum Call {

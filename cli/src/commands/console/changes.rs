@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use qute_client::group::{PlannedReset, ResetPlan, ResetTo};
 use qute_client::{ProducerConfig, Record, TopicChanges, TopicSpec};
 use qute_console::{Answer, Failure, PlannedMove};
+use qute_operations::redrive::{Request, Selection};
 use serde_json::{Value, json};
 
 use super::call::Change;
@@ -133,22 +134,19 @@ impl Backend {
         &self,
         topic: String,
         to: Option<String>,
-        selection: redrive::Selection,
+        selection: Selection,
         execute: bool,
     ) -> Answer {
         self.explained(self.client.describe_topic(&topic).await)
             .await?;
-        let request = redrive::Request {
-            topic,
-            group: args::REDRIVE_GROUP.to_owned(),
-            to,
-            execute,
-            selection,
-            checks_destinations: execute,
-        };
+        let mut request = Request::new(topic, args::REDRIVE_GROUP.to_owned());
+        request.to = to;
+        request.execute = execute;
+        request.selection = selection;
+        request.checks_destinations = execute;
         let patience = 3 * self.client.config().call_timeout;
         json(
-            redrive::redrive(&request, self.client.clone(), patience, &self.interrupt)
+            redrive::run_request(&request, &self.client, patience, &self.interrupt)
                 .await
                 .map_err(failed)?,
         )

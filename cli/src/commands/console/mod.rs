@@ -30,11 +30,11 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use qute_client::{Client, Error, ErrorKind};
 use qute_console::{Answer, Console, Failure, FailureKind};
+use qute_operations::redrive::Selection;
 use serde::Serialize;
 use tokio::sync::mpsc;
 
 use crate::args::{self, Global, Output};
-use crate::commands::redrive::Selection;
 use crate::connection::{config_for, connect_with, explain, failure};
 use crate::exit::{CommandError, Exit};
 use crate::interrupt::Interrupt;

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use qute_archive::Archive;
 use qute_client::{Barrier, Client, OffsetSpec};
+use qute_operations::text::regex;
 use qute_proto::topic::is_compacted;
 use tokio::task::JoinHandle;
 
@@ -58,10 +59,7 @@ pub(super) fn check_archive(client: &Client, args: &Consume, archive: Archive) -
         ));
     }
     let (client, name) = (client.clone(), args.topic.clone());
-    let pattern = args
-        .regex
-        .then(|| super::source::regex(&name).ok())
-        .flatten();
+    let pattern = args.regex.then(|| regex(&name).ok()).flatten();
     let check = async move {
         for topic in client.list_topics().await.ok()? {
             if pattern

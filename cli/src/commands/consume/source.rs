@@ -9,7 +9,7 @@ use qute_archive::Archive;
 use qute_client::{
     Client, Consumer, ErrorKind, Event, Position as Start, SourceWait, TopicPartition, Topics,
 };
-use regex_lite::{Regex, RegexBuilder};
+use qute_operations::text::regex;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
@@ -26,8 +26,6 @@ use crate::text::position::StartPosition;
 const LEAVE_LIMIT: Duration = Duration::from_secs(10);
 /// An opening that is faster needs no further call.
 const SLOW_OPENING: Duration = Duration::from_secs(1);
-/// What a regular expression is compiled to has at most this size.
-const REGEX_BYTES_MAX: usize = 1024 * 1024;
 
 /// See the module header.
 #[derive(Debug)]
@@ -280,14 +278,9 @@ async fn watch_opening(client: &Client, args: &Consume, global: &Global) -> Comm
     std::future::pending().await
 }
 
-pub(in crate::commands) fn regex(text: &str) -> Result<Regex, CommandError> {
-    let regex = RegexBuilder::new(text).size_limit(REGEX_BYTES_MAX).build();
-    regex.map_err(|error| CommandError::usage(format!("'{text}' is not a valid regex: {error}")))
-}
-
 fn topics(args: &Consume) -> Result<Topics, CommandError> {
     if args.regex {
-        let regex = regex(&args.topic)?;
+        let regex = regex(&args.topic).map_err(CommandError::usage)?;
         return Ok(Topics::matching(move |name| regex.is_match(name)));
     }
     let partitions = args.partitions.iter().map(|number| (&args.topic, *number));

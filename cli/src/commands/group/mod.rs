@@ -253,7 +253,7 @@ async fn warn_of_copies(client: &Client, args: &Reset, skipping: &[OffsetMove]) 
     if !is_absolute || skipping.is_empty() {
         return;
     }
-    let copies = Box::pin(super::failover::copies(client)).await;
+    let copies = qute_operations::failover::copies(client).await;
     let mut topics = skipping
         .iter()
         .filter_map(|it| it.partition.topic.as_deref());

@@ -3,9 +3,9 @@
 use futures::future::join_all;
 use qute_client::group::CommittedOffset;
 use qute_client::{Client, OffsetSpec, Result, TopicDescription};
+use qute_operations::redrive;
 
 use crate::args::REDRIVE_GROUP;
-use crate::commands::redrive;
 
 /// Each dead-letter topic with the number of its records that are not redriven, in partitions with a leader. `has_redriven`
 /// says that the group of `qute redrive` exists, and that the caller may describe it.

@@ -18,11 +18,11 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use parking_lot::Mutex;
 use qute_archive::{Archive, Archiver, GROUP};
-use qute_cli::text::cluster_backup::ClusterBackup;
 use qute_client::{
     Client, ConsumedRecord, ProducerConfig, Record, TopicChanges, TopicId, TopicSpec, raw,
 };
 use qute_env::random::rng;
+use qute_operations::backup::{self, document::ClusterBackup};
 use rand::RngExt as _;
 use tokio::time::sleep;
 
@@ -170,7 +170,7 @@ impl Run {
             .every(Duration::from_secs(one_of([2, 5])))
             .object_bytes(one_of([200, 1 << 20]));
         Ok(archiver
-            .backup(move || qute_cli::backup_bytes(client.clone()))
+            .backup(move || backup::for_archive(client.clone(), false))
             .run()
             .await?)
     }
@@ -280,7 +280,7 @@ impl Run {
                 client.clone(),
             );
             archiver
-                .backup(move || qute_cli::backup_bytes(client.clone()))
+                .backup(move || backup::for_archive(client.clone(), false))
                 .run_to_end()
                 .await?;
         }

@@ -1,27 +1,29 @@
-//! Runs `qute cluster restore` through kills and outages, as an operator would, and judges what it says.
+//! Runs a restore through kills and outages, as an operator would, and judges what it says.
 
 use std::cell::Cell;
 use std::future::poll_fn;
 use std::sync::Arc;
 
 use anyhow::{Result, ensure};
-use qute_cli::exit::Exit;
 use qute_env::random::rng;
+use qute_operations::Error;
+use qute_operations::restore::{self, Options, RestoreAction, RestoredItem};
 use rand::RngExt as _;
 use tokio::time::sleep;
 
 use super::{Run, table};
 use crate::jobs::up_to;
+use crate::operation::{Notices, connect};
 use crate::world::{Host, Process};
 
-/// A step is a poll of the command, which takes 600 to 1,000. Each run is killed at a later step than the one before,
+/// A step is a poll of the restore, which takes 600 to 1,000. Each run is killed at a later step than the one before,
 /// until one gets through. A kill at a random time would rarely hit the groups and the snapshots, which come last.
 const FIRST_STEPS_MAX: u64 = 500;
 const FURTHER_STEPS_MAX: u64 = 150;
 
 impl Run {
     /// `is_ahead`: the backup is newer than the archived records.
-    pub(super) async fn restore(&self, flags: &str, is_ahead: bool) -> Result<()> {
+    pub(super) async fn restore(&self, options: &Options, is_ahead: bool) -> Result<()> {
         let (host, is_healed) = (self.cluster.new_client_host(), Cell::new(false));
         let faults = async {
             self.cause_faults(3, 1500).await?;
@@ -33,16 +35,23 @@ impl Run {
             let mut killed_at = rng().random_range(1..FIRST_STEPS_MAX);
             loop {
                 let was_healed = is_healed.get();
-                match self.command(&host, flags, Some(killed_at)).await {
-                    Some((Exit::Done, said)) => {
-                        let is_kept = |it: &str| it.starts_with("group ") && it.contains(" keep");
+                let notices = Notices::default();
+                match self
+                    .attempt(&host, options, &notices, Some(killed_at))
+                    .await
+                {
+                    Some(Ok(items)) if items.iter().all(|it| it.action != RestoreAction::Fail) => {
+                        let is_kept = |it: &RestoredItem| {
+                            it.kind == "group" && it.action == RestoreAction::Keep
+                        };
                         self.count(
                             "restores_resumed_after_a_group",
-                            said.lines().any(is_kept).into(),
+                            items.iter().any(is_kept).into(),
                         );
-                        return check_warnings(&said, is_ahead);
+                        return check_warnings(&notices, is_ahead);
                     }
-                    Some((_, said)) => {
+                    Some(failed) => {
+                        let said = format!("{failed:?} {notices:?}");
                         let is_final = ["and delete it", "earlier table", "damaged", "missing"]
                             .iter()
                             .any(|it| said.contains(it));
@@ -61,38 +70,41 @@ impl Run {
     }
 
     /// A repeat of a complete restore finds nothing to do.
-    pub(super) async fn restore_again(&self, flags: &str) -> Result<()> {
+    pub(super) async fn restore_again(&self, options: &Options) -> Result<()> {
         let ended = self
-            .command(&self.cluster.new_client_host(), flags, None)
+            .attempt(
+                &self.cluster.new_client_host(),
+                options,
+                &Notices::default(),
+                None,
+            )
             .await;
-        let keeps_all = |said: &str| {
-            let rows = said
-                .lines()
-                .filter(|it| it.starts_with("topic ") || it.starts_with("group "));
-            let actions = Vec::from_iter(rows.filter_map(|it| it.split_whitespace().nth(2)));
-            !actions.is_empty() && actions.iter().all(|it| *it == "keep")
+        let keeps_all = |items: &[RestoredItem]| {
+            !items.is_empty() && items.iter().all(|it| it.action == RestoreAction::Keep)
         };
         ensure!(
-            matches!(&ended, Some((Exit::Done, said)) if keeps_all(said)),
+            matches!(&ended, Some(Ok(items)) if keeps_all(items)),
             "a repeat of the restore ends with {ended:?}"
         );
         Ok(())
     }
 
-    /// Returns the exit code and the output, or `None` after a kill.
-    async fn command(
+    /// Returns `None` after a kill.
+    async fn attempt(
         &self,
         host: &Arc<Host>,
-        flags: &str,
+        options: &Options,
+        notices: &Notices,
         killed_at: Option<u64>,
-    ) -> Option<(Exit, String)> {
-        let line = format!(
-            "qute cluster restore -b {} --archive store{flags}",
-            self.cluster.bootstrap()
-        );
+    ) -> Option<Result<Vec<RestoredItem>, Error>> {
         let (process, mut steps) = (Process::new(host, "restore"), 0);
         self.programs.lock().push(Arc::clone(&process));
-        let mut command = qute_cli::restore_captured(&line, self.faulty_archive());
+        let archive = self.faulty_archive();
+        let mut restoring = Box::pin(async move {
+            let client = connect(&self.cluster.bootstrap()).await?;
+            let backup = restore::read_backup(&client, &archive, None, notices).await?;
+            restore::run(&client, backup, Some(&archive), options, notices).await
+        });
         let (own, counter) = (&process, &mut steps);
         let counted = poll_fn(move |context| {
             *counter += 1;
@@ -100,26 +112,26 @@ impl Run {
                 own.kill();
                 return std::task::Poll::Pending;
             }
-            command.as_mut().poll(context)
+            restoring.as_mut().poll(context)
         });
         let ended = tokio::select! {
             biased;
             () = process.ended() => None,
-            (exit, printed) = process.enter(|| qute_env::task::bind(counted)) => Some((exit, printed.stdout + &printed.stderr)),
+            ended = process.enter(|| qute_env::task::bind(counted)) => Some(ended),
         };
         process.kill();
-        tracing::info!(line, steps, ?ended, "a restore has ended");
+        tracing::info!(?options, steps, ?ended, "a restore has ended");
         ended
     }
 }
 
 /// Each warning needs a cause in the run. Lost barriers and lost keys have none.
-fn check_warnings(said: &str, is_ahead: bool) -> Result<()> {
-    for line in said.lines().filter(|it| it.starts_with("warning")) {
+fn check_warnings(notices: &Notices, is_ahead: bool) -> Result<()> {
+    for line in notices.warnings() {
         let is_gap = line.contains(table::TOPIC) && line.contains("were never archived");
         let is_end =
             line.contains("lacks the last") || line.contains("which the restored log lacks");
-        ensure!(is_gap || is_ahead && is_end, "the restore says: {line}");
+        ensure!(is_gap || is_ahead && is_end, "the restore warns: {line}");
     }
     Ok(())
 }

@@ -28,8 +28,9 @@ impl Run {
             archived(table::TOPIC)
         )?;
         let load = one_of([None, Some(up_to(one_of([2000, 60_000])))]);
-        let flags = load.map_or_else(String::new, |it| format!(" --load {}ms", it.as_millis()));
-        self.restore(&flags, is_ahead).await?;
+        let mut options = qute_operations::restore::Options::default();
+        options.load = load;
+        self.restore(&options, is_ahead).await?;
 
         let client = self.cluster.client().await?;
         let restored = logs(&client).await?;
@@ -53,7 +54,7 @@ impl Run {
                 it.name
             );
         }
-        self.restore_again(&flags).await?;
+        self.restore_again(&options).await?;
         self.read(client.consumer(TOPIC), &restored)
             .await
             .context("in the restored log")?;

@@ -1,0 +1,155 @@
+//! From a position in the original to one in the copy. Pure.
+//!
+//! A record of the copy is finished only if a run leads to a finished offset of the original, or if it repeats a record of a run.
+
+use std::ops::Range;
+
+use qute_client::group::{JobState, SavedJobs, SavedPartition};
+
+use crate::mirror::state::runs::Run;
+
+pub(super) fn count<'a>(ranges: impl IntoIterator<Item = &'a Range<u64>>) -> u64 {
+    ranges
+        .into_iter()
+        .map(|it| it.end.saturating_sub(it.start))
+        .sum()
+}
+
+/// The parts of `all` that none of the ranges covers.
+pub(super) fn gaps(all: Range<u64>, covered: impl Iterator<Item = Range<u64>>) -> Vec<Range<u64>> {
+    let (mut covered, mut gaps, mut next) = (Vec::from_iter(covered), Vec::new(), all.start);
+    covered.sort_by_key(|it| it.start);
+    for it in covered {
+        gaps.push(next..it.start.min(all.end));
+        next = next.max(it.end);
+    }
+    gaps.push(next..all.end);
+    gaps.retain(|it| !it.is_empty());
+    gaps
+}
+
+fn never_lent(offsets: Range<u64>) -> SavedJobs {
+    SavedJobs {
+        offsets,
+        state: JobState::Ready,
+        due_ms: 0,
+        attempts: 0,
+        crashes: 0,
+        since_ms: 0,
+    }
+}
+
+/// The unfinished records among these offsets of the original.
+pub(super) fn unfinished(
+    saved: &SavedPartition,
+    offsets: Range<u64>,
+) -> impl Iterator<Item = SavedJobs> {
+    let Range { start, end } = offsets;
+    let first = saved.jobs.partition_point(|it| it.offsets.end <= start);
+    let listed = saved.jobs[first..]
+        .iter()
+        .take_while(move |it| it.offsets.start < end)
+        .cloned();
+    listed
+        .chain([never_lent(saved.end..u64::MAX)])
+        .map(move |it| SavedJobs {
+            offsets: it.offsets.start.max(start)..it.offsets.end.min(end),
+            ..it
+        })
+        .filter(|it| !it.offsets.is_empty())
+}
+
+/// Each run comes with the position in its original. `unknown` are the other records that are no repeats, and `end` is the copy's.
+pub(super) fn translate<'a>(
+    runs: impl Iterator<Item = (Run, &'a SavedPartition)>,
+    unknown: &[Range<u64>],
+    mut end: u64,
+) -> SavedPartition {
+    let mut jobs = Vec::from_iter(unknown.iter().cloned().map(never_lent));
+    for (run, saved) in runs {
+        let moved = |it: SavedJobs| {
+            Some(SavedJobs {
+                offsets: run.within_original(it.offsets)?.in_copy(),
+                ..it
+            })
+        };
+        jobs.extend(unfinished(saved, run.in_original()).filter_map(moved));
+    }
+    jobs.sort_by_key(|it| it.offsets.start);
+    // The runs of two mirrors overlap if the copy has lost its end between them.
+    let mut next = 0;
+    jobs.retain_mut(|it| {
+        it.offsets.start = it.offsets.start.max(next);
+        next = next.max(it.offsets.end);
+        !it.offsets.is_empty()
+    });
+    while let Some(last) = jobs.pop_if(|it| *it == never_lent(it.offsets.start..end)) {
+        end = last.offsets.start;
+    }
+    SavedPartition { end, jobs }
+}
+
+/// The committed offset.
+pub(super) fn first_unfinished(saved: &SavedPartition) -> u64 {
+    saved.jobs.first().map_or(saved.end, |it| it.offsets.start)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mirror::state::runs::tests::run;
+
+    #[test]
+    fn group_begins_at_its_first_unread_record_or_at_an_unknown_one() {
+        // The original began at 40, and 30 to 49 of the copy lie between two runs.
+        let at = |end, unknown: Option<Range<u64>>| {
+            let saved = SavedPartition {
+                end,
+                jobs: Vec::new(),
+            };
+            let runs = [run(40..70, 0), run(70..100, 50)]
+                .into_iter()
+                .map(|it| (it, &saved));
+            first_unfinished(&translate(runs, unknown.as_slice(), 80))
+        };
+        assert_eq!(
+            [0, 50, 70, 99, 100, 500].map(|it| at(it, None)),
+            [0, 10, 50, 79, 80, 80]
+        );
+        assert_eq!([50, 99].map(|it| at(it, Some(30..50))), [10, 30]);
+    }
+
+    #[test]
+    fn jobs_keep_their_history_across_runs() {
+        let jobs = |offsets| SavedJobs {
+            offsets,
+            state: JobState::Retrying,
+            due_ms: 9,
+            attempts: 2,
+            crashes: 1,
+            since_ms: 5,
+        };
+        let saved = SavedPartition {
+            end: 90,
+            jobs: vec![jobs(3..4), jobs(68..72)],
+        };
+        let runs = [run(40..70, 0), run(70..100, 50)]
+            .into_iter()
+            .map(|it| (it, &saved));
+        assert_eq!(
+            translate(runs, &[], 80),
+            SavedPartition {
+                end: 70,
+                jobs: vec![jobs(28..30), jobs(50..52)]
+            }
+        );
+    }
+
+    #[test]
+    fn gaps_stay_within_their_range() {
+        assert_eq!(
+            gaps(5..50, [60..70, 20..30, 0..10, 22..25].into_iter()),
+            [10..20, 30..50]
+        );
+    }
+}

@@ -1,0 +1,157 @@
+//! Acknowledges records in the source once they and their runs are stored in the destination.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::time::Duration;
+
+use futures::channel::mpsc;
+use futures::{FutureExt as _, StreamExt as _};
+use qute_client::{Batch, Ticket, TopicPartition};
+
+use super::attempt::Attempt;
+use super::errors::not_copied;
+use super::state::runs::{self, Pair, Run};
+use crate::error::Error;
+
+/// Stored batches wait this long to share one write of their runs, unless they take [`WAITING_BYTES_MAX`] of the consumer's buffer.
+const LINGER: Duration = Duration::from_millis(200);
+const WAITING_BYTES_MAX: usize = 256 << 10;
+const RECORD_OVERHEAD_BYTES: usize = 32;
+
+/// A batch whose records the producer has taken.
+pub(super) struct Sent {
+    pub(super) place: TopicPartition,
+    pub(super) batch: Batch,
+    pub(super) tickets: Vec<Ticket>,
+}
+
+struct Stored {
+    place: TopicPartition,
+    batch: Batch,
+    runs: Vec<Run>,
+    bytes: usize,
+}
+
+/// Batches are acknowledged in any order: no commit passes one that is not.
+pub(super) async fn run(attempt: &Attempt<'_>, pending: mpsc::UnboundedReceiver<Sent>) {
+    let mut results = pending
+        .map(|it| stored(attempt, it))
+        .buffer_unordered(usize::MAX)
+        .fuse();
+    while let Some(first) = results.next().await {
+        let (mut bytes, mut all) = (first.bytes, vec![first]);
+        let mut linger = pin!(tokio::time::sleep(LINGER));
+        loop {
+            let next = match bytes < WAITING_BYTES_MAX {
+                true => tokio::select! {
+                    biased;
+                    () = &mut linger => None,
+                    next = results.next() => next,
+                },
+                false => tokio::task::unconstrained(results.next())
+                    .now_or_never()
+                    .flatten(),
+            };
+            let Some(next) = next else { break };
+            bytes += next.bytes;
+            all.push(next);
+        }
+        if let Err(error) = record(attempt, &all).await {
+            return attempt.fail(error);
+        }
+        for it in all {
+            attempt
+                .mirroring
+                .copied
+                .update(|copied| copied + it.batch.len() as u64);
+            attempt
+                .in_flight
+                .borrow_mut()
+                .entry(it.place)
+                .and_modify(|it| *it -= 1);
+            it.batch.ack();
+        }
+    }
+}
+
+/// The records before the first failure.
+async fn stored(
+    attempt: &Attempt<'_>,
+    Sent {
+        place,
+        mut batch,
+        tickets,
+    }: Sent,
+) -> Stored {
+    let (mut runs, mut count, mut bytes) = (Vec::new(), 0, 0);
+    for (record, ticket) in batch.iter().zip(tickets) {
+        let written = match ticket.await {
+            Ok(written) => written,
+            Err(error) => {
+                attempt.fail(not_copied(record, error.cause()));
+                break;
+            }
+        };
+        if let Some(copy) = written.offset {
+            push(
+                &mut runs,
+                Run {
+                    original: record.offset,
+                    copy,
+                    records: 1,
+                },
+            );
+        }
+        let parts = record
+            .headers
+            .iter()
+            .flat_map(|it| &it.value)
+            .chain(&record.key)
+            .chain(&record.value);
+        bytes += RECORD_OVERHEAD_BYTES + parts.map(|it| it.len()).sum::<usize>();
+        count += 1;
+    }
+    drop(batch.split_off(count));
+    Stored {
+        place,
+        batch,
+        runs,
+        bytes,
+    }
+}
+
+fn push(runs: &mut Vec<Run>, run: Run) {
+    if !runs.last_mut().is_some_and(|last| last.absorb(run)) {
+        runs.push(run);
+    }
+}
+
+async fn record(attempt: &Attempt<'_>, stored: &[Stored]) -> Result<(), Error> {
+    let mut by_place = BTreeMap::<&TopicPartition, Vec<Run>>::new();
+    for it in stored {
+        let runs = by_place.entry(&it.place).or_default();
+        it.runs.iter().for_each(|run| push(runs, *run));
+    }
+    let new: Vec<(_, Pair, _)> = by_place
+        .into_iter()
+        .filter_map(|(place, runs)| Some((place, attempt.copies.pair(place)?, runs)))
+        .collect();
+    let recording = attempt.recorder.update(&attempt.recorder.runs, |entries| {
+        let mut changes = Vec::new();
+        for (place, pair, new) in &new {
+            let old = runs::of_pair(entries, pair);
+            if let Some(run) = new
+                .iter()
+                .find(|new| old.iter().any(|it| it.contradicts(**new)))
+            {
+                attempt.mirroring.warn_once(format!(
+                    "the copy of {place} has lost the records that it had from offset {} on",
+                    run.copy
+                ));
+            }
+            changes.extend(runs::changes(entries, pair, new));
+        }
+        changes
+    });
+    recording.await
+}

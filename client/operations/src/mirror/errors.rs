@@ -1,0 +1,36 @@
+//! Says which of the two clusters an error is from, and whether the next attempt can succeed.
+
+use qute_client::{ConsumedRecord, ErrorKind};
+
+use crate::error::{Error, failure};
+
+pub(super) fn not_copied(record: &ConsumedRecord, error: &qute_client::Error) -> Error {
+    let place = format!(
+        "{}/{} at offset {} is not copied: destination",
+        record.topic, record.partition, record.offset
+    );
+    if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Recreated) {
+        // The next attempt finds out what the copy lacks.
+        return Error::retriable(format!("{place}: {error}"));
+    }
+    let error = failure(error).at(&place);
+    match error.hint {
+        Some(_) if !error.is_retriable() => {
+            error.hint("once the destination takes it, the same command goes on there")
+        }
+        _ => error,
+    }
+}
+
+pub(super) fn of_source(error: &qute_client::Error) -> Error {
+    failure(error).at("source")
+}
+
+pub(super) fn of_destination(error: &qute_client::Error) -> Error {
+    let mut told = failure(error).at("destination");
+    // These pass by themselves.
+    if matches!(error.code(), "throttled" | "not_enough_brokers") {
+        told.kind = crate::ErrorKind::Retriable;
+    }
+    told
+}

@@ -1,0 +1,293 @@
+//! Copies topics to another cluster, at least once.
+//!
+//! ```text
+//!  source: group --batches--> enqueue --> destination: the same partition
+//!            ^                   | tickets
+//!            '-- commit <-- ack once the records and their new offsets are stored
+//! ```
+//!
+//! The consumer's buffer bounds the records between the two, and so the memory. A mirror resumes from the group's commits.
+//!
+//! | file | holds |
+//! | --- | --- |
+//! | `options.rs` | what is copied, and how |
+//! | `copy.rs`, `attempt.rs` | one consumer and one producer, until the end or a failure |
+//! | `acknowledge.rs` | the way back from tickets to acknowledgements |
+//! | `divergence.rs` | originals that have lost copied records |
+//! | `upkeep.rs` | what is done at intervals |
+//! | `originals.rs`, `loops.rs` | which topics of the source are copied |
+//! | `topics.rs`, `growth.rs` | the topics of the destination, and when they grow |
+//! | `groups.rs` | the positions of the source's groups |
+//! | `state/`, `recorder.rs` | what the destination keeps for `qute failover` and other mirrors, and its writer |
+//! | `status.rs` | progress and lag |
+//! | `errors.rs` | which cluster an error is from |
+
+mod acknowledge;
+mod attempt;
+mod copy;
+mod divergence;
+mod errors;
+mod groups;
+mod growth;
+mod loops;
+mod options;
+mod originals;
+mod recorder;
+pub(crate) mod state;
+mod status;
+mod topics;
+mod upkeep;
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::LocalBoxFuture;
+use qute_client::group::{CommittedOffset, GroupPartition, PartitionLag};
+use qute_client::{Client, ErrorKind, Position};
+use qute_proto::ids::TopicId;
+use qute_proto::partition::hash_of;
+use tokio_util::sync::CancellationToken;
+
+use crate::error::{Error, explained, failure};
+use crate::observer::{Notice, Observer};
+use crate::text::counted;
+pub use options::Options;
+pub use status::Status;
+
+/// After a failure that can pass.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// One mirror, with what all its attempts share. It stays on one thread.
+pub struct Mirroring<'a> {
+    options: &'a Options,
+    observer: &'a dyn Observer,
+    source: Client,
+    destination: Client,
+    source_id: String,
+    destination_id: String,
+    group: String,
+    state_topic: String,
+    source_links: tokio::sync::Mutex<originals::SourceLinks>,
+    /// The topics that were filled from the destination, each with the reason if it is not copied back.
+    reversals: RefCell<BTreeMap<TopicId, Option<&'static str>>>,
+    /// Where partitions without a commit begin.
+    first: Cell<Position>,
+    said: RefCell<BTreeSet<String>>,
+    /// Whether a topic of the source is copied.
+    selects: Arc<dyn Fn(&str) -> bool + Send + Sync>,
+    /// How long a record may take, and with an end how long nothing may happen. Otherwise an outage is waited for: a record
+    /// that is given up would be overtaken by later ones.
+    patience: Duration,
+    /// Records that the destination has stored.
+    copied: Cell<u64>,
+    /// Records that the source deleted before they were copied.
+    missed: Cell<u64>,
+    /// A standby has not.
+    has_had_partitions: Cell<bool>,
+}
+
+impl<'a> Mirroring<'a> {
+    /// Checks the options against both clusters, and changes nothing.
+    ///
+    /// # Errors
+    /// A cluster does not answer, a named topic does not exist, or the mirror would read its own copies.
+    pub fn prepare(
+        source: Client,
+        destination: Client,
+        options: &'a Options,
+        observer: &'a dyn Observer,
+    ) -> LocalBoxFuture<'a, Result<Self, Error>> {
+        Box::pin(prepare(source, destination, options, observer))
+    }
+
+    /// Copies until `stop` is cancelled, or with [`Options::end`] until the end. `on_status` is called every five seconds.
+    ///
+    /// # Errors
+    /// A cluster refuses something for good. With [`Options::end`] also an outage, a stop, or records that were deleted
+    /// before they were copied.
+    ///
+    /// # Cancel safety
+    /// As after a crash, the records since the last commit are copied again. `stop` avoids that.
+    pub fn run<'r>(
+        &'r self,
+        stop: &'r CancellationToken,
+        on_status: &'r mut dyn FnMut(Status),
+    ) -> LocalBoxFuture<'r, Result<(), Error>> {
+        Box::pin(async move {
+            tokio::select! {
+                ended = self.repeat_attempts(stop) => ended?,
+                never = status::report(self, on_status) => match never {},
+            }
+            match self.missed.get() {
+                _ if !self.options.end => Ok(()),
+                _ if stop.is_cancelled() => Err(Error::failed("interrupted before the end")
+                    .hint("the same command resumes from here")),
+                0 => Ok(()),
+                missed => Err(Error::failed(format!(
+                    "the source had deleted {} that the destination lacks",
+                    counted(missed, "record")
+                ))),
+            }
+        })
+    }
+
+    /// The group of the source that stores the mirror's offsets.
+    #[must_use]
+    pub fn group(&self) -> &str {
+        &self.group
+    }
+
+    /// The records that the destination has stored so far, also after a failure.
+    #[must_use]
+    pub fn copied(&self) -> u64 {
+        self.copied.get()
+    }
+
+    async fn repeat_attempts(&self, stop: &CancellationToken) -> Result<(), Error> {
+        loop {
+            match Box::pin(copy::run(self, stop)).await {
+                Err(error) if error.is_retriable() && !self.options.end && !stop.is_cancelled() => {
+                    self.observer.note(format_args!(
+                        "{}; going on from the last commit",
+                        error.message
+                    ));
+                    tokio::time::sleep(RETRY_PAUSE).await;
+                }
+                Ok(attempt::Ended::Outdated) if !stop.is_cancelled() => {}
+                ended => return ended.map(drop),
+            }
+        }
+    }
+
+    /// Each attempt would say it again.
+    fn say_once(&self, notice: Notice) {
+        if self.said.borrow_mut().insert(notice.to_string()) {
+            self.observer.notice(notice);
+        }
+    }
+
+    fn note_once(&self, text: String) {
+        self.say_once(Notice::Note(text));
+    }
+
+    fn warn_once(&self, text: String) {
+        self.say_once(Notice::Warning(text));
+    }
+
+    async fn commits(&self) -> Result<Vec<CommittedOffset>, Error> {
+        match self.source.groups().offsets(&self.group).await {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+            commits => commits.map_err(|error| errors::of_source(&error)),
+        }
+    }
+
+    async fn lags(&self) -> Result<Vec<PartitionLag>, Error> {
+        match self.source.groups().lag(&self.group).await {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+            lags => lags.map_err(|error| errors::of_source(&error)),
+        }
+    }
+
+    /// Whether these commits of the group show an earlier start.
+    fn has_begun(&self, commits: &[CommittedOffset]) -> bool {
+        let mut partitions = commits.iter().map(|it| &it.partition);
+        partitions.any(|it| it.topic.is_none() || self.copies(it))
+    }
+
+    /// The group can also have the offsets of other mirrors.
+    fn copies(&self, partition: &GroupPartition) -> bool {
+        partition.topic.as_deref().is_some_and(&*self.selects)
+    }
+}
+
+/// The same for the same topics, so that a second process waits as a standby: it could overtake records that the first one
+/// has in flight.
+fn instance(options: &Options) -> String {
+    let mut topics = options.topics.clone();
+    topics.sort();
+    format!("mirror-{:08x}", hash_of(topics.join("\n").as_bytes()))
+}
+
+/// The offset below which a partition has nothing left to copy.
+fn copied_offset(lag: &PartitionLag) -> u64 {
+    lag.committed
+        .max(lag.bounds.map(|it| it.log_start_offset))
+        .unwrap_or(0)
+}
+
+async fn prepare<'a>(
+    source: Client,
+    destination: Client,
+    options: &'a Options,
+    observer: &'a dyn Observer,
+) -> Result<Mirroring<'a>, Error> {
+    options.check()?;
+    let patterns = options.patterns()?;
+    let id = async |client: &Client| {
+        client
+            .greeting(None)
+            .await
+            .map(|it| it.cluster_id)
+            .map_err(|error| failure(&error))
+    };
+    let (from, to) = (id(&source).await?, id(&destination).await?);
+    let to = to.ok_or_else(|| Error::failed("the destination has not formed a cluster yet"))?;
+    let is_same = from == Some(to);
+    let is_own_copy = |name: &String| {
+        options
+            .topics
+            .contains(&format!("{}{name}", options.prefix))
+    };
+    if is_same && options.topics.iter().any(is_own_copy) {
+        return Err(Error::failed(
+            "source and destination are one cluster, and the mirror would read its own copies",
+        )
+        .hint("name another destination, or other names with --prefix"));
+    }
+    let selects: Arc<dyn Fn(&str) -> bool + Send + Sync> = if options.regex {
+        let copies = is_same.then(|| options.prefix.clone());
+        let is_copy = move |name: &str| {
+            copies
+                .as_ref()
+                .is_some_and(|prefix| name.starts_with(prefix))
+        };
+        Arc::new(move |name| !is_copy(name) && patterns.iter().any(|it| it.is_match(name)))
+    } else {
+        // A group would wait for a topic that is only misspelled.
+        for topic in &options.topics {
+            explained(&source, source.list_offsets(topic, &[]).await).await?;
+        }
+        let names = options.topics.clone();
+        Arc::new(move |name| names.iter().any(|it| it == name))
+    };
+    let group = options
+        .group
+        .clone()
+        .unwrap_or_else(|| format!("mirror-{}{to}", options.prefix));
+    let source_id = from.map_or_else(String::new, |it| it.to_string());
+    Ok(Mirroring {
+        options,
+        observer,
+        source,
+        destination,
+        state_topic: state::topic_name(&format!("{source_id} {group} {}", instance(options))),
+        source_id,
+        destination_id: to.to_string(),
+        group,
+        source_links: Default::default(),
+        first: Cell::new(options.start),
+        reversals: RefCell::default(),
+        said: RefCell::default(),
+        selects,
+        patience: if options.end {
+            options.timeout
+        } else {
+            Duration::MAX
+        },
+        copied: Cell::new(0),
+        missed: Cell::new(0),
+        has_had_partitions: Cell::new(false),
+    })
+}

@@ -1,0 +1,230 @@
+//! Creates what a backup has and the cluster lacks.
+//!
+//! Topics and their archived records come first, because groups commit offsets of their partitions. What is refused for one topic or group does
+//! not hold up the others, and whatever is restored already stays as it is when the restore is repeated.
+
+mod access;
+mod copies;
+mod groups;
+mod offsets;
+mod positions;
+mod queues;
+mod records;
+mod selection;
+mod topics;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use qute_archive::Archive;
+use qute_client::{Client, TopicDescription, TopicId};
+use qute_proto::topic::COMPACT_GROUP;
+use serde::Serialize;
+
+use crate::backup::document::ClusterBackup;
+use crate::error::{Error, failure};
+use crate::observer::Observer;
+use crate::text::counted;
+
+/// How a backup is restored. By default, whatever exists stays as it is.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Options {
+    /// Nothing is changed.
+    pub dry_run: bool,
+    /// Existing topics get the saved settings.
+    pub replace_settings: bool,
+    /// Existing groups and queues get the saved positions.
+    pub replace_offsets: bool,
+    /// Missing users, rules and quotas are created, too.
+    pub with_access: bool,
+    /// Copies of the backup's topics are trusted to have each record at its old offset.
+    pub same_offsets: bool,
+    /// Only archived records from this long before the backup on are loaded, and older ones that groups have not finished.
+    pub load: Option<Duration>,
+    /// With `load`: older records are left out even if groups have not finished them.
+    pub skip_unfinished: bool,
+    /// Archived topics that are restored although they were deleted, or others have their names.
+    pub topic_ids: Vec<String>,
+}
+
+/// What a restore does with a topic or a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum RestoreAction {
+    Create,
+    Change,
+    Keep,
+    Fail,
+}
+
+impl fmt::Display for RestoreAction {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Create => "create",
+            Self::Change => "change",
+            Self::Keep => "keep",
+            Self::Fail => "fail",
+        })
+    }
+}
+
+/// An action and what is worth knowing about it.
+type Outcome = (RestoreAction, Vec<String>);
+
+fn has_members(members: u32) -> Outcome {
+    let members = counted(members, "member");
+    let note = format!("the group has {members}, which have to be stopped first");
+    (RestoreAction::Fail, vec![note])
+}
+
+/// A topic or a group of the backup, and what has become of it. Scripts depend on the JSON shape.
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct RestoredItem {
+    /// `topic`, `group`, `user`, `rule` or `quota`.
+    pub kind: &'static str,
+    pub name: String,
+    pub action: RestoreAction,
+    pub notes: Vec<String>,
+}
+
+impl RestoredItem {
+    fn new(kind: &'static str, name: &str, outcome: qute_client::Result<Outcome>) -> Self {
+        let (action, notes) =
+            outcome.unwrap_or_else(|error| (RestoreAction::Fail, vec![error.to_string()]));
+        Self {
+            kind,
+            name: name.to_owned(),
+            action,
+            notes,
+        }
+    }
+}
+
+/// How groups are restored.
+struct GroupRules {
+    dry_run: bool,
+    replace_offsets: bool,
+    /// The topics whose restore from an archive this run completes. An earlier run may have left their groups half done.
+    loaded: BTreeSet<TopicId>,
+    /// The topics that a dry run would have loaded.
+    planned: BTreeSet<String>,
+    /// By group: one of its topics that could not be restored.
+    failed_topics: BTreeMap<String, String>,
+}
+
+impl GroupRules {
+    fn note_failure(&mut self, backup: &ClusterBackup, topic: &str) {
+        for group in positions::readers(backup, topic) {
+            self.failed_topics
+                .insert(group.to_owned(), topic.to_owned());
+        }
+    }
+
+    fn replaces(&self, topic: TopicId) -> bool {
+        self.replace_offsets || self.loaded.contains(&topic)
+    }
+}
+
+/// Reads the archive's backup of the lost cluster. `named` chooses it by the id of a cluster, as its last one up to and
+/// including a time in Unix milliseconds.
+///
+/// # Errors
+/// There is no such backup, several clusters can be meant, or the backup cannot be read.
+pub fn read_backup<'a>(
+    client: &'a Client,
+    archive: &'a Archive,
+    named: Option<(&'a str, u64)>,
+    observer: &'a dyn Observer,
+) -> BoxFuture<'a, Result<ClusterBackup, Error>> {
+    let reading = selection::backup(client, archive, named, observer);
+    Box::pin(observer.during("reading the backup", reading))
+}
+
+/// Restores a backup, and with an archive the records of its topics. It is complete if no item has [`RestoreAction::Fail`].
+///
+/// # Errors
+/// What concerns all items: the cluster or the archive cannot be listed, or the options do not fit them.
+///
+/// # Cancel safety
+/// The next run goes on from there.
+pub fn run<'a>(
+    client: &'a Client,
+    backup: ClusterBackup,
+    archive: Option<&'a Archive>,
+    options: &'a Options,
+    observer: &'a dyn Observer,
+) -> BoxFuture<'a, Result<Vec<RestoredItem>, Error>> {
+    Box::pin(restore(client, backup, archive, options, observer))
+}
+
+async fn restore(
+    client: &Client,
+    mut backup: ClusterBackup,
+    archive: Option<&Archive>,
+    options: &Options,
+    observer: &dyn Observer,
+) -> Result<Vec<RestoredItem>, Error> {
+    if options.with_access && backup.access.is_none() {
+        return Err(Error::failed("the backup has no users, rules and quotas")
+            .hint("nothing was changed; `qute cluster backup --with-access` saves them"));
+    }
+    if backup.partial {
+        observer.warn(
+            "the backup was made without the right to describe all topics and groups, and may lack some",
+        );
+    }
+    // Its offsets let retention delete records, and only a compactor knows whether snapshots have them.
+    backup.groups.remove(COMPACT_GROUP);
+    let mut rules = GroupRules {
+        dry_run: options.dry_run,
+        replace_offsets: options.replace_offsets,
+        loaded: BTreeSet::new(),
+        planned: BTreeSet::new(),
+        failed_topics: BTreeMap::new(),
+    };
+    let loaded = match archive {
+        Some(archive) => {
+            records::load(client, archive, &mut backup, options, &mut rules, observer).await?
+        }
+        None => Vec::new(),
+    };
+    if !options.same_offsets {
+        copies::check(client, &mut backup, observer).await?;
+    }
+    let mut items = topics::restore(client, &backup, options, observer).await?;
+    for failed in items.iter().filter(|it| it.action == RestoreAction::Fail) {
+        rules.note_failure(&backup, &failed.name);
+    }
+    let groups = groups::restore(client, &backup, &rules, observer).await?;
+    for topic in loaded {
+        items.push(topic.finish(&backup, &groups).await);
+    }
+    items.sort_by(|a, b| a.name.cmp(&b.name));
+    items.extend(groups);
+    match &backup.access {
+        Some(saved) if options.with_access => {
+            items.extend(access::restore(client, saved, options.dry_run).await?)
+        }
+        Some(_) => {
+            observer.note("the backup has users, rules and quotas; --with-access restores them")
+        }
+        None => {}
+    }
+    Ok(items)
+}
+
+async fn present_topics(
+    client: &Client,
+    observer: &dyn Observer,
+) -> Result<BTreeMap<String, TopicDescription>, Error> {
+    let topics = observer
+        .during("listing topics", client.list_topics())
+        .await;
+    let topics = topics.map_err(|error| failure(&error))?.into_iter();
+    Ok(topics.map(|topic| (topic.name.clone(), topic)).collect())
+}
