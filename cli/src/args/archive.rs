@@ -2,27 +2,18 @@
 
 use std::time::Duration;
 
-use clap::{ArgMatches, Args, FromArgMatches};
+use clap::Args;
 use qute_archive::{Archive, Options};
 
 use crate::exit::CommandError;
 use crate::text::{duration, size};
 
-const NAME: &str = "archive";
-
-/// It is no variant of [`super::Command`], which is released and exhaustive.
-pub(super) fn command() -> clap::Command {
-    ArchiveCommand::augment_args(clap::Command::new(NAME))
-        .about("Archive topics in a directory or in S3, continuously; verify an archive")
-        .after_help(
-            "Records keep their offsets. `qute consume --archive` reads them, and `qute cluster restore --archive` brings a lost \
-             cluster back. S3 takes AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL.",
-        )
-        // Beside `mirror`.
-        .display_order(17)
-}
-
+/// Archive topics in a directory or in S3, continuously; verify an archive
 #[derive(Debug, Args)]
+#[command(
+    after_help = "Records keep their offsets. `qute consume --archive` reads them, and `qute cluster restore --archive` brings a lost \
+                  cluster back. S3 takes AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL."
+)]
 pub(crate) struct ArchiveCommand {
     /// The topics to archive; --verify takes all by default
     #[arg(required_unless_present = "verify", value_name = "TOPIC")]
@@ -82,13 +73,6 @@ pub(crate) struct ArchiveCommand {
 }
 
 impl ArchiveCommand {
-    pub(crate) fn read(matches: &ArgMatches) -> Result<Option<Self>, clap::Error> {
-        matches
-            .subcommand_matches(NAME)
-            .map(Self::from_arg_matches)
-            .transpose()
-    }
-
     pub(crate) fn open(&self) -> Result<Archive, CommandError> {
         open(&self.to, self.instance_role)
     }

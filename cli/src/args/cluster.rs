@@ -4,34 +4,17 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::builder::{ArgPredicate, OsStringValueParser, TypedValueParser as _};
-use clap::{Arg, ArgAction, ArgMatches, Args, Subcommand};
+use clap::{Args, Subcommand};
 
 use super::archive::ArchiveSource;
-use super::work::flags_of;
+use super::extended::{add_flags_of, flags_of};
 use crate::text::duration;
-
-const ALLOW_UNREADY: &str = "allow-unready";
-
-/// This flag is no field, because [`ClusterCommand::Info`] is released as a unit variant.
-fn allow_unready() -> Arg {
-    Arg::new(ALLOW_UNREADY)
-        .long(ALLOW_UNREADY)
-        .action(ArgAction::SetTrue)
-        .help("Exit 0 whenever the cluster answers, even with dead brokers or without a controller")
-}
-
-/// Whether the whole command line is a `qute cluster info --allow-unready`.
-pub(crate) fn allows_unready(matches: &ArgMatches) -> bool {
-    let cluster = matches.subcommand_matches("cluster");
-    let info = cluster.and_then(|it| it.subcommand_matches("info"));
-    info.is_some_and(|it| it.get_flag(ALLOW_UNREADY))
-}
 
 /// `qute cluster ...`
 #[derive(Debug, Subcommand)]
+#[command(mut_subcommands = add_flags_of::<ClusterOptions>())]
 pub enum ClusterCommand {
     /// Show cluster status; exit 0 only if it has a controller and all brokers are ready
-    #[command(arg = allow_unready())]
     Info,
     /// List the brokers
     Brokers,
@@ -76,6 +59,19 @@ pub enum ClusterCommand {
     },
     /// Restore missing topics, committed offsets and queues from a backup; with --archive, records too
     Restore(Restore),
+}
+
+#[derive(Debug, Default, Subcommand)]
+pub(crate) enum ClusterOptions {
+    #[default]
+    #[command(skip)]
+    None,
+    Info {
+        /// Exit 0 whenever the cluster answers, even with dead brokers or without a controller
+        #[arg(id = "allow-unready", long = "allow-unready")]
+        allow_unready: bool,
+    },
+    Restore(RestoreOptions),
 }
 
 /// `qute cluster restore`

@@ -3,7 +3,7 @@
 use clap::Args;
 
 use super::archive::ArchiveSource;
-use super::work::flags_of;
+use super::extended::flags_of;
 use crate::text::format::Format;
 use crate::text::position::{self, StartPosition};
 

@@ -6,7 +6,7 @@ use clap::Args;
 
 /// `qute dev`
 #[derive(Debug, Args)]
-#[command(args = super::work::flags_of::<super::DevKafka>())]
+#[command(args = super::extended::flags_of::<super::DevKafka>())]
 pub struct Dev {
     /// Number of brokers; broker i listens on PORT+i, HTTP on PORT+80+i
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=64))]

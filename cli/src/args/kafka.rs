@@ -1,13 +1,12 @@
-//! `qute kafka` and the flags of `qute dev --kafka` as `clap` reads them. They are no variant and no fields, because those types
-//! are released as exhaustive.
+//! `qute kafka` and the flags of `qute dev --kafka` as `clap` reads them.
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::Args;
 use clap::builder::RangedU64ValueParser;
-use clap::{ArgMatches, Args, Command, FromArgMatches as _};
 use qute_kafka::{Address, Compression};
 use qute_proto::partition::PARTITIONS_MAX;
 
@@ -79,21 +78,6 @@ pub(crate) struct Kafka {
     /// The most tokens in use at once
     #[arg(long, value_name = "N", default_value_t = 256, value_parser = count())]
     pub tokens_max: usize,
-}
-
-impl Kafka {
-    pub(super) fn command() -> Command {
-        // Beside `mirror`.
-        Self::augment_args(Command::new("kafka")).display_order(17)
-    }
-
-    /// Reads a whole command line; `None` for another command.
-    pub(crate) fn read(matches: &ArgMatches) -> Result<Option<Self>, clap::Error> {
-        matches
-            .subcommand_matches("kafka")
-            .map(Self::from_arg_matches)
-            .transpose()
-    }
 }
 
 #[derive(Debug, Default, Args)]

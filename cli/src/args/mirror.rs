@@ -1,6 +1,6 @@
 //! `qute mirror` and `qute failover` as `clap` reads them.
 
-use clap::{ArgGroup, ArgMatches, Args, FromArgMatches as _};
+use clap::{ArgGroup, Args};
 use qute_client::Bootstrap;
 
 use super::Compression;
@@ -9,7 +9,7 @@ use crate::text::position::{self, StartPosition};
 /// `qute mirror`
 #[derive(Debug, Args)]
 #[command(
-    args = super::work::flags_of::<MirrorOptions>(),
+    args = super::extended::flags_of::<MirrorOptions>(),
     group(ArgGroup::new("destination").required(true)),
     after_help = "The source is the cluster that -b or --context names. Each record keeps its key, value, headers, time and \
                   partition. Missing topics and partitions are created. After a crash, the records since the last commit are \
@@ -69,7 +69,11 @@ pub(crate) struct MirrorOptions {
     pub(crate) copy_back: bool,
 }
 
+/// Carry the positions of groups and queues over to a mirror's copies
 #[derive(Debug, Args)]
+#[command(
+    after_help = "Run it against the destination of `qute mirror`; the source is not needed. No position passes unfinished work."
+)]
 pub(crate) struct Failover {
     /// Only these groups and queues [default: all that mirrors have saved]
     #[arg(value_name = "GROUP")]
@@ -86,25 +90,4 @@ pub(crate) struct Failover {
     /// Do it; without this, only show the positions
     #[arg(long)]
     pub(crate) execute: bool,
-}
-
-impl Failover {
-    const NAME: &str = "failover";
-
-    /// This command is no variant, because [`super::Command`] is released as an exhaustive enum.
-    pub(super) fn command() -> clap::Command {
-        Self::augment_args(clap::Command::new(Self::NAME))
-            .about("Carry the positions of groups and queues over to a mirror's copies")
-            .after_help("Run it against the destination of `qute mirror`; the source is not needed. No position passes unfinished work.")
-            // Beside `mirror`.
-            .display_order(17)
-    }
-
-    /// Reads a whole command line; `None` for another command.
-    pub(crate) fn read(matches: &ArgMatches) -> Result<Option<Self>, clap::Error> {
-        matches
-            .subcommand_matches(Self::NAME)
-            .map(Self::from_arg_matches)
-            .transpose()
-    }
 }

@@ -1,6 +1,12 @@
 //! The command line as `clap` reads it. Every value is checked here, before anything connects:
 //! what can be wrong about it is a usage error (exit 2). One module per command; here is what
 //! all of them share.
+//!
+//! | file | holds |
+//! | --- | --- |
+//! | `tree.rs` | every command and flag; new ones go here |
+//! | `extended.rs` | how a released type gets further flags |
+//! | `released.rs` | [`Cli`] and [`Command`], which hold a part of the tree |
 
 mod access;
 pub(crate) mod archive;
@@ -12,6 +18,7 @@ mod consume;
 mod context;
 mod dev;
 mod exporter;
+mod extended;
 mod group;
 mod kafka;
 mod man;
@@ -20,16 +27,16 @@ mod partition;
 mod partition_of;
 mod produce;
 mod queue;
+mod released;
 mod table;
 mod top;
 mod topic;
+pub(crate) mod tree;
 mod work;
 
-use std::ffi::OsString;
 use std::time::Duration;
 
-use clap::{ArgAction, Args, Parser, Subcommand, ValueEnum};
-use clap_complete::Shell;
+use clap::{ArgAction, Args, ValueEnum};
 use qute_client::Bootstrap;
 
 use crate::text::duration;
@@ -39,12 +46,13 @@ pub(crate) use archive::ArchiveCommand;
 pub use bench::{BenchCommand, BenchLoad};
 pub use cert::{CertCommand, CertificateFiles, Credentials};
 pub use cluster::{ClusterCommand, Restore};
-pub(crate) use cluster::{RestoreOptions, allows_unready};
+pub(crate) use cluster::{ClusterOptions, RestoreOptions};
 pub use console::Console;
 pub use consume::Consume;
 pub use context::ContextCommand;
 pub use dev::Dev;
 pub use exporter::Exporter;
+pub(crate) use extended::Extended;
 pub use group::{GroupCommand, Reset};
 pub(crate) use kafka::{DevKafka, Kafka};
 pub use man::Man;
@@ -56,47 +64,19 @@ pub use partition_of::PartitionOf;
 pub(crate) use produce::KeyOptions;
 pub use produce::{Compression, Delimiter, InputForm, KeyPartitioner, Produce, RecordInput};
 pub(crate) use queue::{JobSelection, QueueCommand};
-pub(crate) use table::{Compact, PrintTable, TableCommand};
+pub use released::{Cli, Command};
+pub(crate) use table::{Compact, PrintTable};
 pub use top::Top;
 pub use topic::TopicCommand;
-pub(crate) use topic::is_unordered;
-pub(crate) use work::{REDRIVE_GROUP, RedriveOptions, WorkOptions, options};
+pub(crate) use topic::TopicOptions;
+pub(crate) use work::{REDRIVE_GROUP, RedriveOptions, WorkOptions};
 pub use work::{Redrive, Work};
 
 /// The address of a broker that runs with its defaults.
 pub const DEFAULT_BOOTSTRAP: &str = "127.0.0.1:7700";
 
-/// Where scripts go.
-const COMPLETION_HELP: &str = "Install:\n  \
-    bash:        qute completion bash > ~/.local/share/bash-completion/completions/qute\n  \
-    zsh:         qute completion zsh > DIR/_qute, where DIR is one of $fpath\n  \
-    fish:        qute completion fish > ~/.config/fish/completions/qute.fish\n  \
-    elvish:      qute completion elvish >> ~/.config/elvish/rc.elv\n  \
-    powershell:  qute completion powershell >> $PROFILE";
-
 /// Heading of the global flags in the help of each command.
 const EVERYWHERE: &str = "Options of every command";
-
-/// Command-line client for Qute
-#[derive(Debug, Parser)]
-#[command(
-    name = "qute",
-    version,
-    long_version = qute_env::build::long_version(),
-    arg_required_else_help = true,
-    subcommands = [archive::command(), queue::command(), Failover::command(), table::command(), Kafka::command()],
-    after_help = "Data goes to standard output, everything else to standard error.\n\
-                  Encrypted clusters: -b qutes://HOST,.. --tls-ca FILE; see `qute cert --help`.\n\
-                  Exit codes: 0 done, 1 error, 2 usage, 3 timeout, 4 partly delivered."
-)]
-pub struct Cli {
-    /// Flags of every command.
-    #[command(flatten)]
-    pub global: Global,
-    /// What to do.
-    #[command(subcommand)]
-    pub command: Command,
-}
 
 /// Flags that may stand before or after the command.
 #[derive(Clone, Debug, Args)]
@@ -138,19 +118,6 @@ pub struct Global {
     pub verbose: u8,
 }
 
-impl Cli {
-    /// Reads the command line, the program's name first.
-    ///
-    /// # Errors
-    /// It is wrong, or asks for help or the version.
-    pub fn read<T>(args: impl IntoIterator<Item = T>) -> Result<Self, clap::Error>
-    where
-        T: Into<OsString> + Clone,
-    {
-        Self::try_parse_from(args)
-    }
-}
-
 impl Global {
     /// The limit of one admin call.
     #[must_use]
@@ -176,71 +143,6 @@ pub enum Output {
     Jsonl,
     /// Values and tabs, no headings.
     Raw,
-}
-
-/// The commands.
-#[derive(Debug, Subcommand)]
-pub enum Command {
-    /// Run a local cluster in this process
-    Dev(Dev),
-    /// Create, list, describe, alter, grow, trim, compact and delete topics
-    #[command(subcommand, subcommands = [table::compact_command()])]
-    Topic(TopicCommand),
-    /// Set a partition's leader or move its replicas
-    #[command(subcommand, subcommands = [Recreate::command()])]
-    Partition(PartitionCommand),
-    /// Write lines of standard input, or one file, to a topic
-    Produce(Produce),
-    /// Read a topic to standard output
-    Consume(Consume),
-    /// Run a command for each record, with retries and dead letters
-    Work(Work),
-    /// Write dead letters back to their topics
-    Redrive(Redrive),
-    /// Copy topics to another cluster, continuously
-    Mirror(Mirror),
-    /// Inspect, rebalance, back up and restore the cluster; drain brokers; finish upgrades
-    #[command(subcommand)]
-    Cluster(ClusterCommand),
-    /// List, describe, reset and delete consumer groups
-    #[command(subcommand)]
-    Group(GroupCommand),
-    /// Monitor brokers, topics and groups live
-    Top(Top),
-    /// Serve a web console on this machine
-    Console(Console),
-    /// Export the lag of groups and the jobs of queues to Prometheus
-    Exporter(Exporter),
-    /// Benchmark throughput and latency
-    #[command(subcommand)]
-    Bench(BenchCommand),
-    /// Save clusters as named contexts and switch between them
-    #[command(subcommand)]
-    Context(ContextCommand),
-    /// Add, list and remove users and their tokens
-    #[command(subcommand)]
-    User(UserCommand),
-    /// Manage ACL rules
-    #[command(subcommand)]
-    Acl(AclCommand),
-    /// Manage client quotas
-    #[command(subcommand)]
-    Quota(QuotaCommand),
-    /// Create broker and client TLS certificates
-    #[command(subcommand)]
-    Cert(CertCommand),
-    /// Print the partition that a key belongs to
-    PartitionOf(PartitionOf),
-    /// Diagnose the cluster and suggest fixes; exit 0 only if no check fails
-    Doctor,
-    /// Print a completion script for a shell
-    #[command(after_help = COMPLETION_HELP)]
-    Completion {
-        /// The shell
-        shell: Shell,
-    },
-    /// Print the manual page of a command, or write all of them
-    Man(Man),
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! `qute partition ...` as `clap` reads it.
 
-use clap::{ArgMatches, Args, Command, FromArgMatches as _, Subcommand};
+use clap::{Args, Subcommand};
 
 /// `qute partition ...`
 #[derive(Debug, Subcommand)]
@@ -38,18 +38,4 @@ pub(crate) struct Recreate {
     /// Accept that their records, or the offsets of their groups, are gone
     #[arg(long = "unsafe", required = true)]
     is_unsafe: bool,
-}
-
-impl Recreate {
-    /// The released [`PartitionCommand`] can have no further variant.
-    pub(super) fn command() -> Command {
-        Self::augment_args(Command::new("recreate")).display_order(10)
-    }
-
-    /// Reads a whole command line; `None` for another command.
-    pub(crate) fn read(matches: &ArgMatches) -> Result<Option<Self>, clap::Error> {
-        let partition = matches.subcommand_matches("partition");
-        let own = partition.and_then(|it| it.subcommand_matches("recreate"));
-        own.map(Self::from_arg_matches).transpose()
-    }
 }

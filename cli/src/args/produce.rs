@@ -9,7 +9,7 @@ use clap::builder::TypedValueParser as _;
 use clap::{Arg, Args, ValueEnum};
 use qute_client::KafkaPartitioner;
 
-use super::work::flags_of;
+use super::extended::flags_of;
 use crate::exit::CommandError;
 use crate::text::rate::{self, Rate};
 use crate::text::{duration, escape, key_value};

@@ -2,22 +2,10 @@
 
 use std::num::NonZeroUsize;
 
-use clap::{ArgMatches, Args, FromArgMatches as _, Subcommand};
+use clap::{Args, Subcommand};
 use qute_client::group::JobState;
 
 use crate::text::job::{self, JobName};
-
-const NAME: &str = "queue";
-
-/// This command is no variant, because [`super::Command`] is released as an exhaustive enum.
-pub(super) fn command() -> clap::Command {
-    QueueCommand::augment_subcommands(clap::Command::new(NAME))
-        .about("Show, run and cancel the jobs of a queue; pause and resume it")
-        .subcommand_required(true)
-        .arg_required_else_help(true)
-        // Beside `group`: the global flags take the first ten places.
-        .display_order(19)
-}
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum QueueCommand {
@@ -74,14 +62,6 @@ pub(crate) struct JobSelection {
 }
 
 impl QueueCommand {
-    /// Reads a whole command line; `None` for another command.
-    pub(crate) fn read(matches: &ArgMatches) -> Result<Option<Self>, clap::Error> {
-        matches
-            .subcommand_matches(NAME)
-            .map(Self::from_arg_matches)
-            .transpose()
-    }
-
     pub(crate) fn queue(&self) -> &str {
         match self {
             Self::Describe { queue }
@@ -95,6 +75,10 @@ impl QueueCommand {
 
 #[cfg(test)]
 mod tests {
+    use clap::Parser as _;
+
+    use crate::args::tree::CommandLine;
+
     #[test]
     fn change_needs_either_jobs_or_a_state() {
         for (line, is_valid) in [
@@ -105,7 +89,7 @@ mod tests {
             ("queue cancel q t/0@1 --state ready", false),
             ("queue run-now q --state done", false),
         ] {
-            let read = super::command().try_get_matches_from(line.split(' '));
+            let read = CommandLine::try_parse_from(format!("qute {line}").split(' '));
             assert_eq!(read.is_ok(), is_valid, "{line}");
         }
     }

@@ -1,42 +1,11 @@
-//! `qute table` and `qute topic compact` as `clap` reads them. They are no variants, because the enums of commands are released
-//! as exhaustive.
+//! `qute table` and `qute topic compact` as `clap` reads them.
 
 use std::time::Duration;
 
-use clap::{ArgMatches, Args, Command, FromArgMatches as _};
+use clap::Args;
 
 use crate::text::format::Format;
 use crate::text::{duration, size};
-
-pub(super) fn command() -> Command {
-    // Beside `consume`.
-    PrintTable::augment_args(Command::new("table")).display_order(14)
-}
-
-pub(super) fn compact_command() -> Command {
-    // Beside `trim`.
-    Compact::augment_args(Command::new("compact")).display_order(6)
-}
-
-#[derive(Debug)]
-pub(crate) enum TableCommand {
-    Print(PrintTable),
-    Compact(Compact),
-}
-
-impl TableCommand {
-    /// Reads a whole command line; `None` for another command.
-    pub(crate) fn read(matches: &ArgMatches) -> Result<Option<Self>, clap::Error> {
-        let command = match matches.subcommand() {
-            Some(("table", table)) => Some(PrintTable::from_arg_matches(table).map(Self::Print)),
-            Some(("topic", topic)) => topic
-                .subcommand_matches("compact")
-                .map(|it| Compact::from_arg_matches(it).map(Self::Compact)),
-            _ => None,
-        };
-        command.transpose()
-    }
-}
 
 /// Print the latest value of each key of a compacted topic
 #[derive(Debug, Args)]

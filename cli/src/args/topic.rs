@@ -1,18 +1,10 @@
 //! `qute topic ...` as `clap` reads it.
 
-use clap::{Arg, ArgAction, ArgGroup, ArgMatches, Subcommand};
+use clap::{ArgGroup, Subcommand};
 
+use super::extended::add_flags_of;
 use crate::text::key_value;
 use crate::text::position::{self, StartPosition};
-
-const UNORDERED: &str = "unordered";
-
-/// Whether the command line is `topic add-partitions --unordered`. The released variant has no field for it.
-pub(crate) fn is_unordered(matches: &ArgMatches) -> bool {
-    let topic = matches.subcommand_matches("topic");
-    let command = topic.and_then(|it| it.subcommand_matches("add-partitions"));
-    command.is_some_and(|it| it.get_flag(UNORDERED))
-}
 
 /// What brokers accept; `qute topic config NAME` shows the present values.
 const SETTINGS_HELP: &str = "Settings:\n  \
@@ -30,6 +22,7 @@ const SETTINGS_HELP: &str = "Settings:\n  \
 
 /// `qute topic ...`
 #[derive(Debug, Subcommand)]
+#[command(mut_subcommands = add_flags_of::<TopicOptions>())]
 pub enum TopicCommand {
     /// Create a topic; returns when every partition has a leader
     #[command(after_help = SETTINGS_HELP)]
@@ -82,8 +75,6 @@ pub enum TopicCommand {
     },
     /// Increase a topic's partition count; keys move, and it cannot be decreased
     #[command(
-        arg = Arg::new(UNORDERED).long(UNORDERED).action(ArgAction::SetTrue)
-            .help("Let producers and consumers use the new partitions at once; moved keys lose their order"),
         after_help = "Moved keys keep their order: their writes pause for 2 to 30 s, and consumers read a new partition only \
                       after the older records of its keys.\n\
                       The command waits for the end of that pause, up to 30 s beyond --timeout."
@@ -113,6 +104,18 @@ pub enum TopicCommand {
     Delete {
         /// Name of the topic
         name: String,
+    },
+}
+
+#[derive(Debug, Default, Subcommand)]
+pub(crate) enum TopicOptions {
+    #[default]
+    #[command(skip)]
+    None,
+    AddPartitions {
+        /// Let producers and consumers use the new partitions at once; moved keys lose their order
+        #[arg(long)]
+        unordered: bool,
     },
 }
 

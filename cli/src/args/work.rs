@@ -3,28 +3,15 @@
 use std::ffi::OsString;
 use std::time::Duration;
 
-use clap::{Arg, ArgGroup, ArgMatches, Args, Command};
+use clap::{ArgGroup, Args};
 
+use super::extended::flags_of;
 use crate::text::duration;
 use crate::text::position::{self, StartPosition};
 
 pub(crate) const REDRIVE_GROUP: &str = "qute-redrive";
 
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// [`Work`] and [`Redrive`] are released with public fields, so further flags have types of their own.
-pub(super) fn flags_of<T: Args>() -> Vec<Arg> {
-    let command = T::augment_args(Command::new("").next_display_order(100));
-    command.get_arguments().cloned().collect()
-}
-
-/// Reads those flags from the whole command line, which has been checked.
-pub(crate) fn options<T: Args + Default>(matches: Option<&ArgMatches>) -> T {
-    let command = matches.and_then(ArgMatches::subcommand);
-    command
-        .and_then(|(_, it)| T::from_arg_matches(it).ok())
-        .unwrap_or_default()
-}
 
 /// `qute work`
 #[derive(Debug, Args)]

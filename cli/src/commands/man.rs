@@ -5,7 +5,8 @@ use std::path::Path;
 
 use clap::{Command, CommandFactory as _};
 
-use crate::args::{Cli, Man};
+use crate::args::Man;
+use crate::args::tree::CommandLine;
 use crate::exit::{CommandError, Exit};
 use crate::output::{print_text, say};
 use crate::suggest;
@@ -34,7 +35,7 @@ pub fn run(args: &Man) -> Result<Exit, CommandError> {
 
 /// All commands, as `clap` knows them once global flags have reached each.
 fn tree() -> Command {
-    let mut root = Cli::command().disable_help_subcommand(true);
+    let mut root = CommandLine::command().disable_help_subcommand(true);
     root.build();
     root
 }

@@ -3,22 +3,26 @@
 mod compact;
 mod print;
 
-use futures::future::Either;
 use qute_client::{Client, Error};
 
-use crate::args::{Global, Output, TableCommand};
+use crate::args::{Compact, Global, Output, PrintTable};
 use crate::connection;
 use crate::exit::{CommandError, Exit};
 use crate::interrupt::Interrupt;
 
-pub(crate) async fn run(command: &TableCommand, global: &Global) -> Result<Exit, CommandError> {
-    let (is_endless, work) = match command {
-        TableCommand::Print(args) => (args.follow, Either::Left(print::run(args, global))),
-        TableCommand::Compact(args) => (
-            args.every.is_some(),
-            Either::Right(compact::run(args, global)),
-        ),
-    };
+pub(crate) async fn print(args: PrintTable, global: &Global) -> Result<Exit, CommandError> {
+    run(print::run(&args, global), args.follow, global).await
+}
+
+pub(crate) async fn compact(args: Compact, global: &Global) -> Result<Exit, CommandError> {
+    run(compact::run(&args, global), args.every.is_some(), global).await
+}
+
+async fn run(
+    work: impl Future<Output = Result<Exit, CommandError>>,
+    is_endless: bool,
+    global: &Global,
+) -> Result<Exit, CommandError> {
     // Otherwise a signal ends the process, so that half a table does not pass for a whole one.
     if !is_endless {
         return work.await;

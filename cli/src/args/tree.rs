@@ -1,0 +1,171 @@
+//! Every command and flag of `qute`. The tree is private, so it can grow; the released types in it are exhaustive, and cannot.
+//!
+//! | to add | write |
+//! | --- | --- |
+//! | a command | a variant at the end of [`Command`], and its arm in `dispatch.rs` |
+//! | a subcommand beside released ones | a variant of an enum that flattens them, as [`Topic`] does |
+//! | a flag of a released command | a field of its options, the second part of its [`Extended`] |
+
+use clap::{Parser, Subcommand};
+use clap_complete::Shell;
+
+use super::archive::ArchiveSource;
+use super::{
+    AclCommand, ArchiveCommand, BenchCommand, CertCommand, ClusterCommand, ClusterOptions, Compact,
+    Console, Consume, ContextCommand, Dev, DevKafka, Exporter, Extended, Failover, Global,
+    GroupCommand, Kafka, KeyOptions, Man, Mirror, MirrorOptions, PartitionCommand, PartitionOf,
+    PrintTable, Produce, QueueCommand, QuotaCommand, Recreate, Redrive, RedriveOptions, Top,
+    TopicCommand, TopicOptions, UserCommand, Work, WorkOptions,
+};
+
+// Places in the help. `clap` numbers the ten global flags and then the variants, and sorts commands of one place by name.
+const BESIDE_CONSUME: usize = 14;
+const BESIDE_MIRROR: usize = 17;
+const BESIDE_GROUP: usize = 19;
+
+/// Where scripts go.
+const COMPLETION_HELP: &str = "Install:\n  \
+    bash:        qute completion bash > ~/.local/share/bash-completion/completions/qute\n  \
+    zsh:         qute completion zsh > DIR/_qute, where DIR is one of $fpath\n  \
+    fish:        qute completion fish > ~/.config/fish/completions/qute.fish\n  \
+    elvish:      qute completion elvish >> ~/.config/elvish/rc.elv\n  \
+    powershell:  qute completion powershell >> $PROFILE";
+
+/// Command-line client for Qute
+#[derive(Debug, Parser)]
+#[command(
+    name = "qute",
+    version,
+    long_version = qute_env::build::long_version(),
+    arg_required_else_help = true,
+    after_help = "Data goes to standard output, everything else to standard error.\n\
+                  Encrypted clusters: -b qutes://HOST,.. --tls-ca FILE; see `qute cert --help`.\n\
+                  Exit codes: 0 done, 1 error, 2 usage, 3 timeout, 4 partly delivered."
+)]
+#[group(id = "Cli")]
+pub(crate) struct CommandLine {
+    #[command(flatten)]
+    pub global: Global,
+    #[command(subcommand)]
+    pub command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Run a local cluster in this process
+    Dev(Extended<Dev, DevKafka>),
+    /// Create, list, describe, alter, grow, trim, compact and delete topics
+    #[command(subcommand)]
+    Topic(Topic),
+    /// Set a partition's leader or move its replicas
+    #[command(subcommand)]
+    Partition(Partition),
+    /// Write lines of standard input, or one file, to a topic
+    Produce(Extended<Produce, KeyOptions>),
+    /// Read a topic to standard output
+    Consume(Extended<Consume, ArchiveSource>),
+    /// Run a command for each record, with retries and dead letters
+    Work(Extended<Work, WorkOptions>),
+    /// Write dead letters back to their topics
+    Redrive(Extended<Redrive, RedriveOptions>),
+    /// Copy topics to another cluster, continuously
+    Mirror(Extended<Mirror, MirrorOptions>),
+    /// Inspect, rebalance, back up and restore the cluster; drain brokers; finish upgrades
+    #[command(subcommand)]
+    Cluster(Extended<ClusterCommand, ClusterOptions>),
+    /// List, describe, reset and delete consumer groups
+    #[command(subcommand)]
+    Group(GroupCommand),
+    /// Monitor brokers, topics and groups live
+    Top(Top),
+    /// Serve a web console on this machine
+    Console(Console),
+    /// Export the lag of groups and the jobs of queues to Prometheus
+    Exporter(Exporter),
+    /// Benchmark throughput and latency
+    #[command(subcommand)]
+    Bench(BenchCommand),
+    /// Save clusters as named contexts and switch between them
+    #[command(subcommand)]
+    Context(ContextCommand),
+    /// Add, list and remove users and their tokens
+    #[command(subcommand)]
+    User(UserCommand),
+    /// Manage ACL rules
+    #[command(subcommand)]
+    Acl(AclCommand),
+    /// Manage client quotas
+    #[command(subcommand)]
+    Quota(QuotaCommand),
+    /// Create broker and client TLS certificates
+    #[command(subcommand)]
+    Cert(CertCommand),
+    /// Print the partition that a key belongs to
+    PartitionOf(Extended<PartitionOf, KeyOptions>),
+    /// Diagnose the cluster and suggest fixes; exit 0 only if no check fails
+    Doctor,
+    /// Print a completion script for a shell
+    #[command(after_help = COMPLETION_HELP)]
+    Completion {
+        /// The shell
+        shell: Shell,
+    },
+    /// Print the manual page of a command, or write all of them
+    Man(Man),
+    #[command(display_order = BESIDE_MIRROR)]
+    Archive(ArchiveCommand),
+    /// Show, run and cancel the jobs of a queue; pause and resume it
+    #[command(subcommand, display_order = BESIDE_GROUP)]
+    Queue(QueueCommand),
+    #[command(display_order = BESIDE_MIRROR)]
+    Failover(Failover),
+    #[command(display_order = BESIDE_CONSUME)]
+    Table(PrintTable),
+    #[command(display_order = BESIDE_MIRROR)]
+    Kafka(Kafka),
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Topic {
+    #[command(flatten)]
+    Released(Extended<TopicCommand, TopicOptions>),
+    // Beside `trim`.
+    #[command(display_order = 6)]
+    Compact(Compact),
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Partition {
+    #[command(flatten)]
+    Released(PartitionCommand),
+    Recreate(Recreate),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn options_of_released_commands_are_read() {
+        for (line, read) in [
+            ("qute dev --kafka", "kafka: true"),
+            ("qute consume t --archive d", r#"archive: Some("d")"#),
+            ("qute redrive t --cause x", r#"cause: ["x"]"#),
+            ("qute topic add-partitions t 2", "unordered: false"),
+            (
+                "qute topic add-partitions t 2 --unordered",
+                "unordered: true",
+            ),
+            ("qute cluster info --allow-unready", "allow_unready: true"),
+            (
+                "qute cluster restore f --same-offsets",
+                "same_offsets: true",
+            ),
+            ("qute cluster brokers", "Extended(Brokers, None)"),
+        ] {
+            let parsed = CommandLine::try_parse_from(line.split(' ')).unwrap();
+            let command = format!("{:?}", parsed.command);
+            assert!(command.contains(read), "{line}: {command}");
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! Which function runs a command of the [tree](crate::args::tree), and what it logs. The program and the simulation both come this way.
+
+use clap::CommandFactory as _;
+use futures::future::{LocalBoxFuture, ready};
+use qute_archive::Archive;
+
+use crate::args::tree::{Command, CommandLine, Partition, Topic};
+use crate::args::{ClusterCommand, ClusterOptions, Extended, Global, TopicCommand, TopicOptions};
+use crate::exit::{CommandError, Exit};
+use crate::interrupt::Interrupt;
+use crate::{commands, output};
+
+/// Each command has a box of its own, so that no future contains those of all commands.
+type Running<'a> = LocalBoxFuture<'a, Result<Exit, CommandError>>;
+
+/// What the simulation puts in place of the system's parts.
+#[derive(Default)]
+pub(crate) struct Overrides {
+    /// For the signals of the commands that take an [`Interrupt`].
+    pub interrupt: Option<Interrupt>,
+    /// For the archive that `qute cluster restore --archive` names.
+    pub archive: Option<Archive>,
+}
+
+/// What is logged without `-v`. `None` for a command that needs no log, threads, timers or sockets.
+pub(crate) fn log_filter(command: &Command) -> Option<&'static str> {
+    Some(match command {
+        Command::Cert(_) | Command::Completion { .. } | Command::Context(_) | Command::Man(_) => {
+            return None;
+        }
+        Command::Dev(_) => "warn,openraft=off,foca=error",
+        // A worker goes on after failures, so only the client's warnings tell of them.
+        Command::Work(_) => "warn",
+        Command::Kafka(_) => "warn,qute_kafka=info",
+        Command::Table(_) | Command::Topic(Topic::Compact(_)) => "off,qute_client::table=warn",
+        Command::Archive(_)
+        | Command::Failover(_)
+        | Command::Partition(Partition::Recreate(_))
+        | Command::Queue(_) => "off",
+        // All else that the client has to say it says in its errors.
+        _ => {
+            "off,qute_client::produce::delay=warn,qute_client::fetch::order=warn,qute_archive::history=warn"
+        }
+    })
+}
+
+pub(crate) async fn run(line: CommandLine, overrides: Overrides) -> Result<Exit, CommandError> {
+    start(line.command, &line.global, &overrides).await
+}
+
+fn start<'a>(command: Command, global: &'a Global, overrides: &'a Overrides) -> Running<'a> {
+    // A command that does not listen has nothing to finish, and signals end it at once.
+    let interrupt = || {
+        overrides
+            .interrupt
+            .clone()
+            .map_or_else(Interrupt::listen, Ok)
+    };
+    match command {
+        Command::Dev(Extended(args, kafka)) => {
+            Box::pin(
+                async move { commands::dev::run_with(&args, &kafka, global, &interrupt()?).await },
+            )
+        }
+        Command::Topic(command) => topic(command, global),
+        Command::Partition(command) => partition(command, global),
+        Command::Produce(Extended(args, options)) => Box::pin(async move {
+            commands::produce::run_with(args, options, global, &interrupt()?).await
+        }),
+        Command::Consume(Extended(args, archive)) => Box::pin(async move {
+            commands::consume::run_with(args, &archive, global, &interrupt()?).await
+        }),
+        Command::Work(Extended(args, options)) => Box::pin(async move {
+            let given = overrides.interrupt.clone();
+            let interrupt = given.map_or_else(Interrupt::listen_with_hang_up, Ok)?;
+            commands::work::run_with(&args, &options, global, &interrupt).await
+        }),
+        Command::Redrive(Extended(args, options)) => Box::pin(async move {
+            commands::redrive::run_with(args, options, global, &interrupt()?).await
+        }),
+        Command::Mirror(Extended(args, options)) => Box::pin(async move {
+            commands::mirror::run_with(&args, options, global, &interrupt()?).await
+        }),
+        Command::Cluster(command) => cluster(command, global, overrides.archive.clone()),
+        Command::Group(command) => Box::pin(commands::group::run(command, global)),
+        Command::Top(args) => {
+            Box::pin(async move { commands::top::run(args, global, &interrupt()?).await })
+        }
+        Command::Console(args) => {
+            Box::pin(async move { commands::console::run(&args, global, &interrupt()?).await })
+        }
+        Command::Exporter(args) => {
+            Box::pin(async move { commands::exporter::run(&args, global, &interrupt()?).await })
+        }
+        Command::Bench(command) => {
+            Box::pin(async move { commands::bench::run(command, global, &interrupt()?).await })
+        }
+        Command::Context(command) => Box::pin(ready(commands::context::run(command, global))),
+        Command::User(command) => Box::pin(commands::access::user(command, global)),
+        Command::Acl(command) => Box::pin(commands::access::acl(command, global)),
+        Command::Quota(command) => Box::pin(commands::access::quota(command, global)),
+        Command::Cert(command) => Box::pin(ready(commands::cert::run(command))),
+        Command::PartitionOf(Extended(args, options)) => {
+            Box::pin(async move { commands::partition_of::run_with(&args, options, global).await })
+        }
+        Command::Doctor => Box::pin(commands::doctor::run(global)),
+        Command::Completion { shell } => Box::pin(ready(completion(shell))),
+        Command::Man(args) => Box::pin(ready(commands::man::run(&args))),
+        Command::Archive(args) => {
+            Box::pin(async move { commands::archive::run(&args, global).await })
+        }
+        Command::Queue(command) => {
+            Box::pin(async move { commands::queue::run(&command, global).await })
+        }
+        Command::Failover(args) => {
+            Box::pin(async move { commands::failover::run(&args, global).await })
+        }
+        Command::Table(args) => Box::pin(commands::table::print(args, global)),
+        Command::Kafka(args) => Box::pin(commands::kafka::run(args, global)),
+    }
+}
+
+fn topic(command: Topic, global: &Global) -> Running<'_> {
+    match command {
+        Topic::Released(Extended(
+            TopicCommand::AddPartitions { name, partitions },
+            TopicOptions::AddPartitions { unordered },
+        )) => Box::pin(async move {
+            commands::topic::add_partitions(&name, partitions, !unordered, global).await
+        }),
+        Topic::Released(Extended(command, _)) => Box::pin(commands::topic::run(command, global)),
+        Topic::Compact(args) => Box::pin(commands::table::compact(args, global)),
+    }
+}
+
+fn partition(command: Partition, global: &Global) -> Running<'_> {
+    match command {
+        Partition::Released(command) => Box::pin(commands::partition::run(command, global)),
+        Partition::Recreate(args) => {
+            Box::pin(async move { commands::partition::recreate(&args, global).await })
+        }
+    }
+}
+
+fn cluster(
+    command: Extended<ClusterCommand, ClusterOptions>,
+    global: &Global,
+    archive: Option<Archive>,
+) -> Running<'_> {
+    match command {
+        Extended(ClusterCommand::Info, ClusterOptions::Info { allow_unready }) => {
+            Box::pin(commands::cluster::info(global, allow_unready))
+        }
+        Extended(ClusterCommand::Restore(args), ClusterOptions::Restore(options)) => {
+            Box::pin(async move {
+                let archive = match archive {
+                    None => options.source.open()?,
+                    given => given,
+                };
+                commands::cluster::restore_from(archive, &args, &options, global).await
+            })
+        }
+        Extended(command, _) => Box::pin(commands::cluster::run(command, global)),
+    }
+}
+
+fn completion(shell: clap_complete::Shell) -> Result<Exit, CommandError> {
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut CommandLine::command(), "qute", &mut script);
+    output::print_text(&String::from_utf8_lossy(&script))
+}
