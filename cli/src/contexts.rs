@@ -24,12 +24,11 @@ use serde::{Deserialize, Serialize};
 use crate::args::Credentials;
 use crate::exit::{CommandError, Exit};
 use crate::suggest;
+pub use crate::text::context_name::check_name;
 use crate::whole_file;
 
 /// A longer file is not ours.
 const FILE_BYTES_MAX: u64 = 1 << 20;
-/// Longest name of a context.
-const NAME_BYTES_MAX: usize = 64;
 
 /// What the file says.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,18 +68,6 @@ pub struct Contexts {
     path: PathBuf,
     current: Option<String>,
     saved: BTreeMap<String, SavedCluster>,
-}
-
-/// Checks the name of a context: 1 to 64 of `A-Z a-z 0-9 . _ -`.
-///
-/// # Errors
-/// What is wrong with it.
-pub fn check_name(name: &str) -> Result<String, String> {
-    let allowed = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'-');
-    if name.is_empty() || name.len() > NAME_BYTES_MAX || !name.bytes().all(allowed) {
-        return Err("a context's name is 1 to 64 of A-Z a-z 0-9 . _ -".to_owned());
-    }
-    Ok(name.to_owned())
 }
 
 /// Where the file is, by these environment variables: `$QUTE_CONTEXTS`, else below

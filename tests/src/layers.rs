@@ -1,4 +1,5 @@
 //! Keeps the layers of the log, Raft, the broker, the client and the gateway: each module may use only those of lower layers.
+//! The command line and the console have no fixed layers, only no cycles.
 //!
 //! Facts travel up by channels and traits that the lower layer defines, so the imports show every dependency.
 
@@ -208,6 +209,12 @@ fn module_uses_only_layers_below() {
         upward_uses(&kafka, &[], KAFKA),
         cycles(&kafka, &[]),
     ];
+    assert!(faults.concat().is_empty(), "{faults:#?}");
+}
+
+#[test]
+fn command_line_has_no_import_cycles() {
+    let faults = ["cli", "cli/console"].map(|package| cycles(&imports_of(package), &[]));
     assert!(faults.concat().is_empty(), "{faults:#?}");
 }
 

@@ -11,7 +11,8 @@
 //! | --- | --- |
 //! | `protocol.rs`, `call.rs` | what a page can ask for, and its answers |
 //! | `guard.rs` | who may ask |
-//! | `api.rs` | the routes, and single calls over HTTP |
+//! | `api.rs` | the way of calls to the backend |
+//! | `routes.rs` | the routes, and single calls over HTTP |
 //! | `socket.rs` | the handshake of a WebSocket |
 //! | `session/` | the calls of one page, over its WebSocket |
 //! | `pages.rs` | the embedded files, whose sources are in `web/` |
@@ -25,6 +26,7 @@ mod call;
 mod guard;
 mod pages;
 mod protocol;
+mod routes;
 mod session;
 mod socket;
 #[cfg(test)]
@@ -96,7 +98,7 @@ impl Console {
 }
 
 fn router<P: Protocol>(token: Arc<str>, calls: mpsc::Sender<P>, is_read_only: bool) -> Router {
-    api::router(calls, is_read_only)
+    routes::router(calls, is_read_only)
         .layer(from_fn_with_state(token, guard::check_caller))
         .merge(pages::router())
         .layer(from_fn(guard::check_host))

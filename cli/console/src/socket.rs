@@ -9,13 +9,12 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use hyper_util::rt::TokioIo;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 
-use crate::api::{Api, refusal};
+use crate::api::{Api, SOCKETS_MAX, refusal};
 use crate::call::FailureKind;
 use crate::guard::text_of;
 use crate::protocol::Protocol;
 use crate::session;
 
-pub(crate) const SOCKETS_MAX: usize = 64;
 const KEY_SUFFIX: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 
 fn too_many() -> Response {

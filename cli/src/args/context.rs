@@ -3,7 +3,7 @@
 use clap::Subcommand;
 use qute_client::Bootstrap;
 
-use crate::contexts::check_name;
+use crate::text::context_name::check_name;
 
 /// `qute context ...`
 #[derive(Debug, Subcommand)]

@@ -14,6 +14,7 @@ pub mod exporter;
 pub(crate) mod failover;
 mod goal;
 pub mod group;
+mod group_errors;
 pub(crate) mod kafka;
 pub mod man;
 pub mod mirror;

@@ -4,6 +4,7 @@
 pub(crate) mod capture;
 mod cluster;
 mod topic;
+pub(crate) mod wait;
 
 use std::io::{self, Write as _};
 

@@ -4,7 +4,7 @@ use qute_proto::batch::RecordHeader;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
-use super::record_json::ParsedRecord;
+use super::parsed_record::{ParsedRecord, reason};
 use super::time::from_unix_ms;
 
 #[derive(Deserialize)]
@@ -59,7 +59,7 @@ pub(super) fn parse(line: &[u8]) -> Option<Result<ParsedRecord, String>> {
 }
 
 fn read(line: &[u8]) -> Result<ParsedRecord, String> {
-    let read: KafkaRecord = serde_json::from_slice(line).map_err(super::record_json::reason)?;
+    let read: KafkaRecord = serde_json::from_slice(line).map_err(reason)?;
     let header = |name, value: Option<String>| RecordHeader {
         name,
         value: value.map(Into::into),

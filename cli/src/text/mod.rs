@@ -3,6 +3,7 @@
 //! | module | language |
 //! | --- | --- |
 //! | [`cluster_backup`] | `cluster backup` and `cluster restore` |
+//! | `context_name` | the name of a saved cluster |
 //! | [`duration`] | `5s`, `500ms`, `7d` |
 //! | [`escape`] | `\n \t \r \0 \\` |
 //! | [`mod@format`] | `-f`: how a record is printed |
@@ -11,6 +12,7 @@
 //! | `kafka_json` | a record as kcat and rpk print it |
 //! | [`key_value`] | `K=V` |
 //! | [`offsets_file`] | `group reset --from-file` |
+//! | `parsed_record` | what the readers of records in JSON return |
 //! | [`position`] | `-o`: where to start reading |
 //! | [`rate`] | `--rate`: records a second |
 //! | [`record_json`] | a record as JSON |
@@ -20,6 +22,7 @@
 pub use qute_operations::backup::document as cluster_backup;
 pub use qute_operations::text::{counted, time};
 
+pub(crate) mod context_name;
 pub mod duration;
 pub mod escape;
 pub mod format;
@@ -28,6 +31,7 @@ pub mod json_series;
 mod kafka_json;
 pub mod key_value;
 pub mod offsets_file;
+mod parsed_record;
 pub mod position;
 pub mod rate;
 pub mod record_json;

@@ -4,7 +4,6 @@
 //! null where they are absent, so that every record can be told from every other.
 
 use std::collections::BTreeMap;
-use std::time::SystemTime;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -14,6 +13,8 @@ use serde::de::{Error as _, IgnoredAny};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::format::Fields;
+pub use super::parsed_record::ParsedRecord;
+use super::parsed_record::reason;
 use super::time::from_unix_ms;
 
 #[derive(Serialize)]
@@ -75,21 +76,6 @@ pub fn render(record: &Fields<'_>, out: &mut Vec<u8>) {
     let _ = serde_json::to_writer(out, &line);
 }
 
-/// A record that was read.
-#[derive(Debug, PartialEq, Eq)]
-pub struct ParsedRecord {
-    /// Where it was.
-    pub partition: Option<u32>,
-    /// The time that its producer gave it.
-    pub timestamp: Option<SystemTime>,
-    /// Its key.
-    pub key: Option<Bytes>,
-    /// Its value.
-    pub value: Option<Bytes>,
-    /// Its headers, in order.
-    pub headers: Vec<RecordHeader>,
-}
-
 /// `value` is required and other fields are refused, so that JSON of another kind does not become empty records.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, expecting = "an object with `value`")]
@@ -142,12 +128,6 @@ fn binary<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Bytes>, D
             Err(error) => Err(D::Error::custom(format!("no base64: {error}"))),
         },
     }
-}
-
-pub(super) fn reason(error: serde_json::Error) -> String {
-    error
-        .to_string()
-        .replace(" at line 1 column ", " at column ")
 }
 
 /// Reads what [`render`], `kcat -J` or rpk writes. Only `value` is required; topic and offset are ignored.

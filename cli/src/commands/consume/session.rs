@@ -6,10 +6,10 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use qute_client::{Batch, Error, TopicPartition};
+use qute_client::{Batch, Error};
 
 use super::outlet::Outlet;
-use super::source::Source;
+use super::source::{Item, Source};
 use crate::connection::failure;
 use crate::exit::{CommandError, Exit};
 use crate::interrupt::Interrupt;
@@ -18,17 +18,6 @@ use crate::sink::{self, ReaderLeft};
 
 /// How long the last bytes may take to leave after a signal.
 const LAST_FLUSH: Duration = Duration::from_secs(5);
-
-/// What comes from a source.
-#[derive(Debug)]
-pub enum Item {
-    /// Records of one partition.
-    Records(Batch),
-    /// Something is wrong with a partition, or with everything: then the end comes next.
-    Fault(Error),
-    /// The command fails, once what is printed is written.
-    Failed(CommandError),
-}
 
 /// One run over a source.
 #[derive(Debug)]
@@ -139,16 +128,6 @@ impl ConsumeSession {
             (Ok(()), None) => self.faults.ending(),
             (Err(error), _) => error.ending(),
         }
-    }
-}
-
-/// What is said of an offset that does not exist: it was deleted, or lies beyond the end. That is an event and
-/// not a fault, since reading goes on at the nearest offset there is.
-pub(super) fn moved(partition: &TopicPartition, from: u64, to: u64) -> String {
-    if from < to {
-        format!("{partition} begins at offset {to} now, and {from} is gone; reading on at {to}")
-    } else {
-        format!("{partition} ends at offset {to}, before {from}; reading on there")
     }
 }
 

@@ -7,25 +7,36 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use futures::FutureExt as _;
 use qute_archive::Archive;
 use qute_client::{
-    Client, Consumer, ErrorKind, Event, Position as Start, SourceWait, TopicPartition, Topics,
+    Batch, Client, Consumer, Error, ErrorKind, Event, Position as Start, SourceWait,
+    TopicPartition, Topics,
 };
 use qute_operations::text::regex;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use super::caveats;
-use super::session::{Item, moved};
 use crate::args::{Consume, Global};
-use crate::commands::group::report::Wait;
 use crate::connection::{connect, explain, failure};
 use crate::exit::CommandError;
 use crate::output::say;
+use crate::output::wait::Wait;
 use crate::text::position::StartPosition;
 
 /// How long the coordinator may take to confirm the last commit and the end of the membership.
 const LEAVE_LIMIT: Duration = Duration::from_secs(10);
 /// An opening that is faster needs no further call.
 const SLOW_OPENING: Duration = Duration::from_secs(1);
+
+/// What comes from a source.
+#[derive(Debug)]
+pub enum Item {
+    /// Records of one partition.
+    Records(Batch),
+    /// Something is wrong with a partition, or with everything: then the end comes next.
+    Fault(Error),
+    /// The command fails, once what is printed is written.
+    Failed(CommandError),
+}
 
 /// See the module header.
 #[derive(Debug)]
@@ -301,6 +312,16 @@ pub(in crate::commands) fn start(position: StartPosition) -> Start {
             let from = SystemTime::now().checked_sub(ago);
             Start::Time(from.unwrap_or(UNIX_EPOCH))
         }
+    }
+}
+
+/// What is said of an offset that does not exist: it was deleted, or lies beyond the end. That is an event and
+/// not a fault, since reading goes on at the nearest offset there is.
+fn moved(partition: &TopicPartition, from: u64, to: u64) -> String {
+    if from < to {
+        format!("{partition} begins at offset {to} now, and {from} is gone; reading on at {to}")
+    } else {
+        format!("{partition} ends at offset {to}, before {from}; reading on there")
     }
 }
 

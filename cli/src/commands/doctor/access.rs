@@ -4,9 +4,8 @@ use std::time::{Duration, SystemTime};
 
 use qute_client::{BrokerStatus, ClusterInfo, TopicDescription};
 
-use super::checks::{named, ok, warn};
 use super::gather::Findings;
-use super::report::Check;
+use super::report::{Check, named, ok, warn};
 use crate::text::counted;
 use crate::text::time::{shown_time, unix_ms};
 

@@ -12,7 +12,7 @@ use super::access::{certificate, hidden_topics};
 use super::gather::Findings;
 use super::queues;
 use super::reach::{bootstrap, one_broker};
-use super::report::{Check, Status};
+use super::report::{Check, fail, label, named, ok, warn};
 use crate::target::Target;
 use crate::text::counted;
 
@@ -88,53 +88,6 @@ fn readiness(broker: &UnreadyBroker, answered: &[&BrokerStatus]) -> Check {
         message,
         advice,
     )
-}
-
-pub(super) fn ok(check: &'static str, subject: &str, message: impl Into<String>) -> Check {
-    Check {
-        check,
-        subject: subject.to_owned(),
-        status: Status::Ok,
-        message: message.into(),
-        advice: None,
-    }
-}
-
-pub(super) fn warn(
-    check: &'static str,
-    subject: &str,
-    message: impl Into<String>,
-    advice: impl Into<String>,
-) -> Check {
-    Check {
-        status: Status::Warn,
-        advice: Some(advice.into()),
-        ..ok(check, subject, message)
-    }
-}
-
-pub(super) fn fail(
-    check: &'static str,
-    subject: &str,
-    message: impl Into<String>,
-    advice: impl Into<String>,
-) -> Check {
-    Check {
-        status: Status::Fail,
-        ..warn(check, subject, message, advice)
-    }
-}
-
-/// The name of a broker, or its id where it has none.
-pub(super) fn named(status: &BrokerStatus) -> String {
-    label(&status.name, status.id)
-}
-
-pub(super) fn label(name: &str, id: BrokerId) -> String {
-    match name {
-        "" => format!("broker {id}"),
-        name => name.to_owned(),
-    }
 }
 
 fn cluster(findings: &Findings, view: &ClusterInfo) -> Check {

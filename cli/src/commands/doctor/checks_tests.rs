@@ -9,6 +9,7 @@ use qute_client::{
 
 use super::super::gather::Answer;
 use super::super::reach::is_loopback;
+use super::super::report::Status;
 use super::*;
 use crate::port::PortOwner;
 use crate::target::TargetOrigin;

@@ -3,8 +3,7 @@
 use qute_archive::Restore;
 use qute_client::TopicDescription;
 
-use super::checks::{fail, ok, warn};
-use super::report::Check;
+use super::report::{Check, fail, ok, warn};
 use crate::commands::queue::retention::{Hold, Retention};
 use crate::text::counted;
 

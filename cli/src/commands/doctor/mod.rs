@@ -7,7 +7,7 @@
 //! | `reach` | of these, who can be reached |
 //! | `queues` | of these, queues, their retention and dead letters |
 //! | `history` | of these, compacted topics and restores |
-//! | `report` | how that is printed |
+//! | `report` | the result of a check, and how it is printed |
 //!
 //! It only reads. Exit 0 if nothing fails; warnings are allowed and said.
 
@@ -59,7 +59,7 @@ pub(super) async fn diagnose(client: &Client, target: &Target) -> (Diagnosis, Ve
         // Of two clusters, nobody knows which is meant.
         Some(mixed) => {
             let advice = mixed_clusters::advice(target);
-            vec![checks::fail(
+            vec![report::fail(
                 "bootstrap",
                 &mixed.minority,
                 mixed.message(),

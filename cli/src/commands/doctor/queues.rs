@@ -6,9 +6,8 @@ use indicatif::BinaryBytes;
 use qute_client::group::{GroupLag, QueueStatus, QueueSummary};
 use qute_client::{Result, TopicDescription};
 
-use super::checks::{fail, ok, warn};
 use super::history;
-use super::report::Check;
+use super::report::{Check, fail, ok, warn};
 use crate::commands::queue::condition::Condition;
 use crate::commands::queue::retention::{Hold, Retention};
 use crate::text::counted;

@@ -6,9 +6,8 @@ use std::net::IpAddr;
 use qute_client::{BrokerDescription, BrokerId, BrokerState, Error, ErrorKind};
 
 use super::access::hidden_topics;
-use super::checks::{fail, label, named, ok, warn};
 use super::gather::{Answer, Findings, alive};
-use super::report::Check;
+use super::report::{Check, fail, label, named, ok, warn};
 use crate::mixed_clusters::FOUNDED_BY_MISTAKE;
 use crate::port::PortOwner;
 use crate::target::Target;

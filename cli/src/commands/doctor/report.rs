@@ -1,6 +1,7 @@
-//! How a diagnosis is printed: a paragraph for each check, and below it what to do about it.
+//! The results of checks, and how a diagnosis is printed: a paragraph for each check, and below it what to do about it.
 
 use anstyle::Style;
+use qute_client::{BrokerId, BrokerStatus};
 use serde::Serialize;
 
 use crate::args::Output;
@@ -56,6 +57,53 @@ pub(crate) struct Check {
     pub message: String,
     /// What to do about it; null where nothing is to be done.
     pub advice: Option<String>,
+}
+
+pub(super) fn ok(check: &'static str, subject: &str, message: impl Into<String>) -> Check {
+    Check {
+        check,
+        subject: subject.to_owned(),
+        status: Status::Ok,
+        message: message.into(),
+        advice: None,
+    }
+}
+
+pub(super) fn warn(
+    check: &'static str,
+    subject: &str,
+    message: impl Into<String>,
+    advice: impl Into<String>,
+) -> Check {
+    Check {
+        status: Status::Warn,
+        advice: Some(advice.into()),
+        ..ok(check, subject, message)
+    }
+}
+
+pub(super) fn fail(
+    check: &'static str,
+    subject: &str,
+    message: impl Into<String>,
+    advice: impl Into<String>,
+) -> Check {
+    Check {
+        status: Status::Fail,
+        ..warn(check, subject, message, advice)
+    }
+}
+
+/// The name of a broker, or its id where it has none.
+pub(super) fn named(status: &BrokerStatus) -> String {
+    label(&status.name, status.id)
+}
+
+pub(super) fn label(name: &str, id: BrokerId) -> String {
+    match name {
+        "" => format!("broker {id}"),
+        name => name.to_owned(),
+    }
 }
 
 /// All checks, counted.

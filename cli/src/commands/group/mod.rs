@@ -9,15 +9,15 @@ pub(super) mod report;
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use qute_client::Client;
 use qute_client::group::{OffsetMove, PartitionLag, ResetPlan, ResetTo};
-use qute_client::{Client, Error};
 
+use super::group_errors::{refused, similar_group};
 use super::queue::report::Status;
 use crate::args::{self, Global, Output, REDRIVE_GROUP, Reset};
-use crate::connection::{connect, explain, failure, optional_cluster_info};
+use crate::connection::{connect, failure, optional_cluster_info};
 use crate::exit::{CommandError, Exit};
 use crate::output::{self, say};
-use crate::suggest;
 use crate::text::reset_target::ResetTarget;
 use crate::text::{counted, offsets_file};
 use report::{Described, ListedGroup, Move, PartitionProgress, Planned};
@@ -374,37 +374,6 @@ fn saved_offsets(path: &Path) -> Result<offsets_file::Offsets, CommandError> {
     let text = qute_input::file::read_text(path, FILE_BYTES_MAX)
         .map_err(|error| CommandError::error(format!("can't read {shown}: {error}")))?;
     offsets_file::parse(&text).map_err(|error| CommandError::error(format!("{shown}: {error}")))
-}
-
-/// How an error about a group ends the command: one that does not exist is answered with the one that
-/// may have been meant.
-pub(super) async fn refused(client: &Client, group: &str, error: &Error) -> CommandError {
-    let mut told = explain(client, error).await;
-    match error.code() {
-        "unknown_group" => {
-            told.message = format!("group '{group}' does not exist");
-            let list = "`qute group list` shows what there is";
-            told.hint = Some(match similar_group(client, group).await {
-                Some(question) => format!("{question} {list}"),
-                None => list.to_owned(),
-            });
-        }
-        "group_not_empty" => {
-            told.message = format!("group {group} has members: nothing was changed");
-            told.hint = Some(format!(
-                "`qute group describe {group}` shows its members: stop them first"
-            ));
-        }
-        _ => {}
-    }
-    told
-}
-
-/// Asks whether a group with a similar name was meant, if there is one.
-async fn similar_group(client: &Client, group: &str) -> Option<String> {
-    let groups = client.groups().list().await.unwrap_or_default();
-    let names = groups.iter().map(|listed| listed.group.as_str());
-    suggest::did_you_mean(group, names)
 }
 
 #[cfg(test)]

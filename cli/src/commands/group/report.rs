@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use qute_client::SourceWait;
 use qute_client::group::{
     AssignorName, GroupDescription, GroupListing, GroupMember, OffsetMove, PartitionLag,
     QueueSummary,
@@ -10,6 +9,7 @@ use qute_client::group::{
 use serde::Serialize;
 
 use crate::commands::queue::report::Status;
+use crate::output::wait::Wait;
 use crate::output::{Report, shortened, shown};
 use crate::text::counted;
 
@@ -98,40 +98,6 @@ pub struct PartitionProgress {
     /// Only an added partition has it, while older records of its keys are not committed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub waits_for: Option<Wait>,
-}
-
-/// What an added partition waits for.
-#[derive(Clone, Copy, Debug, Serialize)]
-pub struct Wait {
-    /// Its source, in the same topic.
-    pub partition: u32,
-    /// The offset that the source has to reach; null while the topic is growing.
-    pub barrier: Option<u64>,
-}
-
-impl From<SourceWait> for Wait {
-    fn from(wait: SourceWait) -> Self {
-        Self {
-            partition: wait.source,
-            barrier: wait.barrier,
-        }
-    }
-}
-
-impl Wait {
-    /// What follows "waits".
-    pub fn describe(self, topic: &str) -> String {
-        match self.barrier {
-            Some(barrier) => format!(
-                "until {topic}/{} is done up to offset {barrier}",
-                self.partition
-            ),
-            None => format!(
-                "until the leader of {topic}/{} sets the barrier",
-                self.partition
-            ),
-        }
-    }
 }
 
 /// A member of a group.

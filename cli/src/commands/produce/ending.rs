@@ -139,7 +139,7 @@ impl Ending {
                 ),
             )
             .hint(match bytes_max {
-                super::line_format::JSON_LINE_BYTES_MAX => "if it is an array of records, `jq -c '.[]'` gives each one a line",
+                super::json_frames::JSON_LINE_BYTES_MAX => "if it is an array of records, `jq -c '.[]'` gives each one a line",
                 _ => "split it, or send a reference to it",
             })),
             Stop::Input(lines::Error::Read { number, source }) => Err(CommandError::new(

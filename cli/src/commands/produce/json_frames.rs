@@ -8,6 +8,9 @@ use qute_input::file::BYTE_ORDER_MARK;
 
 use crate::lines::LineBatch;
 
+/// The largest record, if each of its bytes is escaped or it consists of empty headers.
+pub(super) const JSON_LINE_BYTES_MAX: usize = 16 << 20;
+
 #[derive(Default)]
 pub(super) struct JsonFrames {
     bytes_max: usize,

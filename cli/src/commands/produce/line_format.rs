@@ -8,13 +8,11 @@ use qute_input::file::BYTE_ORDER_MARK;
 use qute_proto::batch::BATCH_BYTES_MAX;
 
 use super::ending::Stop;
+use super::json_frames::JSON_LINE_BYTES_MAX;
 use super::key_order::KeyOrder;
 use crate::lines::split_key;
 use crate::output::say;
 use crate::text::record_json;
-
-/// The largest record, if each of its bytes is escaped or it consists of empty headers.
-pub(super) const JSON_LINE_BYTES_MAX: usize = 16 << 20;
 
 /// What a line holds.
 pub(super) enum LineFormat {

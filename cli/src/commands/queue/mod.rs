@@ -15,7 +15,7 @@ pub(super) mod retention;
 use qute_client::group::{JobFilter, JobState};
 use qute_client::{Client, OffsetSpec, Result};
 
-use super::group::refused;
+use super::group_errors::refused;
 use crate::args::{Global, JobSelection, Output, QueueCommand};
 use crate::connection::connect;
 use crate::exit::{CommandError, Exit};

@@ -1,0 +1,38 @@
+//! What the errors about a group or a queue mean at a terminal.
+
+use qute_client::{Client, Error};
+
+use crate::connection::explain;
+use crate::exit::CommandError;
+use crate::suggest;
+
+/// How an error about a group ends the command: one that does not exist is answered with the one that
+/// may have been meant.
+pub(super) async fn refused(client: &Client, group: &str, error: &Error) -> CommandError {
+    let mut told = explain(client, error).await;
+    match error.code() {
+        "unknown_group" => {
+            told.message = format!("group '{group}' does not exist");
+            let list = "`qute group list` shows what there is";
+            told.hint = Some(match similar_group(client, group).await {
+                Some(question) => format!("{question} {list}"),
+                None => list.to_owned(),
+            });
+        }
+        "group_not_empty" => {
+            told.message = format!("group {group} has members: nothing was changed");
+            told.hint = Some(format!(
+                "`qute group describe {group}` shows its members: stop them first"
+            ));
+        }
+        _ => {}
+    }
+    told
+}
+
+/// Asks whether a group with a similar name was meant, if there is one.
+pub(super) async fn similar_group(client: &Client, group: &str) -> Option<String> {
+    let groups = client.groups().list().await.unwrap_or_default();
+    let names = groups.iter().map(|listed| listed.group.as_str());
+    suggest::did_you_mean(group, names)
+}
