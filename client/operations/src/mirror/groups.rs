@@ -6,6 +6,7 @@ use futures::{StreamExt as _, stream};
 use qute_client::group::{PartitionId, PartitionLag, SavedPartition};
 use qute_client::{Client, ErrorKind};
 use qute_proto::ids::TopicId;
+use qute_proto::internal::{CommitMetadata, Field};
 use qute_proto::topic::COMPACT_GROUP;
 
 use super::Mirroring;
@@ -179,10 +180,9 @@ async fn read_group(
             true if queue.is_paused => Kind::PausedQueue,
             true => Kind::Queue,
             false
-                if commit
-                    .metadata
-                    .split(';')
-                    .any(|it| it.starts_with("writer=")) =>
+                if CommitMetadata::new(&commit.metadata)
+                    .get(Field::Writer)
+                    .is_some() =>
             {
                 Kind::Transform
             }

@@ -16,17 +16,15 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use qute_client::group::CommittedOffset;
+use qute_proto::internal::{CommitMetadata, Field};
 use serde::{Deserialize, Serialize};
 
 use super::selection::{Letter, Selection};
 
-const METADATA_BYTES_MAX: usize = 4096;
 /// Leaves room for numbers that grow, so that a run which leaves no letter behind can always commit.
 const PLANNED_BYTES_MAX: usize = 3900;
 /// More ranges would leave too little room for the passes of later runs.
 const RANGES_BYTES_MAX: usize = 1024;
-const DONE: &str = "done=";
-const NOTES: &str = "redrive=";
 
 /// Which letters a run writes back.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,20 +83,11 @@ impl Progress {
 
     /// What cannot be read counts as not done.
     fn parse(offset: u64, metadata: &str) -> Self {
-        let field = |name: &str| metadata.split(';').find_map(|it| it.strip_prefix(name));
-        let mut end = offset;
-        let range = |pair: &str| {
-            let (open, done) = pair.split_once('+')?;
-            let start = end.checked_add(open.parse().ok()?)?;
-            end = start.checked_add(done.parse().ok()?)?;
-            Some(start..end)
-        };
-        let done = field(DONE)
-            .unwrap_or_default()
-            .split(',')
-            .map_while(range)
-            .collect();
-        let notes = field(NOTES).and_then(|it| serde_json::from_str(it).ok());
+        let metadata = CommitMetadata::new(metadata);
+        let done = metadata.finished(offset);
+        let notes = metadata
+            .get(Field::Redrive)
+            .and_then(|it| serde_json::from_str(it).ok());
         Self {
             offset,
             done,
@@ -107,20 +96,13 @@ impl Progress {
     }
 
     pub(super) fn metadata(&self) -> String {
-        let mut fields = Vec::new();
-        if !self.done.is_empty() {
-            let mut end = self.offset;
-            let pairs = self.done.iter().map(|range| {
-                let open = range.start - std::mem::replace(&mut end, range.end);
-                format!("{open}+{}", range.end - range.start)
-            });
-            fields.push(format!("{DONE}{}", Vec::from_iter(pairs).join(",")));
-        }
+        let mut metadata = CommitMetadata::default();
+        metadata.push_finished(self.offset, self.done.iter().cloned(), usize::MAX);
         if !self.notes.passes.is_empty() {
             let notes = serde_json::to_string(&self.notes).unwrap_or_default();
-            fields.push(format!("{NOTES}{}", notes.replace(';', r"\u003b")));
+            metadata.push_redrive(&notes);
         }
-        fields.join(";")
+        metadata.into_string()
     }
 
     /// The same with these offsets done, too.
@@ -257,7 +239,7 @@ impl Scan {
     /// What to commit. If writes have failed, it can be less than what is done.
     pub(super) fn progress(&self, rule: &Rule) -> Progress {
         let mut progress = self.exact(rule);
-        if progress.metadata().len() > METADATA_BYTES_MAX {
+        if progress.metadata().len() > CommitMetadata::BYTES_MAX {
             progress = self.before.clone().starting_at(progress.offset);
         }
         progress
@@ -271,7 +253,7 @@ impl Scan {
         let mut base = self.before.clone().with(prefix.cloned());
         base.notes.waiting = (self.position, self.left);
         let size = |progress: &Progress| progress.metadata().len();
-        let is_short = |ranges: &[Range<u64>]| ranges.len() < METADATA_BYTES_MAX;
+        let is_short = |ranges: &[Range<u64>]| ranges.len() < CommitMetadata::BYTES_MAX;
 
         let expanded = is_short(&self.done).then(|| {
             let mut expanded = base.clone().with(self.done.iter().cloned());

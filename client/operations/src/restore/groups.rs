@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use qute_client::Client;
 use qute_client::group::{GroupListing, OffsetCommit, PlannedReset, ResetPlan, ResetTo};
 use qute_proto::group_state::has_plan;
+use qute_proto::internal::CommitMetadata;
 
 use super::offsets::SortedOffsets;
-use super::positions::EMPTY_PLAN;
 use super::{
     GroupRules, Outcome, RestoreAction, RestoredItem, has_members, present_topics, queues,
 };
@@ -155,7 +155,10 @@ fn with_metadata(
             }
         }
     }
-    if commits.iter().any(|it| it.metadata.ends_with(EMPTY_PLAN)) {
+    if commits
+        .iter()
+        .any(|it| CommitMetadata::new(&it.metadata).ends_with_empty_plan())
+    {
         notes.push(
             "transform: results of the inputs behind its offsets can be stored again".to_owned(),
         );

@@ -7,15 +7,13 @@ use std::ops::Range;
 
 use qute_client::TopicId;
 use qute_client::group::SavedPartition;
-use qute_proto::group_state::has_plan;
+use qute_proto::ids::ProducerId;
+use qute_proto::internal::{CommitMetadata, Field, Plan};
 use qute_proto::topic::retention_groups;
 
 use super::queues::{clip, count};
 use crate::backup::document::{ClusterBackup, PartitionBackup};
 use crate::text::counted;
-
-/// Follows the writer id in the plan of a transform that has stored nothing.
-pub(super) const EMPTY_PLAN: &str = ";limit=0;out=";
 
 /// The offsets that a partition had at the time of the backup.
 pub(super) fn saved_log(backup: &ClusterBackup, topic: &str, partition: u32) -> Option<Range<u64>> {
@@ -180,27 +178,17 @@ fn carry_jobs(saved: &mut PartitionBackup, log_start: u64, bounds: Range<u64>) -
 
 /// `is_whole`: all records that the partition had at the backup are below the restored end.
 fn carry_metadata(text: &str, topic: TopicId, has_same_offset: bool, is_whole: bool) -> String {
-    let writer = field(text, "writer=")
-        .and_then(|it| it.parse::<u64>().ok())
-        .filter(|_| has_plan(text));
-    let is_true = |field: &&str| match field.split_once('=').map(|(name, _)| name) {
-        Some("partitions") => true,
-        Some("writer" | "limit" | "out") if writer.is_some() => false,
-        Some("done" | "redrive") => has_same_offset && is_whole,
+    let metadata = CommitMetadata::new(text);
+    let writer = metadata.plan_writer();
+    let is_true = |field: Option<Field>| match field {
+        Some(Field::Partitions) => true,
+        Some(field) if field.is_of_plan() && writer.is_some() => false,
+        Some(Field::Done | Field::Redrive) => has_same_offset && is_whole,
         _ => has_same_offset,
     };
     // S32: in an output that has survived, the old writer's mark can be above the offsets of new inputs.
-    let plan = writer.map(|it| {
-        format!(
-            "writer={}{EMPTY_PLAN}",
-            (it ^ topic.0.as_u64_pair().0).max(1)
-        )
-    });
-    Vec::from_iter(text.split(';').filter(is_true).chain(plan.as_deref())).join(";")
-}
-
-fn field<'a>(metadata: &'a str, name: &str) -> Option<&'a str> {
-    metadata.split(';').find_map(|it| it.strip_prefix(name))
+    let plan = writer.map(|old| Plan::new(ProducerId((old.0 ^ topic.0.as_u64_pair().0).max(1))));
+    metadata.rewrite(is_true, plan.as_ref())
 }
 
 /// The transforms that write to a topic.
@@ -208,10 +196,7 @@ pub(super) fn writers(backup: &ClusterBackup, topic: &str) -> Vec<String> {
     let Some(log) = backup.logs.get(topic) else {
         return Vec::new();
     };
-    let output = format!("{}:", log.topic_id.replace('-', "").trim_start_matches('0'));
-    let writes = |plan: &String| {
-        field(plan, "out=").is_some_and(|it| it.split(',').any(|it| it.starts_with(&output)))
-    };
+    let writes = |text: &String| CommitMetadata::new(text).has_output(&log.topic_id);
     let groups = backup.metadata.iter().filter(|(_, it)| {
         it.values()
             .flat_map(|it| it.partitions.values())
