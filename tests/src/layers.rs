@@ -91,6 +91,13 @@ const KAFKA: Layers = &[
     &["fuzz", "gateway"],
 ];
 
+const OPERATIONS: Layers = &[
+    &["observer", "text"],
+    &["error"],
+    &["backup", "mirror", "redrive"],
+    &["failover", "restore"],
+];
+
 pub(crate) fn rust_files(dir: &Path) -> Vec<PathBuf> {
     let mut files = Vec::new();
     for entry in std::fs::read_dir(dir).unwrap() {
@@ -248,8 +255,20 @@ fn layer_scan_finds_uses_in_every_form() {
 }
 
 #[test]
+fn operations_have_layers_and_no_command_line() {
+    let operations = imports_of("client/operations");
+    let faults = [
+        upward_uses(&operations, &[], OPERATIONS),
+        cycles(&operations, &[]),
+    ];
+    assert!(faults.concat().is_empty(), "{faults:#?}");
+    let manifest = std::fs::read_to_string(root().join("client/operations/Cargo.toml")).unwrap();
+    assert!(!manifest.contains("clap"));
+}
+
+#[test]
 fn client_and_proto_never_depend_on_the_broker() {
-    for package in ["client", "client/kafka", "proto"] {
+    for package in ["client", "client/kafka", "client/operations", "proto"] {
         let manifest = std::fs::read_to_string(root().join(package).join("Cargo.toml")).unwrap();
         assert!(
             !manifest.contains("qute-broker"),
