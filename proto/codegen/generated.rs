@@ -45,6 +45,30 @@ fn with_defaults(mut code: String) -> String {
     code
 }
 
+/// Makes all unary calls use the one codec of `proto/src/unary.rs`.
+fn with_one_unary_codec(mut code: String) -> String {
+    const TYPED_CODEC: &str = "tonic_prost::ProstCodec::default()";
+    for (typed, erased) in [
+        (
+            "self.inner.unary(req, path, codec).await",
+            "crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)",
+        ),
+        (
+            "grpc.unary(method, req)",
+            "grpc.unary(crate::unary::Handler::new(method), req)",
+        ),
+    ] {
+        assert!(code.contains(typed), "tonic no longer writes `{typed}`");
+        while let Some(call) = code.find(typed)
+            && let Some(codec) = code[..call].rfind(TYPED_CODEC)
+        {
+            code.replace_range(call..call + typed.len(), erased);
+            code.replace_range(codec..codec + TYPED_CODEC.len(), "crate::unary::Codec");
+        }
+    }
+    code
+}
+
 #[test]
 fn generated_code_matches_the_proto_files() {
     let package = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
@@ -72,7 +96,8 @@ fn generated_code_matches_the_proto_files() {
             let header = format!(
                 "// The messages and services of the package `{name}`, which `proto/codegen` writes.\n\n"
             );
-            content = (header + &with_defaults(String::from_utf8(content).unwrap())).into_bytes();
+            let code = with_defaults(String::from_utf8(content).unwrap());
+            content = (header + &with_one_unary_codec(code)).into_bytes();
         }
         if std::fs::read(&checked_in).ok().as_ref() != Some(&content) {
             std::fs::write(&checked_in, content).unwrap();

@@ -31,6 +31,7 @@ pub mod partition;
 #[doc(hidden)]
 pub mod queue;
 pub mod topic;
+mod unary;
 
 /// The encoded descriptors of all messages and services, for gRPC reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!("generated/descriptors.bin");

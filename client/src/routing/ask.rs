@@ -2,29 +2,20 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
 
 use futures::TryFutureExt;
 use futures::future::BoxFuture;
 use qute_proto::v1::{self, ErrorCode};
 use tokio::time::{Instant, sleep, sleep_until};
-use tonic::transport::Channel;
-use tonic::{Response, Status};
 use tracing::warn;
 
+use super::request::{ANSWER_TIMEOUT, AnyAnswer, AnyRequest, RoutedRequest};
 use super::search::LeaderSearch;
 use super::{Routing, Topic};
 use crate::env;
 use crate::error::{Code, Error, Result};
-use crate::net::{
-    Address, Backoff, FailedCall, Lane, STAGGER, access_client, cluster_client, groups_client,
-    log_client, race,
-};
+use crate::net::{Address, Backoff, FailedCall, Lane, STAGGER, race};
 use crate::trace::{self, WarningLimit};
-
-/// Limit of one answer, before another broker is asked. A change may be made nevertheless, as if the answer
-/// had been lost. A leader gives a partition without a quorum less time, so that it can answer for the others.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Who can serve a request.
 #[derive(Debug, Clone)]
@@ -36,83 +27,6 @@ pub(crate) enum Destination {
     Leader(Arc<Topic>, u32),
     /// The coordinator of a group.
     Coordinator(Arc<str>),
-}
-
-/// A request with one answer.
-pub(crate) trait RoutedRequest: Clone + Send + Sync + 'static {
-    type Answer: Send + 'static;
-
-    /// The connection to a leader that it takes.
-    const LANE: Lane = Lane::Control;
-    /// Limit of one answer of a leader.
-    const TIMEOUT: Duration = ANSWER_TIMEOUT;
-
-    fn send(self, channel: Channel) -> Answering<Self::Answer>;
-
-    /// Why the whole request was refused.
-    fn refusal(answer: &Self::Answer) -> Option<&v1::Error>;
-}
-
-pub(crate) type Answering<A> = BoxFuture<'static, Result<Response<A>, Status>>;
-
-macro_rules! requests {
-    ($($client:ident.$call:ident: $request:ident -> $answer:ident, $refusal:expr;)*) => {
-        $(
-            impl RoutedRequest for v1::$request {
-                type Answer = v1::$answer;
-
-                fn send(self, channel: Channel) -> Answering<v1::$answer> {
-                    Box::pin(async move { $client(channel).$call(self).await })
-                }
-
-                fn refusal(answer: &v1::$answer) -> Option<&v1::Error> {
-                    let refusal: fn(&v1::$answer) -> Option<&v1::Error> = $refusal;
-                    refusal(answer)
-                }
-            }
-        )*
-    };
-}
-
-requests! {
-    cluster_client.hello: HelloRequest -> HelloResponse, |_| None;
-    cluster_client.metadata: MetadataRequest -> MetadataResponse, |it| it.error.as_ref();
-    cluster_client.create_topic: CreateTopicRequest -> CreateTopicResponse, |it| it.error.as_ref();
-    cluster_client.delete_topic: DeleteTopicRequest -> DeleteTopicResponse, |it| it.error.as_ref();
-    cluster_client.alter_topic: AlterTopicRequest -> AlterTopicResponse, |it| it.error.as_ref();
-    cluster_client.add_partitions: AddPartitionsRequest -> AddPartitionsResponse, |it| it.error.as_ref();
-    cluster_client.prefer_leaders: PreferLeadersRequest -> PreferLeadersResponse, |it| it.error.as_ref();
-    cluster_client.transfer_leaders: TransferLeadersRequest -> TransferLeadersResponse, |it| it.error.as_ref();
-    cluster_client.recreate_partition: RecreatePartitionRequest -> RecreatePartitionResponse, |it| it.error.as_ref();
-    cluster_client.move_replicas: MoveReplicasRequest -> MoveReplicasResponse, |it| it.error.as_ref();
-    cluster_client.plan_moves: PlanMovesRequest -> PlanMovesResponse, |it| it.error.as_ref();
-    cluster_client.drain_broker: DrainBrokerRequest -> DrainBrokerResponse, |it| it.error.as_ref();
-    cluster_client.remove_broker: RemoveBrokerRequest -> RemoveBrokerResponse, |it| it.error.as_ref();
-    cluster_client.finalize: FinalizeRequest -> FinalizeResponse, |it| it.error.as_ref();
-    cluster_client.rotate_gossip_key: RotateGossipKeyRequest -> RotateGossipKeyResponse, |it| it.error.as_ref();
-    access_client.add_user: AddUserRequest -> AddUserResponse, |it| it.error.as_ref();
-    access_client.rotate_token: RotateTokenRequest -> AddUserResponse, |it| it.error.as_ref();
-    access_client.import_user: UserInfo -> AddUserResponse, |it| it.error.as_ref();
-    access_client.remove_user: RemoveUserRequest -> RemoveUserResponse, |it| it.error.as_ref();
-    access_client.change_rules: ChangeRulesRequest -> ChangeRulesResponse, |it| it.error.as_ref();
-    access_client.set_quota: SetQuotaRequest -> SetQuotaResponse, |it| it.error.as_ref();
-    access_client.describe_access: DescribeAccessRequest -> DescribeAccessResponse, |_| None;
-    log_client.trim: TrimRequest -> TrimResponse, |it| it.error.as_ref();
-    // Each query has an answer of its own: with several, no refusal is one of the whole.
-    log_client.list_offsets: ListOffsetsRequest -> ListOffsetsResponse, |it| match it.answers.as_slice() {
-        [one] => one.error.as_ref(),
-        _ => None,
-    };
-    groups_client.find_coordinator: FindCoordinatorRequest -> FindCoordinatorResponse, |it| it.error.as_ref();
-    groups_client.commit_offsets: CommitOffsetsRequest -> CommitOffsetsResponse, |it| it.error.as_ref();
-    groups_client.fetch_offsets: FetchOffsetsRequest -> FetchOffsetsResponse, |it| it.error.as_ref();
-    groups_client.list_groups: ListGroupsRequest -> ListGroupsResponse, |it| it.error.as_ref();
-    groups_client.describe_group: DescribeGroupRequest -> DescribeGroupResponse, |it| it.error.as_ref();
-    groups_client.reset_offsets: ResetOffsetsRequest -> ResetOffsetsResponse, |it| it.error.as_ref();
-    groups_client.delete_group: DeleteGroupRequest -> DeleteGroupResponse, |it| it.error.as_ref();
-    groups_client.describe_queue: DescribeQueueRequest -> DescribeQueueResponse, |it| it.error.as_ref();
-    groups_client.control_queue: ControlQueueRequest -> ControlQueueResponse, |it| it.error.as_ref();
-    groups_client.exchange: ExchangeRequest -> ExchangeResponse, |it| it.error.as_ref();
 }
 
 /// Why nobody has served a request.
@@ -159,17 +73,37 @@ impl Routing {
         request: R,
         may_be_done: &mut bool,
     ) -> Result<R::Answer> {
-        if matches!(destination, Destination::Any) {
-            return self.ask_any(deadline, &request).await;
+        let answer = self.route(destination, deadline, &request, may_be_done);
+        answer.await?.of::<R>()
+    }
+
+    fn route<'a>(
+        self: &'a Arc<Self>,
+        destination: &'a Destination,
+        deadline: Instant,
+        request: &'a dyn AnyRequest,
+        may_be_done: &'a mut bool,
+    ) -> BoxFuture<'a, Result<AnyAnswer>> {
+        match destination {
+            Destination::Any => self.send_to_any(deadline, request),
+            _ => Box::pin(self.send_to_leader(destination, deadline, request, may_be_done)),
         }
+    }
+
+    async fn send_to_leader(
+        self: &Arc<Self>,
+        destination: &Destination,
+        deadline: Instant,
+        request: &dyn AnyRequest,
+        may_be_done: &mut bool,
+    ) -> Result<AnyAnswer> {
         let mut search = LeaderSearch::new(self, destination.clone());
         loop {
             self.connections.check_open()?;
             let (_, address) = search.next(deadline).await?;
-            let limit = deadline.min(env::deadline(R::TIMEOUT));
-            let request = request.clone();
-            let send = move |channel| request.send(channel);
-            let asked = self.connections.call(&address, R::LANE, limit, send);
+            let limit = deadline.min(env::deadline(request.timeout()));
+            let send = move |channel| request.attempt(channel);
+            let asked = self.connections.call(&address, request.lane(), limit, send);
             let answer = tokio::select! {
                 answer = asked => answer,
                 () = search.deposed() => Err(FailedCall {
@@ -178,7 +112,7 @@ impl Routing {
                 }),
             };
             match answer {
-                Ok(answer) => match R::refusal(&answer) {
+                Ok(answer) => match &answer.refusal {
                     None => {
                         search.succeeded();
                         return Ok(answer);
@@ -242,31 +176,41 @@ impl Routing {
         deadline: Instant,
         request: &R,
     ) -> Result<R::Answer> {
-        let mut backoff = Backoff::new(&self.config);
-        loop {
-            self.connections.check_open()?;
-            let answer = self.ask_one_of(self.endpoints(), deadline, request).await;
-            let Err(error) = answer else { return answer };
-            let now = env::now();
-            let until = now + backoff.step_within(self.connections.budget(), now);
-            if !error.is_retriable() || until >= deadline {
-                return Err(error);
+        self.send_to_any(deadline, request).await?.of::<R>()
+    }
+
+    fn send_to_any<'a>(
+        &'a self,
+        deadline: Instant,
+        request: &'a dyn AnyRequest,
+    ) -> BoxFuture<'a, Result<AnyAnswer>> {
+        Box::pin(async move {
+            let mut backoff = Backoff::new(&self.config);
+            loop {
+                self.connections.check_open()?;
+                let answer = self
+                    .send_to_one_of(self.endpoints(), deadline, request)
+                    .await;
+                let Err(error) = answer else { return answer };
+                let now = env::now();
+                let until = now + backoff.step_within(self.connections.budget(), now);
+                if !error.is_retriable() || until >= deadline {
+                    return Err(error);
+                }
+                sleep_until(until).await;
             }
-            sleep_until(until).await;
-        }
+        })
     }
 
     /// The first answer. Each broker is asked once, the next one when the last one fails or is slow.
-    async fn ask_one_of<R: RoutedRequest>(
-        &self,
+    fn send_to_one_of<'a>(
+        &'a self,
         endpoints: Vec<Address>,
         deadline: Instant,
-        request: &R,
-    ) -> Result<R::Answer> {
-        let ask = |address: Address| -> BoxFuture<'_, Result<R::Answer>> {
-            Box::pin(async move { self.ask_broker(&address, deadline, request.clone()).await })
-        };
-        self.race_brokers(endpoints, deadline, ask).await
+        request: &'a dyn AnyRequest,
+    ) -> BoxFuture<'a, Result<AnyAnswer>> {
+        let ask = move |address| self.send_to_broker(address, deadline, request);
+        Box::pin(self.race_brokers(endpoints, deadline, ask))
     }
 
     /// The controller's answer to a request that the other brokers refuse. It waits for no election.
@@ -279,7 +223,9 @@ impl Routing {
         if let Some((_, controller)) = self.view().leader_of(&Topic::cluster(), 0) {
             endpoints.sort_by_key(|it| it != controller);
         }
-        self.ask_one_of(endpoints, deadline, request).await
+        self.send_to_one_of(endpoints, deadline, request)
+            .await?
+            .of::<R>()
     }
 
     /// As [`race`]. Once the client has reached its cluster, a TLS error is final only if every endpoint has one:
@@ -309,14 +255,26 @@ impl Routing {
         deadline: Instant,
         request: R,
     ) -> Result<R::Answer> {
-        let limit = deadline.min(env::deadline(ANSWER_TIMEOUT));
-        let send = move |channel| request.send(channel);
-        let asked = self.connections.call(address, Lane::Control, limit, send);
-        let answer = asked.await?;
-        match R::refusal(&answer) {
-            Some(refusal) => Err(Error::from_wire(refusal)),
-            None => Ok(answer),
-        }
+        let answer = self.send_to_broker(Arc::clone(address), deadline, &request);
+        answer.await?.of::<R>()
+    }
+
+    fn send_to_broker<'a>(
+        &'a self,
+        address: Address,
+        deadline: Instant,
+        request: &'a dyn AnyRequest,
+    ) -> BoxFuture<'a, Result<AnyAnswer>> {
+        Box::pin(async move {
+            let limit = deadline.min(env::deadline(ANSWER_TIMEOUT));
+            let send = move |channel| request.attempt(channel);
+            let asked = self.connections.call(&address, Lane::Control, limit, send);
+            let answer = asked.await?;
+            match &answer.refusal {
+                Some(refusal) => Err(Error::from_wire(refusal)),
+                None => Ok(answer),
+            }
+        })
     }
 }
 

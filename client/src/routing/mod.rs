@@ -13,6 +13,7 @@
 //! | `majority.rs` | whether a partition has lost its majority, for errors |
 //! | `watch.rs` | the tasks that keep the view fresh |
 //! | `route.rs` | [`Route`]: the present way to a replica of one partition (pure) |
+//! | `request.rs` | [`RoutedRequest`]: the requests that have one answer |
 //! | `ask.rs` | [`Routing::ask`]: one request to whoever serves it, until the deadline |
 //! | `search.rs` | [`LeaderSearch`]: follows one leader; also for streams, which last |
 //!
@@ -21,6 +22,7 @@
 mod ask;
 mod in_use;
 mod majority;
+mod request;
 mod route;
 mod search;
 mod single_flight;
@@ -55,9 +57,10 @@ use crate::trace;
 
 #[cfg(feature = "raw")]
 pub(crate) use ask::is_final;
-pub(crate) use ask::{Answering, AskError, Destination, RoutedRequest};
+pub(crate) use ask::{AskError, Destination};
 pub(crate) use in_use::TopicsInUse;
 pub(crate) use majority::CoordinatorWarnings;
+pub(crate) use request::{Answering, RoutedRequest};
 pub(crate) use route::{NextRoute, Replica, RetryCost, Route, choose_replica};
 pub(crate) use search::{GROUPS_TOPIC, LeaderSearch};
 pub(crate) use view::{Leader, Topic, View};

@@ -898,14 +898,14 @@ pub mod peer_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::Codec;
             let path = http::uri::PathAndQuery::from_static(
                 "/qute.internal.v1.Peer/Probe",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("qute.internal.v1.Peer", "Probe"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
         }
         /// First phase of forming: a durable promise to one founding set.
         pub async fn promise(
@@ -923,14 +923,14 @@ pub mod peer_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::Codec;
             let path = http::uri::PathAndQuery::from_static(
                 "/qute.internal.v1.Peer/Promise",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("qute.internal.v1.Peer", "Promise"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
         }
         /// Second phase: the founder tells that the set is complete.
         pub async fn found(
@@ -945,14 +945,14 @@ pub mod peer_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::Codec;
             let path = http::uri::PathAndQuery::from_static(
                 "/qute.internal.v1.Peer/Found",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("qute.internal.v1.Peer", "Found"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
         }
         /// An empty broker asks the leader of `__cluster` to be let in.
         pub async fn join(
@@ -967,14 +967,14 @@ pub mod peer_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::Codec;
             let path = http::uri::PathAndQuery::from_static(
                 "/qute.internal.v1.Peer/Join",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("qute.internal.v1.Peer", "Join"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
         }
         /// A member hands a command to the leader of `__cluster` (registration, reports).
         pub async fn propose(
@@ -992,14 +992,14 @@ pub mod peer_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::Codec;
             let path = http::uri::PathAndQuery::from_static(
                 "/qute.internal.v1.Peer/Propose",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("qute.internal.v1.Peer", "Propose"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
         }
         /// What the controller needs to know about a broker to place replicas.
         pub async fn report(
@@ -1014,14 +1014,14 @@ pub mod peer_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::Codec;
             let path = http::uri::PathAndQuery::from_static(
                 "/qute.internal.v1.Peer/Report",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("qute.internal.v1.Peer", "Report"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
         }
     }
 }
@@ -1231,7 +1231,7 @@ pub mod peer_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ProbeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::Codec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1241,7 +1241,7 @@ pub mod peer_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1274,7 +1274,7 @@ pub mod peer_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = PromiseSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::Codec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1284,7 +1284,7 @@ pub mod peer_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1317,7 +1317,7 @@ pub mod peer_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = FoundSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::Codec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1327,7 +1327,7 @@ pub mod peer_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1360,7 +1360,7 @@ pub mod peer_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = JoinSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::Codec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1370,7 +1370,7 @@ pub mod peer_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1403,7 +1403,7 @@ pub mod peer_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ProposeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::Codec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1413,7 +1413,7 @@ pub mod peer_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1446,7 +1446,7 @@ pub mod peer_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ReportSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::Codec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1456,7 +1456,7 @@ pub mod peer_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -2391,14 +2391,14 @@ pub mod misplaced_groups_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::Codec;
             let path = http::uri::PathAndQuery::from_static(
                 "/qute.internal.v1.MisplacedGroups/Fetch",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("qute.internal.v1.MisplacedGroups", "Fetch"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
         }
         /// Removes a misplaced group with its members. Succeeds if there is none.
         pub async fn remove(
@@ -2416,14 +2416,14 @@ pub mod misplaced_groups_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::Codec;
             let path = http::uri::PathAndQuery::from_static(
                 "/qute.internal.v1.MisplacedGroups/Remove",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("qute.internal.v1.MisplacedGroups", "Remove"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
         }
     }
 }
@@ -2565,7 +2565,7 @@ pub mod misplaced_groups_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = FetchSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::Codec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2575,7 +2575,7 @@ pub mod misplaced_groups_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -2610,7 +2610,7 @@ pub mod misplaced_groups_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RemoveSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::Codec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2620,7 +2620,7 @@ pub mod misplaced_groups_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

@@ -517,11 +517,11 @@ pub mod access_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::Codec;
             let path = http::uri::PathAndQuery::from_static("/qute.v1.Access/AddUser");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("qute.v1.Access", "AddUser"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
         }
         /// Rotates a user's token: the current ones stay valid for an overlap period. Needs feature level 3.
         pub async fn rotate_token(
@@ -539,14 +539,14 @@ pub mod access_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::Codec;
             let path = http::uri::PathAndQuery::from_static(
                 "/qute.v1.Access/RotateToken",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("qute.v1.Access", "RotateToken"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
         }
         /// Adds or replaces a user as returned by `DescribeAccess`: the token with this hash becomes valid.
         pub async fn import_user(
@@ -564,13 +564,13 @@ pub mod access_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::Codec;
             let path = http::uri::PathAndQuery::from_static(
                 "/qute.v1.Access/ImportUser",
             );
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("qute.v1.Access", "ImportUser"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
         }
         /// Removes a user and revokes its token.
         pub async fn remove_user(
@@ -588,13 +588,13 @@ pub mod access_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::Codec;
             let path = http::uri::PathAndQuery::from_static(
                 "/qute.v1.Access/RemoveUser",
             );
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("qute.v1.Access", "RemoveUser"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
         }
         /// Adds and removes ACL rules atomically.
         pub async fn change_rules(
@@ -612,14 +612,14 @@ pub mod access_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::Codec;
             let path = http::uri::PathAndQuery::from_static(
                 "/qute.v1.Access/ChangeRules",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("qute.v1.Access", "ChangeRules"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
         }
         /// Sets a principal's quota.
         pub async fn set_quota(
@@ -637,11 +637,11 @@ pub mod access_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::Codec;
             let path = http::uri::PathAndQuery::from_static("/qute.v1.Access/SetQuota");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("qute.v1.Access", "SetQuota"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
         }
         /// All users, rules and quotas.
         pub async fn describe_access(
@@ -659,14 +659,14 @@ pub mod access_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::Codec;
             let path = http::uri::PathAndQuery::from_static(
                 "/qute.v1.Access/DescribeAccess",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("qute.v1.Access", "DescribeAccess"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
         }
     }
 }
@@ -842,7 +842,7 @@ pub mod access_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = AddUserSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::Codec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -852,7 +852,7 @@ pub mod access_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -887,7 +887,7 @@ pub mod access_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RotateTokenSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::Codec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -897,7 +897,7 @@ pub mod access_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -930,7 +930,7 @@ pub mod access_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ImportUserSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::Codec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -940,7 +940,7 @@ pub mod access_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -973,7 +973,7 @@ pub mod access_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RemoveUserSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::Codec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -983,7 +983,7 @@ pub mod access_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1018,7 +1018,7 @@ pub mod access_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ChangeRulesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::Codec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1028,7 +1028,7 @@ pub mod access_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1061,7 +1061,7 @@ pub mod access_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = SetQuotaSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::Codec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1071,7 +1071,7 @@ pub mod access_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1106,7 +1106,7 @@ pub mod access_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DescribeAccessSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::Codec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1116,7 +1116,7 @@ pub mod access_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1929,11 +1929,11 @@ pub mod cluster_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::Codec;
             let path = http::uri::PathAndQuery::from_static("/qute.v1.Cluster/Hello");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("qute.v1.Cluster", "Hello"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
         }
         /// A snapshot of brokers and topics.
         pub async fn metadata(
@@ -1951,11 +1951,11 @@ pub mod cluster_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::Codec;
             let path = http::uri::PathAndQuery::from_static("/qute.v1.Cluster/Metadata");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("qute.v1.Cluster", "Metadata"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
         }
         /// The same, pushed on each change (coalesced): the current state first, then full snapshots or, for selected topics,
         /// deltas.
@@ -1999,14 +1999,14 @@ pub mod cluster_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::Codec;
             let path = http::uri::PathAndQuery::from_static(
                 "/qute.v1.Cluster/DescribeCluster",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("qute.v1.Cluster", "DescribeCluster"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
         }
         /// Creates a topic; returns once the decision is committed (leaders may still be elected).
         pub async fn create_topic(
@@ -2024,14 +2024,14 @@ pub mod cluster_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::Codec;
             let path = http::uri::PathAndQuery::from_static(
                 "/qute.v1.Cluster/CreateTopic",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("qute.v1.Cluster", "CreateTopic"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
         }
         /// Deletes a topic and its records.
         pub async fn delete_topic(
@@ -2049,14 +2049,14 @@ pub mod cluster_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::Codec;
             let path = http::uri::PathAndQuery::from_static(
                 "/qute.v1.Cluster/DeleteTopic",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("qute.v1.Cluster", "DeleteTopic"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
         }
         /// Changes a topic's settings.
         pub async fn alter_topic(
@@ -2074,14 +2074,14 @@ pub mod cluster_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::Codec;
             let path = http::uri::PathAndQuery::from_static(
                 "/qute.v1.Cluster/AlterTopic",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("qute.v1.Cluster", "AlterTopic"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
         }
         /// Increases a topic's partition count; never decreases it. Some keys move to the new partitions, and their order is
         /// preserved across the change only with `partitions_in_order`.
@@ -2100,14 +2100,14 @@ pub mod cluster_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::Codec;
             let path = http::uri::PathAndQuery::from_static(
                 "/qute.v1.Cluster/AddPartitions",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("qute.v1.Cluster", "AddPartitions"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
         }
         /// Sets the preferred leader: the replica that leads while all are healthy.
         pub async fn prefer_leaders(
@@ -2125,14 +2125,14 @@ pub mod cluster_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::Codec;
             let path = http::uri::PathAndQuery::from_static(
                 "/qute.v1.Cluster/PreferLeaders",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("qute.v1.Cluster", "PreferLeaders"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
         }
         /// Immediately transfers leadership of partitions that this broker leads. Automatic transfers wait until the preferred
         /// leader's broker has been alive for a while.
@@ -2151,14 +2151,14 @@ pub mod cluster_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::Codec;
             let path = http::uri::PathAndQuery::from_static(
                 "/qute.v1.Cluster/TransferLeaders",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("qute.v1.Cluster", "TransferLeaders"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
         }
         /// Reassigns the replicas of partitions. Their leaders move them one at a time in the background, while reads and
         /// writes continue. `Metadata` shows when the reassignment is complete.
@@ -2177,14 +2177,14 @@ pub mod cluster_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::Codec;
             let path = http::uri::PathAndQuery::from_static(
                 "/qute.v1.Cluster/MoveReplicas",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("qute.v1.Cluster", "MoveReplicas"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
         }
         /// Plans a reassignment that balances replicas across brokers, and changes nothing. `MoveReplicas` executes it.
         pub async fn plan_moves(
@@ -2202,13 +2202,13 @@ pub mod cluster_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::Codec;
             let path = http::uri::PathAndQuery::from_static(
                 "/qute.v1.Cluster/PlanMoves",
             );
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("qute.v1.Cluster", "PlanMoves"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
         }
         /// Begins a partition anew, empty, whose replicas are all lost. Its offsets continue far above the lost ones. Needs
         /// feature level 4.
@@ -2227,14 +2227,14 @@ pub mod cluster_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::Codec;
             let path = http::uri::PathAndQuery::from_static(
                 "/qute.v1.Cluster/RecreatePartition",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("qute.v1.Cluster", "RecreatePartition"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
         }
         /// Drains a broker of its leaders or replicas, for example before a restart or removal.
         pub async fn drain_broker(
@@ -2252,14 +2252,14 @@ pub mod cluster_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::Codec;
             let path = http::uri::PathAndQuery::from_static(
                 "/qute.v1.Cluster/DrainBroker",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("qute.v1.Cluster", "DrainBroker"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
         }
         /// Removes a broker that has no replicas. It can rejoin only with an empty data directory.
         pub async fn remove_broker(
@@ -2277,14 +2277,14 @@ pub mod cluster_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::Codec;
             let path = http::uri::PathAndQuery::from_static(
                 "/qute.v1.Cluster/RemoveBroker",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("qute.v1.Cluster", "RemoveBroker"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
         }
         /// Enables the features of the newest release that all brokers run. Older releases are refused from then on.
         pub async fn finalize(
@@ -2302,11 +2302,11 @@ pub mod cluster_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::Codec;
             let path = http::uri::PathAndQuery::from_static("/qute.v1.Cluster/Finalize");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("qute.v1.Cluster", "Finalize"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
         }
         /// Rotates the gossip encryption key.
         pub async fn rotate_gossip_key(
@@ -2324,14 +2324,14 @@ pub mod cluster_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::Codec;
             let path = http::uri::PathAndQuery::from_static(
                 "/qute.v1.Cluster/RotateGossipKey",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("qute.v1.Cluster", "RotateGossipKey"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
         }
     }
 }
@@ -2602,7 +2602,7 @@ pub mod cluster_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = HelloSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::Codec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2612,7 +2612,7 @@ pub mod cluster_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -2645,7 +2645,7 @@ pub mod cluster_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = MetadataSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::Codec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2655,7 +2655,7 @@ pub mod cluster_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -2736,7 +2736,7 @@ pub mod cluster_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DescribeClusterSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::Codec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2746,7 +2746,7 @@ pub mod cluster_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -2781,7 +2781,7 @@ pub mod cluster_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CreateTopicSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::Codec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2791,7 +2791,7 @@ pub mod cluster_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -2826,7 +2826,7 @@ pub mod cluster_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DeleteTopicSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::Codec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2836,7 +2836,7 @@ pub mod cluster_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -2871,7 +2871,7 @@ pub mod cluster_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = AlterTopicSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::Codec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2881,7 +2881,7 @@ pub mod cluster_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -2916,7 +2916,7 @@ pub mod cluster_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = AddPartitionsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::Codec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2926,7 +2926,7 @@ pub mod cluster_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -2961,7 +2961,7 @@ pub mod cluster_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = PreferLeadersSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::Codec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2971,7 +2971,7 @@ pub mod cluster_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -3006,7 +3006,7 @@ pub mod cluster_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = TransferLeadersSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::Codec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -3016,7 +3016,7 @@ pub mod cluster_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -3051,7 +3051,7 @@ pub mod cluster_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = MoveReplicasSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::Codec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -3061,7 +3061,7 @@ pub mod cluster_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -3094,7 +3094,7 @@ pub mod cluster_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = PlanMovesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::Codec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -3104,7 +3104,7 @@ pub mod cluster_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -3139,7 +3139,7 @@ pub mod cluster_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RecreatePartitionSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::Codec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -3149,7 +3149,7 @@ pub mod cluster_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -3184,7 +3184,7 @@ pub mod cluster_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DrainBrokerSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::Codec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -3194,7 +3194,7 @@ pub mod cluster_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -3229,7 +3229,7 @@ pub mod cluster_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RemoveBrokerSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::Codec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -3239,7 +3239,7 @@ pub mod cluster_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -3272,7 +3272,7 @@ pub mod cluster_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = FinalizeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::Codec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -3282,7 +3282,7 @@ pub mod cluster_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -3317,7 +3317,7 @@ pub mod cluster_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RotateGossipKeySvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::Codec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -3327,7 +3327,7 @@ pub mod cluster_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -4464,14 +4464,14 @@ pub mod groups_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::Codec;
             let path = http::uri::PathAndQuery::from_static(
                 "/qute.v1.Groups/FindCoordinator",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("qute.v1.Groups", "FindCoordinator"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
         }
         /// A membership: it lasts as long as heartbeats are acknowledged, and can span several streams.
         /// Requests other than heartbeats are processed sequentially, in order.
@@ -4512,14 +4512,14 @@ pub mod groups_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::Codec;
             let path = http::uri::PathAndQuery::from_static(
                 "/qute.v1.Groups/CommitOffsets",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("qute.v1.Groups", "CommitOffsets"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
         }
         /// Committed offsets, from a coordinator with confirmed leadership.
         pub async fn fetch_offsets(
@@ -4537,14 +4537,14 @@ pub mod groups_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::Codec;
             let path = http::uri::PathAndQuery::from_static(
                 "/qute.v1.Groups/FetchOffsets",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("qute.v1.Groups", "FetchOffsets"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
         }
         /// The groups of one `__groups` partition, in the order of their names.
         pub async fn list_groups(
@@ -4562,13 +4562,13 @@ pub mod groups_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::Codec;
             let path = http::uri::PathAndQuery::from_static(
                 "/qute.v1.Groups/ListGroups",
             );
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("qute.v1.Groups", "ListGroups"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
         }
         /// Members, claims and offsets of one group.
         pub async fn describe_group(
@@ -4586,14 +4586,14 @@ pub mod groups_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::Codec;
             let path = http::uri::PathAndQuery::from_static(
                 "/qute.v1.Groups/DescribeGroup",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("qute.v1.Groups", "DescribeGroup"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
         }
         /// Sets committed offsets, forwards or back, or deletes them.
         pub async fn reset_offsets(
@@ -4611,14 +4611,14 @@ pub mod groups_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::Codec;
             let path = http::uri::PathAndQuery::from_static(
                 "/qute.v1.Groups/ResetOffsets",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("qute.v1.Groups", "ResetOffsets"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
         }
         /// Deletes a group without members, and its offsets.
         pub async fn delete_group(
@@ -4636,14 +4636,14 @@ pub mod groups_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::Codec;
             let path = http::uri::PathAndQuery::from_static(
                 "/qute.v1.Groups/DeleteGroup",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("qute.v1.Groups", "DeleteGroup"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
         }
         /// For a member of a queue: settles records, then fills its free slots with what is due. Any call may be repeated. Needs
         /// feature level 3; without a member id, it only checks that.
@@ -4662,11 +4662,11 @@ pub mod groups_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::Codec;
             let path = http::uri::PathAndQuery::from_static("/qute.v1.Groups/Exchange");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("qute.v1.Groups", "Exchange"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
         }
         /// As Exchange, without settlements. It waits up to 3 s for something to lend.
         pub async fn await_loans(
@@ -4684,13 +4684,13 @@ pub mod groups_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::Codec;
             let path = http::uri::PathAndQuery::from_static(
                 "/qute.v1.Groups/AwaitLoans",
             );
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("qute.v1.Groups", "AwaitLoans"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
         }
         /// Counts and lists the jobs of a queue. Needs feature level 4.
         pub async fn describe_queue(
@@ -4708,14 +4708,14 @@ pub mod groups_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::Codec;
             let path = http::uri::PathAndQuery::from_static(
                 "/qute.v1.Groups/DescribeQueue",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("qute.v1.Groups", "DescribeQueue"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
         }
         /// Pauses or resumes a queue, or changes its jobs. Any call may be repeated. Needs feature level 4.
         pub async fn control_queue(
@@ -4733,14 +4733,14 @@ pub mod groups_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::Codec;
             let path = http::uri::PathAndQuery::from_static(
                 "/qute.v1.Groups/ControlQueue",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("qute.v1.Groups", "ControlQueue"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
         }
     }
 }
@@ -4980,7 +4980,7 @@ pub mod groups_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = FindCoordinatorSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::Codec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -4990,7 +4990,7 @@ pub mod groups_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -5073,7 +5073,7 @@ pub mod groups_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CommitOffsetsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::Codec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -5083,7 +5083,7 @@ pub mod groups_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -5118,7 +5118,7 @@ pub mod groups_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = FetchOffsetsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::Codec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -5128,7 +5128,7 @@ pub mod groups_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -5161,7 +5161,7 @@ pub mod groups_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListGroupsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::Codec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -5171,7 +5171,7 @@ pub mod groups_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -5206,7 +5206,7 @@ pub mod groups_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DescribeGroupSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::Codec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -5216,7 +5216,7 @@ pub mod groups_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -5251,7 +5251,7 @@ pub mod groups_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ResetOffsetsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::Codec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -5261,7 +5261,7 @@ pub mod groups_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -5296,7 +5296,7 @@ pub mod groups_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DeleteGroupSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::Codec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -5306,7 +5306,7 @@ pub mod groups_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -5339,7 +5339,7 @@ pub mod groups_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ExchangeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::Codec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -5349,7 +5349,7 @@ pub mod groups_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -5382,7 +5382,7 @@ pub mod groups_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = AwaitLoansSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::Codec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -5392,7 +5392,7 @@ pub mod groups_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -5427,7 +5427,7 @@ pub mod groups_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DescribeQueueSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::Codec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -5437,7 +5437,7 @@ pub mod groups_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -5472,7 +5472,7 @@ pub mod groups_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ControlQueueSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::Codec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -5482,7 +5482,7 @@ pub mod groups_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -5957,11 +5957,11 @@ pub mod log_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::Codec;
             let path = http::uri::PathAndQuery::from_static("/qute.v1.Log/ListOffsets");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("qute.v1.Log", "ListOffsets"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
         }
         /// Deletes the records of a partition below an offset.
         pub async fn trim(
@@ -5976,11 +5976,11 @@ pub mod log_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::Codec;
             let path = http::uri::PathAndQuery::from_static("/qute.v1.Log/Trim");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("qute.v1.Log", "Trim"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
         }
         /// Writes one batch if a condition holds. Needs feature level 3.
         pub async fn append_if(
@@ -5998,11 +5998,11 @@ pub mod log_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::Codec;
             let path = http::uri::PathAndQuery::from_static("/qute.v1.Log/AppendIf");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("qute.v1.Log", "AppendIf"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
         }
     }
 }
@@ -6266,7 +6266,7 @@ pub mod log_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListOffsetsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::Codec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -6276,7 +6276,7 @@ pub mod log_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -6309,7 +6309,7 @@ pub mod log_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = TrimSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::Codec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -6319,7 +6319,7 @@ pub mod log_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -6352,7 +6352,7 @@ pub mod log_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = AppendIfSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::Codec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -6362,7 +6362,7 @@ pub mod log_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
