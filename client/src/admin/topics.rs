@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use qute_env::collections::HashMap;
 use qute_proto::ids::{BrokerId, TopicId};
 use qute_proto::partition::KeyRanges;
@@ -50,39 +50,43 @@ impl Client {
 
     /// Has the topic made, without waiting until it can be used: gives its incarnation, if it is
     /// known, and the index from which on views have it.
-    pub(crate) async fn ask_for_topic(
-        &self,
-        spec: &TopicSpec,
+    pub(crate) fn ask_for_topic<'a>(
+        &'a self,
+        spec: &'a TopicSpec,
         deadline: Instant,
-    ) -> Result<(Option<TopicId>, u64)> {
-        check_name(&spec.name).map_err(|error| Error::topic_name(&error))?;
-        let request = v1::CreateTopicRequest {
-            name: spec.name.clone(),
-            partitions: spec.partitions.unwrap_or(0),
-            replicas: spec.replicas.unwrap_or(0),
-            config: spec.config.clone().into_iter().collect(),
-        };
-        let routing = &self.shared.routing;
-        routing.first_view(deadline).await?;
-        match routing
-            .ask(&Destination::Controller, deadline, request)
-            .await
-        {
-            Ok(reply) => {
-                let id = reply
-                    .topic
-                    .and_then(|topic| TopicId::from_wire(&topic.topic_id));
-                Ok((id, reply.cluster_index))
+    ) -> BoxFuture<'a, Result<(Option<TopicId>, u64)>> {
+        Box::pin(async move {
+            check_name(&spec.name).map_err(|error| Error::topic_name(&error))?;
+            let request = v1::CreateTopicRequest {
+                name: spec.name.clone(),
+                partitions: spec.partitions.unwrap_or(0),
+                replicas: spec.replicas.unwrap_or(0),
+                config: spec.config.clone().into_iter().collect(),
+            };
+            let routing = &self.shared.routing;
+            routing.first_view(deadline).await?;
+            match routing
+                .ask(&Destination::Controller, deadline, request)
+                .await
+            {
+                Ok(reply) => {
+                    let id = reply
+                        .topic
+                        .and_then(|topic| TopicId::from_wire(&topic.topic_id));
+                    Ok((id, reply.cluster_index))
+                }
+                // The first attempt made it, or somebody else did: the same, if it has the same shape.
+                Err(AskError {
+                    error,
+                    may_be_done: true,
+                }) if error.exact() == Code::TopicExists
+                    && self.has_shape(spec, deadline).await? =>
+                {
+                    Ok((None, routing.view().cluster_index))
+                }
+                Err(AskError { error, .. }) => Err(error.with_topic(&spec.name.as_str().into())),
             }
-            // The first attempt made it, or somebody else did: the same, if it has the same shape.
-            Err(AskError {
-                error,
-                may_be_done: true,
-            }) if error.exact() == Code::TopicExists && self.has_shape(spec, deadline).await? => {
-                Ok((None, routing.view().cluster_index))
-            }
-            Err(AskError { error, .. }) => Err(error.with_topic(&spec.name.as_str().into())),
-        }
+        })
     }
 
     /// Raises a topic's partition count to `partitions`. Returns once every partition has a leader and every
@@ -348,18 +352,20 @@ impl Client {
     }
 
     /// Waits until the topic can be used through every broker that answers, and from this client.
-    async fn until_usable(
-        &self,
-        name: &str,
+    fn until_usable<'a>(
+        &'a self,
+        name: &'a str,
         id: Option<TopicId>,
         cluster_index: u64,
         deadline: Instant,
-    ) -> Result<TopicDescription> {
-        let served = self.until_served(name, id, cluster_index, deadline).await?;
-        let routing = &self.shared.routing;
-        routing.refresh_to(cluster_index, deadline).await?;
-        routing.topic(name, deadline).await?;
-        Ok(served)
+    ) -> BoxFuture<'a, Result<TopicDescription>> {
+        Box::pin(async move {
+            let served = self.until_served(name, id, cluster_index, deadline).await?;
+            let routing = &self.shared.routing;
+            routing.refresh_to(cluster_index, deadline).await?;
+            routing.topic(name, deadline).await?;
+            Ok(served)
+        })
     }
 
     /// Waits until every broker that answers knows the topic and all its leaders.

@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use qute_proto::group::check_name;
 use qute_proto::queue::SLOTS_MAX;
 use qute_proto::topic::check_name as check_topic;
@@ -298,9 +299,15 @@ impl ConsumerBuilder {
     /// # Cancel safety
     /// Nothing is left behind.
     pub async fn open(self) -> Result<Consumer> {
-        let closing = self.shared.closing.clone();
-        let opened = closing.run_until_cancelled(self.start_tasks()).await;
-        opened.unwrap_or_else(|| Err(Error::closed("client")))
+        self.open_unless_closed().await
+    }
+
+    fn open_unless_closed(self) -> BoxFuture<'static, Result<Consumer>> {
+        Box::pin(async move {
+            let closing = self.shared.closing.clone();
+            let opened = closing.run_until_cancelled(self.start_tasks()).await;
+            opened.unwrap_or_else(|| Err(Error::closed("client")))
+        })
     }
 
     async fn start_tasks(self) -> Result<Consumer> {
@@ -639,9 +646,14 @@ impl ConsumerBuilder {
 }
 
 /// Looks a topic up, and waits while the cluster cannot answer.
-pub(super) async fn find_topic(shared: &Shared, name: &str) -> Result<Arc<Topic>> {
-    let look_up = |deadline| shared.routing.topic(name, deadline);
-    shared.routing.retry_forever(look_up).await
+pub(super) fn find_topic<'a>(
+    shared: &'a Shared,
+    name: &'a str,
+) -> BoxFuture<'a, Result<Arc<Topic>>> {
+    Box::pin(async move {
+        let look_up = |deadline| shared.routing.topic(name, deadline);
+        shared.routing.retry_forever(look_up).await
+    })
 }
 
 async fn wait_for_cluster(shared: &Shared) -> Result<()> {

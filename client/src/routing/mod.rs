@@ -261,26 +261,28 @@ impl Routing {
 
     /// Makes sure that there is a view. A cluster that is forming is waited for; if nobody listens at any
     /// address, that is reported at once.
-    pub(crate) async fn first_view(&self, deadline: Instant) -> Result<()> {
-        self.connections.check_open()?;
-        let mut last = Error::new(Code::Timeout, "connecting took too long");
-        while self.view.load().cluster_id.is_none() {
-            let first = async {
-                let first = self.refresh_now().await;
-                if first.as_ref().is_err_and(is_forming) {
-                    let pause = FORMING_PAUSE.mul_f64(0.5 + random::<f64>());
-                    tokio::time::sleep(pause).await;
+    pub(crate) fn first_view(&self, deadline: Instant) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            self.connections.check_open()?;
+            let mut last = Error::new(Code::Timeout, "connecting took too long");
+            while self.view.load().cluster_id.is_none() {
+                let first = async {
+                    let first = self.refresh_now().await;
+                    if first.as_ref().is_err_and(is_forming) {
+                        let pause = FORMING_PAUSE.mul_f64(0.5 + random::<f64>());
+                        tokio::time::sleep(pause).await;
+                    }
+                    first
+                };
+                match timeout_at(deadline, self.refreshing.run(first)).await {
+                    Ok(Ok(())) => {}
+                    Ok(Err(error)) if is_forming(&error) => last = error,
+                    Ok(Err(error)) => return Err(error),
+                    Err(_) => return Err(last),
                 }
-                first
-            };
-            match timeout_at(deadline, self.refreshing.run(first)).await {
-                Ok(Ok(())) => {}
-                Ok(Err(error)) if is_forming(&error) => last = error,
-                Ok(Err(error)) => return Err(error),
-                Err(_) => return Err(last),
             }
-        }
-        Ok(())
+            Ok(())
+        })
     }
 
     /// Renews the view from one broker. One refresh is in flight at most: callers that come while one runs
@@ -361,26 +363,28 @@ impl Routing {
     }
 
     /// Waits until everything that the client knows is as new as an index of `__cluster` (S28).
-    pub(crate) async fn refresh_to(&self, index: u64, deadline: Instant) -> Result<()> {
-        self.first_view(deadline).await?;
-        let (topics, names) = self.wanted();
-        let view = self.view();
-        if view.has_reached(index, &topics) && (view.names.is_some() || !names) {
-            return Ok(());
-        }
-        for request in requests(&topics, names, index) {
-            let answer = self.ask_any(deadline, &request).await;
-            let answer = answer.map_err(|error| {
-                if !error.is_retriable() {
-                    return error;
-                }
-                let message = format!("no broker reached index {index} of __cluster in time");
-                let endpoints = error.endpoints().to_vec();
-                Error::new(Code::Timeout, message).with_endpoints(endpoints)
-            });
-            self.take(&answer?, request.names)?;
-        }
-        Ok(())
+    pub(crate) fn refresh_to(&self, index: u64, deadline: Instant) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            self.first_view(deadline).await?;
+            let (topics, names) = self.wanted();
+            let view = self.view();
+            if view.has_reached(index, &topics) && (view.names.is_some() || !names) {
+                return Ok(());
+            }
+            for request in requests(&topics, names, index) {
+                let answer = self.ask_any(deadline, &request).await;
+                let answer = answer.map_err(|error| {
+                    if !error.is_retriable() {
+                        return error;
+                    }
+                    let message = format!("no broker reached index {index} of __cluster in time");
+                    let endpoints = error.endpoints().to_vec();
+                    Error::new(Code::Timeout, message).with_endpoints(endpoints)
+                });
+                self.take(&answer?, request.names)?;
+            }
+            Ok(())
+        })
     }
 
     /// All topics of the cluster, which the view does not keep.
@@ -402,70 +406,77 @@ impl Routing {
     ///
     /// # Errors
     /// [`ErrorKind::NotFound`] if the leader of `__cluster` says so; what kept it from answering.
-    pub(crate) async fn topic(
-        self: &Arc<Self>,
-        name: &str,
+    pub(crate) fn topic<'a>(
+        self: &'a Arc<Self>,
+        name: &'a str,
         deadline: Instant,
-    ) -> Result<Arc<Topic>> {
-        if let Some(topic) = self.known_topic(name) {
-            return Ok(topic);
-        }
-        let mut question = Question::new(self, name);
-        // Any broker may know it.
-        let look_up = async {
-            let topics = self.users.lock().in_question().cloned().collect();
-            let index = self.view.load().cluster_index;
-            self.fetch(topics, false, index).await
-        };
-        let looked_up = timeout_at(deadline, self.looking_up.run(look_up)).await;
-        question.is_answered = true;
-        if let Some(topic) = self.known_topic(name) {
-            return Ok(topic);
-        }
-        // A client that has never reached its cluster knows no leader to ask, so only this failure has the cause.
-        let is_unconnected = || self.view.load().cluster_id.is_none();
-        let failure = looked_up.ok().and_then(Result::err);
-        let failure = match failure.filter(|_| is_unconnected()) {
-            Some(error)
-                if self.config.fails_on_bad_credentials
-                    && (error.is_denial() || error.exact() == Code::Tls) =>
-            {
-                return Err(error);
+    ) -> BoxFuture<'a, Result<Arc<Topic>>> {
+        Box::pin(async move {
+            if let Some(topic) = self.known_topic(name) {
+                return Ok(topic);
             }
-            failure => failure,
-        };
-        match (self.topic_by_controller(name, deadline).await, failure) {
-            (Err(error), Some(failure)) if error.exact() == Code::Timeout && is_unconnected() => {
-                let message = format!("connecting took too long: {}", failure.message());
-                Err(Error::new(Code::Timeout, message).with_endpoints(failure.endpoints().to_vec()))
+            let mut question = Question::new(self, name);
+            // Any broker may know it.
+            let look_up = async {
+                let topics = self.users.lock().in_question().cloned().collect();
+                let index = self.view.load().cluster_index;
+                self.fetch(topics, false, index).await
+            };
+            let looked_up = timeout_at(deadline, self.looking_up.run(look_up)).await;
+            question.is_answered = true;
+            if let Some(topic) = self.known_topic(name) {
+                return Ok(topic);
             }
-            (found, _) => found,
-        }
+            // A client that has never reached its cluster knows no leader to ask, so only this failure has the cause.
+            let is_unconnected = || self.view.load().cluster_id.is_none();
+            let failure = looked_up.ok().and_then(Result::err);
+            let failure = match failure.filter(|_| is_unconnected()) {
+                Some(error)
+                    if self.config.fails_on_bad_credentials
+                        && (error.is_denial() || error.exact() == Code::Tls) =>
+                {
+                    return Err(error);
+                }
+                failure => failure,
+            };
+            match (self.topic_by_controller(name, deadline).await, failure) {
+                (Err(error), Some(failure))
+                    if error.exact() == Code::Timeout && is_unconnected() =>
+                {
+                    let message = format!("connecting took too long: {}", failure.message());
+                    Err(Error::new(Code::Timeout, message)
+                        .with_endpoints(failure.endpoints().to_vec()))
+                }
+                (found, _) => found,
+            }
+        })
     }
 
     /// The topic by the word of the leader of `__cluster`: what is known here may be an older incarnation.
     ///
     /// # Errors
     /// As [`Self::topic`].
-    pub(crate) async fn topic_by_controller(
-        self: &Arc<Self>,
-        name: &str,
+    pub(crate) fn topic_by_controller<'a>(
+        self: &'a Arc<Self>,
+        name: &'a str,
         deadline: Instant,
-    ) -> Result<Arc<Topic>> {
-        let mut question = Question::new(self, name);
-        let asked = self.ask_controller(deadline).await;
-        question.is_answered = true;
-        asked?;
-        self.known_topic(name).ok_or_else(|| {
-            let (code, message) = match self.denied.lock().get(name).cloned() {
-                Some(Some(reason)) => (Code::Denied, reason),
-                Some(None) => (
-                    Code::Denied,
-                    "this client may not use the topic, whether it exists or not".to_owned(),
-                ),
-                None => (Code::UnknownTopic, "the topic does not exist".to_owned()),
-            };
-            Error::new(code, message).with_topic(&name.into())
+    ) -> BoxFuture<'a, Result<Arc<Topic>>> {
+        Box::pin(async move {
+            let mut question = Question::new(self, name);
+            let asked = self.ask_controller(deadline).await;
+            question.is_answered = true;
+            asked?;
+            self.known_topic(name).ok_or_else(|| {
+                let (code, message) = match self.denied.lock().get(name).cloned() {
+                    Some(Some(reason)) => (Code::Denied, reason),
+                    Some(None) => (
+                        Code::Denied,
+                        "this client may not use the topic, whether it exists or not".to_owned(),
+                    ),
+                    None => (Code::UnknownTopic, "the topic does not exist".to_owned()),
+                };
+                Error::new(code, message).with_topic(&name.into())
+            })
         })
     }
 

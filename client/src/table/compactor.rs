@@ -10,6 +10,7 @@
 
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use qute_env::random::random;
 use qute_proto::batch::ProducerStamp;
 use qute_proto::ids::ProducerId;
@@ -124,20 +125,26 @@ impl Compactor {
     /// # Cancel safety
     /// Safe: the next call finishes the work.
     pub async fn compact(&self) -> Result<Vec<Compaction>> {
-        let source = Source::find(&self.client, &self.topic).await?;
-        let snapshots = Box::pin(prepare_snapshot_topic(&source)).await?;
-        let _in_use = TopicsInUse::of(&self.client.shared.routing, &snapshots.name);
-        let mut results = Vec::new();
-        for partition in 0..source.topic.partitions() {
-            let round = Round {
-                compactor: self,
-                source: &source,
-                snapshots: &snapshots,
-                partition,
-            };
-            results.push(Box::pin(round.run()).await);
-        }
-        results.into_iter().collect()
+        self.compact_each_partition().await
+    }
+
+    fn compact_each_partition(&self) -> BoxFuture<'_, Result<Vec<Compaction>>> {
+        Box::pin(async move {
+            let source = Source::find(&self.client, &self.topic).await?;
+            let snapshots = Box::pin(prepare_snapshot_topic(&source)).await?;
+            let _in_use = TopicsInUse::of(&self.client.shared.routing, &snapshots.name);
+            let mut results = Vec::new();
+            for partition in 0..source.topic.partitions() {
+                let round = Round {
+                    compactor: self,
+                    source: &source,
+                    snapshots: &snapshots,
+                    partition,
+                };
+                results.push(Box::pin(round.run()).await);
+            }
+            results.into_iter().collect()
+        })
     }
 
     fn is_due(&self, loaded: &Loaded, retention_ms: Option<u64>) -> bool {

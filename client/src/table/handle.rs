@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use futures::{Stream, StreamExt};
 use parking_lot::RwLock;
 use tokio::time::timeout_at;
@@ -73,27 +74,33 @@ impl TableBuilder {
     /// # Cancel safety
     /// Nothing is left behind.
     pub async fn open(self) -> Result<Table> {
-        let source = Source::find(&self.client, &self.topic).await?;
-        let partitions = vec![Partition::default(); source.topic.partitions() as usize];
-        let follower = Arc::new(Follower {
-            source,
-            bytes_max: self.bytes_max,
-            state: RwLock::new(State {
-                partitions,
-                ..State::default()
-            }),
-            changed: Arc::default(),
-        });
-        Box::pin(follower.load()).await?;
-        let task = self
-            .client
-            .shared
-            .runtime
-            .spawn(Arc::clone(&follower).task());
-        Ok(Table {
-            follower,
-            allows_stale: self.allows_stale,
-            _task: Arc::new(AbortOnDropHandle::new(task)),
+        self.load_and_follow().await
+    }
+
+    fn load_and_follow(self) -> BoxFuture<'static, Result<Table>> {
+        Box::pin(async move {
+            let source = Source::find(&self.client, &self.topic).await?;
+            let partitions = vec![Partition::default(); source.topic.partitions() as usize];
+            let follower = Arc::new(Follower {
+                source,
+                bytes_max: self.bytes_max,
+                state: RwLock::new(State {
+                    partitions,
+                    ..State::default()
+                }),
+                changed: Arc::default(),
+            });
+            Box::pin(follower.load()).await?;
+            let task = self
+                .client
+                .shared
+                .runtime
+                .spawn(Arc::clone(&follower).task());
+            Ok(Table {
+                follower,
+                allows_stale: self.allows_stale,
+                _task: Arc::new(AbortOnDropHandle::new(task)),
+            })
         })
     }
 }

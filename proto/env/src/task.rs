@@ -46,16 +46,9 @@ where
     set.spawn(bind(erase(future)))
 }
 
-/// tokio's task code is compiled again for each type of future. Debug builds spend an allocation to compile it once for each
-/// type of output.
-#[cfg(debug_assertions)]
+/// tokio's task code is compiled again for each type of future. For one allocation, it is compiled once for each type of output.
 fn erase<F: Future + Send + 'static>(future: F) -> Pin<Box<dyn Future<Output = F::Output> + Send>> {
     Box::pin(future)
-}
-
-#[cfg(not(debug_assertions))]
-fn erase<F>(future: F) -> F {
-    future
 }
 
 /// Runs `work` on a thread that may block. A simulation runs it in one piece after the latency of its disk, so

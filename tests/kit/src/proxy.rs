@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::io;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -99,29 +100,35 @@ impl Proxy {
     /// # Errors
     /// No port is free.
     pub async fn start(upstream: impl Into<String>) -> io::Result<Self> {
-        let port = Port::take()?;
-        let listener = TcpListener::bind(port.address()).await?;
-        let core = Arc::new(Core {
-            script: Script::default(),
-            cuts: Cuts::default(),
-            meters: Meters::default(),
-            gate: Gate::default(),
-            upstream: Mutex::new(upstream.into()),
-            accepted: AtomicU64::new(0),
-        });
-        let (listen, orders) = mpsc::unbounded_channel();
-        let stop = CancellationToken::new();
-        let task = Listening {
-            address: port.address(),
-            core: Arc::clone(&core),
-            stop: stop.clone(),
-        };
-        tokio::spawn(task.run(listener, orders));
-        Ok(Self {
-            port,
-            core,
-            listen,
-            _stop: stop.drop_guard(),
+        Self::listen(upstream.into()).await
+    }
+
+    fn listen(upstream: String) -> Pin<Box<dyn Future<Output = io::Result<Self>> + Send + Sync>> {
+        Box::pin(async move {
+            let port = Port::take()?;
+            let listener = TcpListener::bind(port.address()).await?;
+            let core = Arc::new(Core {
+                script: Script::default(),
+                cuts: Cuts::default(),
+                meters: Meters::default(),
+                gate: Gate::default(),
+                upstream: Mutex::new(upstream),
+                accepted: AtomicU64::new(0),
+            });
+            let (listen, orders) = mpsc::unbounded_channel();
+            let stop = CancellationToken::new();
+            let task = Listening {
+                address: port.address(),
+                core: Arc::clone(&core),
+                stop: stop.clone(),
+            };
+            tokio::spawn(task.run(listener, orders));
+            Ok(Self {
+                port,
+                core,
+                listen,
+                _stop: stop.drop_guard(),
+            })
         })
     }
 

@@ -148,7 +148,7 @@ impl BuiltReplica {
             inner: Arc::new(Inner {
                 id: spec.id,
                 replica: spec.replica,
-                raft,
+                raft: Box::new(Box::new(raft)),
                 log,
                 applied: watched.applied,
                 peers: peers.clone(),

@@ -529,33 +529,35 @@ impl Run {
     }
 
     /// Finishes what has begun, within the limit. Everything else is left to the next run.
-    async fn finish_begun(&mut self) {
-        self.consumer.stream.source.drain();
-        self.sink
-            .outlet_mut()
-            .into_iter()
-            .for_each(Outlet::wind_down);
-        let is_begun = |received: &OpenRecord| received.letter().is_some();
-        self.schedule.retain(is_begun, env::now());
-        let deadline = env::deadline(self.policy.stop_timeout);
-        loop {
-            self.start();
-            let next_at = self.next_at();
-            if self.tasks.is_empty()
-                && next_at.is_none()
-                && !self.sink.outlet().is_some_and(Outlet::is_storing)
-            {
-                return;
-            }
-            tokio::select! {
-                () = sleep_until(deadline) => {
-                    self.report.interrupted += self.tasks.len() as u64;
-                    return self.tasks.abort_all();
+    fn finish_begun(&mut self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.consumer.stream.source.drain();
+            self.sink
+                .outlet_mut()
+                .into_iter()
+                .for_each(Outlet::wind_down);
+            let is_begun = |received: &OpenRecord| received.letter().is_some();
+            self.schedule.retain(is_begun, env::now());
+            let deadline = env::deadline(self.policy.stop_timeout);
+            loop {
+                self.start();
+                let next_at = self.next_at();
+                if self.tasks.is_empty()
+                    && next_at.is_none()
+                    && !self.sink.outlet().is_some_and(Outlet::is_storing)
+                {
+                    return;
                 }
-                Some(done) = self.tasks.join_next() => self.finish_all(done),
-                Some(()) = OptionFuture::from(self.sink.outlet_mut().map(Outlet::changed)) => {}
-                () = until(next_at), if next_at.is_some() => {}
+                tokio::select! {
+                    () = sleep_until(deadline) => {
+                        self.report.interrupted += self.tasks.len() as u64;
+                        return self.tasks.abort_all();
+                    }
+                    Some(done) = self.tasks.join_next() => self.finish_all(done),
+                    Some(()) = OptionFuture::from(self.sink.outlet_mut().map(Outlet::changed)) => {}
+                    () = until(next_at), if next_at.is_some() => {}
+                }
             }
-        }
+        })
     }
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
+use futures::future::BoxFuture;
 
 use super::schedule::Limits;
 use super::{Consumer, Results, Run, RunPolicy, RunReport, Sink};
@@ -107,7 +108,7 @@ async fn prepare(
         let mut topic = match shared.routing.known_topic(name) {
             Some(topic) => topic,
             // Boxed: this future exists for each record, and few have to wait.
-            None => match Box::pin(find_topic(shared, name)).await {
+            None => match find_topic(shared, name).await {
                 Ok(topic) => topic,
                 Err(error) => return Ok(Err(error)),
             },
@@ -118,7 +119,7 @@ async fn prepare(
             .filter(|it| *it >= topic.partitions())
         {
             let deadline = env::deadline(shared.config.call_timeout);
-            topic = Box::pin(shared.routing.topic_by_controller(name, deadline)).await?;
+            topic = shared.routing.topic_by_controller(name, deadline).await?;
             if partition >= topic.partitions() {
                 return Err(Failure::never_retry(unknown_partition(&topic, partition)).into());
             }
@@ -136,16 +137,18 @@ async fn prepare(
 }
 
 impl Run {
-    pub(super) async fn open_outlet(&mut self) -> Result<()> {
-        match self
-            .consumer
-            .group
-            .as_ref()
-            .filter(|_| self.sink.outlet().is_some())
-        {
-            Some(group) => require_level(&self.consumer.shared, group, "a transform").await,
-            None => Ok(()),
-        }
+    pub(super) fn open_outlet(&mut self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            match self
+                .consumer
+                .group
+                .as_ref()
+                .filter(|_| self.sink.outlet().is_some())
+            {
+                Some(group) => require_level(&self.consumer.shared, group, "a transform").await,
+                None => Ok(()),
+            }
+        })
     }
 
     /// Sends what may leave, and acknowledges the inputs whose results are stored.

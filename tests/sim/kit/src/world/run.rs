@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use futures::FutureExt as _;
+use futures::future::LocalBoxFuture;
 use tokio::runtime::Builder;
 
 use super::logs::Logs;
@@ -42,6 +43,13 @@ pub fn run<F>(
 where
     F: Future<Output: Send> + 'static,
 {
+    run_boxed(options, Box::new(|world| Box::pin(main(world))))
+}
+
+type Main<T> = Box<dyn FnOnce(Arc<World>) -> LocalBoxFuture<'static, T> + Send>;
+
+/// It is not generic over the future, or each test would compile a thread and a runtime of its own.
+fn run_boxed<T: Send + 'static>(options: Options, main: Main<T>) -> Result<Outcome<T>> {
     fail_worlds_on_panics();
     let logs = Logs::new(options.clone())?;
     let poll_time_max = options.poll_time_max;
@@ -85,10 +93,7 @@ where
     }
 }
 
-async fn supervise<F: Future>(
-    process: &Arc<Process>,
-    main: impl FnOnce(Arc<World>) -> F,
-) -> Outcome<F::Output> {
+async fn supervise<T>(process: &Arc<Process>, main: Main<T>) -> Outcome<T> {
     let world = process.world();
     let watched = Arc::clone(world);
     process.spawn(async move {
@@ -98,7 +103,7 @@ async fn supervise<F: Future>(
             watched.check_tasks(1);
         }
     });
-    let main = process.enter(|| qute_env::task::bind(Box::pin(main(Arc::clone(world)))));
+    let main = process.enter(|| qute_env::task::bind(main(Arc::clone(world))));
     // The hook has failed the world with the message of a panic.
     let main = AssertUnwindSafe(main).catch_unwind();
     let time_max = world.options.time_max;
