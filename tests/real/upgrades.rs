@@ -312,7 +312,7 @@ async fn s25_upgrade_downgrade_upgrade_and_finalize() -> Result<()> {
 
 #[test]
 fn s25_two_releases_found_a_cluster_that_both_can_run() -> Result<()> {
-    let (older, newer) = (previous()?, newer());
+    let (older, newer) = (older(), newer());
     let mut cluster = Cluster::prepare(&newer.programs, 3)?;
     let node = cluster.node(2)?;
     node.set_wrap(older.wrap);
