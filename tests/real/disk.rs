@@ -13,15 +13,10 @@ use crate::bins;
 /// A broker on a tmpfs of this size, with `fill_kib` taken; `None` where the
 /// system has no user namespaces.
 fn on_small_disk(size: &str, fill_kib: u32) -> Result<Option<Cluster>> {
-    let mut cluster = Cluster::prepare(&bins(), 1)?;
-    let probe = std::process::Command::new("unshare")
-        .args(["-rm", "true"])
-        .status();
-    if !probe.is_ok_and(|status| status.success()) {
-        eprintln!("skipped: this system lets nobody make a user and mount namespace");
-        cluster.stop()?;
+    if !qute_e2e::small_disk::is_available()? {
         return Ok(None);
     }
+    let mut cluster = Cluster::prepare(&bins(), 1)?;
     cluster.node(0)?.use_small_disk(size, fill_kib)?;
     Ok(Some(cluster))
 }

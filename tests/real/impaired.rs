@@ -175,7 +175,7 @@ impl Injection {
             .stderr(std::process::Stdio::piped())
             .spawn();
         let Ok(mut child) = child else {
-            eprintln!("skipped: there is no strace");
+            qute_e2e::skip("there is no strace")?;
             return Ok(None);
         };
         // Its first line says that it has attached, or why it cannot.
@@ -184,8 +184,8 @@ impl Injection {
         let mut lines = std::io::BufReader::new(stderr);
         std::io::BufRead::read_line(&mut lines, &mut said)?;
         if !said.contains("attached") {
-            eprintln!("skipped: {said}");
             child.wait()?;
+            qute_e2e::skip(&said)?;
             return Ok(None);
         }
         // It must not block on a full pipe.

@@ -153,11 +153,7 @@ fn first_group_is_refused_with_the_cause_if_its_topic_has_no_room() -> Result<()
 
 /// Brokers on disks of 100 MiB, of which another file takes so many. `None` where the system has no user namespaces.
 fn on_filled_disks(filled_mib: &[u32]) -> Result<Option<Cluster>> {
-    let probe = std::process::Command::new("unshare")
-        .args(["-rm", "true"])
-        .status();
-    if !probe.is_ok_and(|status| status.success()) {
-        eprintln!("skipped: this system lets nobody make a user and mount namespace");
+    if !qute_e2e::small_disk::is_available()? {
         return Ok(None);
     }
     let mut cluster = Cluster::prepare(&bins(), filled_mib.len())?;

@@ -213,6 +213,26 @@ fn examples_do_what_they_say() -> Result<()> {
     cluster.stop()
 }
 
+/// These make their own topics and records, and end by themselves.
+#[test]
+fn examples_with_their_own_input_reach_their_result() -> Result<()> {
+    let cluster = Cluster::start(&bins(), 1)?;
+    for (name, text) in [
+        ("count_carriers", "as published"),
+        ("dead_letters", "each charged once"),
+        ("group_workers", "6000 orders handled"),
+        ("interceptors", "set aside at masked-dead"),
+        ("outbox", "2000 entries, each exactly once"),
+        ("stats", "batches, read "),
+    ] {
+        let program = Qute::new(&example(name)?).limit(LOAD_LIMIT);
+        let program = program.env("QUTE_BOOTSTRAP", &cluster.bootstrap());
+        let printed = program.run()?.ok()?.text();
+        ensure!(printed.contains(text), "{name}: {printed}");
+    }
+    cluster.stop()
+}
+
 /// Keeps the spans that it gets by OTLP.
 #[derive(Clone, Default)]
 struct Collector(Arc<Mutex<Vec<Span>>>);

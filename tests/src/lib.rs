@@ -48,7 +48,7 @@ pub mod process;
 pub mod procfs;
 #[cfg(test)]
 mod protocol;
-mod small_disk;
+pub mod small_disk;
 pub mod wait;
 pub mod writing;
 
@@ -63,4 +63,20 @@ pub fn full_size() -> bool {
 /// `full` at [`full_size`], else `quick`.
 pub fn sized<T>(quick: T, full: T) -> T {
     if full_size() { full } else { quick }
+}
+
+/// For a test that lacks something on this machine, and is about to end without having run.
+///
+/// # Errors
+/// In CI, where every test has to run: the variable `CI` is set.
+pub fn skip(reason: &str) -> anyhow::Result<()> {
+    let is_ci = std::env::var_os("CI").is_some_and(|value| !value.is_empty());
+    anyhow::ensure!(!is_ci, "this test cannot run, and CI is set: {reason}");
+    // libtest would swallow the output of `eprintln!`, since the test passes.
+    let thread = std::thread::current();
+    let line = format!("skipped {}: {reason}\n", thread.name().unwrap_or("a test"));
+    Ok(std::io::Write::write_all(
+        &mut std::io::stderr(),
+        line.as_bytes(),
+    )?)
 }

@@ -2,10 +2,24 @@
 //! user namespaces.
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use anyhow::{Context as _, Result};
 
 use crate::cluster::Node;
+
+/// Whether this system allows user namespaces. If not, the caller's test is [skipped](crate::skip).
+///
+/// # Errors
+/// When it does not, in CI.
+pub fn is_available() -> Result<bool> {
+    let probe = Command::new("unshare").args(["-rm", "true"]).status();
+    let is_allowed = probe.is_ok_and(|status| status.success());
+    if !is_allowed {
+        crate::skip("this system lets nobody make a user and mount namespace")?;
+    }
+    Ok(is_allowed)
+}
 
 impl Node {
     /// From the next start on, the broker has an empty disk of this `size`, such as `96m`, of which `fill_kib` are taken.
