@@ -20,6 +20,8 @@ use fake::{Fake, TOPIC, outcome};
 use qute_client::{Client, ClientConfig, Producer, ProducerConfig, Record, TopicTemplate};
 
 const BUFFER: usize = 8 << 20;
+/// No call takes more polls.
+const POLLS_MAX: usize = 500;
 
 /// Polls a future at most so often; `None`: dropped before it was complete.
 async fn polled<F: Future>(future: F, polls: usize) -> Option<F::Output> {
@@ -100,6 +102,53 @@ async fn send_and_enqueue_dropped_after_any_poll_lose_nothing() {
                 break;
             }
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_dropped_again_and_again_on_one_producer_keep_the_order() {
+    for send in [true, false] {
+        let fake = Fake::start(1, 1).await;
+        let client = fake.client().await;
+        let producer = client.producer(ProducerConfig::default()).unwrap();
+        let mut certain = Vec::new();
+        // In the second round, the producer knows its topic.
+        for round in 0..2 {
+            for polls in 0.. {
+                assert!(polls < POLLS_MAX);
+                let value = format!("{round} {polls:03}");
+                let write = async {
+                    if send {
+                        producer.send(record(&value)).await.unwrap();
+                    } else {
+                        drop(producer.enqueue(record(&value)).await.unwrap());
+                    }
+                };
+                if polled(write, polls).await.is_some() {
+                    certain.push(value);
+                    break;
+                }
+            }
+        }
+        for polls in 0.. {
+            assert!(polls < POLLS_MAX);
+            if let Some(flushed) = polled(producer.flush(), polls).await {
+                flushed.unwrap();
+                break;
+            }
+        }
+        let mut ticket = producer.enqueue(record("awaited")).await.unwrap();
+        for polls in 0.. {
+            assert!(polls < POLLS_MAX);
+            if let Some(written) = polled(&mut ticket, polls).await {
+                assert_eq!(written.unwrap().partition, 0);
+                break;
+            }
+        }
+        let certain = [certain[0].as_str(), certain[1].as_str(), "awaited"];
+        check(&fake, (&client, &producer), TOPIC, &certain).await;
+        let values = fake.values(0);
+        assert!(values.is_sorted(), "{values:?}");
     }
 }
 
@@ -198,20 +247,26 @@ async fn flush_dropped_after_any_poll_loses_nothing() {
 
 #[tokio::test(start_paused = true)]
 async fn close_dropped_after_any_poll_still_delivers_what_is_in() {
-    for polls in 1.. {
+    for polls in 0.. {
+        assert!(polls < POLLS_MAX);
         let fake = Fake::start(1, 1).await;
-        let producer = fake.client().await.producer(config()).unwrap();
+        let client = fake.client().await;
+        let producer = client.producer(config()).unwrap();
         let tickets = [
             producer.enqueue(record("a")).await.unwrap(),
             producer.enqueue(record("b")).await.unwrap(),
         ];
         let done = polled(producer.close(Duration::from_secs(30)), polls).await;
-        let refused = producer.enqueue(record("c")).await.unwrap_err();
-        assert_eq!(refused.cause().code(), "closed");
+        if polls > 0 {
+            let refused = producer.enqueue(record("c")).await.unwrap_err();
+            assert_eq!(refused.cause().code(), "closed");
+        }
         for ticket in tickets {
             ticket.await.unwrap();
         }
         assert_eq!(fake.values(0), ["a", "b"]);
+        let next = client.producer(config()).unwrap();
+        assert_eq!(next.send(record("d")).await.unwrap().offset, Some(2));
         if let Some(closed) = done {
             closed.unwrap();
             break;

@@ -62,6 +62,54 @@ async fn partitions_added_while_producing_are_used_and_order_holds_in_each() {
     assert_eq!(total, 2000);
 }
 
+#[tokio::test(start_paused = true)]
+async fn partitions_added_by_another_client_keep_the_order_of_each_key_on_either_side() {
+    const KEYS: usize = 100;
+    const RECORDS: usize = 4000;
+    let fake = Fake::start(3, 4).await;
+    let client = fake.client().await;
+    let other = fake.client().await;
+    let producer = client.producer(small_batches()).unwrap();
+    let key = |value: usize| format!("k{}", value % KEYS);
+    let produce = async {
+        let mut tickets = Vec::new();
+        for value in 0..RECORDS {
+            let record = Record::to(TOPIC).key(key(value)).value(value.to_string());
+            tickets.push(producer.enqueue(record).await.unwrap());
+            if value % 20 == 19 {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        }
+        join_all(tickets).await
+    };
+    let add = async {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        other.add_partitions(TOPIC, 8).await.unwrap()
+    };
+    let (written, added) = tokio::join!(produce, add);
+    assert_eq!(added.partitions.len(), 8);
+    for outcome in written {
+        outcome.unwrap();
+    }
+    assert!((4..8).any(|partition| !fake.values(partition).is_empty()));
+
+    let old = KeyRanges::equal(4);
+    let new = client.describe_topic(TOPIC).await.unwrap().key_ranges;
+    // The old partition of a key has a lower number than its new one.
+    let mut by_key = vec![Vec::new(); KEYS];
+    for partition in 0..8_u32 {
+        for value in fake.values(partition as usize) {
+            let value: usize = value.parse().unwrap();
+            let allowed = [&old, &new].map(|ranges| ranges.partition_of(key(value).as_bytes()));
+            assert!(allowed.contains(&partition), "{value} in {partition}");
+            by_key[value % KEYS].push(value);
+        }
+    }
+    for (first, values) in by_key.into_iter().enumerate() {
+        assert_eq!(values, Vec::from_iter((first..RECORDS).step_by(KEYS)));
+    }
+}
+
 /// Deletes the topic and makes it again.
 #[allow(clippy::field_reassign_with_default, reason = "it has private fields")]
 fn recreate(fake: &Fake, partitions: usize) {

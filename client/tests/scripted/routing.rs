@@ -76,6 +76,97 @@ async fn stale_routes_of_a_thousand_partitions_share_one_metadata_call() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn thousand_refused_calls_to_a_known_leader_share_one_metadata_call() {
+    const CALLERS: usize = 1000;
+    const END: [(u32, OffsetSpec); 1] = [(0, OffsetSpec::End)];
+    let fake = Fake::start(1, 1).await;
+    let config = ClientConfig::new(&fake.bootstrap()).unwrap();
+    let client = Client::connect_with(config.call_timeout(Duration::from_secs(60)))
+        .await
+        .unwrap();
+    client.list_offsets(TOPIC, &END).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    {
+        let mut state = fake.state.lock();
+        state.partition(0).leader = (2, 6);
+        state.hide_hints = true;
+        state.offset_calls = 0;
+        state.metadata.watch_is_dead = true;
+        // All callers are refused before the first answer comes.
+        state.metadata.delay = Duration::from_millis(50);
+        state.metadata.total = 0;
+        state.metadata.under_way_max = 0;
+    }
+    let calls = (0..CALLERS).map(|_| client.list_offsets(TOPIC, &END));
+    let back = async {
+        fake.wait_for(|fake| fake.state.lock().offset_calls >= CALLERS)
+            .await;
+        fake.state.lock().partition(0).leader = (1, 5);
+    };
+    let (listed, ()) = tokio::join!(join_all(calls), back);
+    for offsets in listed {
+        assert_eq!(offsets.unwrap().len(), 1);
+    }
+    let state = fake.state.lock();
+    assert_eq!(state.metadata.under_way_max, 1, "one call in flight");
+    let total = state.metadata.total;
+    assert!(total <= CALLERS / 10, "{total} calls");
+}
+
+fn refuse_with_hint(broker: u64, epoch: u64, address: &str) -> Produce {
+    let mut refusal = not_leader(broker, epoch);
+    refusal.leader_hint.as_mut().unwrap().address = address.to_owned();
+    Produce::Refuse(refusal)
+}
+
+#[tokio::test(start_paused = true)]
+async fn hints_of_the_same_epoch_cost_no_more_than_back_off() {
+    // The leader names a follower. In the second case, the follower names the leader at that epoch, too.
+    for (seconds, is_mutual) in [(10_usize, false), (3, true)] {
+        let fake = Fake::start(3, 1).await;
+        let producer = producer(&fake).await;
+        producer.send(record()).await.unwrap();
+        let addresses = fake.state.lock().addresses.clone();
+        fake.on_produce(move |broker, _| match broker {
+            1 => refuse_with_hint(2, 5, &addresses[&2]),
+            2 if is_mutual => refuse_with_hint(1, 5, &addresses[&1]),
+            _ => Produce::Serve,
+        });
+        fake.state.lock().requests.clear();
+        fake.state.lock().metadata.total = 0;
+
+        let mut sent = std::pin::pin!(producer.send(record()));
+        let early = tokio::time::timeout(Duration::from_secs(seconds as u64), &mut sent).await;
+        assert!(early.is_err(), "{early:?}");
+        // The back-off grows from 20 ms to a mean of 250 ms. Twice that rate allows for jitter.
+        let requests_max = 2 * 4 * seconds + 20;
+        let produced = fake.requests().len();
+        assert!(
+            (5..=requests_max).contains(&produced),
+            "{produced} produce requests"
+        );
+        let refreshes = fake.state.lock().metadata.total;
+        assert!(refreshes <= requests_max, "{refreshes} metadata calls");
+
+        fake.on_produce(|_, _| Produce::Serve);
+        assert_eq!(sent.await.unwrap().offset, Some(1));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn hint_to_a_broker_that_does_not_exist_holds_nothing_up() {
+    let fake = Fake::start(3, 1).await;
+    let producer = producer(&fake).await;
+    producer.send(record()).await.unwrap();
+    for (offset, address) in [(1, String::new()), (2, fake::refused_address())] {
+        let mut refusal = Some(refuse_with_hint(77, 6, &address));
+        fake.on_produce(move |_, _| refusal.take().unwrap_or(Produce::Serve));
+        assert_eq!(producer.send(record()).await.unwrap().offset, Some(offset));
+    }
+    assert_eq!(asked(&fake), [1; 5]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn hint_to_an_unknown_broker_without_an_address_is_not_obeyed() {
     let fake = Fake::start(2, 1).await;
     let mut refusals = 4;

@@ -1,5 +1,5 @@
-//! Every public future, dropped after k polls for each k until it completes: no record
-//! that was acknowledged is lost, none comes twice, no sequence has a hole, no handle is stuck.
+//! Reads and administrative calls, dropped after k polls for each k until they complete: no record is
+//! skipped, none comes twice, no handle is stuck. Writes are in `client/tests/scripted/producer_cancel.rs`.
 //!
 //! Each call is made again and again, with one poll more each time before it is dropped, until it
 //! is done before that. A poll happens when the future asks for it, so the drops hit every state
@@ -12,11 +12,9 @@ use std::task::Poll;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use qute_client::{
-    Client, Event, OffsetSpec, Position, Producer, ProducerConfig, Record, TopicSpec,
-};
+use qute_client::{Client, Event, OffsetSpec, Position, ProducerConfig, Record, TopicSpec};
 
-use super::rig::{Rig, read_all};
+use super::rig::{connect, embedded, within_limit};
 
 const TOPIC: &str = "t";
 /// No call takes more polls.
@@ -54,122 +52,12 @@ async fn dropped_at_each_poll<T>(
     bail!("{what} is not done after {POLLS_MAX} polls")
 }
 
-/// One broker with a topic of two partitions.
-fn prepare() -> Result<(Rig, Client)> {
-    let rig = Rig::start(1)?;
-    rig.create_topic(TOPIC, 2)?;
-    let client = rig.client()?;
-    Ok((rig, client))
-}
-
-fn value(number: usize) -> Record {
-    Record::to(TOPIC).partition(0).value(number.to_string())
-}
-
-/// The numbers in partition 0, which has no holes.
-async fn numbers(client: &Client) -> Result<Vec<usize>> {
-    let records = read_all(client, TOPIC).await?.into_iter();
-    let of_first = records.filter(|record| record.partition == 0);
-    let number = |record: qute_client::ConsumedRecord| {
-        let value = record.value.context("no value")?;
-        Ok(std::str::from_utf8(&value)?.parse()?)
-    };
-    of_first.map(number).collect()
-}
-
-#[test]
-fn writes_dropped_at_each_poll_lose_and_double_nothing() -> Result<()> {
-    let (rig, client) = prepare()?;
-    rig.run(async {
-        let new = || client.producer(ProducerConfig::default());
-        let mut must = Vec::new();
-        let mut next = 0;
-        // Each way to write, on a producer that is not warm yet; then again on one that is.
-        let producer = new()?;
-        for _ in 0..2 {
-            let base = next;
-            let number = dropped_at_each_poll("send", async |attempt| {
-                producer.send(value(base + attempt)).await?;
-                Ok(base + attempt)
-            })
-            .await?;
-            must.push(number);
-            next = number + 1;
-        }
-        let producer = new()?;
-        for _ in 0..2 {
-            let base = next;
-            let (number, ticket) = dropped_at_each_poll("enqueue", async |attempt| {
-                Ok((
-                    base + attempt,
-                    producer.enqueue(value(base + attempt)).await?,
-                ))
-            })
-            .await?;
-            // A ticket that is dropped takes nothing back.
-            drop(ticket);
-            must.push(number);
-            next = number + 1;
-        }
-        dropped_at_each_poll("flush", async |_| Ok(producer.flush().await?)).await?;
-        let mut ticket = producer.enqueue(value(next + 1)).await?;
-        must.push(next + 1);
-        let written = dropped_at_each_poll("ticket", async |_| Ok((&mut ticket).await?)).await?;
-        ensure!(written.partition == 0);
-
-        // Everything that was taken in is there once, in order, and what was acknowledged is.
-        producer.flush().await?;
-        let found = numbers(&client).await?;
-        ensure!(found.is_sorted_by(|a, b| a < b), "{found:?}");
-        for number in must {
-            ensure!(found.contains(&number), "{number} is not in {found:?}");
-        }
-        // No sequence has a hole: the same producers go on.
-        producer.send(value(next + 2)).await?;
-        Ok(())
-    })?;
-    rig.stop()
-}
-
-#[test]
-fn close_dropped_at_each_poll_leaves_every_ticket_a_result() -> Result<()> {
-    let (rig, client) = prepare()?;
-    rig.run(async {
-        let mut next = 0;
-        let mut written = Vec::new();
-        for polls in 0..POLLS_MAX {
-            let producer: Producer = client.producer(ProducerConfig::default())?;
-            let mut tickets = Vec::new();
-            for number in next..next + 3 {
-                tickets.push((number, producer.enqueue(value(number)).await?));
-            }
-            next += 3;
-            let report = polled(producer.close(Duration::from_secs(60)), polls).await;
-            for (number, ticket) in tickets {
-                match ticket.await {
-                    Ok(_) => written.push(number),
-                    Err(error) if report.is_none() && error.cause().code() == "closed" => {}
-                    Err(error) => return Err(error.into()),
-                }
-            }
-            if let Some(report) = report {
-                report?;
-                let found = numbers(&client).await?;
-                ensure!(written.iter().all(|number| found.contains(number)));
-                ensure!(found.is_sorted_by(|a, b| a < b), "{found:?}");
-                return Ok(());
-            }
-        }
-        bail!("close is never done")
-    })?;
-    rig.stop()
-}
-
-#[test]
-fn reads_dropped_at_each_poll_skip_and_double_nothing() -> Result<()> {
+#[tokio::test(flavor = "multi_thread")]
+async fn reads_dropped_at_each_poll_skip_and_double_nothing() -> Result<()> {
     const RECORDS: u64 = 50;
-    let (rig, client) = prepare()?;
-    rig.run(async {
+    let cluster = embedded(1, TOPIC, 2).await?;
+    let client = connect(&cluster.bootstrap()).await?;
+    within_limit(async {
         let producer = client.producer(ProducerConfig::default().batch_bytes(1024))?;
         let write = async |from: u64| {
             for number in from..from + RECORDS {
@@ -243,15 +131,18 @@ fn reads_dropped_at_each_poll_skip_and_double_nothing() -> Result<()> {
             *wanted += 1;
         }
         Ok(())
-    })?;
-    rig.stop()
+    })
+    .await?;
+    cluster.stop().await;
+    Ok(())
 }
 
-#[test]
-fn calls_dropped_at_each_poll_can_be_made_again() -> Result<()> {
-    let (rig, client) = prepare()?;
-    let bootstrap = rig.bootstrap();
-    rig.run(async {
+#[tokio::test(flavor = "multi_thread")]
+async fn calls_dropped_at_each_poll_can_be_made_again() -> Result<()> {
+    let cluster = embedded(1, TOPIC, 2).await?;
+    let client = connect(&cluster.bootstrap()).await?;
+    let bootstrap = cluster.bootstrap();
+    within_limit(async {
         dropped_at_each_poll("connect", async |_| Client::connect(&bootstrap).await).await?;
         let client = &client;
         let topics = dropped_at_each_poll("list_topics", async |_| client.list_topics().await);
@@ -275,7 +166,7 @@ fn calls_dropped_at_each_poll_can_be_made_again() -> Result<()> {
             tolerate(created.map(drop), "topic_exists")
         })
         .await?;
-        let other = rig.connect().await?;
+        let other = connect(&bootstrap).await?;
         let index = client.cluster_index();
         dropped_at_each_poll("wait_for_index", async |_| {
             other.wait_for_index(index).await
@@ -293,8 +184,10 @@ fn calls_dropped_at_each_poll_can_be_made_again() -> Result<()> {
         .await?;
         ensure!(client.list_topics().await?.len() == 1);
         Ok(())
-    })?;
-    rig.stop()
+    })
+    .await?;
+    cluster.stop().await;
+    Ok(())
 }
 
 fn tolerate(outcome: Result<(), qute_client::Error>, kind: &str) -> Result<(), qute_client::Error> {

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use futures::future::{join_all, try_join_all};
-use qute_client::{OffsetSpec, ProducerConfig, Record};
+use futures::future::try_join_all;
+use qute_client::{ProducerConfig, Record};
 use qute_e2e::wait;
-use qute_testkit::{Call, Fault, Refusal};
+use qute_testkit::{Call, Fault};
 
-use super::rig::{Rig, check_numbered, numbered, read_all, until};
+use super::rig::{Rig, check_numbered, connect, embedded, numbered, read_all, until, within_limit};
 
 const TOPIC: &str = "t";
 
@@ -37,7 +37,7 @@ fn leader_killed_amid_a_burst_loses_doubles_and_reorders_nothing() -> Result<()>
         Ok(client.stats().records_acked >= RECORDS / 10)
     })?;
     let leader = rig.leader(TOPIC, 0)?;
-    rig.cluster.node(leader.place)?.kill()?;
+    rig.cluster.node(leader)?.kill()?;
     ensure!(
         client.stats().records_acked < RECORDS,
         "the burst was over before the kill"
@@ -58,15 +58,14 @@ fn leader_killed_amid_a_burst_loses_doubles_and_reorders_nothing() -> Result<()>
 }
 
 /// A retry is no second record.
-#[test]
-fn reply_lost_after_the_commit_gives_one_record_with_its_first_offset() -> Result<()> {
-    let rig = Rig::start(1)?;
-    rig.create_topic(TOPIC, 1)?;
-    let client = rig.client()?;
+#[tokio::test(flavor = "multi_thread")]
+async fn reply_lost_after_the_commit_gives_one_record_with_its_first_offset() -> Result<()> {
+    let cluster = embedded(1, TOPIC, 1).await?;
+    let client = connect(&cluster.bootstrap()).await?;
     let producer = client.producer(ProducerConfig::default())?;
     let send = |value: u64| producer.send(Record::to(TOPIC).value(value.to_string()));
-    rig.run(async {
-        let proxy = &rig.proxies[0];
+    within_limit(async {
+        let proxy = cluster.proxy(0)?;
         ensure!(send(0).await?.offset == Some(0));
         let lost = proxy.inject(Fault::drop_reply(Call::Produce).times(1));
         ensure!(send(1).await?.offset == Some(1));
@@ -89,8 +88,10 @@ fn reply_lost_after_the_commit_gives_one_record_with_its_first_offset() -> Resul
             .collect();
         ensure!(values == ["0", "1", "2", "3"], "{values:?}");
         Ok(())
-    })?;
-    rig.stop()
+    })
+    .await?;
+    cluster.stop().await;
+    Ok(())
 }
 
 /// Nothing fails while there is time, and nothing hammers.
@@ -133,39 +134,5 @@ fn five_seconds_without_a_leader_delay_records_and_lose_none() -> Result<()> {
     rig.cluster.start_all()?;
     let records = rig.run(read_all(&client, TOPIC))?;
     check_numbered(&records, RECORDS, KEYS)?;
-    rig.stop()
-}
-
-/// One refresh in flight, however many callers fail.
-#[test]
-fn thousand_stale_routes_share_one_metadata_call() -> Result<()> {
-    const CALLERS: u64 = 1000;
-    let rig = Rig::start(1)?;
-    rig.create_topic(TOPIC, 1)?;
-    let client = rig.client()?;
-    rig.run(async {
-        const END: [(u32, OffsetSpec); 1] = [(0, OffsetSpec::End)];
-        // The client knows the topic, and goes by what it knows.
-        client.list_offsets(TOPIC, &END).await?;
-        let proxy = &rig.proxies[0];
-        // Slow enough that all callers meet.
-        proxy.inject(Fault::delay(Call::Metadata, Duration::from_millis(50)));
-        let stale = Refusal::not_leader();
-        let stale = proxy.inject(Fault::refuse(Call::ListOffsets, stale).times(CALLERS));
-        proxy.restart_counts();
-        let list = || client.list_offsets(TOPIC, &END);
-        let listed = join_all((0..CALLERS).map(|_| list())).await;
-        for offsets in listed {
-            ensure!(offsets?.len() == 1);
-        }
-        ensure!(stale.hits() == CALLERS);
-        let (calls, at_once) = (
-            proxy.count(Call::Metadata),
-            proxy.in_flight_max(Call::Metadata),
-        );
-        ensure!(at_once == 1, "{at_once} metadata calls at once");
-        ensure!(calls <= CALLERS / 10, "{calls} metadata calls");
-        Ok(())
-    })?;
     rig.stop()
 }

@@ -10,7 +10,7 @@ use qute_client::{Compression, Position, ProducerConfig, Record};
 use qute_e2e::process::clear_settings;
 use qute_e2e::{procfs, wait};
 
-use super::rig::Rig;
+use super::rig::{connect, embedded, within_limit};
 use crate::bins;
 
 const TOPIC: &str = "t";
@@ -33,14 +33,13 @@ impl Drop for ReaderProcess {
     }
 }
 
-#[test]
-fn slow_reader_of_64_compressed_partitions_stays_within_its_bytes() -> Result<()> {
+#[tokio::test(flavor = "multi_thread")]
+async fn slow_reader_of_64_compressed_partitions_stays_within_its_bytes() -> Result<()> {
     const PREFETCH_BYTES: usize = 4 << 20;
     const TOTAL_BYTES: usize = PARTITIONS as usize * VALUES_EACH * VALUE_BYTES;
-    let rig = Rig::start(1)?;
-    rig.create_topic(TOPIC, PARTITIONS)?;
-    let client = rig.client()?;
-    rig.run(async {
+    let cluster = embedded(1, TOPIC, PARTITIONS).await?;
+    let client = connect(&cluster.bootstrap()).await?;
+    within_limit(async {
         let config = ProducerConfig::default()
             .compression(Compression::Zstd)
             .batch_bytes(BATCH_BYTES)
@@ -57,9 +56,10 @@ fn slow_reader_of_64_compressed_partitions_stays_within_its_bytes() -> Result<()
         }
         try_join_all(tickets).await?;
         Ok(())
-    })?;
+    })
+    .await?;
 
-    rig.run(async {
+    within_limit(async {
         let consumer = client.consumer(TOPIC).start(Position::Start);
         let consumer = consumer.buffer_bytes(PREFETCH_BYTES).until(Position::End);
         let mut reader = consumer.open().await?;
@@ -74,12 +74,21 @@ fn slow_reader_of_64_compressed_partitions_stays_within_its_bytes() -> Result<()
             "{values} values"
         );
         Ok(())
-    })?;
+    })
+    .await?;
 
     // A program whose output nobody takes.
     let mut command = Command::new(bins().qute);
     command
-        .args(["-b", &rig.bootstrap(), "consume", TOPIC, "-e", "-f", "%v"])
+        .args([
+            "-b",
+            &cluster.bootstrap(),
+            "consume",
+            TOPIC,
+            "-e",
+            "-f",
+            "%v",
+        ])
         .stdout(Stdio::piped());
     clear_settings(&mut command);
     let mut reader = ReaderProcess(command.spawn()?);
@@ -110,5 +119,6 @@ fn slow_reader_of_64_compressed_partitions_stays_within_its_bytes() -> Result<()
     ensure!(reader.0.wait()?.success());
     ensure!(read == TOTAL_BYTES, "{read} bytes of {TOTAL_BYTES}");
     ensure!(most < TOTAL_BYTES as u64 / 2, "{most} bytes in memory");
-    rig.stop()
+    cluster.stop().await;
+    Ok(())
 }

@@ -10,7 +10,7 @@ use qute_e2e::cluster::{Cluster, Node};
 use qute_testkit::Proxy;
 use tokio::runtime::Runtime;
 
-use super::rig::{Rig, limited, read_all};
+use super::rig::{embedded, limited, read_all, within_limit};
 use crate::bins;
 
 const TOPIC: &str = "t";
@@ -105,21 +105,20 @@ fn broker_frozen_costs_only_its_own_partitions_and_keyless_records_avoid_it() ->
 
 /// Silence ends calls by their deadlines, and reading and writing go on where brokers
 /// speak.
-#[test]
-fn black_hole_before_a_leader_ends_its_calls_in_time_and_holds_up_no_other() -> Result<()> {
-    let rig = Rig::start(3)?;
-    rig.create_topic(TOPIC, PARTITIONS)?;
-    let lost = rig.leader(TOPIC, 0)?;
+#[tokio::test(flavor = "multi_thread")]
+async fn black_hole_before_a_leader_ends_its_calls_in_time_and_holds_up_no_other() -> Result<()> {
+    let cluster = embedded(3, TOPIC, PARTITIONS).await?;
+    let lost = cluster.leader_of(TOPIC, 0).await?;
     let mut silent = BTreeSet::new();
     for partition in 0..PARTITIONS {
-        if rig.leader(TOPIC, partition)?.place == lost.place {
+        if cluster.leader_of(TOPIC, partition).await? == lost {
             silent.insert(partition);
         }
     }
     let others: Vec<u32> = (0..PARTITIONS).filter(|p| !silent.contains(p)).collect();
     let tick = Duration::from_millis(500);
-    let config = ClientConfig::new(&rig.bootstrap())?.keep_alive(tick, tick);
-    rig.run(async {
+    let config = ClientConfig::new(&cluster.bootstrap())?.keep_alive(tick, tick);
+    within_limit(async {
         let client = Client::connect_with(config).await?;
         let hasty = ProducerConfig::default().delivery_timeout(Duration::from_secs(3));
         let (hasty, patient) = (
@@ -133,7 +132,7 @@ fn black_hole_before_a_leader_ends_its_calls_in_time_and_holds_up_no_other() -> 
         let reader = client.consumer(TOPIC).start(Position::End).open();
         let mut reader = reader.await?;
 
-        rig.proxies[lost.place].black_hole(true);
+        cluster.proxy(lost)?.black_hole(true);
         let waiting = {
             let patient = patient.clone();
             tokio::spawn(async move { send_to(&patient, 0, "late").await })
@@ -154,7 +153,7 @@ fn black_hole_before_a_leader_ends_its_calls_in_time_and_holds_up_no_other() -> 
         ensure!(client.list_topics().await?.len() == 1);
         ensure!(!waiting.is_finished());
 
-        rig.proxies[lost.place].black_hole(false);
+        cluster.proxy(lost)?.black_hole(false);
         waiting.await??;
         // What was given up may have been written after all, but only before what came later.
         let late = async {
@@ -167,8 +166,10 @@ fn black_hole_before_a_leader_ends_its_calls_in_time_and_holds_up_no_other() -> 
         };
         ensure!(late.await? == 0);
         Ok(())
-    })?;
-    rig.stop()
+    })
+    .await?;
+    cluster.stop().await;
+    Ok(())
 }
 
 /// After total loss names are resolved anew; here the bootstrap address leads to brokers

@@ -1,4 +1,6 @@
 //! Brokers behind proxies, and what the tests check.
+//!
+//! Most tests use the [`embedded`] brokers of `qute-testkit`. A [`Rig`] is for those that send SIGKILL or bypass a proxy.
 
 use std::collections::{BTreeMap, HashMap};
 use std::future::Future;
@@ -21,20 +23,12 @@ use crate::bins;
 const LIMIT: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(20);
 
-/// A cluster whose brokers clients reach through proxies.
+/// Broker processes that clients reach through proxies.
 pub(super) struct Rig {
     pub(super) cluster: Cluster,
     /// By the broker's place.
     pub(super) proxies: Vec<Proxy>,
     pub(super) runtime: Runtime,
-}
-
-/// Who leads a partition.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Leader {
-    pub(super) place: usize,
-    pub(super) id: u64,
-    pub(super) epoch: u64,
 }
 
 impl Rig {
@@ -59,23 +53,14 @@ impl Rig {
         })
     }
 
-    pub(super) fn bootstrap(&self) -> String {
-        let all: Vec<String> = self.proxies.iter().map(Proxy::address).collect();
-        all.join(",")
-    }
-
     /// Runs the test's own part, against a limit.
     pub(super) fn run<T>(&self, test: impl Future<Output = Result<T>>) -> Result<T> {
         limited(&self.runtime, test)
     }
 
     pub(super) fn client(&self) -> Result<Client> {
-        self.run(self.connect())
-    }
-
-    pub(super) async fn connect(&self) -> Result<Client> {
-        let config = ClientConfig::new(&self.bootstrap())?.call_timeout(Duration::from_secs(60));
-        Ok(Client::connect_with(config).await?)
+        let addresses: Vec<String> = self.proxies.iter().map(Proxy::address).collect();
+        self.run(connect(&addresses.join(",")))
     }
 
     pub(super) fn create_topic(&self, name: &str, partitions: u32) -> Result<()> {
@@ -85,7 +70,7 @@ impl Rig {
     }
 
     /// The view of broker `place`, asked behind its proxy's back.
-    pub(super) fn view(&self, place: usize) -> Result<MetadataResponse> {
+    fn view(&self, place: usize) -> Result<MetadataResponse> {
         let node = self.cluster.nodes.get(place).context("no such broker")?;
         let address = format!("http://{}", node.address());
         self.runtime.block_on(async {
@@ -98,36 +83,12 @@ impl Rig {
         })
     }
 
-    /// Waits until broker `asked` knows a leader of the partition other than the one at `not`.
-    pub(super) fn leader_as_seen_by(
-        &self,
-        asked: usize,
-        topic: &str,
-        partition: u32,
-        not: Option<usize>,
-    ) -> Result<Leader> {
+    /// The place of a partition's leader, once there is one.
+    pub(super) fn leader(&self, topic: &str, partition: u32) -> Result<usize> {
         let what = format!("a leader of {topic} partition {partition}");
         wait::until(&what, wait::LONG, || {
-            let found = leader_in(&self.view(asked)?, topic, partition);
-            Ok(found.filter(|leader| Some(leader.place) != not))
+            Ok(leader_in(&self.view(0)?, topic, partition))
         })
-    }
-
-    pub(super) fn leader(&self, topic: &str, partition: u32) -> Result<Leader> {
-        self.leader_as_seen_by(0, topic, partition, None)
-    }
-
-    /// The brokers' ids, by place.
-    pub(super) fn broker_ids(&self) -> Result<Vec<u64>> {
-        let view = self.view(0)?;
-        let names = self.cluster.nodes.iter().map(|node| node.name());
-        let id_of = |name: &str| {
-            let broker = view.brokers.iter().find(|broker| broker.name == name);
-            broker.map(|broker| broker.broker_id)
-        };
-        names
-            .map(|name| id_of(name).context("a broker that is not registered"))
-            .collect()
     }
 
     /// Over all proxies.
@@ -147,21 +108,39 @@ impl Rig {
 }
 
 pub(super) fn limited<T>(runtime: &Runtime, test: impl Future<Output = Result<T>>) -> Result<T> {
-    runtime.block_on(async {
-        let limited = tokio::time::timeout(LIMIT, test).await;
-        limited.context("the test takes for ever")?
-    })
+    runtime.block_on(within_limit(test))
 }
 
-fn leader_in(view: &MetadataResponse, topic: &str, partition: u32) -> Option<Leader> {
+pub(super) async fn within_limit<T>(test: impl Future<Output = Result<T>>) -> Result<T> {
+    let limited = tokio::time::timeout(LIMIT, test).await;
+    limited.context("the test takes for ever")?
+}
+
+/// A client whose calls wait long enough for a busy machine.
+pub(super) async fn connect(bootstrap: &str) -> Result<Client> {
+    let config = ClientConfig::new(bootstrap)?.call_timeout(Duration::from_secs(60));
+    Ok(Client::connect_with(config).await?)
+}
+
+/// Brokers in the test's own process, with one topic.
+pub(super) async fn embedded(
+    brokers: usize,
+    topic: &str,
+    partitions: u32,
+) -> Result<qute_testkit::Cluster> {
+    let cluster = qute_testkit::Cluster::start(brokers).await?;
+    let client = connect(&cluster.bootstrap()).await?;
+    client
+        .create_topic(TopicSpec::new(topic).partitions(partitions))
+        .await?;
+    Ok(cluster)
+}
+
+fn leader_in(view: &MetadataResponse, topic: &str, partition: u32) -> Option<usize> {
     let topic = view.topics.iter().find(|known| known.name == topic)?;
     let info = topic.partitions.iter().find(|p| p.partition == partition)?;
     let broker = view.brokers.iter().find(|b| b.broker_id == info.leader)?;
-    Some(Leader {
-        place: broker.name.strip_prefix('b')?.parse().ok()?,
-        id: info.leader,
-        epoch: info.leader_epoch,
-    })
+    broker.name.strip_prefix('b')?.parse().ok()
 }
 
 /// Waits for a condition.

@@ -62,6 +62,44 @@ async fn added_partitions_are_read_from_their_start_and_reported() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn partitions_added_by_another_client_are_read_beside_the_old_ones() {
+    const EACH: u64 = 20;
+    let fake = Fake::start(1, 4).await;
+    let client = fake.client().await;
+    let other = fake.client().await;
+    write(&other, 0, "skipped").await;
+    let consumer = client.consumer(TOPIC).start(Position::End);
+    let mut consumer = consumer.open().await.unwrap();
+    other.add_partitions(TOPIC, 8).await.unwrap();
+    let mut expected: BTreeMap<u32, Vec<u64>> = BTreeMap::new();
+    for partition in 0..8 {
+        let first = u64::from(partition == 0);
+        for offset in first..first + EACH {
+            write(&other, partition, offset).await;
+            expected.entry(partition).or_default().push(offset);
+        }
+    }
+    let mut read: BTreeMap<u32, Vec<u64>> = BTreeMap::new();
+    let mut assigned: Vec<u32> = Vec::new();
+    while read.values().flatten().count() < 8 * EACH as usize {
+        match event(&mut consumer).await {
+            Event::Batch(batch) => {
+                for record in batch.iter() {
+                    read.entry(record.partition)
+                        .or_default()
+                        .push(record.offset);
+                }
+            }
+            Event::Assigned(added) => assigned.extend(added.iter().map(|one| one.partition)),
+            unexpected => panic!("{unexpected:?}"),
+        }
+    }
+    assert_eq!(read, expected);
+    assigned.sort_unstable();
+    assert_eq!(assigned, [0, 1, 2, 3, 4, 5, 6, 7]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn start_of_an_added_partition_is_its_log_start_and_no_reset() {
     let fake = Fake::start(1, 1).await;
     let client = fake.client().await;

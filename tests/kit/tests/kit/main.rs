@@ -129,6 +129,39 @@ async fn reply_swallowed_leaves_the_call_waiting() -> Outcome {
     Ok(())
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn unary_calls_are_refused_with_a_hint_delayed_and_counted() -> Outcome {
+    use qute_testkit::wire::{self, cluster_client::ClusterClient, log_client::LogClient};
+
+    let cluster = Cluster::start(1).await?;
+    let proxy = cluster.proxy(0)?;
+    let url = format!("http://{}", proxy.address());
+    let refusal = Refusal::not_leader().hint(7, 9, &proxy.address());
+    let refused = proxy.inject(Fault::refuse(Call::ListOffsets, refusal).times(1));
+    let request = wire::ListOffsetsRequest {
+        queries: vec![wire::OffsetQuery::default()],
+    };
+    let mut log = LogClient::connect(url.clone()).await?;
+    let mut answers = log.list_offsets(request).await?.into_inner().answers;
+    let error = answers.remove(0).error.ok_or("no refusal")?;
+    assert_eq!(error.code(), wire::ErrorCode::NotLeader);
+    let hint = error.leader_hint.ok_or("no hint")?;
+    assert_eq!((hint.broker_id, hint.leader_epoch), (7, 9));
+    assert_eq!(hint.address, proxy.address());
+    assert_eq!(refused.hits(), 1);
+
+    let delay = Duration::from_millis(50);
+    let delayed = proxy.inject(Fault::delay(Call::Metadata, delay));
+    let mut client = ClusterClient::connect(url).await?;
+    let begun = tokio::time::Instant::now();
+    client.metadata(wire::MetadataRequest::default()).await?;
+    assert!(begun.elapsed() >= delay);
+    assert_eq!((delayed.hits(), proxy.count(Call::Metadata)), (1, 1));
+    assert_eq!(proxy.in_flight_max(Call::Metadata), 1);
+    cluster.stop().await;
+    Ok(())
+}
+
 fn hello() -> qute_testkit::wire::HelloRequest {
     qute_testkit::wire::HelloRequest::default()
 }
