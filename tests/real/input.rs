@@ -10,6 +10,7 @@ use qute_e2e::http;
 use qute_proto::v1::ErrorCode;
 
 use crate::bins;
+use crate::shared::{ONE_BROKER, THREE_BROKERS};
 use crate::wire::{self, Raw};
 
 /// A record makes it through, written and read by others.
@@ -101,7 +102,7 @@ fn topic_dirs(cluster: &Cluster) -> Result<Vec<std::path::PathBuf>> {
 
 #[test]
 fn topic_name_against_the_rules_fails_on_the_command_line() -> Result<()> {
-    let cluster = Cluster::start(&bins(), 1)?;
+    let cluster = ONE_BROKER.acquire()?;
     for name in bad_names().into_iter().filter(|name| !name.contains('\0')) {
         let output = cluster.qute(["topic", "create", "--", &name]).run()?;
         ensure!(
@@ -161,21 +162,21 @@ fn topic_name_against_the_rules_fails_on_the_command_line() -> Result<()> {
         .run()?
         .expect(2)?;
     cluster.qute(["no-such-command"]).run()?.expect(2)?;
-    cluster.stop()
+    cluster.release()
 }
 
 #[test]
 fn absent_and_empty_keys_and_values_stay_apart() -> Result<()> {
-    let cluster = Cluster::start(&bins(), 1)?;
-    cluster.create_topic("t", 1, 1)?;
+    let cluster = ONE_BROKER.acquire()?;
+    cluster.create_topic("empty", 1, 1)?;
     // No key; empty key; empty key and value; key with an empty value; blank line.
     let input = b"plain\n:only value\n:\nkey:\n\nk:v:w\n";
     cluster
-        .qute(["produce", "t", "-K", ":"])
+        .qute(["produce", "empty", "-K", ":"])
         .run_with(input)?
         .ok()?;
     let output = cluster
-        .qute(["consume", "t", "-e", "--output", "jsonl"])
+        .qute(["consume", "empty", "-e", "--output", "jsonl"])
         .run()?
         .ok()?;
     let records = output
@@ -198,23 +199,23 @@ fn absent_and_empty_keys_and_values_stay_apart() -> Result<()> {
     ensure!(seen == wanted, "{}", output.text());
 
     let output = cluster
-        .qute(["consume", "t", "-e", "-f", r"[%k|%v]\n"])
+        .qute(["consume", "empty", "-e", "-f", r"[%k|%v]\n"])
         .run()?
         .ok()?;
     let wanted = "[|plain]\n[|only value]\n[|]\n[key|]\n[|]\n[k|v:w]\n";
     ensure!(output.text() == wanted, "{}", output.text());
-    cluster.stop()
+    cluster.release()
 }
 
 #[test]
 fn value_of_a_hundred_megabytes_is_refused() -> Result<()> {
-    let cluster = Cluster::start(&bins(), 1)?;
-    cluster.create_topic("t", 1, 1)?;
+    let cluster = ONE_BROKER.acquire()?;
+    cluster.create_topic("value", 1, 1)?;
     let path = cluster.dir().join("large");
     std::fs::File::create(&path)?.set_len(100 << 20)?;
     let path = path.to_string_lossy();
     cluster
-        .qute(["produce", "t", "--file", &path])
+        .qute(["produce", "value", "--file", &path])
         .run()?
         .expect(1)?
         .says("large")?;
@@ -223,7 +224,7 @@ fn value_of_a_hundred_megabytes_is_refused() -> Result<()> {
     let mut input = b"first\n".to_vec();
     input.resize(20 << 20, b'x');
     input.extend_from_slice(b"\nthird\n");
-    let output = cluster.qute(["produce", "t"]).run_with(&input)?;
+    let output = cluster.qute(["produce", "value"]).run_with(&input)?;
     ensure!(
         matches!(output.code, Some(1 | 4)),
         "{:?}: {}",
@@ -231,15 +232,15 @@ fn value_of_a_hundred_megabytes_is_refused() -> Result<()> {
         output.stderr
     );
     output.says("line 2")?;
-    serves(&cluster, "after")?;
-    cluster.stop()
+    serves(&cluster, "after-value")?;
+    cluster.release()
 }
 
 #[test]
 fn message_of_a_hundred_megabytes_ends_its_stream_only() -> Result<()> {
-    let cluster = Cluster::start(&bins(), 1)?;
+    let cluster = ONE_BROKER.acquire()?;
     let raw = Raw::connect(&cluster.nodes[0].address())?;
-    let topic = raw.create_topic("t", 1)?.ok().context("refused")?;
+    let topic = raw.create_topic("message", 1)?.ok().context("refused")?;
     raw.wait_leader(&topic)?;
     let outcome = raw.produce(&topic, vec![vec![0_u8; 100 << 20].into()]);
     ensure!(outcome.is_err(), "100 MB were taken: {outcome:?}");
@@ -248,15 +249,15 @@ fn message_of_a_hundred_megabytes_ends_its_stream_only() -> Result<()> {
         raw.produce(&topic, vec![good])?.as_slice(),
         [Ok(0)]
     ));
-    serves(&cluster, "after")?;
-    cluster.stop()
+    serves(&cluster, "after-message")?;
+    cluster.release()
 }
 
 #[test]
 fn broken_batches_are_refused_one_by_one() -> Result<()> {
-    let cluster = Cluster::start(&bins(), 1)?;
+    let cluster = ONE_BROKER.acquire()?;
     let raw = Raw::connect(&cluster.nodes[0].address())?;
-    let topic = raw.create_topic("t", 1)?.ok().context("refused")?;
+    let topic = raw.create_topic("broken", 1)?.ok().context("refused")?;
     raw.wait_leader(&topic)?;
 
     let good = wire::batch(&[b"one", b"two"])?;
@@ -299,15 +300,15 @@ fn broken_batches_are_refused_one_by_one() -> Result<()> {
     }
     // The stream stayed open, and nothing took an offset.
     ensure!(matches!(last, Ok(2)), "the last good batch: {last:?}");
-    serves(&cluster, "after")?;
-    cluster.stop()
+    serves(&cluster, "after-broken")?;
+    cluster.release()
 }
 
 #[test]
 fn produce_to_what_does_not_exist_is_refused() -> Result<()> {
-    let cluster = Cluster::start(&bins(), 1)?;
+    let cluster = ONE_BROKER.acquire()?;
     let raw = Raw::connect(&cluster.nodes[0].address())?;
-    let topic = raw.create_topic("t", 1)?.ok().context("refused")?;
+    let topic = raw.create_topic("present", 1)?.ok().context("refused")?;
     raw.wait_leader(&topic)?;
     let good = wire::batch(&[b"x"])?;
     for (topic_id, partition, wanted) in [
@@ -323,15 +324,15 @@ fn produce_to_what_does_not_exist_is_refused() -> Result<()> {
             "{topic_id:?}/{partition}: {outcome:?}"
         );
     }
-    serves(&cluster, "after")?;
-    cluster.stop()
+    serves(&cluster, "after-present")?;
+    cluster.release()
 }
 
 #[test]
 fn zip_bomb_is_stored_and_refused_by_its_reader() -> Result<()> {
-    let cluster = Cluster::start(&bins(), 1)?;
+    let cluster = ONE_BROKER.acquire()?;
     let raw = Raw::connect(&cluster.nodes[0].address())?;
-    let topic = raw.create_topic("t", 1)?.ok().context("refused")?;
+    let topic = raw.create_topic("bomb", 1)?.ok().context("refused")?;
     raw.wait_leader(&topic)?;
     // Brokers never decompress, so they take it; its header claims less than it holds.
     let bomb = wire::bomb(512 << 20, 1 << 20)?;
@@ -345,25 +346,65 @@ fn zip_bomb_is_stored_and_refused_by_its_reader() -> Result<()> {
     let outcome = raw.produce(&topic, vec![bomb])?;
     ensure!(outcome.iter().all(Result::is_err), "{outcome:?}");
 
-    cluster.qute(["consume", "t", "-e"]).run()?.expect(1)?;
-    serves(&cluster, "after")?;
-    cluster.stop()
+    cluster.qute(["consume", "bomb", "-e"]).run()?.expect(1)?;
+    serves(&cluster, "after-bomb")?;
+    cluster.release()
 }
 
 #[test]
 fn unknown_fields_are_ignored() -> Result<()> {
-    let cluster = Cluster::start(&bins(), 1)?;
+    let cluster = ONE_BROKER.acquire()?;
     let raw = Raw::connect(&cluster.nodes[0].address())?;
-    raw.create_topic_with_unknown_fields("t")?;
+    raw.create_topic_with_unknown_fields("fields")?;
     let output = cluster.qute(["topic", "list"]).run()?.ok()?;
-    ensure!(output.text().contains('t'), "{}", output.text());
-    serves(&cluster, "after")?;
-    cluster.stop()
+    ensure!(output.text().contains("fields"), "{}", output.text());
+    serves(&cluster, "after-fields")?;
+    cluster.release()
+}
+
+/// Tests start in the order of their names, so this one can hand its cluster to the next.
+#[test]
+fn follower_refuses_records_and_names_the_leader() -> Result<()> {
+    let cluster = THREE_BROKERS.acquire()?;
+    cluster.create_topic("follower", 1, 3)?;
+    let description = cluster
+        .qute(["topic", "describe", "follower", "--output", "json"])
+        .run()?
+        .ok()?;
+    let topic: qute_proto::ids::TopicId = description.json()?["id"]
+        .as_str()
+        .context("no id")?
+        .parse()?;
+    let batch = wire::batch(&[b"x"])?;
+    let (mut acknowledged, mut refused) = (0, 0);
+    for node in &cluster.nodes {
+        let raw = Raw::connect(&node.address())?;
+        let answers = raw.produce_in_full(topic.to_wire(), 0, vec![batch.clone()])?;
+        match answers.into_iter().next().context("no answer")? {
+            Ok(_) => acknowledged += 1,
+            Err(error) => {
+                ensure!(error.code() == ErrorCode::NotLeader, "{error:?}");
+                let hint = error.leader_hint.context("no hint")?;
+                ensure!(hint.broker_id != 0 && hint.leader_epoch > 0, "{hint:?}");
+                let known = cluster
+                    .nodes
+                    .iter()
+                    .any(|node| node.address() == hint.address);
+                ensure!(known && hint.address != node.address(), "{hint:?}");
+                refused += 1;
+            }
+        }
+    }
+    ensure!(
+        (acknowledged, refused) == (1, 2),
+        "{acknowledged} leaders, {refused} followers"
+    );
+    cluster.release()
 }
 
 #[test]
 fn garbage_on_every_port_disturbs_nobody() -> Result<()> {
-    let cluster = Cluster::start(&bins(), 3)?;
+    let cluster = THREE_BROKERS.acquire()?;
     let noise: Vec<u8> = (0..65_536_u32)
         .map(|i| (i.wrapping_mul(2_654_435_761) >> 24) as u8)
         .collect();
@@ -395,7 +436,7 @@ fn garbage_on_every_port_disturbs_nobody() -> Result<()> {
             }
         }
     }
-    serves(&cluster, "t")?;
+    serves(&cluster, "garbage")?;
     for node in &cluster.nodes {
         ensure!(
             http::get(&node.http(), "/readyz")?.status == 200,
@@ -403,7 +444,7 @@ fn garbage_on_every_port_disturbs_nobody() -> Result<()> {
             node.name()
         );
     }
-    cluster.stop()
+    cluster.release()
 }
 
 #[test]

@@ -28,8 +28,9 @@
 //! | `restart` | stops, kills, freezes, changed ports |
 //! | `input` | what people and networks send by mistake |
 //! | `connections` | silent connections, huge requests, answers that nobody reads |
-//! | `serve` | refusals and answers that clients build on: leaders, duplicates, credit, offsets |
+//! | `serve` | refusals and answers that clients build on: duplicates, credit, offsets |
 //! | `disk` | a disk that is full |
+//! | `shared` | (clusters that tests use in turns) |
 //! | `wire` | (raw gRPC for `input`) |
 //! | `writing` | (a load for `moves` and `placement`) |
 //! | `programs` | the programs of `examples/` |
@@ -72,6 +73,7 @@ mod repair;
 mod restart;
 mod scale;
 mod serve;
+mod shared;
 mod stale_settings;
 mod tables;
 mod transfer;

@@ -1,4 +1,4 @@
-//! Refusals and answers that clients build on, over raw gRPC: leaders, duplicates, credit, offsets.
+//! Refusals and answers that clients build on, over raw gRPC: duplicates, credit, offsets.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -13,6 +13,7 @@ use qute_proto::v1::offset_query::Position;
 use qute_proto::v1::{Batches, ErrorCode, ProduceAck};
 
 use crate::bins;
+use crate::shared::ONE_BROKER;
 use crate::wire::{self, Raw};
 
 /// Within this time a healthy broker answers.
@@ -20,12 +21,11 @@ const SOON: Duration = Duration::from_secs(20);
 /// Within this time nothing must come.
 const SILENCE: Duration = Duration::from_millis(300);
 
-fn one_with_topic() -> Result<(Cluster, Raw, Bytes)> {
-    let cluster = Cluster::start(&bins(), 1)?;
+fn with_topic(cluster: &Cluster, name: &str) -> Result<(Raw, Bytes)> {
     let raw = Raw::connect(&cluster.nodes[0].address())?;
-    let topic = raw.create_topic("t", 1)?.ok().context("refused")?;
+    let topic = raw.create_topic(name, 1)?.ok().context("refused")?;
     raw.wait_leader(&topic)?;
-    Ok((cluster, raw, topic))
+    Ok((raw, topic))
 }
 
 fn stamp(epoch: u32, base_sequence: u64) -> ProducerStamp {
@@ -37,47 +37,9 @@ fn stamp(epoch: u32, base_sequence: u64) -> ProducerStamp {
 }
 
 #[test]
-fn follower_refuses_records_and_names_the_leader() -> Result<()> {
-    let cluster = Cluster::start(&bins(), 3)?;
-    cluster.create_topic("t", 1, 3)?;
-    let description = cluster
-        .qute(["topic", "describe", "t", "--output", "json"])
-        .run()?
-        .ok()?;
-    let topic: qute_proto::ids::TopicId = description.json()?["id"]
-        .as_str()
-        .context("no id")?
-        .parse()?;
-    let batch = wire::batch(&[b"x"])?;
-    let (mut acknowledged, mut refused) = (0, 0);
-    for node in &cluster.nodes {
-        let raw = Raw::connect(&node.address())?;
-        let answers = raw.produce_in_full(topic.to_wire(), 0, vec![batch.clone()])?;
-        match answers.into_iter().next().context("no answer")? {
-            Ok(_) => acknowledged += 1,
-            Err(error) => {
-                ensure!(error.code() == ErrorCode::NotLeader, "{error:?}");
-                let hint = error.leader_hint.context("no hint")?;
-                ensure!(hint.broker_id != 0 && hint.leader_epoch > 0, "{hint:?}");
-                let known = cluster
-                    .nodes
-                    .iter()
-                    .any(|node| node.address() == hint.address);
-                ensure!(known && hint.address != node.address(), "{hint:?}");
-                refused += 1;
-            }
-        }
-    }
-    ensure!(
-        (acknowledged, refused) == (1, 2),
-        "{acknowledged} leaders, {refused} followers"
-    );
-    cluster.stop()
-}
-
-#[test]
 fn batch_sent_twice_is_stored_once_across_a_restart() -> Result<()> {
-    let (mut cluster, raw, topic) = one_with_topic()?;
+    let mut cluster = Cluster::start(&bins(), 1)?;
+    let (raw, topic) = with_topic(&cluster, "t")?;
     let send = |raw: &Raw, epoch, sequence, values: &[&[u8]]| -> Result<_> {
         let batch = wire::stamped(values, stamp(epoch, sequence))?;
         let answers = raw.produce_in_full(topic.clone(), 0, vec![batch])?;
@@ -111,11 +73,12 @@ fn batch_sent_twice_is_stored_once_across_a_restart() -> Result<()> {
 
 #[test]
 fn unknown_producer_with_a_sequence_is_told_so() -> Result<()> {
-    let (cluster, raw, topic) = one_with_topic()?;
+    let cluster = ONE_BROKER.acquire()?;
+    let (raw, topic) = with_topic(&cluster, "sequence")?;
     let batch = wire::stamped(&[b"x"], stamp(3, 12))?;
     let answers = raw.produce(&topic, vec![batch])?;
     ensure!(answers == [Err(ErrorCode::UnknownProducer)], "{answers:?}");
-    cluster.stop()
+    cluster.release()
 }
 
 /// Waits for batches, past confirmations of the subscription.
@@ -129,7 +92,8 @@ fn batches(fetch: &mut wire::Fetch<'_>) -> Result<Batches> {
 
 #[test]
 fn fetch_sends_what_its_credit_allows_and_no_more() -> Result<()> {
-    let (cluster, raw, topic) = one_with_topic()?;
+    let cluster = ONE_BROKER.acquire()?;
+    let (raw, topic) = with_topic(&cluster, "credit")?;
     let batch = wire::batch(&[&[b'x'; 1000]])?;
     raw.produce(&topic, vec![batch.clone(); 50])?;
     let mut fetch = raw.fetch(&topic, 0)?;
@@ -166,12 +130,13 @@ fn fetch_sends_what_its_credit_allows_and_no_more() -> Result<()> {
     ensure!(fetch.next(SILENCE)?.is_none(), "batches behind the end");
     raw.produce(&topic, vec![batch])?;
     ensure!(batches(&mut fetch)?.batches[0].base_offset == 50);
-    cluster.stop()
+    cluster.release()
 }
 
 #[test]
 fn fetch_at_the_end_waits_and_far_beyond_is_out_of_range() -> Result<()> {
-    let (cluster, raw, topic) = one_with_topic()?;
+    let cluster = ONE_BROKER.acquire()?;
+    let (raw, topic) = with_topic(&cluster, "bounds")?;
     raw.produce(&topic, vec![wire::batch(&[b"a", b"b"])?])?;
     let mut fetch = raw.fetch(&topic, 2)?;
     fetch.credit(1 << 20)?;
@@ -190,12 +155,13 @@ fn fetch_at_the_end_waits_and_far_beyond_is_out_of_range() -> Result<()> {
         (bounds.log_start_offset, bounds.high_watermark) == (0, 2),
         "{bounds:?}"
     );
-    cluster.stop()
+    cluster.release()
 }
 
 #[test]
 fn offsets_are_listed_by_position_and_by_time() -> Result<()> {
-    let (cluster, raw, topic) = one_with_topic()?;
+    let cluster = ONE_BROKER.acquire()?;
+    let (raw, topic) = with_topic(&cluster, "offsets")?;
     let now = || -> Result<u64> {
         Ok(u64::try_from(
             SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis(),
@@ -218,5 +184,5 @@ fn offsets_are_listed_by_position_and_by_time() -> Result<()> {
     ensure!(list(Position::TimeMs(before))? == 0);
     ensure!(list(Position::TimeMs(between))? == 2);
     ensure!(list(Position::TimeMs(between + 3_600_000))? == 3);
-    cluster.stop()
+    cluster.release()
 }
