@@ -1,5 +1,7 @@
 //! Commands that set a goal succeed only if it is reached, and say what is in its way.
 
+use qute_cli::exit::Exit;
+
 use super::*;
 
 async fn broker_names(cluster: &Cluster) -> Vec<String> {
@@ -107,6 +109,21 @@ async fn dead_broker_is_made_no_leader() {
     assert_ne!(run(&cluster, &lead).await.code, 0);
     until_state(&cluster, c, "dead").await;
     run(&cluster, &lead).await.expect(1).says("is dead");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn captured_line_with_allow_unready_succeeds_despite_a_dead_broker() {
+    let mut cluster = Cluster::start(3).await.unwrap();
+    cluster.kill(2).await.unwrap();
+    let bootstrap = cluster.bootstrap();
+    let (_sender, interrupt) = tokio::sync::watch::channel(false);
+    for (flag, expected) in [("", Exit::Error), (" --allow-unready", Exit::Done)] {
+        let line = format!("qute -b {bootstrap} cluster info --output json{flag}");
+        let (exit, printed) = qute_cli::run_line_captured(&line, interrupt.clone()).await;
+        assert_eq!(exit, expected, "{printed:?}");
+        let info: serde_json::Value = serde_json::from_str(&printed.stdout).unwrap();
+        assert_eq!(info["ready"], false);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

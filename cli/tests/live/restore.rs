@@ -3,6 +3,8 @@
 use std::ops::Range;
 use std::path::PathBuf;
 
+use qute_archive::Archive;
+use qute_cli::exit::Exit;
 use qute_testkit::Cluster;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -475,4 +477,31 @@ async fn failover_counts_the_work_that_a_restored_source_has_finished() {
         .await
         .says("repeats 3 records");
     site.assert_reads("new.t -g g", 4..5).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn captured_restore_of_backup_bytes_loads_the_given_archive() {
+    let mut site = Site::with_topics(&["t"]).await;
+    site.produce("t", 0..5).await;
+    site.archive("t").await;
+    // The backup in the archive lacks this group.
+    site.ok("consume t -g g -n 2").await;
+    let client = site.cluster.client().await.unwrap();
+    let backup = qute_cli::backup_bytes(client).await.unwrap();
+    std::fs::write(site.dir.path().join("backup"), backup).unwrap();
+    site.lose().await;
+
+    let dir = site.dir.path().display();
+    let archive = Archive::open(&format!("{dir}/archive")).unwrap();
+    let qute = format!("qute -b {}", site.cluster.bootstrap());
+    let line = format!("{qute} cluster info");
+    let (exit, printed) = qute_cli::restore_captured(&line, archive.clone()).await;
+    assert_eq!(exit, Exit::Usage, "{printed:?}");
+    assert!(printed.stderr.contains("no restore"), "{printed:?}");
+
+    let line = format!("{qute} cluster restore {dir}/backup --archive {dir}/absent --output raw");
+    let (exit, printed) = qute_cli::restore_captured(&line, archive).await;
+    assert_eq!(exit, Exit::Done, "{printed:?}");
+    assert!(printed.stdout.contains("g\tcreate"), "{printed:?}");
+    site.assert_reads("t -g g", 2..5).await;
 }
