@@ -22,13 +22,13 @@ use super::state::{
 use crate::network::{Answers, BackPressure, NeededFrom};
 use crate::peer::Peers;
 use crate::recovery::{LogEnd, Survey};
-use crate::storage::{AppliedMark, LogUse, OpaqueRaft, Raft};
+use crate::storage::{AppliedMark, LogUse, Raft};
 use crate::types::{GroupId, Metrics, log_id_at};
 
 pub(super) struct Inner {
     pub(super) id: GroupId,
     pub(super) replica: ReplicaId,
-    pub(super) raft: OpaqueRaft,
+    pub(super) raft: Raft,
     pub(super) log: Arc<Log>,
     pub(super) applied: watch::Receiver<AppliedMark>,
     pub(super) peers: Peers,

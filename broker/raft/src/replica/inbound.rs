@@ -19,7 +19,7 @@ use tokio_util::sync::DropGuard;
 use super::state::Agreement;
 use crate::codec::AppendAnswer;
 use crate::peer::Reply;
-use crate::storage::{OpaqueRaft, Raft};
+use crate::storage::Raft;
 use crate::types::{Entry, LogId, TypeConfig, log_id};
 
 /// Bytes that may wait in front of one replica: twice what its leader may have unanswered.
@@ -44,7 +44,7 @@ struct InboundQueue {
 
 /// See the module header.
 pub(crate) struct Inbound {
-    raft: OpaqueRaft,
+    raft: Raft,
     log: Arc<Log>,
     agreement: Arc<Agreement>,
     // Short: push and pop. Never held across an await.
@@ -61,7 +61,7 @@ impl Inbound {
         closed: Option<Arc<DropGuard>>,
     ) -> Arc<Self> {
         Arc::new(Self {
-            raft: Box::new(Box::new(raft)),
+            raft,
             log,
             agreement,
             queue: Mutex::default(),

@@ -148,7 +148,7 @@ impl BuiltReplica {
             inner: Arc::new(Inner {
                 id: spec.id,
                 replica: spec.replica,
-                raft: Box::new(Box::new(raft)),
+                raft,
                 log,
                 applied: watched.applied,
                 peers: peers.clone(),

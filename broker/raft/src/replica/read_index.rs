@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::BoxFuture;
 use openraft::ReadPolicy;
 use openraft::async_runtime::WatchReceiver as _;
 use qute_env::facts::Fact;
@@ -124,24 +123,22 @@ impl RaftReplica {
         confirmed.unwrap_or(Err(Refused::NotReady))
     }
 
-    fn read_index_round(&self) -> BoxFuture<'_, Result<Confirmed, Refused>> {
-        Box::pin(async move {
-            let round = self.inner.raft.ensure_linearizable(ReadPolicy::ReadIndex);
-            let mut round = round.boxed();
-            let read = loop {
-                match tokio::time::timeout(HEARTBEAT_REPEAT, &mut round).await {
-                    Ok(read) => break read?,
-                    // openraft sends one heartbeat for a round. A lost one would cost a second.
-                    Err(_elapsed) => {
-                        self.inner.progress.lock().is_unconfirmed = true;
-                        self.send_heartbeat().await;
-                    }
+    async fn read_index_round(&self) -> Result<Confirmed, Refused> {
+        let round = self.inner.raft.ensure_linearizable(ReadPolicy::ReadIndex);
+        let mut round = round.boxed();
+        let read = loop {
+            match tokio::time::timeout(HEARTBEAT_REPEAT, &mut round).await {
+                Ok(read) => break read?,
+                // openraft sends one heartbeat for a round. A lost one would cost a second.
+                Err(_elapsed) => {
+                    self.inner.progress.lock().is_unconfirmed = true;
+                    self.send_heartbeat().await;
                 }
-            };
-            Ok(Confirmed {
-                term: *read.committed_leader_id(),
-                read_index: read.index(),
-            })
+            }
+        };
+        Ok(Confirmed {
+            term: *read.committed_leader_id(),
+            read_index: read.index(),
         })
     }
 

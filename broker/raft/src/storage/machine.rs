@@ -65,10 +65,6 @@ const DIGEST_EVERY: u64 = 4;
 /// One replica of one group.
 pub type Raft = openraft::Raft<TypeConfig, Machine>;
 
-/// A [`Raft`] in a struct that the broker holds. Without the trait object, the compiler would go through all of openraft's
-/// types for each gRPC method, to prove that its future is `Send`.
-pub(crate) type OpaqueRaft = Box<dyn std::ops::Deref<Target = Raft> + Send + Sync>;
-
 /// How far a replica has applied its log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AppliedMark {

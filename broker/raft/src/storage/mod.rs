@@ -25,7 +25,7 @@ pub(crate) use checksum::checksum_of;
 pub(crate) use forced_members::{Recovery, has_quorum, is_forced, is_left};
 pub(crate) use log_store::LogStore;
 pub use machine::AppliedMark;
-pub(crate) use machine::{Machine, OpaqueRaft, Raft};
+pub(crate) use machine::{Machine, Raft};
 pub(crate) use snapshot::{Snapshot, SnapshotData, SnapshotMeta};
 pub use spec::{GroupSpec, LogUse, OpenError};
 pub use state_machine::{RestoreError, StateMachine, UnknownCommand};

@@ -107,7 +107,6 @@ async fn prepare(
         let name = &record.record.topic;
         let mut topic = match shared.routing.known_topic(name) {
             Some(topic) => topic,
-            // Boxed: this future exists for each record, and few have to wait.
             None => match find_topic(shared, name).await {
                 Ok(topic) => topic,
                 Err(error) => return Ok(Err(error)),
