@@ -7,7 +7,7 @@ use qute_archive::Archive;
 use crate::args::tree::{Command, CommandLine, Partition, Topic};
 use crate::args::{ClusterCommand, ClusterOptions, Extended, Global, TopicCommand, TopicOptions};
 use crate::exit::{CommandError, Exit};
-use crate::interrupt::Interrupt;
+use crate::interrupt::{Interrupt, Listen};
 use crate::{commands, output};
 
 /// Each command has a box of its own, so that no future contains those of all commands.
@@ -62,7 +62,7 @@ fn start<'a>(command: Command, global: &'a Global, overrides: &'a Overrides) -> 
                 async move { commands::dev::run_with(&args, &kafka, global, &interrupt()?).await },
             )
         }
-        Command::Topic(command) => topic(command, global),
+        Command::Topic(command) => topic(command, global, interrupt),
         Command::Partition(command) => partition(command, global),
         Command::Produce(Extended(args, options)) => Box::pin(async move {
             commands::produce::run_with(args, options, global, &interrupt()?).await
@@ -107,7 +107,7 @@ fn start<'a>(command: Command, global: &'a Global, overrides: &'a Overrides) -> 
         Command::Completion { shell } => Box::pin(ready(completion(shell))),
         Command::Man(args) => Box::pin(ready(commands::man::run(&args))),
         Command::Archive(args) => {
-            Box::pin(async move { commands::archive::run(&args, global).await })
+            Box::pin(async move { commands::archive::run(&args, global, interrupt).await })
         }
         Command::Queue(command) => {
             Box::pin(async move { commands::queue::run(&command, global).await })
@@ -115,12 +115,12 @@ fn start<'a>(command: Command, global: &'a Global, overrides: &'a Overrides) -> 
         Command::Failover(args) => {
             Box::pin(async move { commands::failover::run(&args, global).await })
         }
-        Command::Table(args) => Box::pin(commands::table::print(args, global)),
-        Command::Kafka(args) => Box::pin(commands::kafka::run(args, global)),
+        Command::Table(args) => Box::pin(commands::table::print(args, global, interrupt)),
+        Command::Kafka(args) => Box::pin(commands::kafka::run(args, global, interrupt)),
     }
 }
 
-fn topic(command: Topic, global: &Global) -> Running<'_> {
+fn topic<'a>(command: Topic, global: &'a Global, listen: impl Listen + 'a) -> Running<'a> {
     match command {
         Topic::Released(Extended(
             TopicCommand::AddPartitions { name, partitions },
@@ -129,7 +129,7 @@ fn topic(command: Topic, global: &Global) -> Running<'_> {
             commands::topic::add_partitions(&name, partitions, !unordered, global).await
         }),
         Topic::Released(Extended(command, _)) => Box::pin(commands::topic::run(command, global)),
-        Topic::Compact(args) => Box::pin(commands::table::compact(args, global)),
+        Topic::Compact(args) => Box::pin(commands::table::compact(args, global, listen)),
     }
 }
 

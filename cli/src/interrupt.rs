@@ -22,6 +22,11 @@ pub struct Interrupt {
     seen: watch::Receiver<bool>,
 }
 
+/// Gives an [`Interrupt`] to a command that decides by itself whether and when it listens.
+pub(crate) trait Listen: FnOnce() -> Result<Interrupt, CommandError> {}
+
+impl<F: FnOnce() -> Result<Interrupt, CommandError>> Listen for F {}
+
 impl Interrupt {
     /// Takes over both signals. Needs a running runtime.
     ///

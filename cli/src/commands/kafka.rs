@@ -14,15 +14,19 @@ use super::exporter::server;
 use crate::args::{DevKafka, Global, Kafka, Output};
 use crate::connection::{config_for, failure, nobody_answers};
 use crate::exit::{CommandError, Exit};
-use crate::interrupt::Interrupt;
+use crate::interrupt::{Interrupt, Listen};
 use crate::output::{print_text, say};
 use crate::target::Target;
 
 const READINESS_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Runs until a signal comes. An outage of the cluster ends only the start.
-pub(crate) async fn run(args: Kafka, global: &Global) -> Result<Exit, CommandError> {
-    let (target, interrupt) = (Target::resolve(global)?, Interrupt::listen()?);
+pub(crate) async fn run(
+    args: Kafka,
+    global: &Global,
+    listen: impl Listen,
+) -> Result<Exit, CommandError> {
+    let (target, interrupt) = (Target::resolve(global)?, listen()?);
     let mut config = Config::new(config_for(&target, global)?);
     (config.id, config.listen, config.insecure) = (args.id, args.listen, args.insecure);
     config.gateways = args.gateways.unwrap_or_default();

@@ -194,3 +194,23 @@ async fn trim_deletes_nothing_in_a_dry_run_or_for_an_unlikely_time() {
         .says("deleted 2 records")
         .says("keeps its space");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn captured_commands_without_an_end_stop_at_their_signal() {
+    let cluster = crate::one().await;
+    let create = ["topic", "create", "t", "--config", "cleanup=compact"];
+    run(&cluster, &create).await.expect(0);
+    let dir = tempfile::tempdir().unwrap();
+    let archive = format!("archive t --to {}", dir.path().display());
+    for command in [
+        "table t --follow",
+        "topic compact t --every 1h",
+        "kafka --listen 127.0.0.1:0",
+        &archive,
+    ] {
+        let line = format!("qute -b {} {command}", cluster.bootstrap());
+        let running = qute_cli::run_line_captured(&line, tokio::sync::watch::channel(true).1);
+        let (exit, printed) = crate::within(command, running).await;
+        assert_eq!(exit as i32, 0, "{command}: {}", printed.stderr);
+    }
+}

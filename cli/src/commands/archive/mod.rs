@@ -18,14 +18,18 @@ use super::exporter::server;
 use crate::args::{ArchiveCommand, Global};
 use crate::connection::connect;
 use crate::exit::{CommandError, Exit};
-use crate::interrupt::Interrupt;
+use crate::interrupt::Listen;
 use crate::output::say;
 use crate::progress::RecordProgress;
 use crate::text::counted;
 
 const REPORT_EVERY: Duration = Duration::from_millis(250);
 
-pub(crate) async fn run(args: &ArchiveCommand, global: &Global) -> Result<Exit, CommandError> {
+pub(crate) async fn run(
+    args: &ArchiveCommand,
+    global: &Global,
+    listen: impl Listen,
+) -> Result<Exit, CommandError> {
     let (patterns, archive) = (patterns(args)?, args.open()?);
     if args.verify {
         return verify::run(args, &archive, global).await;
@@ -36,7 +40,7 @@ pub(crate) async fn run(args: &ArchiveCommand, global: &Global) -> Result<Exit, 
     }
     let archiver = archiver(args, patterns, client, archive.clone());
     let (publish, published) = watch::channel(scrape(args, Status::default()));
-    let interrupt = Interrupt::listen()?;
+    let interrupt = listen()?;
     if let Some(address) = &args.listen {
         tokio::spawn(server::serve(server::listen(address).await?, published));
     }

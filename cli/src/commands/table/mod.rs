@@ -8,20 +8,35 @@ use qute_client::{Client, Error};
 use crate::args::{Compact, Global, Output, PrintTable};
 use crate::connection;
 use crate::exit::{CommandError, Exit};
-use crate::interrupt::Interrupt;
+use crate::interrupt::Listen;
 
-pub(crate) async fn print(args: PrintTable, global: &Global) -> Result<Exit, CommandError> {
-    run(print::run(&args, global), args.follow, global).await
+pub(crate) async fn print(
+    args: PrintTable,
+    global: &Global,
+    listen: impl Listen,
+) -> Result<Exit, CommandError> {
+    run(print::run(&args, global), args.follow, global, listen).await
 }
 
-pub(crate) async fn compact(args: Compact, global: &Global) -> Result<Exit, CommandError> {
-    run(compact::run(&args, global), args.every.is_some(), global).await
+pub(crate) async fn compact(
+    args: Compact,
+    global: &Global,
+    listen: impl Listen,
+) -> Result<Exit, CommandError> {
+    run(
+        compact::run(&args, global),
+        args.every.is_some(),
+        global,
+        listen,
+    )
+    .await
 }
 
 async fn run(
     work: impl Future<Output = Result<Exit, CommandError>>,
     is_endless: bool,
     global: &Global,
+    listen: impl Listen,
 ) -> Result<Exit, CommandError> {
     // Otherwise a signal ends the process, so that half a table does not pass for a whole one.
     if !is_endless {
@@ -33,7 +48,7 @@ async fn run(
         )
         .hint("use --output jsonl"));
     }
-    let interrupt = Interrupt::listen()?;
+    let interrupt = listen()?;
     tokio::select! {
         ended = work => ended,
         () = interrupt.wait() => Ok(Exit::Done),
