@@ -44,6 +44,8 @@ mod mixed_clusters;
 pub mod output;
 pub mod port;
 pub mod progress;
+#[cfg(test)]
+mod reexports;
 pub mod sink;
 pub mod target;
 pub mod terminal;
