@@ -178,7 +178,7 @@ fn s25_data_of_f1082da_open_whole_after_a_crash_with_a_journal() -> Result<()> {
 #[test]
 fn s25_data_of_38f9075_open_whole_after_a_clean_stop() -> Result<()> {
     let mut cluster = unpack("38f9075", History::Stopped)?;
-    work::open_and_finish(&mut cluster)?;
+    work::open_and_finish(&mut cluster, 3)?;
     open_and_check(&mut cluster, "ranges")?;
     cluster.stop()
 }
@@ -187,7 +187,24 @@ fn s25_data_of_38f9075_open_whole_after_a_clean_stop() -> Result<()> {
 fn s25_data_of_38f9075_open_whole_after_a_crash_with_a_journal() -> Result<()> {
     let mut cluster = unpack("38f9075", History::Killed)?;
     ensure!(cluster.node(0)?.dir().join("journal").read_dir()?.count() > 0);
-    work::open_and_finish(&mut cluster)?;
+    work::open_and_finish(&mut cluster, 3)?;
+    open_and_check(&mut cluster, "ranges")?;
+    cluster.stop()
+}
+
+#[test]
+fn s25_data_of_eb82717_open_whole_after_a_clean_stop() -> Result<()> {
+    let mut cluster = unpack("eb82717", History::Stopped)?;
+    work::open_and_finish(&mut cluster, 4)?;
+    open_and_check(&mut cluster, "ranges")?;
+    cluster.stop()
+}
+
+#[test]
+fn s25_data_of_eb82717_open_whole_after_a_crash_with_a_journal() -> Result<()> {
+    let mut cluster = unpack("eb82717", History::Killed)?;
+    ensure!(cluster.node(0)?.dir().join("journal").read_dir()?.count() > 0);
+    work::open_and_finish(&mut cluster, 4)?;
     open_and_check(&mut cluster, "ranges")?;
     cluster.stop()
 }

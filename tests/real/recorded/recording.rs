@@ -100,7 +100,7 @@ pub(super) fn record(programs: &Binaries, release: &str, history: History) -> Re
     let has_work = !["6d508cb", "f1082da"].contains(&release);
     // It holds a job until the broker has ended.
     let _worker = has_work
-        .then(|| work::fill(&cluster, history))
+        .then(|| work::fill(&cluster, history, if release == "38f9075" { 3 } else { 4 }))
         .transpose()?;
     let mut questions = fill(&cluster)?;
     if release != "6d508cb" {

@@ -38,12 +38,13 @@ fn wait_for_queue(cluster: &Cluster, jobs: [u64; 3], lag: u64) -> Result<()> {
 }
 
 /// Returns the worker that holds the job `open`.
-pub(super) fn fill(cluster: &Cluster, history: History) -> Result<Running> {
+pub(super) fn fill(cluster: &Cluster, history: History, level: u32) -> Result<Running> {
     let settings = "--partitions 1 --config retention_ms=-1 --config segment_bytes=65536";
     for topic in ["jobs", "inputs", "results"] {
         run(cluster, &format!("topic create {topic} {settings}"))?;
     }
-    let crashing = |role, script| worker(cluster, &format!("{role} --session-timeout 2s"), script);
+    let crashing =
+        |role, script: &str| worker(cluster, &format!("{role} --session-timeout 2s"), script);
 
     // The transform dies before it commits `b` and `c`, so only the mark says that their results are stored.
     let script = "v=$(cat); [ $v != d ] || { sleep 0.3; kill -9 $PPID; }; printf old-$v";
@@ -52,15 +53,23 @@ pub(super) fn fill(cluster: &Cluster, history: History) -> Result<Running> {
         crashing(TRANSFORM, script).run()?;
     }
 
-    // The first worker stops in the second attempt of `retried`. The second one fails the third, and then takes `open`.
+    // The first worker stops in the second attempt of `retried`. The second worker fails the third, and then takes `open`.
+    // From level 4 on, an interrupted attempt does not count, so the first worker stops in the third.
     produce(cluster, "produce jobs --delay 182500d", "delayed\n")?;
     produce(cluster, "produce jobs", "done\nretried\n")?;
-    let script = "case $(cat)$QUTE_RECORD_ATTEMPT in
-        retried2) kill $PPID; sleep 0.3; false ;;
+    let (last_attempt, exit_code) = if level < 4 { (2, 0) } else { (3, 4) };
+    let stopping = format!(
+        "case $(cat)$QUTE_RECORD_ATTEMPT in
+        retried{last_attempt}) kill $PPID; sleep 0.3; false ;;
         retried*) false ;;
-        open*) while kill -0 $PPID; do sleep 0.1; done ;;
+    esac"
+    );
+    let stopped = crashing(QUEUE, &stopping).run()?;
+    ensure!(stopped.code == Some(exit_code), "{}", stopped.stderr);
+    let script = "case $(cat) in
+        retried) false ;;
+        open) while kill -0 $PPID; do sleep 0.1; done ;;
     esac";
-    crashing(QUEUE, script).run()?.ok()?;
     wait_for_queue(cluster, [2, 0, 1], 1)?;
     produce(cluster, "produce jobs", "open\nnew\n")?;
     let holder = crashing(QUEUE, script).spawn()?;
@@ -92,7 +101,7 @@ async fn force_checkpoints(cluster: &Cluster) -> Result<()> {
 }
 
 /// Starts the broker, lets both groups go on, and deletes them.
-pub(super) fn open_and_finish(cluster: &mut Cluster) -> Result<()> {
+pub(super) fn open_and_finish(cluster: &mut Cluster, level: u32) -> Result<()> {
     cluster.start_all()?;
     let transform = describe(cluster, "transform")?;
     ensure!(transform["partitions"][0]["committed"] == 1, "{transform}");
@@ -111,7 +120,12 @@ pub(super) fn open_and_finish(cluster: &mut Cluster) -> Result<()> {
     let mut attempts = Vec::from_iter(attempts.lines());
     attempts.sort_unstable();
     ensure!(attempts == ["new 1", "open 2", "retried 4"], "{attempts:?}");
-    tools_work_at_level_3(cluster)?;
+    if level == 3 {
+        tools_work_at_level_3(cluster)?;
+    } else {
+        let jobs: Value = run(cluster, "queue describe queue --output json")?.parse()?;
+        ensure!(jobs["detailed"] == true && jobs["scheduled"] == 1, "{jobs}");
+    }
     run(cluster, "group delete queue")?;
     run(cluster, "group delete transform").map(drop)
 }
