@@ -134,8 +134,8 @@ def soak() -> list[Part]:
 
 if __name__ == "__main__":
     os.chdir(ROOT)
-    # With CI, a test that cannot run fails. Parts share their builds only if they agree on incremental compilation.
-    os.environ.update(CI="true", CARGO_INCREMENTAL="0")
+    # With CI, a test that cannot run fails.
+    os.environ["CI"] = "true"
     if sys.argv.pop(1) == "soak":
         main(".ci/soak", soak(), {})
     else:
