@@ -1,38 +1,40 @@
 # shellcheck shell=bash
-# Sourced by .ci/run and .ci/release: times their steps, and lists the times at the end, also after a failure.
+# Sourced by .ci/run: times its steps, and holds them against the budget at the end, also after a failure.
 
-step_times=$(mktemp)
-step_failures=$(mktemp)
-trap 'cat "$step_times"; rm "$step_times" "$step_failures"; printf "== %5d s  in all\n" "$SECONDS"' EXIT
+steps=$(mktemp -d)
+touch "$steps"/{times,failures,output}
+trap 'python3 -B .ci/budget.py "$steps/times" "$steps/output" "$SECONDS"; rm -r "$steps"' EXIT
 
-# step COMMAND..: runs a command or function, which ends at its first error, and returns its status.
+# step NAME COMMAND..: runs a command or function, which ends at its first error, and returns its status. Its time counts
+# towards NAME in budget.py.
 step() (
   # shellcheck disable=SC2064 # The time is that of the start.
-  trap "end_step $SECONDS $(printf %q "$*")" EXIT
-  echo "== $*"
-  "$@"
+  trap "end_step $SECONDS $1 $(printf %q "${*:2}")" EXIT
+  echo "== ${*:2}"
+  "${@:2}"
 )
 
-# held_step PROGRAM..: a step beside others. Its output comes in one piece, and its failure is left to report_failures.
+# held_step NAME PROGRAM..: a step beside others. Its output comes in one piece, and its failure is left to report_failures.
 held_step() {
   local log
-  log=$(mktemp)
-  echo "== $*: writes to $log"
-  step "$@" >"$log" 2>&1 || tail -n 100 "$log" >>"$step_failures"
-  cat "$log"
-  rm "$log"
+  log=$(mktemp -p "$steps")
+  echo "== ${*:2}: writes to $log"
+  step "$@" >"$log" 2>&1 || tail -n 100 "$log" >>"$steps/failures"
+  tee -a "$steps/output" <"$log"
 }
 
 # Repeats the end of each held step that has failed, and fails if there is one.
 report_failures() {
-  cat "$step_failures"
-  [[ ! -s $step_failures ]]
+  cat "$steps/failures"
+  [[ ! -s $steps/failures ]]
 }
 
 end_step() {
-  local status=$? began=$1 name=$2 stat
-  ((status == 0)) || name+=": FAILED with $status"
+  local status=$? wall=$((SECONDS - $1)) name=$2 command=$3 stat cpu
+  ((status == 0)) || command+=": FAILED with $status"
   # Fields 16 and 17 are the ticks of the children that have ended.
   read -ra stat <"/proc/$BASHPID/stat"
-  printf '== %5d s %5d s of CPU  %s\n' "$((SECONDS - began))" "$(((stat[15] + stat[16]) / $(getconf CLK_TCK)))" "$name" | tee -a "$step_times"
+  cpu=$(((stat[15] + stat[16]) / $(getconf CLK_TCK)))
+  echo "$name $wall $cpu $status" >>"$steps/times"
+  printf '== %5d s %5d s of CPU  %s\n' "$wall" "$cpu" "$command"
 }

@@ -1,5 +1,6 @@
 """`qute dev --kafka`."""
 
+import os
 import random
 
 import pytest
@@ -30,6 +31,7 @@ def test_kcat_writes_and_reads_without_any_setup(cluster):
 
 def test_a_compacted_topic_is_refused_below_feature_level_4(cluster):
     if LEVEL.encode() not in program("qute").read_bytes():
+        assert "TEST_QUTE_PROGRAMS" in os.environ, "the debug program cannot run at a lower level"
         pytest.skip("only debug programs can run at a lower level")
     _, address = start_dev(cluster, f"{LEVEL}=3")
     admin = AdminClient({"bootstrap.servers": address})

@@ -3,7 +3,7 @@ import { randomInt } from "node:crypto";
 import { createServer } from "node:net";
 import { button, figure, link, open, rows, screenshot, test } from "./fixtures.js";
 
-test("limited user sees its own, and is refused the rest", async ({ page, cluster }) => {
+test("limited user sees its own, and is refused the rest @short", async ({ page, cluster }) => {
   await cluster.run("topic create secret --partitions 1");
   await cluster.run("user add viewer --save viewer.token");
   await cluster.run("acl add viewer read topic:flights");
@@ -34,7 +34,7 @@ test("limited user sees its own, and is refused the rest", async ({ page, cluste
   server.kill();
 });
 
-test("read-only console offers and takes no change", async ({ page, cluster }) => {
+test("read-only console offers and takes no change @short", async ({ page, cluster }) => {
   const server = await cluster.console("console --port 0 --read-only");
   await open(page, server.address, "topics/flights");
   await expect(rows(page, "Partitions")).toHaveCount(6);
@@ -73,7 +73,7 @@ test("page says when it lacks the token or its server", async ({ page, cluster }
   next.kill();
 });
 
-test("qute dev --console shows its own empty cluster", async ({ page, cluster }) => {
+test("qute dev --console shows its own empty cluster @short", async ({ page, cluster }) => {
   const dev = await cluster.console(`dev --console --port ${await freeDevPort()}`, []);
   await open(page, dev.address);
   await expect(page.getByRole("article", { name: "dev-0" })).toContainText("alive");

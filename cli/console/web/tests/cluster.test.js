@@ -44,7 +44,7 @@ test("offline partition is named, the others are shown, and it keeps its place",
   await cluster.run("topic delete single");
 });
 
-test("killed broker is seen with advice, and so is its return", async ({ page, address, cluster }) => {
+test("killed broker is seen with advice, and so is its return @short", async ({ page, address, cluster }) => {
   await open(page, address);
   const broker = page.getByRole("region", { name: "Rack b" }).getByRole("article", { name: "b2" });
   await expect(broker).toContainText(/alive.*free of/);

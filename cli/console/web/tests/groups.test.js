@@ -22,7 +22,7 @@ test("lag falls by itself until it is gone", async ({ page, address, cluster, fl
   member.kill();
 });
 
-test("reset shows its plan first, and sets those offsets", async ({ page, address, cluster }) => {
+test("reset shows its plan first, and sets those offsets @short", async ({ page, address, cluster }) => {
   const committed = async () => (await cluster.json("group lag audit")).map((it) => it.committed);
   await cluster.run("group reset audit --topic flights --to 1000 --execute");
   await open(page, address, "groups/audit");

@@ -29,7 +29,7 @@ test("queue whose jobs all fail is neither stable nor caught up", async ({ page,
   await expect(page.getByText("no worker is running")).toBeVisible();
 });
 
-test("jobs are listed, run now and cancelled, and wait while their queue is paused", async ({
+test("jobs are listed, run now and cancelled, and wait while their queue is paused @short", async ({
   page,
   address,
   cluster,
@@ -110,7 +110,7 @@ test("queue with a waiting job shows its rate, and its reset what it drops", asy
   await screenshot(page, "reset-queue");
 });
 
-test("dead letters show their causes, and go back by cause or record", async ({ page, address, cluster }) => {
+test("dead letters show their causes, and go back by cause or record @short", async ({ page, address, cluster }) => {
   const causes = rows(page, "Dead letters");
   await cluster.run("topic create bills --partitions 1");
   await cluster.run("topic create bills-lost --partitions 1");

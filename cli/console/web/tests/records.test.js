@@ -1,7 +1,12 @@
 import { expect } from "@playwright/test";
 import { button, count, figure, link, MARKUP, open, rows, screenshot, test } from "./fixtures.js";
 
-test("search by key finds the flights of N14228, each with a link", async ({ page, address, context, flights }) => {
+test("search by key finds the flights of N14228, each with a link @short", async ({
+  page,
+  address,
+  context,
+  flights,
+}) => {
   const all = count(flights.length);
   const expected = flights.filter((it) => it.startsWith("N14228\t")).map((it) => it.split("\t")[1]);
   await open(page, address, "topics");
@@ -90,7 +95,7 @@ test("jump goes to an offset or a time, and says what is wrong with others", asy
   await expect(page.getByRole("alert")).toContainText("was deleted");
 });
 
-test("live tail shows new records, pauses, and counts what it skips", async ({ page, address, cluster }) => {
+test("live tail shows new records, pauses, and counts what it skips @short", async ({ page, address, cluster }) => {
   await cluster.run("topic create live --partitions 1");
   await open(page, address, "topics/live/records");
   await expect(page.getByText("No records yet")).toBeVisible();
@@ -132,7 +137,7 @@ test("next page begins where the last one ended, whatever was written meanwhile"
   await expect(rows(page, "Records").first()).toContainText("0 / 150");
 });
 
-test("script tags stay text; JSON is a tree, and binary is hex", async ({ page, address, cluster }) => {
+test("script tags stay text; JSON is a tree, and binary is hex @short", async ({ page, address, cluster }) => {
   const script = MARKUP;
   await cluster.run("topic create odd --partitions 1");
   await open(page, address, "topics/odd");

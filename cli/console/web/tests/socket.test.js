@@ -67,7 +67,7 @@ test("six visible pages tail and produce, each over one socket, and Ctrl-C ends 
   for (const page of pages) await expect(page.getByRole("alert")).toContainText("Disconnected");
 });
 
-test("change is sent neither late nor twice", async ({ page, tunnel, cluster }) => {
+test("change is sent neither late nor twice @short", async ({ page, tunnel, cluster }) => {
   await cluster.run("topic create once --partitions 1");
   await page.clock.install();
   await open(page, tunnel.address, "topics/once/dead-letters");

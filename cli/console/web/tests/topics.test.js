@@ -2,7 +2,7 @@ import { expect } from "@playwright/test";
 import { randomBytes } from "node:crypto";
 import { button, figure, link, MARKUP, open, rows, screenshot, test } from "./fixtures.js";
 
-test("topic is created with its settings, and shows its size", async ({ page, address, cluster }) => {
+test("topic is created with its settings, and shows its size @short", async ({ page, address, cluster }) => {
   const create = async (name, settings) => {
     await page.getByLabel("Name").fill(name);
     await page.getByLabel("Settings").fill(settings);
