@@ -1,3 +1,5 @@
+//! The stored text of commit metadata, as fixed strings.
+
 use super::*;
 use crate::ids::ProducerId;
 
