@@ -10,6 +10,7 @@ use super::audit::objects;
 use super::outcome::respond;
 use super::rights::Rights;
 use super::server::MESSAGE_BYTES_MAX;
+use super::service::service;
 use crate::cluster::Cluster;
 use crate::cluster::metadata::access::{hash, new_token};
 
@@ -56,8 +57,19 @@ fn user(name: &str, token: &str, valid_ms: u64) -> User {
     }
 }
 
-#[tonic::async_trait]
-impl Access for AccessApi {
+service! {
+    impl Access for AccessApi {
+        fn add_user(v1::AddUserRequest) -> AddUserResponse;
+        fn rotate_token(v1::RotateTokenRequest) -> AddUserResponse;
+        fn import_user(UserInfo) -> AddUserResponse;
+        fn remove_user(v1::RemoveUserRequest) -> RemoveUserResponse;
+        fn change_rules(v1::ChangeRulesRequest) -> ChangeRulesResponse;
+        fn set_quota(v1::SetQuotaRequest) -> v1::SetQuotaResponse;
+        fn describe_access(v1::DescribeAccessRequest) -> v1::DescribeAccessResponse;
+    }
+}
+
+impl AccessApi {
     async fn add_user(
         &self,
         request: Request<v1::AddUserRequest>,

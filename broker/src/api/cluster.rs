@@ -5,10 +5,9 @@
 //! and `DescribeCluster` answer `NOT_READY`.
 
 use std::future::ready;
-use std::pin::Pin;
 use std::sync::Arc;
 
-use futures::{Stream, stream};
+use futures::stream;
 use prost::Message as _;
 use qute_proto::access::Resource;
 use qute_proto::batch::{BATCH_BYTES_MAX, RECORD_BYTES_MAX, UNCOMPRESSED_BYTES_MAX};
@@ -35,6 +34,7 @@ use super::metadata::{
 use super::outcome::respond;
 use super::rights::{AccessControl, Rights};
 use super::server::MESSAGE_BYTES_MAX;
+use super::service::{AnswerStream, service};
 use crate::cluster::metadata::settings;
 use crate::cluster::{Cluster, Overview};
 use crate::net::{ConnectionInfo, Tls, Usage};
@@ -169,8 +169,30 @@ fn check_can_answer(cluster: &Cluster) -> Result<(), v1::Error> {
     Err(v1::Error::new(ErrorCode::NotReady, text))
 }
 
-#[tonic::async_trait]
-impl cluster_server::Cluster for ClusterApi {
+service! {
+    impl cluster_server::Cluster for ClusterApi {
+        type WatchMetadataStream = AnswerStream<MetadataResponse>;
+        fn hello(HelloRequest) -> HelloResponse;
+        fn metadata(MetadataRequest) -> MetadataResponse;
+        fn watch_metadata(WatchMetadataRequest) -> AnswerStream<MetadataResponse>;
+        fn describe_cluster(DescribeClusterRequest) -> DescribeClusterResponse;
+        fn create_topic(CreateTopicRequest) -> CreateTopicResponse;
+        fn add_partitions(AddPartitionsRequest) -> AddPartitionsResponse;
+        fn alter_topic(AlterTopicRequest) -> AlterTopicResponse;
+        fn prefer_leaders(PreferLeadersRequest) -> PreferLeadersResponse;
+        fn transfer_leaders(TransferLeadersRequest) -> TransferLeadersResponse;
+        fn move_replicas(MoveReplicasRequest) -> MoveReplicasResponse;
+        fn recreate_partition(RecreatePartitionRequest) -> RecreatePartitionResponse;
+        fn drain_broker(DrainBrokerRequest) -> DrainBrokerResponse;
+        fn remove_broker(RemoveBrokerRequest) -> RemoveBrokerResponse;
+        fn plan_moves(PlanMovesRequest) -> PlanMovesResponse;
+        fn finalize(FinalizeRequest) -> FinalizeResponse;
+        fn rotate_gossip_key(RotateGossipKeyRequest) -> RotateGossipKeyResponse;
+        fn delete_topic(DeleteTopicRequest) -> DeleteTopicResponse;
+    }
+}
+
+impl ClusterApi {
     async fn hello(
         &self,
         request: Request<HelloRequest>,
@@ -223,12 +245,10 @@ impl cluster_server::Cluster for ClusterApi {
         ))
     }
 
-    type WatchMetadataStream = Pin<Box<dyn Stream<Item = Result<MetadataResponse, Status>> + Send>>;
-
     async fn watch_metadata(
         &self,
         request: Request<WatchMetadataRequest>,
-    ) -> Result<Response<Self::WatchMetadataStream>, Status> {
+    ) -> Result<Response<AnswerStream<MetadataResponse>>, Status> {
         let usage = request.extensions().get::<Arc<Usage>>();
         let usage = usage.cloned().unwrap_or_default();
         let rights = Rights::of(&request)?;

@@ -9,11 +9,9 @@ mod queue;
 mod session;
 
 use std::collections::BTreeSet;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::Stream;
 use prost::Message as _;
 use qute_env::Threshold;
 use qute_proto::access::Resource;
@@ -32,6 +30,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::outcome::respond;
 use super::rights::Rights;
 use super::server::MESSAGE_BYTES_MAX;
+use super::service::{AnswerStream, service};
 use crate::cluster::Cluster;
 use crate::consumer_groups::migration::{GroupMigration, LIST_MISPLACED_HEADER};
 use crate::consumer_groups::{Coordinator, Coordinators};
@@ -306,8 +305,25 @@ impl GroupsApi {
     }
 }
 
-#[tonic::async_trait]
-impl Groups for GroupsApi {
+service! {
+    impl Groups for GroupsApi {
+        type SessionStream = AnswerStream<v1::SessionResponse>;
+        fn find_coordinator(v1::FindCoordinatorRequest) -> v1::FindCoordinatorResponse;
+        fn session(Streaming<v1::SessionRequest>) -> AnswerStream<v1::SessionResponse>;
+        fn commit_offsets(v1::CommitOffsetsRequest) -> v1::CommitOffsetsResponse;
+        fn fetch_offsets(v1::FetchOffsetsRequest) -> v1::FetchOffsetsResponse;
+        fn list_groups(v1::ListGroupsRequest) -> v1::ListGroupsResponse;
+        fn describe_group(v1::DescribeGroupRequest) -> v1::DescribeGroupResponse;
+        fn reset_offsets(v1::ResetOffsetsRequest) -> v1::ResetOffsetsResponse;
+        fn delete_group(v1::DeleteGroupRequest) -> v1::DeleteGroupResponse;
+        fn exchange(v1::ExchangeRequest) -> v1::ExchangeResponse;
+        fn describe_queue(v1::DescribeQueueRequest) -> v1::DescribeQueueResponse;
+        fn control_queue(v1::ControlQueueRequest) -> v1::ControlQueueResponse;
+        fn await_loans(v1::ExchangeRequest) -> v1::ExchangeResponse;
+    }
+}
+
+impl GroupsApi {
     async fn find_coordinator(
         &self,
         request: Request<v1::FindCoordinatorRequest>,
@@ -326,12 +342,10 @@ impl Groups for GroupsApi {
         })))
     }
 
-    type SessionStream = Pin<Box<dyn Stream<Item = Result<v1::SessionResponse, Status>> + Send>>;
-
     async fn session(
         &self,
         request: Request<Streaming<v1::SessionRequest>>,
-    ) -> Result<Response<Self::SessionStream>, Status> {
+    ) -> Result<Response<AnswerStream<v1::SessionResponse>>, Status> {
         let (responses, outgoing) = mpsc::channel(RESPONSES_MAX);
         let rights = Rights::of(&request)?;
         let requests = request.into_inner();

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
-use futures::stream::BoxStream;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -13,6 +12,7 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_server::{Health, HealthServer};
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
+use super::service::{AnswerStream, service};
 use crate::cluster::Cluster;
 
 /// Anybody may ask, and a judgement looks at all replicas. So callers share one for this long.
@@ -81,10 +81,15 @@ fn response(status: ServingStatus) -> HealthCheckResponse {
     }
 }
 
-#[tonic::async_trait]
-impl Health for HealthApi {
-    type WatchStream = BoxStream<'static, Result<HealthCheckResponse, Status>>;
+service! {
+    impl Health for HealthApi {
+        type WatchStream = AnswerStream<HealthCheckResponse>;
+        fn check(HealthCheckRequest) -> HealthCheckResponse;
+        fn watch(HealthCheckRequest) -> AnswerStream<HealthCheckResponse>;
+    }
+}
 
+impl HealthApi {
     async fn check(
         &self,
         request: Request<HealthCheckRequest>,
@@ -96,7 +101,7 @@ impl Health for HealthApi {
     async fn watch(
         &self,
         request: Request<HealthCheckRequest>,
-    ) -> Result<Response<Self::WatchStream>, Status> {
+    ) -> Result<Response<AnswerStream<HealthCheckResponse>>, Status> {
         let service = request.into_inner().service;
         self.status(&service)?;
         let start = (self.clone(), service, None);

@@ -12,11 +12,10 @@ mod wire;
 #[cfg(test)]
 mod tests;
 
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::stream::{self, Stream, StreamExt};
+use futures::stream::{self, StreamExt};
 use qute_env::Threshold;
 use qute_proto::ids::{Offset, TopicId};
 use qute_proto::v1;
@@ -31,6 +30,7 @@ use self::traffic::{TopicTraffic, Traffic};
 use super::outcome::respond;
 use super::rights::Rights;
 use super::server::MESSAGE_BYTES_MAX;
+use super::service::{AnswerStream, service};
 use crate::cluster::metadata::Metadata;
 use crate::directory::Directory;
 use crate::net::Usage;
@@ -202,17 +202,23 @@ fn usage<T>(request: &Request<T>) -> Arc<Usage> {
     usage.cloned().unwrap_or_default()
 }
 
-type AnswerStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+service! {
+    impl Log for LogService {
+        type ProduceStream = AnswerStream<v1::ProduceResponse>;
+        type FetchStream = AnswerStream<v1::FetchResponse>;
+        fn produce(Streaming<v1::ProduceRequest>) -> AnswerStream<v1::ProduceResponse>;
+        fn fetch(Streaming<v1::FetchRequest>) -> AnswerStream<v1::FetchResponse>;
+        fn list_offsets(v1::ListOffsetsRequest) -> v1::ListOffsetsResponse;
+        fn trim(v1::TrimRequest) -> v1::TrimResponse;
+        fn append_if(v1::AppendIfRequest) -> v1::AppendIfResponse;
+    }
+}
 
-#[tonic::async_trait]
-impl Log for LogService {
-    type ProduceStream = AnswerStream<v1::ProduceResponse>;
-    type FetchStream = AnswerStream<v1::FetchResponse>;
-
+impl LogService {
     async fn produce(
         &self,
         request: Request<Streaming<v1::ProduceRequest>>,
-    ) -> Result<Response<Self::ProduceStream>, Status> {
+    ) -> Result<Response<AnswerStream<v1::ProduceResponse>>, Status> {
         let (answers, outgoing) = mpsc::channel(ACKS_QUEUED.get());
         let (usage, rights) = (usage(&request), Rights::of(&request)?);
         let requests = request.into_inner();
@@ -224,7 +230,7 @@ impl Log for LogService {
     async fn fetch(
         &self,
         request: Request<Streaming<v1::FetchRequest>>,
-    ) -> Result<Response<Self::FetchStream>, Status> {
+    ) -> Result<Response<AnswerStream<v1::FetchResponse>>, Status> {
         let (answers, outgoing) = mpsc::channel(FETCHES_QUEUED);
         let (usage, rights) = (usage(&request), Rights::of(&request)?);
         let requests = request.into_inner();

@@ -15,6 +15,7 @@ pub mod peer;
 mod quotas;
 pub mod rights;
 pub mod server;
+mod service;
 
 /// Makes the labelled counters and histograms of the services exist.
 pub(crate) fn register_metrics() {

@@ -5,10 +5,8 @@
 //!
 //! A broker speaks only for itself: its addresses, its start counter and its replicas.
 
-use std::pin::Pin;
 use std::time::Duration;
 
-use futures::Stream;
 use prost::Message as _;
 use qute_proto::ids::{BrokerId, ClusterId, PartitionId, ReplicaId, TopicId};
 use qute_proto::internal::peer_server::{Peer, PeerServer};
@@ -22,6 +20,7 @@ use qute_proto::v1::{self, ErrorCode};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::outcome::respond;
+use super::service::{AnswerStream, service};
 use crate::cluster::Cluster;
 use crate::cluster::bootstrap::machine::same_id_text;
 use crate::cluster::metadata::view::ClusterView;
@@ -325,14 +324,24 @@ fn checked_address(address: Option<BrokerAddress>) -> Result<BrokerAddress, v1::
     Ok(address)
 }
 
-#[tonic::async_trait]
-impl Peer for PeerApi {
-    type StreamStream = Pin<Box<dyn Stream<Item = Result<PeerMessage, Status>> + Send>>;
+service! {
+    impl Peer for PeerApi {
+        type StreamStream = AnswerStream<PeerMessage>;
+        fn stream(Streaming<PeerMessage>) -> AnswerStream<PeerMessage>;
+        fn report(ReportRequest) -> ReportResponse;
+        fn probe(ProbeRequest) -> ProbeResponse;
+        fn promise(PromiseRequest) -> PromiseResponse;
+        fn found(FoundRequest) -> FoundResponse;
+        fn join(JoinRequest) -> JoinResponse;
+        fn propose(ProposeRequest) -> ProposeResponse;
+    }
+}
 
+impl PeerApi {
     async fn stream(
         &self,
         request: Request<Streaming<PeerMessage>>,
-    ) -> Result<Response<Self::StreamStream>, Status> {
+    ) -> Result<Response<AnswerStream<PeerMessage>>, Status> {
         let answers = self.cluster.groups().serve_stream(request.into_inner());
         Ok(Response::new(answers))
     }

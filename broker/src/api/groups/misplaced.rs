@@ -10,6 +10,7 @@ use tonic::{Request, Response, Status};
 
 use super::{GroupsApi, split};
 use crate::api::outcome::respond;
+use crate::api::service::service;
 use crate::consumer_groups::Coordinator;
 
 impl GroupsApi {
@@ -40,8 +41,14 @@ impl GroupsApi {
     }
 }
 
-#[tonic::async_trait]
-impl MisplacedGroups for GroupsApi {
+service! {
+    impl MisplacedGroups for GroupsApi {
+        fn fetch(MisplacedGroupRequest) -> v1::FetchOffsetsResponse;
+        fn remove(MisplacedGroupRequest) -> v1::DeleteGroupResponse;
+    }
+}
+
+impl GroupsApi {
     async fn fetch(
         &self,
         request: Request<MisplacedGroupRequest>,
