@@ -2,7 +2,7 @@
 
 use qute_proto::access::Resource;
 use qute_proto::internal::{ChangeAccessCommand, User};
-use qute_proto::v1::access_server::{Access, AccessServer};
+use qute_proto::v1::access_server::{self, AccessServer};
 use qute_proto::v1::{self, AddUserResponse, ChangeRulesResponse, RemoveUserResponse, UserInfo};
 use tonic::{Request, Response, Status};
 
@@ -58,7 +58,7 @@ fn user(name: &str, token: &str, valid_ms: u64) -> User {
 }
 
 service! {
-    impl Access for AccessApi {
+    impl access_server::Access for AccessApi {
         fn add_user(v1::AddUserRequest) -> AddUserResponse;
         fn rotate_token(v1::RotateTokenRequest) -> AddUserResponse;
         fn import_user(UserInfo) -> AddUserResponse;

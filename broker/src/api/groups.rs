@@ -19,7 +19,7 @@ use qute_proto::group::check_name;
 use qute_proto::group_state::Group;
 use qute_proto::ids::{PartitionId, TopicId};
 use qute_proto::partition::partition_of;
-use qute_proto::v1::groups_server::{Groups, GroupsServer};
+use qute_proto::v1::groups_server::{self, GroupsServer};
 use qute_proto::v1::{self, ErrorCode, Operation};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -306,7 +306,7 @@ impl GroupsApi {
 }
 
 service! {
-    impl Groups for GroupsApi {
+    impl groups_server::Groups for GroupsApi {
         type SessionStream = AnswerStream<v1::SessionResponse>;
         fn find_coordinator(v1::FindCoordinatorRequest) -> v1::FindCoordinatorResponse;
         fn session(Streaming<v1::SessionRequest>) -> AnswerStream<v1::SessionResponse>;

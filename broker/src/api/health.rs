@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 use tonic_health::pb::health_check_response::ServingStatus;
-use tonic_health::pb::health_server::{Health, HealthServer};
+use tonic_health::pb::health_server::{self, HealthServer};
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
 use super::service::{AnswerStream, service};
@@ -82,7 +82,7 @@ fn response(status: ServingStatus) -> HealthCheckResponse {
 }
 
 service! {
-    impl Health for HealthApi {
+    impl health_server::Health for HealthApi {
         type WatchStream = AnswerStream<HealthCheckResponse>;
         fn check(HealthCheckRequest) -> HealthCheckResponse;
         fn watch(HealthCheckRequest) -> AnswerStream<HealthCheckResponse>;

@@ -19,7 +19,7 @@ use futures::stream::{self, StreamExt};
 use qute_env::Threshold;
 use qute_proto::ids::{Offset, TopicId};
 use qute_proto::v1;
-use qute_proto::v1::log_server::{Log, LogServer};
+use qute_proto::v1::log_server::{self, LogServer};
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
@@ -203,7 +203,7 @@ fn usage<T>(request: &Request<T>) -> Arc<Usage> {
 }
 
 service! {
-    impl Log for LogService {
+    impl log_server::Log for LogService {
         type ProduceStream = AnswerStream<v1::ProduceResponse>;
         type FetchStream = AnswerStream<v1::FetchResponse>;
         fn produce(Streaming<v1::ProduceRequest>) -> AnswerStream<v1::ProduceResponse>;

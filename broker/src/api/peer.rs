@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use prost::Message as _;
 use qute_proto::ids::{BrokerId, ClusterId, PartitionId, ReplicaId, TopicId};
-use qute_proto::internal::peer_server::{Peer, PeerServer};
+use qute_proto::internal::peer_server::{self, PeerServer};
 use qute_proto::internal::{
     AdmitBroker, BootstrapState, BrokerAddress, ClusterCommand, FoundRequest, FoundResponse,
     JoinRequest, JoinResponse, PartitionsInitialized, PeerHello, PeerMessage, ProbeRequest,
@@ -325,7 +325,7 @@ fn checked_address(address: Option<BrokerAddress>) -> Result<BrokerAddress, v1::
 }
 
 service! {
-    impl Peer for PeerApi {
+    impl peer_server::Peer for PeerApi {
         type StreamStream = AnswerStream<PeerMessage>;
         fn stream(Streaming<PeerMessage>) -> AnswerStream<PeerMessage>;
         fn report(ReportRequest) -> ReportResponse;

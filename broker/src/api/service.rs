@@ -5,12 +5,13 @@ use tonic::Status;
 
 pub(super) type AnswerStream<T> = BoxStream<'static, Result<T, Status>>;
 
-/// Passes each listed call on to the type's own `async fn` of the same name.
+/// Passes each listed call on to the type's own `async fn` of the same name. Do not import the trait, or a call that lacks
+/// such a function would be passed on to itself.
 ///
 /// The methods of tonic's traits have lifetime bounds, under which rustc caches no proof that a type is `Send`. With the
 /// types of a whole broker, that would be a third of this crate's compile time. So a function without bounds boxes the future.
 macro_rules! service {
-    (impl $($service:ident)::+ for $api:ty {
+    (impl $module:ident::$service:ident for $api:ty {
         $(type $name:ident = $stream:ty;)*
         $(fn $call:ident($request:ty) -> $response:ty;)*
     }) => {
@@ -21,7 +22,7 @@ macro_rules! service {
                 Box::pin(api.$call(request))
             })*
 
-            impl $($service)::+ for $api {
+            impl $module::$service for $api {
                 $(type $name = $stream;)*
                 $(fn $call<'a: 'b, 'b>(&'a self, request: tonic::Request<$request>) -> Answer<'b, $response> {
                     $call(self, request)

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use qute_proto::internal::MisplacedGroupRequest;
-use qute_proto::internal::misplaced_groups_server::{MisplacedGroups, MisplacedGroupsServer};
+use qute_proto::internal::misplaced_groups_server::{self, MisplacedGroupsServer};
 use qute_proto::partition::remainder_partition_of;
 use qute_proto::v1::{self, ErrorCode};
 use tonic::{Request, Response, Status};
@@ -42,7 +42,7 @@ impl GroupsApi {
 }
 
 service! {
-    impl MisplacedGroups for GroupsApi {
+    impl misplaced_groups_server::MisplacedGroups for GroupsApi {
         fn fetch(MisplacedGroupRequest) -> v1::FetchOffsetsResponse;
         fn remove(MisplacedGroupRequest) -> v1::DeleteGroupResponse;
     }
