@@ -8,11 +8,11 @@ from pathlib import Path
 # Percent of the CPU time of a run from an empty target folder. The sum is 100: whoever adds a suite makes room for it.
 BUDGET = {
     "lints": 1,
-    "installs": 3,
-    "build": 46,
-    "quickstart": 4,
-    "wheel": 6,
-    "tests": 26,
+    "installs": 2,
+    "build": 49,
+    "quickstart": 3,
+    "wheel": 1,
+    "tests": 30,
     "console": 3,
     "deploy": 3,
     "kafka": 1,

@@ -54,7 +54,7 @@ def release() -> list[Part]:
     kafka = Inputs(("tests/kafka", "tests/data"), PROGRAMS)
     python = also(kafka, "client/python", "deploy", "examples/python-jobs", "docs/PYTHON.md")
     # pip installs the last commit, so a pass says nothing about uncommitted changes.
-    installed = "Cargo.toml Cargo.lock client proto"
+    installed = ".cargo Cargo.toml Cargo.lock rust-toolchain.toml client proto"
     committed = replace(python, probe=f"git diff HEAD -- {installed}; git status --porcelain -- {installed}")
     # They are packaged, or included in rustdoc.
     with_manual = replace(RUST, without=tuple(path for path in NOT_RUST if path not in MANUAL))
@@ -136,6 +136,8 @@ if __name__ == "__main__":
     os.chdir(ROOT)
     # With CI, a test that cannot run fails.
     os.environ["CI"] = "true"
+    # For tools, earlier releases and other manifests, which are built only once.
+    os.environ["CARGO_INCREMENTAL"] = "0"
     if sys.argv.pop(1) == "soak":
         main(".ci/soak", soak(), {})
     else:
