@@ -26,6 +26,7 @@ pub mod fuzz;
 pub mod group;
 #[doc(hidden)]
 pub mod group_state;
+mod history;
 pub mod ids;
 pub mod partition;
 #[doc(hidden)]

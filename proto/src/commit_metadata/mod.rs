@@ -13,6 +13,8 @@ use std::ops::Range;
 
 pub use plan::{Plan, Spread};
 
+use crate::v1::Fingerprint;
+
 /// The fields that Qute writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
@@ -31,10 +33,12 @@ pub enum Field {
     Redrive,
     /// The text of a Kafka client.
     Kafka,
+    /// The newest record that the writer of the commit had seen.
+    Seen,
 }
 
 impl Field {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 8] = [
         Self::Done,
         Self::Partitions,
         Self::Writer,
@@ -42,6 +46,7 @@ impl Field {
         Self::Out,
         Self::Redrive,
         Self::Kafka,
+        Self::Seen,
     ];
 
     /// What precedes the value.
@@ -55,6 +60,7 @@ impl Field {
             Self::Out => "out=",
             Self::Redrive => "redrive=",
             Self::Kafka => "kafka=",
+            Self::Seen => "seen=",
         }
     }
 
@@ -78,6 +84,8 @@ pub struct CommitMetadata<'a>(Cow<'a, str>);
 impl<'a> CommitMetadata<'a> {
     /// The longest text that a group stores.
     pub const BYTES_MAX: usize = 4096;
+    /// The longest [`Field::Seen`], with its separator.
+    pub const SEEN_BYTES_MAX: usize = 56;
 
     /// Takes any text, without copying it.
     #[must_use]
@@ -155,6 +163,17 @@ impl<'a> CommitMetadata<'a> {
     /// Appends [`Field::Partitions`].
     pub fn push_initial_partitions(&mut self, count: u32) {
         self.push_fields(&format!("{}{count}", Field::Partitions.prefix()));
+    }
+
+    /// S38: the history to which the offset and the finished ranges belong.
+    #[must_use]
+    pub fn seen(&self) -> Option<Fingerprint> {
+        Fingerprint::parse(self.get(Field::Seen)?)
+    }
+
+    /// Appends [`Field::Seen`], which takes at most [`Self::SEEN_BYTES_MAX`].
+    pub fn push_seen(&mut self, seen: &Fingerprint) {
+        self.push_fields(&format!("{}{seen}", Field::Seen.prefix()));
     }
 
     /// Appends [`Field::Redrive`]. [`Self::get`] returns JSON of the same meaning.

@@ -19,6 +19,26 @@ pub struct Error {
     /// committed (ids are never used again).
     #[prost(bool, tag = "5")]
     pub authoritative: bool,
+    /// With OFFSET_OUT_OF_RANGE: the log has lost the record that the request names as `seen`. Offsets from this one on can have
+    /// other records than the caller has seen. It is within `bounds`.
+    #[prost(uint64, optional, tag = "6")]
+    pub fork_offset: ::core::option::Option<u64>,
+}
+/// Identifies a record, and with it the whole log up to that record. Offsets alone do not, since a log that has lost records uses
+/// their offsets again.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Fingerprint {
+    #[prost(uint64, tag = "1")]
+    pub offset: u64,
+    /// Of the record's batch.
+    #[prost(uint64, tag = "2")]
+    pub broker_time_ms: u64,
+    /// From the header of that batch. Without it, only the time is compared.
+    #[prost(fixed32, optional, tag = "3")]
+    pub crc: ::core::option::Option<u32>,
+    /// The record was deleted already when the fingerprint was taken, so its time is only known to be no later.
+    #[prost(bool, tag = "4")]
+    pub is_upper_bound: bool,
 }
 /// Which broker leads a partition, and since which epoch.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5656,6 +5676,13 @@ pub struct Subscribe {
     /// Sends no batches, only the high watermark whenever it moves. The offset may be below the log start. Needs feature level 3.
     #[prost(bool, tag = "6")]
     pub bounds_only: bool,
+    /// The newest record that the reader has seen, which can be above `offset`. If the log has lost it, the leader ends the
+    /// subscription with OFFSET_OUT_OF_RANGE and a `fork_offset`. A follower that does not have it says NOT_LEADER.
+    #[prost(message, optional, tag = "7")]
+    pub seen: ::core::option::Option<Fingerprint>,
+    /// Asks for `Subscribed.previous`, and with `bounds_only` for `Batches.last`.
+    #[prost(bool, tag = "8")]
+    pub with_fingerprints: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Unsubscribe {
@@ -5704,6 +5731,11 @@ pub struct Subscribed {
     /// A follower serves: it reads committed records only, and reports its own high watermark.
     #[prost(bool, tag = "4")]
     pub follower: bool,
+    #[prost(enumeration = "HistoryCheck", tag = "5")]
+    pub history: i32,
+    /// The record before the subscription's offset, or with `bounds_only` before `high_watermark`. Absent at offset 0.
+    #[prost(message, optional, tag = "6")]
+    pub previous: ::core::option::Option<Fingerprint>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Batches {
@@ -5715,6 +5747,9 @@ pub struct Batches {
     pub high_watermark: u64,
     #[prost(uint64, tag = "3")]
     pub log_start_offset: u64,
+    /// With `bounds_only`: the record before `high_watermark`.
+    #[prost(message, optional, tag = "4")]
+    pub last: ::core::option::Option<Fingerprint>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FetchedBatch {
@@ -5738,7 +5773,13 @@ pub struct OffsetQuery {
     pub topic_id: ::prost::bytes::Bytes,
     #[prost(uint32, tag = "2")]
     pub partition: u32,
-    #[prost(oneof = "offset_query::Position", tags = "3, 4, 5, 6")]
+    /// If the log has lost this record, the answer is OFFSET_OUT_OF_RANGE with a `fork_offset`.
+    #[prost(message, optional, tag = "8")]
+    pub seen: ::core::option::Option<Fingerprint>,
+    /// Asks for `OffsetAnswer.previous`.
+    #[prost(bool, tag = "9")]
+    pub with_fingerprint: bool,
+    #[prost(oneof = "offset_query::Position", tags = "3, 4, 5, 6, 7")]
     pub position: ::core::option::Option<offset_query::Position>,
 }
 /// Nested message and enum types in `OffsetQuery`.
@@ -5758,7 +5799,19 @@ pub mod offset_query {
         /// This offset, or the nearest one within the bounds. The answer has its `age_ms`.
         #[prost(uint64, tag = "6")]
         AgeOf(u64),
+        #[prost(message, tag = "7")]
+        Timestamp(super::TimestampSearch),
     }
+}
+/// Finds the first batch whose header has a max timestamp of at least `timestamp_ms`, among those with records from `from_offset` and
+/// from the log start on. The answer is the first such offset of that batch, or the high watermark if there is none. Brokers do not
+/// decode records, so the caller reads that batch. If no record from the answer on qualifies, it searches again behind the batch.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TimestampSearch {
+    #[prost(sint64, tag = "1")]
+    pub timestamp_ms: i64,
+    #[prost(uint64, tag = "2")]
+    pub from_offset: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListOffsetsResponse {
@@ -5783,6 +5836,11 @@ pub struct OffsetAnswer {
     /// The size of the leader's segments, without preallocated blocks; absent if not reported.
     #[prost(uint64, optional, tag = "6")]
     pub size_bytes: ::core::option::Option<u64>,
+    #[prost(enumeration = "HistoryCheck", tag = "7")]
+    pub history: i32,
+    /// The record before `offset`; absent at offset 0. It has a `crc` only for a caller that may read the topic.
+    #[prost(message, optional, tag = "8")]
+    pub previous: ::core::option::Option<Fingerprint>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TrimRequest {
@@ -5801,6 +5859,39 @@ pub struct TrimResponse {
     pub bounds: ::core::option::Option<OffsetBounds>,
     #[prost(message, optional, tag = "2")]
     pub error: ::core::option::Option<Error>,
+}
+/// What a broker has found out about the record that a request names as `seen`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum HistoryCheck {
+    /// The request names none, or the broker is of a release that ignores it.
+    Unspecified = 0,
+    /// The log has the record, and so everything that the caller has seen before it.
+    Passed = 1,
+    /// The record is deleted or damaged, and nothing else shows a loss.
+    Unverifiable = 2,
+}
+impl HistoryCheck {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "HISTORY_CHECK_UNSPECIFIED",
+            Self::Passed => "HISTORY_CHECK_PASSED",
+            Self::Unverifiable => "HISTORY_CHECK_UNVERIFIABLE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "HISTORY_CHECK_UNSPECIFIED" => Some(Self::Unspecified),
+            "HISTORY_CHECK_PASSED" => Some(Self::Passed),
+            "HISTORY_CHECK_UNVERIFIABLE" => Some(Self::Unverifiable),
+            _ => None,
+        }
+    }
 }
 /// Generated client implementations.
 pub mod log_client {

@@ -11,6 +11,7 @@
 //! | 2 | moving replicas |
 //! | 3 | replacing a failed replica of `__cluster`; after a forced recovery, ending renewals, skipping replica ids, and even targets; judging copies by the leader's report; tokens that overlap; queues, conditional appends and marks |
 //! | 4 | recreating a lost partition; the setting `replicas` of `__groups`; comparing replaced replicas; the lending policies, parked jobs and control of queues; retention that waits for groups; `cleanup=compact`; sources, fences and barriers of added partitions |
+//! | 5 | first offsets and copies; fingerprints of queues |
 
 use qute_proto::ids::BrokerId;
 use qute_proto::v1::{Error, ErrorCode};
@@ -44,6 +45,10 @@ pub const RETENTION_GROUPS: u32 = 4;
 pub const BARRIERS: u32 = 4;
 /// From this level on, `__groups` keeps tombstones of deleted topics.
 pub const TOPIC_TOMBSTONES: u32 = 4;
+/// From this level on, a partition can begin at any offset, and be filled with batches that keep their broker times.
+pub const COPIES: u32 = 5;
+/// From this level on, a queue knows the history of each partition.
+pub const QUEUE_HISTORIES: u32 = 5;
 
 /// Refuses what needs replicas to be moved.
 ///
@@ -79,7 +84,7 @@ pub fn is_valid_target(brokers: &[BrokerId], feature_level: u32) -> bool {
 /// The highest level that this release knows.
 #[must_use]
 pub fn level_max() -> u32 {
-    const LEVEL_MAX: u32 = RECREATION;
+    const LEVEL_MAX: u32 = COPIES;
     // Tests run this release as a newer one. Builds for production have no such variable.
     #[cfg(debug_assertions)]
     if let Some(level) = std::env::var_os("TEST_QUTE_FEATURE_LEVEL") {
