@@ -5,7 +5,9 @@
 
 mod conditional;
 mod fetch;
+mod offsets;
 mod produce;
+mod subscription;
 mod traffic;
 mod wire;
 
@@ -13,7 +15,6 @@ mod wire;
 mod tests;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
 use qute_env::Threshold;
@@ -34,7 +35,7 @@ use super::service::{AnswerStream, service};
 use crate::cluster::metadata::Metadata;
 use crate::directory::Directory;
 use crate::net::Usage;
-use crate::records::replica::{FoundOffset, ListPosition, Replica};
+use crate::records::replica::Replica;
 use crate::replicas::Replicas;
 
 /// Bytes of batches that all produce streams together may have unanswered.
@@ -45,10 +46,6 @@ const ACKS_QUEUED: Threshold<usize> = Threshold::new("produce.acks_queued", 1024
 const FETCHES_QUEUED: usize = 4;
 const QUERIES_MAX: usize = 10_000;
 const QUERIES_AT_ONCE: Threshold<usize> = Threshold::new("offsets.queries_at_once", 64, &[4]);
-/// How long a partition may take to confirm its leader (S18) before its query is refused. Shorter than
-/// clients wait for an answer (the client's `admin/offsets.rs`, and 2 s where it describes a topic): a
-/// partition without a quorum must not cost them the offsets of all others.
-const LIST_WITHIN: Duration = Duration::from_millis(1500);
 
 struct Shared {
     replicas: Replicas,
@@ -119,47 +116,6 @@ impl LogService {
         self.streams.wait().await;
     }
 
-    async fn answer(&self, query: v1::OffsetQuery, rights: &Rights) -> v1::OffsetAnswer {
-        let refused = |error| v1::OffsetAnswer {
-            error: Some(error),
-            ..v1::OffsetAnswer::default()
-        };
-        let partition = wire::partition_id(&query.topic_id, query.partition);
-        let allowed = partition.and_then(|partition| {
-            let allowed = rights.check_topic(v1::Operation::Describe, partition.topic);
-            allowed.map(|_| partition)
-        });
-        let partition = match allowed {
-            Ok(partition) => partition,
-            Err(error) => return refused(error),
-        };
-        let position = match query.position {
-            Some(v1::offset_query::Position::Start(_)) => ListPosition::Start,
-            Some(v1::offset_query::Position::End(_)) => ListPosition::End,
-            Some(v1::offset_query::Position::TimeMs(time_ms)) => ListPosition::Time(time_ms),
-            Some(v1::offset_query::Position::AgeOf(offset)) => ListPosition::AgeOf(Offset(offset)),
-            None => {
-                let code = v1::ErrorCode::InvalidArgument;
-                return refused(v1::Error::new(code, "a query needs start, end or a time"));
-            }
-        };
-        let listed = match self.shared.replicas.get::<Replica>(partition) {
-            Ok(replica) => {
-                let found = replica.list_offset(position, LIST_WITHIN).await;
-                found.map(|it| answered(it, replica.group().log().size_bytes()))
-            }
-            Err(refused) => Err(refused.into()),
-        };
-        match listed {
-            Ok(answer) => answer,
-            Err(error) => refused(wire::refusal(
-                &error,
-                partition,
-                self.shared.directory.as_ref(),
-            )),
-        }
-    }
-
     async fn answer_trim(
         &self,
         request: &v1::TrimRequest,
@@ -182,17 +138,6 @@ pub(super) fn register_metrics() {
     let codes = (1..).map_while(|number| v1::ErrorCode::try_from(number).ok());
     for code in codes {
         drop(qute_metrics::broker::PRODUCE_REFUSED.with([code.as_str_name()]));
-    }
-}
-
-fn answered(listed: FoundOffset, size_bytes: u64) -> v1::OffsetAnswer {
-    v1::OffsetAnswer {
-        offset: listed.offset.0,
-        leader_epoch: listed.leader_epoch,
-        error: None,
-        bounds: Some(wire::bounds(listed.bounds)),
-        age_ms: listed.age_ms,
-        size_bytes: Some(size_bytes),
     }
 }
 
@@ -252,7 +197,7 @@ impl LogService {
             return Err(Status::invalid_argument(message));
         }
         let answers = stream::iter(queries)
-            .map(|query| self.answer(query, &rights))
+            .map(|query| offsets::answer(&self.shared, query, &rights))
             .buffered(QUERIES_AT_ONCE.get())
             .collect()
             .await;

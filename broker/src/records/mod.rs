@@ -13,12 +13,14 @@
 //! | [`machine`] | the state machine: producer table, log start, checkpoint (S13) |
 //! | [`replica`] | [`replica::Replica`]: append, read, wait for records, look up offsets (S18) |
 //! | [`follower`] | the same for a replica that does not lead (S17, S18) |
+//! | [`history`] | whether the log still has what a reader has seen (S38) |
 //! | `purge` | deletes the files below the log start (S17) |
 //! | [`error`] | the errors of all these |
 
 pub mod append_queue;
 pub mod error;
 mod follower;
+pub mod history;
 pub mod machine;
 pub mod marks;
 mod producer_ages;
@@ -26,6 +28,7 @@ pub mod producers;
 mod purge;
 pub mod replica;
 mod rounds;
+mod timestamps;
 
 #[cfg(test)]
 pub(crate) mod testing;

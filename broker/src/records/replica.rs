@@ -15,6 +15,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
 use qute_proto::ids::{Offset, ProducerId};
+use qute_proto::v1::TimestampSearch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -94,6 +95,8 @@ pub enum ListPosition {
     Time(u64),
     /// This offset or the nearest one within the bounds, with the age of its record.
     AgeOf(Offset),
+    /// The first batch that can have a record of at least this timestamp.
+    Timestamp(TimestampSearch),
 }
 
 /// An offset that was looked up.
@@ -115,7 +118,7 @@ pub struct Replica {
     pub(super) log: Arc<qute_log::Log>,
     state: RecordsState,
     append_queue: AppendQueue,
-    clock: Arc<dyn Clock>,
+    pub(super) clock: Arc<dyn Clock>,
     settings: RwLock<ReplicaSettings>,
     /// Since when there are old records to purge.
     pub(super) unpurged_since: Mutex<Option<Instant>>,
@@ -446,6 +449,7 @@ impl Replica {
                 .await?
                 .map_or(end, |found| Offset(found).max(bounds.log_start)),
             ListPosition::AgeOf(offset) => offset.max(bounds.log_start).min(end),
+            ListPosition::Timestamp(search) => self.search_timestamp(search, bounds).await?,
         };
         let mut age_ms = 0;
         if matches!(position, ListPosition::AgeOf(_)) && offset < end {

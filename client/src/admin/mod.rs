@@ -18,6 +18,7 @@ mod brokers;
 mod cluster;
 mod growth;
 mod health;
+mod history;
 mod leaders;
 mod missing_leaders;
 mod offsets;

@@ -126,6 +126,16 @@ impl Client {
         queries: &[(&str, u32, Position)],
         deadline: Instant,
     ) -> Vec<Result<v1::OffsetAnswer>> {
+        let queries = self.leader_queries(queries, deadline).await;
+        list(&self.shared.routing, queries.into_iter(), deadline).await
+    }
+
+    /// Looks the topics up.
+    pub(super) async fn leader_queries(
+        &self,
+        queries: &[(&str, u32, Position)],
+        deadline: Instant,
+    ) -> Vec<Result<LeaderQuery>> {
         let names: BTreeSet<&str> = queries.iter().map(|(topic, ..)| *topic).collect();
         let found = names.into_iter().map(async |name| {
             let topic = match self.shared.routing.first_view(deadline).await {
@@ -145,7 +155,7 @@ impl Client {
                 // Every name was looked up.
                 None => Err(Error::new(Code::UnknownTopic, "the topic does not exist")),
             });
-        list(&self.shared.routing, checked, deadline).await
+        checked.collect()
     }
 }
 
@@ -190,7 +200,7 @@ pub(crate) async fn list_each_offset(
     listed.collect()
 }
 
-async fn list(
+pub(super) async fn list(
     routing: &Arc<Routing>,
     queries: impl Iterator<Item = Result<LeaderQuery>>,
     deadline: Instant,
@@ -247,10 +257,12 @@ async fn ask_leaders(
 
 /// An offset that the leader of a partition is asked for.
 #[derive(Clone)]
-struct LeaderQuery {
+pub(super) struct LeaderQuery {
     topic: Arc<Topic>,
     partition: u32,
     position: Position,
+    seen: Option<v1::Fingerprint>,
+    with_fingerprint: bool,
 }
 
 impl LeaderQuery {
@@ -262,7 +274,18 @@ impl LeaderQuery {
             topic: Arc::clone(topic),
             partition,
             position,
+            seen: None,
+            with_fingerprint: false,
         })
+    }
+
+    /// S38: also asks whether the log has `seen`, and for the fingerprint before the answer.
+    pub(super) fn with_history(self, seen: Option<v1::Fingerprint>) -> Self {
+        Self {
+            seen,
+            with_fingerprint: true,
+            ..self
+        }
     }
 
     async fn ask(&self, routing: &Arc<Routing>, deadline: Instant) -> Result<v1::OffsetAnswer> {
@@ -281,6 +304,8 @@ impl LeaderQuery {
             topic_id: self.topic.id.to_wire(),
             partition: self.partition,
             position: Some(self.position),
+            seen: self.seen,
+            with_fingerprint: self.with_fingerprint,
         }
     }
 }

@@ -19,10 +19,6 @@ pub struct Error {
     /// committed (ids are never used again).
     #[prost(bool, tag = "5")]
     pub authoritative: bool,
-    /// With OFFSET_OUT_OF_RANGE: the log has lost the record that the request names as `seen`. Offsets from this one on can have
-    /// other records than the caller has seen. It is within `bounds`.
-    #[prost(uint64, optional, tag = "6")]
-    pub fork_offset: ::core::option::Option<u64>,
 }
 /// Identifies a record, and with it the whole log up to that record. Offsets alone do not, since a log that has lost records uses
 /// their offsets again.
@@ -5677,7 +5673,7 @@ pub struct Subscribe {
     #[prost(bool, tag = "6")]
     pub bounds_only: bool,
     /// The newest record that the reader has seen, which can be above `offset`. If the log has lost it, the leader ends the
-    /// subscription with OFFSET_OUT_OF_RANGE and a `fork_offset`. A follower that does not have it says NOT_LEADER.
+    /// subscription with a `Fork`. A follower that does not have it within a second says NOT_LEADER.
     #[prost(message, optional, tag = "7")]
     pub seen: ::core::option::Option<Fingerprint>,
     /// Asks for `Subscribed.previous`, and with `bounds_only` for `Batches.last`.
@@ -5701,7 +5697,7 @@ pub struct Credit {
 pub struct FetchResponse {
     #[prost(uint64, tag = "1")]
     pub subscription_id: u64,
-    #[prost(oneof = "fetch_response::Response", tags = "2, 3, 4")]
+    #[prost(oneof = "fetch_response::Response", tags = "2, 3, 4, 5")]
     pub response: ::core::option::Option<fetch_response::Response>,
 }
 /// Nested message and enum types in `FetchResponse`.
@@ -5715,7 +5711,22 @@ pub mod fetch_response {
         /// The subscription has ended.
         #[prost(message, tag = "4")]
         Error(super::Error),
+        /// The subscription has ended. Only one with `seen` gets this, in place of `subscribed`.
+        #[prost(message, tag = "5")]
+        Fork(super::Fork),
     }
+}
+/// The log has lost the record that a request names as `seen`.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Fork {
+    /// From here on, the log can have other records than the caller has seen. It is within `bounds`.
+    #[prost(uint64, tag = "1")]
+    pub offset: u64,
+    /// The record before `offset`, which takes the place of `seen`. Absent at offset 0.
+    #[prost(message, optional, tag = "2")]
+    pub previous: ::core::option::Option<Fingerprint>,
+    #[prost(message, optional, tag = "3")]
+    pub bounds: ::core::option::Option<OffsetBounds>,
 }
 /// The subscription is live.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5773,7 +5784,7 @@ pub struct OffsetQuery {
     pub topic_id: ::prost::bytes::Bytes,
     #[prost(uint32, tag = "2")]
     pub partition: u32,
-    /// If the log has lost this record, the answer is OFFSET_OUT_OF_RANGE with a `fork_offset`.
+    /// If the log has lost this record, the answer has a `fork`.
     #[prost(message, optional, tag = "8")]
     pub seen: ::core::option::Option<Fingerprint>,
     /// Asks for `OffsetAnswer.previous`.
@@ -5838,9 +5849,11 @@ pub struct OffsetAnswer {
     pub size_bytes: ::core::option::Option<u64>,
     #[prost(enumeration = "HistoryCheck", tag = "7")]
     pub history: i32,
-    /// The record before `offset`; absent at offset 0. It has a `crc` only for a caller that may read the topic.
+    /// The record before `offset`; absent at offset 0. Checksums are told and compared only if the caller may read the topic.
     #[prost(message, optional, tag = "8")]
     pub previous: ::core::option::Option<Fingerprint>,
+    #[prost(message, optional, tag = "9")]
+    pub fork: ::core::option::Option<Fork>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TrimRequest {
@@ -5864,11 +5877,11 @@ pub struct TrimResponse {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum HistoryCheck {
-    /// The request names none, or the broker is of a release that ignores it.
+    /// The request names none, the answer has a fork, or the broker is of a release that ignores it.
     Unspecified = 0,
     /// The log has the record, and so everything that the caller has seen before it.
     Passed = 1,
-    /// The record is deleted or damaged, and nothing else shows a loss.
+    /// The log reaches beyond that offset, but its record there is deleted or damaged.
     Unverifiable = 2,
 }
 impl HistoryCheck {

@@ -22,9 +22,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::StreamExt;
+use bytes::Bytes;
 use futures::future::{AbortHandle, Abortable, BoxFuture};
 use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt};
 use prost::Message as _;
 use qute_env::Threshold;
 use qute_env::collections::HashMap;
@@ -34,6 +35,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::{Status, Streaming};
 
+use super::subscription::{ServingReplica, Started, start};
 use super::traffic::Volume;
 use super::{Shared, wire};
 use crate::api::call_metrics::CallMetrics;
@@ -42,7 +44,6 @@ use crate::api::rights::Rights;
 use crate::net::{Held, Usage};
 use crate::records::error::Error;
 use crate::records::replica::{Bounds, Chunk, Replica};
-use qute_raft::Refused;
 
 /// Batches of one message together, unless a single one is larger. With all that is around them, they need a little less than
 /// 1 MiB: allocators of clients would round more up to 1.25 MiB.
@@ -52,8 +53,6 @@ const MESSAGE_BYTES: Threshold<usize> =
 const SUBSCRIPTION_BYTES: usize = 1 << 10;
 /// Control messages that wait for room; beyond it no request is read.
 const OUTBOX_MAX: Threshold<usize> = Threshold::new("fetch.outbox_max", 1024, &[2, 8]);
-/// How long a subscription waits for its leader to get ready and confirm itself.
-const START_WITHIN: Duration = Duration::from_secs(5);
 
 /// Between two signs of the high watermark on a stream whose credit is used up, at least.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
@@ -82,6 +81,7 @@ struct Subscription {
     next: Offset,
     /// It gets the high watermark and no batches.
     is_bounds_only: bool,
+    with_fingerprints: bool,
     /// Set once live.
     live: Option<ServingReplica>,
     /// The high watermark that the client knows.
@@ -91,44 +91,8 @@ struct Subscription {
     _held: Held,
 }
 
-#[derive(Clone)]
-struct ServingReplica {
-    replica: Arc<Replica>,
-    /// Of the leader that serves, or that the serving follower follows.
-    leader_epoch: u64,
-    follows: bool,
-}
-
-impl ServingReplica {
-    async fn read(&self, from: Offset, bytes_max: usize) -> Result<Chunk, Error> {
-        if self.follows {
-            self.replica.read_following(from, bytes_max).await
-        } else {
-            self.replica.read(from, bytes_max, self.leader_epoch).await
-        }
-    }
-
-    async fn wait_beyond(&self, offset: Offset) -> Result<(), Error> {
-        if self.follows {
-            self.replica.wait_beyond_following(offset).await
-        } else {
-            self.replica.wait_beyond(offset, self.leader_epoch).await
-        }
-    }
-
-    /// The bounds, while the replica serves as it did when the subscription began.
-    fn bounds(&self) -> Result<Bounds, Error> {
-        if self.follows {
-            self.replica.check_following()?;
-        } else if self.replica.serving() != Some(self.leader_epoch) {
-            return Err(Refused::NotLeader(None).into());
-        }
-        Ok(self.replica.bounds())
-    }
-}
-
 enum SubscriptionEvent {
-    Started(Result<(ServingReplica, Bounds), Error>),
+    Started(Result<Started, Error>),
     Woken(Result<(), Error>),
 }
 
@@ -266,7 +230,7 @@ impl Fetcher {
                 {
                     subscription.reported_high_watermark = bounds.high_watermark;
                     self.outbox
-                        .push_back(message(subscription.id, Vec::new(), bounds));
+                        .push_back(message(subscription.id, Vec::new(), bounds, None));
                 }
                 Some(Err(error)) => ended.push((*generation, error)),
                 Some(Ok(_)) | None => {}
@@ -327,16 +291,12 @@ impl Fetcher {
             .replicas
             .get::<Replica>(partition)
             .map_err(Error::from);
-        let follower = subscribe.follower;
-        let is_bounds_only = subscribe.bounds_only;
-        let started = async move {
-            let log_start = replica.as_ref().map(|it| it.bounds().log_start);
-            let next = match log_start {
-                Ok(log_start) if is_bounds_only => next.max(log_start),
-                _ => next,
-            };
-            SubscriptionEvent::Started(start(replica, next, follower).await)
+        // The topic's id would keep the whole buffer of the request.
+        let request = v1::Subscribe {
+            topic_id: Bytes::new(),
+            ..*subscribe
         };
+        let started = async move { start(replica?, request).await }.map(SubscriptionEvent::Started);
         let generation = self.next_generation;
         self.next_generation += 1;
         let abort = self.await_event(generation, started);
@@ -344,7 +304,8 @@ impl Fetcher {
             id,
             partition,
             next,
-            is_bounds_only,
+            is_bounds_only: subscribe.bounds_only,
+            with_fingerprints: subscribe.with_fingerprints,
             live: None,
             reported_high_watermark: Offset(0),
             abort,
@@ -372,21 +333,23 @@ impl Fetcher {
             return;
         };
         match event {
-            SubscriptionEvent::Started(Ok((live, bounds))) => {
-                let subscribed = v1::Subscribed {
-                    log_start_offset: bounds.log_start.0,
-                    high_watermark: bounds.high_watermark.0,
-                    leader_epoch: live.leader_epoch,
-                    follower: live.follows,
-                };
+            SubscriptionEvent::Started(Ok(Started::Forked(fork))) => {
+                self.outbox.push_back(v1::FetchResponse {
+                    subscription_id: subscription.id,
+                    response: Some(v1::fetch_response::Response::Fork(fork)),
+                });
+                self.remove(generation);
+            }
+            SubscriptionEvent::Started(Ok(Started::Live(live, subscribed))) => {
+                let high_watermark = Offset(subscribed.high_watermark);
                 subscription.live = Some(live.clone());
-                subscription.reported_high_watermark = bounds.high_watermark;
+                subscription.reported_high_watermark = high_watermark;
                 self.outbox.push_back(v1::FetchResponse {
                     subscription_id: subscription.id,
                     response: Some(v1::fetch_response::Response::Subscribed(subscribed)),
                 });
                 if subscription.is_bounds_only {
-                    subscription.next = bounds.high_watermark;
+                    subscription.next = high_watermark;
                     return self.sleep(generation, live);
                 }
                 self.ready.push_back(generation);
@@ -407,7 +370,7 @@ impl Fetcher {
             return Some(control);
         }
         if let Some(generation) = self.moved.pop_front() {
-            return self.bounds(generation);
+            return self.bounds(generation).await;
         }
         // One subscription, one message, then the next: fair.
         while let Some(generation) = self.ready.pop_front() {
@@ -437,14 +400,28 @@ impl Fetcher {
     }
 
     /// The message for a subscription to bounds.
-    fn bounds(&mut self, generation: Generation) -> Option<v1::FetchResponse> {
+    async fn bounds(&mut self, generation: Generation) -> Option<v1::FetchResponse> {
         let subscription = self.subscriptions.get_mut(&generation)?;
         let (id, live) = (subscription.id, subscription.live.clone()?);
-        match live.bounds() {
-            Ok(bounds) => {
+        let with_fingerprints = subscription.with_fingerprints;
+        let moved = async {
+            let bounds = live.bounds()?;
+            let last = match with_fingerprints {
+                true => {
+                    live.replica
+                        .fingerprint_before(bounds.high_watermark)
+                        .await?
+                }
+                false => None,
+            };
+            Ok::<_, Error>((bounds, last))
+        };
+        let moved = moved.await;
+        match moved {
+            Ok((bounds, last)) => {
                 subscription.next = bounds.high_watermark;
                 self.sleep(generation, live);
-                Some(message(id, Vec::new(), bounds))
+                Some(message(id, Vec::new(), bounds, last))
             }
             Err(error) => {
                 self.end(generation, &error);
@@ -484,7 +461,7 @@ impl Fetcher {
             broker_time_ms: one.broker_time_ms,
             batch: one.bytes,
         });
-        message(id, batches.collect(), chunk.bounds)
+        message(id, batches.collect(), chunk.bounds, None)
     }
 
     /// Until the high watermark passes its next offset, or the leadership ends.
@@ -545,6 +522,7 @@ fn message(
     subscription_id: u64,
     batches: Vec<v1::FetchedBatch>,
     bounds: Bounds,
+    last: Option<v1::Fingerprint>,
 ) -> v1::FetchResponse {
     v1::FetchResponse {
         subscription_id,
@@ -552,66 +530,7 @@ fn message(
             batches,
             high_watermark: bounds.high_watermark.0,
             log_start_offset: bounds.log_start.0,
+            last,
         })),
     }
-}
-
-async fn start(
-    replica: Result<Arc<Replica>, Error>,
-    next: Offset,
-    follower: bool,
-) -> Result<(ServingReplica, Bounds), Error> {
-    let replica = replica?;
-    if follower && !replica.leadership().is_local {
-        match start_following(&replica, next).await {
-            // It has been elected meanwhile.
-            Err(Error::Refused(Refused::NotLeader(_))) if replica.leadership().is_local => {}
-            started => return started,
-        }
-    }
-    start_leading(replica, next).await
-}
-
-/// S18: an offset ahead of the high watermark waits; only a leader that has confirmed itself says
-/// "beyond the end".
-async fn start_leading(
-    replica: Arc<Replica>,
-    next: Offset,
-) -> Result<(ServingReplica, Bounds), Error> {
-    let leader_epoch = replica.group().wait_serving(START_WITHIN).await?;
-    let mut bounds = replica.bounds();
-    if next < bounds.log_start || next > bounds.high_watermark {
-        let confirmed = replica.confirm(START_WITHIN).await?;
-        if confirmed.leader_epoch != leader_epoch {
-            return Err(Refused::NotLeader(None).into());
-        }
-        bounds = confirmed.bounds;
-        if next < bounds.log_start || next > bounds.high_watermark.max(replica.log_end()) {
-            return Err(wire::out_of_range(next, bounds));
-        }
-    }
-    let live = ServingReplica {
-        replica,
-        leader_epoch,
-        follows: false,
-    };
-    Ok((live, bounds))
-}
-
-/// S17, S18: a follower knows its log start, and nothing of the end.
-async fn start_following(
-    replica: &Arc<Replica>,
-    next: Offset,
-) -> Result<(ServingReplica, Bounds), Error> {
-    let leader_epoch = replica.wait_following(START_WITHIN).await?;
-    let bounds = replica.bounds();
-    if next < bounds.log_start {
-        return Err(wire::out_of_range(next, bounds));
-    }
-    let live = ServingReplica {
-        replica: Arc::clone(replica),
-        leader_epoch,
-        follows: true,
-    };
-    Ok((live, bounds))
 }

@@ -2,6 +2,7 @@
 
 mod cuts;
 mod following;
+mod history;
 
 use std::os::unix::fs::FileExt;
 use std::time::Duration;

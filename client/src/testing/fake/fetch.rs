@@ -44,6 +44,8 @@ pub struct Script {
     pub unopened: BTreeSet<u64>,
     /// Every subscription ends with the word that the topic is gone for good.
     pub topic_gone: bool,
+    /// The brokers are of a release without fingerprints.
+    pub ignores_history: bool,
 }
 
 impl Script {
@@ -126,10 +128,13 @@ impl Session {
 
     fn take(&mut self, request: v1::FetchRequest) {
         match request.request {
-            Some(FetchKind::Subscribe(subscribe)) => {
+            Some(FetchKind::Subscribe(mut subscribe)) => {
                 let mut state = self.endpoint.fake.state.lock();
                 let seen = (self.endpoint.broker, subscribe.clone());
                 state.fetch.subscribed.push(seen);
+                if state.fetch.ignores_history {
+                    (subscribe.seen, subscribe.with_fingerprints) = (None, false);
+                }
                 let id = subscribe.subscription_id;
                 self.subscriptions.insert(id, subscribe);
                 self.unanswered.insert(id);
@@ -214,7 +219,31 @@ impl Session {
         let Some(subscribe) = self.subscriptions.get(&id).cloned() else {
             return true;
         };
-        let limit = match self.limit(state, &subscribe) {
+        let limit = self.limit(state, &subscribe);
+        let is_served = match &limit {
+            Some(Err(refusal)) => refusal.code() == ErrorCode::OffsetOutOfRange,
+            other => other.is_some(),
+        };
+        let mut history = v1::HistoryCheck::Unspecified;
+        if is_served && self.unanswered.contains(&id) {
+            let partition = state
+                .find(&subscribe.topic_id, subscribe.partition)
+                .unwrap();
+            let (leader, epoch) = partition.leader;
+            match partition.check_history(subscribe.seen) {
+                Ok(check) => history = check,
+                Err(fork) => {
+                    self.subscriptions.remove(&id);
+                    let answer = match leader == self.endpoint.broker {
+                        true => FetchAnswer::Fork(fork),
+                        false => FetchAnswer::Error(not_leader(leader, epoch)),
+                    };
+                    self.answer(id, answer);
+                    return true;
+                }
+            }
+        }
+        let limit = match limit {
             None => return true,
             Some(Ok(limit)) => limit,
             Some(Err(refusal)) => {
@@ -238,6 +267,14 @@ impl Session {
                 high_watermark: limit,
                 leader_epoch: partition.leader.1,
                 follower: partition.leader.0 != self.endpoint.broker,
+                history: history.into(),
+                previous: partition
+                    .fingerprint_before(if subscribe.bounds_only {
+                        limit
+                    } else {
+                        subscribe.offset
+                    })
+                    .filter(|_| subscribe.with_fingerprints),
             };
             self.answer(id, FetchAnswer::Subscribed(subscribed));
             self.told.insert(id, limit);
@@ -289,6 +326,7 @@ impl Session {
                     broker_time_ms: partition.time_of(*base_offset),
                     batch: bytes,
                 }],
+                last: None,
                 high_watermark: limit,
                 log_start_offset: partition.log_start,
             };
@@ -299,6 +337,9 @@ impl Session {
         if starved && self.told.insert(id, limit) < Some(limit) {
             let batches = v1::Batches {
                 batches: Vec::new(),
+                last: partition
+                    .fingerprint_before(limit)
+                    .filter(|_| subscribe.bounds_only && subscribe.with_fingerprints),
                 high_watermark: limit,
                 log_start_offset: partition.log_start,
             };

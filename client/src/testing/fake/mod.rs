@@ -10,6 +10,7 @@ mod conditional;
 pub mod fetch;
 pub mod groups;
 mod growth;
+mod history;
 pub mod proxy;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
@@ -673,7 +674,7 @@ impl Log for Endpoint {
     ) -> Result<Response<v1::ListOffsetsResponse>, Status> {
         let mut state = self.fake.state.lock();
         state.offset_calls += 1;
-        let hide_hints = state.hide_hints;
+        let (hide_hints, ignores_history) = (state.hide_hints, state.fetch.ignores_history);
         let mut answer = |query: &v1::OffsetQuery| {
             let Some(partition) = state.find(&query.topic_id, query.partition) else {
                 return v1::OffsetAnswer {
@@ -691,12 +692,21 @@ impl Log for Endpoint {
                     ..Default::default()
                 };
             }
+            let offset = match query.position {
+                Some(Position::Start(_)) => partition.log_start,
+                Some(Position::TimeMs(time_ms)) => partition.first_since(time_ms),
+                Some(Position::AgeOf(it)) => it.max(partition.log_start).min(partition.next_offset),
+                Some(Position::Timestamp(search)) => partition.search_timestamp(search),
+                _ => partition.next_offset,
+            };
+            let history = partition.check_history(query.seen.filter(|_| !ignores_history));
             v1::OffsetAnswer {
-                offset: match query.position {
-                    Some(Position::Start(_)) => partition.log_start,
-                    Some(Position::TimeMs(time_ms)) => partition.first_since(time_ms),
-                    _ => partition.next_offset,
-                },
+                offset,
+                history: history.unwrap_or_default().into(),
+                fork: history.err(),
+                previous: partition
+                    .fingerprint_before(offset)
+                    .filter(|_| query.with_fingerprint && !ignores_history),
                 leader_epoch: partition.leader.1,
                 size_bytes: Some(partition.batches.iter().map(|it| it.1.len() as u64).sum()),
                 age_ms: 0,
