@@ -1,5 +1,7 @@
 //! Who may do what, on real brokers.
 
+mod offsets;
+
 use std::io::Write as _;
 use std::path::Path;
 use std::process::ChildStdin;

@@ -267,3 +267,39 @@ fn offset_fetch_during_an_outage_fails_for_the_group_and_each_partition() -> Res
         kafka.commit(&member.commit(6)).await
     })
 }
+
+#[test]
+fn commit_needs_read_for_each_topic_and_more_as_a_compactor() -> Result<()> {
+    Setup {
+        tls: true,
+        ..setup()
+    }
+    .run(async |rig| {
+        let mut root = prepare(rig).await?;
+        rig.create_topic("secret", 1).await?;
+        let rules = [
+            ("describe", "topic:*"),
+            ("read", "topic:t"),
+            ("read", "group:*"),
+        ];
+        let token = rig.add_user("reader", &rules).await?;
+        let mut kafka = rig.connect_as(0, &token).await?;
+        let denied = ResponseError::TopicAuthorizationFailed.code();
+        for (member, of_t, stored) in [
+            (Member::standalone("alone"), 0, 5),
+            (Member::join(&mut kafka, "g").await?, 0, 5),
+            (Member::standalone("qute-compact"), denied, -1),
+        ] {
+            let mut request = member.commit(5);
+            request
+                .topics
+                .extend(requests::offset_commit("", "", -1, "secret", &[(0, 5)]).topics);
+            let answers = kafka.call(8, &request).await?.topics;
+            let codes = Vec::from_iter(answers.iter().map(|it| it.partitions[0].error_code));
+            assert_eq!(codes, [of_t, denied], "{}", member.group);
+            assert_eq!(root.committed(&member.group, "t", 0).await?.0, stored);
+            assert_eq!(root.committed(&member.group, "secret", 0).await?.0, -1);
+        }
+        Ok(())
+    })
+}
