@@ -4,9 +4,11 @@
 //! committed state, the coordinator confirms by a ReadIndex round that it still leads (S18).
 
 mod check;
+mod member_rights;
 mod misplaced;
 mod queue;
 mod session;
+mod topic_rights;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,6 +29,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::{Request, Response, Status, Streaming};
 
+use self::topic_rights::{Role, topic_ids};
 use super::outcome::respond;
 use super::rights::Rights;
 use super::server::MESSAGE_BYTES_MAX;
@@ -125,11 +128,26 @@ impl Inner {
 
     async fn commit(
         &self,
-        request: v1::CommitOffsetsRequest,
+        rights: &Rights,
+        mut request: v1::CommitOffsetsRequest,
     ) -> Result<Vec<v1::OffsetCommitted>, v1::Error> {
         check::commit(&request)?;
         let coordinator = self.coordinator_of(&request.group, |_| true).await?;
-        coordinator.commit(request).await
+        // A restore commits, because a reset stores no metadata.
+        let is_operator = request.member_id.is_empty()
+            && rights.allow(Operation::Reset, Resource::Group(&request.group));
+        let role = if is_operator {
+            Role::Operator
+        } else {
+            Role::Reader
+        };
+        let topics = topic_ids(request.offsets.iter().map(|it| &it.topic_id));
+        let denials = self.denials(rights, &request.group, role, topics).await?;
+        let refusals = denials.remove_from(&mut request.offsets, |it| &it.topic_id);
+        if refusals.cover_all() {
+            return Ok(refusals.merge(Vec::new()));
+        }
+        Ok(refusals.merge(coordinator.commit(request).await?))
     }
 
     async fn fetch(
@@ -239,12 +257,26 @@ impl Inner {
         Ok(described)
     }
 
-    async fn reset(&self, request: v1::ResetOffsetsRequest) -> Result<(), v1::Error> {
+    async fn reset(
+        &self,
+        rights: &Rights,
+        request: v1::ResetOffsetsRequest,
+    ) -> Result<(), v1::Error> {
         check::reset(&request)?;
         let removes_none = request.offsets.iter().all(|it| it.offset.is_some());
         let coordinator = self
             .coordinator_of(&request.group, |_| removes_none)
             .await?;
+        let topics = topic_ids(
+            request
+                .offsets
+                .iter()
+                .filter(|it| it.offset.is_some())
+                .map(|it| &it.topic_id),
+        );
+        self.denials(rights, &request.group, Role::Operator, topics)
+            .await?
+            .check()?;
         coordinator.reset(request).await
     }
 
@@ -361,7 +393,7 @@ impl GroupsApi {
         let rights = Rights::of(&request)?;
         let request = request.into_inner();
         let committed = match rights.check(Operation::Read, Resource::Group(&request.group)) {
-            Ok(()) => self.inner.commit(request).await,
+            Ok(()) => self.inner.commit(&rights, request).await,
             Err(denied) => Err(denied),
         };
         let (results, error) = split(committed);
@@ -424,7 +456,7 @@ impl GroupsApi {
         let rights = Rights::of(&request)?;
         let request = request.into_inner();
         let error = match rights.check(Operation::Reset, Resource::Group(&request.group)) {
-            Ok(()) => self.inner.reset(request).await.err(),
+            Ok(()) => self.inner.reset(&rights, request).await.err(),
             Err(denied) => Some(denied),
         };
         Ok(respond(v1::ResetOffsetsResponse { error }))

@@ -3,6 +3,7 @@
 //! Where connections are not encrypted, and for brokers, everything is allowed. Whoever else calls is known by a token or else by
 //! a certificate, and needs a rule for each topic and group. Changes count at once, for open streams too.
 
+mod indirect;
 mod report;
 
 use std::net::IpAddr;
@@ -14,6 +15,7 @@ use parking_lot::Mutex;
 use qute_env::collections::HashSet;
 use qute_proto::access::Resource;
 use qute_proto::ids::TopicId;
+use qute_proto::topic::SNAPSHOT_SUFFIX;
 use qute_proto::v1::{self, ErrorCode, Operation};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -23,6 +25,7 @@ use super::audit::{AuditEvent, AuditLog};
 use super::quotas::{QuotaExceeded, Quotas, Used};
 use crate::cluster::metadata::access::{AccessTable, TokenHash};
 use crate::cluster::metadata::view::ClusterView;
+use crate::directory::Directory;
 use crate::net::{Caller, ConnectionInfo};
 
 /// The time that the answer with a new token has to reach the caller whose token it replaces.
@@ -37,6 +40,8 @@ pub struct AccessControl {
     pub audit: AuditLog,
     /// What callers have used.
     pub quotas: Quotas,
+    /// Knows which topics are deleted. `None` in tests of single services.
+    directory: Option<Arc<Directory>>,
 }
 
 impl AccessControl {
@@ -47,6 +52,33 @@ impl AccessControl {
             view,
             audit,
             quotas: Quotas::default(),
+            directory: None,
+        }
+    }
+
+    /// Makes the refusal of a deleted topic final.
+    #[must_use]
+    pub fn with_directory(mut self, directory: Arc<Directory>) -> Self {
+        self.directory = Some(directory);
+        self
+    }
+
+    fn current(&self) -> Arc<ClusterView> {
+        Arc::clone(&self.view.borrow())
+    }
+
+    fn unknown_topic(&self, id: TopicId) -> v1::Error {
+        let is_deleted = self
+            .directory
+            .as_ref()
+            .is_some_and(|it| it.topics.is_deleted(id));
+        let text = match is_deleted {
+            true => format!("the topic with id {id} was deleted"),
+            false => format!("this broker knows no topic with id {id}"),
+        };
+        v1::Error {
+            authoritative: is_deleted,
+            ..v1::Error::new(ErrorCode::UnknownTopic, text)
         }
     }
 
@@ -219,6 +251,9 @@ impl Rights {
                 self.refuse(operation, resource),
             ));
         }
+        if let Resource::Topic(name) = resource {
+            self.check_table_of(operation, name)?;
+        }
         if matches!(
             operation,
             Operation::Create | Operation::Delete | Operation::Alter | Operation::Reset
@@ -228,25 +263,17 @@ impl Rights {
         Ok(())
     }
 
-    /// The same for a topic by its id. Ids that this broker does not know are left to the rest of the call: `false`.
+    /// The same for a topic by its id.
     ///
     /// # Errors
-    /// `DENIED`.
-    pub(super) fn check_topic(&self, operation: Operation, id: TopicId) -> Result<bool, v1::Error> {
-        let view = Arc::clone(&self.control.view.borrow());
-        let Some(topic) = view.topics_by_id.get(&id) else {
-            return Ok(false);
-        };
-        self.check(operation, Resource::Topic(&topic.name))?;
-        Ok(true)
-    }
-
-    /// As [`Self::allow`] for a topic by its id. Only a caller that may do everything is allowed an unknown one.
-    pub(super) fn allow_topic(&self, operation: Operation, id: TopicId) -> bool {
-        let view = Arc::clone(&self.control.view.borrow());
+    /// `DENIED`. `UNKNOWN_TOPIC` if rules apply and the view lacks the name: a replica can be open nevertheless, or open during
+    /// the call.
+    pub(super) fn check_topic(&self, operation: Operation, id: TopicId) -> Result<(), v1::Error> {
+        let view = self.control.current();
         match view.topics_by_id.get(&id) {
-            Some(topic) => self.allow(operation, Resource::Topic(&topic.name)),
-            None => self.allow_everything(),
+            Some(topic) => self.check(operation, Resource::Topic(&topic.name)),
+            None if self.allow_everything() => Ok(()),
+            None => Err(self.control.unknown_topic(id)),
         }
     }
 
@@ -384,7 +411,7 @@ impl TopicRights {
     }
 
     /// # Errors
-    /// `DENIED`.
+    /// Those of [`Rights::check_topic`].
     pub(super) fn check(&mut self, id: TopicId) -> Result<(), v1::Error> {
         let Who::Named(named) = &self.rights.who else {
             return Ok(());
@@ -394,9 +421,16 @@ impl TopicRights {
             (self.table, self.allowed) = (table, HashSet::default());
         }
         let is_known = named.is_known(&self.table, qute_raft::wall_ms());
-        // A topic that this broker does not know yet is judged again when it does.
-        if (!is_known || !self.allowed.contains(&id))
-            && self.rights.check_topic(self.operation, id)?
+        if is_known && self.allowed.contains(&id) {
+            return Ok(());
+        }
+        self.rights.check_topic(self.operation, id)?;
+        // The right to a snapshot topic also depends on the settings of its table.
+        let view = self.rights.control.current();
+        if view
+            .topics_by_id
+            .get(&id)
+            .is_some_and(|it| !it.name.ends_with(SNAPSHOT_SUFFIX))
         {
             self.allowed.insert(id);
         }
@@ -426,16 +460,11 @@ mod tests {
         Rights::of_connection(&info, "/call", &Arc::new(control)).unwrap()
     }
 
-    #[test]
-    fn topic_that_was_unknown_at_first_is_judged_when_it_is_known() {
-        let views = watch::Sender::new(Arc::new(ClusterView::default()));
-        let mut rights = TopicRights::new(alice(&views), Operation::Write);
-        let id = TopicId::GROUPS;
-        rights.check(id).unwrap();
+    fn put_topic(views: &watch::Sender<Arc<ClusterView>>, name: &str, id: TopicId, cleanup: &str) {
         let topic = Topic {
-            name: "t".to_owned(),
+            name: name.to_owned(),
             id,
-            config: Default::default(),
+            config: [("cleanup".to_owned(), cleanup.to_owned())].into(),
             settings: TopicSettings::default(),
             partitions: Vec::new(),
             key_ranges: KeyRanges::equal(1),
@@ -443,7 +472,80 @@ mod tests {
         views.send_modify(|view| {
             Arc::make_mut(view).put_topic(topic);
         });
+    }
+
+    /// Replaces the rules by these, each for Alice and one topic.
+    fn allow(views: &watch::Sender<Arc<ClusterView>>, rules: &[(Operation, &str)]) {
+        let rules = rules.iter().map(|&(operation, name)| v1::AccessRule {
+            principal: "alice".to_owned(),
+            operation: operation.into(),
+            kind: v1::ResourceKind::Topic.into(),
+            name: name.to_owned(),
+            ..v1::AccessRule::default()
+        });
+        let table = AccessTable {
+            rules: rules.collect(),
+            ..AccessTable::default()
+        };
+        views.send_modify(|view| Arc::make_mut(view).access = Arc::new(table));
+    }
+
+    #[test]
+    fn unknown_topic_is_refused_until_it_can_be_judged() {
+        let views = watch::Sender::new(Arc::new(ClusterView::default()));
+        let mut rights = TopicRights::new(alice(&views), Operation::Write);
+        let id = TopicId::random();
+        let refused = rights.check(id).unwrap_err();
+        assert_eq!(refused.code(), ErrorCode::UnknownTopic);
+        assert!(!refused.authoritative);
+        put_topic(&views, "t", id, "delete");
         assert_eq!(rights.check(id).unwrap_err().code(), ErrorCode::Denied);
+    }
+
+    #[test]
+    fn change_of_snapshots_needs_a_right_to_their_table() {
+        let views = watch::Sender::new(Arc::new(ClusterView::default()));
+        let (table, snapshots) = (TopicId::random(), TopicId::random());
+        put_topic(&views, "t.snapshot", snapshots, "delete");
+        let all = (Operation::Unspecified, "t.snapshot");
+        for operation in [
+            Operation::Create,
+            Operation::Write,
+            Operation::Alter,
+            Operation::Delete,
+        ] {
+            let mut stream = TopicRights::new(alice(&views), operation);
+            allow(&views, &[all, (Operation::Describe, "t")]);
+            put_topic(&views, "t", table, "delete");
+            stream.check(snapshots).unwrap();
+            put_topic(&views, "t", table, "compact");
+            assert_eq!(
+                stream.check(snapshots).unwrap_err().code(),
+                ErrorCode::Denied
+            );
+            for sufficient in [Operation::Read, operation] {
+                allow(&views, &[all, (sufficient, "t")]);
+                stream.check(snapshots).unwrap();
+            }
+        }
+    }
+
+    #[test]
+    fn offsets_need_read_or_delete_and_those_of_compactors_also_the_snapshots() {
+        let views = watch::Sender::new(Arc::new(ClusterView::default()));
+        let allowed = |rules: &[(Operation, &str)]| {
+            allow(&views, rules);
+            ["g", "qute-compact"]
+                .map(|group| alice(&views).missing_for_offsets(group, "t").is_none())
+        };
+        let (read, snapshots) = ((Operation::Read, "t"), (Operation::Write, "t.snapshot"));
+        assert_eq!(
+            allowed(&[(Operation::Write, "t"), snapshots]),
+            [false, false]
+        );
+        assert_eq!(allowed(&[read]), [true, false]);
+        assert_eq!(allowed(&[read, snapshots]), [true, true]);
+        assert_eq!(allowed(&[(Operation::Delete, "t")]), [true, true]);
     }
 
     #[test]
@@ -476,19 +578,7 @@ mod tests {
         let mut rights = alice(&views);
         assert!(!rights.allow(Operation::Read, Resource::Topic("t")));
         assert!(rights.changed().now_or_never().is_none());
-        let rule = v1::AccessRule {
-            principal: "alice".to_owned(),
-            kind: v1::ResourceKind::Topic.into(),
-            name: "t".to_owned(),
-            ..v1::AccessRule::default()
-        };
-        views.send_modify(|view| {
-            let table = AccessTable {
-                rules: vec![rule],
-                ..AccessTable::default()
-            };
-            Arc::make_mut(view).access = Arc::new(table);
-        });
+        allow(&views, &[(Operation::Unspecified, "t")]);
         assert!(rights.changed().now_or_never().is_some());
         assert!(rights.allow(Operation::Read, Resource::Topic("t")));
         assert!(rights.changed().now_or_never().is_none());

@@ -1,9 +1,15 @@
 //! The calls of a queue's members and operators.
 
+use std::collections::BTreeSet;
+
 use qute_proto::access::Resource;
+use qute_proto::group_state::Groups;
+use qute_proto::ids::TopicId;
+use qute_proto::v1::settlement::Outcome;
 use qute_proto::v1::{self, ErrorCode, Operation};
 use tonic::{Request, Response, Status};
 
+use super::topic_rights::{Role, topic_ids};
 use super::{Inner, check};
 use crate::api::outcome::respond;
 use crate::api::rights::Rights;
@@ -50,6 +56,22 @@ impl Inner {
             .await?;
         check::control(&request)?;
         let coordinator = self.coordinator_of(&request.group, |_| true).await?;
+        if !matches!(
+            request.action(),
+            v1::QueueAction::Pause | v1::QueueAction::Resume
+        ) {
+            // The log starts among the bounds drop jobs, too.
+            let topics = topic_ids(
+                request
+                    .ranges
+                    .iter()
+                    .chain(&request.bounds)
+                    .map(|it| &it.topic_id),
+            );
+            self.denials(rights, &request.group, Role::Operator, topics)
+                .await?
+                .check()?;
+        }
         coordinator.control_queue(request).await
     }
 
@@ -81,6 +103,12 @@ impl Inner {
         }
         check::exchange(&request)?;
         let coordinator = self.coordinator_of(&request.group, |_| true).await?;
+        if !rights.allow_everything() {
+            let topics = coordinator.read(|groups| exchanged_topics(groups, &request));
+            self.denials(rights, &request.group, Role::Reader, topics)
+                .await?
+                .check()?;
+        }
         match waits {
             false => coordinator.exchange(request).await,
             true if request.settlements.is_empty() => coordinator.await_loans(request).await,
@@ -90,4 +118,18 @@ impl Inner {
             )),
         }
     }
+}
+
+/// The topics whose jobs an exchange can lend, finish or drop. The member id proves nothing, since others can look it up.
+fn exchanged_topics(groups: &Groups, request: &v1::ExchangeRequest) -> BTreeSet<TopicId> {
+    let settled = request
+        .settlements
+        .iter()
+        .filter(|it| !matches!(it.outcome, Some(Outcome::Untouched(_))));
+    let reported = request.ends.iter().map(|it| &it.topic_id);
+    let mut topics = topic_ids(settled.map(|it| &it.topic_id).chain(reported));
+    if let Some(Ok((_, member))) = groups.get(&request.group).map(|it| it.worker(request)) {
+        topics.extend(member.topics.iter().map(|it| it.topic));
+    }
+    topics
 }

@@ -32,11 +32,12 @@ use qute_proto::v1::{self, ErrorCode, Operation};
 use tokio::sync::mpsc;
 use tonic::{Status, Streaming};
 
+use super::member_rights::MemberRights;
 use super::{Inner, MESSAGE_BYTES_MAX, RESPONSE_BYTES_MAX, check};
 use crate::api::call_metrics::CallMetrics;
 use crate::api::rights::Rights;
 use crate::consumer_groups::coordinator::session_updates::SessionUpdates;
-use crate::consumer_groups::{CommandResult, MemberHandle, MemberSession};
+use crate::consumer_groups::{CommandResult, MemberSession};
 
 /// How long a stream may stay open without a join.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -56,7 +57,7 @@ pub(super) async fn run(
 ) {
     let stop = service.stop.clone();
     let session = async {
-        let (member, group) = match join(&service, &rights, &mut requests).await {
+        let (member, member_rights) = match join(&service, &rights, &mut requests).await {
             Ok(Some(joined)) => joined,
             Ok(None) => return,
             Err(JoinError::Refused(refused)) => {
@@ -64,10 +65,12 @@ pub(super) async fn run(
             }
             Err(JoinError::Broken(status)) => return fail(&responses, status).await,
         };
-        let denied = rights.denied(Operation::Read, Resource::Group(&group));
+        let denied = rights.denied(Operation::Read, Resource::Group(&member_rights.group));
+        let stream = MemberStream::new(member, Arc::clone(&member_rights));
         tokio::select! {
-            () = MemberStream::new(member).serve(&mut requests, &responses) => {}
+            () = stream.serve(&mut requests, &responses) => {}
             denied = denied => send(&responses, Response::Error(denied)).await,
+            refused = member_rights.worker_refused() => send(&responses, Response::Error(refused)).await,
         }
     };
     tokio::select! {
@@ -114,18 +117,24 @@ impl From<v1::Error> for JoinError {
 
 /// Waits until the member has joined. `None`: the client has disconnected.
 async fn join(
-    service: &Inner,
+    service: &Arc<Inner>,
     rights: &Rights,
     requests: &mut Requests,
-) -> Result<Option<(MemberSession, String)>, JoinError> {
+) -> Result<Option<(MemberSession, Arc<MemberRights>)>, JoinError> {
     let Some(join) = first_join(requests).await? else {
         return Ok(None);
     };
     check::join(&join, service.coordinators.limits())?;
     rights.check(Operation::Read, Resource::Group(&join.group))?;
+    let member_rights = Arc::new(MemberRights::new(
+        Arc::clone(service),
+        rights.clone(),
+        &join,
+    ));
     let joining = async {
         if join.queue {
             service.require_queues().await?;
+            member_rights.check_worker().await?;
         }
         let coordinator = service
             .coordinator_of(&join.group, super::has_members)
@@ -135,7 +144,7 @@ async fn join(
     tokio::pin!(joining);
     loop {
         tokio::select! {
-            joined = &mut joining => return Ok(Some((joined?, join.group.clone()))),
+            joined = &mut joining => return Ok(Some((joined?, Arc::clone(&member_rights)))),
             // S27: a client that disconnects no longer waits for its stable name.
             request = requests.next() => match request.transpose().map_err(JoinError::Broken)? {
                 None => return Ok(None),
@@ -226,6 +235,7 @@ impl CommandQueue {
 
 struct MemberStream {
     member: MemberSession,
+    rights: Arc<MemberRights>,
     /// The member has got `Joined`. Updates and heartbeats follow only then.
     is_joined: bool,
     updates: SessionUpdates,
@@ -236,9 +246,10 @@ struct MemberStream {
 }
 
 impl MemberStream {
-    fn new(member: MemberSession) -> Self {
+    fn new(member: MemberSession, rights: Arc<MemberRights>) -> Self {
         Self {
             member,
+            rights,
             is_joined: false,
             updates: SessionUpdates::default(),
             commands: CommandQueue::default(),
@@ -352,6 +363,7 @@ impl MemberStream {
             return Ok(());
         };
         let member = self.member.member().clone();
+        let rights = Arc::clone(&self.rights);
         match request {
             Request::Join(_) => {
                 let text = "a stream has one join: open another one for another membership";
@@ -359,13 +371,15 @@ impl MemberStream {
             }
             Request::Heartbeat(heartbeat) => self.member.heartbeat(heartbeat.sequence),
             Request::Topics(subscription) => {
-                let command = check::subscriptions(&subscription.topics)
-                    .map(|()| async move { member.subscribe(subscription.topics).await });
+                let command = check::subscriptions(&subscription.topics).map(|()| async move {
+                    rights.subscribe(&subscription.topics);
+                    member.subscribe(subscription.topics).await
+                });
                 self.enqueue(subscription.correlation_id, request_bytes, command);
             }
             Request::Commit(commit) => {
                 let command = check::commits(&commit.offsets)
-                    .map(|()| async move { member.commit(commit.offsets).await });
+                    .map(|()| async move { rights.commit(member, commit.offsets).await });
                 self.enqueue(commit.correlation_id, request_bytes, command);
             }
             Request::Publish(publish) => {
@@ -376,13 +390,14 @@ impl MemberStream {
             }
             Request::Release(release) => {
                 let command = check::releases(&release.claims)
-                    .map(|()| async move { member.release(release.claims).await });
+                    .map(|()| async move { rights.release(member, release.claims).await });
                 self.enqueue(release.correlation_id, request_bytes, command);
             }
             Request::Leave(request) => {
                 self.is_input_ended = true;
                 let correlation_id = request.correlation_id;
-                self.enqueue(correlation_id, request_bytes, Ok(leave(member, request)));
+                let command = async move { rights.leave(member, request).await };
+                self.enqueue(correlation_id, request_bytes, Ok(command));
             }
         }
         Ok(())
@@ -418,15 +433,6 @@ impl MemberStream {
                 request_bytes,
             }
         }));
-    }
-}
-
-async fn leave(member: MemberHandle, request: v1::Leave) -> CommandResult {
-    check::releases(&request.claims)?;
-    if request.keep_place {
-        member.keep_place(request.claims).await
-    } else {
-        member.leave(request.claims).await
     }
 }
 
