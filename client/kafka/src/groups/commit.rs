@@ -31,7 +31,7 @@ impl Groups {
     pub(crate) async fn offset_commit(
         &self,
         cx: &Context,
-        request: OffsetCommitRequest,
+        mut request: OffsetCommitRequest,
     ) -> OffsetCommitResponse {
         let topics = request.topics.iter().map(|topic| {
             let indexes = topic.partitions.iter().map(|it| it.partition_index);
@@ -42,11 +42,17 @@ impl Groups {
                 .with_partitions(partitions.collect())
         });
         let mut answers = Vec::from_iter(topics);
-        if let Err(error) = self.commit(cx, &request, &mut answers).await {
-            let partitions = answers.iter_mut().flat_map(|it| &mut it.partitions);
-            for partition in partitions.filter(|it| it.error_code == 0) {
-                partition.error_code = error.code();
+        let committed = self.commit(cx, &request, &mut answers).await;
+        if committed == Err(ResponseError::TopicAuthorizationFailed) && answers.len() > 1 {
+            // The error does not say which topic is denied, and the others have to be stored.
+            let topics = std::mem::take(&mut request.topics);
+            for (topic, answer) in topics.into_iter().zip(answers.chunks_mut(1)) {
+                request.topics = vec![topic];
+                let committed = self.commit(cx, &request, answer).await;
+                note_outcome(answer, committed);
             }
+        } else {
+            note_outcome(&mut answers, committed);
         }
         OffsetCommitResponse::default().with_topics(answers)
     }
@@ -112,6 +118,14 @@ impl Groups {
         let offsets = all_offsets(cx, name).await?;
         refuse_transform(name, &offsets)?;
         Ok(self.reset_readers.unread(cx, name, &offsets, commits))
+    }
+}
+
+/// Gives the outcome to each partition that has no error of its own.
+fn note_outcome(answers: &mut [OffsetCommitResponseTopic], outcome: Outcome<()>) {
+    let partitions = answers.iter_mut().flat_map(|it| &mut it.partitions);
+    for partition in partitions.filter(|it| it.error_code == 0) {
+        partition.error_code = super::code(&outcome);
     }
 }
 

@@ -175,6 +175,8 @@ fn refusal(group: &str, error: &qute_client::Error) -> ResponseError {
     match code {
         // The group is a queue.
         Code::InvalidArgument => ResponseError::InconsistentGroupProtocol,
+        // The right to the group was checked when the request entered it.
+        Code::Denied => ResponseError::TopicAuthorizationFailed,
         _ => kafka_error(error, Resource::Group),
     }
 }
