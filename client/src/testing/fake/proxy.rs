@@ -1,7 +1,8 @@
 //! A proxy in front of a fake broker, for what sockets do: go away with all that is open, for ever or for
-//! a while, or accept and keep silent.
+//! a while, pause, or accept and keep silent.
 
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -17,6 +18,7 @@ pub struct Proxy {
     pub address: SocketAddr,
     accepted: Arc<AtomicUsize>,
     shut: watch::Sender<bool>,
+    paused: watch::Sender<bool>,
     task: AbortHandle,
 }
 
@@ -30,6 +32,7 @@ impl Proxy {
         let counted = Arc::clone(&accepted);
         let shut = watch::Sender::new(false);
         let closed = shut.subscribe();
+        let (paused, pauses) = watch::channel(false);
         let task = tokio::spawn(async move {
             // Dropped with this task, and all connections with it.
             let mut open = JoinSet::new();
@@ -47,6 +50,7 @@ impl Proxy {
                         let _ = tokio::io::copy_bidirectional(&mut client, &mut server).await;
                     }
                 };
+                let forward = pausable(forward, pauses.clone());
                 open.spawn(async move {
                     tokio::select! {
                         _ = closed.wait_for(|closed| *closed) => {}
@@ -59,6 +63,7 @@ impl Proxy {
             address,
             accepted,
             shut,
+            paused,
             task: task.abort_handle(),
         }
     }
@@ -72,6 +77,11 @@ impl Proxy {
         self.shut.send_replace(false);
     }
 
+    /// While it is paused, it accepts connections and holds their bytes back, like a stopped process.
+    pub fn set_paused(&self, is_paused: bool) {
+        self.paused.send_replace(is_paused);
+    }
+
     /// How many connections were accepted.
     pub fn accepted(&self) -> usize {
         self.accepted.load(Ordering::Relaxed)
@@ -80,6 +90,19 @@ impl Proxy {
     /// Nothing listens any more, and what was open is closed.
     pub fn cut(&self) {
         self.task.abort();
+    }
+}
+
+async fn pausable(work: impl Future<Output = ()>, mut paused: watch::Receiver<bool>) {
+    let mut work = pin!(work);
+    loop {
+        let runs = !*paused.borrow_and_update();
+        tokio::select! {
+            biased;
+            Ok(()) = paused.changed() => {}
+            () = &mut work, if runs => return,
+            else => return,
+        }
     }
 }
 
