@@ -1,10 +1,10 @@
-//! All connections of a client: one per broker address and lane, dialled when first used (by one
-//! caller for all that wait), dialled anew once its socket is gone.
+//! All connections of a client: one per broker address and lane, and more for many streams. Each is dialled when first
+//! used (by one caller for all that wait), and anew once its socket is gone.
 //!
 //! Also what goes with an address: its breaker, its limits. Does not know what travels.
 
 use std::fmt;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use futures::FutureExt;
@@ -22,15 +22,13 @@ use super::breaker::{Breaker, CallFailure, CallPermission};
 use super::budget::Budget;
 use super::dial::{Connection, DialError, Dialer, Resolver, check_cluster};
 use super::limits::{BrokerLimits, KnownLimits};
+use super::usage::{LaneUsage, StreamPermit};
 use super::{Address, Lane, call_error, never_sent};
 use crate::config::ClientConfig;
 use crate::env::{self, Runtime};
 use crate::error::{Code, EndpointFailure, Error, Result};
 use crate::stats::Stats;
 use crate::trace;
-
-/// Half of the calls that a broker takes on one connection.
-const SESSIONS_PER_LANE: usize = 128;
 
 /// The connections. Cheap to clone.
 #[derive(Clone)]
@@ -45,17 +43,20 @@ struct Inner {
     stats: Arc<Stats>,
     dialer: Dialer,
     /// The lock is never held across an await.
-    slots: Mutex<HashMap<(Address, Lane), ConnectionSlot>>,
+    slots: Mutex<HashMap<SlotKey, ConnectionSlot>>,
     /// Held for a look-up.
     brokers: Mutex<HashMap<Address, KnownBroker>>,
     /// S28: the cluster of the first view; every connection is checked against it.
     cluster: OnceLock<ClusterId>,
-    /// Each session holds a clone of its lane.
-    session_lanes: Mutex<Vec<Arc<Lane>>>,
+    /// Held for a look-up.
+    usage: Mutex<HashMap<(Address, Lane), LaneUsage>>,
     limits: KnownLimits,
     budget: Budget,
     is_closed: AtomicBool,
 }
+
+/// With the number of the connection in its lane.
+type SlotKey = (Address, Lane, usize);
 
 type Dialling = Shared<BoxFuture<'static, Result<Connection>>>;
 
@@ -104,7 +105,7 @@ impl Connections {
                 slots: Mutex::default(),
                 brokers: Mutex::default(),
                 cluster: OnceLock::new(),
-                session_lanes: Mutex::new(vec![Arc::new(Lane::Control)]),
+                usage: Mutex::default(),
                 limits: KnownLimits::default(),
                 budget: Budget::new(env::now()),
                 is_closed: AtomicBool::new(false),
@@ -127,14 +128,28 @@ impl Connections {
         }
     }
 
-    /// The open connection to `address`, made if need be, for calls that outlive this one (streams).
+    /// An open connection to `address` with room for a stream, made if need be. Keep it for as long as the stream lives.
     ///
     /// # Errors
     /// No connection could be made within the connect timeout, or the breaker refuses: nothing was
     /// sent. [`ErrorKind::Invalid`] (S28).
     pub(crate) async fn ready(&self, address: &Address, lane: Lane) -> Result<Connection> {
+        let permit = self.reserve(address, lane);
+        let connection = self.connect(address, lane, *permit).await?;
+        Ok(connection.with_permit(permit))
+    }
+
+    fn reserve(&self, address: &Address, lane: Lane) -> StreamPermit {
+        let mut usage = self.inner.usage.lock();
+        usage
+            .entry((Arc::clone(address), lane))
+            .or_default()
+            .reserve()
+    }
+
+    async fn connect(&self, address: &Address, lane: Lane, number: usize) -> Result<Connection> {
         loop {
-            match self.find(address, lane)? {
+            match self.find(address, lane, number)? {
                 Found::Open(connection) => return Ok(connection),
                 Found::Dialling(dialling) => {
                     let connection = dialling.await?;
@@ -147,15 +162,11 @@ impl Connections {
         }
     }
 
-    /// A lane with room for one more session, which counts until the result is dropped.
-    pub(crate) fn session_lane(&self) -> Arc<Lane> {
-        let mut lanes = self.inner.session_lanes.lock();
-        let has_room = |lane: &&Arc<Lane>| Arc::strong_count(lane) <= SESSIONS_PER_LANE;
-        lanes.iter().find(has_room).cloned().unwrap_or_else(|| {
-            let lane = Arc::new(Lane::Session(lanes.len()));
-            lanes.push(Arc::clone(&lane));
-            lane
-        })
+    /// The counter in which all consumers add up their subscriptions on `Lane::Fetch(number)`.
+    pub(crate) fn subscriptions(&self, address: &Address, number: usize) -> Arc<AtomicUsize> {
+        let key = (Arc::clone(address), Lane::Fetch(number));
+        let mut usage = self.inner.usage.lock();
+        Arc::clone(&usage.entry(key).or_default().subscriptions)
     }
 
     /// Makes one call and reports what became of it to the breaker of the address.
@@ -185,7 +196,9 @@ impl Connections {
             error,
             unsent: true,
         };
-        let connection = match timeout_at(deadline, self.ready(address, lane)).await {
+        let permit = (!lane.has_short_calls()).then(|| self.reserve(address, lane));
+        let number = permit.as_deref().copied().unwrap_or(0);
+        let connection = match timeout_at(deadline, self.connect(address, lane, number)).await {
             Ok(connection) => connection.map_err(unsent)?,
             Err(_) => return Err(silent(true)),
         };
@@ -267,7 +280,11 @@ impl Connections {
     pub(crate) fn retain(&self, keep: impl Fn(&Address) -> bool) {
         self.inner.limits.retain(&keep);
         self.inner.brokers.lock().retain(|address, _| keep(address));
-        self.inner.slots.lock().retain(|(address, _), slot| {
+        self.inner
+            .usage
+            .lock()
+            .retain(|(address, _), usage| keep(address) || usage.has_streams());
+        self.inner.slots.lock().retain(|(address, ..), slot| {
             keep(address) || !matches!(slot, ConnectionSlot::Open(open) if open.is_closed())
         });
     }
@@ -284,10 +301,10 @@ impl Connections {
     }
 
     /// The open connection, or a dial that is under way, begun if need be.
-    fn find(&self, address: &Address, lane: Lane) -> Result<Found> {
+    fn find(&self, address: &Address, lane: Lane, number: usize) -> Result<Found> {
         self.check_open()?;
         let expected = self.inner.cluster.get().copied();
-        let key = (Arc::clone(address), lane);
+        let key = (Arc::clone(address), lane, number);
         let mut slots = self.inner.slots.lock();
         match slots.get(&key) {
             Some(ConnectionSlot::Dialling(dialling)) if dialling.peek().is_none() => {
@@ -309,13 +326,13 @@ impl Connections {
                 return Err(error);
             }
             // Callers give up on a TLS error, and the probe may show that it is repaired.
-            let probe = slots.iter().find_map(|((to, _), slot)| match slot {
+            let probe = slots.iter().find_map(|((to, ..), slot)| match slot {
                 ConnectionSlot::Dialling(it) if to == address && it.peek().is_none() => Some(it),
                 _ => None,
             });
             return probe.cloned().map(Found::Probe).ok_or(error);
         }
-        let dialling = self.inner.dial(&self.runtime, address, lane, expected);
+        let dialling = self.inner.dial(&self.runtime, key.clone(), expected);
         slots.insert(key, ConnectionSlot::Dialling(dialling.clone()));
         Ok(Found::Dialling(dialling))
     }
@@ -333,11 +350,10 @@ impl Inner {
     fn dial(
         self: &Arc<Self>,
         runtime: &Runtime,
-        address: &Address,
-        lane: Lane,
+        (address, lane, number): SlotKey,
         expected: Option<ClusterId>,
     ) -> Dialling {
-        let (inner, address) = (Arc::clone(self), Arc::clone(address));
+        let inner = Arc::clone(self);
         let task = runtime.spawn(async move {
             let span = debug_span!(
                 target: trace::CONNECTION,
@@ -351,7 +367,7 @@ impl Inner {
             if let Err(DialError { error, .. }) = &dialled {
                 span.record("error", field::display(error));
             }
-            inner.dialled(&address, lane, dialled)
+            inner.dialled(&address, lane, number, dialled)
         });
         task.map(|ended| {
             ended.unwrap_or_else(|_| {
@@ -369,9 +385,10 @@ impl Inner {
         &self,
         address: &Address,
         lane: Lane,
+        number: usize,
         dialled: Result<Connection, DialError>,
     ) -> Result<Connection> {
-        let key = (Arc::clone(address), lane);
+        let key = (Arc::clone(address), lane, number);
         match dialled {
             Ok(connection) => {
                 self.stats.connections_opened.increment();

@@ -31,6 +31,7 @@ use tokio::time::{Instant, timeout_at};
 use tonic::transport::{Channel, Endpoint, Uri};
 
 use super::race::{STAGGER, race};
+use super::usage::StreamPermit;
 use super::{Address, CallFailure};
 use crate::config::ClientConfig;
 use crate::env;
@@ -64,9 +65,18 @@ pub(crate) struct Connection {
     /// The cluster that the broker belongs to; `None`: it has not joined one yet.
     pub(super) cluster: Option<ClusterId>,
     pub(super) limits: Option<v1::Limits>,
+    _permit: Option<StreamPermit>,
 }
 
 impl Connection {
+    /// A handle that counts as a stream until it is dropped.
+    pub(super) fn with_permit(self, permit: StreamPermit) -> Self {
+        Self {
+            _permit: Some(permit),
+            ..self
+        }
+    }
+
     /// Over it calls are made; cheap.
     pub(crate) fn channel(&self) -> Channel {
         self.channel.clone()
@@ -285,6 +295,7 @@ impl Dialer {
             closed,
             cluster,
             limits: answer.limits,
+            _permit: None,
         })
     }
 

@@ -1,4 +1,4 @@
-//! Connections: one per broker address and lane, with deadlines for everything.
+//! Connections by broker address and lane, with deadlines for everything.
 //!
 //! | file | holds |
 //! | --- | --- |
@@ -9,6 +9,7 @@
 //! | `budget.rs` | per client: how many retries the successes pay for (pure) |
 //! | `backoff.rs` | how long to wait: exponential, full jitter, a floor (pure) |
 //! | `limits.rs` | what the brokers accept, as they told |
+//! | `usage.rs` | which connection of a lane has room for a stream |
 //! | `range_read.rs` | one attempt to read a range of a partition |
 
 mod backoff;
@@ -21,6 +22,7 @@ mod race;
 pub(crate) mod range_read;
 #[cfg(feature = "tls")]
 mod tls;
+mod usage;
 
 #[cfg(test)]
 mod tests;
@@ -59,12 +61,17 @@ pub(crate) enum Lane {
     Produce,
     /// Conditional appends. Each is a call, and a connection takes only so many at a time.
     Append,
-    /// Calls that wait for work, for the same reason.
+    /// Calls that wait for work.
     Wait,
     /// With a number, because very many subscriptions need several connections.
     Fetch(usize),
-    /// The sessions of groups for which `Control` has no room.
-    Session(usize),
+}
+
+impl Lane {
+    /// Whether its calls end soon. They then queue on one connection, so that a burst does not dial hundreds.
+    fn has_short_calls(self) -> bool {
+        matches!(self, Self::Control | Self::Append)
+    }
 }
 
 pub(crate) fn access_client(channel: Channel) -> AccessClient<Channel> {
