@@ -13,6 +13,7 @@
 //! | [`memory`] | a broker's memory under many small batches |
 //! | [`readers`] | readers at the tail, behind it and from the start, during writing |
 //! | [`frozen`] | what a frozen broker costs the others |
+//! | [`pause`] | how soon many producers write again after a pause of their broker |
 //! | [`restart`] | how soon a broker with many records serves again |
 //! | [`idle`] | what replicas cost while nothing happens |
 //! | [`scrape`] | time and size of `/metrics` |
@@ -44,6 +45,7 @@ pub mod instructions;
 pub mod load;
 pub mod many_topics;
 pub mod memory;
+pub mod pause;
 pub mod queue;
 pub mod readers;
 pub mod rebalance;

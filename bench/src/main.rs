@@ -16,6 +16,7 @@ use qute_bench::instructions::Case;
 use qute_bench::load::LoadArgs;
 use qute_bench::many_topics::ManyTopicsArgs;
 use qute_bench::memory::MemoryArgs;
+use qute_bench::pause::{self, PauseArgs};
 use qute_bench::queue::QueueArgs;
 use qute_bench::readers::ReadersArgs;
 use qute_bench::rebalance::RebalanceArgs;
@@ -77,6 +78,8 @@ enum Command {
     },
     /// Freeze one broker of three and measure what that costs the others
     Frozen(FrozenArgs),
+    /// Pause a broker and measure how soon many producers write again, on one client and on eight
+    Pause(PauseArgs),
     /// Send huge requests, open silent connections and read no answers, and measure what that costs a
     /// producer
     Abuse(AbuseArgs),
@@ -215,6 +218,7 @@ fn main() -> Result<()> {
             rate,
         } => failover::measure(kills, clean, partitions, rate),
         Command::Frozen(args) => frozen::measure(&args),
+        Command::Pause(args) => pause::measure(&args),
         Command::Abuse(args) => abuse::measure(&args),
         Command::FailingKey(args) => failing_key::measure(&args),
         Command::ManyTopics(args) => many_topics::measure(&args),
