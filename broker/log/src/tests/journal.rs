@@ -1,5 +1,7 @@
 //! One sync for many segments.
 
+use rustix::io::Errno;
+
 use super::*;
 use crate::fs::{Fault, FaultOp, Fs as _};
 
@@ -60,6 +62,61 @@ fn power_cut_keeps_what_only_the_journal_had_synced() {
                 .all(|path| !path.starts_with("/data/journal"))
         );
     }
+}
+
+/// Whether the next append is written into the journal.
+fn is_journaling(fs: &SimFs, log: &Log) -> bool {
+    let read = || {
+        crate::format::journal::NAMES.map(|name| {
+            let path = Path::new("/data/journal").join(name);
+            crate::fs::read_all(fs, &path, 1 << 20).unwrap_or_default()
+        })
+    };
+    let before = read();
+    fill(log, 1, 1, 8);
+    read() != before
+}
+
+#[test]
+fn journal_goes_on_after_any_operation_without_file_handle_or_space() {
+    // At once, because each of them pauses.
+    std::thread::scope(|scope| {
+        for (op, path, errno, operations) in [
+            (FaultOp::Create, "VERSION", Errno::MFILE, 1),
+            (FaultOp::Create, "/journal", Errno::MFILE, 4),
+            (FaultOp::SyncDir, "", Errno::NFILE, 5),
+            (FaultOp::Read, "journal/BALLAST", Errno::MFILE, 4),
+            (FaultOp::Write, "journal/BALLAST", Errno::INTR, 2),
+            (FaultOp::Sync, "journal/BALLAST", Errno::NOSPC, 2),
+            (FaultOp::Write, "journal/1.log", Errno::NOSPC, 8),
+            (FaultOp::Write, "journal/2.log", Errno::DQUOT, 3),
+        ] {
+            for skip in 0..operations {
+                let fault = Fault {
+                    skip,
+                    ..super::failures::fault(op, path, errno.raw_os_error(), 1)
+                };
+                scope.spawn(move || journal_goes_on_after(&fault));
+            }
+        }
+    });
+}
+
+fn journal_goes_on_after(fault: &Fault) {
+    let fs = SimFs::new(fault.skip);
+    let store = journaled(&fs);
+    let log = store.create_log(key(1), one_segment()).unwrap();
+    fs.inject(fault.clone());
+    // Both files are filled, and the first one is used again.
+    for _ in 0..11 {
+        fill(&log, 1, 1, 22_000);
+        wait_until(&format!("the journal after {fault:?}"), || {
+            is_journaling(&fs, &log)
+        });
+    }
+    let restarted = journaled(&fs.crash());
+    let reopened = restarted.open_log(key(1), one_segment()).unwrap();
+    assert_eq!(content(&reopened), content(&log), "{fault:?}");
 }
 
 /// Appends to all logs until the sync of the first one's segment fails. Returns its entries and the others.

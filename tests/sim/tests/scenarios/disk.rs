@@ -147,6 +147,8 @@ fn s4_replica_whose_sync_failed_once_is_opened_again_and_catches_up() -> Result<
             .await?;
         ensure!(cluster.busiest_leader(TOPIC).await? == leader);
         verify(&cluster, 0..6).await?;
+        let doctor = cluster.qute(["doctor"]).await?;
+        ensure!(doctor.code == Some(1) && doctor.text().contains("journal is off"));
         cluster.stop().await
     })
 }
