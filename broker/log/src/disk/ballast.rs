@@ -134,12 +134,16 @@ impl Ballast {
 
     /// Takes so many bytes in all, durably.
     pub(crate) fn grow_to(&self, bytes: u64) -> Result<(), Error> {
-        let is_new = self.bytes() == 0;
+        let before = self.bytes();
         let grown = self.try_resize(|file| {
             file.allocate(bytes)?;
             file.sync_data()?;
-            if is_new { self.sync_dir() } else { Ok(()) }
+            if before == 0 { self.sync_dir() } else { Ok(()) }
         });
+        if grown.is_err() {
+            // What it has gained may not be durable, so the next attempt repeats every step.
+            self.bytes.fetch_min(before, Ordering::Relaxed);
+        }
         grown.at("allocate", &self.path)
     }
 
@@ -159,10 +163,10 @@ impl Ballast {
 
     fn try_resize(&self, change: impl FnOnce(&dyn File) -> io::Result<()>) -> io::Result<()> {
         let _resizing = self.resizing.lock();
-        let file = self
-            .fs
-            .open(&self.path)
-            .or_else(|_| self.fs.create_new(&self.path));
+        let file = match self.fs.open(&self.path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => self.fs.create_new(&self.path),
+            opened => opened,
+        };
         file.and_then(|file| {
             let changed = change(file.as_ref());
             self.bytes.store(file.len()?, Ordering::Relaxed);

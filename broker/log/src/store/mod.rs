@@ -205,6 +205,12 @@ impl Store {
         self.handle.disk.repaired_segments.load(Ordering::Relaxed)
     }
 
+    /// Why the journal is not used until the next start. Each segment then takes an fsync of its own.
+    #[must_use]
+    pub fn journal_failure(&self) -> Option<&str> {
+        self.handle.resources.failures.of_journal()
+    }
+
     /// Memory that cached frames take.
     #[must_use]
     pub fn cached_bytes(&self) -> u64 {

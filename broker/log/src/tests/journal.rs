@@ -88,7 +88,7 @@ fn journal_goes_on_after_any_operation_without_file_handle_or_space() {
             (FaultOp::Read, "journal/BALLAST", Errno::MFILE, 4),
             (FaultOp::Write, "journal/BALLAST", Errno::INTR, 2),
             (FaultOp::Sync, "journal/BALLAST", Errno::NOSPC, 2),
-            (FaultOp::Write, "journal/1.log", Errno::NOSPC, 8),
+            (FaultOp::Write, "journal/1.log", Errno::NOSPC, 12),
             (FaultOp::Write, "journal/2.log", Errno::DQUOT, 3),
         ] {
             for skip in 0..operations {
@@ -114,9 +114,31 @@ fn journal_goes_on_after(fault: &Fault) {
             is_journaling(&fs, &log)
         });
     }
+    fs.clear_faults();
     let restarted = journaled(&fs.crash());
     let reopened = restarted.open_log(key(1), one_segment()).unwrap();
     assert_eq!(content(&reopened), content(&log), "{fault:?}");
+}
+
+#[test]
+fn s4_journal_whose_write_or_sync_has_failed_is_off_and_reported_until_the_next_start() {
+    for (op, errno) in [(FaultOp::Write, Errno::IO), (FaultOp::Sync, Errno::NOSPC)] {
+        let fs = SimFs::new(1);
+        let store = journaled(&fs);
+        let log = store.create_log(key(1), one_segment()).unwrap();
+        assert!(is_journaling(&fs, &log));
+        assert_eq!(store.journal_failure(), None);
+        fs.inject(super::failures::fault(
+            op,
+            "journal/1.log",
+            errno.raw_os_error(),
+            1,
+        ));
+        fill(&log, 1, 1, 8);
+        assert!(!is_journaling(&fs, &log));
+        assert!(store.journal_failure().unwrap().contains("journal/1.log"));
+        assert_eq!(journaled(&fs.crash()).journal_failure(), None);
+    }
 }
 
 /// Appends to all logs until the sync of the first one's segment fails. Returns its entries and the others.

@@ -236,7 +236,7 @@ impl Flusher {
             }
         }
         let is_journaled = self.write_journal(&small, bytes).unwrap_or_else(|error| {
-            self.journal.abandon(&error);
+            self.journal.write_failed(&error);
             false
         });
         if is_journaled {

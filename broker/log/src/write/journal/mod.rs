@@ -13,6 +13,9 @@
 //! A file whose segments are synced gets the header of an empty file, with an fsync of its own. Only then is it written over, so
 //! a power cut cannot leave broken records under a header that vouches for them.
 //!
+//! Without a file handle or space, segments are synced for a while, and then the journal is tried again. So every step before the
+//! fsync of a record can be repeated.
+//!
 //! After the failure of a log, the journal stays as it is until the next opening, because nobody knows what the disk has of that log's
 //! segment (S4). If the log is opened again before that, it gets back what it lacks.
 //!

@@ -1,6 +1,6 @@
 //! Writes the journal, for the flusher.
 
-use std::io::IoSlice;
+use std::io::{ErrorKind, IoSlice};
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::{BufMut as _, Bytes};
 use parking_lot::Mutex;
 use qute_env::Threshold;
+use qute_env::time::monotonic;
 
 use crate::disk::Disk;
 use crate::disk::ballast::BLOCK_BYTES;
@@ -20,11 +21,12 @@ use crate::format::journal::{
     seal_record,
 };
 use crate::format::meta_record;
-use crate::fs::File;
+use crate::fs::{File, remove_if_there};
 use crate::log::core::LogCore;
 use crate::log::failures::Failures;
 use crate::write::jobs::Jobs;
 use crate::write::journaled_segments::{JournaledSegments, sync_segments};
+use crate::write::open_log::Pause;
 use crate::write::writer::{JournaledBatch, PendingFrame, Writer};
 
 /// Larger pieces are limited by the disk's bandwidth, and writing them twice would take half of it.
@@ -53,8 +55,10 @@ pub(crate) struct Journal {
     /// They are synced once the flusher has written their frames.
     awaiting_write_back: Vec<Arc<Mutex<JournaledSegments>>>,
     requests_write_back: bool,
-    /// The journal could not be written or removed.
-    has_failed: bool,
+    /// This run has made the directory.
+    has_dir: bool,
+    /// Set from a temporary failure until the next record is synced.
+    pause: Option<Pause>,
 }
 
 struct AddedBatch {
@@ -83,6 +87,9 @@ impl Journal {
         segments_min: usize,
         is_kept: bool,
     ) -> Self {
+        if is_kept {
+            failures.freeze_journal("that of the last run is still there".to_owned());
+        }
         Self {
             disk,
             failures,
@@ -97,7 +104,8 @@ impl Journal {
             segments: JournaledSegments::new(),
             awaiting_write_back: Vec::new(),
             requests_write_back: false,
-            has_failed: is_kept,
+            has_dir: false,
+            pause: None,
         }
     }
 
@@ -115,7 +123,10 @@ impl Journal {
 
     /// Whether to write so many bytes of so many segments into the journal.
     pub(crate) fn is_useful(&self, segments: usize, bytes: u64) -> bool {
-        self.is_busy_pass(segments) && fits_record(segments, bytes) && !self.is_kept()
+        self.is_busy_pass(segments)
+            && fits_record(segments, bytes)
+            && !self.is_kept()
+            && self.pause.is_none_or(|pause| pause.until <= monotonic())
     }
 
     /// The segment was synced, with all that it has.
@@ -132,7 +143,7 @@ impl Journal {
 
     /// Whether the journal has to stay as it is until the next opening.
     fn is_kept(&self) -> bool {
-        self.has_failed || self.failures.has_any()
+        self.failures.of_journal().is_some()
     }
 
     /// Begins a record for so many bytes of so many segments. Returns false if there is no space before more segments are synced.
@@ -216,8 +227,8 @@ impl Journal {
 
     pub(crate) fn write_record(&mut self) -> Result<(), Error> {
         let current = self.current.as_ref().ok_or(Error::Closed)?;
-        self.sequence += 1;
-        seal_record(&mut self.record, current.nonce, self.sequence).at("write", &current.path)?;
+        seal_record(&mut self.record, current.nonce, self.sequence + 1)
+            .at("write", &current.path)?;
         let written = current
             .file
             .write_all_at(&mut [IoSlice::new(&self.record)], current.pos);
@@ -230,7 +241,12 @@ impl Journal {
         let record = Bytes::from(std::mem::take(&mut self.record));
         current.file.sync_data().at("sync", &current.path)?;
         qute_metrics::broker::STORAGE_JOURNAL_SYNCS.increment(1);
+        // Only now: the next record takes the place and the sequence of one that could not be written.
         current.pos += record.len() as u64;
+        self.sequence += 1;
+        if self.pause.take().is_some() {
+            tracing::info!("the journal is written again");
+        }
         // Not `append`, which builds the whole map anew.
         let added = std::mem::take(&mut self.segments);
         current.segments.lock().extend(added);
@@ -242,14 +258,30 @@ impl Journal {
         Ok(batches.collect())
     }
 
+    /// Forgets what was added. The journal is tried again after a pause if nothing is in doubt.
+    pub(crate) fn write_failed(&mut self, error: &Error) {
+        if !is_temporary(error) {
+            return self.abandon(error);
+        }
+        if self.pause.is_none() {
+            tracing::warn!(%error, "the journal cannot be written for now: every segment is synced meanwhile");
+        }
+        self.pause = Some(Pause::after(self.pause));
+        self.forget_record();
+    }
+
     /// Forgets what was added. The journal is not used any more.
     pub(crate) fn abandon(&mut self, error: &Error) {
         tracing::warn!(%error, "the journal cannot be written: every segment is synced until the next start");
-        self.has_failed = true;
+        self.failures.freeze_journal(error.to_string());
         // The failed write may have hit the page in which the record before ends.
         if let Some(current) = &self.current {
             self.sync_later(Arc::clone(&current.segments));
         }
+        self.forget_record();
+    }
+
+    fn forget_record(&mut self) {
         self.record = Vec::new();
         self.batches.clear();
         self.segments.clear();
@@ -271,10 +303,12 @@ impl Journal {
             }
             return Ok(false);
         }
-        let (path, file) = match self.previous.take() {
+        let (path, file) = match &mut self.previous {
             Some(free) => {
                 qute_env::reached("log.journal_reuse");
-                (free.path, free.file)
+                // If the new header cannot be written, the file stays the previous one, and is emptied again.
+                free.is_emptied = false;
+                (free.path.clone(), Arc::clone(&free.file))
             }
             None if !self.disk.space.is_ample(FILE_BYTES.get()) => return Ok(false),
             None => self.create()?,
@@ -305,17 +339,22 @@ impl Journal {
         }
     }
 
-    fn create(&self) -> Result<(PathBuf, Arc<dyn File>), Error> {
+    fn create(&mut self) -> Result<(PathBuf, Arc<dyn File>), Error> {
         let fs = self.disk.fs.as_ref();
         let dir = DataDir::journal(&self.disk.dir);
-        if self.current.is_none() {
+        if !self.has_dir {
             data_dir::write_version(fs, &self.disk.dir, data_dir::VERSION_WITH_JOURNAL)?;
             fs.create_dir(&dir).at("create", &dir)?;
             self.disk.journal_ballast.reset();
+            self.has_dir = true;
+        }
+        if self.current.is_none() {
             fs.sync_dir(&self.disk.dir).at("sync", &self.disk.dir)?;
         }
         let [first, second] = NAMES;
         let path = dir.join(self.current.as_ref().map_or(first, |_| second));
+        // An earlier attempt may have left it, without a record.
+        remove_if_there(fs, &path).at("remove", &path)?;
         let file = fs.create_new(&path).at("create", &path)?;
         fs.sync_dir(&dir).at("sync", &dir)?;
         Ok((path, file))
@@ -332,13 +371,21 @@ impl Journal {
                 &on_progress,
             )
         });
-        if self.current.is_none() || !are_synced || self.is_kept() {
+        let is_untouched = !self.has_dir && self.pause.is_none();
+        if is_untouched || !are_synced || self.is_kept() {
             return;
         }
         if let Err(error) = super::remove(self.disk.fs.as_ref(), &self.disk.dir, None) {
             tracing::warn!(%error, "the journal is not removed: the next start does that");
         }
     }
+}
+
+/// `open` and `fallocate` can also be interrupted, or find no memory in the kernel.
+fn is_temporary(error: &Error) -> bool {
+    let kinds = [ErrorKind::Interrupted, ErrorKind::OutOfMemory];
+    error.can_wait()
+        || matches!(error, Error::Io { op: "allocate" | "create", source, .. } if kinds.contains(&source.kind()))
 }
 
 /// The space that so many bytes take at most at the ends of so many segments.
