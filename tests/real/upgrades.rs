@@ -75,7 +75,7 @@ fn newer() -> Release {
     Release {
         programs: bins(),
         wrap: &[],
-        level: 4,
+        level: qute_broker::feature_level_max(),
     }
 }
 
@@ -270,7 +270,7 @@ fn finalize(cluster: &mut Cluster, older: &Release, newer: &Release) -> Result<(
         refused.says("`qute cluster finalize`")?;
     }
     let finalized = cluster.qute(["cluster", "finalize"]).run()?.ok()?;
-    finalized.says("feature level 4")?;
+    finalized.says(&format!("feature level {}", newer.level))?;
     cluster.qute(moved).run()?.ok()?;
 
     // There is a way back only if the level has not risen.
@@ -305,6 +305,11 @@ async fn s25_upgrade_downgrade_upgrade_and_finalize() -> Result<()> {
 
     ensure!(levels(&cluster)? == [older.level, newer.level]);
     finalize(&mut cluster, &older, &newer)?;
+    ensure!(levels(&cluster)? == [newer.level; 2]);
+    if previous_programs().is_some() {
+        // The load goes on at the new level, and the clients of the previous release still work.
+        work_together(&cluster, &load, &[0, 1]).await?;
+    }
 
     let records = load.end().await?;
     stop_and_compare(&mut cluster, records).await
