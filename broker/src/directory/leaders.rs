@@ -293,6 +293,22 @@ mod tests {
         assert_eq!(leader(&leaders), Some((Some(3), 6)));
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn term_that_a_restore_has_undone_gives_way() {
+        let leaders = Leaders::new(BrokerId(1));
+        hint(&leaders, 2, 9);
+        hint(&leaders, 2, 7);
+        for _ in 0..3 {
+            tokio::time::advance(Duration::from_secs(15)).await;
+            hint(&leaders, 3, 5);
+            assert_eq!(leader(&leaders), Some((Some(2), 7)));
+            hint(&leaders, 2, 7);
+        }
+        tokio::time::advance(Duration::from_secs(30)).await;
+        hint(&leaders, 3, 5);
+        assert_eq!(leader(&leaders), Some((Some(3), 5)));
+    }
+
     #[test]
     fn election_hides_the_old_leader_until_the_new_one_is_known() {
         let leaders = Leaders::new(BrokerId(1));

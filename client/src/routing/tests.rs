@@ -207,3 +207,27 @@ async fn tls_error_of_a_connected_client_is_final_only_if_every_broker_has_one()
         assert!(error.to_string().contains("missing.pem"), "{error}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn s28_view_goes_back_only_by_the_word_of_the_controller() {
+    let fake = Fake::start(2, 1).await;
+    let client = fake.client().await;
+    let _in_use = TopicsInUse::of(routing(&client), &TOPIC.into());
+    until_leader(&client, (1, 5)).await;
+    let index = client.cluster_index();
+    fake.change(|state| {
+        state.cluster_index -= 5;
+        state.partition(0).leader = (2, 3);
+    });
+    // There is no broker 9, and its epoch is above that of the real controller.
+    for (controller, expected) in [(9, (index, Some((1, 5)))), (1, (index - 5, Some((2, 3))))] {
+        fake.state.lock().controller = controller;
+        for _ in 0..10 {
+            routing(&client).refresh().await.unwrap();
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+        assert_eq!((client.cluster_index(), leader(&client)), expected);
+    }
+    let deadline = env::deadline(Duration::from_secs(5));
+    routing(&client).confirm_view(deadline).await.unwrap();
+}

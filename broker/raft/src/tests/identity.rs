@@ -299,3 +299,35 @@ async fn broker_that_stops_while_it_connects_is_not_heard_any_more() {
     .await;
     cluster.stop_all().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn s23_process_that_is_younger_than_a_member_has_heard_is_outdated() {
+    let identity = Identity {
+        broker: BrokerId(2),
+        boot: 1,
+        process: 16,
+    };
+    let [reverted, witness] = [OWN, identity].map(|it| Peers::new(it, &[], dial_unencrypted()));
+    for peers in [&reverted, &witness] {
+        peers.set_cluster(cluster());
+        peers.ages().history.get_or_init(Default::default);
+    }
+    witness.ages().remember(qute_proto::internal::HeardAge {
+        broker_id: OWN.broker.0,
+        boot: OWN.boot,
+        process_id: OWN.process,
+        age: 7,
+    });
+    let accepts_at = |age| {
+        reverted
+            .ages()
+            .own
+            .store(age, std::sync::atomic::Ordering::Relaxed);
+        reverted.check_hello(&witness.hello()).is_ok()
+    };
+    assert!(accepts_at(6), "a stranger is no witness");
+    reverted.set_addresses(HashMap::from([(BrokerId(2), "127.0.0.1:1".to_owned())]));
+    assert!(accepts_at(7));
+    assert!(!accepts_at(6));
+    assert!(reverted.ages().outdated.is_cancelled());
+}

@@ -314,6 +314,16 @@ fn broker_that_hears_no_gossip_is_named_instead_of_those_that_it_suspects() {
 }
 
 #[test]
+fn leader_without_a_replica_fails() {
+    let mut findings = healthy();
+    findings.topics = Some(Ok(vec![topic(&[2], Some(1))]));
+    assert_eq!(
+        trouble(&findings),
+        [(Status::Fail, "partitions", "t/0".to_owned())]
+    );
+}
+
+#[test]
 fn partition_without_leader_fails_and_silent_voters_warn() {
     let mut findings = healthy();
     findings.topics = Some(Ok(vec![topic(&[1, 2], None)]));

@@ -19,6 +19,7 @@
 //! | `housekeeping` | retention, trims, restarts and new disks together |
 //! | `readiness` | when it is safe to go on to the next broker (S30) |
 //! | `snapshots`, `lost_partitions` | disks that go back in time; partitions without any replica |
+//! | `stale_views` | brokers that have missed a deletion or a recreation (S40) |
 //! | `moves` | kills at each step of a move |
 //! | `growth` | kills at each step of adding partitions, and the loss of fences and sources (S36) |
 //! | `placement` | the cluster places its replicas by itself |
@@ -46,3 +47,4 @@ mod recovery;
 mod retention;
 mod retention_groups;
 mod snapshots;
+mod stale_views;

@@ -5,8 +5,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use qute_check::Snapshot;
+use qute_client::{Client, Position, ProducerConfig, Record};
 use qute_proto::v1::MetadataRequest;
 use qute_proto::v1::cluster_client::ClusterClient;
 use qute_sim::cluster::DATA_DIR;
@@ -223,6 +224,163 @@ fn s34_restored_broker_knows_the_leader_of_a_partition_that_has_left_it() -> Res
         let known = asked.metadata(request).await?.into_inner().topics;
         ensure!(known[0].partitions[0].leader != 0, "{known:?}");
         Ok(())
+    })
+}
+
+/// Three brokers and a spare one. Only b1 has the partition, and its snapshot has records 0 and 1.
+async fn single_replica(world: &Arc<World>) -> Result<(Cluster, Snapshot)> {
+    let cluster = Cluster::with_spares(world, 3, 1).await?;
+    cluster.create_topic(TOPIC, 1, 1).await?;
+    produce(&cluster, 0..2).await?;
+    cluster.run("partition move t 0 --to b1").await?;
+    sleep(Duration::from_secs(5)).await;
+    let snapshot = take(&cluster.machines[1])?;
+    Ok((cluster, snapshot))
+}
+
+async fn restore(cluster: &Cluster, places: Range<usize>, snapshots: &[Snapshot]) -> Result<()> {
+    for (machine, snapshot) in cluster.machines[places.clone()].iter().zip(snapshots) {
+        put_back(machine, snapshot)?;
+        accept(machine, &[])?;
+    }
+    cluster.start_some(places).await
+}
+
+/// Raises the terms of the partitions that these brokers lead.
+async fn restart_often(cluster: &Cluster, places: Range<usize>) -> Result<()> {
+    for _ in 0..4 {
+        cluster.machines[places.clone()]
+            .iter()
+            .for_each(Machine::kill);
+        cluster.start_some(places.clone()).await?;
+        sleep(Duration::from_secs(5)).await;
+    }
+    Ok(())
+}
+
+async fn send(client: &Client, number: u32) -> Result<()> {
+    let producer = client.producer(ProducerConfig::default())?;
+    producer
+        .send(Record::to(TOPIC).value(number.to_string()))
+        .await?;
+    Ok(())
+}
+
+#[test]
+fn s40_snapshot_from_before_a_move_takes_no_record_while_it_is_alone() -> Result<()> {
+    scenario(async |world| {
+        let (cluster, snapshot) = single_replica(&world).await?;
+        cluster.run("partition move t 0 --to b2").await?;
+        cluster.stop().await?;
+        put_back(&cluster.machines[1], &snapshot)?;
+        cluster.machines[1].start()?;
+        sleep(Duration::from_secs(5)).await;
+        ensure_no_writes(&cluster).await
+    })
+}
+
+#[test]
+fn s28_terms_of_an_earlier_restore_hide_no_leader_from_brokers_or_clients() -> Result<()> {
+    scenario(async |world| {
+        let (cluster, snapshot) = single_replica(&world).await?;
+        let snapshots = [snapshot];
+        restore(&cluster, 1..2, &snapshots).await?;
+        restart_often(&cluster, 1..2).await?;
+        let running = cluster.client().await?;
+        send(&running, 100).await?;
+        restore(&cluster, 1..2, &snapshots).await?;
+        cluster.run("partition move t 0 --to b2").await?;
+        send(&running, 2).await?;
+        for (machine, number) in cluster.machines.iter().zip(3..6) {
+            send(&Client::connect(&machine.address).await?, number).await?;
+        }
+        ensure_records(&cluster, 0..6).await
+    })
+}
+
+async fn work_on(cluster: &Cluster, offsets: Range<u64>) -> Result<()> {
+    let client = cluster.client().await?;
+    let mut worker = client
+        .consumer(TOPIC)
+        .start(Position::Start)
+        .queue("q")
+        .open()
+        .await?;
+    for offset in offsets {
+        let job = tokio::time::timeout(LONG, worker.next()).await?;
+        let job = job.context("the queue has ended")??;
+        ensure!(job.offset == offset, "{job:?}");
+        job.ack();
+    }
+    worker.close(LONG).await?;
+    Ok(())
+}
+
+#[test]
+fn s28_queue_gets_jobs_from_a_leader_below_the_epoch_that_it_has_stored() -> Result<()> {
+    scenario(async |world| {
+        let (cluster, snapshot) = single_replica(&world).await?;
+        let snapshots = [snapshot];
+        restore(&cluster, 1..2, &snapshots).await?;
+        restart_often(&cluster, 1..2).await?;
+        work_on(&cluster, 0..2).await?;
+        restore(&cluster, 1..2, &snapshots).await?;
+        produce(&cluster, 2..3).await?;
+        work_on(&cluster, 2..3).await
+    })
+}
+
+/// The second restore lowers the index of `__cluster`, and the epochs of all leaders, the coordinator and the claim.
+#[test]
+fn s28_client_and_member_follow_a_cluster_that_is_restored_twice() -> Result<()> {
+    scenario(async |world| {
+        let cluster = started(&world).await?;
+        cluster.read(TOPIC, |it| it.group("g")).await?;
+        sleep(Duration::from_secs(5)).await;
+        let snapshots = cluster.machines[..3].iter().map(take);
+        let snapshots = snapshots.collect::<Result<Vec<_>>>()?;
+        restore(&cluster, 0..3, &snapshots).await?;
+        restart_often(&cluster, 0..3).await?;
+        let running = cluster.client().await?;
+        let mut member = running.consumer(TOPIC).group("g").open().await?;
+        ensure!(
+            tokio::time::timeout(Duration::from_secs(10), member.next())
+                .await
+                .is_err()
+        );
+        restore(&cluster, 0..3, &snapshots).await?;
+        cluster.create_topic("later", 1, 3).await?;
+        // Longer than the lease of the member.
+        sleep(Duration::from_secs(60)).await;
+        ensure!(running.list_topics().await?.len() == 2);
+        send(&running, 5).await?;
+        let delivery = tokio::time::timeout(LONG, member.next()).await?;
+        ensure!(delivery.transpose()?.is_some_and(|it| it.offset == 5));
+        Ok(())
+    })
+}
+
+#[test]
+fn s34_restored_copy_that_has_met_its_original_stays_out() -> Result<()> {
+    scenario(async |world| {
+        let (cluster, snapshot) = single_replica(&world).await?;
+        let [original, copy] = [1, 3].map(|it| &cluster.machines[it]);
+        put_back(copy, &snapshot)?;
+        accept(copy, &[])?;
+        copy.start()?;
+        sleep(Duration::from_secs(5)).await;
+        produce(&cluster, 2..4).await?;
+        original.terminate().await?;
+        ensure_no_writes(&cluster).await?;
+        // The copy remembers it, also when no other broker does.
+        cluster.stop().await?;
+        for place in [0, 2, 3] {
+            cluster.machines[place].start()?;
+        }
+        sleep(Duration::from_secs(10)).await;
+        wait_unready_for(copy, "old backup").await?;
+        cluster.start_some(1..2).await?;
+        ensure_records(&cluster, 0..4).await
     })
 }
 
