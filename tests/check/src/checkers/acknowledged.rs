@@ -1,13 +1,39 @@
 //! An acknowledged record is at its offset in the end, unless a trim, the settings in force, the deletion of its topic or a
-//! forced recovery (S24) allowed its loss.
+//! forced recovery (S24) allowed its loss. A deletion excuses no record that was sent after all running brokers knew of it (S40).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use qute_client::TopicPartition;
 
 use super::facts::{ACKNOWLEDGEMENT, Facts};
 use super::retention::allowed_start;
-use crate::history::{Change, SendResult};
+use crate::history::{Change, Event, SendResult};
+
+/// From a broker's view to its replicas.
+const RECONCILED_WITHIN: Duration = Duration::from_secs(1);
+
+/// From when on no broker may take records for each deleted topic.
+fn closed_topics<'a>(facts: &Facts<'a>) -> BTreeMap<&'a str, Duration> {
+    let mut closed = BTreeMap::new();
+    for entry in facts.entries {
+        if let Event::DeletionKnown(topic) = &entry.event {
+            closed.insert(&**topic, entry.at + RECONCILED_WITHIN + facts.slack);
+        }
+    }
+    let mut deleted = BTreeSet::new();
+    for attempt in &facts.changes {
+        match attempt.change {
+            Change::DeleteTopic { topic } => _ = deleted.insert(topic.as_str()),
+            // It can bring them back.
+            Change::ForcedRecovery { .. } => closed.retain(|topic, _| !deleted.contains(topic)),
+            // Only the final read shows which records went to a later topic of this name.
+            Change::Destroy { topic } => _ = closed.remove(topic.as_str()),
+            _ => {}
+        }
+    }
+    closed
+}
 
 pub(super) fn check(facts: &Facts<'_>) -> Vec<String> {
     let (mut found, mut allowed) = (Vec::new(), BTreeMap::new());
@@ -17,6 +43,7 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<String> {
         .iter()
         .filter(|it| it.source != ACKNOWLEDGEMENT && it.era.is_some());
     let read = BTreeSet::from_iter(reads.filter_map(|it| it.record));
+    let closed = closed_topics(facts);
     for (id, write) in &facts.writes {
         let Some((at, SendResult::Written { partition, offset })) = write.result else {
             continue;
@@ -30,6 +57,10 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<String> {
             _ => false,
         });
         if !facts.is_kept(&write.sent.topic, facts.end) {
+            let topic = &*write.sent.topic;
+            if closed.get(topic).is_some_and(|it| *it < write.began) {
+                found.push(format!("{topic}/{partition}: {id:?} was acknowledged at {at:.3?}, after the deletion of its topic"));
+            }
             continue;
         }
         let place = TopicPartition::new(&write.sent.topic, partition);
@@ -101,6 +132,20 @@ mod tests {
         };
         deleted(Unknown).passes(check);
         deleted(Refused).fails(check, "offset 0");
+    }
+
+    #[test]
+    fn s40_record_after_a_known_deletion_has_to_be_in_the_next_topic() {
+        let deleted = Run::with(1).change(Change::DeleteTopic { topic: "t".into() });
+        let known = deleted
+            .stored(&[])
+            .event(Event::DeletionKnown("t".into()))
+            .wait(5);
+        known.passes(check);
+        known.clone().write(1).fails(check, "after the deletion");
+        let again = known.create().write(1);
+        again.passes(check);
+        again.stored(&[]).fails(check, "after the deletion");
     }
 
     #[test]

@@ -6,7 +6,7 @@
 //! | file | says |
 //! | --- | --- |
 //! | `facts.rs`, `progress.rs` | what was written, seen and read |
-//! | `incarnations.rs` | which topic a name means; a topic is not judged once its deletion has begun |
+//! | `incarnations.rs` | which topic a name means; once its deletion has begun, only late writes to it are judged |
 //! | `retention.rs`, `losses.rs` | which records may be deleted, and which ones a forced recovery has lost |
 //! | `offsets.rs` | what a group owes after its resets |
 //! | `sessions.rs` | when a program was frozen, or may have lost its session |

@@ -42,6 +42,8 @@ pub enum Event {
     UsesRun(Name),
     /// Its client has waited for the index at which this topic was created again.
     Informed(Name, Name),
+    /// Each broker has applied the deletion of this topic, or has been down since.
+    DeletionKnown(Name),
     /// Its client knows so many partitions of the topic, or without a topic, this index of `__cluster`.
     Viewed {
         program: Name,

@@ -6,10 +6,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures::future::join_all;
 use qute_client::{OffsetSpec, Result, TopicChanges, TopicDescription, TopicSpec};
 use qute_proto::partition::FENCE_DELAY_MAX;
 
 use crate::cluster::Cluster;
+use crate::deployment::Status;
 use crate::dice::Dice;
 use crate::history::{Change, DEAD_LETTERS, Event, FIRST_TOPIC, Outcome};
 use crate::plan::TopicOperation;
@@ -18,6 +20,8 @@ use crate::storm::Storm;
 const TOPICS_MAX: usize = 4;
 /// No partitions are added to a topic that has so many.
 const PARTITIONS_MAX: u32 = 4;
+/// Healthy brokers have usually applied a command of `__cluster` after this time.
+const SPREAD_WITHIN: Duration = Duration::from_millis(200);
 
 type Settings = BTreeMap<String, String>;
 
@@ -51,7 +55,11 @@ pub(super) async fn perform(
         TopicOperation::Delete if !cluster.plan.has_forced_recovery && dice.percent(60) => {
             recreate(cluster, storm, topic).await
         }
-        TopicOperation::Delete if topics.len() > 2 => delete(cluster, name).await,
+        TopicOperation::Delete if topics.len() > 2 => {
+            let index = delete(cluster, name).await?;
+            note_if_known(cluster, name, index).await;
+            Ok(())
+        }
         TopicOperation::Create | TopicOperation::Delete => Ok(()),
         TopicOperation::Alter if dice.percent(30) => alter(cluster, name, segments(cluster)).await,
         TopicOperation::Alter => alter(cluster, name, retention(dice, name, short_percent)).await,
@@ -75,25 +83,56 @@ pub(super) async fn perform(
     }
 }
 
-async fn delete(cluster: &Cluster, topic: &str) -> Result<()> {
+/// Returns an index of `__cluster` that has the deletion.
+async fn delete(cluster: &Cluster, topic: &str) -> Result<u64> {
     let change = Change::DeleteTopic {
         topic: topic.to_owned(),
     };
+    let client = cluster.client();
     call(
         cluster,
         "delete_topic",
         None,
         change,
-        cluster.client().delete_topic(topic),
+        client.delete_topic(topic),
     )
-    .await
+    .await?;
+    Ok(client.cluster_index())
+}
+
+/// S40: tells the history if no running broker has missed the deletion.
+async fn note_if_known(cluster: &Cluster, topic: &str, index: u64) {
+    let knows = |machine: usize| async move {
+        let status = cluster.deployment.status(machine).await;
+        if matches!(status, Status::Down | Status::Exited(_)) {
+            return true;
+        }
+        tokio::time::sleep(SPREAD_WITHIN).await;
+        let client = cluster.client();
+        let status = client
+            .broker_status(&cluster.machines[machine].address)
+            .await;
+        status.is_ok_and(|it| it.view.cluster_index >= index)
+    };
+    let answers = join_all((0..cluster.machines.len()).map(knows)).await;
+    if !answers.contains(&false) {
+        cluster.count("topics.deletion_known");
+        cluster.history.record(Event::DeletionKnown(topic.into()));
+    }
 }
 
 /// Deletes a topic, and creates another one under its name.
 async fn recreate(cluster: &Cluster, storm: &Storm, old: &TopicDescription) -> Result<()> {
+    let index = delete(cluster, &old.name).await?;
+    let noted = note_if_known(cluster, &old.name, index);
+    futures::future::join(noted, create_again(cluster, storm, old))
+        .await
+        .1
+}
+
+async fn create_again(cluster: &Cluster, storm: &Storm, old: &TopicDescription) -> Result<()> {
     let Cluster { dice, history, .. } = cluster;
     let name = old.name.as_str();
-    delete(cluster, name).await?;
     storm.lasts(dice.millis(0..=2000)).await;
     history.note_replaced(name, old.id);
     cluster.count("topics.created_again");
