@@ -6,6 +6,7 @@
 
 use std::future::ready;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::stream;
 use prost::Message as _;
@@ -40,6 +41,8 @@ use crate::cluster::{Cluster, Overview};
 use crate::net::{ConnectionInfo, Tls, Usage};
 
 const DENIAL_REASONS_MAX: usize = 100;
+/// Within this time, a client asks three more brokers.
+const CUT_OFF_DELAY: Duration = Duration::from_secs(1);
 
 /// The cluster service of one broker.
 #[derive(Clone)]
@@ -96,6 +99,8 @@ impl ClusterApi {
         self.reach(request.min_cluster_index).await?;
         if request.authoritative {
             self.cluster.metadata().proposer().confirm().await?;
+        } else {
+            self.delay_if_cut_off(selection.as_ref()).await;
         }
         let whole = metadata(&self.cluster, selection.as_ref());
         let mut response = visible(whole, selection.as_ref(), rights);
@@ -108,6 +113,14 @@ impl ClusterApi {
         }
         response.authoritative = request.authoritative;
         Ok(response)
+    }
+
+    /// S40: lets brokers answer first that may know of a deletion. A refusal would stop healthy partitions whenever `__cluster`
+    /// has no quorum.
+    async fn delay_if_cut_off(&self, selection: Option<&Selection>) {
+        if selection.is_some_and(|it| self.cluster.readiness().is_cut_off_with(it.topics())) {
+            tokio::time::sleep(CUT_OFF_DELAY).await;
+        }
     }
 
     /// S28: waits until this broker knows what the client has seen elsewhere.
@@ -136,6 +149,7 @@ impl ClusterApi {
             v1::Error::new(ErrorCode::Overloaded, text)
         })?;
         self.reach(request.min_cluster_index).await?;
+        self.delay_if_cut_off(selection.as_ref()).await;
         Ok(MetadataWatch::new(
             self.cluster.clone(),
             Arc::clone(&self.metadata),

@@ -105,17 +105,20 @@ pub enum Impairment {
     Unreachable,
     /// As the leader it could not commit, although a majority was alive.
     Stalled,
+    /// Its broker has not had a current view since its start, and so takes no writes (S40).
+    Unregistered,
 }
 
 impl Impairment {
     /// All of them.
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 7] = [
         Self::Damaged,
         Self::Full,
         Self::Paused,
         Self::Slow,
         Self::Unreachable,
         Self::Stalled,
+        Self::Unregistered,
     ];
 
     /// Its name in metrics.
@@ -128,6 +131,7 @@ impl Impairment {
             Self::Slow => "slow",
             Self::Unreachable => "unreachable",
             Self::Stalled => "stalled",
+            Self::Unregistered => "unregistered",
         }
     }
 }
@@ -466,6 +470,10 @@ impl Running {
                 if is_new && matches!(impairment, Impairment::Full | Impairment::Paused) {
                     self.transfer_from = self.transfer_from.max(now + PAUSE_TOLERATED);
                 }
+            }
+            // This cause does not return.
+            ReplicaEvent::Recovered(Impairment::Unregistered) => {
+                self.impairments.remove(&Impairment::Unregistered);
             }
             ReplicaEvent::Recovered(impairment) => {
                 if let Some(cause) = self.impairments.get_mut(&impairment) {

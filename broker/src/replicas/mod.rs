@@ -31,6 +31,7 @@ mod worker;
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -164,9 +165,15 @@ struct Registry {
     replicas: RwLock<BTreeMap<ReplicaKey, Registered>>,
     /// Counts changes of `replicas`.
     changes: watch::Sender<u64>,
+    is_registered: AtomicBool,
 }
 
 impl Registry {
+    /// Whether this process has had a view that is newer than its start.
+    fn is_registered(&self) -> bool {
+        self.is_registered.load(Ordering::Acquire)
+    }
+
     /// The replicas of one partition: more than one only while a former one is being replaced or removed.
     fn find<T>(
         &self,
@@ -217,6 +224,7 @@ impl Replicas {
             groups,
             replicas: RwLock::default(),
             changes: watch::Sender::new(0),
+            is_registered: AtomicBool::new(false),
         });
         let (desired, watched) = watch::channel(Arc::default());
         let (opened, following) = mpsc::channel(OPENED_MAX);
@@ -235,6 +243,7 @@ impl Replicas {
 
     /// Says which replicas there shall be.
     pub fn set_desired(&self, desired: DesiredReplicas) {
+        let is_current = desired.is_current;
         self.desired.send_if_modified(|current| {
             let differs = **current != desired;
             if differs {
@@ -242,6 +251,15 @@ impl Replicas {
             }
             differs
         });
+        // Afterwards, so that no write is checked against the former view.
+        if is_current {
+            self.allow_writes();
+        }
+    }
+
+    /// S40: ends the refusal of writes with which each process begins.
+    pub fn allow_writes(&self) {
+        self.registry.is_registered.store(true, Ordering::Release);
     }
 
     /// Which replicas there shall be.
@@ -273,6 +291,35 @@ impl Replicas {
             let damaged = self.registry.find(partition, damaged);
             return Err(damaged.unwrap_or(Refused::Stopped));
         };
+        let service: Arc<dyn Any + Send + Sync> = service;
+        service.downcast().map_err(|_| Refused::Stopped)
+    }
+
+    /// As [`get`](Self::get), for a write. S40: replicas that were given up while their brokers were down can still elect a leader.
+    ///
+    /// # Errors
+    /// Also [`Refused::NotReady`] or [`Refused::NotLeader`] until the view is newer than the start of this broker.
+    pub fn get_writable<S: Service>(&self, partition: PartitionId) -> Result<Arc<S>, Refused> {
+        let open = self.registry.find(partition, |(key, replica)| {
+            Some((*key, Arc::clone(&replica.open.as_ref()?.service)))
+        });
+        let Some((key, service)) = open else {
+            return self.get::<S>(partition).and(Err(Refused::Stopped));
+        };
+        if !self.registry.is_registered() {
+            let leadership = self.raft(partition).ok_or(Refused::Stopped)?.leadership();
+            return Err(match leadership.is_local {
+                true => Refused::NotReady,
+                false => Refused::NotLeader(leadership.leader),
+            });
+        }
+        // The worker closes such a replica a moment later.
+        let desired = self.desired.borrow();
+        if !desired.replicas.contains_key(&key)
+            && (desired.is_current || desired.tombstones.contains(&key))
+        {
+            return Err(Refused::Stopped);
+        }
         let service: Arc<dyn Any + Send + Sync> = service;
         service.downcast().map_err(|_| Refused::Stopped)
     }

@@ -70,7 +70,7 @@ impl Selection {
         Ok(Some(Self { topics, has_names }))
     }
 
-    pub(super) fn topics(&self) -> &[String] {
+    pub(in crate::api) fn topics(&self) -> &[String] {
         &self.topics
     }
 

@@ -209,7 +209,7 @@ fn describe(
         )],
         ReplicaState::Running { impairments } => impairments
             .iter()
-            .map(|(impairment, reason)| {
+            .filter_map(|(impairment, reason)| {
                 let (what, advice) = match impairment {
                     Impairment::Damaged => ("is damaged", advice_if_damaged),
                     Impairment::Full => ("cannot write", "free space on its disk"),
@@ -217,11 +217,13 @@ fn describe(
                     Impairment::Slow => ("waits for its disk", "check the disk"),
                     Impairment::Unreachable => ("cannot be reached", "check the network"),
                     Impairment::Stalled => ("could not commit", "see the log"),
+                    // Readiness says this once for all replicas.
+                    Impairment::Unregistered => return None,
                 };
-                format!(
+                Some(format!(
                     "{partition}: replica {replica} {what}: {reason}; it leads only if no other \
                      replica can; {advice}"
-                )
+                ))
             })
             .collect(),
         ReplicaState::Opening | ReplicaState::Removing | ReplicaState::Removed => Vec::new(),

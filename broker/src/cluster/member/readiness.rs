@@ -154,6 +154,23 @@ impl Readiness {
                 && !self.peers.refusals().is_empty()
     }
 
+    /// Whether this broker hears no majority of `__cluster`, but one of a partition of these topics. That partition would go on
+    /// taking writes after its deletion.
+    #[must_use]
+    pub fn is_cut_off_with(&self, topics: &[String]) -> bool {
+        let alive = self.peers.alive();
+        let hears_majority = |brokers: BTreeSet<BrokerId>| {
+            brokers.iter().filter(|it| alive.contains_key(*it)).count() * 2 > brokers.len()
+        };
+        if hears_majority(self.cluster_voters()) {
+            return false;
+        }
+        let view = self.metadata.view();
+        let topics = topics.iter().filter_map(|name| view.topic(name));
+        let mut placements = topics.flat_map(|topic| &topic.partitions);
+        placements.any(|it| hears_majority(it.replicas.iter().map(|it| it.broker).collect()))
+    }
+
     /// The broker is not ready from now on.
     pub fn begin_stop(&self) {
         self.is_stopping.store(true, Ordering::Relaxed);

@@ -130,14 +130,17 @@ impl Coordinators {
     /// # Cancel safety
     /// Safe.
     pub async fn get(&self, partition: u32) -> Result<Arc<Coordinator>, v1::Error> {
-        if let Some(running) = self.running(partition) {
-            return Ok(running);
-        }
         let refused = |refused| Err(self.context.refusal(refused, partition_id(partition)));
-        let replica = match self.replicas.get::<GroupReplica>(partition_id(partition)) {
+        let replica = match self
+            .replicas
+            .get_writable::<GroupReplica>(partition_id(partition))
+        {
             Ok(replica) => replica,
             Err(error) => return refused(error),
         };
+        if let Some(running) = self.running(partition) {
+            return Ok(running);
+        }
         if let Err(error) = replica.group().wait_serving(START_TIMEOUT).await {
             return refused(error);
         }

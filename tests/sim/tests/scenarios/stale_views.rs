@@ -114,17 +114,17 @@ fn s40_preferred_leader_that_cannot_register_does_not_block_its_partition() -> R
 #[test]
 fn s40_new_clients_do_not_find_a_deleted_topic_on_a_broker_that_is_cut_off() -> Result<()> {
     scenario(async |world| {
-        let cluster = Cluster::prepare(&world, 3);
-        let net = PeerNet::before(&cluster)?;
-        cluster.start_all().await?;
+        let cluster = Cluster::start(&world, 3).await?;
         create_on(&cluster, "b1").await?;
-        net.cut_off(1);
+        let [b0, b1, b2] = [0, 1, 2].map(|it| cluster.machines[it].host.ip);
+        let cuts = [(b0, b1), (b1, b0), (b1, b2), (b2, b1)];
+        world.network.set_faults(cuts.into(), Vec::new());
         create_again(&cluster).await?;
         // Each client asks the brokers in another order.
         for _ in 0..30 {
             cluster.produce("t", "a\n").await?;
         }
-        net.heal();
+        world.network.set_faults([].into(), Vec::new());
         sleep(SETTLE).await;
         ensure!(cluster.consume("t").await? == "a\n".repeat(30));
         Ok(())
