@@ -74,6 +74,7 @@ pub async fn run(directory: Arc<Directory>, peers: Peers, mut opened: mpsc::Rece
                 let own = leaders.own_hints();
                 if !own.is_empty() {
                     if checks.is_multiple_of(CHECKS_PER_FULL_LIST) {
+                        leaders.renew_own();
                         peers.broadcast_hints(own);
                     } else {
                         for broker in now.difference(&connected) {

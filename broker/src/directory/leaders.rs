@@ -6,6 +6,9 @@
 //!
 //! A term without a leader does not count in that order. The group may never hear of it, as with a restored replica that has
 //! been moved away since its snapshot. It hides the last leader only until a hint confirms that one, or the replica closes.
+//!
+//! Terms fall when a snapshot is restored for the second time. So a broker that claims to lead is believed with any term if it
+//! is the known leader itself, or if that leader has stopped repeating its claim.
 
 use std::time::Duration;
 
@@ -19,6 +22,8 @@ use tokio::time::Instant;
 
 /// A hint can arrive before the cluster view contains its topic. It is kept for this time.
 const UNKNOWN_TOPIC_MAX: Duration = Duration::from_secs(30);
+/// Longer than the interval at which a leader repeats its hints.
+const CLAIM_LASTS: Duration = Duration::from_secs(20);
 /// Hints that are taken from one message.
 const HINTS_MAX: usize = 100_000;
 
@@ -39,6 +44,8 @@ struct KnownGroup {
     broker: Option<BrokerId>,
     /// The term in which this broker's replica knows no leader, or 0.
     election: u64,
+    /// When the leader was last heard of.
+    heard: Option<Instant>,
 }
 
 impl KnownGroup {
@@ -60,6 +67,19 @@ impl KnownGroup {
         } else if term == self.term {
             (self.broker, self.election) = (self.broker.or(broker), 0);
         }
+        if broker.is_some() && (self.term, self.broker) == (term, broker) {
+            self.heard = Some(Instant::now());
+        }
+    }
+
+    /// Takes a broker's own word that it leads.
+    fn learn_claim(&mut self, term: u64, broker: BrokerId) {
+        let broker = Some(broker);
+        let has_expired = self.heard.is_some_and(|it| it.elapsed() >= CLAIM_LASTS);
+        if term <= self.term && (self.broker == broker || has_expired) {
+            (self.term, self.broker) = (term, broker);
+        }
+        self.learn(KnownLeader { term, broker });
     }
 }
 
@@ -136,6 +156,7 @@ impl Leaders {
     }
 
     /// Updates the leader of a group, unless the known one is newer.
+    #[cfg(test)]
     pub fn learn(&self, group: GroupId, leader: KnownLeader) {
         self.update(group, |known| known.learn(leader));
     }
@@ -155,6 +176,8 @@ impl Leaders {
                 .version = known.version;
             drop(known);
             self.changes.send_modify(|n| *n += 1);
+        } else if let Some(entry) = known.leaders.get_mut(&group) {
+            entry.heard = after.heard;
         }
     }
 
@@ -166,11 +189,9 @@ impl Leaders {
                 && hint.broker_id != 0
                 && hint.broker_id != self.own.0
             {
-                let leader = KnownLeader {
-                    term: hint.term,
-                    broker: Some(BrokerId(hint.broker_id)),
-                };
-                self.learn(group, leader);
+                self.update(group, |it| {
+                    it.learn_claim(hint.term, BrokerId(hint.broker_id))
+                });
             }
         }
     }
@@ -198,6 +219,14 @@ impl Leaders {
     /// This broker's replica has closed. Clients must not be sent here, and its election is over.
     pub fn remove_own(&self, group: GroupId) {
         self.learn_own(group, Leadership::default());
+    }
+
+    /// Does for this broker what its repeated hints do for the others.
+    pub fn renew_own(&self) {
+        let own = self.known.lock().own.clone();
+        for (group, term) in own {
+            self.update(group, |it| it.learn_claim(term, self.own));
+        }
     }
 
     /// Hints about all groups that this broker leads.

@@ -12,6 +12,7 @@
 //! | `in_use.rs` | [`TopicsInUse`]: who uses which topics |
 //! | `majority.rs` | whether a partition has lost its majority, for errors |
 //! | `watch.rs` | the tasks that keep the view fresh |
+//! | `rewind.rs` | the task that follows a cluster which a recovery has taken back |
 //! | `route.rs` | [`Route`]: the present way to a replica of one partition (pure) |
 //! | `request.rs` | [`RoutedRequest`]: the requests that have one answer |
 //! | `ask.rs` | [`Routing::ask`]: one request to whoever serves it, until the deadline |
@@ -23,6 +24,7 @@ mod ask;
 mod in_use;
 mod majority;
 mod request;
+mod rewind;
 mod route;
 mod search;
 mod single_flight;
@@ -47,6 +49,7 @@ use tokio::time::{Instant, timeout_at};
 use tracing::{Instrument, debug_span, field};
 
 use self::in_use::{Changes, Question, Users};
+use self::rewind::OldAnswers;
 use self::single_flight::SingleFlight;
 use self::view::Wanted;
 use crate::config::ClientConfig;
@@ -85,6 +88,7 @@ pub(crate) struct Routing {
     refreshing: SingleFlight,
     looking_up: SingleFlight,
     confirming: SingleFlight,
+    old_answers: OldAnswers,
     /// Wakes the task that refreshes for those who do not wait themselves.
     refresh_wanted: Notify,
     /// Somebody uses another topic: the watch has to include it.
@@ -132,6 +136,7 @@ impl Routing {
             refreshing: SingleFlight::default(),
             looking_up: SingleFlight::default(),
             confirming: SingleFlight::default(),
+            old_answers: OldAnswers::default(),
             refresh_wanted: Notify::new(),
             grown: Notify::new(),
             watch_doubted: Notify::new(),
@@ -331,6 +336,9 @@ impl Routing {
                     Box::pin(async move {
                         let names = request.names;
                         let answer = self.ask_broker(&address, deadline, request).await?;
+                        if self.view().is_ahead_of(&answer) {
+                            self.old_answers.note();
+                        }
                         self.take(&answer, names)
                     })
                 };
@@ -538,20 +546,16 @@ impl Routing {
             request.authoritative = true;
             loop {
                 let asked_at = self.view().cluster_index;
-                let mut answer = self
+                let answer = self
                     .ask(&Destination::Controller, deadline, request.clone())
                     .await?;
+                if answer.cluster_index < asked_at {
+                    self.rewind(&answer, asked_at);
+                }
                 self.take(&answer, request.names)?;
                 self.learn_denied(&answer);
-                let (view, has_gone_back) = (self.view(), answer.cluster_index < asked_at);
-                if has_gone_back && view.has_overtaken(&answer) {
-                    // A forced recovery has lowered the index (S24). The answer is current all the same.
-                    answer.topics.retain(|it| view.topic(&it.name).is_none());
-                    (answer.cluster_index, answer.absent) = (view.cluster_index, Vec::new());
-                    self.take(&answer, false)?;
-                }
                 // Callers take a topic that the view lacks now for absent, so an answer that grew old on its way is asked for again.
-                if has_gone_back || !view.has_overtaken(&answer) {
+                if !self.view().has_overtaken(&answer) {
                     break;
                 }
             }

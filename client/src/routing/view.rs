@@ -9,6 +9,7 @@
 //! - Leaders have an epoch of their own. The highest one counts, whatever brings it: an answer, however old,
 //!   or the hint of a broker that refuses a request.
 //! - A hint to a broker that no answer knows counts only with an address, and until the next answer.
+//! - Only the controller can say that the cluster itself has gone back: [`View::rewound`].
 //!
 //! The leader of `__cluster` is known like that of any other partition: [`Topic::cluster`].
 
@@ -260,6 +261,65 @@ impl View {
     pub(crate) fn has_overtaken(&self, answer: &v1::MetadataResponse) -> bool {
         let is_unknown = |it: &v1::TopicInfo| !self.known_at.topics.contains_key(it.name.as_str());
         answer.cluster_index < self.cluster_index && answer.topics.iter().any(is_unknown)
+    }
+
+    /// Whether this view would pass over the index or a leader of an answer.
+    pub(crate) fn is_ahead_of(&self, answer: &v1::MetadataResponse) -> bool {
+        answer.cluster_index < self.cluster_index || !self.hidden_leaders(answer).is_empty()
+    }
+
+    /// The leaders of an answer that differ from the known ones without being newer, with their topics and partitions.
+    fn hidden_leaders(&self, answer: &v1::MetadataResponse) -> Vec<(&Topic, u32, Leader)> {
+        let mut named: Vec<(&Topic, u32, Leader)> = Vec::new();
+        let controller = answer.controller.as_ref().and_then(leader_of_hint);
+        if let Some((topic, leader)) = self.topic(CLUSTER_TOPIC).zip(controller) {
+            named.push((topic.as_ref(), 0, leader));
+        }
+        for info in &answer.topics {
+            let id = TopicId::from_wire(&info.topic_id);
+            let Some(topic) = id.and_then(|id| self.topic_by_id(&info.name, id)) else {
+                continue;
+            };
+            for partition in info.partitions.iter().filter(|it| it.leader != 0) {
+                let leader = Leader {
+                    broker: BrokerId(partition.leader),
+                    epoch: partition.leader_epoch,
+                };
+                named.push((topic.as_ref(), partition.partition, leader));
+            }
+        }
+        named.retain(|(topic, partition, leader)| {
+            let known = topic.leader(*partition);
+            known.is_some_and(|known| known != *leader && known.epoch >= leader.epoch)
+        });
+        named
+    }
+
+    /// The view with the leaders of a controller's answer, whatever their epochs. If the answer is below the index that the view
+    /// had before the question (`asked_at`), a recovery has lowered the index, and the view follows.
+    pub(crate) fn rewound(&self, answer: &v1::MetadataResponse, asked_at: u64) -> Self {
+        let mut next = self.clone();
+        let index = answer.cluster_index;
+        // Another answer may have rewound it meanwhile.
+        if index < asked_at && asked_at <= self.cluster_index {
+            let KnownAt {
+                brokers,
+                names,
+                topics,
+            } = &mut next.known_at;
+            for known in topics.values_mut().chain([brokers, names]) {
+                *known = index.min(*known);
+            }
+            next.cluster_index = index;
+        }
+        for (topic, partition, leader) in self.hidden_leaders(answer) {
+            if let Some(topic) = next.topics.get_mut(&topic.name)
+                && let Some(known) = Arc::make_mut(topic).leaders.get_mut(partition as usize)
+            {
+                *known = Some(leader);
+            }
+        }
+        next
     }
 
     /// The index below which an answer says nothing new about a topic.

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 use super::in_use::UNUSED_MAX;
-use super::{Routing, TOPICS_MAX};
+use super::{Routing, TOPICS_MAX, rewind};
 use crate::config::ClientConfig;
 use crate::env::{self, Runtime};
 use crate::error::{Code, Error, Result};
@@ -30,7 +30,8 @@ const GROWTH_DELAY: Duration = Duration::from_millis(100);
 /// Starts the tasks. They end with the token.
 pub(crate) fn spawn_watch(runtime: &Runtime, routing: Arc<Routing>, stop: CancellationToken) {
     runtime.spawn(async move {
-        let tasks = async { tokio::join!(watch(&routing), refresh(&routing)) };
+        let tasks =
+            async { tokio::join!(watch(&routing), refresh(&routing), rewind::run(&routing)) };
         stop.run_until_cancelled(tasks).await;
     });
 }
@@ -115,6 +116,10 @@ async fn watch(routing: &Routing) {
             *routing.watched.lock() = None;
             if let Err(error) = watched {
                 debug!(target: trace::METADATA, %address, %error, "metadata watch ended");
+                // The broker may be waiting for an index that a recovery has undone.
+                if error.exact() == Code::Timeout && routing.view().cluster_id.is_some() {
+                    routing.request_refresh();
+                }
             }
             sleep(backoff.step()).await;
         }

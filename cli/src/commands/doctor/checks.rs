@@ -347,9 +347,13 @@ fn partitions(
             let voters: Vec<BrokerId> = voters.map(|replica| replica.broker).collect();
             let gone: Vec<BrokerId> = voters.iter().copied().filter(is_lost).collect();
             missing.extend(gone.iter().copied());
+            // Brokers can still name a leader whose replica has moved away.
+            let leader = partition
+                .leader
+                .filter(|leader| partition.replicas.iter().any(|it| it.broker == *leader));
             if gone.len() * 2 >= voters.len() && !gone.is_empty() {
                 stopped.push(name);
-            } else if partition.leader.is_none_or(|leader| is_lost(&leader)) {
+            } else if leader.is_none_or(|leader| is_lost(&leader)) {
                 leaderless.push(name);
             } else if !gone.is_empty() {
                 short.push(name);

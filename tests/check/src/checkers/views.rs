@@ -1,4 +1,5 @@
 //! What a client knows never goes back (S28): neither its index of `__cluster`, nor a topic's number of partitions.
+//! Each forced recovery, which takes the cluster itself back, allows one step.
 
 use std::collections::BTreeMap;
 
@@ -7,6 +8,7 @@ use crate::history::{Entry, Event};
 
 pub(super) fn check(facts: &Facts<'_>) -> Vec<String> {
     let (mut found, mut lasts) = (Vec::new(), BTreeMap::new());
+    let mut followed = BTreeMap::new();
     for Entry { at, event } in facts.entries {
         if let Event::Viewed {
             program,
@@ -19,6 +21,11 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<String> {
                 .insert((program, name), reach)
                 .filter(|it| *it > reach)
         {
+            let steps = followed.entry((program, name)).or_insert(0usize);
+            if facts.recoveries.get(*steps).is_some_and(|it| it < at) {
+                *steps += 1;
+                continue;
+            }
             found.push(format!(
                 "{name}: the view of {program} went back from {last} to {reach} at {at:.3?}"
             ));
@@ -41,6 +48,9 @@ mod tests {
         };
         let run = Run::with(0).event(view("a", 2)).event(view("b", 1));
         run.passes(check);
+        let recovered = run.clone().recover(0).event(view("a", 1));
+        recovered.passes(check);
+        recovered.event(view("a", 0)).fails(check, "from 1 to 0");
         run.event(view("a", 1)).fails(check, "from 2 to 1");
     }
 }
