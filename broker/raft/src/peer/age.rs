@@ -5,10 +5,14 @@
 //! last age of each earlier process, and a directory that has gone back in time lists a lower one than its peers know.
 //!
 //! Every process counts from 1, so a restored directory cannot catch up by running. `recovery/ages.rs` does the storing.
+//!
+//! A machine that is reverted with its memory keeps its process. Peers cannot judge that, since a later age can overtake a hello
+//! on another connection. So their hellos say what they have heard, and the process compares that with its own age. It cannot
+//! catch up in isolation, because its age rises only while it hears others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use qute_proto::ids::BrokerId;
@@ -27,6 +31,7 @@ pub(crate) struct Ages {
     /// Cancelled once a peer has heard a later state of this data directory. No connection is made from then on.
     pub(crate) outdated: CancellationToken,
     heard: Mutex<BTreeMap<BrokerId, HeardAge>>,
+    has_news: AtomicBool,
 }
 
 impl Ages {
@@ -51,6 +56,7 @@ impl Ages {
         let known = heard.entry(BrokerId(age.broker_id)).or_default();
         if (age.boot, age.age) > (known.boot, known.age) {
             *known = age;
+            self.has_news.store(true, Ordering::Relaxed);
         }
     }
 
@@ -60,6 +66,25 @@ impl Ages {
 
     pub(crate) fn heard(&self) -> Vec<HeardAge> {
         self.heard.lock().values().copied().collect()
+    }
+
+    /// Whether a newer age was heard since the last call.
+    pub(crate) fn take_news(&self) -> bool {
+        self.has_news.swap(false, Ordering::Relaxed)
+    }
+
+    /// The history for a hello that is sent now.
+    pub(super) fn present_history(&self) -> Option<PeerHistory> {
+        Some(PeerHistory {
+            heard: self.heard(),
+            ..self.history.get()?.clone()
+        })
+    }
+
+    /// Whether the sender has heard an age of this `process` that it has not reached.
+    pub(super) fn is_reverted(&self, process: u64, hello: &PeerHello) -> bool {
+        let mut heard = hello.history.iter().flat_map(|it| &it.heard);
+        heard.any(|it| it.process_id == process && it.age > self.own())
     }
 
     /// What this broker has heard of the sender's data directory, if the directory is older than that.
@@ -101,6 +126,7 @@ mod tests {
             history: Some(PeerHistory {
                 earlier_ages: earlier.iter().map(|it| it.1).collect(),
                 restored_boot,
+                ..PeerHistory::default()
             }),
             ..PeerHello::default()
         }

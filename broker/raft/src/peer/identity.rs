@@ -11,6 +11,8 @@
 //!   newer start, the known process is still heard -> refused: a copy, or started too early
 //!   newer start, the known process is not among its earlier ones
 //!                                                -> refused: a copy or an old backup, started again
+//!   restored, and the known process has run on beside it
+//!                                                -> refused for good: a copy
 //!   newer start otherwise                        -> accepted: the broker has restarted
 //! ```
 //!
@@ -38,6 +40,12 @@ const EARLIER_PROCESSES_MIN: usize = 1023;
 
 /// A process that was heard within this time is alive: another one with its broker id is a copy.
 const ALIVE_WITHIN: Duration = Duration::from_secs(3);
+
+/// What a process has sent before its end arrives within this time.
+const IN_FLIGHT_MAX: Duration = Duration::from_secs(1);
+
+/// Restored copies of one broker that are remembered, at most.
+const COPIES_MAX: usize = 16;
 
 /// A broker that is silent for longer counts as dead, and others are elected in place of its leaders.
 const SILENCE_MAX: Duration = Duration::from_millis(1500);
@@ -69,9 +77,27 @@ struct KnownStart {
     is_registered: bool,
     /// Cancelled when another process takes over; the connections of the old one then end.
     superseded: CancellationToken,
+    /// When each restored copy was first refused because its original was alive, by the start of its restore.
+    copies: BTreeMap<u64, Instant>,
 }
 
 impl KnownStart {
+    fn note_copy(&mut self, hello: &PeerHello, now: Instant) {
+        if is_restored_since(hello, self.boot) {
+            self.copies.entry(restored_boot(hello)).or_insert(now);
+        }
+        if self.copies.len() > COPIES_MAX {
+            self.copies.pop_first();
+        }
+    }
+
+    /// S34: a restore accepts the loss of what came before it, not of what its original has acknowledged since.
+    fn has_run_beside(&self, hello: &PeerHello) -> bool {
+        let refused = self.copies.get(&restored_boot(hello));
+        is_restored_since(hello, self.boot)
+            && refused.is_some_and(|at| self.heard > *at + IN_FLIGHT_MAX)
+    }
+
     fn replace(&mut self, boot: u64, process: u64, heard: Instant) {
         self.superseded.cancel();
         self.superseded = CancellationToken::new();
@@ -157,6 +183,7 @@ impl KnownPeers {
             may_have_ended: false,
             is_unreachable: false,
             is_registered: false,
+            copies: BTreeMap::new(),
             superseded: CancellationToken::new(),
         });
         if known.process == 0 && hello.boot >= known.boot {
@@ -167,8 +194,12 @@ impl KnownPeers {
             if hello.boot <= known.boot || !continues(hello, known.boot, known.process) {
                 return Err(copied(known.boot));
             }
+            if known.has_run_beside(hello) {
+                return Err(copied(known.boot));
+            }
             let is_heard = now.duration_since(known.heard) < ALIVE_WITHIN;
             if is_heard && !known.may_have_ended && !known.superseded.is_cancelled() {
+                known.note_copy(hello, now);
                 return Err(HelloRefusal::InUse {
                     broker,
                     known: known.boot,
@@ -179,6 +210,13 @@ impl KnownPeers {
         known.heard = now;
         (known.may_have_ended, known.is_unreachable) = (false, false);
         Ok(accepted(known.superseded.clone()))
+    }
+
+    /// Whether the hello is from a restored copy whose original has run on beside it.
+    pub(super) fn has_run_beside(&self, hello: &PeerHello) -> bool {
+        let starts = self.starts.lock();
+        let known = starts.get(&BrokerId(hello.broker_id));
+        known.is_some_and(|it| it.has_run_beside(hello))
     }
 
     /// New connections of these brokers are refused. Open ones last, so that the broker hears of it.
@@ -287,6 +325,7 @@ impl KnownPeers {
             may_have_ended: false,
             is_unreachable: false,
             is_registered: true,
+            copies: BTreeMap::new(),
             superseded: CancellationToken::new(),
         });
         known.is_registered = true;
@@ -321,8 +360,11 @@ fn forget_one_if_full(starts: &mut HashMap<BrokerId, KnownStart>) {
 
 /// Whether an operator has accepted, after the start `boot`, that the directory has gone back in time (S34).
 pub(super) fn is_restored_since(hello: &PeerHello, boot: u64) -> bool {
-    let history = hello.history.as_ref();
-    history.is_some_and(|it| it.restored_boot > boot)
+    restored_boot(hello) > boot
+}
+
+fn restored_boot(hello: &PeerHello) -> u64 {
+    hello.history.as_ref().map_or(0, |it| it.restored_boot)
 }
 
 /// Where the lists of a hello have the start `boot`. Their first entries belong to the start before its own.

@@ -44,6 +44,7 @@ impl AgeStore {
         ages.history.get_or_init(|| PeerHistory {
             earlier_ages: processes.iter().map(age_of).collect(),
             restored_boot,
+            ..PeerHistory::default()
         });
         last.heard.into_iter().for_each(|it| ages.remember(it));
         if last.outdated_boot > restored_boot {
