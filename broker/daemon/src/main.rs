@@ -4,6 +4,7 @@
 
 mod log;
 mod manual;
+mod readers;
 mod recover;
 mod restore;
 mod systemd;

@@ -6,11 +6,11 @@ use std::process::ExitCode;
 use clap::Args;
 use qute_broker::{RecoveryError, RecoveryOutcome, RecoveryPlan};
 
+use crate::readers::UNPROTECTED;
+
 const DANGER: &str = "\
 This is for partitions that have lost most of their replicas for good. They go on with what the other replicas have:
 - Records that only the lost brokers had are gone, although they were acknowledged.
-- Consumers that had read such records can miss new ones, unless their groups are reset.
-- Queues can miss new jobs, unless their workers run before their producers.
 - The lost brokers must never run again. If enough of them do, they accept records that nobody else gets.
 If the lost brokers can return with their data directories, start them instead. Otherwise repeat the command with --unsafe.";
 
@@ -35,7 +35,7 @@ pub(crate) struct Recover {
 impl Recover {
     pub(crate) fn run(&self) -> ExitCode {
         if !self.is_unsafe {
-            eprintln!("{DANGER}");
+            eprintln!("{DANGER}\n\n{UNPROTECTED}");
             return ExitCode::from(2);
         }
         match self.recover() {
@@ -66,6 +66,7 @@ impl Recover {
             }
             Some(_) => {}
         }
+        eprintln!("{UNPROTECTED}");
         if !self.execute {
             eprintln!("Nothing was changed. Add --execute to go on without the lost brokers.");
             return Ok(());

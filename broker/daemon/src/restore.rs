@@ -7,13 +7,13 @@ use std::sync::Arc;
 use clap::Args;
 use qute_log::fs::RealFs;
 
+use crate::readers::UNPROTECTED;
+
 const DANGER: &str = "\
 This is for a data directory that you have restored from a snapshot or a backup. Each partition goes on with its longest log:
-- Records that no broker has any more are gone, although they were acknowledged, and new records get their offsets.
-- If you restore most brokers, stop all clients first: one that keeps its positions can skip new records.
-- Queues can miss new jobs, unless their workers run before their producers.
-- Transforms whose input or output has lost records drop results, unless their groups are reset.
-- The newer directory of this broker must never run again.
+- Records that no broker has any more are gone, although they were acknowledged.
+- If you restore most brokers, restart all clients of earlier releases: their metadata would be ahead of the cluster.
+- The newer directory of this broker must never run again. To try a snapshot out, use a machine that cannot reach the cluster.
 If that directory still exists, start the broker with it instead. Otherwise repeat the command with --unsafe.";
 
 #[derive(Args)]
@@ -31,7 +31,7 @@ pub(crate) struct Restore {
 impl Restore {
     pub(crate) fn run(&self) -> ExitCode {
         if !self.is_unsafe {
-            eprintln!("{DANGER}");
+            eprintln!("{DANGER}\n\n{UNPROTECTED}");
             return ExitCode::from(2);
         }
         if matches!(self.dir.join("VERSION").try_exists(), Ok(false)) {
@@ -56,6 +56,7 @@ impl Restore {
                 Err(reason) => println!("{partition}\tcannot be read: {reason}"),
             }
         }
+        eprintln!("{UNPROTECTED}");
         eprintln!(
             "Done. Do the same on each restored broker, then start all brokers, in any order."
         );

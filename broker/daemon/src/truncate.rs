@@ -7,10 +7,11 @@ use std::process::ExitCode;
 use clap::Args;
 use qute_log::{StoppedStore, Store, StoreConfig};
 
+use crate::readers::UNPROTECTED;
+
 const DANGER: &str = "\
 This is for damaged replicas of partitions that have no leader without them. Each is cut off at the first damage in its newest segment:
 - All records after the damage are deleted, although they were acknowledged.
-- New records get their offsets. Consumers that had read further miss new records, unless their groups are reset.
 If the partition has a leader, start the broker instead: the replica is repaired or replaced. Otherwise repeat the command with --unsafe.";
 
 #[derive(Args)]
@@ -28,7 +29,7 @@ pub(crate) struct Truncate {
 impl Truncate {
     pub(crate) fn run(&self) -> ExitCode {
         if !self.is_unsafe {
-            eprintln!("{DANGER}");
+            eprintln!("{DANGER}\n\n{UNPROTECTED}");
             return ExitCode::from(2);
         }
         match self.truncate() {
@@ -52,6 +53,7 @@ impl Truncate {
         for key in keys {
             println!("{key}\tends at offset {}", store.truncate_at_damage(key)?);
         }
+        eprintln!("{UNPROTECTED}");
         Ok(())
     }
 }

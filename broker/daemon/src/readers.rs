@@ -1,0 +1,10 @@
+//! What the commands that can lose records say about readers.
+
+/// Printed with the warning of such a command, and again when it has run.
+pub(crate) const UNPROTECTED: &str = "\
+New records get the offsets of lost ones. Readers of this release notice that and go back. These can skip new records without a warning:
+- clients of earlier releases, and groups whose last commit is theirs;
+- Kafka's clients;
+- programs that store bare offsets;
+- queues below feature level 5, and all readers of brokers that run an earlier release.
+Before producers write again, stop such readers and set them back, for instance with `qute group reset`.";
