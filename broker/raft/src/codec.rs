@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderError,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderError,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use prost::Message;
@@ -151,11 +151,31 @@ pub(crate) fn append_request_from_wire(
     })
 }
 
+/// How a follower has handled an append. The leader knows which entries that refers to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AppendOutcome {
+    Success,
+    PartialSuccess(Option<LogId>),
+    Conflict,
+    HigherVote(Vote),
+}
+
+impl AppendOutcome {
+    /// openraft takes an append whole or not at all.
+    pub(crate) fn of(result: &AppendResult<TypeConfig>) -> Self {
+        match result {
+            Ok(_) => Self::Success,
+            Err(AppendError::Conflict { .. }) => Self::Conflict,
+            Err(AppendError::HigherVote(vote)) => Self::HigherVote(*vote),
+        }
+    }
+}
+
 /// What a follower answers to an append.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum AppendAnswer {
     /// It handled the append.
-    Handled(AppendEntriesResponse<TypeConfig>),
+    Handled(AppendOutcome),
     /// It cannot take it now (S4): retry later.
     Refused(String),
 }
@@ -165,17 +185,17 @@ pub(crate) fn append_answer_to_wire(answer: &AppendAnswer) -> internal::AppendRe
     let mut wire = internal::AppendResponse::default();
     match answer {
         AppendAnswer::Refused(reason) => wire.refused.clone_from(reason),
-        AppendAnswer::Handled(AppendEntriesResponse::Success) => {
+        AppendAnswer::Handled(AppendOutcome::Success) => {
             wire.set_outcome(Outcome::Success);
         }
-        AppendAnswer::Handled(AppendEntriesResponse::PartialSuccess(upto)) => {
+        AppendAnswer::Handled(AppendOutcome::PartialSuccess(upto)) => {
             wire.set_outcome(Outcome::PartialSuccess);
             wire.log_id = upto.map(log_id_to_wire);
         }
-        AppendAnswer::Handled(AppendEntriesResponse::Conflict) => {
+        AppendAnswer::Handled(AppendOutcome::Conflict) => {
             wire.set_outcome(Outcome::Conflict);
         }
-        AppendAnswer::Handled(AppendEntriesResponse::HigherVote(vote)) => {
+        AppendAnswer::Handled(AppendOutcome::HigherVote(vote)) => {
             wire.set_outcome(Outcome::HigherVote);
             wire.vote = Some(vote_to_wire(vote));
         }
@@ -190,12 +210,10 @@ pub(crate) fn append_answer_from_wire(bytes: Bytes) -> Result<AppendAnswer, Deco
         return Ok(AppendAnswer::Refused(wire.refused));
     }
     let response = match wire.outcome() {
-        Outcome::Success => AppendEntriesResponse::Success,
-        Outcome::PartialSuccess => {
-            AppendEntriesResponse::PartialSuccess(wire.log_id.map(log_id_from_wire))
-        }
-        Outcome::Conflict => AppendEntriesResponse::Conflict,
-        Outcome::HigherVote => AppendEntriesResponse::HigherVote(vote_from_wire(wire.vote)?),
+        Outcome::Success => AppendOutcome::Success,
+        Outcome::PartialSuccess => AppendOutcome::PartialSuccess(wire.log_id.map(log_id_from_wire)),
+        Outcome::Conflict => AppendOutcome::Conflict,
+        Outcome::HigherVote => AppendOutcome::HigherVote(vote_from_wire(wire.vote)?),
         Outcome::Unspecified => return Err(DecodeError::OutOfRange("outcome")),
     };
     Ok(AppendAnswer::Handled(response))
@@ -213,20 +231,22 @@ pub(crate) fn encode_vote_request(request: &VoteRequest<TypeConfig>) -> Bytes {
     let wire = internal::VoteRequest {
         vote: Some(vote_to_wire(&request.vote)),
         last_log_id: request.last_log_id.map(log_id_to_wire),
-        leadership_transfer: request.leadership_transfer,
+        leadership_transfer: request.leadership_transfer_from.is_some(),
     };
     wire.encode_to_vec().into()
 }
 
-pub(crate) fn decode_vote_request(bytes: Bytes) -> Result<VoteRequest<TypeConfig>, DecodeError> {
+/// Also returns whether the leader of the term before has named this candidate as its successor.
+pub(crate) fn decode_vote_request(
+    bytes: Bytes,
+) -> Result<(VoteRequest<TypeConfig>, bool), DecodeError> {
     let wire = internal::VoteRequest::decode(bytes)?;
     let vote = vote_from_wire(wire.vote)?;
     if vote.committed {
         return Err(DecodeError::OutOfRange("vote.committed"));
     }
-    let mut request = VoteRequest::new(vote, wire.last_log_id.map(log_id_from_wire));
-    request.leadership_transfer = wire.leadership_transfer;
-    Ok(request)
+    let request = VoteRequest::new(vote, wire.last_log_id.map(log_id_from_wire));
+    Ok((request, wire.leadership_transfer))
 }
 
 pub(crate) fn encode_vote_response(response: &VoteResponse<TypeConfig>) -> Bytes {

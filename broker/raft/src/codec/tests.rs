@@ -204,11 +204,11 @@ fn append_request_with_too_many_entries_is_refused() {
 #[test]
 fn append_answers_that_travel_arrive_unchanged() {
     let answers = [
-        AppendAnswer::Handled(AppendEntriesResponse::Success),
-        AppendAnswer::Handled(AppendEntriesResponse::PartialSuccess(None)),
-        AppendAnswer::Handled(AppendEntriesResponse::PartialSuccess(Some(log_id(3, 4)))),
-        AppendAnswer::Handled(AppendEntriesResponse::Conflict),
-        AppendAnswer::Handled(AppendEntriesResponse::HigherVote(vote(9, 1, false))),
+        AppendAnswer::Handled(AppendOutcome::Success),
+        AppendAnswer::Handled(AppendOutcome::PartialSuccess(None)),
+        AppendAnswer::Handled(AppendOutcome::PartialSuccess(Some(log_id(3, 4)))),
+        AppendAnswer::Handled(AppendOutcome::Conflict),
+        AppendAnswer::Handled(AppendOutcome::HigherVote(vote(9, 1, false))),
         AppendAnswer::Refused("full".to_owned()),
     ];
     for answer in answers {
@@ -220,10 +220,13 @@ fn append_answers_that_travel_arrive_unchanged() {
 
 #[test]
 fn votes_that_travel_arrive_unchanged() {
-    let mut request = VoteRequest::new(vote(8, 3, false), Some(log_id(7, 20)));
-    request.leadership_transfer = true;
-    let read = decode_vote_request(encode_vote_request(&request)).unwrap();
-    assert_eq!(read, request);
+    let request = || VoteRequest::<TypeConfig>::new(vote(8, 3, false), Some(log_id(7, 20)));
+    for from in [None, Some(vote(7, 1, true))] {
+        let mut sent = request();
+        sent.leadership_transfer_from = from;
+        let read = decode_vote_request(encode_vote_request(&sent)).unwrap();
+        assert_eq!(read, (request(), from.is_some()));
+    }
     let response = VoteResponse::new(vote(8, 3, false), Some(log_id(7, 21)), true);
     let read = decode_vote_response(encode_vote_response(&response)).unwrap();
     assert_eq!(read, response);

@@ -3,8 +3,7 @@
 //! `stream_append` is pipelined: appends leave as openraft hands them over, and answers are
 //! yielded in the order of the appends. Three things that openraft expects of it:
 //!
-//! - it takes one append from its input *before* it can fail: the back-off after an error sleeps
-//!   inside that input, and a stream that fails without it is made again at once, for ever;
+//! - it gives a request up by itself, because openraft waits for the end of every stream;
 //! - when its input ends, its output ends once all answers are in;
 //! - after an answer that is not a plain success it ends.
 //!
@@ -22,16 +21,14 @@ use std::time::Duration;
 use futures::{Stream, StreamExt};
 use openraft::RPCTypes;
 use openraft::entry::RaftEntry;
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult,
-};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use prost::Message as _;
 use qute_env::Threshold;
 use qute_proto::internal::PeerFrame;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::client::{ReplicaClient, RpcError, check_term, malformed, refused};
-use crate::codec::{self, AppendAnswer};
+use crate::codec::{self, AppendAnswer, AppendOutcome};
 use crate::peer::{PeerConnection, PendingAnswer, RequestError, Traffic, Urgency};
 use crate::storage::checksum_of;
 use crate::types::{DecodeError, LogId, TypeConfig, Vote};
@@ -57,11 +54,20 @@ const IN_FLIGHT_BYTES_MAX: Threshold<usize> = Threshold::new(
 );
 
 /// Sends the appends of `input`, and yields their answers.
-pub(super) fn append_stream<S>(client: &mut ReplicaClient, input: S) -> impl Stream<Item = Answer>
+pub(super) fn append_stream<S>(
+    client: &mut ReplicaClient,
+    input: S,
+    heartbeat_wait: Duration,
+) -> impl Stream<Item = Answer>
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
 {
+    let stopped = client.network.stopped.clone().cancelled_owned();
     let session = Session {
+        answer_wait: match client.appends {
+            Traffic::Control => heartbeat_wait,
+            Traffic::Data => APPEND_DEADLINE,
+        },
         connection: client.connection(client.appends),
         client,
         input: Some(input),
@@ -77,6 +83,7 @@ where
         let answer = session.next().await?;
         Some((answer, session))
     })
+    .take_until(stopped)
 }
 
 /// How long the next commit waits, by an append that has just been answered and was sent `behind` so many requests.
@@ -91,8 +98,6 @@ fn commit_delay(behind: usize, sent_at: Instant) -> Duration {
 struct InFlight {
     answer: PendingAnswer,
     sent_at: Instant,
-    /// The clock of [`super::Answers`] before it was sent.
-    clock: u64,
     vote: Vote,
     prev: Option<LogId>,
     last: Option<LogId>,
@@ -102,6 +107,8 @@ struct InFlight {
 struct Session<'s, S> {
     client: &'s mut ReplicaClient,
     connection: Arc<PeerConnection>,
+    /// An append that has no answer after this time is lost.
+    answer_wait: Duration,
     // None once it has ended.
     input: Option<S>,
     /// The last entry that was sent.
@@ -123,7 +130,7 @@ enum StreamStep {
     CommitDue,
 }
 
-type Answer = Result<StreamAppendResult<TypeConfig>, RpcError>;
+type Answer = Result<AppendResult<TypeConfig>, RpcError>;
 
 impl<S> Session<'_, S>
 where
@@ -145,8 +152,8 @@ where
             let request = match step {
                 StreamStep::Answer(answer) => {
                     let answer = self.answered(answer);
-                    if let Ok(Err(StreamAppendError::Conflict(lacked))) = &answer {
-                        Box::pin(self.client.report_reversion(*lacked)).await;
+                    if let Ok(Err(AppendError::Conflict { log_id, .. })) = &answer {
+                        Box::pin(self.client.report_reversion(*log_id)).await;
                     }
                     return Some(answer);
                 }
@@ -167,16 +174,9 @@ where
                 }
                 StreamStep::CommitDue => self.commit.take().map(|(request, _)| request),
             };
-            let Some(mut request) = request else {
+            let Some(request) = request else {
                 continue;
             };
-            // openraft can add a commit of this replica's next term as the leader. It says nothing about the log of this term.
-            let term = request.vote.leader_id.term;
-            request.leader_commit.take_if(|it| it.leader_id > term);
-            if self.sent.is_none() {
-                // S30: openraft builds an append before it backs off, so its commit can be from before the follower's restart.
-                request.leader_commit = request.leader_commit.max(self.client.committed_in(term));
-            }
             if let Err(error) = self.client.check_readable(&request) {
                 self.ended = true;
                 return Some(Err(error));
@@ -204,7 +204,7 @@ where
             if let Poll::Ready(answer) = oldest.answer.poll(context) {
                 return Poll::Ready(Some(StreamStep::Answer(answer)));
             }
-            answer_due = Some(oldest.sent_at + APPEND_DEADLINE);
+            answer_due = Some(oldest.sent_at + self.answer_wait);
         }
         if let Some(input) = self.input.as_mut().filter(|_| has_room) {
             if let Poll::Ready(request) = input.poll_next_unpin(context) {
@@ -249,13 +249,12 @@ where
             self.client.wait_for_copy_limit(bytes).await;
         }
         let sent_at = Instant::now();
-        let deadline = sent_at + APPEND_DEADLINE;
+        let deadline = sent_at + self.answer_wait;
         // A heartbeat may wait a moment for those of other groups; entries and commits do not.
         let urgency = match self.client.appends {
             Traffic::Control => Urgency::Lazy,
             Traffic::Data => Urgency::Now,
         };
-        let clock = self.client.network.answers.now();
         let answer = self.connection.send(frame, urgency, deadline).await?;
         let last = request.entries.last().map(RaftEntry::log_id);
         self.sent = last.or(self.sent);
@@ -263,7 +262,6 @@ where
         self.in_flight.push_back(InFlight {
             answer,
             sent_at,
-            clock,
             vote: request.vote,
             prev: request.prev_log_id,
             last: last.or(request.prev_log_id),
@@ -303,49 +301,29 @@ where
                 return Err(malformed(&error));
             }
         };
-        self.note_answer(&append, &response)?;
-        match &response {
-            AppendEntriesResponse::Success => {
+        match response {
+            AppendOutcome::Success => {
                 self.client.acknowledged = append.last.map(|last| (append.vote, last));
+                Ok(Ok(append.last))
             }
-            AppendEntriesResponse::PartialSuccess(upto) => self.ended = *upto != append.last,
-            AppendEntriesResponse::HigherVote(vote) => {
-                self.ended = true;
-                check_term(vote, &append.vote)?;
+            AppendOutcome::PartialSuccess(upto) => {
+                self.ended = upto != append.last;
+                Ok(Ok(upto))
             }
-            AppendEntriesResponse::Conflict => {
+            AppendOutcome::HigherVote(vote) => {
                 self.ended = true;
-                if append.prev.is_none() {
+                check_term(&vote, &append.vote)?;
+                Ok(Err(AppendError::HigherVote(vote)))
+            }
+            AppendOutcome::Conflict => {
+                self.ended = true;
+                match append.prev {
+                    Some(log_id) => Ok(Err(AppendError::Conflict { log_id, hint: None })),
                     // Nothing can conflict with the start of the log.
-                    return Err(malformed(&DecodeError::OutOfRange("outcome")));
+                    None => Err(malformed(&DecodeError::OutOfRange("outcome"))),
                 }
             }
         }
-        Ok(response.into_stream_result(append.prev, append.last))
-    }
-
-    /// Notes what an answer proves. S9: it is void if the follower has lost entries since, or openraft could count these again.
-    fn note_answer(
-        &mut self,
-        append: &InFlight,
-        response: &AppendEntriesResponse<TypeConfig>,
-    ) -> Result<(), RpcError> {
-        let mut answered = self.client.answered.lock();
-        match (response, self.client.appends) {
-            (AppendEntriesResponse::HigherVote(_), _) => return Ok(()),
-            (AppendEntriesResponse::Conflict, Traffic::Control) => {
-                answered.reverted_at = self.client.network.answers.tick();
-            }
-            (AppendEntriesResponse::Conflict, _) => {}
-            _ if append.clock < answered.reverted_at => {
-                self.ended = true;
-                return Err(refused("the follower has lost entries since".to_owned()));
-            }
-            _ => {}
-        }
-        let accepted = (append.vote.leader_id.term, append.clock);
-        answered.accepted = answered.accepted.max(accepted);
-        Ok(())
     }
 
     /// It holds until the next attempt has a result.
@@ -359,11 +337,14 @@ where
     fn fail(&mut self, error: RequestError) -> RpcError {
         self.ended = true;
         // A connection that delivers other answers is congested, not stuck.
-        if error == RequestError::Timeout && self.connection.has_answered(APPEND_DEADLINE / 2) {
+        if error == RequestError::Timeout
+            && self.client.appends == Traffic::Data
+            && self.connection.has_answered(APPEND_DEADLINE / 2)
+        {
             self.note_back_pressure();
         }
         self.client
-            .error(RPCTypes::AppendEntries, error, APPEND_DEADLINE)
+            .error(RPCTypes::AppendEntries, error, self.answer_wait)
     }
 }
 

@@ -7,16 +7,15 @@ use bytes::Bytes;
 use openraft::RPCTypes;
 use openraft::errors::{NetworkError, RPCError, Unreachable};
 use openraft::raft::{AppendEntriesRequest, VoteRequest, VoteResponse};
-use parking_lot::Mutex;
 use qute_log::Log;
 use qute_proto::internal::{FrameKind, PeerFrame};
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
-use super::answers::{Answered, Answers};
 use super::followers::{BackPressure, IsVoter, NeededFrom};
 use crate::codec;
 use crate::peer::{PeerConnection, Peers, RequestError, Traffic, Urgency, is_credible};
-use crate::types::{DecodeError, GroupId, LogId, ReplicaNode, TypeConfig, Vote, log_id_at};
+use crate::types::{DecodeError, GroupId, LogId, ReplicaNode, TypeConfig, Vote};
 
 /// Votes are lost after this; the election timer is the real limit.
 pub(super) const VOTE_DEADLINE: Duration = Duration::from_secs(1);
@@ -33,7 +32,8 @@ pub struct Network {
     pub(crate) needed_from: Arc<NeededFrom>,
     pub(crate) back_pressure: Arc<BackPressure>,
     pub(crate) is_voter: Arc<IsVoter>,
-    pub(crate) answers: Arc<Answers>,
+    /// Cancelled once Raft has stopped. Its streams hold the log for as long as they wait for answers.
+    pub(crate) stopped: CancellationToken,
     /// Followers may learn a moment later what is committed.
     pub(crate) delays_commits: bool,
 }
@@ -51,7 +51,6 @@ impl Network {
             node: *node,
             appends,
             acknowledged: None,
-            answered: self.answers.of(target),
             exempted_until: self.appended_bytes(),
         }
     }
@@ -70,7 +69,6 @@ pub struct ReplicaClient {
     pub(super) appends: Traffic,
     /// The last entry that the target has acknowledged to this leader.
     pub(crate) acknowledged: Option<(Vote, LogId)>,
-    pub(super) answered: Arc<Mutex<Answered>>,
     /// How much of [`Log::appended_bytes`] has been used to exempt appends from the copy limit.
     exempted_until: u64,
 }
@@ -142,12 +140,6 @@ impl ReplicaClient {
             in_order: self.appends == Traffic::Data,
             ..self.frame(FrameKind::AppendRequest, Bytes::new())
         }
-    }
-
-    /// This replica's commit mark, if it is at an entry of that term.
-    pub(super) fn committed_in(&self, term: u64) -> Option<LogId> {
-        let committed = self.network.log.upgrade()?.committed()?;
-        (committed.term == term).then(|| log_id_at(committed))
     }
 
     /// S35: the entry in front of an append, if the target has not shown yet that it has the same one.

@@ -1,11 +1,9 @@
 //! `RaftNetworkV2` over the connections to peers: one client for each group, target and purpose.
 
-mod answers;
 mod appends;
 mod client;
 mod followers;
 mod rpc;
 
-pub(crate) use answers::Answers;
 pub(crate) use client::Network;
 pub(crate) use followers::{BackPressure, IsVoter, NeededFrom};

@@ -7,8 +7,8 @@ use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{ReplicationClosed, StreamingError};
 use openraft::network::{Backoff, RPCOption};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use qute_proto::internal::FrameKind;
@@ -49,22 +49,19 @@ impl RaftNetworkV2<TypeConfig> for ReplicaClient {
         &mut self,
         _request: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
+    ) -> Result<AppendResult<TypeConfig>, RpcError> {
         Err(refused("appends are sent as streams".to_owned()))
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
-        _option: RPCOption,
-    ) -> BoxFuture<
-        's,
-        Result<BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RpcError>>, RpcError>,
-    >
+        option: RPCOption,
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<TypeConfig>, RpcError>>, RpcError>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        let answers: BoxStream<'s, _> = Box::pin(append_stream(self, input));
+        let answers: BoxStream<'s, _> = Box::pin(append_stream(self, input, option.hard_ttl()));
         Box::pin(async move { Ok(answers) })
     }
 
@@ -95,7 +92,7 @@ impl RaftNetworkV2<TypeConfig> for ReplicaClient {
             vote,
             last_log_id: snapshot.meta.last_log_id,
             membership: snapshot.meta.last_membership,
-            data: *snapshot.snapshot,
+            data: snapshot.snapshot,
         });
         if payload.len() > SNAPSHOT_BYTES_MAX {
             // It would break the stream, and with it the replication of all groups.
@@ -213,7 +210,7 @@ mod tests {
             needed_from: Arc::default(),
             back_pressure: Arc::default(),
             is_voter: Arc::default(),
-            answers: Arc::default(),
+            stopped: Default::default(),
             delays_commits: true,
         };
         let node = ReplicaNode {

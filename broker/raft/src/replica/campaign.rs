@@ -5,8 +5,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use openraft::async_runtime::WatchReceiver;
-use openraft::raft::TransferLeaderRequest;
 use rand::RngExt;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
@@ -23,9 +21,6 @@ const CAMPAIGN_STEP: Duration = Duration::from_millis(300);
 /// An election that has no result by then has failed.
 const ELECTION_WAIT: Duration = Duration::from_millis(300);
 
-/// The id of no replica.
-const NOBODY: u64 = u64::MAX;
-
 /// Gets a new leader elected: this replica, unless another one is faster.
 pub(crate) async fn campaign(replica: RaftReplica, alive: Alive, elections: Arc<Semaphore>) {
     let began = Instant::now();
@@ -34,12 +29,7 @@ pub(crate) async fn campaign(replica: RaftReplica, alive: Alive, elections: Arc<
     // A leader can come and be lost meanwhile. Its lease and the order of the voters need a new campaign.
     let outdated = contact.leader_lost.notified().shared();
     let is_outdated = || outdated.clone().now_or_never().is_some();
-    // S14: gives up the lease, so that this replica votes for another one. Nothing else happens, because the
-    // leadership is transferred to nobody.
-    let vote = replica.raft().server_metrics().borrow_watched().vote;
-    let request = TransferLeaderRequest::new(vote, NOBODY, None);
-    // If Raft has stopped, there is nothing to elect.
-    let _ = replica.raft().handle_transfer_leader(request).await;
+    replica.give_up_lease().await;
     let mut has_timed_out = false;
     // S24: a group that waits for survivors must not take the turn of one that can elect.
     if replica.stands() && replica.survey_permits_election().await {

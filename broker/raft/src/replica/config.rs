@@ -12,8 +12,7 @@ use crate::types::GroupId;
 pub(crate) const LEASE: Duration = Duration::from_millis(LEASE_MS);
 const LEASE_MS: u64 = 1000;
 
-/// A heartbeat that is not answered by then is lost, and the next one can be sent. Followers answer it when everything
-/// before it is synced, which takes long on a busy disk.
+/// A heartbeat that is not answered by then is lost, and the next one can be sent.
 pub(super) const HEARTBEAT_WAIT_MS: u64 = 400;
 
 /// Entries of one append, at most.
@@ -24,13 +23,14 @@ pub(super) fn raft_config(id: GroupId, log_use: LogUse) -> Result<openraft::Conf
         cluster_name: id.to_string(),
         // `groups/driver.rs` elects leaders and sends heartbeats, for all groups together.
         enable_tick: false,
+        enable_elect: false,
         // Without its timers, this only limits how long the answer to a heartbeat is awaited.
         heartbeat_interval: HEARTBEAT_WAIT_MS,
         election_timeout_min: LEASE_MS / 2,
         // This is also the leader's lease.
         election_timeout_max: LEASE_MS,
         enable_pre_vote: Some(true),
-        // S8: what it sent before the restart may not be synced here.
+        // A restarted leader would stand without a pre-vote (S14) and without a survey (S24, S34).
         enable_leader_restore: Some(false),
         max_payload_entries: APPEND_ENTRIES_MAX.get(),
         replication_lag_threshold: 16,
@@ -52,7 +52,6 @@ pub(super) fn raft_config(id: GroupId, log_use: LogUse) -> Result<openraft::Conf
         state_machine_channel_size: Some(1 << 24),
         ..Default::default()
     };
-    debug_assert_eq!(config.enable_leader_restore, Some(false), "S8");
     config
         .validate()
         .map_err(|error| OpenError::Config(error.to_string()))

@@ -3,7 +3,9 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
+use openraft::raft::TransferLeaderRequest;
 
 use super::handle::RaftReplica;
 use super::refused::Refused;
@@ -11,6 +13,9 @@ use crate::types::{Alive, ReplicaNode, StoredMembership, is_quorum, log_id_at};
 
 /// A group that has a majority has a new leader by then.
 const ELECTION_MAX: Duration = Duration::from_secs(2);
+
+/// The id of no replica.
+const NOBODY: u64 = u64::MAX;
 
 impl RaftReplica {
     /// Asks this replica to stand for election now, with pre-vote.
@@ -23,6 +28,15 @@ impl RaftReplica {
         }
         let elected = self.raft().trigger().elect(true).await;
         elected.map_err(|_| Refused::Stopped)
+    }
+
+    /// S14: gives up the lease of the leader, so that this replica votes for another one. Nothing else happens, because the
+    /// leadership is transferred to nobody.
+    pub(super) async fn give_up_lease(&self) {
+        let vote = self.raft().server_metrics().borrow_watched().vote;
+        let request = TransferLeaderRequest::new(vote, NOBODY, None);
+        // If Raft has stopped, there is nothing to elect.
+        let _ = self.raft().handle_transfer_leader(request).await;
     }
 
     /// S24, S34: after a forced recovery or a restore, only the longest log may lead.
@@ -78,7 +92,7 @@ impl RaftReplica {
             nodes.any(|node| lost.contains(&node.broker))
         };
         if !(is_voter || has_lost_voter())
-            || metrics.state.is_leader()
+            || matches!(metrics.state, ServerState::Leader | ServerState::Shutdown)
             || self.log().failure().is_some()
         {
             return false;

@@ -12,14 +12,14 @@ use qute_log::Log;
 use qute_proto::ids::ReplicaId;
 use qute_proto::internal::GroupLeader;
 use tokio::sync::{Semaphore, watch};
-use tokio_util::sync::DropGuard;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::config::LEASE;
 use super::leadership::{Leadership, LeadershipWatch};
 use super::state::{
-    Agreement, Contact, PreferredLeader, Progress, RETIRED, Reversions, UncommittedTail,
+    Agreement, Contact, PreferredLeader, Progress, RETIRED, Reversions, SyncWatch, UncommittedTail,
 };
-use crate::network::{Answers, BackPressure, NeededFrom};
+use crate::network::{BackPressure, NeededFrom};
 use crate::peer::Peers;
 use crate::recovery::{LogEnd, Survey};
 use crate::storage::{AppliedMark, LogUse, Raft};
@@ -42,9 +42,9 @@ pub(super) struct Inner {
     pub(super) reversions: Reversions,
     pub(super) progress: Mutex<Progress>,
     pub(super) back_pressure: Arc<BackPressure>,
-    pub(super) answers: Arc<Answers>,
-    /// Its one permit is held while openraft has a snapshot to install.
-    pub(super) installing: Arc<Semaphore>,
+    pub(super) sync_watch: Mutex<SyncWatch>,
+    /// Ends the streams of appends.
+    pub(super) stopped: CancellationToken,
     pub(super) uncommitted_tail: Mutex<Option<UncommittedTail>>,
     /// Closing the replica waits until nobody holds this.
     pub(super) closed: Weak<DropGuard>,
@@ -131,13 +131,10 @@ impl RaftReplica {
     }
 
     /// Stops Raft and waits for that.
-    ///
-    /// # Cancel safety
-    /// Safe, because a task of its own waits. If openraft's wait for its core is dropped, all later calls panic.
     pub(super) async fn stop_raft(&self) {
-        let raft = self.raft().clone();
         // A panic was reported where it occurred.
-        let _ = qute_env::task::spawn(async move { raft.shutdown().await }).await;
+        let _ = self.raft().shutdown().await;
+        self.inner.stopped.cancel();
     }
 
     /// Runs a task until Raft stops, at most. Closing the replica waits for it, so it may hold a handle.

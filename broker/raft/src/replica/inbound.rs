@@ -17,7 +17,7 @@ use tokio::sync::Notify;
 use tokio_util::sync::DropGuard;
 
 use super::state::Agreement;
-use crate::codec::AppendAnswer;
+use crate::codec::{AppendAnswer, AppendOutcome};
 use crate::peer::Reply;
 use crate::storage::Raft;
 use crate::types::{Entry, LogId, TypeConfig, log_id};
@@ -153,7 +153,9 @@ impl Inbound {
             };
             if let Some((result, reply)) = done {
                 match result {
-                    Ok(response) => reply.append(&AppendAnswer::Handled(response)),
+                    Ok(response) => {
+                        reply.append(&AppendAnswer::Handled(AppendOutcome::of(&response)))
+                    }
                     Err(error) => reply.fail(&error),
                 }
             }

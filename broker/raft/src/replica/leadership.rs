@@ -1,7 +1,9 @@
 //! Who leads a group, as one replica knows it.
 
+use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;
+use parking_lot::Mutex;
 use qute_log::Log;
 use qute_proto::ids::{BrokerId, ReplicaId};
 use tokio::sync::watch;
@@ -33,6 +35,7 @@ pub struct Leadership {
 impl Leadership {
     /// S4: a replica that has stopped does not lead, even if openraft still says so.
     pub(super) fn of(metrics: &RaftServerMetrics<TypeConfig>, is_stopped: bool) -> Self {
+        let is_stopped = is_stopped || metrics.state == ServerState::Shutdown;
         let known = metrics.current_leader;
         let known = known.filter(|id| !is_stopped || *id != metrics.id);
         let leader = known.and_then(|id| {
@@ -48,6 +51,22 @@ impl Leadership {
             is_local: metrics.state.is_leader() && !is_stopped,
         }
     }
+}
+
+/// A follower's server metrics have the time of the last append. That must not wake all who wait for another leader.
+pub(super) fn ignore_leader_contacts(raft: &Raft) {
+    let seen = Mutex::new(None);
+    let counts = move |metrics: &RaftServerMetrics<TypeConfig>| {
+        let now = (
+            metrics.vote,
+            metrics.state,
+            metrics.current_leader,
+            *metrics.membership_config.log_id(),
+            *metrics.committed_membership_config.log_id(),
+        );
+        seen.lock().replace(now) != Some(now)
+    };
+    raft.server_metrics().filter_changes(Box::new(counts));
 }
 
 /// Publishes changes of the leadership. It needs no task.

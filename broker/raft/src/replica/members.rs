@@ -1,18 +1,21 @@
 //! The members of a group, and how its leader changes them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{InitializeError, RaftError};
+use openraft::membership::RaftMembershipEdit;
 use openraft::raft::Precondition;
+use qute_log::LogEntry;
 use qute_proto::ids::{BrokerId, ReplicaId};
 
 use super::handle::RaftReplica;
 use super::refused::Refused;
 use crate::recovery::Origin;
-use crate::types::{MEMBERS_MAX, ReplicaNode, is_alive, is_majority};
+use crate::types::{Entry, MEMBERS_MAX, Membership, ReplicaNode, is_alive, is_majority};
 
 /// The members of a group, in the newest membership that a replica knows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -53,7 +56,7 @@ impl RaftReplica {
         match self.inner.raft.initialize(nodes(&members)).await {
             Ok(()) => Ok(true),
             Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(false),
-            Err(RaftError::APIError(error @ InitializeError::NotInMembers(_))) => {
+            Err(RaftError::APIError(error)) => {
                 tracing::error!(group = %self.id(), %error, "a group cannot be initialized");
                 Err(Refused::NotReady)
             }
@@ -185,7 +188,7 @@ impl RaftReplica {
     /// [`Refused`]; after `deadline` the outcome is unknown.
     pub async fn complete_change(&self, deadline: Duration) -> Result<(), Refused> {
         qute_env::reached("raft.joint_membership_resumed");
-        // openraft leaves a joint membership with the next change, whatever that is.
+        // Every change ends a joint membership.
         self.change(ChangeMembers::AddVoterIds(BTreeSet::new()), deadline)
             .await
     }
@@ -204,24 +207,29 @@ impl RaftReplica {
         deadline: Duration,
     ) -> Result<(), Refused> {
         // S15: a change of the members is a write.
-        let term = self.confirm(deadline).await?.term;
-        self.change_in_term(term, change, deadline).await
+        self.confirm(deadline).await?;
+        let changed = tokio::time::timeout(deadline, self.write_change(change));
+        changed.await.unwrap_or(Err(Refused::OutcomeUnknown))
     }
 
-    /// A leader may change the members only after a commit in its own term, which openraft does not check. A ReadIndex round
-    /// proves that for its term only.
-    pub(crate) async fn change_in_term(
+    /// openraft refuses each step before a commit in the leader's term, and if the members have changed since the last one.
+    pub(crate) async fn write_change(
         &self,
-        term: u64,
         change: ChangeMembers<u64, ReplicaNode>,
-        deadline: Duration,
     ) -> Result<(), Refused> {
-        let in_term = Precondition::CommittedLeaderId {
-            committed_leader_id: term,
-        };
-        let changed = self.raft().change_membership_if(change, true, [in_term]);
-        let changed = tokio::time::timeout(deadline, changed);
-        changed.await.map_err(|_| Refused::OutcomeUnknown)??;
+        let raft = self.raft();
+        let present = raft.with_raft_state(|state| Arc::clone(state.membership_state.effective()));
+        let present = present.await.map_err(|_| Refused::Stopped)?;
+        // Otherwise, the members are not those that the caller knew.
+        let steps = steps(present.membership(), change).ok_or(Refused::NotReady)?;
+        let mut last_membership_log_id = *present.log_id();
+        for members in steps {
+            let unchanged = Precondition::LastMembershipLogId {
+                last_membership_log_id,
+            };
+            let written = raft.append_membership(members, Entry(LogEntry::blank()), [unchanged]);
+            last_membership_log_id = Some(written.await?.log_id);
+        }
         if !self.members().voters.contains(&self.replica()) {
             // A leader that is no voter any more steps down.
             let trigger = self.raft().trigger();
@@ -232,10 +240,63 @@ impl RaftReplica {
     }
 }
 
+/// The memberships that carry out a change. `None`: a voter would be no member.
+///
+/// They have only the last of the present sets of voters. openraft's own change would keep all of them, and so store the
+/// members that a forced recovery only shows (S24).
+fn steps(present: &Membership, change: ChangeMembers<u64, ReplicaNode>) -> Option<Vec<Membership>> {
+    let goal = RaftMembershipEdit::apply(change, present, true).ok()?;
+    let nodes: BTreeMap<u64, ReplicaNode> = goal.nodes().map(|(id, node)| (*id, *node)).collect();
+    let voters = goal.get_joint_config().last()?;
+    let sets = present.get_joint_config();
+    let mut steps = Vec::new();
+    if !sets.contains(voters) {
+        let joint = vec![sets.last()?.clone(), voters.clone()];
+        steps.push(Membership::new(joint, nodes.clone()).ok()?);
+    }
+    steps.push(Membership::new(vec![voters.clone()], nodes).ok()?);
+    Some(steps)
+}
+
 /// No replica could read a larger membership back.
 fn check_membership(members: usize) -> Result<(), Refused> {
     if members > MEMBERS_MAX {
         return Err(Refused::TooLarge);
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::members;
+
+    #[test]
+    fn s24_no_change_stores_the_forced_members() {
+        let forced = members(&[&[1], &[2], &[1, 2]], &[3]);
+        let learner = nodes(&BTreeMap::from([(ReplicaId(4), BrokerId(4))]));
+        let added = steps(&forced, ChangeMembers::AddNodes(learner));
+        assert_eq!(added.unwrap(), [members(&[&[1, 2]], &[3, 4])]);
+        let removed = steps(&forced, ChangeMembers::RemoveNodes([3].into()));
+        assert_eq!(removed.unwrap(), [members(&[&[1, 2]], &[])]);
+        let replaced = steps(&forced, ChangeMembers::ReplaceAllVoters([3].into()));
+        assert_eq!(
+            replaced.unwrap(),
+            [members(&[&[1, 2], &[3]], &[]), members(&[&[3]], &[1, 2])]
+        );
+    }
+
+    #[test]
+    fn voter_is_added_through_a_joint_membership_and_has_to_be_a_member() {
+        let present = members(&[&[1, 2]], &[3]);
+        let add = |voter: u64| steps(&present, ChangeMembers::AddVoterIds([voter].into()));
+        assert_eq!(
+            add(3).unwrap(),
+            [
+                members(&[&[1, 2], &[1, 2, 3]], &[]),
+                members(&[&[1, 2, 3]], &[])
+            ]
+        );
+        assert_eq!(add(4), None);
+    }
 }

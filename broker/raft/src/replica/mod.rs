@@ -10,7 +10,7 @@
 //! | `purge`, `retention` | purges of logs of commands, and of records |
 //! | `reversion`, `replacement` | replicas that have lost entries; new replicas of `__cluster` |
 //! | `restored`, `comparison` | replicas from a snapshot; replicas that differ |
-//! | `inbound`, `install`, `requests` | appends, snapshots and other requests of other brokers |
+//! | `inbound`, `requests` | appends, snapshots and other requests of other brokers |
 //! | `open` | opening and closing |
 
 mod campaign;
@@ -20,7 +20,6 @@ mod config;
 mod election;
 mod handle;
 mod inbound;
-mod install;
 mod leadership;
 mod members;
 mod open;

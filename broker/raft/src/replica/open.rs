@@ -18,6 +18,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::config::raft_config;
 use super::handle::{Inner, RaftReplica};
 use super::inbound::Inbound;
+use super::leadership::ignore_leader_contacts;
 use super::proposal::IN_FLIGHT_BYTES_MAX;
 use super::purge;
 use super::reversion::load_reversions;
@@ -125,7 +126,7 @@ impl BuiltReplica {
             needed_from,
             back_pressure,
             is_voter,
-            answers,
+            stopped,
             ..
         } = network.clone();
         let raft = Raft::build(spec.replica.0, config, network, log_store, machine)
@@ -136,6 +137,7 @@ impl BuiltReplica {
                 false => not_started(spec, error),
             })?;
         publish_voters(&raft, &is_voter);
+        ignore_leader_contacts(&raft);
 
         let agreement = Agreement::new(store, &log);
         let inbound = Inbound::new(
@@ -162,8 +164,8 @@ impl BuiltReplica {
                 reversions,
                 progress: Mutex::default(),
                 back_pressure,
-                answers,
-                installing: Arc::new(Semaphore::new(1)),
+                stopped,
+                sync_watch: Mutex::default(),
                 uncommitted_tail: Mutex::default(),
                 closed: Arc::downgrade(&guard),
                 in_flight: Arc::new(Semaphore::new(IN_FLIGHT_BYTES_MAX.get())),
@@ -203,7 +205,7 @@ fn network(peers: &Peers, spec: GroupSpec, log: &Arc<Log>) -> Network {
         needed_from: Arc::default(),
         back_pressure: Arc::default(),
         is_voter: Arc::default(),
-        answers: Arc::default(),
+        stopped: CancellationToken::new(),
         // Every broker acts on `__cluster` as soon as it knows what is committed.
         delays_commits: spec.log_use == LogUse::Records,
     }
@@ -214,10 +216,8 @@ fn publish_voters(raft: &Raft, is_voter: &IsVoter) {
     // Nobody else sets it.
     let _ = is_voter.set(Box::new(move |replica| {
         let metrics = metrics.borrow_watched();
-        metrics
-            .membership_config
-            .voter_ids()
-            .any(|it| it == replica)
+        let sets = metrics.membership_config.membership().get_joint_config();
+        sets.iter().any(|voters| voters.contains(&replica))
     }));
 }
 

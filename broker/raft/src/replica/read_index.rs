@@ -4,19 +4,15 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use openraft::ReadPolicy;
-use openraft::async_runtime::WatchReceiver as _;
 use qute_env::facts::Fact;
 use tokio::time::Instant;
 
 use super::handle::RaftReplica;
 use super::refused::Refused;
-use crate::types::is_quorum;
 use crate::types::tell;
 
 /// A leader that has not been confirmed by then sends another heartbeat.
 const HEARTBEAT_REPEAT: Duration = Duration::from_millis(250);
-/// After a round that has ended too early, the answers to its heartbeats get so long before the next one.
-const ROUND_PAUSE: Duration = Duration::from_millis(1);
 
 /// The result of a ReadIndex round: a quorum has confirmed, after the call, that this replica leads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,22 +100,7 @@ impl RaftReplica {
     /// [`Refused::NotLeader`], [`Refused::Stopped`]; [`Refused::NotReady`] if no majority answers
     /// within `deadline`.
     pub async fn confirm(&self, deadline: Duration) -> Result<Confirmed, Refused> {
-        let tick = self.inner.answers.tick();
-        let confirmed = async {
-            loop {
-                let confirmed = self.read_index_round().await?;
-                // openraft takes the answer to an append also for later ones without entries, which may not even be sent.
-                if self.has_quorum_answered(confirmed.term, tick) {
-                    return Ok(confirmed);
-                }
-                qute_env::reached("raft.read_index_repeated");
-                tokio::time::sleep(ROUND_PAUSE).await;
-                if self.has_quorum_answered(confirmed.term, tick) {
-                    return Ok(confirmed);
-                }
-            }
-        };
-        let confirmed = tokio::time::timeout(deadline, confirmed).await;
+        let confirmed = tokio::time::timeout(deadline, self.read_index_round()).await;
         confirmed.unwrap_or(Err(Refused::NotReady))
     }
 
@@ -139,14 +120,6 @@ impl RaftReplica {
         Ok(Confirmed {
             term: *read.committed_leader_id(),
             read_index: read.index(),
-        })
-    }
-
-    fn has_quorum_answered(&self, term: u64, tick: u64) -> bool {
-        let metrics = self.raft().server_metrics();
-        let metrics = metrics.borrow_watched();
-        is_quorum(&metrics.membership_config, |voter| {
-            voter == metrics.id || self.inner.answers.has_confirmed(voter, term, tick)
         })
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver;
 use openraft::entry::RaftEntry;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteResponse};
+use openraft::raft::{AppendEntriesRequest, VoteResponse};
 use prost::Message;
 use qute_env::facts::Fact;
 use qute_proto::ids::BrokerId;
@@ -13,7 +13,7 @@ use qute_proto::ids::BrokerId;
 use super::config::HEARTBEAT_WAIT_MS;
 use super::handle::RaftReplica;
 use super::replacement;
-use crate::codec::{self, AppendAnswer};
+use crate::codec::{self, AppendAnswer, AppendOutcome};
 use crate::peer::is_credible;
 use crate::repair;
 use crate::storage::{SnapshotMeta, check_snapshot};
@@ -89,24 +89,25 @@ async fn answer(replica: &RaftReplica, content: RequestContent) -> Result<Bytes,
         RequestContent::OwnReplica(from, request) => {
             replacement::answer(replica, from, request).await
         }
-        RequestContent::Heartbeat(request) => {
-            let acknowledged = request.prev_log_id;
-            let response = raft.append_entries(request).await.map_err(text)?;
-            if let (AppendEntriesResponse::Conflict, Some(lost)) = (&response, acknowledged) {
-                replica.note_reversion(lost.index);
-            }
-            let answer = AppendAnswer::Handled(response);
-            Ok(codec::append_answer_to_wire(&answer).encode_to_vec().into())
-        }
+        RequestContent::Heartbeat(request) => answer_heartbeat(replica, request).await,
         RequestContent::Vote(payload) => {
-            let request = codec::decode_vote_request(payload).map_err(text)?;
+            let (mut request, is_transfer) = codec::decode_vote_request(payload).map_err(text)?;
             check_term(replica, request.vote.leader_id.term)?;
             replica.check_candidate(request.last_log_id).await?;
+            if is_transfer {
+                // A term has one leader, so the candidate's term tells whose lease it may override.
+                let own = raft
+                    .with_raft_state(|state| *state.vote_ref())
+                    .await
+                    .map_err(text)?;
+                let is_next = own.leader_id.term + 1 == request.vote.leader_id.term;
+                request.leadership_transfer_from = is_next.then_some(own);
+            }
             let response = raft.vote(replica.waive_tail(request)).await.map_err(text)?;
             Ok(codec::encode_vote_response(&response))
         }
         RequestContent::PreVote(payload) => {
-            let request = codec::decode_vote_request(payload).map_err(text)?;
+            let (request, _) = codec::decode_vote_request(payload).map_err(text)?;
             check_term(replica, request.vote.leader_id.term)?;
             if replica.refuses_candidate(request.vote.leader_id.replica) {
                 if replica.is_leader() {
@@ -119,6 +120,10 @@ async fn answer(replica: &RaftReplica, content: RequestContent) -> Result<Bytes,
                 return Ok(codec::encode_vote_response(&refusal));
             }
             replica.check_candidate(request.last_log_id).await?;
+            if replica.contact().silence().is_none() {
+                // openraft renews the lease of the stored leader at its start, for reads that rely on leases.
+                replica.give_up_lease().await;
+            }
             let request = replica.waive_tail(request);
             let candidate_last = request.last_log_id;
             let response = raft.pre_vote(request).await.map_err(text)?;
@@ -142,9 +147,9 @@ async fn answer(replica: &RaftReplica, content: RequestContent) -> Result<Bytes,
                     last_log_id: message.last_log_id,
                     last_membership: message.membership,
                 },
-                snapshot: Box::new(message.data),
+                snapshot: message.data,
             };
-            let response = replica.install_snapshot(message.vote, snapshot).await;
+            let response = raft.install_full_snapshot(message.vote, snapshot).await;
             Ok(codec::encode_snapshot_response(&response.map_err(text)?))
         }
         RequestContent::Transfer(payload) => {
@@ -157,6 +162,31 @@ async fn answer(replica: &RaftReplica, content: RequestContent) -> Result<Bytes,
             Ok(codec::encode_transfer_response(&response))
         }
     }
+}
+
+async fn answer_heartbeat(
+    replica: &RaftReplica,
+    request: AppendEntriesRequest<TypeConfig>,
+) -> Result<Bytes, String> {
+    let acknowledged = request.prev_log_id;
+    let result = replica.raft().append_entries(request).await.map_err(text)?;
+    let outcome = AppendOutcome::of(&result);
+    if let (AppendOutcome::Conflict, Some(lost)) = (outcome, acknowledged) {
+        replica.note_reversion(lost.index);
+    }
+    // S15: by this, the leader tells a slow follower from stuck replication.
+    let log = replica.log();
+    let synced_end = log.synced_index().map_or(0, |index| index + 1);
+    let waited = replica
+        .inner
+        .sync_watch
+        .lock()
+        .look(synced_end..log.next_index());
+    if outcome == AppendOutcome::Success && waited > HEARTBEAT_DEADLINE {
+        return Err("the replica waits for an fsync".to_owned());
+    }
+    let answer = AppendAnswer::Handled(outcome);
+    Ok(codec::append_answer_to_wire(&answer).encode_to_vec().into())
 }
 
 fn text(error: impl std::fmt::Display) -> String {

@@ -6,7 +6,9 @@
 //!
 //! A look counts only if another leader could do better: no voter catches up, and a quorum could take entries. A follower
 //! cannot while it is full, while its connection is congested (`BackPressure`), or while it does not answer heartbeats,
-//! which wait for its syncs. Looks are counted instead of seconds, so a process that was frozen accuses nobody.
+//! which it refuses while an fsync is overdue.
+//!
+//! Looks are counted instead of seconds, so a process that was frozen accuses nobody.
 
 use std::time::Duration;
 

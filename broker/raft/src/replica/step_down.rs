@@ -34,7 +34,7 @@ impl RaftReplica {
     pub(super) async fn step_down(&self, term: u64, successor: u64) -> Result<(), Refused> {
         let whole_log = Some(log_id(term, u64::MAX));
         let mut request = VoteRequest::new(vote(term + 1, successor, false), whole_log);
-        request.leadership_transfer = true;
+        request.leadership_transfer_from = Some(vote(term, self.replica().0, true));
         self.raft()
             .vote(request)
             .await

@@ -101,7 +101,9 @@ impl Recovery {
             voters.insert(replica);
             nodes.insert(replica, ReplicaNode { broker });
         }
-        Membership::new(unanimous(&voters), nodes).ok()
+        Membership::new(unanimous(&voters), nodes)
+            .ok()
+            .filter(|_| !voters.is_empty())
     }
 
     /// The entry with the members that openraft is shown.

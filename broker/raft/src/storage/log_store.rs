@@ -18,7 +18,7 @@ use std::ops::{Bound, RangeBounds, RangeInclusive};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::{Stream, StreamExt, TryStreamExt};
+use futures::Stream;
 use openraft::OptionalSend;
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
@@ -75,7 +75,7 @@ impl LogStore {
 }
 
 /// Reads entries from `start` on, at least one if there is one in front of `end`.
-async fn read(log: &Arc<Log>, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
+pub(super) async fn read(log: &Arc<Log>, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
     if start >= end {
         return Ok(Vec::new());
     }
@@ -161,23 +161,14 @@ impl RaftLogReader<TypeConfig> for LogStore {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        // In pieces: a whole range of committed entries may be gigabytes at start.
+        // Only applying calls this, and it collects the whole range, which may be gigabytes. So `Machine` reads the entries.
         let (start, end) = bounds(&self.log, &range);
-        let reader = self.clone();
-        futures::stream::try_unfold((reader, start), move |(reader, start)| async move {
-            if start >= end {
-                return Ok::<_, io::Error>(None);
-            }
-            let entries = read(&reader.log, start, end).await?;
-            let Some(last) = entries.last() else {
-                let hole = format!("the log lacks index {start}, though it reaches to {end}");
-                return Err(io::Error::new(io::ErrorKind::InvalidData, hole));
-            };
-            let next = last.index() + 1;
-            Ok(Some((entries, (reader, next))))
-        })
-        .map_ok(|entries| futures::stream::iter(entries).map(Ok))
-        .try_flatten()
+        let reader = &*self;
+        futures::stream::iter((start..end).map(move |index| {
+            reader
+                .term_at(index)
+                .map(|term| Entry::placeholder(term, index))
+        }))
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {

@@ -32,6 +32,7 @@ use tokio_util::sync::DropGuard;
 
 use super::checkpoint::{Checkpoint, length_field};
 use super::forced_members::Recovery;
+use super::log_store::read;
 use super::restore::{Unusable, newest_usable};
 use super::snapshot::{
     Snapshot, SnapshotBuilder, SnapshotData, SnapshotMeta, at_log_start, snapshot,
@@ -308,6 +309,22 @@ impl Machine {
     }
 }
 
+/// The entry at `index`. Of the `following` ones, as many are read ahead as one read returns.
+async fn read_next(
+    log: &Arc<Log>,
+    read_ahead: &mut VecDeque<Entry>,
+    index: u64,
+    following: u64,
+) -> io::Result<Entry> {
+    if read_ahead.is_empty() {
+        *read_ahead = read(log, index, index + 1 + following).await?.into();
+    }
+    let entry = read_ahead
+        .pop_front()
+        .filter(|entry| entry.0.index == index);
+    entry.ok_or_else(|| io::Error::other(format!("the log lacks the committed index {index}")))
+}
+
 impl RaftStateMachine<TypeConfig> for Machine {
     type SnapshotData = SnapshotData;
     type SnapshotBuilder = SnapshotBuilder;
@@ -329,7 +346,12 @@ impl RaftStateMachine<TypeConfig> for Machine {
         let mut unpublished = 0;
         let publish_every = PUBLISH_EVERY.get();
         let mut roll = self.next_roll();
-        while let Some((entry, responder)) = entries.try_next().await? {
+        let mut read_ahead = VecDeque::new();
+        while let Some((mut entry, responder)) = entries.try_next().await? {
+            if entry.is_placeholder() {
+                let following = entries.size_hint().0 as u64;
+                entry = read_next(&self.log, &mut read_ahead, entry.0.index, following).await?;
+            }
             self.checkpoint_if_due(&mut roll)?;
             let applied = self.apply_entry(&entry)?;
             if let Some(responder) = responder {
@@ -366,7 +388,6 @@ impl RaftStateMachine<TypeConfig> for Machine {
         meta: &SnapshotMeta,
         data: SnapshotData,
     ) -> Result<(), io::Error> {
-        let data = *data;
         let checkpoint = Checkpoint::decode(data.clone()).map_err(io::Error::other)?;
         if Some(checkpoint.last) != meta.last_log_id {
             return Err(io::Error::other(

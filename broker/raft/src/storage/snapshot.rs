@@ -9,14 +9,14 @@ use qute_log::Log;
 use qute_proto::ids::Offset;
 
 use super::checkpoint::{self, Checkpoint};
-use crate::types::{ReplicaNode, TypeConfig};
+use crate::types::{Membership, TypeConfig};
 
-/// A group's snapshot: one checkpoint envelope. Boxed, because it sets the size of all 4,096 places in openraft's queue of commands.
-pub type SnapshotData = Box<Bytes>;
+/// A group's snapshot: one checkpoint envelope.
+pub type SnapshotData = Bytes;
 
-pub(crate) type SnapshotMeta = openraft::SnapshotMeta<u64, u64, ReplicaNode>;
+pub(crate) type SnapshotMeta = openraft::SnapshotMeta<u64, Membership>;
 
-pub(crate) type Snapshot = openraft::Snapshot<u64, u64, ReplicaNode, SnapshotData>;
+pub(crate) type Snapshot = openraft::Snapshot<u64, Membership, SnapshotData>;
 
 /// The newest checkpoint at or below the log start: the Raft snapshot (S17). What is purged is
 /// covered by it.
@@ -54,7 +54,7 @@ pub(super) fn snapshot(checkpoint: &Checkpoint) -> io::Result<Snapshot> {
             last_log_id: Some(checkpoint.last),
             last_membership: checkpoint.membership.clone(),
         },
-        snapshot: Box::new(checkpoint.encode()?),
+        snapshot: checkpoint.encode()?,
     })
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use openraft::entry::{RaftEntry as _, RaftPayload as _};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::AppendEntriesRequest;
 use qute_log::LogEntry;
 use qute_proto::ids::{BrokerId, Offset, ReplicaId};
 
@@ -67,7 +67,7 @@ impl PlayedLeader {
         };
         self.follower.heard_leader(self.term);
         let answer = self.follower.raft().append_entries(request).await.unwrap();
-        assert_eq!(answer, AppendEntriesResponse::Success);
+        answer.unwrap();
     }
 
     /// Installs a state machine's checkpoint of everything up to `last` (term, index).
@@ -86,11 +86,12 @@ impl PlayedLeader {
                 last_log_id: Some(last),
                 last_membership: membership,
             },
-            snapshot: Box::new(checkpoint.encode().unwrap()),
+            snapshot: checkpoint.encode().unwrap(),
         };
         let installed = self
             .follower
-            .install_snapshot(vote(self.term, 99, true), snapshot);
+            .raft()
+            .install_full_snapshot(vote(self.term, 99, true), snapshot);
         installed.await.unwrap();
     }
 

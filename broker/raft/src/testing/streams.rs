@@ -16,7 +16,7 @@ use crate::groups::RaftGroups;
 use crate::peer::PeerAnswers;
 
 /// Which of the frames for a broker are lost on their way.
-type FrameLoss = Arc<Mutex<Box<dyn Fn(&PeerFrame) -> bool + Send>>>;
+type FrameLoss = Arc<Mutex<Box<dyn Fn(&mut PeerFrame) -> bool + Send>>>;
 
 /// The peer service with nothing but the stream.
 #[derive(Clone)]
@@ -29,6 +29,14 @@ impl StreamOnly {
 
     /// From now on, exactly these frames do not reach the groups.
     pub fn lose_frames(&self, is_lost: impl Fn(&PeerFrame) -> bool + Send + 'static) {
+        self.intercept_frames(move |frame| is_lost(frame));
+    }
+
+    /// The same, and the frames can be changed.
+    pub(crate) fn intercept_frames(
+        &self,
+        is_lost: impl Fn(&mut PeerFrame) -> bool + Send + 'static,
+    ) {
         *self.1.lock() = Box::new(is_lost);
     }
 }
@@ -43,7 +51,7 @@ impl Peer for StreamOnly {
     ) -> Result<Response<PeerAnswers>, Status> {
         let is_lost = Arc::clone(&self.1);
         let messages = request.into_inner().map_ok(move |mut message| {
-            message.frames.retain(|frame| !is_lost.lock()(frame));
+            message.frames.retain_mut(|frame| !is_lost.lock()(frame));
             message
         });
         Ok(Response::new(self.0.serve_stream(messages)))

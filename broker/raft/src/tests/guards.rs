@@ -1,4 +1,4 @@
-//! The guards against faults of openraft (ADR 1).
+//! What Qute relies on in openraft, and where it departs from it (ADR 1).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -6,18 +6,22 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _};
+use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::RPCError;
 use openraft::network::RPCOption;
-use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendResult, VoteRequest};
+use openraft::storage::RaftLogReader as _;
 use openraft::{ChangeMembers, RaftNetworkFactory as _, RaftNetworkV2};
 use qute_log::fs::SimFs;
 use qute_proto::ids::{BrokerId, Offset, ReplicaId};
-use tokio::time::{sleep, timeout};
+use qute_proto::internal::FrameKind;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::harness::{Broker, Cluster, WAIT_MAX, batch, eventually, is_replication_by};
 use super::paused::with_paused_clock;
 use crate::Refused;
 use crate::network::Network;
+use crate::storage::{LogStore, LogUse, Recovery};
 use crate::testing::{Played, PlayedLeader};
 use crate::types::{LogId, ReplicaNode, TypeConfig, log_id, vote};
 
@@ -50,7 +54,7 @@ async fn played_network() -> (Cluster, Network, ReplicaNode) {
         needed_from: Arc::default(),
         back_pressure: Arc::default(),
         is_voter: Arc::default(),
-        answers: Arc::default(),
+        stopped: Default::default(),
         delays_commits: true,
     };
     (cluster, network, ReplicaNode { broker })
@@ -61,7 +65,7 @@ async fn append(
     client: &mut impl RaftNetworkV2<TypeConfig>,
     prev_index: u64,
     leader_commit: Option<LogId>,
-) -> Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>> {
+) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
     let input = futures::stream::iter([AppendEntriesRequest {
         vote: vote(1, 99, true),
         prev_log_id: Some(log_id(1, prev_index)),
@@ -73,7 +77,7 @@ async fn append(
 }
 
 #[test]
-fn commit_of_a_later_term_does_not_travel_with_an_old_vote() {
+fn commit_of_a_later_term_is_not_applied_with_an_old_vote() {
     with_paused_clock(async {
         let (mut cluster, mut network, node) = played_network().await;
         let mut client = network.new_client(2, &node).await;
@@ -117,25 +121,7 @@ fn s30_restarted_follower_hears_no_commit_from_before_its_start() {
     });
 }
 
-#[test]
-fn s9_answer_from_before_a_loss_of_entries_does_not_count() {
-    with_paused_clock(async {
-        let (mut cluster, mut network, node) = played_network().await;
-        let mut data = network.new_client(2, &node).await;
-        let mut heartbeats = network.new_heartbeat_client(2, &node).await;
-        append(&mut data, 2, None).await.unwrap().unwrap();
-        let mut late = Box::pin(append(&mut data, 2, None));
-        assert!(late.as_mut().now_or_never().is_none());
-        sleep(SECOND).await;
-        append(&mut heartbeats, 3, None).await.unwrap().unwrap_err();
-        late.await.unwrap_err();
-        append(&mut data, 2, None).await.unwrap().unwrap();
-        cluster.stop_all().await;
-    });
-}
-
-#[tokio::test]
-async fn s18_answer_to_an_earlier_append_confirms_no_leader() {
+async fn pair_on_simulated_disks() -> (Cluster, [SimFs; 2]) {
     let disks = [SimFs::new(1), SimFs::new(2)];
     let mut cluster = Cluster::start(0).await;
     for disk in &disks {
@@ -143,6 +129,48 @@ async fn s18_answer_to_an_earlier_append_confirms_no_leader() {
     }
     cluster.open_all().await;
     cluster.initialize(2).await;
+    (cluster, disks)
+}
+
+#[tokio::test]
+async fn s9_answer_from_before_a_loss_of_entries_does_not_count() {
+    let (mut cluster, disks) = pair_on_simulated_disks().await;
+    let leader = cluster.lead_on(0).await;
+    let end = leader.log().next_index();
+    let syncs = disks[1].hold_syncs();
+    let admission = leader.admit(8).await.unwrap();
+    let proposal = leader.propose(admission, batch(1, 8), None).unwrap();
+    eventually("the entry", async || {
+        (cluster.handle(1).log().next_index() > end).then_some(())
+    })
+    .await;
+
+    // Heartbeats name an entry that the follower lacks, and nothing refills it.
+    cluster.broker(1).streams.intercept_frames(|frame| {
+        if let Some(prev) = frame.append.as_mut().and_then(|it| it.prev_log_id.as_mut()) {
+            prev.index += 100;
+        }
+        frame.in_order
+    });
+    eventually("the conflict", async || {
+        leader.send_heartbeat().await;
+        leader
+            .replicated_to(Cluster::replica(1))
+            .is_none()
+            .then_some(())
+    })
+    .await;
+    drop(syncs);
+    cluster.handle(1).log().sync().await.unwrap();
+    timeout(MOMENT * 5, proposal).await.unwrap_err();
+    assert_eq!(leader.replicated_to(Cluster::replica(1)), None);
+    drop(leader);
+    cluster.stop_all().await;
+}
+
+#[tokio::test]
+async fn s18_answer_to_an_earlier_append_confirms_no_leader() {
+    let (mut cluster, disks) = pair_on_simulated_disks().await;
     let leader = cluster.lead_on(0).await;
     #[expect(clippy::async_yields_async, reason = "the proposals are awaited later")]
     let propose = async |number| {
@@ -222,7 +250,6 @@ async fn snapshot_that_arrives_during_an_install_does_not_stop_the_replica() {
 fn members_change_only_after_a_commit_in_the_term_of_the_leader() {
     with_paused_clock(async {
         let mut cluster = Cluster::form(3).await;
-        let former_term = cluster.lead_on(1).await.leadership().term;
         cluster.lead_on(0).await;
         for at in [0, 2] {
             cluster
@@ -241,12 +268,171 @@ fn members_change_only_after_a_commit_in_the_term_of_the_leader() {
         let added = leader.add_learners(learner, SECOND / 2).await;
         assert_eq!(added, Err(Refused::NotReady));
         let change = ChangeMembers::ReplaceAllVoters(BTreeSet::from([2]));
-        leader
-            .change_in_term(former_term, change, MOMENT)
-            .await
-            .unwrap_err();
+        assert_eq!(
+            timeout(MOMENT, leader.write_change(change)).await,
+            Ok(Err(Refused::NotReady))
+        );
         assert!(leader.leadership().is_local && leader.members().is_committed);
         drop(leader);
+        cluster.stop_all().await;
+    });
+}
+
+/// The leader of the follower of [`played_network`].
+fn played_leader(cluster: &Cluster) -> PlayedLeader {
+    PlayedLeader {
+        follower: cluster.handle(1),
+        term: 1,
+    }
+}
+
+#[test]
+fn snapshot_inside_the_log_leaves_the_later_entries_to_be_applied() {
+    with_paused_clock(async {
+        let (mut cluster, ..) = played_network().await;
+        let leader = played_leader(&cluster);
+        leader.install((1, 1), Offset(1), Bytes::new()).await;
+        leader.append(Some((1, 2)), Vec::new(), Some((1, 2))).await;
+        cluster.converged(&[2]).await;
+        drop(leader);
+        cluster.stop_all().await;
+    });
+}
+
+#[test]
+fn calls_after_a_cancelled_wait_for_the_core_find_it_stopped() {
+    with_paused_clock(async {
+        let mut cluster = Cluster::form(1).await;
+        let (_, leader) = cluster.leader().await;
+        assert!(leader.raft().shutdown().now_or_never().is_none());
+        sleep(MOMENT).await;
+        let proposed = leader.propose(leader.try_admit(8).unwrap(), batch(1, 8), None);
+        assert_eq!(proposed.err(), Some(Refused::Stopped));
+        assert_eq!(leader.processed().await, Err(Refused::Stopped));
+        drop(leader);
+        cluster.stop_all().await;
+    });
+}
+
+#[test]
+fn append_wakes_those_who_watch_the_leadership_only_in_a_new_term() {
+    with_paused_clock(async {
+        let (mut cluster, ..) = played_network().await;
+        let mut leader = played_leader(&cluster);
+        sleep(MOMENT).await;
+        let mut metrics = leader.follower.raft().server_metrics();
+        drop(metrics.borrow_and_update());
+        for term in [1, 2] {
+            leader.term = term;
+            leader.append(Some((1, 2)), Vec::new(), None).await;
+            assert_eq!(timeout(MOMENT, metrics.changed()).await.is_ok(), term == 2);
+        }
+        drop(leader);
+        cluster.stop_all().await;
+    });
+}
+
+#[test]
+fn entries_that_wait_to_be_applied_hold_no_payloads() {
+    with_paused_clock(async {
+        let (mut cluster, ..) = played_network().await;
+        let leader = played_leader(&cluster);
+        // They take more than one read.
+        let large = (3..6).map(|number| Played::Batch(batch(number, 1 << 20).payload, 1));
+        leader
+            .append(Some((1, 2)), large.collect(), Some((1, 5)))
+            .await;
+        cluster.converged(&[1, 2, 3, 4, 5]).await;
+
+        let recovery = Recovery::new(Arc::default(), LogUse::Records);
+        let mut store = LogStore::new(Arc::clone(leader.follower.log()), |_| false, recovery, None);
+        let entries: Vec<_> = store.entries_stream(1..6_u64).await.collect().await;
+        let sizes: Vec<usize> = entries
+            .into_iter()
+            .map(|it| it.unwrap().0.payload.len())
+            .collect();
+        assert_eq!(sizes, [0; 5]);
+        drop((leader, store));
+        cluster.stop_all().await;
+    });
+}
+
+#[test]
+fn unanswered_requests_delay_neither_the_next_heartbeat_nor_closing() {
+    with_paused_clock(async {
+        let mut cluster = Cluster::form(2).await;
+        let leader = cluster.lead_on(0).await;
+        cluster.broker(1).lose_frames(|_| true);
+        leader.send_heartbeat().await;
+        sleep(MOMENT).await;
+        cluster.broker(1).lose_frames(|frame| frame.in_order);
+        leader.confirm(SECOND / 2).await.unwrap();
+
+        let proposal = leader.propose(leader.try_admit(8).unwrap(), batch(1, 8), None);
+        timeout(MOMENT, proposal.unwrap()).await.unwrap_err();
+        drop(leader);
+        let began = Instant::now();
+        assert!(cluster.broker(0).groups.close(cluster.group).await);
+        assert!(began.elapsed() < SECOND);
+        cluster.stop_all().await;
+    });
+}
+
+#[test]
+fn s14_only_the_successor_of_the_present_leader_overrides_its_lease() {
+    with_paused_clock(async {
+        let (mut cluster, mut network, node) = played_network().await;
+        let mut client = network.new_client(2, &node).await;
+        append(&mut client, 2, None).await.unwrap().unwrap();
+        for (term, is_transfer, is_granted) in
+            [(2, false, false), (3, true, false), (2, true, true)]
+        {
+            let mut request =
+                VoteRequest::<TypeConfig>::new(vote(term, 7, false), Some(log_id(1, 2)));
+            request.leadership_transfer_from = is_transfer.then_some(vote(term - 1, 99, true));
+            let response = client.vote(request, RPCOption::new(SECOND)).await.unwrap();
+            assert_eq!(response.vote_granted, is_granted, "term {term}");
+        }
+        cluster.stop_all().await;
+    });
+}
+
+#[test]
+fn reopened_follower_holds_no_lease_against_its_restarted_leader() {
+    with_paused_clock(async {
+        let (mut cluster, mut network, node) = played_network().await;
+        cluster.broker(1).groups.close(cluster.group).await;
+        sleep(MOMENT).await;
+        cluster.open(1).await;
+        sleep(MOMENT).await;
+        let mut client = network.new_client(2, &node).await;
+        let request = VoteRequest::<TypeConfig>::new(vote(2, 99, false), Some(log_id(1, 2)));
+        let response = client.pre_vote(request, RPCOption::new(SECOND)).await;
+        assert!(response.unwrap().vote_granted);
+        cluster.stop_all().await;
+    });
+}
+
+#[test]
+fn followers_of_a_quiet_group_hold_no_elections() {
+    with_paused_clock(async {
+        let mut cluster = Cluster::form(2).await;
+        cluster.lead_on(0).await;
+        let (kinds, received) = std::sync::mpsc::channel();
+        cluster.broker(0).lose_frames(move |frame| {
+            let _ = kinds.send(frame.kind());
+            false
+        });
+        // The follower hears nothing for longer than openraft's timer would wait.
+        cluster
+            .broker(1)
+            .lose_frames(|frame| frame.append.is_some());
+        sleep(SECOND * 5).await;
+        assert!(
+            received
+                .try_iter()
+                .all(|kind| kind != FrameKind::PreVoteRequest)
+        );
         cluster.stop_all().await;
     });
 }

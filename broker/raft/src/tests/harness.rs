@@ -132,7 +132,7 @@ pub struct Broker {
     pub store: Store,
     pub peers: Peers,
     pub groups: RaftGroups,
-    streams: StreamOnly,
+    pub streams: StreamOnly,
     server: JoinHandle<()>,
 }
 

@@ -64,7 +64,7 @@ async fn install(log: &Arc<Log>, state: &'static [u8]) -> std::io::Result<()> {
         last_membership: StoredMembership::default(),
     };
     machine(log)
-        .install_snapshot(&meta, Box::new(checkpoint.encode().unwrap()))
+        .install_snapshot(&meta, checkpoint.encode().unwrap())
         .await
 }
 

@@ -8,7 +8,7 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use super::entry::Entry;
 use super::ids::{LeaderId, Vote};
-use super::membership::ReplicaNode;
+use super::membership::{Membership, ReplicaNode};
 use super::runtime::Runtime;
 
 /// What became of a committed proposal.
@@ -34,6 +34,8 @@ impl RaftTypeConfig for TypeConfig {
     type Term = u64;
     type LeaderId = LeaderId;
     type Vote = Vote;
+    type Membership = Membership;
+    type MembershipEdit = openraft::ChangeMembers<u64, ReplicaNode>;
     type Payload = Entry;
     type Entry = Entry;
     type AsyncRuntime = Runtime;

@@ -6,7 +6,7 @@ use openraft::entry::{RaftEntry, RaftPayload};
 use qute_log::{EntryKind, LogEntry};
 
 use super::ids::LogId;
-use super::membership::{Membership, ReplicaNode, decode_membership, encode_membership};
+use super::membership::{Membership, decode_membership, encode_membership};
 
 /// The size of the largest log entry.
 pub const ENTRY_BYTES_MAX: usize = 8 << 20;
@@ -17,6 +17,22 @@ pub const ENTRY_BYTES_MAX: usize = 8 << 20;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry(pub LogEntry);
 
+impl Entry {
+    /// Stands for a committed entry that has not been read from the log yet. No real batch is without records.
+    pub(crate) fn placeholder(term: u64, index: u64) -> Self {
+        Self(LogEntry {
+            term,
+            index,
+            kind: EntryKind::Batch,
+            ..LogEntry::blank()
+        })
+    }
+
+    pub(crate) fn is_placeholder(&self) -> bool {
+        self.0.kind == EntryKind::Batch && self.0.records == 0
+    }
+}
+
 impl fmt::Display for Entry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(&self.0, f)
@@ -25,8 +41,7 @@ impl fmt::Display for Entry {
 
 impl RaftPayload for Entry {
     type D = Self;
-    type NodeId = u64;
-    type Node = ReplicaNode;
+    type Membership = Membership;
 
     fn blank() -> Self {
         Self(LogEntry::blank())
@@ -54,16 +69,12 @@ impl RaftEntry for Entry {
     type Payload = Self;
 
     fn new(log_id: LogId, mut payload: Self) -> Self {
-        payload.set_log_id(log_id);
+        (payload.0.term, payload.0.index) = (log_id.leader_id, log_id.index);
         payload
     }
 
     fn log_id_parts(&self) -> (&u64, u64) {
         (&self.0.term, self.0.index)
-    }
-
-    fn set_log_id(&mut self, log_id: LogId) {
-        (self.0.term, self.0.index) = (log_id.leader_id, log_id.index);
     }
 
     fn get_membership(&self) -> Option<Membership> {

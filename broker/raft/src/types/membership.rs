@@ -37,7 +37,7 @@ impl fmt::Display for ReplicaNode {
 pub type Membership = openraft::Membership<u64, ReplicaNode>;
 
 /// A membership and the entry that made it.
-pub type StoredMembership = openraft::StoredMembership<u64, u64, ReplicaNode>;
+pub type StoredMembership = openraft::StoredMembership<u64, Membership>;
 
 fn membership_to_wire(membership: &Membership) -> internal::Membership {
     internal::Membership {
@@ -75,7 +75,10 @@ fn membership_from_wire(wire: &internal::Membership) -> Result<Membership, Decod
             (node.replica_id, ReplicaNode { broker })
         })
         .collect();
-    // Refuses empty sets of voters and voters without a node.
+    if configs.iter().any(BTreeSet::is_empty) {
+        return Err(DecodeError::OutOfRange("membership"));
+    }
+    // Refuses voters without a node.
     Membership::new(configs, nodes).map_err(|_| DecodeError::OutOfRange("membership"))
 }
 

@@ -1,6 +1,6 @@
 //! Remembers when a replica last heard from its leader, and whether it has given that leader up.
 //!
-//! openraft does not tell, and continues to name a leader that has been silent for long. An answered append costs one
+//! openraft continues to name a leader that has been silent for long. An answered append costs one
 //! atomic store.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

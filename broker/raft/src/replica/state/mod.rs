@@ -6,6 +6,7 @@ mod contact;
 mod preferred;
 mod progress;
 mod reversions;
+mod sync_watch;
 mod tail;
 
 pub(crate) use agreement::Agreement;
@@ -13,4 +14,5 @@ pub(crate) use contact::{Contact, SILENCE_MAX};
 pub(crate) use preferred::PreferredLeader;
 pub(crate) use progress::Progress;
 pub(crate) use reversions::{RETIRED, Reversions, Stage};
+pub(crate) use sync_watch::SyncWatch;
 pub(crate) use tail::UncommittedTail;

@@ -1,6 +1,6 @@
 //! The bounded channel of openraft.
 //!
-//! A replica has four of them, and they hardly ever hold more than one message. tokio's allocates blocks of 32 messages and goes
+//! A replica has six of them, and they hardly ever hold more than one message. tokio's allocates blocks of 32 messages and goes
 //! through all of their places in turn, which with many replicas are never in the processor's cache. This one uses its first place
 //! again whenever it is empty.
 

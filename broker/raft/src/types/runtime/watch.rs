@@ -4,8 +4,8 @@
 //! made for many receivers: each change locks eight lists of waiters. This one has one list.
 
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use openraft::async_runtime::watch::{self, RecvError, SendError};
 use parking_lot::{RwLock, RwLockReadGuard};
@@ -14,6 +14,8 @@ use tokio::task::coop::cooperative;
 
 pub struct Watch;
 
+type Filter<T> = Box<dyn Fn(&T) -> bool + Send + Sync>;
+
 struct Shared<T> {
     value: RwLock<T>,
     /// Rises with each change, while the value is locked.
@@ -21,6 +23,8 @@ struct Shared<T> {
     senders: AtomicUsize,
     receivers: AtomicUsize,
     changed: Notify,
+    /// Whether a new value counts as a change.
+    filter: OnceLock<Filter<T>>,
 }
 
 pub struct Sender<T>(Arc<Shared<T>>);
@@ -42,6 +46,7 @@ impl watch::Watch for Watch {
             senders: AtomicUsize::new(1),
             receivers: AtomicUsize::new(0),
             changed: Notify::new(),
+            filter: OnceLock::new(),
         });
         let receiver = Receiver::new(&shared, 0);
         (Sender(shared), receiver)
@@ -65,6 +70,9 @@ impl<T: Send + Sync> watch::WatchSender<Watch, T> for Sender<T> {
         let mut value = self.0.value.write();
         if !modify(&mut value) {
             return false;
+        }
+        if self.0.filter.get().is_some_and(|counts| !counts(&value)) {
+            return true;
         }
         self.0.version.fetch_add(1, Ordering::SeqCst);
         drop(value);
@@ -103,6 +111,12 @@ impl<T> Receiver<T> {
             shared: Arc::clone(shared),
             seen,
         }
+    }
+
+    /// From now on, only a value that `counts` wakes the receivers of this channel. They still read the newest one.
+    /// Only the first call has an effect.
+    pub(crate) fn filter_changes(&self, counts: Filter<T>) {
+        let _ = self.shared.filter.set(counts);
     }
 
     async fn wait_for_change(&mut self) -> Result<(), RecvError> {
