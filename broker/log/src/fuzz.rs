@@ -32,6 +32,7 @@ pub fn files(data: &[u8]) {
                 let rest = bytes.get(128..).unwrap_or_default();
                 let (terms, entries) = (header.terms_len, header.entries_len);
                 let _ = rest.get(..terms).map(|it| header.decode_terms(it));
+                let _ = rest.get(..terms).map(|it| header.decode_zones(it));
                 let _ = rest
                     .get(terms..)
                     .and_then(|it| it.get(..entries))

@@ -9,10 +9,14 @@
 //! 24 base_index u64
 //! 32 end: index u64, offset u64, time_ms u64, term u64, flush_batch u64 (exclusive index and offset;
 //!    the others are those of the last frame), pos u32, link u32
-//! 80 terms u32, entries u32, terms_crc u32, entries_crc u32, zeros to 112
-//! 112 terms x (first index u64, term u64)
+//! 80 terms u32, entries u32, terms_crc u32, entries_crc u32, zones u32, zeros to 112
+//! 112 terms x (first index u64, term u64), of which the last ones are
+//!       zones x (end offset u64, last term u64, max timestamp i64, last term u64)
 //!     entries x (index u64, offset u64, time_ms u64, pos u32)
 //! ```
+//!
+//! The zone map stands among the terms, because earlier releases pass over a pair that repeats the term before it. So they use
+//! these files as they are, where they would rebuild one with a further section, and never delete a file of another name.
 //!
 //! An index is a hint: one that is absent, damaged or does not match its segment and the header of
 //! the segment after it is rebuilt by reading the segment.
@@ -25,6 +29,7 @@ use qute_env::Threshold;
 use super::codec::{Reader, u32_of};
 use super::frame::FrameHeader;
 use super::header::{FIRST_FRAME, SegmentHeader};
+use super::zone_map::Zone;
 
 const INTERVAL_BYTES: Threshold<u32> =
     Threshold::new("log.index_interval_bytes", 16 << 10, &[256, 2 << 10]);
@@ -196,11 +201,23 @@ impl SparseIndex {
         self.floor(|entry| entry.time_ms < time_ms)
     }
 
-    pub(crate) fn encode(&self, header: &SegmentHeader, end: &SegmentEnd) -> io::Result<Vec<u8>> {
+    pub(crate) fn encode(
+        &self,
+        header: &SegmentHeader,
+        end: &SegmentEnd,
+        zones: &[Zone],
+    ) -> io::Result<Vec<u8>> {
         let mut terms = Vec::with_capacity(self.terms.0.len() * TERM_BYTES);
         for (first, term) in &self.terms.0 {
             terms.put_u64_le(*first);
             terms.put_u64_le(*term);
+        }
+        let last_term = self.terms.0.last().map_or(end.term, |(_, term)| *term);
+        for zone in zones {
+            terms.put_u64_le(zone.end_offset);
+            terms.put_u64_le(last_term);
+            terms.put_i64_le(zone.max_timestamp_ms);
+            terms.put_u64_le(last_term);
         }
         let mut entries = Vec::with_capacity(self.entries.len() * ENTRY_BYTES);
         for entry in &self.entries {
@@ -226,10 +243,11 @@ impl SparseIndex {
         }
         rest.put_u32_le(end.pos);
         rest.put_u32_le(end.link);
-        rest.put_u32_le(u32_of(self.terms.0.len())?);
+        rest.put_u32_le(u32_of(terms.len() / TERM_BYTES)?);
         rest.put_u32_le(u32_of(self.entries.len())?);
         rest.put_u32_le(crc32c::crc32c(&terms));
         rest.put_u32_le(crc32c::crc32c(&entries));
+        rest.put_u32_le(u32_of(zones.len())?);
         rest.resize(INDEX_HEADER - 16, 0);
         let crc = crc32c::crc32c_append(crc32c::crc32c(&front), &rest);
         let mut out = front;
@@ -252,6 +270,7 @@ pub(crate) struct IndexHeader {
     pub entries_len: usize,
     terms_crc: u32,
     entries_crc: u32,
+    zones: usize,
 }
 
 impl IndexHeader {
@@ -283,6 +302,7 @@ impl IndexHeader {
             entries_len: (from.u32()? as usize).checked_mul(ENTRY_BYTES)?,
             terms_crc: from.u32()?,
             entries_crc: from.u32()?,
+            zones: from.u32()? as usize,
         })
     }
 
@@ -296,6 +316,21 @@ impl IndexHeader {
             terms.push(from.u64()?, from.u64()?);
         }
         Some(terms)
+    }
+
+    /// Takes the bytes that [`Self::decode_terms`] has accepted.
+    pub(crate) fn decode_zones(&self, terms: &[u8]) -> Option<Vec<Zone>> {
+        let len = self.zones.checked_mul(2 * TERM_BYTES)?;
+        let mut from = Reader::new(terms.get(terms.len().checked_sub(len)?..)?);
+        let mut zones = Vec::with_capacity(self.zones);
+        while !from.is_empty() {
+            let (end_offset, _, max, _) = (from.u64()?, from.u64()?, from.u64()?, from.u64()?);
+            zones.push(Zone {
+                end_offset,
+                max_timestamp_ms: max.cast_signed(),
+            });
+        }
+        Some(zones)
     }
 
     pub(crate) fn decode_entries(&self, bytes: &[u8]) -> Option<Vec<IndexEntry>> {
@@ -349,7 +384,7 @@ mod tests {
             time_ms: 8,
             pos: 128,
         });
-        let bytes = index.encode(&header, &end).unwrap();
+        let bytes = index.encode(&header, &end, &[]).unwrap();
         assert_eq!(&bytes[..12], b"QUTEIDX1\x01\0\0\0");
         let words: Vec<u64> = bytes[16..72]
             .as_chunks::<8>()
@@ -370,7 +405,11 @@ mod tests {
             (4, 2, end)
         );
         assert_eq!(described.decode_terms(terms), Some(index.terms.clone()));
-        assert_eq!(described.decode_entries(entries), Some(index.entries));
+        assert_eq!(
+            described.decode_entries(entries),
+            Some(index.entries.clone())
+        );
+        assert_eq!(described.decode_zones(terms), Some(Vec::new()));
         for bit in 0..INDEX_HEADER * 8 {
             let mut flipped = bytes.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
@@ -378,5 +417,19 @@ mod tests {
         }
         assert!(described.decode_terms(&[0; 16]).is_none());
         assert!(described.decode_entries(&[0; 28]).is_none());
+
+        let zone = Zone {
+            end_offset: 12,
+            max_timestamp_ms: -1,
+        };
+        let bytes = index.encode(&header, &end, &[zone]).unwrap();
+        assert_eq!((bytes[8], bytes[80], bytes[96]), (1, 3, 1));
+        let terms = &bytes[INDEX_HEADER..bytes.len() - ENTRY_BYTES];
+        let golden = [2, 9, 12, 9, u64::MAX, 9].map(u64::to_le_bytes);
+        assert_eq!(terms, golden.as_flattened());
+        let described = IndexHeader::decode(&bytes).unwrap();
+        assert_eq!(described.decode_zones(terms), Some(vec![zone]));
+        // Earlier releases read the terms in the same way.
+        assert_eq!(described.decode_terms(terms), Some(index.terms));
     }
 }

@@ -3,7 +3,7 @@
 //! | module | holds |
 //! | --- | --- |
 //! | `codec` | little-endian fields |
-//! | `header`, `frame`, `index` | segments and their indexes |
+//! | `header`, `frame`, `index`, `zone_map` | segments and their indexes |
 //! | `checkpoint` | checkpoint files |
 //! | `meta_log`, `meta_record`, `openings` | the meta log, its records, and the blob that counts starts |
 //! | `spent_ids` | the blobs that summarize removed replicas |
@@ -19,3 +19,4 @@ pub(crate) mod meta_log;
 pub(crate) mod meta_record;
 pub(crate) mod openings;
 pub(crate) mod spent_ids;
+pub(crate) mod zone_map;

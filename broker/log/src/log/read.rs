@@ -172,7 +172,10 @@ impl State {
         }
     }
 
-    fn last_segment(&self, is_at_or_before: impl Fn(&Segment) -> bool) -> Option<&Arc<Segment>> {
+    pub(crate) fn last_segment(
+        &self,
+        is_at_or_before: impl Fn(&Segment) -> bool,
+    ) -> Option<&Arc<Segment>> {
         let at = self
             .segments
             .partition_point(|segment| is_at_or_before(segment));

@@ -6,7 +6,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
@@ -18,6 +18,7 @@ use crate::error::{At as _, Error};
 use crate::format::frame::FrameHeader;
 use crate::format::header::SegmentHeader;
 use crate::format::index::{INDEX_HEADER, IndexHeader, SegmentEnd, SparseIndex, TermRuns};
+use crate::format::zone_map::ZoneMap;
 use crate::fs::{File, Fs, read_exact_at, write_atomically};
 
 static SEGMENT_ID: AtomicU64 = AtomicU64::new(1);
@@ -32,9 +33,13 @@ pub(crate) struct Segment {
     pub pages: CachedPages,
     /// Frames are added before the end moves, and removed after they are written. So whoever reads the end first misses none.
     pub unwritten: Mutex<Unwritten>,
+    /// Always in memory, so that a search opens only the segment that it reads. No other lock is taken while this one is held.
+    pub zones: Mutex<ZoneMap>,
     live: Mutex<Live>,
     /// Held while the segment is sealed to disk or made active again.
     sealing: Mutex<()>,
+    /// Read and written under `sealing`.
+    is_retired: AtomicBool,
 }
 
 enum Live {
@@ -97,8 +102,10 @@ impl Segment {
             path,
             pages: CachedPages::default(),
             unwritten: Mutex::default(),
+            zones: Mutex::new(ZoneMap::new(header.base_offset, Vec::new())),
             live: Mutex::new(live),
             sealing: Mutex::new(()),
+            is_retired: AtomicBool::new(false),
         })
     }
 
@@ -200,6 +207,7 @@ impl Segment {
             }
         };
         index.truncate(end.index);
+        self.zones.lock().truncate(end.offset);
         *self.live.lock() = Live::Active {
             file: Arc::clone(&file),
             index,
@@ -220,11 +228,31 @@ impl Segment {
         file.set_len(u64::from(end.pos))
             .at("truncate", &self.path)?;
         file.sync_data().at("sync", &self.path)?;
-        let path = index_path(&self.path);
-        let bytes = index.encode(&self.header, &end).at("write", &path)?;
-        write_atomically(fs, &path, &bytes).at("write", &path)?;
+        self.write_index(fs, &index, &end)?;
         *self.live.lock() = Live::Sealed { end };
         Ok(true)
+    }
+
+    /// Writes the index of a sealed segment again, with the zones that were mapped since.
+    pub(crate) fn save_zones(&self, fs: &dyn Fs, files: &FileCache) -> Result<(), Error> {
+        let _sealing = self.sealing.lock();
+        let end = match &*self.live.lock() {
+            Live::Sealed { end } if !self.is_retired.load(Ordering::Relaxed) => *end,
+            _ => return Ok(()),
+        };
+        let file = files.open(fs, &self.path)?;
+        let (index, index_end) = self.load_index(fs, file.as_ref(), &end)?;
+        // An index that ends at damage lacks terms.
+        if index_end == end.index {
+            self.write_index(fs, &index, &end)?;
+        }
+        Ok(())
+    }
+
+    fn write_index(&self, fs: &dyn Fs, index: &SparseIndex, end: &SegmentEnd) -> Result<(), Error> {
+        let path = index_path(&self.path);
+        let bytes = index.encode(&self.header, end, self.zones.lock().zones());
+        write_atomically(fs, &path, &bytes.at("write", &path)?).at("write", &path)
     }
 
     /// Has `exchange` put another file with the same entries in place of this one. `false`: it is not sealed, so that
@@ -246,6 +274,7 @@ impl Segment {
     /// Its files are about to be removed: nothing is persisted any more.
     pub(crate) fn retire(&self) {
         let _sealing = self.sealing.lock();
+        self.is_retired.store(true, Ordering::Relaxed);
         let mut live = self.live.lock();
         if let Live::Active { end, .. } | Live::Closing { end, .. } = &*live {
             *live = Live::Sealed { end: *end };
@@ -334,7 +363,7 @@ impl Segment {
         file: &dyn File,
         end: &SegmentEnd,
     ) -> Result<(SparseIndex, u64), Error> {
-        if let Some((_, index)) = read_index(fs, &self.path, &self.header, true) {
+        if let Some((_, index, _)) = read_index(fs, &self.path, &self.header, true) {
             return Ok((index, end.index));
         }
         let found = scan::scan(
@@ -367,14 +396,14 @@ pub(crate) fn segment_name(base_index: u64) -> String {
     format!("{base_index:020}.log")
 }
 
-/// The end of a sealed segment as its index file tells, with its terms (and entries when
+/// The end of a sealed segment as its index file tells, with its terms and zones (and entries when
 /// `entries`); `None` when the file is absent or is not whole.
 pub(crate) fn read_index(
     fs: &dyn Fs,
     segment: &Path,
     header: &SegmentHeader,
     entries: bool,
-) -> Option<(SegmentEnd, SparseIndex)> {
+) -> Option<(SegmentEnd, SparseIndex, ZoneMap)> {
     let file = fs.open(&index_path(segment)).ok()?;
     let len = usize::try_from(file.len().ok()?).ok()?;
     let mut front = vec![0; INDEX_HEADER];
@@ -388,9 +417,10 @@ pub(crate) fn read_index(
     {
         return None;
     }
-    let mut terms = vec![0; terms_len];
-    read_exact_at(file.as_ref(), &mut terms, INDEX_HEADER as u64).ok()?;
-    let terms: TermRuns = described.decode_terms(&terms)?;
+    let mut pairs = vec![0; terms_len];
+    read_exact_at(file.as_ref(), &mut pairs, INDEX_HEADER as u64).ok()?;
+    let terms: TermRuns = described.decode_terms(&pairs)?;
+    let zones = ZoneMap::new(header.base_offset, described.decode_zones(&pairs)?);
     let entries = if entries {
         let mut bytes = vec![0; entries_len];
         read_exact_at(file.as_ref(), &mut bytes, (INDEX_HEADER + terms_len) as u64).ok()?;
@@ -398,5 +428,5 @@ pub(crate) fn read_index(
     } else {
         Vec::new()
     };
-    Some((described.end, SparseIndex { entries, terms }))
+    Some((described.end, SparseIndex { entries, terms }, zones))
 }

@@ -8,6 +8,7 @@ use crate::format::codec::u32_of;
 use crate::format::frame::{FRAME_ALIGN, FRAME_HEADER, FrameHeader, padded};
 use crate::format::header::{FIRST_FRAME, SEGMENT_HEADER, SegmentHeader};
 use crate::format::index::{SegmentEnd, SparseIndex};
+use crate::format::zone_map::ZoneMap;
 use crate::fs::{File, UnreadablePages, at_most, read_exact_at};
 
 const CHUNK: usize = 1 << 20;
@@ -165,6 +166,7 @@ pub(crate) fn whole_frames(
 pub(crate) struct Scan {
     /// Index of the good frames.
     pub index: SparseIndex,
+    pub zones: ZoneMap,
     /// Where they end.
     pub end: SegmentEnd,
     /// Where the flush batch of the last good frame began.
@@ -199,6 +201,7 @@ pub(crate) fn scan(
     let mut window = Window::new(file)?;
     let mut found = Scan {
         index: SparseIndex::default(),
+        zones: ZoneMap::new(header.base_offset, Vec::new()),
         end: SegmentEnd::empty(header, header_crc),
         last_flush_batch_start: FIRST_FRAME,
         flush_batch_max: header.flush_batch_min,
@@ -219,6 +222,12 @@ pub(crate) fn scan(
             break;
         };
         found.index.note(&frame, found.end.pos);
+        // The window still has the frame that it has just checked.
+        let whole = FRAME_HEADER + frame.length as usize;
+        let bytes = window.bytes(u64::from(found.end.pos), whole)?;
+        if let Some(payload) = bytes.get(FRAME_HEADER..whole) {
+            found.zones.note(&frame.entry, payload);
+        }
         found.last_flush_batch_start = frame.flush_batch_start;
         found.end = end;
     }

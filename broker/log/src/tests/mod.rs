@@ -19,6 +19,7 @@ mod repair;
 mod shutdown;
 mod sim_fs;
 mod simulated;
+mod timestamps;
 mod unreadable;
 mod write_back;
 

@@ -31,6 +31,7 @@ use crate::error::{At as _, Error};
 use crate::format::header::{FIRST_FRAME, SEGMENT_HEADER, SegmentHeader};
 use crate::format::index::{SegmentEnd, SparseIndex, TermRuns};
 use crate::format::meta_record::{MetaRecord, ReplicaMeta};
+use crate::format::zone_map::ZoneMap;
 use crate::fs::{File, Fs, at_most, read_exact_at, remove_if_there, write_atomically};
 use crate::segment::file::{Segment, index_path, read_index, segment_name};
 use crate::segment::lifecycle::{ActiveSegment, create_segment};
@@ -98,14 +99,11 @@ pub(crate) fn recover(
     let mut terms = TermRuns::default();
     let successors = found.iter().skip(1).chain(std::iter::once(&active));
     for (segment, successor) in found.iter().zip(successors) {
-        let (end, index) = sealed(fs, key, segment, &successor.header)?;
+        let (end, index, zones) = sealed(fs, key, segment, &successor.header)?;
         terms.extend(&index.terms);
-        segments.push_back(Segment::sealed(
-            segment.path.clone(),
-            segment.header,
-            segment.crc,
-            end,
-        ));
+        let segment = Segment::sealed(segment.path.clone(), segment.header, segment.crc, end);
+        *segment.zones.lock() = zones;
+        segments.push_back(segment);
     }
     let file = fs.open(&active.path).at("open", &active.path)?;
     let opened = open_active(key, &active, file.as_ref(), &meta, is_unclear)?;
@@ -123,6 +121,7 @@ pub(crate) fn recover(
         opened.index,
         end,
     );
+    *segment.zones.lock() = opened.zones;
     segments.push_back(Arc::clone(&segment));
     let state = State {
         purged: meta.purged,
@@ -162,7 +161,7 @@ fn sealed(
     key: ReplicaKey,
     segment: &FoundSegment,
     successor: &SegmentHeader,
-) -> Result<(SegmentEnd, SparseIndex), Error> {
+) -> Result<(SegmentEnd, SparseIndex, ZoneMap), Error> {
     let fits = |end: &SegmentEnd| {
         end.index == successor.base_index
             && end.offset == successor.base_offset
@@ -170,11 +169,11 @@ fn sealed(
     };
     let file = fs.open(&segment.path).at("open", &segment.path)?;
     let len = file.len().at("measure", &segment.path)?;
-    if let Some((end, index)) = read_index(fs, &segment.path, &segment.header, false)
+    if let Some((end, index, zones)) = read_index(fs, &segment.path, &segment.header, false)
         && fits(&end)
         && len >= u64::from(end.pos)
     {
-        return Ok((end, index));
+        return Ok((end, index, zones));
     }
     let scanned = scan::scan(
         file.as_ref(),
@@ -198,12 +197,14 @@ fn sealed(
     restore_padding(file.as_ref(), &scanned.end).at("extend", &segment.path)?;
     qute_env::reached("log.index_rebuilt");
     let path = index_path(&segment.path);
-    let bytes = scanned.index.encode(&segment.header, &scanned.end);
+    let bytes = scanned
+        .index
+        .encode(&segment.header, &scanned.end, scanned.zones.zones());
     if let Err(error) = bytes.and_then(|bytes| write_atomically(fs, &path, &bytes)) {
         // It is rebuilt again next time.
         tracing::warn!(path = %path.display(), %error, "an index could not be written");
     }
-    Ok((scanned.end, scanned.index))
+    Ok((scanned.end, scanned.index, scanned.zones))
 }
 
 /// Reads the active segment, cuts a torn tail, and makes sure that what counts is on disk.

@@ -6,6 +6,7 @@
 //! | `truncate` | truncations, purges, the install of a snapshot |
 //! | `marks` | votes and commit marks |
 //! | `read` | reads by index, offset and time |
+//! | `timestamps` | the search by the records' own timestamps |
 //! | `checkpoints`, `repair` | checkpoints; rebuilding closed segments |
 //! | this one | what the log says about itself |
 //!
@@ -17,6 +18,7 @@ mod checkpoints;
 mod marks;
 mod read;
 mod repair;
+mod timestamps;
 mod truncate;
 
 use std::collections::BTreeSet;
