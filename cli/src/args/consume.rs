@@ -6,11 +6,12 @@ use super::archive::ArchiveSource;
 use super::extended::flags_of;
 use crate::text::format::Format;
 use crate::text::position::{self, StartPosition};
+use crate::text::timestamp;
 
 /// `qute consume`
 #[derive(Debug, Args)]
 #[command(
-    args = flags_of::<ArchiveSource>(),
+    args = flags_of::<ConsumeOptions>(),
     after_help = "@TIME is a date in UTC (@2026-01-31), RFC 3339 (@2026-01-31T12:00:00Z), Unix seconds \
                         or milliseconds, or relative (@-1h); it refers to the broker's append time.\n\
                         With --output jsonl each record is a line of JSON, with --output json all are one array; \
@@ -64,6 +65,16 @@ pub struct Consume {
         value_parser = Format::parse
     )]
     pub format: Option<Format>,
+}
+
+#[derive(Debug, Default, Args)]
+pub(crate) struct ConsumeOptions {
+    #[command(flatten)]
+    pub(crate) source: ArchiveSource,
+
+    /// In place of -o: start at the first record whose own timestamp is TIME or later
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = timestamp::parse, conflicts_with_all = ["offset", "archive"])]
+    pub(crate) from_timestamp: Option<jiff::Timestamp>,
 }
 
 #[cfg(test)]

@@ -4,7 +4,9 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
+use super::extended::flags_of;
 use crate::text::reset_target::{self, ResetTarget};
+use crate::text::timestamp;
 
 /// `qute group ...`
 #[derive(Debug, Subcommand)]
@@ -33,6 +35,7 @@ pub enum GroupCommand {
 /// `qute group reset`
 #[derive(Args, Debug)]
 #[command(
+    args = flags_of::<ResetOptions>(),
     after_help = "Without --topic, all topics of the group are reset. Out-of-range offsets are clamped to the \
                         partition's range.\n\
                         @TIME is a date in UTC (@2026-01-31), RFC 3339 (@2026-01-31T12:00:00Z), Unix seconds \
@@ -49,7 +52,7 @@ pub struct Reset {
         long,
         value_name = "WHERE",
         allow_hyphen_values = true,
-        required_unless_present = "from_file",
+        required_unless_present_any = ["from_file", "to_timestamp"],
         value_parser = reset_target::parse
     )]
     pub to: Option<ResetTarget>,
@@ -79,6 +82,21 @@ pub struct Reset {
     /// Also reset assigned partitions: their members restart at the new offset
     #[arg(long, requires = "execute")]
     pub force: bool,
+}
+
+#[derive(Debug, Default, Subcommand)]
+pub(crate) enum GroupOptions {
+    #[default]
+    #[command(skip)]
+    None,
+    Reset(ResetOptions),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ResetOptions {
+    /// In place of --to: the first record whose own timestamp is TIME or later
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = timestamp::parse, conflicts_with_all = ["to", "from_file"])]
+    pub(crate) to_timestamp: Option<jiff::Timestamp>,
 }
 
 #[cfg(test)]

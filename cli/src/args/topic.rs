@@ -1,10 +1,12 @@
 //! `qute topic ...` as `clap` reads it.
 
+use clap::builder::ArgPredicate;
 use clap::{ArgGroup, Subcommand};
 
 use super::extended::add_flags_of;
 use crate::text::key_value;
 use crate::text::position::{self, StartPosition};
+use crate::text::timestamp;
 
 /// What brokers accept; `qute topic config NAME` shows the present values.
 const SETTINGS_HELP: &str = "Settings:\n  \
@@ -92,6 +94,12 @@ pub enum TopicCommand {
         name: String,
         /// Delete records before this position: an offset N, end, -N to keep the last N, or @TIME
         #[arg(long, value_name = "POSITION", value_parser = position::parse_likely, allow_hyphen_values = true)]
+        // The field is released and needs a value. `start` deletes nothing.
+        #[arg(
+            required = false,
+            required_unless_present = "before_timestamp",
+            default_value_if("before_timestamp", ArgPredicate::IsPresent, "start")
+        )]
         before: StartPosition,
         /// Only in this partition; may be repeated
         #[arg(short, long = "partition", value_name = "N", value_delimiter = ',')]
@@ -116,6 +124,11 @@ pub(crate) enum TopicOptions {
         /// Let producers and consumers use the new partitions at once; moved keys lose their order
         #[arg(long)]
         unordered: bool,
+    },
+    Trim {
+        /// In place of --before: delete up to the first record whose own timestamp is TIME or later
+        #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = timestamp::parse_likely, conflicts_with = "before")]
+        before_timestamp: Option<jiff::Timestamp>,
     },
 }
 

@@ -18,6 +18,7 @@
 //! | [`record_json`] | a record as JSON |
 //! | [`reset_target`] | `group reset --to` |
 //! | [`time`] | Unix milliseconds and RFC 3339 |
+//! | `timestamp` | `--from-timestamp` and its like |
 
 pub use qute_operations::backup::document as cluster_backup;
 pub use qute_operations::text::{counted, time};
@@ -37,3 +38,4 @@ pub mod rate;
 pub mod record_json;
 pub mod reset_target;
 pub mod size;
+pub(crate) mod timestamp;

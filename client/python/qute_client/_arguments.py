@@ -3,11 +3,20 @@
 import operator
 import os
 from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
 from datetime import datetime, timedelta, timezone
 from typing import Any, Literal, SupportsIndex, TypeAlias, TypeVar, get_args
 
 T = TypeVar("T")
 Check: TypeAlias = Callable[[str, Any], T]
+
+
+@dataclass(frozen=True)
+class Timestamp:
+    """The position of the first record whose own timestamp is `at` or later, or the end if there is none."""
+
+    at: datetime
+
 
 Data: TypeAlias = bytes | bytearray | memoryview | str
 """A key or a value. Text is encoded as UTF-8."""
@@ -15,7 +24,7 @@ Duration: TypeAlias = float | timedelta
 """A number counts seconds."""
 Headers: TypeAlias = Mapping[str, Data | None] | Iterable[tuple[str, Data | None]]
 """As pairs, names may repeat."""
-Position: TypeAlias = Literal["start", "end"] | int | datetime
+Position: TypeAlias = Literal["start", "end"] | int | datetime | Timestamp
 """A number is an offset, and a datetime means the first record that was stored then or later."""
 Topics: TypeAlias = str | Iterable[str] | Iterable[tuple[str, int]]
 """Whole topics, or pairs of a topic and a partition."""
@@ -110,8 +119,10 @@ def position(name: str, value: object) -> tuple[str, int]:
         return choice(Literal["start", "end"])(name, value), 0
     if isinstance(value, datetime):
         return "time", unix_us(name, value)
+    if isinstance(value, Timestamp):
+        return "timestamp", unix_us(name, value.at)
     if not isinstance(value, SupportsIndex):
-        raise wrong_type(name, "'start', 'end', an offset or a datetime", value)
+        raise wrong_type(name, "'start', 'end', an offset, a datetime or a Timestamp", value)
     return "offset", offset(name, value)
 
 

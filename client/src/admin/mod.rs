@@ -12,6 +12,7 @@
 //! | `readiness.rs` | whether all brokers are ready |
 //! | `leaders.rs` | who leads partitions, and the feature level |
 //! | `offsets.rs` | offsets by position or time, from the leaders |
+//! | `timestamps.rs` | the record of a timestamp, in the batch that a leader has found |
 
 mod access;
 mod brokers;
@@ -23,6 +24,7 @@ mod leaders;
 mod missing_leaders;
 mod offsets;
 mod readiness;
+mod timestamps;
 mod topics;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,7 +40,7 @@ use crate::error::Result;
 use crate::routing::{Destination, RoutedRequest};
 pub use access::{AccessDescription, AccessRule, Quota, UserDescription};
 pub use health::Greeting;
-pub(crate) use offsets::{list_each_offset, list_offsets, unknown_partition};
+pub(crate) use offsets::{Lookup, list_each_offset, list_offsets, unknown_partition};
 pub use readiness::UnreadyBroker;
 
 impl Client {
@@ -426,7 +428,7 @@ pub struct ReplicaCounts {
     pub repaired_segments: u32,
 }
 
-/// Which offset to look up.
+/// Which offset to look up. For the records' own timestamps, see [`Client::offsets_at_timestamps`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OffsetSpec {
     /// The log start offset.

@@ -8,6 +8,7 @@ use qute_env::collections::HashMap;
 use qute_proto::v1::{self, offset_query::Position};
 use tokio::time::Instant;
 
+use super::timestamps::find_record;
 use super::{ListedOffset, OffsetQuery, OffsetSpec};
 #[cfg(doc)]
 use crate::ErrorKind;
@@ -15,6 +16,7 @@ use crate::client::{Client, Shared};
 use crate::env;
 use crate::error::{Code, Error, OffsetBounds, Result};
 use crate::net::Address;
+use crate::record::{self, unix_ms_of};
 use crate::routing::{Destination, Routing, Topic};
 
 impl Client {
@@ -36,6 +38,32 @@ impl Client {
         self.shared.routing.first_view(deadline).await?;
         let topic = self.shared.routing.topic(topic, deadline).await?;
         list_offsets(&self.shared, &topic, queries, deadline).await
+    }
+
+    /// Takes partitions and Unix milliseconds. Looks up the first record in each log whose own timestamp is that time or later, or
+    /// the high watermark if there is none. Later records can have any timestamp. It needs the right to read the topic.
+    ///
+    /// # Errors
+    /// Those of [`Client::list_offsets`]; [`ErrorKind::Internal`] if a leader is of a release without this search. The first search
+    /// reads what such releases have written. If that times out, the next call continues it.
+    ///
+    /// # Cancel safety
+    /// Safe: the call is read-only.
+    #[doc(alias = "offsets_for_times")]
+    pub async fn offsets_at_timestamps(
+        &self,
+        topic: &str,
+        queries: &[(u32, i64)],
+    ) -> Result<Vec<ListedOffset>> {
+        let deadline = env::deadline(self.shared.config.call_timeout);
+        self.shared.routing.first_view(deadline).await?;
+        let topic = self.shared.routing.topic(topic, deadline).await?;
+        let queries = Vec::from_iter(
+            queries
+                .iter()
+                .map(|&(partition, ms)| (partition, Lookup::TimestampMs(ms))),
+        );
+        list_offsets(&self.shared, &topic, &queries, deadline).await
     }
 
     /// Permanently deletes the records of a partition below the offset `before`, and returns the remaining range. Consumers
@@ -159,11 +187,37 @@ impl Client {
     }
 }
 
+/// Which offset to look up. [`OffsetSpec`] is released and exhaustive, so it can get no further variant.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Lookup {
+    Spec(OffsetSpec),
+    TimestampMs(i64),
+}
+
+impl From<OffsetSpec> for Lookup {
+    fn from(spec: OffsetSpec) -> Self {
+        Self::Spec(spec)
+    }
+}
+
+impl Lookup {
+    /// Positions other than times follow from the bounds, which come with the end.
+    pub(crate) fn of(position: record::Position) -> Self {
+        match position {
+            record::Position::Time(time) => Self::Spec(OffsetSpec::TimeMs(
+                u64::try_from(unix_ms_of(time)).unwrap_or(0),
+            )),
+            record::Position::Timestamp(time) => Self::TimestampMs(unix_ms_of(time)),
+            _ => Self::Spec(OffsetSpec::End),
+        }
+    }
+}
+
 /// The offsets in the order of the queries, or the first error.
 pub(crate) async fn list_offsets(
     shared: &Shared,
     topic: &Arc<Topic>,
-    queries: &[(u32, OffsetSpec)],
+    queries: &[(u32, impl Into<Lookup> + Copy)],
     deadline: Instant,
 ) -> Result<Vec<ListedOffset>> {
     let queries = queries.iter();
@@ -172,13 +226,10 @@ pub(crate) async fn list_offsets(
     let queries: Vec<_> = queries.collect::<Result<_>>()?;
     let routing = &shared.routing;
     let answers = ask_leaders(routing, &queries, deadline).await;
-    let complete = queries
-        .iter()
-        .zip(answers)
-        .map(async |(query, answer)| match answer {
-            Some(answer) => Ok(read(query.partition, &answer)),
-            None => Ok(read(query.partition, &query.ask(routing, deadline).await?)),
-        });
+    let complete = queries.iter().zip(answers).map(async |(query, answer)| {
+        let answer = query.complete(routing, answer, deadline).await?;
+        Ok(read(query.partition, &answer))
+    });
     try_join_all(complete).await
 }
 
@@ -186,7 +237,7 @@ pub(crate) async fn list_offsets(
 pub(crate) async fn list_each_offset(
     shared: &Shared,
     topic: &Arc<Topic>,
-    queries: &[(u32, OffsetSpec)],
+    queries: &[(u32, impl Into<Lookup> + Copy)],
     deadline: Instant,
 ) -> Vec<Result<ListedOffset>> {
     let checked = queries
@@ -210,12 +261,7 @@ pub(super) async fn list(
     let mut answers = ask_leaders(routing, &valid, deadline).await.into_iter();
     let complete = queries.into_iter().map(|query| {
         let answer = query.is_ok().then(|| answers.next()).flatten().flatten();
-        async move {
-            match answer {
-                Some(answer) => Ok(answer),
-                None => query?.ask(routing, deadline).await,
-            }
-        }
+        async move { query?.complete(routing, answer, deadline).await }
     });
     join_all(complete).await
 }
@@ -258,9 +304,9 @@ async fn ask_leaders(
 /// An offset that the leader of a partition is asked for.
 #[derive(Clone)]
 pub(super) struct LeaderQuery {
-    topic: Arc<Topic>,
-    partition: u32,
-    position: Position,
+    pub(super) topic: Arc<Topic>,
+    pub(super) partition: u32,
+    pub(super) position: Position,
     seen: Option<v1::Fingerprint>,
     with_fingerprint: bool,
 }
@@ -288,7 +334,27 @@ impl LeaderQuery {
         }
     }
 
-    async fn ask(&self, routing: &Arc<Routing>, deadline: Instant) -> Result<v1::OffsetAnswer> {
+    /// The final answer, given that of [`ask_leaders`].
+    async fn complete(
+        &self,
+        routing: &Arc<Routing>,
+        known: Option<v1::OffsetAnswer>,
+        deadline: Instant,
+    ) -> Result<v1::OffsetAnswer> {
+        if let Position::Timestamp(search) = self.position {
+            return find_record(routing, self.clone(), search.timestamp_ms, known, deadline).await;
+        }
+        match known {
+            Some(answer) => Ok(answer),
+            None => self.ask(routing, deadline).await,
+        }
+    }
+
+    pub(super) async fn ask(
+        &self,
+        routing: &Arc<Routing>,
+        deadline: Instant,
+    ) -> Result<v1::OffsetAnswer> {
         let leader = Destination::Leader(Arc::clone(&self.topic), self.partition);
         let request = v1::ListOffsetsRequest {
             queries: vec![self.to_wire()],
@@ -310,11 +376,15 @@ impl LeaderQuery {
     }
 }
 
-fn position_of(spec: OffsetSpec) -> Position {
-    match spec {
-        OffsetSpec::Start => Position::Start(true),
-        OffsetSpec::End => Position::End(true),
-        OffsetSpec::TimeMs(time_ms) => Position::TimeMs(time_ms),
+fn position_of(lookup: impl Into<Lookup>) -> Position {
+    match lookup.into() {
+        Lookup::Spec(OffsetSpec::Start) => Position::Start(true),
+        Lookup::Spec(OffsetSpec::End) => Position::End(true),
+        Lookup::Spec(OffsetSpec::TimeMs(time_ms)) => Position::TimeMs(time_ms),
+        Lookup::TimestampMs(timestamp_ms) => Position::Timestamp(v1::TimestampSearch {
+            timestamp_ms,
+            from_offset: 0,
+        }),
     }
 }
 

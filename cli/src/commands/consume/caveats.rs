@@ -16,8 +16,13 @@ use crate::text::position::StartPosition;
 const CHECK_LIMIT: Duration = Duration::from_secs(3);
 
 /// Begins the check beside the reading, if the flags call for one.
-pub(super) fn check(client: &Client, args: &Consume, has_archive: bool) -> Option<JoinHandle<()>> {
-    let wants_all = args.offset == StartPosition::Start && args.count.is_none();
+pub(super) fn check(
+    client: &Client,
+    args: &Consume,
+    start: qute_client::Position,
+    has_archive: bool,
+) -> Option<JoinHandle<()>> {
+    let wants_all = start == qute_client::Position::Start && args.count.is_none();
     let wants_keys = wants_all && args.group.is_none() && !has_archive;
     // With `-e` and without a group, older partitions are read first.
     let wants_order =

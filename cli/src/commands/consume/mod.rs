@@ -20,8 +20,7 @@ pub(super) mod printer;
 mod session;
 pub(super) mod source;
 
-use crate::args::archive::ArchiveSource;
-use crate::args::{Consume, Global};
+use crate::args::{Consume, ConsumeOptions, Global};
 use crate::exit::{CommandError, Exit};
 use crate::interrupt::Interrupt;
 use crate::progress::RecordProgress;
@@ -40,19 +39,19 @@ pub async fn run(
     global: &Global,
     interrupt: &Interrupt,
 ) -> Result<Exit, CommandError> {
-    run_with(args, &ArchiveSource::default(), global, interrupt).await
+    run_with(args, &ConsumeOptions::default(), global, interrupt).await
 }
 
 pub(crate) async fn run_with(
     args: Consume,
-    archive: &ArchiveSource,
+    options: &ConsumeOptions,
     global: &Global,
     interrupt: &Interrupt,
 ) -> Result<Exit, CommandError> {
-    let archive = archive.open()?;
+    let archive = options.source.open()?;
     let printer = Printer::new(args.format.clone(), global.output)?;
     let source = tokio::select! {
-        opened = Source::open(&args, archive, global) => opened?,
+        opened = Source::open(&args, options.from_timestamp, archive, global) => opened?,
         () = interrupt.wait() => return Ok(Exit::Done),
     };
     let (sink, reader_left) = match Sink::stdout() {

@@ -36,7 +36,7 @@ pub async fn run(command: args::GroupCommand, global: &Global) -> Result<Exit, C
         args::GroupCommand::List => list(global).await,
         args::GroupCommand::Describe { group } => describe(&group, global).await,
         args::GroupCommand::Lag { group } => lag(&group, global).await,
-        args::GroupCommand::Reset(reset) => reset_offsets(&reset, global).await,
+        args::GroupCommand::Reset(reset) => reset_offsets(&reset, None, global).await,
         args::GroupCommand::Delete { group } => delete(&group, global).await,
     }
 }
@@ -189,9 +189,16 @@ async fn warn_of_redrives(client: &Client) {
     }
 }
 
-async fn reset_offsets(args: &Reset, global: &Global) -> Result<Exit, CommandError> {
+pub(crate) async fn reset_offsets(
+    args: &Reset,
+    timestamp: Option<jiff::Timestamp>,
+    global: &Global,
+) -> Result<Exit, CommandError> {
     // Before anything connects: what makes no sense needs no cluster.
-    let plan = plan(args)?;
+    let plan = match timestamp {
+        Some(time) => plan_to(ResetTo::TimestampMs(time.as_millisecond()), args)?,
+        None => plan(args)?,
+    };
     let client = connect(global).await?;
     let mut planned = match client.groups().reset(&args.group, plan).await {
         Ok(planned) => planned,
@@ -328,17 +335,21 @@ fn said(planned: &Planned) -> String {
 }
 
 fn plan(args: &Reset) -> Result<ResetPlan, CommandError> {
+    let to = match (args.to, &args.from_file) {
+        (_, Some(path)) => ResetTo::Offsets(saved_offsets(path)?),
+        (Some(to), None) => target(to),
+        (None, None) => return Err(CommandError::usage("no target: give --to or --from-file")),
+    };
+    plan_to(to, args)
+}
+
+fn plan_to(to: ResetTo, args: &Reset) -> Result<ResetPlan, CommandError> {
     if !args.partitions.is_empty() && args.topics.len() > 1 {
         return Err(
             CommandError::usage("-p with several topics: whose partitions are meant?")
                 .hint("reset one topic at a time, or use --from-file"),
         );
     }
-    let to = match (args.to, &args.from_file) {
-        (_, Some(path)) => ResetTo::Offsets(saved_offsets(path)?),
-        (Some(to), None) => target(to),
-        (None, None) => return Err(CommandError::usage("no target: give --to or --from-file")),
-    };
     let mut plan = ResetPlan::new(to);
     for topic in &args.topics {
         match args.partitions.as_slice() {

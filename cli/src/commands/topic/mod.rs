@@ -3,7 +3,7 @@
 mod growth;
 mod settings;
 mod table_warnings;
-mod trim;
+pub(crate) mod trim;
 
 use qute_client::{
     BrokerId, Client, ClusterInfo, ReplicaDescription, ReplicaRole, TopicDescription, TopicSpec,
@@ -55,7 +55,7 @@ pub async fn run(command: args::TopicCommand, global: &Global) -> Result<Exit, C
             before,
             partitions,
             dry_run,
-        } => trim::run(&name, before, partitions, dry_run, global).await,
+        } => trim::run(&name, before, None, partitions, dry_run, global).await,
         args::TopicCommand::Delete { name } => delete(&name, global).await,
     }
 }

@@ -50,9 +50,11 @@ impl Report for Vec<Trimmed> {
     }
 }
 
-pub(super) async fn run(
+/// A `timestamp` takes the place of `before`.
+pub(crate) async fn run(
     name: &str,
     before: StartPosition,
+    timestamp: Option<jiff::Timestamp>,
     partitions: Vec<u32>,
     dry_run: bool,
     global: &Global,
@@ -67,7 +69,7 @@ pub(super) async fn run(
     let queues = tokio::time::timeout(QUEUES_TIMEOUT, queues_of(&client, name)).await;
     let trims = partitions
         .into_iter()
-        .map(async |partition| trim(&client, name, partition, before, dry_run).await);
+        .map(async |partition| trim(&client, name, partition, before, timestamp, dry_run).await);
     let results = waiting(format!("trimming topic {name}"), join_all(trims)).await;
     let mut trimmed = Vec::new();
     let mut failed = None;
@@ -161,6 +163,7 @@ async fn trim(
     topic: &str,
     partition: u32,
     before: StartPosition,
+    timestamp: Option<jiff::Timestamp>,
     dry_run: bool,
 ) -> Result<Trimmed, Error> {
     let now_ms = u64::try_from(jiff::Timestamp::now().as_millisecond()).unwrap_or(0);
@@ -169,7 +172,14 @@ async fn trim(
         (StartPosition::Start, _) => OffsetSpec::Start,
         _ => OffsetSpec::End,
     };
-    let listed = client.list_offsets(topic, &[(partition, spec)]).await?;
+    let listed = match timestamp.map(jiff::Timestamp::as_millisecond) {
+        Some(ms) => {
+            client
+                .offsets_at_timestamps(topic, &[(partition, ms)])
+                .await?
+        }
+        None => client.list_offsets(topic, &[(partition, spec)]).await?,
+    };
     let (found, start, end) = listed.first().map_or((0, 0, 0), |it| {
         (it.offset, it.log_start_offset, it.high_watermark)
     });
