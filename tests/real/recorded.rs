@@ -86,6 +86,29 @@ fn unpack(release: &str, history: History) -> Result<Cluster> {
     Ok(cluster)
 }
 
+/// Compares searches in segments that have no zone maps with a linear scan.
+fn search_timestamps(cluster: &Cluster) -> Result<()> {
+    let read = run(cluster, r"consume kept -p 0 -e -f %T\n")?;
+    let timestamps = read
+        .lines()
+        .map(str::parse)
+        .collect::<Result<Vec<i64>, _>>()?;
+    let first_at = |wanted: i64| timestamps.iter().take_while(|it| **it < wanted).count();
+
+    let wanted = timestamps[3999];
+    let found = run(
+        cluster,
+        &format!("consume kept -p 0 -n 1 -f %o --from-timestamp {wanted}"),
+    )?;
+    ensure!(found == first_at(wanted).to_string(), "{found}");
+
+    let wanted = timestamps[1000] + 1;
+    let trim = "topic trim kept -p 0 --dry-run --output jsonl --before-timestamp";
+    let left: Value = serde_json::from_str(&run(cluster, &format!("{trim} {wanted}"))?)?;
+    ensure!(left["log_start_offset"] == first_at(wanted), "{left}");
+    Ok(())
+}
+
 /// Starts the broker, and checks that it has everything and continues where it ended.
 fn open_and_check(cluster: &mut Cluster, partitioner: &str) -> Result<()> {
     cluster.start_all()?;
@@ -106,6 +129,7 @@ fn open_and_check(cluster: &mut Cluster, partitioner: &str) -> Result<()> {
     produce(cluster, "produce kept -p 0", "next\n")?;
     let next = run(cluster, "consume kept -p 0 -o -1 -e -f %o:%v")?;
     ensure!(next == "4000:next", "{next}");
+    search_timestamps(cluster)?;
 
     let flag = format!("--partitioner {partitioner}");
     produce(

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use qute_client::{KeySource, TopicPartition};
+use qute_client::{KeySource, ListedOffset, TopicPartition};
 use qute_proto::ids::PartitionId;
 
 use super::event::RecordId;
@@ -32,6 +32,10 @@ pub struct FinalPartition {
     /// By offset. `None` if no program makes such a record.
     pub records: BTreeMap<u64, Option<RecordId>>,
     pub letters: Vec<DeadLetter>,
+    /// Those of the records, by offset.
+    pub timestamps: BTreeMap<u64, i64>,
+    /// Timestamps that were searched for after the read, with the answers.
+    pub searches: Vec<(i64, ListedOffset)>,
 }
 
 /// What a dead letter says about its record.

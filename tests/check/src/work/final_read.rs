@@ -61,19 +61,24 @@ pub async fn read_topics(
 async fn read_topic(
     client: &Client,
     topic: &TopicDescription,
-    mut on_record: impl FnMut(),
+    mut on_progress: impl FnMut(),
 ) -> Result<FinalTopics> {
     let numbers = || topic.partitions.iter().map(|it| it.partition);
     let places = Topics::partitions(numbers().map(|number| (&topic.name, number)));
     let mut consumer = client.consumer(places).until(Position::End).open().await?;
     let mut records = BTreeMap::<u32, BTreeMap<_, _>>::new();
     let mut letters = BTreeMap::<u32, Vec<_>>::new();
+    let mut timestamps = BTreeMap::<u32, BTreeMap<u64, i64>>::new();
     while let Some(event) = consumer.next_event().await {
         match event? {
             Event::Batch(batch) => {
                 for record in batch.iter() {
-                    on_record();
+                    on_progress();
                     let id = identify(record);
+                    timestamps
+                        .entry(record.partition)
+                        .or_default()
+                        .insert(record.offset, record.timestamp_ms);
                     letters
                         .entry(record.partition)
                         .or_default()
@@ -87,6 +92,16 @@ async fn read_topic(
             Event::Failed(place, error) => return Err(error).context(place),
             _ => {}
         }
+    }
+    let mut searches = BTreeMap::<u32, Vec<_>>::new();
+    for (&partition, read) in &timestamps {
+        let queries = timestamp_queries(partition, read);
+        let listed = client.offsets_at_timestamps(&topic.name, &queries).await?;
+        searches.insert(
+            partition,
+            queries.iter().map(|it| it.1).zip(listed).collect(),
+        );
+        on_progress();
     }
     // Afterwards, because retention goes on during the read.
     let queries: Vec<_> = numbers().map(|number| (number, OffsetSpec::End)).collect();
@@ -111,10 +126,20 @@ async fn read_topic(
                 log_start: listed.log_start_offset,
                 records: records.remove(&partition).unwrap_or_default(),
                 letters: letters.remove(&partition).unwrap_or_default(),
+                timestamps: timestamps.remove(&partition).unwrap_or_default(),
+                searches: searches.remove(&partition).unwrap_or_default(),
             };
             (TopicPartition::new(&topic.name, partition), log)
         });
     Ok(partitions.collect())
+}
+
+/// The timestamps of a few records, and the times just after them.
+fn timestamp_queries(partition: u32, read: &BTreeMap<u64, i64>) -> Vec<(u32, i64)> {
+    let sample = read.values().rev().step_by(read.len() / 3 + 1);
+    sample
+        .flat_map(|&ms| [(partition, ms), (partition, ms + 1)])
+        .collect()
 }
 
 fn dead_letter(record: &ConsumedRecord) -> Option<DeadLetter> {

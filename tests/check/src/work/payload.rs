@@ -4,6 +4,8 @@
 //!  value: producer (4) | sequence (4) | length of the filler (2) | key (0 or 1) | filler: these fields, repeated
 //! ```
 
+use std::time::{Duration, UNIX_EPOCH};
+
 use bytes::{Buf as _, BufMut as _};
 use qute_client::{ConsumedRecord, Record};
 use qute_proto::batch::RecordHeader;
@@ -21,6 +23,10 @@ pub(super) fn record(id: RecordId, sent: &Sent) -> Record {
         Record::to(&sent.topic).value(value(id, sent.key.as_slice(), sent.filler_bytes));
     record.partition = sent.partition;
     record.key = sent.key.map(|key| vec![key].into());
+    // Some records are backfilled, so that timestamps do not rise along a log.
+    if id.sequence % 5 == 1 {
+        record.timestamp = Some(UNIX_EPOCH - Duration::from_secs(id.sequence.into()));
+    }
     match id.delay() {
         Some(delay) => record.deliver_at(qute_env::time::wall_clock() + delay),
         None => record,
@@ -77,7 +83,7 @@ fn value(id: RecordId, key: &[u8], filler_bytes: u16) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use std::thread;
-    use std::time::{Duration, SystemTime};
+    use std::time::SystemTime;
 
     use super::*;
 
