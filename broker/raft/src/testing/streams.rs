@@ -1,14 +1,15 @@
 //! Serves the streams of other brokers without the rest of a broker.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::TryStreamExt;
 use parking_lot::Mutex;
 use qute_proto::internal::peer_server::Peer;
 use qute_proto::internal::{
-    FoundRequest, FoundResponse, JoinRequest, JoinResponse, PeerFrame, PeerMessage, ProbeRequest,
-    ProbeResponse, PromiseRequest, PromiseResponse, ProposeRequest, ProposeResponse, ReportRequest,
-    ReportResponse,
+    FoundRequest, FoundResponse, FrameKind, JoinRequest, JoinResponse, PeerFrame, PeerMessage,
+    ProbeRequest, ProbeResponse, PromiseRequest, PromiseResponse, ProposeRequest, ProposeResponse,
+    ReportRequest, ReportResponse,
 };
 use tonic::{Request, Response, Status, Streaming};
 
@@ -20,11 +21,21 @@ type FrameLoss = Arc<Mutex<Box<dyn Fn(&mut PeerFrame) -> bool + Send>>>;
 
 /// The peer service with nothing but the stream.
 #[derive(Clone)]
-pub struct StreamOnly(RaftGroups, FrameLoss);
+pub struct StreamOnly(RaftGroups, FrameLoss, Arc<Mutex<Duration>>);
 
 impl StreamOnly {
     pub fn new(groups: RaftGroups) -> Self {
-        Self(groups, Arc::new(Mutex::new(Box::new(|_| false))))
+        Self(
+            groups,
+            Arc::new(Mutex::new(Box::new(|_| false))),
+            Arc::default(),
+        )
+    }
+
+    /// From now on, each request for a vote holds its stream up for so long, as on a broker that lacks CPU time.
+    #[cfg(test)]
+    pub(crate) fn set_vote_cost(&self, cost: Duration) {
+        *self.2.lock() = cost;
     }
 
     /// From now on, exactly these frames do not reach the groups.
@@ -54,7 +65,20 @@ impl Peer for StreamOnly {
             message.frames.retain_mut(|frame| !is_lost.lock()(frame));
             message
         });
-        Ok(Response::new(self.0.serve_stream(messages)))
+        let vote_cost = Arc::clone(&self.2);
+        let messages = messages.and_then(move |message: PeerMessage| {
+            let kinds = message.frames.iter().map(PeerFrame::kind);
+            let votes =
+                kinds.filter(|it| matches!(it, FrameKind::PreVoteRequest | FrameKind::VoteRequest));
+            let cost: Duration = votes.map(|_| *vote_cost.lock()).sum();
+            async move {
+                if !cost.is_zero() {
+                    tokio::time::sleep(cost).await;
+                }
+                Ok(message)
+            }
+        });
+        Ok(Response::new(self.0.serve_stream(Box::pin(messages))))
     }
 
     async fn probe(&self, _: Request<ProbeRequest>) -> Result<Response<ProbeResponse>, Status> {

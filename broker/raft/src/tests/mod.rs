@@ -10,6 +10,7 @@ mod guards;
 mod harness;
 mod identity;
 mod machine;
+mod overload;
 mod paused;
 mod purges;
 mod recovery;
