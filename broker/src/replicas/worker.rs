@@ -37,6 +37,8 @@ const OBSERVE_ALL_AFTER: u64 = 5;
 const INITIALIZE_RETRY: Duration = Duration::from_millis(500);
 /// How long an empty replica that has voted waits for the first entry, before it writes that entry itself.
 const FIRST_ENTRY_WAIT: Duration = Duration::from_secs(2);
+/// While other groups form, these waits last longer, by at most so much for each replica of the broker.
+const FORMING_WAIT_PER_REPLICA: Duration = Duration::from_millis(100);
 /// Less space than this above the reserve is too little for the largest batch.
 const SPACE_MIN: u64 = 8 << 20;
 /// Why a replica with [`ReplicaSpec::is_superseded`] is closed.
@@ -68,6 +70,29 @@ pub(super) struct Worker {
     common_causes: [bool; 2],
     /// How often the replicas were looked at.
     observations: u64,
+    forming: Forming,
+}
+
+/// Notices that new groups are getting their first entries. The first replica of another group is then probably waiting for
+/// its election, and a second candidate would split the votes.
+#[derive(Default)]
+struct Forming {
+    empty_replicas: usize,
+    changed_at: Option<Instant>,
+}
+
+impl Forming {
+    fn observe(&mut self, empty_replicas: usize) {
+        if std::mem::replace(&mut self.empty_replicas, empty_replicas) != empty_replicas {
+            self.changed_at = Some(Instant::now());
+        }
+    }
+
+    /// Whether a `wait` that has ended at `due` goes on, on a broker with so many `replicas`.
+    fn prolongs(&self, wait: Duration, due: Instant, replicas: usize) -> bool {
+        let longest = FORMING_WAIT_PER_REPLICA * u32::try_from(replicas).unwrap_or(u32::MAX);
+        self.changed_at.is_some_and(|at| at.elapsed() < wait) && due.elapsed() < longest
+    }
 }
 
 impl Worker {
@@ -88,6 +113,7 @@ impl Worker {
             working: FuturesUnordered::new(),
             common_causes: [false; 2],
             observations: 0,
+            forming: Forming::default(),
         }
     }
 
@@ -248,6 +274,8 @@ impl Worker {
 
     /// Looks at every replica: Raft stops and elects without being asked.
     fn observe(&mut self) {
+        let empty_replicas = self.empty_replicas();
+        self.forming.observe(empty_replicas);
         let is_full = self.lacks_space();
         let is_unreachable = self.registry.groups.peers().is_unreachable();
         let causes = [
@@ -287,6 +315,16 @@ impl Worker {
             }
             self.observe_one(key);
         }
+    }
+
+    /// How many open replicas of new groups have no entry yet.
+    fn empty_replicas(&self) -> usize {
+        let new = self
+            .replicas
+            .iter()
+            .filter(|(_, it)| it.spec.first.is_some());
+        let open = new.filter_map(|(key, _)| self.open_replica(*key));
+        open.filter(|it| it.raft.log().next_index() == 0).count()
     }
 
     fn lacks_space(&self) -> bool {
@@ -424,10 +462,19 @@ impl Worker {
     /// S10: only while no leader of the partition has been reported, and only from within its first
     /// placement.
     fn initialize_if_due(&mut self, key: ReplicaKey, now: Instant) {
+        let replicas = self.replicas.len();
         let Some(managed) = self.replicas.get_mut(&key) else {
             return;
         };
-        if managed.initialize_at.is_none_or(|at| now < at) {
+        let wait = match &managed.spec.first {
+            Some(_) if managed.has_voted_while_empty => FIRST_ENTRY_WAIT,
+            Some(first) => first.delay,
+            None => Duration::ZERO,
+        };
+        if managed
+            .initialize_at
+            .is_none_or(|at| now < at || self.forming.prolongs(wait, at, replicas))
+        {
             return;
         }
         managed.initialize_at = None;
@@ -523,5 +570,25 @@ fn leader_location(raft: Option<&RaftReplica>) -> LeaderLocation {
         // A follower remembers a leader that has died.
         Some(_) if raft.hears_leader() => LeaderLocation::Elsewhere,
         Some(_) | None => LeaderLocation::Unknown,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn second_replica_waits_while_other_groups_form_but_not_for_ever() {
+        let (mut forming, due) = (Forming::default(), Instant::now());
+        for (empty, is_prolonged) in [(900, true), (800, true), (800, false), (700, true)] {
+            forming.observe(empty);
+            tokio::time::advance(OBSERVE_INTERVAL).await;
+            assert_eq!(forming.prolongs(FIRST_ENTRY_WAIT, due, 1000), is_prolonged);
+        }
+        assert!(
+            !forming.prolongs(Duration::ZERO, due, 1000),
+            "the first replica"
+        );
+        assert!(!forming.prolongs(FIRST_ENTRY_WAIT, due, 20));
     }
 }

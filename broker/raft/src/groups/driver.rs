@@ -19,7 +19,6 @@
 //!   do that.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -30,8 +29,9 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::table::Table;
+use crate::network::Elections;
 use crate::peer::Peers;
-use crate::replica::{LEASE, RaftReplica, campaign};
+use crate::replica::{LEASE, RaftReplica};
 use crate::types::Alive;
 
 const PASS_INTERVAL: Duration = Duration::from_millis(100);
@@ -42,8 +42,6 @@ const PASSES_PER_QUIET_LOOK: u64 = 50;
 const HEARTBEAT_PARTS: usize = 20;
 /// A broker that is back misses the heartbeats of replicas that are not open yet, and is not ready without them (S30).
 const GREET_AGAIN_AFTER: Duration = Duration::from_millis(700);
-/// Elections at the same time. Their votes are synced together.
-const ELECTIONS_MAX: Threshold<usize> = Threshold::new("raft.elections_max", 64, &[8]);
 /// The broker of a preferred leader has to be back for so long before it gets its groups.
 const PREFERRED_AFTER: Threshold<Duration> = Threshold::new(
     "raft.preferred_after",
@@ -55,7 +53,7 @@ const TRANSFERS_MAX: usize = 4;
 const TRANSFER_WAIT: Duration = Duration::from_millis(500);
 
 /// Runs until the peers are shut down, or the groups are dropped.
-pub(super) async fn run(table: Weak<Table>, peers: Peers) {
+pub(super) async fn run(table: Weak<Table>, peers: Peers, elections: Arc<Elections>) {
     let mut driver = Driver {
         peers: peers.clone(),
         alive: Alive::new(),
@@ -63,7 +61,7 @@ pub(super) async fn run(table: Weak<Table>, peers: Peers) {
         greet_again_at: None,
         next_heartbeat: 0,
         led_groups: None,
-        elections: Arc::new(Semaphore::new(ELECTIONS_MAX.get())),
+        elections,
         transfers: Arc::new(Semaphore::new(1)),
     };
     let mut pass = tokio::time::interval(PASS_INTERVAL);
@@ -118,7 +116,7 @@ struct Driver {
     next_heartbeat: usize,
     /// The number of groups, if each had a leader at the last look.
     led_groups: Option<usize>,
-    elections: Arc<Semaphore>,
+    elections: Arc<Elections>,
     /// Taken while leaders are transferred.
     transfers: Arc<Semaphore>,
 }
@@ -167,6 +165,7 @@ impl Driver {
             self.greet(replicas);
             self.greet_again_at = Some(now + GREET_AGAIN_AFTER);
         }
+        self.elections.brokers_changed.notify_waiters();
         !lost.is_empty()
     }
 
@@ -216,26 +215,16 @@ impl Driver {
                 continue;
             }
             self.led_groups = None;
-            let contact = replica.contact();
-            if !contact.is_campaigning.swap(true, Ordering::Relaxed) {
-                let campaign = campaign(
-                    replica.clone(),
-                    self.alive.clone(),
-                    Arc::clone(&self.elections),
-                );
-                let shutdown = self.peers.shutdown_token();
-                self.peers.spawn(async move {
-                    tokio::select! {
-                        () = campaign => {}
-                        () = shutdown.cancelled() => {}
-                    }
-                });
-            }
+            replica.start_campaign();
         }
     }
 
     /// Leadership goes to the preferred replica of each group once its broker has been alive for a while.
     fn prefer_leaders(&self, replicas: &[RaftReplica]) {
+        // Groups without a leader come first.
+        if self.elections.are_queued() {
+            return;
+        }
         let is_stable = |broker| {
             let since = self.since.get(&broker);
             since.is_some_and(|since| since.elapsed() >= PREFERRED_AFTER.get())
@@ -252,8 +241,10 @@ impl Driver {
         if transfers.is_empty() {
             return;
         }
-        let transfer = async |(replica, preferred): (RaftReplica, u64)| {
-            if replica.transfer_to(preferred, TRANSFER_WAIT).await {
+        // A transfer that is given up costs another election.
+        let wait = TRANSFER_WAIT.max(self.elections.timeout());
+        let transfer = move |(replica, preferred): (RaftReplica, u64)| async move {
+            if replica.transfer_to(preferred, wait).await {
                 qute_env::reached("raft.preferred_leader_restored");
                 tracing::info!(group = %replica.id(), replica = preferred, "leadership went to the preferred replica");
             }

@@ -25,6 +25,7 @@ use qute_proto::internal::PeerMessage;
 
 use self::dispatch::Dispatcher;
 use self::table::Table;
+use crate::network::Elections;
 use crate::peer::{PeerAnswers, Peers};
 use crate::recovery::{AgeStore, KnownReplicas, Surveys, lost_brokers};
 use crate::repair::{RepairError, Repairer};
@@ -38,6 +39,7 @@ struct Inner {
     surveys: Arc<Surveys>,
     ages: Arc<AgeStore>,
     table: Arc<Table>,
+    elections: Arc<Elections>,
 }
 
 /// The replicas that are open on this broker. Cheap to clone; all clones are the same.
@@ -57,8 +59,13 @@ impl RaftGroups {
             store,
             peers: peers.clone(),
             table: Arc::default(),
+            elections: Arc::default(),
         });
-        peers.spawn(driver::run(Arc::downgrade(&inner.table), peers.clone()));
+        peers.spawn(driver::run(
+            Arc::downgrade(&inner.table),
+            peers.clone(),
+            Arc::clone(&inner.elections),
+        ));
         let ages = Arc::downgrade(&inner.ages);
         peers.spawn_until_shutdown(rollback::raise_ages(ages, peers.clone()));
         Self { inner }
@@ -105,9 +112,12 @@ impl RaftGroups {
             store,
             peers,
             surveys,
+            elections,
             ..
         } = &*self.inner;
-        Box::pin(BuiltReplica::new(store, peers, surveys, spec, state))
+        Box::pin(BuiltReplica::new(
+            store, peers, surveys, elections, spec, state,
+        ))
     }
 
     /// Stops a replica and waits until openraft has let go of its log; it can be opened again once

@@ -65,7 +65,8 @@ where
     let stopped = client.network.stopped.clone().cancelled_owned();
     let session = Session {
         answer_wait: match client.appends {
-            Traffic::Control => heartbeat_wait,
+            // A busy follower answers late, and repeats would keep it busy.
+            Traffic::Control => heartbeat_wait * 2_u32.pow(client.timeouts.min(2)),
             Traffic::Data => APPEND_DEADLINE,
         },
         connection: client.connection(client.appends),
@@ -77,6 +78,7 @@ where
         timer: None,
         in_flight: VecDeque::new(),
         bytes: 0,
+        is_new: true,
         ended: false,
     };
     futures::stream::unfold(session, |mut session| async move {
@@ -120,6 +122,7 @@ struct Session<'s, S> {
     timer: Option<Pin<Box<Sleep>>>,
     in_flight: VecDeque<InFlight>,
     bytes: usize,
+    is_new: bool,
     ended: bool,
 }
 
@@ -140,6 +143,10 @@ where
     async fn next(&mut self) -> Option<Answer> {
         if self.ended {
             return None;
+        }
+        // S30: before the first append is built, so that its commit is current.
+        if std::mem::take(&mut self.is_new) && self.client.appends == Traffic::Data {
+            Box::pin(self.client.wait_to_retry()).await;
         }
         loop {
             let step = match poll_fn(|context| self.poll_step(context)).await {
@@ -289,6 +296,8 @@ where
                 return Err(self.fail(error));
             }
         };
+        self.client.refused_since = None;
+        self.client.timeouts = 0;
         let response = match answer {
             Ok(AppendAnswer::Handled(response)) => response,
             Ok(AppendAnswer::Refused(reason)) => {
@@ -336,6 +345,13 @@ where
 
     fn fail(&mut self, error: RequestError) -> RpcError {
         self.ended = true;
+        match error {
+            RequestError::Timeout => self.client.timeouts += 1,
+            RequestError::Refused(_) => {
+                self.client.refused_since.get_or_insert_with(Instant::now);
+            }
+            RequestError::NotConnected(_) => self.client.refused_since = None,
+        }
         // A connection that delivers other answers is congested, not stuck.
         if error == RequestError::Timeout
             && self.client.appends == Traffic::Data

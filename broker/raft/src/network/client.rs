@@ -12,13 +12,17 @@ use qute_proto::internal::{FrameKind, PeerFrame};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::ballot::Ballot;
 use super::followers::{BackPressure, IsVoter, NeededFrom};
 use crate::codec;
 use crate::peer::{PeerConnection, Peers, RequestError, Traffic, Urgency, is_credible};
 use crate::types::{DecodeError, GroupId, LogId, ReplicaNode, TypeConfig, Vote};
 
-/// Votes are lost after this; the election timer is the real limit.
-pub(super) const VOTE_DEADLINE: Duration = Duration::from_secs(1);
+/// A late vote still counts, and asking again would only add to the voter's load.
+const VOTE_DEADLINE: Duration = Duration::from_secs(10);
+
+/// For requests whose answers decide nothing.
+pub(super) const NOTICE_DEADLINE: Duration = Duration::from_secs(1);
 
 pub(super) type RpcError = RPCError<TypeConfig>;
 
@@ -32,6 +36,7 @@ pub struct Network {
     pub(crate) needed_from: Arc<NeededFrom>,
     pub(crate) back_pressure: Arc<BackPressure>,
     pub(crate) is_voter: Arc<IsVoter>,
+    pub(crate) ballot: Arc<Ballot>,
     /// Cancelled once Raft has stopped. Its streams hold the log for as long as they wait for answers.
     pub(crate) stopped: CancellationToken,
     /// Followers may learn a moment later what is committed.
@@ -51,6 +56,8 @@ impl Network {
             node: *node,
             appends,
             acknowledged: None,
+            refused_since: None,
+            timeouts: 0,
             exempted_until: self.appended_bytes(),
         }
     }
@@ -69,6 +76,10 @@ pub struct ReplicaClient {
     pub(super) appends: Traffic,
     /// The last entry that the target has acknowledged to this leader.
     pub(crate) acknowledged: Option<(Vote, LogId)>,
+    /// Since when the broker of the target refuses appends, for example because it has not opened the replica yet.
+    pub(super) refused_since: Option<Instant>,
+    /// How many appends in a row have had no answer in time.
+    pub(super) timeouts: u32,
     /// How much of [`Log::appended_bytes`] has been used to exempt appends from the copy limit.
     exempted_until: u64,
 }
@@ -119,7 +130,31 @@ impl ReplicaClient {
         Ok(answer.wait(deadline).await?.payload)
     }
 
+    /// Keeps the retries of many groups from using up the CPU time of both brokers.
+    pub(super) async fn wait_to_retry(&mut self) {
+        let connection = self.connection(Traffic::Data);
+        if !connection.is_reachable() {
+            self.refused_since = None;
+            connection.wait_to_retry(Duration::ZERO).await;
+        } else if let Some(since) = self.refused_since {
+            connection.wait_to_retry(since.elapsed()).await;
+        }
+    }
+
     pub(super) async fn request_vote(
+        &self,
+        kind: FrameKind,
+        request: &VoteRequest<TypeConfig>,
+    ) -> Result<VoteResponse<TypeConfig>, RpcError> {
+        let ballot = &self.network.ballot;
+        let number = ballot.note_request(self.target, request.vote.leader_id.term);
+        let response = self.call_voter(kind, request).await;
+        let is_granted = response.as_ref().is_ok_and(|it| it.vote_granted);
+        ballot.note_answer(self.target, number, is_granted);
+        response
+    }
+
+    async fn call_voter(
         &self,
         kind: FrameKind,
         request: &VoteRequest<TypeConfig>,
@@ -168,7 +203,7 @@ impl ReplicaClient {
             in_order: false,
             ..self.append_frame(&heartbeat)
         };
-        let deadline = Instant::now() + VOTE_DEADLINE;
+        let deadline = Instant::now() + NOTICE_DEADLINE;
         let connection = self.connection(Traffic::Data);
         if let Ok(mut answer) = connection.send(frame, Urgency::Now, deadline).await {
             // It is refilled in any case.

@@ -1,9 +1,13 @@
 //! `RaftNetworkV2` over the connections to peers: one client for each group, target and purpose.
 
 mod appends;
+mod ballot;
 mod client;
+mod elections;
 mod followers;
 mod rpc;
 
+pub(crate) use ballot::Ballot;
 pub(crate) use client::Network;
+pub(crate) use elections::{ELECTION_TIMEOUT_MAX, ELECTION_TIMEOUT_MIN, ElectionPermit, Elections};
 pub(crate) use followers::{BackPressure, IsVoter, NeededFrom};

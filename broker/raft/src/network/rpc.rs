@@ -16,7 +16,7 @@ use rand::RngExt;
 
 use super::appends::append_stream;
 use super::client::{
-    Network, ReplicaClient, RpcError, VOTE_DEADLINE, check_term, malformed, refused,
+    NOTICE_DEADLINE, Network, ReplicaClient, RpcError, check_term, malformed, refused,
 };
 use crate::codec::{self, SNAPSHOT_BYTES_MAX, SnapshotMessage};
 use crate::peer::Traffic;
@@ -106,12 +106,16 @@ impl RaftNetworkV2<TypeConfig> for ReplicaClient {
         self.network
             .back_pressure
             .note(self.target, Duration::from_secs(seconds));
-        let call = self.call(
-            Traffic::Data,
-            FrameKind::SnapshotRequest,
-            payload,
-            SNAPSHOT_DEADLINE,
-        );
+        let call = async {
+            self.wait_to_retry().await;
+            self.call(
+                Traffic::Data,
+                FrameKind::SnapshotRequest,
+                payload,
+                SNAPSHOT_DEADLINE,
+            )
+            .await
+        };
         let answer = tokio::select! {
             answer = call => answer,
             closed = cancel => return Err(closed.into()),
@@ -135,10 +139,10 @@ impl RaftNetworkV2<TypeConfig> for ReplicaClient {
                 Traffic::Control,
                 FrameKind::TransferRequest,
                 payload,
-                VOTE_DEADLINE,
+                NOTICE_DEADLINE,
             )
             .await
-            .map_err(|error| self.error(RPCTypes::TransferLeader, error, VOTE_DEADLINE))?;
+            .map_err(|error| self.error(RPCTypes::TransferLeader, error, NOTICE_DEADLINE))?;
         codec::decode_transfer_response(answer).map_err(|error| malformed(&error))
     }
 
@@ -210,6 +214,7 @@ mod tests {
             needed_from: Arc::default(),
             back_pressure: Arc::default(),
             is_voter: Arc::default(),
+            ballot: Arc::default(),
             stopped: Default::default(),
             delays_commits: true,
         };

@@ -18,9 +18,10 @@ use qute_env::collections::HashMap;
 use qute_proto::ids::BrokerId;
 use qute_proto::internal::{FrameKind, PeerFrame};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot, watch};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::frames::{FrameQueue, Urgency};
+use super::retry::retry_pause;
 
 /// Queued and unanswered bytes of one connection, at most.
 const IN_FLIGHT_BYTES_MAX: Threshold<usize> =
@@ -113,6 +114,19 @@ impl PeerConnection {
     /// Whether a request would leave, now or after the first attempt to connect.
     pub(crate) fn is_reachable(&self) -> bool {
         !matches!(*self.state.borrow(), State::Closed(_))
+    }
+
+    /// Delays a request that would probably fail: the connection is closed, or the peer has `refused_for` some time. The pause
+    /// grows with the number of callers that wait, and ends when a closed connection opens.
+    pub(crate) async fn wait_to_retry(&self, refused_for: Duration) {
+        let mut state = self.state.subscribe();
+        let waiting = self.state.receiver_count();
+        if self.is_reachable() {
+            sleep(retry_pause(refused_for, waiting)).await;
+        } else {
+            let opened = state.wait_for(|state| *state == State::Open);
+            let _ = timeout(retry_pause(Duration::MAX, waiting), opened).await;
+        }
     }
 
     /// Whether an answer has arrived lately, for whichever group, and even if it came too late.
@@ -301,6 +315,24 @@ impl Drop for PendingAnswer {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn retries_on_a_closed_connection_are_spread_until_it_opens() {
+        let connection = PeerConnection::new(BrokerId(2), Traffic::Data);
+        connection.on_closed(None);
+        let mut retries = Vec::new();
+        for _ in 0..500 {
+            let connection = Arc::clone(&connection);
+            retries.push(tokio::spawn(async move {
+                connection.wait_to_retry(Duration::ZERO).await
+            }));
+        }
+        sleep(Duration::from_millis(1005)).await;
+        assert_eq!(retries.iter().filter(|it| it.is_finished()).count(), 100);
+        connection.on_open(Arc::new(FrameQueue::new()));
+        sleep(Duration::from_millis(1)).await;
+        assert!(retries.iter().all(|it| it.is_finished()));
+    }
 
     #[tokio::test(start_paused = true)]
     async fn cancelled_request_releases_its_frame_and_its_bytes() {

@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | `clock`, `hello`, `identity`, `age` | what brokers tell about themselves, and its checks (S23) |
 //! | `frames` | frames that wait for a stream, packed into messages |
-//! | `copying` | the rate at which new replicas are filled |
+//! | `copying`, `retry` | the rates at which new replicas are filled, and failed requests are repeated |
 //! | `context` | what all connections share |
 //! | `dial`, `connection`, `outgoing` | an outgoing connection: its socket, its requests, its task |
 //! | `peers`, `ask` | [`Peers`]: all other brokers; one request to all of them |
@@ -24,6 +24,7 @@ mod incoming;
 mod outgoing;
 mod peers;
 mod reply;
+mod retry;
 
 pub(crate) use clock::millis;
 pub use clock::wall_ms;
@@ -42,3 +43,4 @@ pub use incoming::PeerAnswers;
 pub(crate) use outgoing::{CONNECTION_WINDOW_BYTES, HTTP2_FRAME_BYTES, STREAM_WINDOW_BYTES};
 pub use peers::Peers;
 pub(crate) use reply::Reply;
+pub(crate) use retry::retry_pause;

@@ -48,14 +48,6 @@ impl RaftReplica {
                 .is_ok()
     }
 
-    /// Stands for election if the group has no leader, and this replica may lead.
-    pub(super) async fn elect_if_needed(&self) {
-        if self.stands() && self.needs_leader(&self.inner.peers.alive()) {
-            // If Raft has stopped, there is nothing to elect.
-            let _ = self.elect().await;
-        }
-    }
-
     /// Whether this replica stands for election when it hears no leader, and takes over leadership
     /// that is transferred to it. It goes on voting for others either way.
     pub fn stand_for_election(&self, stands: bool) {

@@ -19,7 +19,7 @@ use super::leadership::{Leadership, LeadershipWatch};
 use super::state::{
     Agreement, Contact, PreferredLeader, Progress, RETIRED, Reversions, SyncWatch, UncommittedTail,
 };
-use crate::network::{BackPressure, NeededFrom};
+use crate::network::{BackPressure, Ballot, NeededFrom};
 use crate::peer::Peers;
 use crate::recovery::{LogEnd, Survey};
 use crate::storage::{AppliedMark, LogUse, Raft};
@@ -42,6 +42,7 @@ pub(super) struct Inner {
     pub(super) reversions: Reversions,
     pub(super) progress: Mutex<Progress>,
     pub(super) back_pressure: Arc<BackPressure>,
+    pub(super) ballot: Arc<Ballot>,
     pub(super) sync_watch: Mutex<SyncWatch>,
     /// Ends the streams of appends.
     pub(super) stopped: CancellationToken,

@@ -38,7 +38,8 @@ fn nodes(members: &BTreeMap<ReplicaId, BrokerId>) -> BTreeMap<u64, ReplicaNode> 
 }
 
 impl RaftReplica {
-    /// Makes `members` the voters of an empty group. `false`: it already has a log or a vote.
+    /// Makes `members` the voters of an empty group. `false`: it already has a log or a vote. It waits while the
+    /// broker holds many other elections.
     ///
     /// S10: only the replicas of a partition's first placement may call it, with exactly that set.
     ///
@@ -49,12 +50,19 @@ impl RaftReplica {
         members: BTreeMap<ReplicaId, BrokerId>,
     ) -> Result<bool, Refused> {
         check_membership(members.len())?;
+        if self.log().next_index() > 0 {
+            return Ok(false);
+        }
+        let permit = self.election_permit(Duration::ZERO).await;
         // S34: it stands for election at once.
         if self.log().next_index() == 0 && self.check_candidate(None).await.is_err() {
             return Err(Refused::NotReady);
         }
         match self.inner.raft.initialize(nodes(&members)).await {
-            Ok(()) => Ok(true),
+            Ok(()) => {
+                self.follow_first_election(permit);
+                Ok(true)
+            }
             Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(false),
             Err(RaftError::APIError(error)) => {
                 tracing::error!(group = %self.id(), %error, "a group cannot be initialized");

@@ -38,7 +38,6 @@ mod step_down;
 mod sync_state;
 mod transfer;
 
-pub(crate) use campaign::campaign;
 pub(crate) use config::LEASE;
 pub use handle::RaftReplica;
 pub use leadership::{Leader, Leadership, LeadershipWatch};

@@ -23,7 +23,7 @@ use super::proposal::IN_FLIGHT_BYTES_MAX;
 use super::purge;
 use super::reversion::load_reversions;
 use super::state::{Agreement, Contact, RETIRED};
-use crate::network::{IsVoter, Network};
+use crate::network::{Ballot, Elections, IsVoter, Network};
 use crate::peer::Peers;
 use crate::recovery::{Surveys, write_first_entry, write_origin};
 use crate::repair::Repairer;
@@ -77,6 +77,7 @@ impl BuiltReplica {
         store: &Store,
         peers: &Peers,
         surveys: &Arc<Surveys>,
+        elections: &Arc<Elections>,
         spec: GroupSpec,
         state: Box<dyn StateMachine>,
     ) -> Result<Self, OpenError> {
@@ -121,11 +122,12 @@ impl BuiltReplica {
 
         // A new replica has its first entry at most.
         let is_reopened = log.next_index() > 1;
-        let network = network(peers, spec, &log);
+        let network = network(peers, elections, spec, &log);
         let Network {
             needed_from,
             back_pressure,
             is_voter,
+            ballot,
             stopped,
             ..
         } = network.clone();
@@ -164,6 +166,7 @@ impl BuiltReplica {
                 reversions,
                 progress: Mutex::default(),
                 back_pressure,
+                ballot,
                 stopped,
                 sync_watch: Mutex::default(),
                 uncommitted_tail: Mutex::default(),
@@ -196,7 +199,7 @@ impl BuiltReplica {
     }
 }
 
-fn network(peers: &Peers, spec: GroupSpec, log: &Arc<Log>) -> Network {
+fn network(peers: &Peers, elections: &Arc<Elections>, spec: GroupSpec, log: &Arc<Log>) -> Network {
     Network {
         peers: peers.clone(),
         group: spec.id,
@@ -205,6 +208,7 @@ fn network(peers: &Peers, spec: GroupSpec, log: &Arc<Log>) -> Network {
         needed_from: Arc::default(),
         back_pressure: Arc::default(),
         is_voter: Arc::default(),
+        ballot: Arc::new(Ballot::new(Arc::clone(elections))),
         stopped: CancellationToken::new(),
         // Every broker acts on `__cluster` as soon as it knows what is committed.
         delays_commits: spec.log_use == LogUse::Records,

@@ -103,7 +103,11 @@ async fn answer(replica: &RaftReplica, content: RequestContent) -> Result<Bytes,
                 let is_next = own.leader_id.term + 1 == request.vote.leader_id.term;
                 request.leadership_transfer_from = is_next.then_some(own);
             }
+            let term = request.vote.leader_id.term;
             let response = raft.vote(replica.waive_tail(request)).await.map_err(text)?;
+            if response.vote_granted {
+                replica.inner.ballot.note_support(term);
+            }
             Ok(codec::encode_vote_response(&response))
         }
         RequestContent::PreVote(payload) => {
@@ -125,11 +129,14 @@ async fn answer(replica: &RaftReplica, content: RequestContent) -> Result<Bytes,
                 replica.give_up_lease().await;
             }
             let request = replica.waive_tail(request);
+            let term = request.vote.leader_id.term;
             let candidate_last = request.last_log_id;
             let response = raft.pre_vote(request).await.map_err(text)?;
-            if !response.vote_granted && response.last_log_id > candidate_last {
+            if response.vote_granted {
+                replica.inner.ballot.note_support(term);
+            } else if response.last_log_id > candidate_last {
                 // This replica has entries that the candidate lacks, so it stands for election without waiting for its turn.
-                replica.elect_if_needed().await;
+                replica.elect_if_needed();
             }
             Ok(codec::encode_vote_response(&response))
         }

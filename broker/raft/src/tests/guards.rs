@@ -54,6 +54,7 @@ async fn played_network() -> (Cluster, Network, ReplicaNode) {
         needed_from: Arc::default(),
         back_pressure: Arc::default(),
         is_voter: Arc::default(),
+        ballot: Arc::default(),
         stopped: Default::default(),
         delays_commits: true,
     };

@@ -31,6 +31,8 @@ pub(crate) struct Contact {
     pub(crate) leader_lost: Notify,
     /// This replica is trying to get a new leader elected.
     pub(crate) is_campaigning: AtomicBool,
+    /// Has its campaign skip the pauses before the next election.
+    pub(crate) stand_now: Notify,
 }
 
 impl Contact {
@@ -42,6 +44,7 @@ impl Contact {
             given_up: AtomicU64::new(0),
             leader_lost: Notify::new(),
             is_campaigning: AtomicBool::new(false),
+            stand_now: Notify::new(),
         }
     }
 
