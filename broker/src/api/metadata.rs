@@ -35,6 +35,8 @@ use crate::net::Held;
 
 /// Changes within this time are sent as one.
 const SEND_DELAY: Duration = Duration::from_millis(20);
+/// The delay grows up to this while messages take long to build, as they do on a broker that lacks CPU time.
+const SEND_DELAY_MAX: Duration = Duration::from_millis(500);
 /// How often a process that other brokers refuse looks whether they still do.
 const REFUSED_PAUSE: Duration = Duration::from_millis(250);
 
@@ -52,6 +54,7 @@ pub(super) struct MetadataWatch {
     rights: Rights,
     /// What the client knows.
     last_sent: Option<Snapshot>,
+    send_delay: Duration,
     /// The memory of the selection.
     _held: Held,
 }
@@ -77,6 +80,7 @@ impl MetadataWatch {
             selection,
             rights,
             last_sent: None,
+            send_delay: SEND_DELAY,
             _held: held,
         }
     }
@@ -109,6 +113,7 @@ impl MetadataWatch {
             self.liveness.mark_unchanged();
             self.leaders.mark_unchanged();
             self.addresses.mark_unchanged();
+            let began = tokio::time::Instant::now();
             let selection = self.selection.as_ref();
             let now =
                 self.cache
@@ -120,10 +125,12 @@ impl MetadataWatch {
             };
             self.last_sent = Some(now);
             if let Some(news) = news {
+                self.send_delay = (began.elapsed() * 8).clamp(SEND_DELAY, SEND_DELAY_MAX);
                 return news;
             }
+            let earliest = began + self.send_delay;
             self.changed().await;
-            tokio::time::sleep(SEND_DELAY).await;
+            tokio::time::sleep_until(earliest.max(tokio::time::Instant::now() + SEND_DELAY)).await;
         }
     }
 

@@ -18,7 +18,7 @@ use qute_proto::internal::SetBarrierCommand;
 use qute_proto::internal::cluster_command::Command;
 use qute_proto::partition::{Barrier, KeyRanges};
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::reconciler::gather;
 use crate::cluster::metadata::Metadata;
@@ -57,6 +57,7 @@ pub(super) async fn run(
     // A replica can lead before it is listed.
     let mut listed = replicas.watch();
     loop {
+        let look_began = Instant::now();
         listed.mark_unchanged();
         leaders.borrow_and_update();
         view.mark_unchanged();
@@ -69,12 +70,13 @@ pub(super) async fn run(
                 working.push(attempt(&metadata, partition, replica, step));
             }
         }
+        let look_took = look_began.elapsed();
         tokio::select! {
             changed = view.changed() => if changed.is_err() {
                 return;
             },
-            Ok(()) = leaders.changed() => gather(&mut view).await,
-            Ok(()) = listed.changed() => gather(&mut view).await,
+            Ok(()) = leaders.changed() => gather(&mut view, look_took).await,
+            Ok(()) = listed.changed() => gather(&mut view, look_took).await,
             Some(partition) = working.next() => {
                 busy.remove(&partition);
             }

@@ -95,6 +95,7 @@ impl Moves {
         // A replica can lead before it is listed.
         let mut listed = self.replicas.watch();
         loop {
+            let look_began = Instant::now();
             listed.mark_unchanged();
             leaders.borrow_and_update();
             let now = Arc::clone(&view.borrow_and_update());
@@ -129,12 +130,13 @@ impl Moves {
                 }
             }
             let pause = is_moving.then(|| tokio::time::sleep(LOOK_INTERVAL));
+            let look_took = look_began.elapsed();
             tokio::select! {
                 changed = view.changed() => if changed.is_err() {
                     return;
                 },
-                Ok(()) = leaders.changed() => gather(&mut view).await,
-                Ok(()) = listed.changed() => gather(&mut view).await,
+                Ok(()) = leaders.changed() => gather(&mut view, look_took).await,
+                Ok(()) = listed.changed() => gather(&mut view, look_took).await,
                 Some((partition, outcome)) = working.next() => {
                     busy.remove(&partition);
                     failed_at.remove(&partition);

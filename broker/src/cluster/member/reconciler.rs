@@ -44,6 +44,7 @@ const PACE: Duration = Duration::from_millis(100);
 /// Changes of replicas and leaders within this time are looked at together. At a start there are
 /// thousands, and each look goes through all replicas.
 const GATHER_FOR: Duration = Duration::from_millis(20);
+const GATHER_FOR_MAX: Duration = Duration::from_millis(500);
 const REPORT_DEADLINE: Duration = Duration::from_secs(10);
 /// Replicas that the view does not know are reported after this time: the view may be catching up.
 const UNKNOWN_AFTER: Duration = Duration::from_secs(30);
@@ -66,10 +67,12 @@ pub(super) struct Reconciler {
     pub(super) unknown: watch::Sender<BTreeSet<ReplicaKey>>,
 }
 
-/// Waits for more changes, but not if the cluster has another task for this broker.
-pub(super) async fn gather(view: &mut watch::Receiver<Arc<ClusterView>>) {
+/// Waits for more changes, but not if the cluster has another task for this broker. The wait grows with the time that the last look
+/// took, so that looks do not crowd out the elections on a broker that lacks CPU time.
+pub(super) async fn gather(view: &mut watch::Receiver<Arc<ClusterView>>, look_took: Duration) {
+    let wait = (look_took * 16).clamp(GATHER_FOR, GATHER_FOR_MAX);
     // A closed view is noticed afterwards.
-    let _ = tokio::time::timeout(GATHER_FOR, view.changed()).await;
+    let _ = tokio::time::timeout(wait, view.changed()).await;
 }
 
 /// The outcome shows in the view; what does not is reported again.
@@ -95,6 +98,7 @@ impl Reconciler {
         let mut reported: BTreeMap<ReplicaKey, Instant> = BTreeMap::new();
         let mut unknown_since: BTreeMap<ReplicaKey, Instant> = BTreeMap::new();
         loop {
+            let look_began = Instant::now();
             changes.borrow_and_update();
             leaders.borrow_and_update();
             let current = Arc::clone(&view.borrow_and_update());
@@ -129,12 +133,13 @@ impl Reconciler {
             let is_early = self.look_for_unknown(&desired, &mut unknown_since, now);
 
             let pace = (is_incomplete || is_early).then(|| tokio::time::sleep(PACE));
+            let look_took = look_began.elapsed();
             tokio::select! {
                 changed = view.changed() => if changed.is_err() {
                     return;
                 },
-                Ok(()) = changes.changed() => gather(&mut view).await,
-                Ok(()) = leaders.changed() => gather(&mut view).await,
+                Ok(()) = changes.changed() => gather(&mut view, look_took).await,
+                Ok(()) = leaders.changed() => gather(&mut view, look_took).await,
                 Ok(()) = membership.changed() => {}
                 Some(()) = reporting.next() => {}
                 Some(()) = OptionFuture::from(pace) => {}
