@@ -279,15 +279,19 @@ fn restore_without_rights_names_what_fails_and_is_completed_with_them() -> Resul
         &format!("archive t --end --to {dir}"),
         "topic delete t",
         "acl add ops all cluster",
-        "acl add ops all topic:*",
-        "acl add ops delete topic:t --deny",
+        "acl add ops create topic:*",
+        "acl add ops delete topic:*",
+        "acl add ops alter topic:*",
+        "acl add ops read topic:*",
+        "acl add ops write topic:*",
+        "acl add ops copy topic:t --deny",
     ] {
         ok(line)?;
     }
     let restore =
         || with_certificate(&cluster, "ops", &["cluster", "restore", "--archive", &dir]).run();
     restore()?.expect(1)?.says("can't restore topic t")?;
-    ok("acl remove ops delete topic:t --deny")?;
+    ok("acl remove ops copy topic:t --deny")?;
     restore()?.expect(1)?.says("can't restore group g")?;
     let is_unfinished = || {
         anyhow::Ok(
@@ -364,4 +368,67 @@ fn s25_restore_below_level_4_skips_nothing_and_names_what_needs_that_level() -> 
     ensure!(ok(&new, "consume t -g g -e")?.text().is_empty());
     old.stop()?;
     new.stop()
+}
+
+#[test]
+fn s25_restore_that_began_below_level_5_goes_on_with_new_broker_times() -> Result<()> {
+    let mut cluster = Cluster::prepare(&bins(), 1)?;
+    cluster
+        .node(0)?
+        .set_wrap(&["env", "TEST_QUTE_FEATURE_LEVEL=4"]);
+    cluster.start_all()?;
+    let dir = cluster.dir().join("archive");
+    let ok = |cluster: &Cluster, line: &str| qute(cluster, line).run_with(b"a\nb\n")?.ok();
+    let archive = format!("archive t --end --to {}", dir.display());
+    for line in [
+        "topic create t --partitions 1 --config retention_ms=-1",
+        "produce t",
+        "topic trim t --before 2",
+        "produce t",
+        &archive,
+        "produce t",
+        "consume t -g g -n 1",
+        &archive,
+        "topic delete t",
+    ] {
+        ok(&cluster, line)?;
+    }
+    let rule = qute(&cluster, "acl add ops copy topic:t").run()?;
+    ensure!(
+        rule.code != Some(0) && rule.stderr.contains("finalize"),
+        "{rule:?}"
+    );
+
+    let topic = dir
+        .join("records/t")
+        .read_dir()?
+        .next()
+        .context("no topic")??;
+    let object = topic.path().join(format!("0/{:020}", 4));
+    let flip = || {
+        let mut bytes = std::fs::read(&object)?;
+        *bytes.last_mut().context("no bytes")? ^= 1;
+        anyhow::Ok(std::fs::write(&object, bytes)?)
+    };
+    let restore = format!("cluster restore --archive {} --output raw", dir.display());
+    flip()?;
+    qute(&cluster, &restore).run()?.expect(1)?;
+    flip()?;
+    cluster.stop_all()?;
+    cluster.node(0)?.set_wrap(&[]);
+    cluster.start_all()?;
+    wait::until_true("the next level", wait::LONG, || {
+        ok(&cluster, "cluster finalize")?;
+        Ok(
+            ok(&cluster, "cluster info --allow-unready --output json")?.json()?["feature_level"]
+                == 5,
+        )
+    })?;
+    ensure!(
+        ok(&cluster, &restore)?
+            .text()
+            .contains("broker times are not kept")
+    );
+    ensure!(ok(&cluster, "consume t -g g -e -f %o%v")?.text() == "3b4a5b");
+    cluster.stop()
 }

@@ -225,6 +225,36 @@ async fn positions_beyond_the_archive_skip_no_new_record() {
 }
 
 #[tokio::test]
+async fn s38_position_from_another_history_goes_back_and_gets_a_true_fingerprint() {
+    let mut site = Site::with_topics(&["t"]).await;
+    site.produce("t", 0..2).await;
+    site.produce("t", 2..6).await;
+    site.ok("topic trim t --before 2").await;
+    site.ok("consume t -g kept -n 2").await;
+    site.ok("consume t -g forked -n 2").await;
+    site.ok("work t -q q -e -- true").await;
+    site.archive("t").await;
+    let mut backup = site.backup().await;
+    backup["metadata"]["forked"]["t"]["partitions"]["0"] = json!("seen=3@1:1");
+    backup["metadata"]["q"]["t"]["partitions"]["0"] = json!("seen=5@1:1");
+    std::fs::write(site.dir.path().join("backup"), backup.to_string()).unwrap();
+    site.lose().await;
+    // A topic that exists is padded, and keeps the times all the same.
+    site.create("t").await;
+    site.ok(RESTORE_FILE)
+        .await
+        .says("group forked has read other records of t/0");
+    let restored = site.backup().await;
+    let metadata = &restored["metadata"]["kept"]["t"]["partitions"]["0"];
+    assert!(metadata.to_string().contains("seen=3@"), "{metadata}");
+    site.assert_reads("t -g kept", 4..6).await;
+    site.assert_reads("t -g forked", 2..6).await;
+    site.ok("work t -q q -e -- true")
+        .await
+        .says("4 records done");
+}
+
+#[tokio::test]
 async fn load_keeps_unfinished_work_and_compacted_topics() {
     let mut site = Site::with_topics(&["t", "c --config cleanup=compact"]).await;
     site.produce("t", 0..3).await;
@@ -292,7 +322,13 @@ async fn bad_objects_and_foreign_records_are_named_and_a_repeat_completes() {
     *damaged.last_mut().unwrap() ^= 1;
     std::fs::write(&object, damaged).unwrap();
     fails(name).await;
-    site.produce("t", 2..4).await;
+    assert_has(
+        &site.call("doctor --output json", "").await,
+        "until its copy has ended",
+    );
+    site.ok("topic delete t").await;
+    site.create("t").await;
+    site.produce("t", 0..2).await;
     fails("not from this archive").await;
     assert_eq!(site.backup().await["groups"], json!({}));
 
@@ -329,7 +365,10 @@ async fn gap_is_named_and_an_earlier_topic_of_the_name_needs_its_id() {
     site.ok(RESTORE).await;
     site.assert_reads("t -o start", 0..7).await;
     site.ok("topic delete t").await;
-    site.ok(&earlier).await.says("were never archived");
+    site.ok(&earlier)
+        .await
+        .says("were never archived")
+        .says("the archived records at the offsets 0 to 1;");
     site.assert_reads("t -g g", 5..8).await;
 }
 

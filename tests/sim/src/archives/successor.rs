@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use anyhow::{Context as _, Result, ensure};
 use qute_archive::Archiver;
-use qute_client::{Client, ConsumerBuilder, Position, TopicDescription};
+use qute_client::{Client, ConsumerBuilder, Position, TopicDescription, raw};
 use tokio::time::timeout;
 
 use super::verdict::{check_order, check_records};
@@ -54,6 +54,11 @@ impl Run {
                 it.name
             );
         }
+        for it in originals {
+            if [TOPIC, queue::TOPIC, table::TOPIC].contains(&it.name.as_str()) {
+                self.compare_batches(&client, it).await?;
+            }
+        }
         self.restore_again(&options).await?;
         self.read(client.consumer(TOPIC), &restored)
             .await
@@ -83,6 +88,36 @@ impl Run {
             },
         )
         .map(drop)
+    }
+
+    /// S39: each restored batch has the offset, the broker time and the checksum of the archived one.
+    async fn compare_batches(&self, client: &Client, original: &TopicDescription) -> Result<()> {
+        let (name, archive) = (&original.name, self.sound_archive());
+        let topic = raw::Topic::open(client, name).await?;
+        let identity = |it: &raw::Batch| (it.base_offset, it.broker_time_ms, it.batch.header().crc);
+        for number in 0..topic.partitions() {
+            let log = topic.partition(number);
+            let read = async || -> qute_client::Result<Vec<raw::Batch>> {
+                let mut reader = log.read(log.bounds().await?, 1 << 30).await?;
+                let mut batches = Vec::new();
+                while let Some(more) = reader.next().await? {
+                    batches.extend(more);
+                }
+                Ok(batches)
+            };
+            let history = archive.history(name, original.id, number).await?;
+            for batch in crate::jobs::insist(read).await {
+                let chunk = history.read(batch.end() - 1).await?;
+                let (restored, archived) =
+                    (identity(&batch), chunk.map(|it| identity(&it.batches[0])));
+                ensure!(
+                    Some(restored) == archived,
+                    "{name}/{number} has {restored:?} in place of {archived:?}"
+                );
+                self.count("compared_batches", 1);
+            }
+        }
+        Ok(())
     }
 
     /// The group gets all from the backup's positions on, and the new records that take the offsets of lost ones.
