@@ -162,14 +162,13 @@ impl<'a> ExpiryCandidate<'a> {
         time: Option<&'a ConfirmedTime>,
     ) -> Option<Self> {
         let term = replica.serving()?;
-        let log = replica.group().log();
         let log_start = replica.bounds().log_start;
-        let mut segments = log.segments();
+        let mut segments = aging_segments(replica);
         // The segment is closed first, because every command is an entry of the present time.
         if shall_close(segments.last()?, log_start, settings, time) {
             qute_env::reached("retention.segment_closed");
             log_failure(replica, replica.begin_segment().await);
-            segments = log.segments();
+            segments = aging_segments(replica);
         }
         let mut candidate = Self {
             replica,
@@ -217,16 +216,29 @@ impl<'a> ExpiryCandidate<'a> {
     /// S29: the only place where retention deletes records.
     async fn delete(&self, view: &ConfirmedView, offsets: &ConfirmedOffsets<'_>) {
         let replica = self.replica;
+        let offsets = offsets.checked_against(replica).await;
         let Some(settings) = view.settings(replica.group().id().partition.topic) else {
             return;
         };
-        if let Some(start) = self.new_log_start(settings, offsets)
+        if let Some(start) = self.new_log_start(settings, &offsets)
             && replica.serving() == Some(self.term)
         {
             qute_env::reached("retention.records_expired");
             log_failure(replica, replica.set_log_start(start).await);
         }
     }
+}
+
+/// The segments, with the times from which their age counts. S39: for copied records, that is the end of the copy.
+fn aging_segments(replica: &Replica) -> Vec<SegmentInfo> {
+    let mut segments = replica.group().log().segments();
+    // Read afterwards, so that it knows of every copied batch in them.
+    let copy = replica.copy_state();
+    for segment in &mut segments {
+        segment.first_time_ms = copy.age_from_ms(segment.first_time_ms);
+        segment.last_time_ms = copy.age_from_ms(segment.last_time_ms);
+    }
+    segments
 }
 
 /// The next run tries again.

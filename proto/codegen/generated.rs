@@ -21,7 +21,8 @@ const FILES: [&str; 8] = [
 
 /// Calls that released services have gained. They get a default, so that implementations of the server's trait keep
 /// compiling. tonic's own defaults would remove the associated types of streams.
-const ADDED_CALLS: [&str; 8] = [
+const ADDED_CALLS: [&str; 9] = [
+    "copy",
     "rotate_token",
     "import_user",
     "append_if",

@@ -50,6 +50,14 @@ pub fn decide<'a>(
     let deciding = || rules.iter().filter(concerns);
     let denial = deciding().find(|rule| rule.deny);
     let decides = denial.or_else(|| deciding().next());
+    if decides.is_none() && operation == Operation::Copy {
+        // Whoever has all of these decides about the topic's records and their retention anyway.
+        let needed = [Operation::Create, Operation::Alter, Operation::Write];
+        let [create, alter, write] = needed.map(|it| decide(rules, principal, it, resource));
+        if create.0 && alter.0 && write.0 {
+            return write;
+        }
+    }
     (decides.is_some_and(|rule| !rule.deny), decides)
 }
 
@@ -71,7 +79,15 @@ pub fn check_rule(rule: &AccessRule) -> Result<(), String> {
             let wrong = topic::check_name(name).err().filter(|it| !is_possible(it));
             (
                 "topic",
-                &[Create, Delete, Alter, Describe, Read, Write],
+                &[
+                    Create,
+                    Delete,
+                    Alter,
+                    Describe,
+                    Read,
+                    Write,
+                    Operation::Copy,
+                ],
                 wrong.map(|it| it.to_string()),
             )
         }
@@ -115,7 +131,7 @@ pub fn text_of_rule(rule: &AccessRule) -> String {
 }
 
 /// All operation names, as users write them.
-const OPERATIONS: [(&str, Operation); 8] = [
+const OPERATIONS: [(&str, Operation); 9] = [
     ("all", Operation::Unspecified),
     ("create", Operation::Create),
     ("delete", Operation::Delete),
@@ -124,6 +140,7 @@ const OPERATIONS: [(&str, Operation); 8] = [
     ("read", Operation::Read),
     ("write", Operation::Write),
     ("reset", Operation::Reset),
+    ("copy", Operation::Copy),
 ];
 
 /// Parses an operation name.
@@ -231,6 +248,20 @@ mod tests {
         );
         let group = decide(&rules, "alice", Operation::Read, Resource::Group("orders"));
         assert_eq!(group, (false, None));
+    }
+
+    #[test]
+    fn copying_needs_its_own_rule_or_those_to_create_alter_and_write() {
+        use Operation::{Alter, Create, Write};
+        let may = |allowed: &[Operation], is_denied: bool| {
+            let mut rules = Vec::from_iter(allowed.iter().map(|it| rule("ops", false, *it, "t")));
+            rules.extend(is_denied.then(|| rule("ops", true, Operation::Copy, "t")));
+            decide(&rules, "ops", Operation::Copy, Resource::Topic("t")).0
+        };
+        assert!(may(&[Operation::Copy], false) && may(&[Operation::Unspecified], false));
+        assert!(may(&[Create, Alter, Write], false));
+        assert!(!may(&[Create, Alter, Write], true));
+        assert!(!may(&[Create, Write], false));
     }
 
     #[test]

@@ -179,9 +179,13 @@ impl AccessApi {
                 .filter(|it| *it > now_ms)
                 .unwrap_or(0),
         });
+        let mut rules = view.access.rules.clone();
+        rules.retain(|it| {
+            request.get_ref().with_copy_rules || it.operation() != v1::Operation::Copy
+        });
         Ok(Response::new(v1::DescribeAccessResponse {
             users: users.collect(),
-            rules: view.access.rules.clone(),
+            rules,
             quotas: view.access.quotas.values().cloned().collect(),
         }))
     }

@@ -110,6 +110,11 @@ const CALLS: &[(&str, Needs, MessageLimits)] = &[
         Needs::Caller,
         MessageLimits::bytes(512 << 10),
     ),
+    (
+        "/qute.v1.Log/Copy",
+        Needs::Caller,
+        MessageLimits::bytes(MESSAGE_BYTES_MAX),
+    ),
     ("/qute.v1.Log/Trim", Needs::Caller, SMALL),
     (
         "/qute.v1.Log/AppendIf",

@@ -4,6 +4,7 @@
 //! belongs to one item of a stream and leaves the stream open.
 
 mod conditional;
+mod copy;
 mod fetch;
 mod offsets;
 mod produce;
@@ -156,6 +157,7 @@ service! {
         fn list_offsets(v1::ListOffsetsRequest) -> v1::ListOffsetsResponse;
         fn trim(v1::TrimRequest) -> v1::TrimResponse;
         fn append_if(v1::AppendIfRequest) -> v1::AppendIfResponse;
+        fn copy(v1::CopyRequest) -> v1::CopyResponse;
     }
 }
 
@@ -215,6 +217,18 @@ impl LogService {
             error: trimmed.as_ref().err().cloned(),
             bounds: trimmed.ok(),
         }))
+    }
+
+    async fn copy(
+        &self,
+        request: Request<v1::CopyRequest>,
+    ) -> Result<Response<v1::CopyResponse>, Status> {
+        let (usage, rights) = (usage(&request), Rights::of(&request)?);
+        let answer = copy::answer(&self.shared, &usage, &rights, request.into_inner()).await;
+        Ok(respond(answer.unwrap_or_else(|error| v1::CopyResponse {
+            error: Some(error),
+            ..v1::CopyResponse::default()
+        })))
     }
 
     async fn append_if(

@@ -28,6 +28,7 @@ answers!(
     v1::AppendIfResponse,
     v1::ChangeRulesResponse,
     v1::CommitOffsetsResponse,
+    v1::CopyResponse,
     v1::CreateTopicResponse,
     v1::DeleteGroupResponse,
     v1::DeleteTopicResponse,

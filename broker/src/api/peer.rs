@@ -492,6 +492,7 @@ mod tests {
             settings: TopicSettings::from_config(&Default::default()),
             partitions: vec![Placement::new(replicas)],
             key_ranges: KeyRanges::equal(1),
+            first_offsets: Vec::new(),
         };
         let mut view = ClusterView::default();
         view.put_topic(topic);

@@ -81,6 +81,14 @@ pub enum Error {
         /// The partition count that the producer knew.
         routed_by: u32,
     },
+    /// S39: the partition takes only copied batches.
+    #[error(
+        "the partition takes no writes until its copy has ended: if `qute cluster restore --archive` has stopped, run it again"
+    )]
+    Copying,
+    /// S39: the batches of a copy are not in order.
+    #[error("{0}")]
+    InvalidCopy(String),
     /// S18: the offset cannot be read. This is final if a confirmed leader says so.
     #[error("offset {offset} is outside of {log_start}..{high_watermark}")]
     OutOfRange {

@@ -8,6 +8,7 @@ use qute_proto::v1::{self, Fingerprint, HistoryCheck};
 use qute_raft::Refused;
 
 use super::error::Error;
+use super::machine::CopyState;
 use super::replica::{ConfirmedBounds, Replica};
 
 /// How the log relates to what a reader has seen.
@@ -20,16 +21,18 @@ pub enum History {
 }
 
 #[derive(Clone, Copy)]
-struct StoredBatch {
+pub(super) struct StoredBatch {
+    pub(super) base_offset: u64,
     term: u64,
     time_ms: u64,
-    crc: u32,
+    pub(super) crc: u32,
 }
 
 fn read_batch(log: &qute_log::Log, offset: u64) -> Result<Option<StoredBatch>, qute_log::Error> {
     let entries = log.read_offsets(offset, offset.saturating_add(1), 1)?;
     Ok(entries.first().and_then(|entry| {
         Some(StoredBatch {
+            base_offset: entry.base_offset,
             term: entry.term,
             time_ms: entry.time_ms,
             crc: BatchHeader::parse(&entry.payload).ok()?.crc,
@@ -119,9 +122,16 @@ impl Replica {
         if fork == 0 || fork > lost.offset || is_clock_behind {
             return Ok(None);
         }
-        // Every loss is followed by an election, which has to lie between the older records and the newer ones.
+        let newer = first_since(time_ms.saturating_add(1)).await?;
+        // S39: what a copy lacks was lost before its end.
+        if let CopyState::Ended { offset, .. } = self.copy_state()
+            && (fork..=newer.unwrap_or(end)).contains(&offset.0)
+        {
+            return Ok(Some(fork));
+        }
+        // Every other loss is followed by an election, which has to lie between the older records and the newer ones.
         let older_term = self.batch_at(fork - 1).await?.map(|it| it.term);
-        let newer_term = match first_since(time_ms.saturating_add(1)).await? {
+        let newer_term = match newer {
             Some(newer) => self.batch_at(newer).await?.map(|it| it.term),
             None => Some(confirmed.leader_epoch),
         };
@@ -129,7 +139,7 @@ impl Replica {
     }
 
     /// Also below the log start, until its segment is purged. Damage that nobody can repair must not stop those who read behind it.
-    async fn batch_at(&self, offset: u64) -> Result<Option<StoredBatch>, Error> {
+    pub(super) async fn batch_at(&self, offset: u64) -> Result<Option<StoredBatch>, Error> {
         if self.log.is_cached(offset)
             && let Ok(cached) = read_batch(&self.log, offset)
         {

@@ -6,14 +6,16 @@
 //! the task that applies the log. The append queue and readers use [`RecordsState`], which is updated
 //! before the replica publishes its new high watermark.
 //!
-//! Checkpoint, little endian. It has version 3 with a fence, else version 2 once marks are enabled, and version 1 before:
+//! Checkpoint, little endian. It has version 4 once a copy has begun, else version 3 with a fence, else version 2 once marks are enabled, and version 1 before:
 //!
 //! ```text
-//! version u8 | log start u64 | next offset u64 | last broker time ms u64 | [fence u32 | has marks u8] | [marks] | producer table (rest)
+//! version u8 | log start u64 | next offset u64 | last broker time ms u64 | [copy] | [fence u32 | has marks u8] | [marks] | producer table (rest)
+//! copy: has ended u8 | [end offset u64 | end time ms u64]
 //! ```
 //!
 //! Command, little endian, version 1: `version u8 | kind u8 | body`. Kind 1, *log start*: offset u64. Kind 2, *begin
 //! segment*: no body. Kind 3, *enable marks* (feature level 3): no body. Kind 4, *fence* (feature level 4): partitions u32.
+//! Kinds 5, *begin copy*, and 6, *end copy* (feature level 5): no body.
 
 use std::sync::Arc;
 
@@ -32,11 +34,39 @@ use qute_raft::{RestoreError, StateMachine, UnknownCommand};
 const CHECKPOINT_VERSION: u8 = 1;
 const CHECKPOINT_VERSION_MARKS: u8 = 2;
 const CHECKPOINT_VERSION_FENCE: u8 = 3;
+const CHECKPOINT_VERSION_COPY: u8 = 4;
 const COMMAND_VERSION: u8 = 1;
 const KIND_LOG_START: u8 = 1;
 const KIND_BEGIN_SEGMENT: u8 = 2;
 const KIND_ENABLE_MARKS: u8 = 3;
 const KIND_FENCE: u8 = 4;
+const KIND_BEGIN_COPY: u8 = 5;
+const KIND_END_COPY: u8 = 6;
+
+/// S39: whether a partition is filled with batches that keep their broker times.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CopyState {
+    /// No entry has had a time, so there has been no record either.
+    Possible,
+    /// The log began with other entries.
+    Impossible,
+    /// All batches are copied ones.
+    Running,
+    /// The records below `offset` are copied ones, whose age counts from `time_ms`.
+    Ended { offset: Offset, time_ms: u64 },
+}
+
+impl CopyState {
+    /// The time from which the age of a record with this broker time counts.
+    #[must_use]
+    pub fn age_from_ms(self, broker_time_ms: u64) -> u64 {
+        match self {
+            Self::Possible | Self::Impossible => broker_time_ms,
+            Self::Running => u64::MAX,
+            Self::Ended { time_ms, .. } => time_ms.max(broker_time_ms),
+        }
+    }
+}
 
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 struct State {
@@ -45,6 +75,8 @@ struct State {
     marks: Option<Marks>,
     /// S36: see [`RecordsCommand::Fence`]; 0 without one.
     fence: u32,
+    /// `None` until a copy begins.
+    copy: Option<CopyState>,
     log_start: Offset,
     /// One past the last applied record.
     next_offset: Offset,
@@ -69,8 +101,8 @@ impl RecordsState {
     }
 
     /// The largest time of an applied entry, Unix milliseconds.
-    #[cfg(test)]
-    fn last_time_ms(&self) -> u64 {
+    #[must_use]
+    pub fn last_time_ms(&self) -> u64 {
         self.state.lock().last_time_ms
     }
 
@@ -94,6 +126,12 @@ impl RecordsState {
         self.state.lock().fence
     }
 
+    /// As of the last applied entry.
+    #[must_use]
+    pub fn copy_state(&self) -> CopyState {
+        self.state.lock().copy_state()
+    }
+
     /// Calls `look` with the marks, if they are enabled.
     pub fn with_marks<T>(&self, look: impl FnOnce(&Marks) -> T) -> Option<T> {
         self.state.lock().marks.as_ref().map(look)
@@ -112,6 +150,10 @@ pub enum RecordsCommand {
     EnableMarks,
     /// S36: from here on, the log has no batch whose keys were routed by fewer partitions than these.
     Fence(u32),
+    /// S39: from here on, all batches are copied ones. It has no effect unless a copy is possible.
+    BeginCopy,
+    /// S39: the copied records age from the time of this entry, also if their copy has ended before.
+    EndCopy,
 }
 
 impl RecordsCommand {
@@ -127,6 +169,8 @@ impl RecordsCommand {
             }
             Self::BeginSegment => out.put_u8(KIND_BEGIN_SEGMENT),
             Self::EnableMarks => out.put_u8(KIND_ENABLE_MARKS),
+            Self::BeginCopy => out.put_u8(KIND_BEGIN_COPY),
+            Self::EndCopy => out.put_u8(KIND_END_COPY),
             Self::Fence(partitions) => {
                 out.put_u8(KIND_FENCE);
                 out.put_u32_le(*partitions);
@@ -148,6 +192,8 @@ impl RecordsCommand {
             }
             KIND_BEGIN_SEGMENT => input.is_empty().then_some(Self::BeginSegment),
             KIND_ENABLE_MARKS => input.is_empty().then_some(Self::EnableMarks),
+            KIND_BEGIN_COPY => input.is_empty().then_some(Self::BeginCopy),
+            KIND_END_COPY => input.is_empty().then_some(Self::EndCopy),
             KIND_FENCE => {
                 let partitions = input.try_get_u32_le().ok()?;
                 input.is_empty().then_some(Self::Fence(partitions))
@@ -189,8 +235,19 @@ impl RecordsMachine {
 }
 
 impl State {
+    fn copy_state(&self) -> CopyState {
+        self.copy.unwrap_or(match self.last_time_ms {
+            0 => CopyState::Possible,
+            _ => CopyState::Impossible,
+        })
+    }
+
     fn apply_batch(&mut self, entry: &LogEntry) {
         self.next_offset = Offset(entry.end_offset());
+        // S39: its sequence or mark belongs to another log.
+        if self.copy == Some(CopyState::Running) {
+            return;
+        }
         // The append queue has verified the header. A batch without a producer id is not in the table.
         let Some(stamp) = BatchHeader::parse(&entry.payload)
             .ok()
@@ -218,13 +275,26 @@ impl State {
             }
             RecordsCommand::EnableMarks => _ = self.marks.get_or_insert_default(),
             RecordsCommand::Fence(partitions) => self.fence = partitions,
-            RecordsCommand::BeginSegment => {}
+            RecordsCommand::BeginCopy if self.copy_state() == CopyState::Possible => {
+                self.copy = Some(CopyState::Running);
+            }
+            RecordsCommand::EndCopy => {
+                let offset = match self.copy_state() {
+                    CopyState::Possible | CopyState::Impossible => return,
+                    CopyState::Running => self.next_offset,
+                    CopyState::Ended { offset, .. } => offset,
+                };
+                let time_ms = self.last_time_ms;
+                self.copy = Some(CopyState::Ended { offset, time_ms });
+            }
+            RecordsCommand::BeginCopy | RecordsCommand::BeginSegment => {}
         }
     }
 
     fn encode(&self) -> Bytes {
         let mut out = Vec::new();
         out.put_u8(match self.marks {
+            _ if self.copy.is_some() => CHECKPOINT_VERSION_COPY,
             _ if self.fence != 0 => CHECKPOINT_VERSION_FENCE,
             Some(_) => CHECKPOINT_VERSION_MARKS,
             None => CHECKPOINT_VERSION,
@@ -232,7 +302,16 @@ impl State {
         out.put_u64_le(self.log_start.0);
         out.put_u64_le(self.next_offset.0);
         out.put_u64_le(self.last_time_ms);
-        if self.fence != 0 {
+        match self.copy_state() {
+            CopyState::Possible | CopyState::Impossible => {}
+            CopyState::Running => out.put_u8(0),
+            CopyState::Ended { offset, time_ms } => {
+                out.put_u8(1);
+                out.put_u64_le(offset.0);
+                out.put_u64_le(time_ms);
+            }
+        }
+        if self.fence != 0 || self.copy.is_some() {
             out.put_u32_le(self.fence);
             out.put_u8(self.marks.is_some().into());
         }
@@ -246,22 +325,32 @@ impl State {
     fn decode(mut input: &[u8]) -> Result<Self, RestoreError> {
         let short = |_| RestoreError::new("shorter than its fixed part");
         let version = input.try_get_u8().map_err(short)?;
-        if !(CHECKPOINT_VERSION..=CHECKPOINT_VERSION_FENCE).contains(&version) {
+        if !(CHECKPOINT_VERSION..=CHECKPOINT_VERSION_COPY).contains(&version) {
             return Err(RestoreError::new(format!(
-                "version {version}, this broker reads up to {CHECKPOINT_VERSION_FENCE}"
+                "version {version}, this broker reads up to {CHECKPOINT_VERSION_COPY}"
             )));
         }
         Ok(Self {
             log_start: Offset(input.try_get_u64_le().map_err(short)?),
             next_offset: Offset(input.try_get_u64_le().map_err(short)?),
             last_time_ms: input.try_get_u64_le().map_err(short)?,
+            copy: match version {
+                CHECKPOINT_VERSION_COPY => Some(match input.try_get_u8().map_err(short)? {
+                    0 => CopyState::Running,
+                    _ => CopyState::Ended {
+                        offset: Offset(input.try_get_u64_le().map_err(short)?),
+                        time_ms: input.try_get_u64_le().map_err(short)?,
+                    },
+                }),
+                _ => None,
+            },
             fence: match version {
-                CHECKPOINT_VERSION_FENCE => input.try_get_u32_le().map_err(short)?,
+                CHECKPOINT_VERSION_FENCE.. => input.try_get_u32_le().map_err(short)?,
                 _ => 0,
             },
             marks: match version {
                 CHECKPOINT_VERSION => None,
-                CHECKPOINT_VERSION_FENCE if input.try_get_u8().map_err(short)? == 0 => None,
+                CHECKPOINT_VERSION_FENCE.. if input.try_get_u8().map_err(short)? == 0 => None,
                 _ => Some(
                     Marks::decode(&mut input)
                         .ok_or_else(|| RestoreError::new("malformed marks"))?,
@@ -473,14 +562,38 @@ mod tests {
     }
 
     #[test]
+    fn s39_copy_and_its_checkpoint_golden_bytes() {
+        let mut machine = RecordsMachine::new();
+        let plain = machine.checkpoint();
+        let ended = [&[1][..], &[0; 8], &9u64.to_le_bytes()].concat();
+        for (command, kind, time_ms, copy) in [
+            (RecordsCommand::BeginCopy, 5, 0u64, vec![0u8]),
+            (RecordsCommand::EndCopy, 6, 9, ended.clone()),
+            (RecordsCommand::BeginCopy, 5, 9, ended),
+        ] {
+            assert_eq!(command.encode(), [1u8, kind][..]);
+            machine
+                .apply(&entry(1, EntryKind::Command, 0, time_ms, command.encode()))
+                .unwrap();
+            let time = time_ms.to_le_bytes();
+            let golden = [&[4][..], &[0; 16], &time, &copy, &[0; 5], &plain[25..]].concat();
+            assert_eq!(machine.checkpoint(), golden);
+            assert_eq!(
+                State::decode(&golden).unwrap(),
+                *machine.shared.state.lock()
+            );
+        }
+    }
+
+    #[test]
     fn checkpoint_of_a_newer_version_is_refused() {
         let mut machine = RecordsMachine::new();
         assert!(
             machine
-                .restore(&[4; 40])
+                .restore(&[5; 40])
                 .unwrap_err()
                 .to_string()
-                .contains("version 4")
+                .contains("version 5")
         );
         assert!(machine.restore(&[]).is_ok());
     }

@@ -14,10 +14,12 @@
 //! | [`replica`] | [`replica::Replica`]: append, read, wait for records, look up offsets (S18) |
 //! | [`follower`] | the same for a replica that does not lead (S17, S18) |
 //! | [`history`] | whether the log still has what a reader has seen (S38) |
+//! | `copy` | fills a new partition with batches that keep their offsets and times (S39) |
 //! | `purge` | deletes the files below the log start (S17) |
 //! | [`error`] | the errors of all these |
 
 pub mod append_queue;
+mod copy;
 pub mod error;
 mod follower;
 pub mod history;

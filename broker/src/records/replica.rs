@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::append_queue::{AppendQueue, AppendResult, Condition, PendingAppend};
 use super::error::Error;
-use super::machine::{RecordsCommand, RecordsMachine, RecordsState};
+use super::machine::{CopyState, RecordsCommand, RecordsMachine, RecordsState};
 use super::rounds::ReadIndexRounds;
 use crate::clock::Clock;
 use crate::replicas::{Prepared, ReplicaSettings, Service};
@@ -29,7 +29,7 @@ use qute_raft::{Leadership, LogUse, RaftReplica, Refused};
 
 /// How long a reader waits on a leader that shows no sign of life.
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(5);
-const CONFIRM_WITHIN: Duration = Duration::from_secs(2);
+pub(super) const CONFIRM_WITHIN: Duration = Duration::from_secs(2);
 /// How long a command of this layer may take to be applied.
 const COMMAND_WITHIN: Duration = Duration::from_secs(5);
 
@@ -116,8 +116,8 @@ pub struct FoundOffset {
 pub struct Replica {
     group: RaftReplica,
     pub(super) log: Arc<qute_log::Log>,
-    state: RecordsState,
-    append_queue: AppendQueue,
+    pub(super) state: RecordsState,
+    pub(super) append_queue: AppendQueue,
     pub(super) clock: Arc<dyn Clock>,
     settings: RwLock<ReplicaSettings>,
     /// Since when there are old records to purge.
@@ -281,11 +281,7 @@ impl Replica {
         if matches!(condition, Condition::Mark(_)) && self.state.with_marks(|_| ()).is_none() {
             self.command(RecordsCommand::EnableMarks).await?;
         }
-        let record_bytes_max = self.settings.read().record_bytes_max;
-        let submit = |batch| {
-            self.append_queue
-                .submit(batch, Some(condition), 0, record_bytes_max)
-        };
+        let submit = |batch| self.submit_if(batch, condition);
         match submit(batch.clone())?.await {
             // S18: a deposed leader lacks what its successor has stored.
             Err(Error::Conflict { actual }) if actual < condition.expected() => {
@@ -294,6 +290,16 @@ impl Replica {
             }
             result => result,
         }
+    }
+
+    pub(super) fn submit_if(
+        &self,
+        batch: Bytes,
+        condition: Condition,
+    ) -> Result<PendingAppend, Error> {
+        let record_bytes_max = self.settings.read().record_bytes_max;
+        self.append_queue
+            .submit(batch, Some(condition), 0, record_bytes_max)
     }
 
     /// Committed batches from `from` on: at least one if there is any, then as many as fit
@@ -456,7 +462,8 @@ impl Replica {
             let chunk = self.read(offset, 1, confirmed.leader_epoch).await?;
             // A former leader's clock can have been ahead.
             age_ms = chunk.batches.first().map_or(0, |it| {
-                self.clock.now_ms().saturating_sub(it.broker_time_ms)
+                let since_ms = self.copy_state().age_from_ms(it.broker_time_ms);
+                self.clock.now_ms().saturating_sub(since_ms)
             });
         }
         Ok(FoundOffset {
@@ -507,10 +514,14 @@ impl Replica {
         self.command_in(term, command).await
     }
 
-    async fn command_in(&self, term: u64, command: RecordsCommand) -> Result<(), Error> {
-        let now_ms = self.clock.now_ms();
+    pub(super) async fn command_in(&self, term: u64, command: RecordsCommand) -> Result<(), Error> {
+        let time_ms = match self.copy_state() {
+            // S39: it inherits the log's time, so that older batches can follow.
+            CopyState::Possible | CopyState::Running if command != RecordsCommand::EndCopy => 0,
+            _ => self.clock.now_ms(),
+        };
         self.group
-            .command(command.encode(), now_ms, Some(term), COMMAND_WITHIN)
+            .command(command.encode(), time_ms, Some(term), COMMAND_WITHIN)
             .await?;
         Ok(())
     }

@@ -9,8 +9,10 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use qute_proto::batch::{BatchBuilder, Codec, ProducerStamp, RecordRef};
 use qute_proto::ids::{BrokerId, PartitionId, ProducerId, ReplicaId, TopicId};
+use qute_proto::v1::FetchedBatch;
 use tempfile::TempDir;
 
+use super::error::Error;
 use super::replica::Replica;
 use crate::clock::{Clock, ManualClock};
 use crate::replicas::{DesiredReplicas, ReplicaSettings, ReplicaSpec, ReplicaState, Replicas};
@@ -102,6 +104,22 @@ pub(crate) fn batch(producer: u64, base_sequence: u64, count: usize) -> Bytes {
         base_sequence,
     };
     records(stamp, &vec![&b"value"[..]; count], Codec::None)
+}
+
+/// Copies batches of producer 7 with ten records each, at these offsets and broker times.
+pub(crate) async fn copy(replica: &Replica, places: &[(u64, u64)]) -> Result<(), Error> {
+    let batches =
+        Vec::from_iter(
+            places
+                .iter()
+                .map(|&(base_offset, broker_time_ms)| FetchedBatch {
+                    base_offset,
+                    broker_time_ms,
+                    batch: batch(7, base_offset, 10),
+                }),
+        );
+    let copied = tokio::time::timeout(WAIT_MAX, replica.copy(&batches, &|_, _| {})).await;
+    copied.unwrap()
 }
 
 impl TestBroker {

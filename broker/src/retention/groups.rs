@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use qute_proto::ids::{Offset, PartitionId};
+use qute_proto::internal::CommitMetadata;
 use qute_proto::partition::partition_of;
 use qute_proto::v1;
 use tokio::time::{Instant, timeout};
@@ -15,6 +16,8 @@ use tokio::time::{Instant, timeout};
 use crate::cluster::{Calls, Cluster};
 use crate::consumer_groups::Coordinators;
 use crate::consumer_groups::replica::partition_id;
+use crate::records::history::History;
+use crate::records::replica::Replica;
 
 /// Deletions by size wait for the answers too.
 const CALL_DEADLINE: Duration = Duration::from_secs(2);
@@ -23,7 +26,7 @@ const VALID_FOR: Duration = Duration::from_secs(5);
 
 /// Committed offsets that are known to be current. Only [`GroupOffsets::confirm`] makes them.
 pub(super) struct ConfirmedOffsets<'a> {
-    offsets: BTreeMap<(&'a str, PartitionId), Offset>,
+    offsets: BTreeMap<(&'a str, PartitionId), (Offset, Option<v1::Fingerprint>)>,
     asked: Instant,
 }
 
@@ -32,10 +35,38 @@ impl ConfirmedOffsets<'_> {
     pub(super) fn needed_from(&self, groups: &[String], partition: PartitionId) -> Option<Offset> {
         let is_valid = self.asked.elapsed() < VALID_FOR;
         let of_group = |group: &String| {
-            let committed = self.offsets.get(&(group.as_str(), partition)).copied();
+            let committed = self
+                .offsets
+                .get(&(group.as_str(), partition))
+                .map(|it| it.0);
             committed.filter(|_| is_valid).unwrap_or(Offset(0))
         };
         groups.iter().map(of_group).min()
+    }
+
+    /// The offsets in this replica's partition. S38: a group whose commit belongs to a lost history needs the records from the fork on.
+    pub(super) async fn checked_against(&self, replica: &Replica) -> Self {
+        let partition = replica.group().id().partition;
+        let mut offsets = self.offsets.clone();
+        offsets.retain(|key, _| key.1 == partition);
+        for (offset, seen) in offsets.values_mut() {
+            match replica.check_history(*seen, CALL_DEADLINE).await {
+                Ok(History::Continues(_)) => {}
+                Ok(History::Forked(fork)) => offset.0 = offset.0.min(fork.offset),
+                Err(_) => *offset = Offset(0),
+            }
+        }
+        Self {
+            offsets,
+            asked: self.asked,
+        }
+    }
+
+    /// As though all commits had this fingerprint.
+    #[cfg(test)]
+    pub(super) fn with_seen(mut self, seen: Option<v1::Fingerprint>) -> Self {
+        self.offsets.values_mut().for_each(|it| it.1 = seen);
+        self
     }
 
     /// As though coordinators had confirmed these offsets of a partition.
@@ -43,7 +74,7 @@ impl ConfirmedOffsets<'_> {
     pub(super) fn of(partition: PartitionId, offsets: &[(&'static str, u64)]) -> Self {
         let offsets = offsets
             .iter()
-            .map(|&(group, offset)| ((group, partition), Offset(offset)));
+            .map(|&(group, offset)| ((group, partition), (Offset(offset), None)));
         Self {
             offsets: offsets.collect(),
             asked: Instant::now(),
@@ -90,7 +121,8 @@ impl GroupOffsets {
             match answer {
                 Ok(committed) => offsets.extend(committed.iter().filter_map(|it| {
                     let partition = PartitionId::from_wire(&it.topic_id, it.partition)?;
-                    Some(((group, partition), Offset(it.offset)))
+                    let seen = CommitMetadata::new(&it.metadata).seen();
+                    Some(((group, partition), (Offset(it.offset), seen)))
                 })),
                 Err(cause) => {
                     qute_env::reached("retention.group_unanswered");

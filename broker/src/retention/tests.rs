@@ -5,7 +5,7 @@ use qute_proto::ids::ProducerId;
 
 use super::*;
 use crate::clock::ManualClock;
-use crate::records::testing::{TestBroker, batch, records, segments, spec};
+use crate::records::testing::{TestBroker, batch, copy, records, segments, spec};
 use crate::wait::found;
 
 fn at(now_ms: u64) -> Option<ConfirmedTime> {
@@ -234,5 +234,55 @@ async fn old_records_are_deleted_with_their_files() {
     let broker = broker.restart().await;
     let replica = broker.open_spec(spec).await;
     assert_eq!(replica.bounds().log_start, Offset(40));
+    broker.stop().await;
+}
+
+#[tokio::test]
+async fn s39_copied_records_age_from_the_last_end_of_their_copy() {
+    let broker = TestBroker::start().await;
+    let replica = broker.open(0).await;
+    let minute = keep_ms(Some(60_000));
+    let log_start_after = async |seconds: u64| {
+        broker.clock.advance(Duration::from_secs(seconds));
+        retain(&broker, &replica, &minute, &minute).await;
+        replica.bounds().log_start.0
+    };
+    replica.begin_copy().await.unwrap();
+    copy(&replica, &[(0, 5)]).await.unwrap();
+    replica.begin_segment().await.unwrap();
+    assert_eq!(log_start_after(100).await, 0);
+    for _ in 0..2 {
+        replica.end_copy(10).await.unwrap();
+        assert_eq!(log_start_after(40).await, 0);
+    }
+    assert_eq!(log_start_after(40).await, 10);
+    broker.stop().await;
+}
+
+#[tokio::test]
+async fn s38_commit_of_a_lost_history_holds_the_records_from_the_fork_on() {
+    let broker = TestBroker::start().await;
+    let replica = broker.open(0).await;
+    replica.begin_copy().await.unwrap();
+    copy(&replica, &[(0, 5)]).await.unwrap();
+    replica.end_copy(10).await.unwrap();
+    replica.begin_segment().await.unwrap();
+    replica.append(batch(8, 0, 10)).unwrap().await.unwrap();
+    replica.begin_segment().await.unwrap();
+    broker.clock.advance(Duration::from_secs(100));
+    let settings = TopicSettings {
+        retention_groups: vec!["g".to_owned()],
+        ..keep_ms(Some(60_000))
+    };
+    let (partition, time) = (replica.group().id().partition, broker.clock.confirmed());
+    let lost = Some(qute_proto::v1::Fingerprint::new(19, 6, None));
+    let present = replica.fingerprint_before(Offset(20)).await.unwrap();
+    for (seen, log_start) in [(lost, 10), (present, 20)] {
+        let candidate = ExpiryCandidate::find(&replica, &settings, time.as_ref()).await;
+        let view = ConfirmedView::with_topic(partition.topic, settings.clone());
+        let offsets = ConfirmedOffsets::of(partition, &[("g", 20)]).with_seen(seen);
+        candidate.unwrap().delete(&view, &offsets).await;
+        assert_eq!(replica.bounds().log_start, Offset(log_start));
+    }
     broker.stop().await;
 }

@@ -54,7 +54,7 @@ pub struct TokenOptions {
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
     WHO        principal: a user or certificate name; * matches all\n\
-    OPERATION  create, delete, alter, describe, read, write, reset (offsets of a group), or all\n\
+    OPERATION  create, delete, alter, describe, read, write, copy, reset (offsets of a group), or all\n\
     RESOURCE   topic:NAME, group:NAME or cluster; NAME* matches by prefix\n\
     With TLS, everything is denied unless a rule allows it. A broker certificate is authorized for\n\
     everything, unless a token is sent with it. Deny rules override allow rules.")]

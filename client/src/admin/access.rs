@@ -19,7 +19,7 @@ const CONTROLLER_WAIT: Duration = Duration::from_secs(3);
 pub struct AccessRule(v1::AccessRule);
 
 impl AccessRule {
-    /// Allows a principal an operation: `create`, `delete`, `alter`, `describe`, `read`, `write`, `reset` or `all`.
+    /// Allows a principal an operation: `create`, `delete`, `alter`, `describe`, `read`, `write`, `copy`, `reset` or `all`.
     ///
     /// `principal` is the name in a certificate, a user, or `*` for all. `resource` is `topic:NAME`, `group:NAME` or `cluster`; a
     /// name that ends with `*` matches by prefix.
@@ -96,7 +96,7 @@ fn milliseconds(duration: Duration) -> u64 {
 fn operation_of(text: &str) -> Result<Operation> {
     access::operation_of_text(text).ok_or_else(|| {
         Error::config(format!(
-            "`{text}` is not an operation: expected create, delete, alter, describe, read, write, reset or all"
+            "`{text}` is not an operation: expected create, delete, alter, describe, read, write, copy, reset or all"
         ))
     })
 }
@@ -300,7 +300,9 @@ impl Client {
         let routing = &self.shared.routing;
         routing.first_view(deadline).await?;
         let ask = async |destination, deadline| {
-            let request = v1::DescribeAccessRequest {};
+            let request = v1::DescribeAccessRequest {
+                with_copy_rules: true,
+            };
             routing.ask(&destination, deadline, request).await
         };
         let soon = env::deadline(CONTROLLER_WAIT.min(self.shared.config.call_timeout / 2));

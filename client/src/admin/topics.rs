@@ -42,8 +42,19 @@ impl Client {
     /// # Cancel safety
     /// A dropped call may have created the topic; check with [`Client::describe_topic`].
     pub async fn create_topic(&self, spec: TopicSpec) -> Result<TopicDescription> {
+        self.create_topic_at(spec, &[]).await
+    }
+
+    /// As [`Client::create_topic`], with the first offset of each partition, also of those that are added later. The caller has
+    /// to check for feature level 5, because earlier releases ignore them.
+    #[doc(hidden)]
+    pub async fn create_topic_at(
+        &self,
+        spec: TopicSpec,
+        first_offsets: &[u64],
+    ) -> Result<TopicDescription> {
         let deadline = env::deadline(self.shared.config.call_timeout);
-        let (id, cluster_index) = self.ask_for_topic(&spec, deadline).await?;
+        let (id, cluster_index) = self.ask_for_topic(&spec, first_offsets, deadline).await?;
         self.until_usable(&spec.name, id, cluster_index, deadline)
             .await
     }
@@ -53,6 +64,7 @@ impl Client {
     pub(crate) fn ask_for_topic<'a>(
         &'a self,
         spec: &'a TopicSpec,
+        first_offsets: &'a [u64],
         deadline: Instant,
     ) -> BoxFuture<'a, Result<(Option<TopicId>, u64)>> {
         Box::pin(async move {
@@ -62,6 +74,7 @@ impl Client {
                 partitions: spec.partitions.unwrap_or(0),
                 replicas: spec.replicas.unwrap_or(0),
                 config: spec.config.clone().into_iter().collect(),
+                first_offsets: first_offsets.to_vec(),
             };
             let routing = &self.shared.routing;
             routing.first_view(deadline).await?;

@@ -17,7 +17,7 @@ use crate::types::{
     Entry, Membership, StoredMembership, encode_membership, log_id, position, vote,
 };
 
-/// Where the log of a partition begins that was lost and is begun anew: behind everything that clients have seen of it.
+/// Where a log begins that has a first offset. That of a recreated partition is behind everything that clients have seen.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Origin {
     /// Below the term of the first leader.
@@ -31,13 +31,21 @@ pub struct Origin {
 }
 
 /// As [`write_first_entry`], with a snapshot in place of the entry.
-pub(crate) async fn write_origin(log: &Log, members: Membership, origin: Origin) -> io::Result<()> {
+pub(crate) async fn write_origin(
+    log: &Log,
+    members: Membership,
+    origin: Origin,
+    is_recovered: bool,
+) -> io::Result<()> {
     if log.next_index() > 0 {
         return Ok(());
     }
-    if log.vote().is_none_or(|it| it.term < origin.term) {
+    let term = origin
+        .term
+        .max(if is_recovered { UNKNOWN_TERMS } else { 0 });
+    if log.vote().is_none_or(|it| it.term < term) {
         let vote = VoteRecord {
-            term: origin.term,
+            term,
             voted_for: Some(log.key().replica.0),
             committed: false,
         };

@@ -25,7 +25,7 @@ const QUOTA_REFUSAL_PAUSE: Duration = Duration::from_secs(1);
 
 /// Waits only for what the caller has used before. Calls come side by side, so if all were charged and waited, they would
 /// time out, and their repetitions would add debt faster than it is paid.
-async fn wait_for_quota(rights: &Rights, bytes: usize) -> Result<(), v1::Error> {
+pub(super) async fn wait_for_quota(rights: &Rights, bytes: usize) -> Result<(), v1::Error> {
     let debt = rights.charge(Used::BytesIn, 0);
     if debt > QUOTA_WAIT_MAX {
         tokio::time::sleep(QUOTA_REFUSAL_PAUSE).await;

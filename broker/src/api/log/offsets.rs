@@ -78,6 +78,7 @@ async fn look_up(
         leader_epoch: found.leader_epoch,
         bounds: Some(wire::bounds(found.bounds)),
         age_ms: found.age_ms,
+        is_copying: replica.is_copying(found.leader_epoch),
         size_bytes: Some(replica.group().log().size_bytes()),
         ..v1::OffsetAnswer::default()
     };

@@ -39,7 +39,7 @@ pub(super) fn refusal(error: &Error, partition: PartitionId, directory: &Directo
     let code = match error {
         Error::Refused(Refused::Stopped) => return absent(error, partition, directory),
         Error::Refused(refused) => refused.code(),
-        Error::LeaderLost | Error::Failed(_) => v1::ErrorCode::NotReady,
+        Error::LeaderLost | Error::Copying | Error::Failed(_) => v1::ErrorCode::NotReady,
         Error::Corrupt(_) => v1::ErrorCode::CorruptBatch,
         Error::RecordTooLarge { .. } => v1::ErrorCode::RecordTooLarge,
         Error::BatchTooLarge { .. } => v1::ErrorCode::BatchTooLarge,
@@ -48,9 +48,10 @@ pub(super) fn refusal(error: &Error, partition: PartitionId, directory: &Directo
         Error::OutOfOrder { .. } => v1::ErrorCode::OutOfOrderSequence,
         Error::Fenced { .. } => v1::ErrorCode::ProducerFenced,
         Error::DuplicateUnknownOffset => v1::ErrorCode::DuplicateSequence,
-        Error::Overlapping | Error::WrongStamp(_) | Error::Conflict { .. } => {
-            v1::ErrorCode::InvalidArgument
-        }
+        Error::Overlapping
+        | Error::WrongStamp(_)
+        | Error::InvalidCopy(_)
+        | Error::Conflict { .. } => v1::ErrorCode::InvalidArgument,
         Error::StaleRanges { .. } => v1::ErrorCode::StaleRanges,
         Error::TooManyWriters => v1::ErrorCode::GroupLimit,
         Error::OutOfRange { .. } => v1::ErrorCode::OffsetOutOfRange,

@@ -470,6 +470,7 @@ mod tests {
                 settings: TopicSettings::default(),
                 partitions: (0..partitions).map(placement).collect(),
                 key_ranges: KeyRanges::equal(partitions),
+                first_offsets: Vec::new(),
             };
             (name.to_owned(), Arc::new(topic))
         };

@@ -177,6 +177,7 @@ fn topic_to_wire(topic: &Topic) -> internal::TopicState {
         name: topic.name.clone(),
         topic_id: topic.id.to_wire(),
         config: topic.config.clone(),
+        first_offsets: topic.first_offsets.clone(),
         partitions: (0..)
             .zip(&topic.partitions)
             .zip(topic.key_ranges.first_hashes())
@@ -256,6 +257,7 @@ fn topic_from_wire(topic: &internal::TopicState) -> Result<Topic, ClusterCheckpo
         id: TopicId::from_wire(&topic.topic_id)
             .ok_or(ClusterCheckpointError::Malformed("topic id"))?,
         config: topic.config.clone(),
+        first_offsets: topic.first_offsets.clone(),
         settings: TopicSettings::from_config(&topic.config),
         partitions: topic
             .partitions

@@ -47,6 +47,7 @@ impl ConfirmedView {
             settings,
             partitions: Vec::new(),
             key_ranges: qute_proto::partition::KeyRanges::equal(1),
+            first_offsets: Vec::new(),
         };
         let mut view = ClusterView::default();
         view.put_topic(topic);

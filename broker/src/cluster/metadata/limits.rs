@@ -1,4 +1,4 @@
-//! How many partitions, replicas and voters there can be.
+//! How many partitions, replicas, voters and offsets there can be.
 
 use std::collections::BTreeSet;
 
@@ -8,6 +8,10 @@ use qute_proto::v1::{self, ErrorCode};
 
 /// The most replicas of one partition.
 pub const REPLICAS_MAX: u32 = 7;
+/// More offsets and indexes than a partition reaches: three years of a million records a second. Part of the format.
+pub const OFFSETS_PER_RECREATION: u64 = 100_000_000_000_000;
+/// A little below 2^53, up to which offsets are exact in JSON.
+pub const FIRST_OFFSET_MAX: u64 = 90 * OFFSETS_PER_RECREATION;
 
 /// Why replicas cannot be placed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

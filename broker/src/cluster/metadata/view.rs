@@ -74,9 +74,18 @@ pub struct Topic {
     pub partitions: Vec<Placement>,
     /// Which partition each key belongs to.
     pub key_ranges: KeyRanges,
+    /// By partition, also for those that are yet to be added. The others begin at 0.
+    pub first_offsets: Vec<u64>,
 }
 
 impl Topic {
+    /// S39: where the log of a partition begins after so many recreations.
+    #[must_use]
+    pub fn first_offset(&self, partition: u32, recreations: u32) -> u64 {
+        let created_at = self.first_offsets.get(partition as usize).copied();
+        created_at.unwrap_or(0) + u64::from(recreations) * super::limits::OFFSETS_PER_RECREATION
+    }
+
     /// Whether the topic belongs to the cluster itself.
     #[must_use]
     pub fn is_internal(&self) -> bool {

@@ -19,13 +19,19 @@ pub enum Condition {
     Offset(Offset),
     /// S32: its writer has this mark.
     Mark(u64),
+    /// S39: it continues a copy, at this offset and with this broker time.
+    Copied { offset: u64, time_ms: u64 },
 }
 
 impl Condition {
     /// The offset or the mark.
     #[must_use]
     pub fn expected(self) -> u64 {
-        let (Self::Offset(Offset(expected)) | Self::Mark(expected)) = self;
+        let (Self::Offset(Offset(expected))
+        | Self::Mark(expected)
+        | Self::Copied {
+            offset: expected, ..
+        }) = self;
         expected
     }
 }
@@ -33,6 +39,9 @@ impl Condition {
 impl AppendWorker {
     /// What to do with the next batch. An error is its answer.
     pub(super) fn decide(&self, next: &QueuedBatch) -> Result<Decision, Error> {
+        if let Some(Condition::Copied { offset, time_ms }) = next.condition {
+            return self.check_copied(offset, time_ms);
+        }
         let sequences = next.batch.sequences.as_ref();
         let of_writer = sequences.filter(|it| it.epoch == MARK_EPOCH);
         if let Some(Condition::Mark(expected)) = next.condition {

@@ -13,8 +13,8 @@
 //!
 //! `queue.rs` is the public side and runs on the tasks of its callers. Everything else runs on one
 //! task per open replica: `AppendWorker::run`, with its steps in `steps.rs`. The pure code in
-//! `in_flight.rs` decides which batches may be proposed, `condition.rs` adds the conditions, and `fence.rs`
-//! keeps out the keys that have moved to added partitions.
+//! `in_flight.rs` decides which batches may be proposed, `condition.rs` adds the conditions, `copy.rs` those
+//! of copied batches, and `fence.rs` keeps out the keys that have moved to added partitions.
 //!
 //! Invariants:
 //! - **Every batch is checked before it is proposed (S11)**, and the proposal is valid only in the
@@ -31,6 +31,7 @@
 
 mod batch;
 mod condition;
+mod copy;
 mod fence;
 mod in_flight;
 mod queue;
@@ -51,6 +52,7 @@ use super::machine::RecordsState;
 use crate::clock::Clock;
 use batch::{ProposedBatch, QueuedBatch};
 pub use condition::Condition;
+use copy::CopyFence;
 use fence::Fencing;
 use in_flight::{InFlightSequences, ProposalId, QueueState};
 pub(crate) use queue::AppendQueue;
@@ -62,6 +64,7 @@ struct AppendWorker {
     raft: RaftReplica,
     records: RecordsState,
     fencing: Arc<Mutex<Fencing>>,
+    copy_fence: Arc<Mutex<CopyFence>>,
     clock: Arc<dyn Clock>,
     submitted: mpsc::Receiver<QueuedBatch>,
     /// The next batches. The others stay in `submitted`, which limits their number.

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::batch::{QueuedBatch, verify};
+use super::copy::CopyFence;
 use super::fence::Fencing;
 use super::in_flight::InFlightSequences;
 use super::{AppendWorker, Condition};
@@ -68,6 +69,7 @@ pub(crate) struct AppendQueue {
     raft: RaftReplica,
     batches: mpsc::Sender<QueuedBatch>,
     pub(crate) fencing: Arc<Mutex<Fencing>>,
+    pub(crate) copy_fence: Arc<Mutex<CopyFence>>,
     stop: CancellationToken,
     worker: Mutex<Option<JoinHandle<()>>>,
 }
@@ -78,10 +80,12 @@ impl AppendQueue {
         let (batches, submitted) = mpsc::channel(QUEUE_BATCHES_MAX.get());
         let stop = CancellationToken::new();
         let fencing = Arc::default();
+        let copy_fence = Arc::default();
         let worker = AppendWorker {
             raft: raft.clone(),
             records,
             fencing: Arc::clone(&fencing),
+            copy_fence: Arc::clone(&copy_fence),
             clock,
             submitted,
             waiting: VecDeque::new(),
@@ -100,6 +104,7 @@ impl AppendQueue {
             raft,
             batches,
             fencing,
+            copy_fence,
             stop,
             worker: Mutex::new(Some(worker)),
         }
@@ -117,7 +122,11 @@ impl AppendQueue {
         routed_by: u32,
         record_bytes_max: u64,
     ) -> Result<PendingAppend, Error> {
-        let batch = verify(batch, record_bytes_max)?;
+        let mut batch = verify(batch, record_bytes_max)?;
+        if let Some(Condition::Copied { .. }) = condition {
+            // S39: they belong to another log.
+            batch.sequences = None;
+        }
         if !self.raft.leadership().is_local {
             return Err(Refused::NotLeader(None).into());
         }

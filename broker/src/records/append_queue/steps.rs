@@ -10,6 +10,7 @@ use qute_env::Threshold;
 use tokio::time::Instant;
 
 use super::batch::{ProposedBatch, QueuedBatch, VerifiedBatch};
+use super::copy::broker_time_ms;
 use super::in_flight::{Decision, ProposalId, QueueState};
 use super::{AppendResult, AppendWorker, Appended, Condition};
 use crate::records::error::Error;
@@ -138,13 +139,22 @@ impl AppendWorker {
         {
             return next.answer(Err(error));
         }
+        // S39: likewise, so that no copy begins or ends in between.
+        let copy_fence = self.copy_fence.lock();
+        if let Err(error) = copy_fence.check(next.condition, self.records.copy_state(), term) {
+            return next.answer(Err(error));
+        }
         self.is_busy = !self.in_log.is_empty() || !self.proposed.is_empty();
         let bytes = next.batch.bytes.clone();
         let admission = match next.admission.take() {
             Some(admission) => Ok(admission),
             None => self.raft.try_admit(bytes.len()), // The batch has been refused before.
         };
-        let entry = LogEntry::batch(bytes, next.batch.records, now_ms);
+        let entry = LogEntry::batch(
+            bytes,
+            next.batch.records,
+            broker_time_ms(next.condition, now_ms),
+        );
         match admission.and_then(|admission| self.raft.propose(admission, entry, Some(term))) {
             Ok(proposal) => self.proposed.push_back(ProposedBatch {
                 id: self.in_flight.proposed(next.batch.sequences.as_ref()),

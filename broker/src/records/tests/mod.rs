@@ -1,5 +1,6 @@
 //! One replica with the real store and the real Raft below it.
 
+mod copy;
 mod cuts;
 mod following;
 mod history;

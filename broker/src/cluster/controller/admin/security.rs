@@ -24,6 +24,12 @@ impl Admin {
             let text = "tokens can overlap once all brokers run this release and `qute cluster finalize` was run";
             return Err(invalid(text.to_owned()));
         }
+        // S25: an older release would take it for a rule for all operations.
+        let is_copy = |rule: &v1::AccessRule| rule.operation() == v1::Operation::Copy;
+        if change.add_rules.iter().any(is_copy) {
+            let view = self.confirm().await?;
+            features::check_level(&view, features::COPIES, "rules can name `copy`")?;
+        }
         let command = encode(Command::ChangeAccess(change));
         let decided = self.decide(command).await?;
         tracing::info!(index = decided.index, "users or rules have changed");

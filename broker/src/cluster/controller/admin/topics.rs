@@ -51,6 +51,13 @@ impl Admin {
             ));
         }
         check_level(&now, &config)?;
+        if !request.first_offsets.is_empty() {
+            features::check_level(
+                &now,
+                features::COPIES,
+                "a partition can begin at any offset",
+            )?;
+        }
         let automatic = placement::automatic_replicas(placement::members(&now));
         let replicas = wanted.unwrap_or(automatic);
         let placed = admission.place(&request.name, partitions, replicas, self.alive())?;
@@ -60,6 +67,7 @@ impl Admin {
             topic_id: id.to_wire(),
             config,
             placement: placement::lists(placed),
+            first_offsets: request.first_offsets,
         }));
         let decided = self.decide(command).await?;
         let topic = self.metadata.view().topics_by_id.get(&id).cloned();

@@ -236,6 +236,7 @@ mod tests {
             settings: TopicSettings::default(),
             partitions: vec![placement],
             key_ranges: KeyRanges::equal(1),
+            first_offsets: Vec::new(),
         };
         let mut view = ClusterView {
             feature_level: features::LEARNER_REPORTS,

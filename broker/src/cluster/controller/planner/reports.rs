@@ -223,6 +223,7 @@ mod tests {
             settings: TopicSettings::default(),
             partitions: vec![Placement::new(Vec::new())],
             key_ranges: KeyRanges::equal(1),
+            first_offsets: Vec::new(),
         };
         let former = Tombstone {
             partition: PartitionId {

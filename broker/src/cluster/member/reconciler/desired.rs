@@ -12,6 +12,7 @@ use qute_raft::Origin;
 use crate::cluster::bootstrap::record::{ClusterMembership, founding_voters};
 use crate::cluster::member::survivors::lacks_majority;
 use crate::cluster::metadata::features;
+use crate::cluster::metadata::limits::OFFSETS_PER_RECREATION;
 use crate::cluster::metadata::placement::Placement;
 use crate::cluster::metadata::settings::TopicSettings;
 use crate::cluster::metadata::view::ClusterView;
@@ -32,8 +33,8 @@ const CLUSTER_SEGMENT_BYTES: Threshold<u64> = Threshold::new(
 
 /// More terms than a partition reaches, with forced recoveries and restores. Part of the format.
 const TERMS_PER_RECREATION: u64 = 40_000_000;
-/// More offsets and indexes than a partition reaches: three years of a million records a second. Part of the format.
-const OFFSETS_PER_RECREATION: u64 = 100_000_000_000_000;
+/// The term and the index of the origin of a partition that is created with a first offset. Part of the format.
+const FIRST_ORIGIN: (u64, u64) = (2, 1);
 
 /// `segment_bytes` is this broker's setting for topics without their own.
 pub(super) fn replica_settings(settings: &TopicSettings, segment_bytes: u64) -> ReplicaSettings {
@@ -67,7 +68,7 @@ pub(super) fn desired_replicas(
             let spec = ReplicaSpec {
                 settings: replica_settings(settings, segment_bytes),
                 first,
-                origin: origin(partition, placement),
+                origin: origin(view, partition, placement),
                 recovered_voters: None,
                 preferred_leader: placement.preferred_leader(has_leaders),
                 is_superseded: wanted.is_some_and(|it| it.replica != replica),
@@ -103,15 +104,20 @@ fn replaced(key: ReplicaKey, view: &ClusterView) -> Option<Replacement> {
 }
 
 /// A recreated partition uses no offset again. To readers, groups and marks, its lost records are like deleted ones.
-fn origin(partition: PartitionId, placement: &Placement) -> Option<Origin> {
-    let recreations = Some(u64::from(placement.recreations)).filter(|it| *it > 0)?;
-    let index = recreations * OFFSETS_PER_RECREATION;
+fn origin(view: &ClusterView, partition: PartitionId, placement: &Placement) -> Option<Origin> {
+    let topic = view.topics_by_id.get(&partition.topic)?;
+    let first = Offset(topic.first_offset(partition.partition, placement.recreations));
+    let (term, index) = match u64::from(placement.recreations) {
+        0 if first == Offset(0) => return None,
+        0 => FIRST_ORIGIN,
+        count => (count * TERMS_PER_RECREATION, count * OFFSETS_PER_RECREATION),
+    };
     let (offset, state) = match partition.topic {
         TopicId::GROUPS => Default::default(),
-        _ => (Offset(index), RecordsMachine::empty_at(Offset(index))),
+        _ => (first, RecordsMachine::empty_at(first)),
     };
     Some(Origin {
-        term: recreations * TERMS_PER_RECREATION,
+        term,
         index,
         offset,
         state,
@@ -139,7 +145,7 @@ pub(super) fn keep_survivors(
             let spec = ReplicaSpec {
                 settings: replica_settings(&topic.settings, segment_bytes),
                 first: None,
-                origin: None,
+                origin: origin(view, key.partition, placement),
                 recovered_voters: None,
                 preferred_leader: placement.preferred_leader(|it| !lost.contains(&it)),
                 is_superseded: false,

@@ -50,6 +50,7 @@ fn view(partitions: u32, is_initialized: bool) -> ClusterView {
         config: BTreeMap::new(),
         settings: TopicSettings::default(),
         key_ranges: KeyRanges::equal(partitions),
+        first_offsets: Vec::new(),
         partitions: placements,
     };
     let mut view = ClusterView {

@@ -6,12 +6,10 @@ use qute_proto::v1;
 use qute_raft::{UNKNOWN_TERMS, UnknownCommand};
 
 use super::{ClusterState, invalid, partition_of};
-use crate::cluster::metadata::features;
+use crate::cluster::metadata::{features, limits};
 
 /// More replica ids than a cluster gives out between two forced recoveries.
 const IDS_PER_RECOVERY: u64 = 1_000_000_000;
-/// With more, terms would not be credible, and offsets not exact in JSON.
-const RECREATIONS_MAX: u32 = 89;
 
 impl ClusterState {
     /// S9, S10: the partition gets a new Raft group, which has no member in common with the lost one.
@@ -24,9 +22,12 @@ impl ClusterState {
         let (partition, lost) = self
             .view
             .find_partition(&target.topic_id, target.partition)?;
-        if lost.recreations >= RECREATIONS_MAX {
+        // This allows 89 recreations at most. With more, terms would not be credible either.
+        let topic = self.view.topics_by_id.get(&partition.topic);
+        let first = topic.map(|it| it.first_offset(partition.partition, lost.recreations + 1));
+        if first >= Some(limits::FIRST_OFFSET_MAX) {
             return Err(invalid(
-                "the partition was recreated too often: create its topic again",
+                "the partition has no offsets left for a recreation: create its topic again",
             ));
         }
         let former = lost.all();

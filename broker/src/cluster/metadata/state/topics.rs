@@ -48,6 +48,7 @@ impl ClusterState {
                 format!("a topic has 1 to {PARTITIONS_MAX} partitions"),
             );
         }
+        check_first_offsets(&create.first_offsets)?;
         let (partitions, next) = self.place(&create.placement)?;
         self.next_replica = next;
         self.edit().put_topic(Topic {
@@ -57,6 +58,7 @@ impl ClusterState {
             config: create.config,
             partitions,
             key_ranges: KeyRanges::equal(count),
+            first_offsets: create.first_offsets,
         });
         Ok(())
     }
@@ -200,6 +202,16 @@ impl ClusterState {
         }
         Ok((partitions, next))
     }
+}
+
+fn check_first_offsets(offsets: &[u64]) -> Result<(), v1::Error> {
+    let max = limits::FIRST_OFFSET_MAX;
+    if offsets.len() > PARTITIONS_MAX as usize || offsets.iter().any(|it| *it > max) {
+        return Err(invalid(&format!(
+            "a topic has at most {PARTITIONS_MAX} first offsets, and none above {max}"
+        )));
+    }
+    Ok(())
 }
 
 fn refuse_grown(topic: &Topic) -> Result<(), v1::Error> {

@@ -92,6 +92,7 @@ impl Example {
             },
             partitions: placements.collect(),
             key_ranges: KeyRanges::equal(1),
+            first_offsets: Vec::new(),
         };
         self.view.put_topic(topic);
     }

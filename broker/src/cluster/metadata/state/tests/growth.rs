@@ -107,3 +107,41 @@ fn topic_is_either_compacted_or_grown() {
             .contains("added partitions")
     );
 }
+
+#[test]
+fn s39_first_offsets_hold_for_added_partitions_and_stay_exact_in_json() {
+    use crate::cluster::metadata::limits::{FIRST_OFFSET_MAX, OFFSETS_PER_RECREATION};
+    let create_at = |first| {
+        Command::CreateTopic(CreateTopicCommand {
+            name: "t".to_owned(),
+            topic_id: topic_id(10),
+            placement: lists(&[&[1]]),
+            first_offsets: vec![7, first],
+            ..Default::default()
+        })
+    };
+    let recreate = |version| {
+        Command::RecreatePartition(internal::RecreatePartitionCommand {
+            lost: Some(internal::TargetVersion {
+                topic_id: topic_id(10),
+                partition: 1,
+                version,
+            }),
+            brokers: lists(&[&[1]]).pop(),
+        })
+    };
+    let mut machine = TestedState::founded();
+    assert_eq!(
+        machine.refused(create_at(FIRST_OFFSET_MAX + 1)).0,
+        ErrorCode::InvalidArgument
+    );
+    machine.accepted(create_at(FIRST_OFFSET_MAX - OFFSETS_PER_RECREATION - 1));
+    machine.accepted(grow(2));
+    machine.accepted(recreate(1));
+    assert_eq!(machine.refused(recreate(2)).0, ErrorCode::InvalidArgument);
+    let mut restored = ClusterState::new(&watch::Sender::default());
+    restored.restore(&machine.state.checkpoint()).unwrap();
+    let topic = &restored.view().topics["t"];
+    assert_eq!([0, 2].map(|it| topic.first_offset(it, 0)), [7, 0]);
+    assert_eq!(topic.first_offset(1, 1), FIRST_OFFSET_MAX - 1);
+}
