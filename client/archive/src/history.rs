@@ -13,6 +13,7 @@ use std::ops::Range;
 use qute_client::TopicId;
 use qute_client::archive::{ArchiveFuture, ArchiveReader, ArchivedBatch};
 use qute_client::raw::Batch;
+use qute_proto::v1::Fingerprint;
 
 use crate::catalog::{Objects, TOPICS, directory};
 use crate::error::{Error, Result};
@@ -190,6 +191,16 @@ impl History {
             }
         }
         Ok(None)
+    }
+
+    /// Of the last record of the object that ends at `end`.
+    pub(crate) async fn fingerprint_before(&self, end: u64) -> Result<Option<Fingerprint>> {
+        let Some(name) = self.names().await?.into_iter().rfind(|it| *it < end) else {
+            return Ok(None);
+        };
+        let header = self.span(name).objects.header(name).await?;
+        let header = header.filter(|it| it.has_records() && it.end == end);
+        Ok(header.map(|it| Fingerprint::new(end - 1, it.last.broker_time_ms, Some(it.last.crc))))
     }
 
     /// The offsets that are stored under this id, if it is that of the topic or of one of its origins.

@@ -3,6 +3,8 @@
 //! Each call takes a new producer epoch. Its first batch is conditional on the end of the log (S31), and once that is stored,
 //! the epoch fences all that a killed writer with the same producer id still has in flight. The other batches are pipelined,
 //! and their sequences keep them in order (S11). Nothing fences other producers, but the offsets show them afterwards.
+//!
+//! During a copy (S39), the leader does all of that by the offsets, and the batches keep their bytes and broker times.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -14,12 +16,14 @@ use qute_proto::batch::{BatchView, ProducerStamp, reseal};
 use qute_proto::ids::ProducerId;
 use qute_proto::v1::{self, ErrorCode, append_if_request, append_if_response};
 use tokio::time::{Instant, timeout_at};
+use tonic::transport::Channel;
 
 use super::{AppendStreams, Batch, Partition, Pipeline};
 use crate::env;
 use crate::error::{Code, Error, Result};
+use crate::net::{Lane, log_client};
 use crate::producer::Append;
-use crate::routing::is_final;
+use crate::routing::{Answering, RoutedRequest, is_final};
 
 /// How long a partition may take no batch.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(120);
@@ -38,6 +42,8 @@ pub struct Appender {
     epoch: u32,
     bounds: Range<u64>,
     last: Option<Batch>,
+    /// During a copy: the broker time of the last batch.
+    copied_until_ms: Option<u64>,
 }
 
 impl Appender {
@@ -57,6 +63,7 @@ impl Appender {
             epoch: own.map_or(0, |it| it.epoch.saturating_add(1)),
             bounds,
             last,
+            copied_until_ms: None,
         })
     }
 
@@ -70,6 +77,53 @@ impl Appender {
     #[must_use]
     pub fn last(&self) -> Option<&Batch> {
         self.last.as_ref()
+    }
+
+    /// Begins or resumes a copy, which needs feature level 5. Does nothing if the partition has had other records.
+    pub async fn begin_copy(&mut self) -> Result<()> {
+        let request = v1::CopyRequest {
+            begin: true,
+            ..Default::default()
+        };
+        if !self.partition.ask_to_copy(request).await?.conflict {
+            self.copied_until_ms = Some(self.last.as_ref().map_or(0, |it| it.broker_time_ms));
+        }
+        Ok(())
+    }
+
+    /// As [`Self::append`]. During a copy, each batch keeps its bytes and gets its broker time, or the one before if that is later.
+    pub async fn append_with_times(&mut self, batches: &[(u64, BatchView)]) -> Result<Append> {
+        let Some(mut time_ms) = self.copied_until_ms else {
+            let batches = Vec::from_iter(batches.iter().map(|(_, batch)| batch.clone()));
+            return self.append(&batches).await;
+        };
+        let mut left = batches.iter();
+        while !left.as_slice().is_empty() {
+            let (mut request, mut bytes) = (v1::CopyRequest::default(), 0);
+            while bytes < IN_FLIGHT_BYTES_MAX
+                && request.batches.len() < IN_FLIGHT_BATCHES_MAX
+                && let Some((own_ms, batch)) = left.next()
+            {
+                time_ms = time_ms.max(*own_ms);
+                request.batches.push(v1::FetchedBatch {
+                    base_offset: self.bounds.end,
+                    broker_time_ms: time_ms,
+                    batch: batch.as_bytes().clone(),
+                });
+                bytes += batch.as_bytes().len();
+                self.bounds.end += u64::from(batch.header().record_count);
+            }
+            let answer = self.partition.ask_to_copy(request).await?;
+            if answer.conflict {
+                return Ok(Append::Conflict {
+                    end: answer.high_watermark,
+                });
+            }
+        }
+        self.copied_until_ms = Some(time_ms);
+        Ok(Append::Stored {
+            end: self.bounds.end,
+        })
     }
 
     /// Appends copies of the batches under its own producer id. After a conflict or an error, open the partition again.
@@ -215,5 +269,41 @@ impl Appender {
             base_sequence,
         };
         reseal(batch.as_bytes(), stamp).map_err(|error| Error::batch(&error))
+    }
+}
+
+impl Partition {
+    /// Opens a copied partition to other writers, and lets its records age from now on. `false`: the log does not reach `end`.
+    pub async fn end_copy(&self, end: u64) -> Result<bool> {
+        let request = v1::CopyRequest {
+            end: Some(end),
+            ..Default::default()
+        };
+        Ok(!self.ask_to_copy(request).await?.conflict)
+    }
+
+    fn ask_to_copy(&self, mut request: v1::CopyRequest) -> BoxFuture<'_, Result<v1::CopyResponse>> {
+        request.topic_id = self.topic.id().to_wire();
+        request.partition = self.number;
+        Box::pin(async move {
+            let (routing, deadline) = (&self.topic.shared.routing, env::deadline(APPEND_TIMEOUT));
+            let answer = routing.ask(&self.leader(), deadline, request).await;
+            answer.map_err(|it| self.locate(it.error))
+        })
+    }
+}
+
+impl RoutedRequest for v1::CopyRequest {
+    type Answer = v1::CopyResponse;
+
+    const LANE: Lane = Lane::Append;
+    const TIMEOUT: Duration = STREAM_TIMEOUT;
+
+    fn send(self, channel: Channel) -> Answering<Self::Answer> {
+        Box::pin(async move { log_client(channel).copy(self).await })
+    }
+
+    fn refusal(answer: &Self::Answer) -> Option<&v1::Error> {
+        answer.error.as_ref()
     }
 }

@@ -107,7 +107,8 @@ async fn gather_work(
     );
     let has_redriven = groups.iter().any(|it| it.group == REDRIVE_GROUP);
     let admin = client.groups().leader_timeout(GROUPS_TIMEOUT);
-    let (lags, holds, letters) = tokio::join!(
+    let (copying, lags, holds, letters) = tokio::join!(
+        timeout(GROUPS_TIMEOUT, copying(client, topics)),
         admin.lags(&names),
         timeout(GROUPS_TIMEOUT, retention::holds(client, topics)),
         timeout(
@@ -118,9 +119,28 @@ async fn gather_work(
     let lags = lags.unwrap_or_else(|error| vec![Err(error); names.len()]);
     WorkFindings {
         queues: names.into_iter().map(str::to_owned).zip(lags).collect(),
+        copying: copying.unwrap_or_default(),
         holds: holds.unwrap_or_default().into_iter().flatten().collect(),
         dead_letters: letters.unwrap_or_default().into_iter().flatten().collect(),
     }
+}
+
+/// Settings do not show every copy: they can be altered, and a recovery can take back the end of one.
+async fn copying(client: &Client, topics: &[TopicDescription]) -> Vec<String> {
+    let mut ends = Vec::new();
+    for topic in topics.iter().filter(|it| !it.name.starts_with("__")) {
+        let led = topic.partitions.iter().filter(|it| it.leader.is_some());
+        ends.extend(led.map(|it| (topic.name.as_str(), it.partition, u64::MAX, None)));
+    }
+    let answers = client.check_positions(&ends).await;
+    let mut names = Vec::new();
+    for ((name, ..), answer) in ends.into_iter().zip(answers) {
+        if answer.is_ok_and(|it| it.is_copying) {
+            names.push(name.to_owned());
+        }
+    }
+    names.dedup();
+    names
 }
 
 async fn ask_all(client: &Client, addresses: impl IntoIterator<Item = String>) -> Vec<Answer> {

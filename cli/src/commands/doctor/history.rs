@@ -7,13 +7,19 @@ use super::report::{Check, fail, ok, warn};
 use crate::commands::queue::retention::{Hold, Retention};
 use crate::text::counted;
 
-pub(super) fn restores(topics: &[TopicDescription]) -> impl Iterator<Item = Check> {
-    let advice =
-        "keep programs away; if `qute cluster restore --archive` has stopped, run it again";
-    let unfinished = topics
-        .iter()
-        .filter(|it| Restore::is_unfinished(&it.config));
-    unfinished.map(move |it| fail("restore", &it.name, "its restore is unfinished", advice))
+pub(super) fn restores(topics: &[TopicDescription], copying: &[String]) -> Vec<Check> {
+    let advice = "keep programs away; if `qute cluster restore --archive` has stopped, run it again with the same backup";
+    let check = |topic: &TopicDescription| {
+        let message = if copying.contains(&topic.name) {
+            "its restore is unfinished, and it takes no writes until its copy has ended"
+        } else if Restore::is_unfinished(&topic.config) {
+            "its restore is unfinished"
+        } else {
+            return None;
+        };
+        Some(fail("restore", &topic.name, message, advice))
+    };
+    topics.iter().filter_map(check).collect()
 }
 
 /// It never advises to release the records, which would lose keys.

@@ -20,6 +20,8 @@ pub(super) struct WorkFindings {
     pub holds: Vec<Hold>,
     /// Topics, each with the number of its dead letters that wait.
     pub dead_letters: Vec<(String, u64)>,
+    /// The topics that have a partition whose copy has not ended.
+    pub copying: Vec<String>,
 }
 
 pub(super) fn all(work: &WorkFindings, topics: &[TopicDescription]) -> Vec<Check> {
@@ -47,7 +49,7 @@ pub(super) fn all(work: &WorkFindings, topics: &[TopicDescription]) -> Vec<Check
         true => history::compaction(it, topics),
         false => hold(it),
     }));
-    checks.extend(history::restores(topics));
+    checks.extend(history::restores(topics, &work.copying));
     let waiting = work.dead_letters.iter().filter(|(_, letters)| *letters > 0);
     checks.extend(waiting.map(|(topic, letters)| {
         let advice = format!(

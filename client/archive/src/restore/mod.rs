@@ -1,8 +1,8 @@
-//! Brings one archived topic back into a cluster, with each record at its offset.
+//! Brings one archived topic back into a cluster, with each record at its offset, and from feature level 5 with its broker time.
 //!
 //! ```text
 //! plan      reads the archive, and changes nothing
-//! load      creates the topic, stores its origin, and in turn fills partitions and adds the next ones
+//! load      creates the topic, stores its origin, in turn fills partitions and adds the next ones, and ends their copies
 //!           (the caller restores the groups)
 //! finish    gives a table the snapshots that it needs, and the topic its own settings
 //! ```
@@ -10,6 +10,7 @@
 //! All progress is in the cluster and in the origin, so any step can be killed and the whole repeated. The origin fixes the
 //! ends, even if the archive grows meanwhile.
 
+mod copies;
 mod growth;
 mod partition;
 mod snapshot;
@@ -33,6 +34,8 @@ pub(crate) use snapshot::is_whole_table;
 /// Each holds one object in memory.
 const PARTITIONS_AT_ONCE: usize = 6;
 const ATTEMPTS_MAX: u32 = 10;
+/// The feature level from which logs have first offsets, and take copies.
+const COPIES: u32 = 5;
 const RETENTION_MS: &str = "retention_ms";
 /// A hundred years and a millisecond. It keeps the records until their groups are back, and marks the topic.
 const UNFINISHED_RETENTION_MS: &str = "3153600000001";
@@ -60,6 +63,8 @@ pub struct Extent {
     pub recent_from: u64,
     /// The last selected offsets that were never archived. A log has no holes, so it begins after them.
     pub gap: Option<Range<u64>>,
+    /// The selected records that the archive has before that gap.
+    pub before_gap: Vec<Range<u64>>,
 }
 
 /// The restore of one topic.
@@ -72,6 +77,7 @@ pub struct Restore {
     key_ranges: KeyRanges,
     present: Option<TopicDescription>,
     is_linked: bool,
+    can_copy: bool,
     sources: Vec<Source>,
     /// For each partition of a table whose log lacks its beginning.
     snapshots: BTreeMap<u32, Option<Snapshot>>,
@@ -142,6 +148,7 @@ impl Restore {
             .buffered(PARTITIONS_AT_ONCE)
             .try_collect()
             .await?;
+        let cluster = retried(|| async { Ok(client.cluster_info().await?) }).await?;
         let mut restore = Self {
             client: client.clone(),
             archive: archive.clone(),
@@ -151,10 +158,12 @@ impl Restore {
             key_ranges,
             present,
             is_linked: origin.is_some(),
+            can_copy: cluster.feature_level >= COPIES,
             sources,
             snapshots: BTreeMap::new(),
         };
         retried(|| restore.check_present()).await?;
+        retried(|| restore.check_padding()).await?;
         restore.find_snapshots().await?;
         Ok(restore)
     }
@@ -224,7 +233,8 @@ impl Restore {
     pub async fn load(&mut self, progress: &(dyn Fn(u64, u64) + Sync)) -> Result<TopicDescription> {
         let (first, steps) =
             growth::steps(&self.description.partitions, self.key_ranges.grown_from());
-        let id = retried(|| self.prepare(first)).await?;
+        let first_offsets = self.first_offsets().await?;
+        let id = retried(|| self.prepare(first, &first_offsets)).await?;
         let origin = Origin {
             topic_id: self.original,
             ends: self
@@ -254,7 +264,10 @@ impl Restore {
         let starts = self
             .fill(&topic, (0..).zip(origin.ends).collect(), progress)
             .await?;
-        for (source, start) in self.sources.iter_mut().zip(starts.into_values()) {
+        let exact = retried(|| self.check_loaded(&topic)).await?;
+        let loaded = starts.into_values().zip(exact);
+        for (source, (start, is_exact)) in self.sources.iter_mut().zip(loaded) {
+            source.is_exact = is_exact;
             source.extent.offsets.start = start.min(source.extent.offsets.end);
         }
         retried(|| async { Ok(self.client.describe_topic(&self.name).await?) }).await
@@ -270,6 +283,7 @@ impl Restore {
                 retried(|| self.copy_snapshot(number, snapshot)).await?;
             }
         }
+        retried(|| self.restart_retention()).await?;
         retried(|| self.configure(&self.description.settings)).await
     }
 
@@ -289,8 +303,15 @@ impl Restore {
         let Some(present) = self.present.as_ref().filter(|_| !self.is_linked) else {
             return Ok(());
         };
-        for bounds in self.open(present.id).await?.bounds().await {
-            if bounds?.end > 0 {
+        let logs = self.open(present.id).await?.bounds().await;
+        for (number, bounds) in logs.into_iter().enumerate() {
+            let bounds = bounds?;
+            // A run can have ended between creating the topic with its first offsets and storing its origin.
+            let source = self
+                .sources
+                .get(number)
+                .filter(|_| is_unfinished(&present.config));
+            if !bounds.is_empty() || bounds.end > source.map_or(0, |it| it.extent.offsets.end) {
                 return Err(refused(
                     &self.name,
                     "has records that are not from this archive",
@@ -309,7 +330,7 @@ impl Restore {
     }
 
     /// Creates or adopts the topic, with the settings for loading.
-    async fn prepare(&self, partitions: u32) -> Result<TopicId> {
+    async fn prepare(&self, partitions: u32, first_offsets: &[u64]) -> Result<TopicId> {
         let mut settings = self.description.settings.clone();
         settings.insert(RETENTION_MS.to_owned(), UNFINISHED_RETENTION_MS.to_owned());
         settings.remove(RECORD_BYTES_MAX);
@@ -327,7 +348,7 @@ impl Restore {
         });
         let mut spec = TopicSpec::new(&self.name).partitions(partitions);
         spec.config = settings;
-        match self.client.create_topic(spec).await {
+        match self.client.create_topic_at(spec, first_offsets).await {
             // An earlier attempt may have created it.
             Err(error) if error.kind() == qute_client::ErrorKind::Exists => {
                 let own = present(&self.client, &self.name)
@@ -381,6 +402,7 @@ impl Restore {
                     topic,
                     number,
                     source,
+                    can_copy: self.can_copy,
                     progress,
                 };
                 fills.push(async move { Ok((number, filler.fill(end).await?)) });

@@ -1,7 +1,12 @@
-//! Fills one partition: padding up to the first batch, a trim of the padding, and the archived batches.
+//! Fills one partition with the archived batches, as a copy (S39) if it takes one.
+//!
+//! A log that begins below the first batch gets padding up to it, which is then trimmed. That is needed below feature level 5, in a
+//! topic that existed before, and if objects expire between two runs.
 //!
 //! Padding and records have different producer ids, so the log's last batch tells a later run where the earlier one has stopped.
 //! That batch has to equal the archived one at its offset, which it does not once another producer has written.
+
+use std::ops::Range;
 
 use qute_client::raw::{Appender, Batch, Partition, Topic};
 use qute_client::{Append, Client};
@@ -9,6 +14,7 @@ use qute_proto::batch::{
     BatchBuilder, BatchError, BatchView, Codec, HEADER_BYTES, ProducerStamp, RecordRef,
 };
 use qute_proto::ids::ProducerId;
+use qute_proto::v1::Fingerprint;
 
 use super::{Extent, back_off, refused};
 use crate::error::{Error, ErrorKind, Result};
@@ -18,6 +24,8 @@ const PADDING: ProducerId = ProducerId(u64::from_be_bytes(*b"qutepadd"));
 pub(super) const RECORDS: ProducerId = ProducerId(u64::from_be_bytes(*b"quterest"));
 /// So many empty records fit into a batch.
 const PADDING_RECORDS: u64 = 800_000;
+/// So much padding takes hours and gigabytes. A recreated partition would need ten times as much.
+const PADDING_OFFSETS_MAX: u64 = 10_000_000_000_000;
 /// An append copies its batches.
 const APPEND_BYTES: usize = 8 << 20;
 const APPEND_BATCHES: usize = 4096;
@@ -27,6 +35,10 @@ pub(super) struct Source {
     pub(super) history: History,
     pub(super) extent: Extent,
     pub(super) lost_beginning: Option<Error>,
+    /// Of the last record, as it was archived.
+    pub(super) last: Option<Fingerprint>,
+    /// The loaded log has that record with its broker time and checksum. `None`: there is nothing to compare.
+    pub(super) is_exact: Option<bool>,
 }
 
 impl Source {
@@ -38,8 +50,11 @@ impl Source {
             archived_from: history.range().await?.start.min(end),
             recent_from: start,
             gap: None,
+            before_gap: Vec::new(),
         };
         Ok(Self {
+            last: history.fingerprint_before(end).await?,
+            is_exact: None,
             history,
             extent,
             lost_beginning: None,
@@ -61,22 +76,38 @@ impl Source {
             None => archived_from,
         };
         let start = recent_from.min(keep_from.unwrap_or(end)).max(archived_from);
-        let gap = history
-            .gaps(start)
-            .await?
-            .into_iter()
-            .rfind(|it| it.start < end);
+        let (mut gap, mut before_gap) = (None::<Range<u64>>, Vec::new());
+        for next in history.gaps(start).await? {
+            if next.start < end {
+                let records = gap.as_ref().map_or(start, |it| it.end)..next.start;
+                before_gap.extend(Some(records).filter(|it| !it.is_empty()));
+                gap = Some(next);
+            }
+        }
         let offsets = gap.as_ref().map_or(start, |it| it.end.min(end))..end;
         Ok(Self {
             lost_beginning: history.lost_beginning().await?,
+            last: history.fingerprint_before(end).await?,
+            is_exact: None,
             history,
             extent: Extent {
                 offsets,
                 archived_from,
                 recent_from,
                 gap,
+                before_gap,
             },
         })
+    }
+
+    /// Where the log has to begin. A batch is copied whole, so that can be below the first selected record.
+    pub(super) async fn first_offset(&self) -> Result<u64> {
+        let Range { start, end } = self.extent.offsets;
+        if start == 0 || start == end {
+            return Ok(start);
+        }
+        let chunk = self.history.read(start).await?;
+        Ok(chunk.map_or(start, |it| it.batches[0].base_offset.min(start)))
     }
 }
 
@@ -85,6 +116,7 @@ pub(super) struct Filler<'a> {
     pub(super) topic: &'a Topic,
     pub(super) number: u32,
     pub(super) source: &'a Source,
+    pub(super) can_copy: bool,
     pub(super) progress: &'a (dyn Fn(u64, u64) + Sync),
 }
 
@@ -105,17 +137,17 @@ impl Filler<'_> {
 
     async fn attempt(&self, until: u64, attempts: &mut u32) -> Result<u64> {
         let extent = &self.source.extent;
-        let mut appender = Appender::open(self.partition(), RECORDS).await?;
+        let mut appender = self.open(RECORDS).await?;
         let mut batches = Vec::new();
         if !self.has_records(&appender).await? {
             let end = appender.bounds().end;
             batches = self.read(extent.offsets.start.max(end)).await?;
-            if let start @ 1.. = batches
+            let start = batches
                 .first()
-                .map_or(extent.offsets.end, |it| it.base_offset)
-            {
+                .map_or(extent.offsets.end, |it| it.base_offset);
+            if appender.bounds() != (start..start) {
                 self.pad(end, start).await?;
-                appender = Appender::open(self.partition(), RECORDS).await?;
+                appender = self.open(RECORDS).await?;
                 if appender.bounds().end != start {
                     return Err(self.conflict());
                 }
@@ -145,6 +177,14 @@ impl Filler<'_> {
         Ok(bounds.start)
     }
 
+    async fn open(&self, producer: ProducerId) -> Result<Appender> {
+        let mut appender = Appender::open(self.partition(), producer).await?;
+        if self.can_copy && appender.bounds().end < self.source.extent.offsets.end {
+            appender.begin_copy().await?;
+        }
+        Ok(appender)
+    }
+
     /// Objects can expire between two runs, and the second must not delete what the first has loaded.
     async fn is_in_first_batch(&self, log_start: u64, offset: u64) -> Result<bool> {
         Ok(self
@@ -170,7 +210,7 @@ impl Filler<'_> {
         if producer == PADDING && bounds.end <= end {
             return Ok(false);
         }
-        if producer == RECORDS && self.is_at_its_offset(&last).await? {
+        if self.is_at_its_offset(&last).await? {
             qute_env::reached("restore.resumed");
             return Ok(true);
         }
@@ -179,19 +219,24 @@ impl Filler<'_> {
 
     async fn is_at_its_offset(&self, stored: &Batch) -> Result<bool> {
         let extent = &self.source.extent;
+        let is_resealed = stored.batch.header().producer.producer_id == RECORDS;
         if extent.archived_from == extent.offsets.end {
             // All objects have expired since it was loaded.
-            return Ok(stored.end() == extent.offsets.end);
+            return Ok((is_resealed || self.can_copy) && stored.end() == extent.offsets.end);
         }
         let archived = self.read(stored.end() - 1).await?;
-        Ok(archived.first().is_some_and(|it| is_same(it, stored)))
+        Ok(archived.first().is_some_and(|it| {
+            is_same(it, stored)
+                && (is_resealed || it.batch.header().crc == stored.batch.header().crc)
+        }))
     }
 
     async fn pad(&self, from: u64, to: u64) -> Result<()> {
         if to < from {
             return Err(self.refused("was begun with fewer records"));
         }
-        let mut appender = Appender::open(self.partition(), PADDING).await?;
+        check_padding(self.topic.name(), self.number, from..to)?;
+        let mut appender = self.open(PADDING).await?;
         if appender.bounds().end != from {
             return Err(self.conflict());
         }
@@ -203,7 +248,7 @@ impl Filler<'_> {
             let copies = copies
                 .min(APPEND_BATCHES)
                 .min(APPEND_BYTES / batch.as_bytes().len());
-            self.store(&mut appender, &vec![batch; copies]).await?;
+            self.store(&mut appender, &vec![(0, batch); copies]).await?;
         }
         qute_env::reached("restore.padded");
         self.trim(to).await.map(drop)
@@ -224,7 +269,7 @@ impl Filler<'_> {
                 && let Some(next) = batches.next()
             {
                 bytes += next.batch.as_bytes().len();
-                piece.push(next.batch);
+                piece.push((next.broker_time_ms, next.batch));
             }
             self.store(appender, &piece).await?;
             (self.progress)(appender.bounds().end - base, bytes as u64);
@@ -232,8 +277,8 @@ impl Filler<'_> {
         Ok(())
     }
 
-    async fn store(&self, appender: &mut Appender, batches: &[BatchView]) -> Result<()> {
-        match appender.append(batches).await? {
+    async fn store(&self, appender: &mut Appender, batches: &[(u64, BatchView)]) -> Result<()> {
+        match appender.append_with_times(batches).await? {
             Append::Stored { .. } => Ok(()),
             Append::Conflict { .. } => Err(self.conflict()),
         }
@@ -291,6 +336,19 @@ impl Filler<'_> {
     }
 }
 
+/// Refuses padding that would practically never end.
+pub(super) fn check_padding(topic: &str, partition: u32, offsets: Range<u64>) -> Result<()> {
+    if offsets.end.saturating_sub(offsets.start) <= PADDING_OFFSETS_MAX {
+        return Ok(());
+    }
+    let message = format!(
+        "{topic}/{partition} begins at offset {}, which needs a new topic at feature level 5: run `qute cluster finalize` if the level \
+         is lower, delete the topic if it exists, and repeat",
+        offsets.end
+    );
+    Err(Error::new(ErrorKind::Refused, message))
+}
+
 fn is_same(a: &Batch, b: &Batch) -> bool {
     let content = |it: &Batch| {
         (
@@ -318,7 +376,10 @@ fn padding(records: u64) -> Result<BatchView, BatchError> {
     let compressed = batch
         .compressed(Codec::Zstd)
         .or_else(|_| batch.compressed(Codec::Lz4))?;
-    BatchView::parse(compressed.unwrap_or(batch).seal(ProducerStamp::NONE))
+    BatchView::parse(compressed.unwrap_or(batch).seal(ProducerStamp {
+        producer_id: PADDING,
+        ..ProducerStamp::NONE
+    }))
 }
 
 #[cfg(test)]

@@ -63,7 +63,7 @@ pub(crate) struct LogBackup {
     pub partitions: BTreeMap<u32, Range<u64>>,
 }
 
-/// The metadata of a group's commits in one topic: its finished records, and the plans of a transform.
+/// The metadata of a group's commits in one topic: its fingerprints, its finished records, and the plans of a transform.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct MetadataBackup {

@@ -245,7 +245,7 @@ async fn read_group(
             .entry(topic.to_string())
             .or_default()
             .insert(partition, committed.offset);
-        if !committed.metadata.is_empty() && described.listing.queue.is_none() {
+        if !committed.metadata.is_empty() {
             let of_group = backup.metadata.entry(name.to_owned()).or_default();
             let of_topic = of_group.entry(topic.to_string()).or_default();
             of_topic.topic_id = committed.partition.topic_id.to_string();

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use qute_client::Client;
 use qute_client::group::{GroupListing, OffsetCommit, PlannedReset, ResetPlan, ResetTo};
 use qute_proto::group_state::has_plan;
-use qute_proto::internal::CommitMetadata;
+use qute_proto::internal::{CommitMetadata, Field};
 
 use super::offsets::SortedOffsets;
 use super::{
@@ -45,6 +45,7 @@ pub(super) async fn restore(
         };
         offsets.in_archived_topics = planned.values().map(BTreeMap::len).sum();
         let (queue, metadata) = (backup.queues.get(name), backup.metadata.get(name));
+        let metadata = metadata.filter(|_| queue.is_none());
         let restoring = async {
             match queue.filter(|_| has_level_4) {
                 Some(queue) => queues::restore(client, name, queue, &topics, &offsets, rules).await,
@@ -145,13 +146,22 @@ fn with_metadata(
             && let Some(saved) = saved.get(topic)
             && let Some(metadata) = saved.partitions.get(&it.partition.partition)
         {
-            if !it.clamped && saved.topic_id == it.partition.topic_id.to_string() {
+            let is_same_topic = saved.topic_id == it.partition.topic_id.to_string();
+            if !it.clamped && is_same_topic {
                 commits.push(
                     OffsetCommit::new(topic, it.partition.partition, offset).metadata(metadata),
                 );
             } else {
                 lost_plans += usize::from(has_plan(metadata));
-                lost_others += usize::from(!has_plan(metadata));
+                lost_others += usize::from(!has_plan(metadata) && !is_bare(metadata));
+                // S38: the log has become shorter, and can have other records below its end, too. The next member finds the fork.
+                let metadata = CommitMetadata::new(metadata);
+                if is_same_topic && metadata.seen().is_some_and(|seen| seen.offset >= offset) {
+                    let seen = metadata.rewrite(|field| field == Some(Field::Seen), None);
+                    commits.push(
+                        OffsetCommit::new(topic, it.partition.partition, offset).metadata(seen),
+                    );
+                }
             }
         }
     }
@@ -181,6 +191,12 @@ fn with_metadata(
         ));
     }
     commits
+}
+
+/// Whether the metadata have a fingerprint at most.
+fn is_bare(metadata: &str) -> bool {
+    let others = CommitMetadata::new(metadata).rewrite(|it| it != Some(Field::Seen), None);
+    others.is_empty()
 }
 
 /// A commit stores offset and metadata together, but only a reset can move back.
@@ -248,10 +264,13 @@ async fn plan_offsets(
                 .topic
                 .as_deref()
                 .and_then(|topic| metadata.get(topic));
-            it.metadata.is_empty()
+            is_bare(&it.metadata)
                 && saved.is_some_and(|saved| {
                     saved.topic_id == it.partition.topic_id.to_string()
-                        && saved.partitions.contains_key(&it.partition.partition)
+                        && saved
+                            .partitions
+                            .get(&it.partition.partition)
+                            .is_some_and(|text| *text != it.metadata)
                 })
         });
     }

@@ -6,6 +6,7 @@
 mod access;
 mod copies;
 mod groups;
+mod histories;
 mod offsets;
 mod positions;
 mod queues;
@@ -196,6 +197,7 @@ async fn restore(
     if !options.same_offsets {
         copies::check(client, &mut backup, observer).await?;
     }
+    histories::rewind_queues(client, &mut backup, observer).await?;
     let mut items = topics::restore(client, &backup, options, observer).await?;
     for failed in items.iter().filter(|it| it.action == RestoreAction::Fail) {
         rules.note_failure(&backup, &failed.name);

@@ -182,6 +182,7 @@ fn carry_metadata(text: &str, topic: TopicId, has_same_offset: bool, is_whole: b
     let writer = metadata.plan_writer();
     let is_true = |field: Option<Field>| match field {
         Some(Field::Partitions) => true,
+        Some(Field::Seen) => false,
         Some(field) if field.is_of_plan() && writer.is_some() => false,
         Some(Field::Done | Field::Redrive) => has_same_offset && is_whole,
         _ => has_same_offset,

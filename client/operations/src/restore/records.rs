@@ -7,7 +7,8 @@ use qute_client::{Client, TopicId};
 use qute_proto::topic::is_compacted;
 
 use super::{
-    GroupRules, Options, RestoreAction, RestoredItem, positions, present_topics, selection,
+    GroupRules, Options, RestoreAction, RestoredItem, histories, positions, present_topics,
+    selection,
 };
 use crate::backup::document::ClusterBackup;
 use crate::error::{Error, failure};
@@ -184,8 +185,7 @@ impl Loading<'_> {
                 .id;
         }
         let extents = restore.extents();
-        let offsets = Vec::from_iter(extents.iter().map(|it| it.offsets.clone()));
-        let mut losses = positions::carry(self.backup, name, id, &offsets);
+        let mut losses = self.carry_positions(name, id, &restore).await?;
         if restore.was_finished() {
             // The groups that an earlier run has restored lose nothing now.
             let listed = self.client.groups().list().await;
@@ -216,7 +216,38 @@ impl Loading<'_> {
             .values()
             .flatten()
             .for_each(|loss| self.observer.warn(loss));
-        Ok((restore, notes(name, &extents, &unfinished)))
+        let mut notes = notes(name, &extents, &unfinished);
+        if !restore.keeps_times() && records(&extents) > 0 {
+            notes.push(
+                "broker times are not kept, as below feature level 5 or if they lie in the future"
+                    .to_owned(),
+            );
+            if extents.len() > 1 && is_compacted(restore.settings()) {
+                self.observer.warn(format_args!(
+                    "table {name} gets new broker times, so a key that was written to several partitions can have an old value"
+                ));
+            }
+        }
+        Ok((restore, notes))
+    }
+
+    /// Makes the saved positions true for the restored topic `id`. Returns warnings by group.
+    async fn carry_positions(
+        &mut self,
+        name: &str,
+        id: TopicId,
+        restore: &Restore,
+    ) -> Result<BTreeMap<String, Vec<String>>, Error> {
+        let forks = histories::rewind_forks(self.client, self.backup, name, id, restore).await?;
+        let offsets = Vec::from_iter(restore.extents().into_iter().map(|it| it.offsets));
+        let mut warnings = positions::carry(self.backup, name, id, &offsets);
+        for (group, warning) in forks {
+            warnings.entry(group).or_default().push(warning);
+        }
+        if !self.options.dry_run {
+            histories::renew(self.client, self.backup, name, id).await?;
+        }
+        Ok(warnings)
     }
 
     async fn plan(
@@ -252,7 +283,7 @@ impl Loading<'_> {
         Ok(restore)
     }
 
-    /// Members would get the padding, and all records that they had finished.
+    /// Members would get any padding, and all records that they had finished.
     async fn check_members(&self, topic: &str) -> Result<(), Error> {
         let readers = positions::readers(self.backup, topic);
         let listed = self
@@ -330,8 +361,17 @@ impl Loading<'_> {
             .enumerate()
             .filter_map(|(number, it)| Some((number, it.gap.as_ref()?)))
         {
+            let ranges = extents[partition].before_gap.iter();
+            let ranges = Vec::from_iter(ranges.map(|it| format!("{} to {}", it.start, it.end - 1)));
+            let left_out = match ranges.is_empty() {
+                true => String::new(),
+                false => format!(
+                    ", without the archived records at the offsets {}; `qute consume --archive` reads these",
+                    ranges.join(", ")
+                ),
+            };
             self.observer.warn(format_args!(
-                "the offsets {} to {} of {name}/{partition} were never archived, so its log begins after them",
+                "the offsets {} to {} of {name}/{partition} were never archived, so its log begins after them{left_out}",
                 gap.start,
                 gap.end - 1
             ));
@@ -384,7 +424,7 @@ fn notes(name: &str, extents: &[Extent], unfinished: &BTreeMap<u32, (u64, String
         .map(|it| it.offsets.start.saturating_sub(it.archived_from))
         .sum::<u64>()
     {
-        notes.push(format!("{} not loaded", counted(older, "older record")));
+        notes.push(format!("{} not loaded", counted(older, "older offset")));
     }
     for (partition, (offset, group)) in unfinished {
         if let Some(it) = extents

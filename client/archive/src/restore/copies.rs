@@ -1,0 +1,137 @@
+//! Where the logs of a restore begin, and how their copies end (S39).
+
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use qute_client::raw::Topic;
+use qute_proto::v1::{Fingerprint, HistoryCheck};
+
+use super::{PARTITIONS_AT_ONCE, Restore, is_unfinished, partition, refused, retried};
+use crate::error::{Error, ErrorKind, Result};
+
+impl Restore {
+    /// Whether the records have their broker times, or before [`Self::load`], whether the cluster can keep them.
+    #[must_use]
+    pub fn keeps_times(&self) -> bool {
+        self.can_copy && self.sources.iter().all(|it| it.is_exact != Some(false))
+    }
+
+    /// S38: whether the loaded log can tell that a fingerprint of the archived topic is from another history.
+    #[must_use]
+    pub fn can_check(&self, partition: u32, seen: Fingerprint) -> bool {
+        self.sources.get(partition as usize).is_some_and(|source| {
+            // An earlier restore can have given the records of its origin other times than the archive has.
+            let own = source.history.offsets_of(self.original);
+            let is_later = |last: Fingerprint| {
+                seen.offset > last.offset && seen.broker_time_ms >= last.broker_time_ms
+            };
+            source.is_exact == Some(true)
+                && own.is_some_and(|it| it.start <= seen.offset)
+                && !source.last.is_some_and(is_later)
+        })
+    }
+
+    pub(super) async fn check_padding(&self) -> Result<()> {
+        let logs = match &self.present {
+            Some(present) => self.open(present.id).await?.bounds().await,
+            None => Vec::new(),
+        };
+        let is_own = self
+            .present
+            .as_ref()
+            .is_none_or(|it| is_unfinished(&it.config));
+        let mut logs = logs.into_iter();
+        for (number, source) in (0..).zip(&self.sources) {
+            let end = match logs.next() {
+                Some(bounds) => bounds?.end,
+                None if self.can_copy && is_own => continue,
+                None => 0,
+            };
+            partition::check_padding(&self.name, number, end..source.extent.offsets.start)?;
+        }
+        Ok(())
+    }
+
+    /// Empty unless the topic is to be created with them.
+    pub(super) async fn first_offsets(&self) -> Result<Vec<u64>> {
+        if !self.can_copy || self.present.is_some() {
+            return Ok(Vec::new());
+        }
+        let mut reads = Vec::new();
+        for source in &self.sources {
+            reads.push(retried(move || source.first_offset()));
+        }
+        stream::iter(reads)
+            .buffered(PARTITIONS_AT_ONCE)
+            .try_collect()
+            .await
+    }
+
+    /// Checks that copied logs still have what was loaded, and ends their copies. Returns whether each is exact.
+    pub(super) async fn check_loaded(&self, topic: &Topic) -> Result<Vec<Option<bool>>> {
+        if !self.can_copy {
+            return Ok(vec![None; self.sources.len()]);
+        }
+        let mut ends = Vec::new();
+        for (number, source) in (0u32..).zip(&self.sources) {
+            let offsets = &source.extent.offsets;
+            let last = source.last.filter(|_| !offsets.is_empty());
+            ends.push((self.name.as_str(), number, offsets.end, last));
+        }
+        let answers = self.client.check_positions(&ends).await;
+        let (mut exact, mut copying) = (Vec::new(), Vec::new());
+        for ((_, number, end, _), answer) in ends.into_iter().zip(answers) {
+            let answer = answer?;
+            if answer.offset < end {
+                return Err(self.lost(number));
+            }
+            if answer.offset > end && end > 0 && !self.was_finished() {
+                let name = format!("{}/{number}", self.name);
+                return Err(refused(
+                    &name,
+                    "was recreated or trimmed during its restore",
+                ));
+            }
+            let has_passed = answer.history() == HistoryCheck::Passed;
+            exact.push((has_passed || answer.fork.is_some()).then_some(has_passed));
+            copying.extend(answer.is_copying.then_some((number, end)));
+        }
+        self.end_copies(topic, copying).await?;
+        Ok(exact)
+    }
+
+    /// Ends the copies once more, because other topics and the groups can have taken longer than this topic's retention.
+    pub(super) async fn restart_retention(&self) -> Result<()> {
+        if !self.can_copy {
+            return Ok(());
+        }
+        let topic = Topic::open(&self.client, &self.name).await?;
+        let ends =
+            Vec::from_iter((0u32..).zip(self.sources.iter().map(|it| it.extent.offsets.end)));
+        self.end_copies(&topic, ends).await
+    }
+
+    async fn end_copies(&self, topic: &Topic, ends: Vec<(u32, u64)>) -> Result<()> {
+        let mut calls = Vec::new();
+        for (number, end) in ends {
+            calls.push(self.end_copy(topic, number, end));
+        }
+        stream::iter(calls)
+            .buffer_unordered(PARTITIONS_AT_ONCE)
+            .try_collect()
+            .await
+    }
+
+    async fn end_copy(&self, topic: &Topic, number: u32, end: u64) -> Result<()> {
+        match topic.partition(number).end_copy(end).await? {
+            true => Ok(()),
+            false => Err(self.lost(number)),
+        }
+    }
+
+    fn lost(&self, number: u32) -> Error {
+        let message = format!(
+            "{}/{number} has lost restored records, as after a forced recovery: repeat the restore",
+            self.name
+        );
+        Error::new(ErrorKind::Refused, message)
+    }
+}
