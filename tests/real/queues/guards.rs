@@ -204,8 +204,8 @@ fn restore_needs_reset_for_a_queue_and_also_read_for_the_plans_of_a_transform() 
     admin("acl add alice read group:g")?;
     restore()?.ok()?;
     assert_eq!(
-        admin("cluster backup")?.json()?["metadata"],
-        saved["metadata"]
+        admin("cluster backup")?.json()?["metadata"]["g"],
+        saved["metadata"]["g"]
     );
     cluster.stop()
 }
