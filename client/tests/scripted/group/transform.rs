@@ -75,15 +75,15 @@ async fn handler_that_has_begun_runs_to_its_end_after_a_loss() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn s24_loss_of_an_input_that_waits_for_its_retry_ends_the_run() {
+async fn s24_loss_of_an_input_that_waits_for_its_retry_holds_up_no_new_input() {
     let fake = Fake::start(2, 1).await;
     fake.add_topic("out", 1);
     fake.set_leader(0, 1, 2);
     let client = fake.client().await;
     fill(&client, 1, 0..2).await;
-    let handle = async |input: ConsumedRecord| match input.offset {
+    let handle = async |input: ConsumedRecord| match value(&input) {
         0 => Err(qute_client::Failure::retry_after(5 * SECOND, "later")),
-        _ => Ok(Some(Record::to("out").value("x"))),
+        _ => Ok(Some(input.copy_to("out"))),
     };
     let lose = async {
         sleep(SECOND).await;
@@ -93,12 +93,14 @@ async fn s24_loss_of_an_input_that_waits_for_its_retry_ends_the_run() {
                 ..Default::default()
             }
         });
+        fill(&client, 1, 7..10).await;
         sleep(LIMIT).await;
     };
     let run = join(&client)
         .await
         .transform(RunPolicy::default(), handle, lose);
-    assert_eq!(run.await.unwrap_err().kind(), ErrorKind::OutOfRange);
+    run.await.unwrap();
+    assert_eq!(fake.values_of("out", 0), ["7", "8", "9"]);
 }
 
 async fn copy(input: ConsumedRecord) -> Result<[Record; 1], HandlerError> {

@@ -9,6 +9,14 @@ use super::{PRICES, Rig, SNAPSHOTS, text, within};
 use crate::fake::tick;
 
 impl Rig {
+    /// An older broker ignores fingerprints.
+    async fn with_broker(is_older: bool) -> Self {
+        let rig = Self::new(1).await;
+        rig.fake
+            .change(|state| state.fetch.ignores_history = is_older);
+        rig
+    }
+
     /// Ends all fetch streams. New ones are silent until [`Self::reconnect`].
     async fn disconnect(&self) {
         self.fake.change(|state| {
@@ -45,8 +53,11 @@ async fn table_drops_lost_records_however_far_the_log_has_grown() {
         (1, "", "a=1"),
     ] {
         // A long outage replaces the table's consumer.
-        for (seconds, clock_ms) in [(0, None), (100, None), (0, Some(7)), (100, Some(7))] {
-            let mut rig = Rig::new(1).await;
+        let outages = [(0, None), (100, None), (0, Some(7)), (100, Some(7))];
+        for ((seconds, clock_ms), is_older) in
+            outages.into_iter().flat_map(|it| [(it, false), (it, true)])
+        {
+            let mut rig = Rig::with_broker(is_older).await;
             rig.fake.change(|state| state.clock_ms = clock_ms);
             rig.write("a=1 a=2").await;
             let table = rig.open().await.unwrap();
@@ -58,29 +69,35 @@ async fn table_drops_lost_records_however_far_the_log_has_grown() {
             assert_eq!(table.error().is_some(), seconds > 0);
             rig.reconnect();
             within(table.caught_up()).await.unwrap();
-            assert_eq!(text(&table), expected, "{seconds} s, {clock_ms:?}");
+            assert_eq!(
+                text(&table),
+                expected,
+                "{seconds} s, {clock_ms:?}, {is_older}"
+            );
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn table_whose_last_record_is_deleted_meanwhile_loads_the_snapshot() {
-    let mut rig = Rig::new(1).await;
-    rig.write("a=1 b=1").await;
-    let table = rig.open().await.unwrap();
-    rig.delay_fetches(2);
-    rig.recover(1, "x=1").await;
-    rig.delay_fetches(0);
-    rig.compact().await.unwrap();
-    assert_eq!(text(&table), "a=1 b=1");
-    within(table.caught_up()).await.unwrap();
-    assert_eq!(text(&table), "a=1 x=1");
+    for is_older in [false, true] {
+        let mut rig = Rig::with_broker(is_older).await;
+        rig.write("a=1 b=1").await;
+        let table = rig.open().await.unwrap();
+        rig.delay_fetches(2);
+        rig.recover(1, "x=1").await;
+        rig.delay_fetches(0);
+        rig.compact().await.unwrap();
+        assert_eq!(text(&table), "a=1 b=1");
+        within(table.caught_up()).await.unwrap();
+        assert_eq!(text(&table), "a=1 x=1");
+    }
 }
 
 #[tokio::test(start_paused = true)]
 async fn table_loads_nothing_after_a_reconnection_and_stops_after_a_loss_below_the_cut() {
-    for is_log_empty in [false, true] {
-        let mut rig = Rig::new(1).await;
+    for (is_log_empty, is_older) in [(false, false), (false, true), (true, false), (true, true)] {
+        let mut rig = Rig::with_broker(is_older).await;
         rig.write("a=1 b=1").await;
         within(rig.client.compactor(PRICES).compact())
             .await
@@ -111,21 +128,23 @@ async fn table_loads_nothing_after_a_reconnection_and_stops_after_a_loss_below_t
 
 #[tokio::test(start_paused = true)]
 async fn compactor_that_reads_across_a_loss_saves_no_lost_record() {
-    let mut rig = Rig::new(1).await;
-    rig.write("a=1 b=1 c=1").await;
-    rig.delay_fetches(2);
-    rig.fake.change(|state| state.cut_fetch_after = Some(2));
-    let compactor = rig.client.compactor(PRICES);
-    let compacting = tokio::spawn(async move { compactor.compact().await });
-    within(async {
-        while rig.fake.state.lock().cut_fetch_after.is_some() {
-            tick().await;
-        }
-    })
-    .await;
-    rig.recover(1, "x=1 y=1").await;
-    within(compacting).await.unwrap().unwrap();
-    assert_eq!(rig.text().await, "a=1 x=1 y=1");
+    for is_older in [false, true] {
+        let mut rig = Rig::with_broker(is_older).await;
+        rig.write("a=1 b=1 c=1").await;
+        rig.delay_fetches(2);
+        rig.fake.change(|state| state.cut_fetch_after = Some(2));
+        let compactor = rig.client.compactor(PRICES);
+        let compacting = tokio::spawn(async move { compactor.compact().await });
+        within(async {
+            while rig.fake.state.lock().cut_fetch_after.is_some() {
+                tick().await;
+            }
+        })
+        .await;
+        rig.recover(1, "x=1 y=1").await;
+        within(compacting).await.unwrap().unwrap();
+        assert_eq!(rig.text().await, "a=1 x=1 y=1");
+    }
 }
 
 #[tokio::test(start_paused = true)]
