@@ -173,6 +173,7 @@ class BaseClient(Generic[ConsumerT]):
             start_at: The same for single partitions.
             until: Where each partition ends. By default the consumer waits for new records.
             out_of_range: Whether to go on at the "nearest" offset (the default) or "fail" if one does not exist.
+                If a partition has lost records that were read, "nearest" goes back to the loss, with a warning.
             slots: How many records a worker of a queue holds. Default 16, and for `run` its concurrency.
             instance: A stable name, by which a restarted member of a group gets its partitions back.
             session_timeout: How long a member may be out of contact. Slow handlers do not count. Default 10 s.

@@ -1,11 +1,20 @@
 //! Checks stored positions against the logs, without a subscription (S38).
 
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
 use qute_proto::v1::{self, offset_query::Position};
 
 use super::offsets::list;
-use crate::client::Client;
+use crate::client::{Client, Shared};
 use crate::env;
 use crate::error::Result;
+
+/// A broker takes 10,000 in one call.
+const QUERIES_AT_ONCE: usize = 5000;
+
+type StoredPosition = (Arc<str>, u32, u64, Option<v1::Fingerprint>);
 
 impl Client {
     /// Takes topics, partitions, offsets and what was seen there. Each answer has the nearest offset within the bounds, the
@@ -17,19 +26,37 @@ impl Client {
         &self,
         positions: &[(&str, u32, u64, Option<v1::Fingerprint>)],
     ) -> Vec<Result<v1::OffsetAnswer>> {
-        let deadline = env::deadline(self.shared.config.call_timeout);
-        let offsets = Vec::from_iter(
-            positions
-                .iter()
-                .map(|&(topic, partition, offset, _)| (topic, partition, Position::AgeOf(offset))),
-        );
-        let queries = self.leader_queries(&offsets, deadline).await;
-        let queries = Vec::from_iter(
-            queries
-                .into_iter()
-                .zip(positions)
-                .map(|(query, &(.., seen))| Ok(query?.with_history(seen))),
-        );
-        list(&self.shared.routing, queries.into_iter(), deadline).await
+        let mut owned = Vec::with_capacity(positions.len());
+        for &(topic, partition, offset, seen) in positions {
+            owned.push((Arc::from(topic), partition, offset, seen));
+        }
+        check_positions(&self.shared, owned, self.shared.config.call_timeout).await
     }
+}
+
+/// As [`Client::check_positions`], with a limit for each call.
+pub(crate) fn check_positions(
+    shared: &Arc<Shared>,
+    positions: Vec<StoredPosition>,
+    limit: Duration,
+) -> BoxFuture<'static, Vec<Result<v1::OffsetAnswer>>> {
+    let client = Client {
+        shared: Arc::clone(shared),
+    };
+    Box::pin(async move {
+        let mut answers = Vec::with_capacity(positions.len());
+        for some in positions.chunks(QUERIES_AT_ONCE) {
+            let deadline = env::deadline(limit);
+            let (mut offsets, mut queries) = (Vec::new(), Vec::new());
+            for (topic, partition, offset, _) in some {
+                offsets.push((&**topic, *partition, Position::AgeOf(*offset)));
+            }
+            let located = client.leader_queries(&offsets, deadline).await;
+            for (query, (.., seen)) in located.into_iter().zip(some) {
+                queries.push(query.map(|it| it.with_history(*seen)));
+            }
+            answers.extend(list(&client.shared.routing, queries.into_iter(), deadline).await);
+        }
+        answers
+    })
 }

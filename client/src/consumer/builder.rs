@@ -23,7 +23,7 @@ use crate::archive::ArchiveReader;
 use crate::client::{Client, Shared};
 use crate::env::{self, capped};
 use crate::error::{Code, Error, ErrorKind, Result};
-use crate::fetch::{ArchiveAccess, Continuity, Fetcher, FetcherConfig, KeyOrder, OnView};
+use crate::fetch::{ArchiveAccess, Fetcher, FetcherConfig, KeyOrder, OnView, Proof};
 use crate::interceptor::{Hooks, Interceptor};
 use crate::loans::Loans;
 use crate::member::{MemberSettings, Session, SessionConfig, assignor};
@@ -41,11 +41,12 @@ const BARRIER_PATIENCE: Duration = Duration::from_secs(10);
 /// A shorter interval would only burden the coordinator.
 const COMMIT_INTERVAL_MIN: Duration = Duration::from_millis(10);
 
-/// What to do if the next offset of a partition is out of range: deleted, or beyond the end.
+/// What to do if the next offset of a partition is out of range: deleted, or beyond the end. It also applies if a
+/// partition has lost records that were read, as in a forced recovery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum OutOfRange {
-    /// Reading continues at the nearest offset that exists, with a warning and [`crate::Event::OffsetReset`].
+    /// Reading continues at the nearest offset that exists, or goes back to the loss, with a warning and [`crate::Event::OffsetReset`].
     #[default]
     Nearest,
     /// The consumer stops with [`crate::ReadError::Fatal`].
@@ -66,7 +67,7 @@ pub struct ConsumerBuilder {
     nearest_replica: bool,
     hooks: Hooks,
     runs_hooks: bool,
-    continuity: Option<Arc<Continuity>>,
+    proof: Option<Arc<Proof>>,
     archive: Option<Arc<dyn ArchiveReader>>,
     keeps_key_order: bool,
     assumes_growth: bool,
@@ -100,7 +101,7 @@ impl ConsumerBuilder {
             nearest_replica: false,
             hooks: Hooks::default(),
             runs_hooks: true,
-            continuity: None,
+            proof: None,
             archive: None,
             keeps_key_order: true,
             assumes_growth: false,
@@ -184,8 +185,8 @@ impl ConsumerBuilder {
     }
 
     /// Stops with `offset_out_of_range` if a log may have lost records that were read.
-    pub(crate) fn continuity(mut self, continuity: Arc<Continuity>) -> Self {
-        self.continuity = Some(continuity);
+    pub(crate) fn proof(mut self, proof: Arc<Proof>) -> Self {
+        self.proof = Some(proof);
         self
     }
 
@@ -322,6 +323,7 @@ impl ConsumerBuilder {
             false => {
                 let mut partitions = Partitions::new(mode, self.buffer_bytes);
                 partitions.has_archive = self.archive.is_some();
+                partitions.fails_out_of_range = self.out_of_range == OutOfRange::Fail;
                 Source::Claims(Arc::new(partitions))
             }
         };
@@ -341,6 +343,9 @@ impl ConsumerBuilder {
             }
             None => (None, self.assign(&in_use, &partitions).await?),
         };
+        if let Some(proof) = &self.proof {
+            partitions.start_after(|partition| proof.start_of(partition));
+        }
         let config = self.fetcher_config(&partitions, in_use, on_view);
         let shutdown = Arc::new(Shutdown {
             source: source.clone(),
@@ -428,7 +433,7 @@ impl ConsumerBuilder {
             on_view,
             key_order: self.key_order(),
             archive: self.archive.clone().map(access),
-            continuity: self.continuity.clone(),
+            proof: self.proof.clone(),
         }
     }
 

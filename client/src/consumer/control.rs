@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use futures::future::try_join_all;
 use qute_proto::ids::{PartitionId, TopicId};
+use qute_proto::v1::Fingerprint;
 
 use super::shutdown::Shutdown;
 use super::topics::Topics;
-use crate::admin::{ListedOffset, OffsetSpec, list_offsets};
+use crate::admin::{ListedOffset, OffsetSpec, check_positions, list_offsets};
 use crate::client::{Close, Shared};
 use crate::env;
 use crate::error::{Code, Error, OffsetBounds, Result};
@@ -155,11 +156,48 @@ impl ConsumerControl {
             };
             targets.push((id, offset));
         }
+        // S38: the next commit can come before the next subscription.
+        let mut ahead = targets.clone();
+        ahead.retain(|&(id, offset)| self.partitions.seen(id).map_or(0, |it| it.end()) < offset);
+        for (id, previous) in self.check_histories(&ahead).await {
+            self.partitions.see(id, previous);
+        }
         if self.partitions.seek(&targets) {
             return Ok(());
         }
         let cause = "another member has one of the partitions now";
         Err(Error::new(Code::ClaimFenced, cause))
+    }
+
+    /// Has partitions go back whose logs have lost what they have seen. Of the others, gives the records before these offsets.
+    /// Without an answer, both are left to the next subscription.
+    async fn check_histories(
+        &self,
+        offsets: &[(AssignmentId, u64)],
+    ) -> Vec<(AssignmentId, Fingerprint)> {
+        let (mut ids, mut positions) = (Vec::new(), Vec::new());
+        for &(id, offset) in offsets {
+            if let Some(claim) = self.partitions.claim(id) {
+                ids.push(id);
+                positions.push((
+                    claim.topic,
+                    claim.id.partition,
+                    offset,
+                    self.partitions.seen(id),
+                ));
+            }
+        }
+        let limit = self.shared.config.call_timeout;
+        let answers = check_positions(&self.shared, positions, limit).await;
+        let mut found = Vec::new();
+        for (id, answer) in ids.into_iter().zip(answers) {
+            let answer = answer.unwrap_or_default();
+            match answer.fork {
+                Some(_) => self.partitions.require_check(id),
+                None => found.extend(answer.previous.map(|it| (id, it))),
+            }
+        }
+        found
     }
 
     /// Extends a leader's answer by the archive, if the position may lie there.
@@ -235,6 +273,8 @@ impl ConsumerControl {
             for &(id, end) in &ends {
                 self.partitions.saw(id, end);
             }
+            // S38: a position at the end can be one of a lost history.
+            self.check_histories(&ends).await;
             if self.partitions.reached(&ends).await {
                 return Ok(());
             }

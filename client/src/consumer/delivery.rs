@@ -381,13 +381,14 @@ pub enum Event {
     Revoking(Vec<TopicPartition>, Duration),
     /// These partitions are gone, and acknowledgements of their records are refused. In a queue, only the records held so far.
     Lost(Vec<TopicPartition>),
-    /// Reading continues at the nearest offset that exists.
+    /// Reading continues at the nearest offset that exists, or goes back because the partition has lost records that were read.
     OffsetReset {
         /// The partition.
         partition: TopicPartition,
-        /// The offset that does not exist: it is deleted, or lies beyond the end.
+        /// The offset that does not exist: it is deleted, lies beyond the end, or follows lost records.
         from: u64,
-        /// The offset of the next record. If it is higher, the records between the two are lost to this consumer.
+        /// The offset of the next record. If it is higher, the records between the two are lost to this consumer. If it is lower,
+        /// other records can have those offsets now.
         to: u64,
     },
     /// The partition is read up to the end that was set.

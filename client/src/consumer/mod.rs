@@ -78,7 +78,7 @@ pub use topics::Topics;
 /// ```
 pub struct Consumer {
     shared: Arc<Shared>,
-    partitions: Arc<Partitions>,
+    pub(crate) partitions: Arc<Partitions>,
     group: Option<Arc<str>>,
     stream: RecordStream,
     /// What a call of [`Self::next_batch`] has collected before it was dropped.
@@ -203,7 +203,7 @@ impl Consumer {
     /// while let Some(event) = flights.next_event().await {
     ///     match event? {
     ///         Event::Batch(batch) => println!("{} records", batch.len()),
-    ///         Event::OffsetReset { partition, from, to } => eprintln!("{partition}: {from} does not exist, next is {to}"),
+    ///         Event::OffsetReset { partition, from, to } => eprintln!("{partition}: next is {to}, not {from}"),
     ///         Event::Ended(partition) => println!("{partition} is read"),
     ///         Event::Failed(_, error) => eprintln!("{error}"),
     ///         _ => {}

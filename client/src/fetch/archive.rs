@@ -135,6 +135,8 @@ impl Fetcher {
         // This resolves the end of reading, and passes nothing.
         self.partitions
             .out_of_range(id, generation, 0, log.high_watermark);
+        // The first archived batch gives the fingerprint.
+        self.partitions.checked(id, generation, None);
         let (changed, stop) = (Arc::new(Notify::new()), CancellationToken::new());
         source.archive = Some(ArchiveHandle {
             changed: Arc::clone(&changed),

@@ -6,7 +6,6 @@ use std::time::Duration;
 use qute_proto::v1::{self, ErrorCode};
 use tracing::{debug, trace, warn};
 
-use super::continuity::Tail;
 use super::fetcher::Fetcher;
 use super::source::{Source, SourceRoute};
 use super::stream::StreamEvent;
@@ -23,16 +22,28 @@ impl Fetcher {
         match event {
             StreamEvent::Subscribed {
                 subscription,
-                leader_epoch,
-                high_watermark,
+                subscribed,
             } => {
                 if let Some(&id) = self.subscriptions.get(&subscription) {
                     if self.is_on_trial(id, subscription) {
                         self.pass_trial(id);
                     }
+                    if !self.on_checked(id, &subscribed) {
+                        return;
+                    }
+                    let v1::Subscribed {
+                        leader_epoch,
+                        high_watermark,
+                        ..
+                    } = subscribed;
                     self.on_subscribed(id, high_watermark);
                     self.partitions
                         .watch_end(id, Some(leader_epoch), high_watermark);
+                }
+            }
+            StreamEvent::Forked { subscription, fork } => {
+                if let Some(&id) = self.subscriptions.get(&subscription) {
+                    self.on_fork(id, fork);
                 }
             }
             StreamEvent::Batches {
@@ -68,14 +79,9 @@ impl Fetcher {
     }
 
     pub(super) fn on_subscribed(&mut self, id: AssignmentId, high_watermark: u64) {
-        let tail = self.tail_to_check(id);
         let Some(source) = self.sources.get_mut(&id) else {
             return;
         };
-        // A leader that lacks only the last record accepts its offset, and sends nothing.
-        if let Some(tail) = tail.filter(|it| it.end > high_watermark && !source.is_at_follower()) {
-            return self.on_tail_lost(id, tail);
-        }
         if let SourceRoute::Subscribed(subscription) = &mut source.route {
             subscription.answer_by = None;
         }
@@ -84,7 +90,8 @@ impl Fetcher {
         self.shared.connections.budget().deposit();
         let since = source.unserved_since.take();
         let plan = self.partitions.fetch_plan(id);
-        let has_batch = tail.is_some() || plan.is_some_and(|plan| plan.offset < high_watermark);
+        let has_batch =
+            source.reread.is_some() || plan.is_some_and(|plan| plan.offset < high_watermark);
         if has_batch && !self.partitions.only_watches() {
             // The replica has to prove itself with a batch.
             source.unserved_before = since.map_or(Duration::ZERO, |since| since.elapsed());
@@ -101,8 +108,7 @@ impl Fetcher {
     }
 
     pub(super) fn on_batch(&mut self, id: AssignmentId, batch: FetchedBatch) {
-        let tail = Tail::of(&batch);
-        if !self.check_tail(id, tail) {
+        if !self.compare_reread(id, &batch) {
             return;
         }
         let Some(source) = self.sources.get_mut(&id) else {
@@ -126,7 +132,6 @@ impl Fetcher {
             Inserted::Queued => {
                 source.refusals = 0;
                 source.backoff.reset();
-                self.set_tail(id, tail);
             }
             Inserted::Dropped => {}
             Inserted::Gap => {
@@ -176,6 +181,12 @@ impl Fetcher {
                 }
                 self.confirm(topic);
             }
+            // A broker of an early release knows neither fingerprints nor subscriptions without records.
+            ErrorCode::OffsetOutOfRange if source.only_checks => {
+                self.partitions.checked(id, source.generation, None);
+                self.leave(id);
+                return;
+            }
             // S18: only the leader knows.
             ErrorCode::OffsetOutOfRange if !is_follower => {
                 if let Some(bounds) = error.bounds() {
@@ -195,8 +206,8 @@ impl Fetcher {
     /// S18: a leader that has confirmed itself has named both ends of its log. The program is told if the offset that
     /// it wanted does not exist.
     pub(super) fn on_out_of_range(&mut self, id: AssignmentId, bounds: OffsetBounds, error: Error) {
-        if let Some(tail) = self.tail_to_check(id) {
-            return self.on_tail_out_of_range(id, tail, bounds);
+        if let Some(seen) = self.unproven(id) {
+            return self.stop_unproven(id, bounds.high_watermark < seen.end());
         }
         if self.turn_to_archive(id, bounds) {
             return;
@@ -205,7 +216,7 @@ impl Fetcher {
             return;
         };
         source.refusals += 1;
-        let (refusals, generation) = (source.refusals, source.generation);
+        let generation = source.generation;
         let (start, end) = (bounds.log_start_offset, bounds.high_watermark);
         // The leader's text names the requested offset, which is `u64::MAX` if the request was only for the bounds.
         let about = |missing: u64| {
@@ -227,6 +238,12 @@ impl Fetcher {
             let error = about(missing);
             warn!(target: trace::FETCH, %error, "the offset does not exist: reading continues at the nearest one");
         }
+        self.start_after_refusal(id);
+    }
+
+    /// Subscribes where the leader has said, at once unless it keeps refusing.
+    pub(super) fn start_after_refusal(&mut self, id: AssignmentId) {
+        let refusals = self.sources.get(&id).map_or(0, |it| it.refusals);
         let leader = self.leave(id);
         if refusals > REFUSALS_MAX {
             let cause = "the leader refuses offsets that it reported";
@@ -239,7 +256,7 @@ impl Fetcher {
     /// The replica cannot read the next records. The others have the same ones.
     pub(super) fn on_damaged(&mut self, id: AssignmentId, error: &Error) {
         let view = self.shared.routing.view();
-        let plan = self.partitions.fetch_plan(id);
+        let plan = self.plan(id);
         let Some(source) = self.sources.get_mut(&id) else {
             return;
         };

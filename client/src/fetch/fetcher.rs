@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 use super::archive::ArchiveAccess;
-use super::continuity::Continuity;
+use super::history::Proof;
 use super::lineage::KeyOrder;
 use super::questions::Answer;
 use super::source::{Source, SourceRoute, Subscription};
@@ -23,7 +23,7 @@ use crate::client::Shared;
 use crate::env;
 use crate::error::{Code, Error};
 use crate::net::{Address, Backoff, until};
-use crate::partitions::{AssignmentId, Partitions};
+use crate::partitions::{AssignmentId, FetchPlan, Partitions};
 use crate::routing::{Leader, Topic, TopicsInUse, View};
 use crate::trace;
 
@@ -52,7 +52,7 @@ pub(crate) struct FetcherConfig {
     pub(crate) on_view: OnView,
     pub(crate) key_order: KeyOrder,
     pub(crate) archive: Option<Arc<ArchiveAccess>>,
-    pub(crate) continuity: Option<Arc<Continuity>>,
+    pub(crate) proof: Option<Arc<Proof>>,
 }
 
 /// Stops the consumer when the fetcher's task ends, also by a panic or before it has begun.
@@ -191,10 +191,16 @@ impl Fetcher {
         }
     }
 
-    /// Subscribes if there is something to fetch.
+    /// A table's proof can need records, so it waits for a subscription that fetches them.
+    pub(super) fn plan(&self, id: AssignmentId) -> Option<FetchPlan> {
+        let plan = self.partitions.subscription_plan(id);
+        plan.filter(|it| !it.only_checks || self.config.proof.is_none())
+    }
+
+    /// Subscribes if there is something to fetch or to check.
     pub(super) fn start(&mut self, id: AssignmentId) {
         self.look_up_time(id, Duration::ZERO);
-        if self.partitions.fetch_plan(id).is_some()
+        if self.plan(id).is_some()
             && let Some(source) = self.sources.get_mut(&id)
         {
             source.unserved_since.get_or_insert_with(env::now);
@@ -205,7 +211,7 @@ impl Fetcher {
     /// Asks a replica for the partition.
     pub(super) fn route(&mut self, id: AssignmentId) {
         let view = self.shared.routing.view();
-        let Some(plan) = self.partitions.fetch_plan(id) else {
+        let Some(plan) = self.plan(id) else {
             return;
         };
         let Some(source) = self.sources.get(&id) else {
@@ -292,7 +298,7 @@ impl Fetcher {
         is_follower: bool,
         leader: Option<Leader>,
     ) -> Option<Subscription> {
-        let plan = self.partitions.fetch_plan(id)?;
+        let plan = self.plan(id)?;
         let patience = self.patience()
             * if is_follower {
                 1
@@ -300,9 +306,16 @@ impl Fetcher {
                 LEADER_ANSWER_PATIENCE
             };
         let answer_by = env::now() + patience;
-        let offset = self.tail_to_check(id).map_or(plan.offset, |it| it.end - 1);
+        let seen = self.partitions.seen(id);
+        // A table has nothing to prove before it has read a record.
+        let with_fingerprints = self.partitions.wants_fingerprint(id)
+            && (seen.is_some() || self.config.proof.is_none());
         let source = self.sources.get_mut(&id)?;
         source.generation = plan.generation;
+        source.only_checks = plan.only_checks;
+        let offset = source
+            .reread
+            .map_or(plan.offset, |it| it.offset.min(plan.offset));
         self.last_subscription += 1;
         stream.subscribe(v1::Subscribe {
             subscription_id: self.last_subscription,
@@ -310,7 +323,9 @@ impl Fetcher {
             partition: source.partition(),
             offset,
             follower: is_follower,
-            bounds_only: self.partitions.only_watches(),
+            bounds_only: plan.only_checks || self.partitions.only_watches(),
+            seen,
+            with_fingerprints,
         });
         self.subscriptions.insert(self.last_subscription, id);
         self.arm(answer_by);
@@ -331,7 +346,7 @@ impl Fetcher {
     /// Leaves the present replica, and gives the leader that was known when it was chosen.
     pub(super) fn leave(&mut self, id: AssignmentId) -> Option<Leader> {
         self.end_trial(id);
-        self.require_check(id);
+        self.void_proof(id);
         let source = self.sources.get_mut(&id)?;
         let leader = source.known_leader();
         if let SourceRoute::Subscribed(left) =

@@ -236,6 +236,9 @@ impl Fetcher {
                 self.partitions.saw(id, end);
                 if source.is_quiet && source.is_at_follower() {
                     source.leader_end = Some(end);
+                    if self.config.proof.is_none() {
+                        self.partitions.doubt_end(id, end);
+                    }
                 }
             }
         }

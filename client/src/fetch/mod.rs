@@ -18,21 +18,21 @@
 //! | `source.rs` | how one partition is fetched, and which replica is asked |
 //! | `following.rs` | the change between a leader and the nearest follower |
 //! | `lineage.rs` | which sources of added partitions are waited for |
-//! | `continuity.rs` | for tables: whether a new subscription continues the log that was read |
+//! | `history.rs` | whether a new subscription continues the log that was read |
 //! | `archive.rs` | records below the log start |
 //! | `stream.rs` | the stream to one broker |
 
 mod archive;
-mod continuity;
 mod events;
 mod fetcher;
 mod following;
+mod history;
 mod lineage;
 mod questions;
 mod source;
 mod stream;
 
 pub(crate) use archive::ArchiveAccess;
-pub(crate) use continuity::{Continuity, Tail};
 pub(crate) use fetcher::{Fetcher, FetcherConfig, OnView};
+pub(crate) use history::{Proof, Tail};
 pub(crate) use lineage::KeyOrder;

@@ -79,7 +79,7 @@ impl Fetcher {
             SourceRoute::Idle => false,
             SourceRoute::Waiting { .. } => is_newer(),
             SourceRoute::Subscribed(present) => {
-                let plan = self.partitions.fetch_plan(id);
+                let plan = self.plan(id);
                 let needs_leader = plan.is_some_and(|plan| plan.needs_leader);
                 let prefers_rack = !needs_leader && source.leader_until.is_none();
                 let rack = self.config.rack.as_deref().filter(|_| prefers_rack);

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use qute_proto::ids::BrokerId;
+use qute_proto::v1::Fingerprint;
 use tokio::time::Instant;
 
 use super::archive::ArchiveHandle;
@@ -48,6 +49,10 @@ pub(super) struct Source {
     pub(super) topic: Arc<Topic>,
     /// Of the present subscription.
     pub(super) generation: u64,
+    /// The present subscription fetches no records.
+    pub(super) only_checks: bool,
+    /// The record that is fetched again, because a broker does not check fingerprints.
+    pub(super) reread: Option<Fingerprint>,
     pub(super) route: SourceRoute,
     /// A follower that is asked while the leader serves.
     pub(super) trial: Option<Subscription>,
@@ -77,6 +82,8 @@ impl Source {
             claim,
             topic,
             generation: 0,
+            only_checks: false,
+            reread: None,
             route: SourceRoute::Idle,
             trial: None,
             backoff,

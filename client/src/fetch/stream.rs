@@ -33,8 +33,11 @@ const SUBSCRIPTIONS_MAX: Threshold<usize> =
 pub(super) enum StreamEvent {
     Subscribed {
         subscription: u64,
-        leader_epoch: u64,
-        high_watermark: u64,
+        subscribed: v1::Subscribed,
+    },
+    Forked {
+        subscription: u64,
+        fork: v1::Fork,
     },
     /// There is no batch if the subscription waits for credit.
     Batches {
@@ -208,9 +211,9 @@ impl StreamTask {
         match response.response {
             Some(Response::Subscribed(subscribed)) => StreamEvent::Subscribed {
                 subscription,
-                leader_epoch: subscribed.leader_epoch,
-                high_watermark: subscribed.high_watermark,
+                subscribed,
             },
+            Some(Response::Fork(fork)) => StreamEvent::Forked { subscription, fork },
             Some(Response::Batches(batches)) => StreamEvent::Batches {
                 subscription,
                 high_watermark: batches.high_watermark,

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::future::try_join_all;
-use qute_proto::internal::CommitMetadata;
+use qute_proto::internal::{CommitMetadata, Field};
 use qute_proto::v1;
 use tokio::time::Instant;
 
 use super::{GroupAdmin, check_name};
 #[cfg(doc)]
 use crate::ErrorKind;
-use crate::admin::{OffsetSpec, list_offsets, unknown_partition};
+use crate::admin::{OffsetSpec, check_positions, list_offsets, unknown_partition};
 use crate::error::{Code, Error, OffsetBounds, Result};
 use crate::routing::{Destination, Topic};
 
@@ -50,11 +50,27 @@ impl OffsetCommit {
         self.metadata = metadata.into();
         self
     }
+
+    /// The offset after all that is finished. `None` if the metadata has a fingerprint, or fields that members do not write.
+    fn end_to_cover(&self) -> Option<u64> {
+        let metadata = CommitMetadata::new(&self.metadata);
+        let is_of_members = |it: Field| {
+            it.is_of_plan() || matches!(it, Field::Done | Field::Partitions | Field::Marks)
+        };
+        let known = metadata.rewrite(|field| field.is_some_and(is_of_members), None);
+        let has_room = known.len() + CommitMetadata::SEEN_BYTES_MAX <= METADATA_BYTES_MAX;
+        let finished = metadata.finished(self.offset);
+        let end = finished.last().map_or(self.offset, |it| it.end);
+        (known == self.metadata && has_room && end > 0).then_some(end)
+    }
 }
 
 impl GroupAdmin {
     /// Commits offsets for a group without members, creating the group if needed. The offsets are
     /// first checked against the partitions' leaders.
+    ///
+    /// A commit without metadata gets the fingerprint of the record before it there, by which a member notices a later loss
+    /// of records. Application metadata is stored unchanged, and so without that protection.
     ///
     /// A refused offset does not block the other partitions, except for [`ErrorKind::OutOfRange`],
     /// which is detected before anything is committed.
@@ -74,9 +90,30 @@ impl GroupAdmin {
         offsets: impl IntoIterator<Item = OffsetCommit>,
     ) -> Result<()> {
         let deadline = self.deadline();
-        let offsets = self.resolve(group, offsets, deadline).await?;
+        let mut offsets = self.resolve(group, offsets, deadline).await?;
         self.check(&offsets, deadline).await?;
-        self.commit_resolved(group, &offsets, deadline).await
+        self.add_fingerprints(&mut offsets).await;
+        self.commit_resolved(group, &offsets, self.deadline()).await
+    }
+
+    /// S38. A record that cannot be read must not keep a group from passing it, so its commit stays without one.
+    async fn add_fingerprints(&self, offsets: &mut [(Arc<Topic>, OffsetCommit)]) {
+        let (mut texts, mut positions) = (Vec::new(), Vec::new());
+        for (topic, commit) in offsets {
+            if let Some(end) = commit.end_to_cover() {
+                positions.push((Arc::clone(&topic.name), commit.partition, end, None));
+                texts.push(&mut commit.metadata);
+            }
+        }
+        let answers = check_positions(&self.shared, positions, self.leader_timeout).await;
+        for (text, answer) in texts.into_iter().zip(answers) {
+            if let Some(previous) = answer.ok().and_then(|it| it.previous) {
+                let mut metadata = CommitMetadata::default();
+                metadata.push_seen(&previous);
+                metadata.push_fields(text);
+                *text = metadata.into_string();
+            }
+        }
     }
 
     async fn resolve(

@@ -6,11 +6,13 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use qute_proto::ids::{MemberId, PartitionId, TopicId};
+use qute_proto::internal::CommitMetadata;
 use qute_proto::partition::Barrier;
 use qute_proto::v1::{self, offset_query::Position};
 
 use super::describe::Backlog;
 use super::{GroupAdmin, GroupDescription, GroupPartition, QueueStatus, QueueSummary, TopicsById};
+use crate::admin::check_positions;
 use crate::client::Client;
 use crate::env;
 use crate::error::{Code, Error, OffsetBounds, Result};
@@ -32,6 +34,7 @@ pub struct PartitionLag {
     /// How many retained offsets the group has yet to read: all of them if it has committed nothing. `None` if the bounds are
     /// not known. In a queue, records that are done or delayed do not count. In a group of Kafka's clients it is also `None`
     /// for a partition with records and no commit, unless a member subscribes to its topic: they may read only other partitions.
+    /// If the partition has lost records below the committed offset, it counts from where the group will go back to.
     pub lag: Option<u64>,
     /// The age of the oldest of these records; zero without any. Only [`GroupAdmin::lags`] requests it, and brokers of 0.1.0
     /// at feature level 2 do not report it. In a queue at feature level 4, a delayed record counts from its due time.
@@ -48,6 +51,10 @@ pub struct PartitionLag {
     /// The lowest ready job that was never delayed.
     pub(super) first_ready: Option<u64>,
     first_ready_age: Option<Duration>,
+    /// The fingerprint of the commit.
+    seen: Option<v1::Fingerprint>,
+    /// Set if the log has lost that record.
+    fork: Option<u64>,
     is_kafka: bool,
     /// A member subscribes to its topic.
     is_subscribed: bool,
@@ -130,6 +137,7 @@ impl GroupAdmin {
     }
 
     pub(super) async fn measure_ends(&self, lags: Vec<&mut PartitionLag>) {
+        let mut measured = Vec::with_capacity(lags.len());
         for (lag, answer) in self.ask_leaders(lags, |_| None).await {
             match answer {
                 Ok(answer) => lag.measure(answer.bounds.map_or(
@@ -141,6 +149,35 @@ impl GroupAdmin {
                 )),
                 Err(error) => lag.error = Some(error),
             }
+            if lag.error.is_none() {
+                measured.push(lag);
+            }
+        }
+        self.find_forks(measured).await;
+    }
+
+    /// S38: measures again where a commit belongs to a lost history.
+    pub(super) async fn find_forks(&self, lags: Vec<&mut PartitionLag>) {
+        let (mut asked, mut positions) = (Vec::new(), Vec::new());
+        for lag in lags {
+            if let Some((topic, seen)) = lag.partition.topic.clone().zip(lag.seen) {
+                // Any offset does, and the end is the cheapest.
+                positions.push((topic, lag.partition.partition, u64::MAX, Some(seen)));
+                asked.push(lag);
+            }
+        }
+        let answers = check_positions(&self.shared, positions, self.leader_timeout).await;
+        for (lag, answer) in asked.into_iter().zip(answers) {
+            match answer.map(|it| it.fork) {
+                Ok(None) => {}
+                Ok(Some(fork)) => {
+                    lag.fork = Some(fork.offset);
+                    lag.measure(OffsetBounds::from_wire(fork.bounds.unwrap_or_default()));
+                }
+                // The leader does not know this kind of query.
+                Err(error) if error.exact() == Code::InvalidArgument => {}
+                Err(error) => (lag.lag, lag.bounds, lag.error) = (None, None, Some(error)),
+            }
         }
     }
 
@@ -151,7 +188,12 @@ impl GroupAdmin {
         lags.retain(|it| it.lag > Some(0));
         for (lag, answer) in self
             .ask_leaders(lags, |it| {
-                Some(it.backlog.map(|it| it.first).or(it.committed).unwrap_or(0))
+                Some(
+                    it.backlog
+                        .map(|it| it.first)
+                        .or(it.resumes_at())
+                        .unwrap_or(0),
+                )
             })
             .await
         {
@@ -231,7 +273,7 @@ fn partitions_of(lags: &mut [Result<GroupLag>]) -> Vec<&mut PartitionLag> {
 fn find_waits(lags: &mut [PartitionLag], topics: &TopicsById) {
     let known = BTreeMap::from_iter(
         lags.iter()
-            .map(|it| (key(&it.partition), (it.committed, it.bounds))),
+            .map(|it| (key(&it.partition), (it.resumes_at(), it.bounds))),
     );
     // Kafka's clients know no barriers.
     for lag in lags
@@ -268,9 +310,14 @@ fn find_waits(lags: &mut [PartitionLag], topics: &TopicsById) {
 }
 
 impl PartitionLag {
+    /// The committed offset, or the fork if that is lower.
+    pub(super) fn resumes_at(&self) -> Option<u64> {
+        Some(self.committed?.min(self.fork.unwrap_or(u64::MAX)))
+    }
+
     fn measure(&mut self, bounds: OffsetBounds) {
         let start = bounds.log_start_offset;
-        let next = self.backlog.map(|it| it.next).or(self.committed);
+        let next = self.backlog.map(|it| it.next).or(self.resumes_at());
         let unread = bounds
             .high_watermark
             .saturating_sub(next.unwrap_or(start).max(start));
@@ -312,7 +359,7 @@ pub(super) fn key(partition: &GroupPartition) -> PartitionId {
 
 pub(super) fn unmeasured(described: &GroupDescription, topics: &TopicsById) -> Vec<PartitionLag> {
     let offsets = described.offsets.iter();
-    let committed: BTreeMap<_, _> = offsets.map(|it| (key(&it.partition), it.offset)).collect();
+    let committed: BTreeMap<_, _> = offsets.map(|it| (key(&it.partition), it)).collect();
     let claims = described.claims.iter();
     let holders: BTreeMap<_, _> = claims.map(|it| (key(&it.partition), it.member)).collect();
     let partitions = concerned(described, topics).into_iter();
@@ -321,7 +368,13 @@ pub(super) fn unmeasured(described: &GroupDescription, topics: &TopicsById) -> V
     let subscribed = BTreeSet::from_iter(subscribed.map(|it| it.topic_id));
     let unmeasured = partitions.map(|partition| PartitionLag {
         is_subscribed: subscribed.contains(&partition.topic_id),
-        committed: committed.get(&key(&partition)).copied(),
+        committed: committed.get(&key(&partition)).map(|it| it.offset),
+        // A queue keeps the metadata of the group that it was.
+        seen: committed
+            .get(&key(&partition))
+            .filter(|_| described.listing.queue.is_none())
+            .and_then(|it| CommitMetadata::new(&it.metadata).seen()),
+        fork: None,
         member: holders.get(&key(&partition)).copied(),
         backlog: described.backlogs.get(&key(&partition)).copied(),
         partition,
@@ -362,6 +415,8 @@ mod tests {
                 overdue: None,
                 first_ready: None,
                 first_ready_age: None,
+                seen: None,
+                fork: None,
                 is_kafka: false,
                 is_subscribed: false,
             };

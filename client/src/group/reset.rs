@@ -5,16 +5,18 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
-use qute_proto::ids::MemberId;
+use qute_proto::ids::{MemberId, PartitionId};
 use qute_proto::v1;
 use tokio::time::Instant;
 
 use super::jobs::{is_below_level_4, job_range};
-use super::lag::{concerned, key};
+use super::lag::{concerned, key, unmeasured};
 use super::{GroupAdmin, GroupDescription, GroupPartition};
 #[cfg(doc)]
 use crate::ErrorKind;
-use crate::admin::{ListedOffset, OffsetSpec, list_each_offset, unknown_partition};
+use crate::admin::{
+    ListedOffset, OffsetSpec, check_positions, list_each_offset, unknown_partition,
+};
 use crate::client::Shared;
 use crate::env;
 use crate::error::{Code, Error, OffsetBounds, Result};
@@ -33,7 +35,8 @@ pub enum ResetTo {
     /// The first record whose batch has at least this broker time, Unix milliseconds; the end if there
     /// is none.
     TimeMs(u64),
-    /// Shifts the committed offset forward or back; partitions without one are skipped.
+    /// Shifts the committed offset forward or back; partitions without one are skipped. If records below it are lost, it
+    /// counts from where the group would go back to.
     Shift(i64),
     /// Offsets by topic and partition, as saved before. The plan is for these partitions and no others.
     Offsets(BTreeMap<(String, u32), u64>),
@@ -121,6 +124,8 @@ pub struct PlannedReset {
     group: String,
     creates_group: bool,
     moves: Vec<OffsetMove>,
+    /// Of the records before the new offsets.
+    fingerprints: BTreeMap<PartitionId, v1::Fingerprint>,
     force: bool,
 }
 
@@ -151,13 +156,51 @@ impl GroupAdmin {
                 format!("group `{group}` has nothing to reset: name topics or partitions");
             return Err(Error::new(Code::InvalidArgument, message));
         }
+        let fingerprints = self.fingerprints(&moves).await;
         Ok(PlannedReset {
             shared: Arc::clone(&self.shared),
             group: group.to_owned(),
             creates_group: described.is_none(),
             moves,
+            fingerprints,
             force: false,
         })
+    }
+
+    /// A record that cannot be read must not keep a group from passing it, so its fingerprint is left out.
+    async fn fingerprints(&self, moves: &[OffsetMove]) -> BTreeMap<PartitionId, v1::Fingerprint> {
+        let (mut places, mut positions) = (Vec::new(), Vec::new());
+        for it in moves {
+            if let Some((topic, to @ 1..)) = it.partition.topic.clone().zip(it.to) {
+                places.push(key(&it.partition));
+                positions.push((topic, it.partition.partition, to, None));
+            }
+        }
+        let answers = check_positions(&self.shared, positions, self.leader_timeout).await;
+        let answers = places.into_iter().zip(answers);
+        answers
+            .filter_map(|(place, answer)| Some((place, answer.ok()?.previous?)))
+            .collect()
+    }
+
+    /// S38: where members would begin. A shift from an offset of a lost history would skip records.
+    async fn resumptions(
+        &self,
+        described: &GroupDescription,
+        moves: &[OffsetMove],
+        deadline: Instant,
+    ) -> Result<BTreeMap<PartitionId, u64>> {
+        let topics = self.topics_by_id(deadline).await?;
+        let moved = BTreeSet::from_iter(moves.iter().map(|it| key(&it.partition)));
+        let mut lags = unmeasured(described, &topics);
+        lags.retain(|it| moved.contains(&key(&it.partition)));
+        self.find_forks(lags.iter_mut().collect()).await;
+        let mut offsets = BTreeMap::new();
+        for lag in lags {
+            offsets.extend(lag.resumes_at().map(|it| (key(&lag.partition), it)));
+            lag.error.map_or(Ok(()), Err)?;
+        }
+        Ok(offsets)
     }
 
     /// The partitions that the plan is for.
@@ -222,7 +265,11 @@ impl GroupAdmin {
             moves.retain(|it| it.from.is_some());
         }
         if plan.to != ResetTo::Forget {
-            self.aim(&plan.to, &mut moves, deadline).await?;
+            let from = match (&plan.to, described) {
+                (ResetTo::Shift(_), Some(it)) => self.resumptions(it, &moves, deadline).await?,
+                _ => BTreeMap::new(),
+            };
+            self.aim(&plan.to, &from, &mut moves, deadline).await?;
             if let Some(queue) = described.filter(|it| it.listing.queue.is_some()) {
                 self.count_affected_jobs(queue, &mut moves).await?;
             }
@@ -276,7 +323,13 @@ impl GroupAdmin {
     }
 
     /// Asks the leaders for what the partitions hold, and aims.
-    async fn aim(&self, to: &ResetTo, moves: &mut [OffsetMove], deadline: Instant) -> Result<()> {
+    async fn aim(
+        &self,
+        to: &ResetTo,
+        from: &BTreeMap<PartitionId, u64>,
+        moves: &mut [OffsetMove],
+        deadline: Instant,
+    ) -> Result<()> {
         let topics = self.topics_by_id(deadline).await?;
         let spec = match to {
             ResetTo::TimeMs(time_ms) => OffsetSpec::TimeMs(*time_ms),
@@ -295,7 +348,7 @@ impl GroupAdmin {
             let queries: Vec<_> = queries.collect();
             let answers = list_each_offset(&self.shared, &topic, &queries, deadline).await;
             for (it, answer) in of_topic.iter_mut().zip(answers) {
-                it.aim(to, &answer?);
+                it.aim(to, from.get(&key(&it.partition)).copied(), &answer?);
             }
         }
         Ok(())
@@ -334,7 +387,7 @@ impl JobEffect {
 }
 
 impl OffsetMove {
-    fn aim(&mut self, to: &ResetTo, told: &ListedOffset) {
+    fn aim(&mut self, to: &ResetTo, from: Option<u64>, told: &ListedOffset) {
         let (start, end) = (told.log_start_offset, told.high_watermark);
         let named = |topic: &Arc<str>| (topic.to_string(), self.partition.partition);
         let wanted = match to {
@@ -342,7 +395,7 @@ impl OffsetMove {
             ResetTo::End => end,
             ResetTo::Offset(offset) => *offset,
             ResetTo::TimeMs(_) => told.offset,
-            ResetTo::Shift(by) => self.from.unwrap_or(start).saturating_add_signed(*by),
+            ResetTo::Shift(by) => from.unwrap_or(start).saturating_add_signed(*by),
             ResetTo::Offsets(offsets) => {
                 let saved = self.partition.topic.as_ref().map(named);
                 let saved = saved.and_then(|it| offsets.get(&it).copied());
@@ -409,6 +462,7 @@ impl PlannedReset {
             topic_id: it.partition.topic_id.to_wire(),
             partition: it.partition.partition,
             offset: it.to,
+            seen: self.fingerprints.get(&key(&it.partition)).copied(),
         };
         let request = v1::ResetOffsetsRequest {
             group: self.group.clone(),

@@ -3,7 +3,7 @@
 //! A crashed member keeps its partitions until its session expires. So a member that has read its own partitions polls
 //! the description of the group, until each other member
 //!
-//! - has no partition whose committed offset is below the end, or
+//! - has no partition whose committed offset is below the end or above a fork, or
 //! - has committed since the previous poll, or
 //! - has outlived its session timeout under one coordinator.
 //!
@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use qute_proto::ids::{PartitionId, TopicId};
+use qute_proto::internal::CommitMetadata;
 use qute_proto::v1;
 use tracing::{debug, warn};
 
@@ -23,7 +24,7 @@ use super::claims::read_partitions;
 use super::session::{MemberTopics, by_partition};
 use super::start::CommittedOffsets;
 use super::{LONG_WAIT, Member};
-use crate::admin::{ListedOffset, OffsetSpec, list_offsets};
+use crate::admin::{ListedOffset, OffsetSpec, check_positions, list_offsets};
 use crate::client::Shared;
 use crate::env;
 use crate::error::{Code, Result};
@@ -72,10 +73,11 @@ impl EndCheck {
         let mut group = self.describe().await?;
         let mut suspects = std::mem::take(&mut group.members);
         suspects.retain(|other| other.member_id != self.member);
-        let ends = self
+        let mut ends = self
             .ends(suspects.iter().flat_map(partitions_of).collect())
             .await;
         let mut before = by_partition(group.offsets.clone());
+        self.find_forks(&mut ends, &before).await;
         let (mut watched, mut pause) = (Duration::ZERO, PAUSE_FIRST);
         let mut warnings = WarningLimit::default();
         loop {
@@ -187,6 +189,31 @@ impl EndCheck {
             }
         }
         ends
+    }
+
+    /// S38: a commit at the end counts for nothing if it belongs to a lost history.
+    async fn find_forks(&self, ends: &mut Ends, offsets: &CommittedOffsets) {
+        let (mut asked, mut positions) = (Vec::new(), Vec::new());
+        for (place, end) in ends {
+            if let Some((topic, commit)) = self.topics.get(&place.topic).zip(offsets.get(place))
+                && end.is_some_and(|end| commit.offset >= end)
+                && let Some(seen) = CommitMetadata::new(&commit.metadata).seen()
+            {
+                asked.push(end);
+                positions.push((
+                    Arc::clone(&topic.name),
+                    place.partition,
+                    commit.offset,
+                    Some(seen),
+                ));
+            }
+        }
+        let answers = check_positions(&self.shared, positions, ENDS_TIMEOUT).await;
+        for (end, answer) in asked.into_iter().zip(answers) {
+            if !answer.is_ok_and(|it| it.fork.is_none()) {
+                *end = None;
+            }
+        }
     }
 
     fn end_of(&self, listed: &ListedOffset) -> u64 {

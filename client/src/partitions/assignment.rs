@@ -59,6 +59,13 @@ impl Partitions {
                 let id = AssignmentId(state.last_id);
                 let mut partition = Partition::new(id, assignment);
                 partition.is_watched = state.watch.is_some();
+                partition.is_transformed = state.is_transforming;
+                if let Some(seen) = partition
+                    .writer()
+                    .and_then(|it| state.lost_writers.remove(&it))
+                {
+                    partition.see(seen);
+                }
                 state.partitions.insert(id, partition);
                 state.to_fetch.insert(id);
                 state.enter(id);
@@ -182,6 +189,9 @@ impl Partitions {
     pub(crate) fn lose(&self, ids: &[AssignmentId]) {
         self.update(|state| {
             for id in ids {
+                let partition = state.partitions.get(id);
+                let writer = partition.and_then(|it| it.writer().zip(it.seen_for_commits()));
+                state.lost_writers.extend(writer);
                 let pending = state.partitions.get(id).and_then(Partition::commit);
                 if let Some(commit) = pending.or_else(|| state.unstored.releases.remove(id)) {
                     state.unstored.note_loss(commit);

@@ -82,7 +82,7 @@ impl Partitions {
             for commit in commits {
                 if let Some(partition) = state.partitions.get_mut(&commit.id) {
                     partition.committed(commit);
-                    state.growth.observe(partition);
+                    state.enter(commit.id);
                 }
                 state.report_end(commit.id);
             }

@@ -84,19 +84,28 @@ impl Partitions {
     }
 
     /// Waits until the program has received everything below these offsets, or up to the end that was set. False if
-    /// one of the partitions is gone or the consumer has stopped before.
+    /// one of the partitions is gone or has become shorter, or the consumer has stopped before.
     ///
     /// # Cancel safety
     /// Safe: it changes nothing.
     pub(crate) async fn reached(&self, targets: &[(AssignmentId, u64)]) -> bool {
         self.wait_for(|state| {
             let is_reached = |(id, offset): &&(AssignmentId, u64)| {
-                state.partitions.get(id).and_then(Partition::position) >= Some(*offset)
+                let checked = state.partitions.get(id).filter(|it| !it.awaits_check());
+                checked.and_then(Partition::position) >= Some(*offset)
             };
             match targets.iter().find(|target| !is_reached(target)) {
                 None => Some(true),
                 Some(_) if state.has_stopped => Some(state.has_read_all),
-                Some((id, _)) => (!state.partitions.contains_key(id)).then_some(false),
+                Some((id, offset)) => {
+                    let is_shorter =
+                        |it: &Partition| it.high_watermark().is_some_and(|end| end < *offset);
+                    state
+                        .partitions
+                        .get(id)
+                        .is_none_or(is_shorter)
+                        .then_some(false)
+                }
             }
         })
         .await

@@ -155,7 +155,7 @@ impl Partitions {
             let permission = partition.deliver(generation, ranges, next, since);
             state.growth.observe(partition);
             // It has its turn already if more is queued.
-            if partition.is_at_end() {
+            if partition.is_at_end() || partition.needs_new_writer() {
                 state.enter(id);
             }
             permission

@@ -174,7 +174,7 @@ impl Partitions {
                 if state.failure_warnings.is_due() {
                     warn!(target: trace::FETCH, %error, "a partition cannot be read at present: retrying");
                 }
-state.growth.is_stale = true;
+                state.growth.is_stale = true;
                 state.tell(Next::Failed(claim, error));
             }
         });

@@ -15,6 +15,7 @@
 //! | `partition.rs` | the rules for one partition, pure |
 //! | `assignment.rs`, `fetching.rs`, `delivery.rs`, `control.rs` | the calls on [`Partitions`], by who makes them |
 //! | `commits.rs` | what a group has to store, and which acknowledgements it has not stored |
+//! | `history.rs` | fingerprints, and going back to a fork |
 //! | `watching.rs` | the claims of a queue's member, which deliver no records |
 //! | `order.rs` | which added partitions wait for their sources |
 //! | `plans.rs` | the part of commits that belongs to a transform |
@@ -40,6 +41,7 @@ mod control;
 pub(crate) mod credit;
 mod delivery;
 mod fetching;
+mod history;
 mod order;
 mod partition;
 mod plans;
@@ -54,6 +56,8 @@ use std::task::Waker;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use qute_proto::ids::ProducerId;
+use qute_proto::v1::Fingerprint;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -89,7 +93,7 @@ pub(crate) enum Next {
     Revoking(Vec<Claim>, Instant),
     /// Acknowledgements of these are refused from now on.
     Lost(Vec<Claim>),
-    /// Reading continues at `to`, because the offset `from` does not exist.
+    /// Reading continues at `to`, because the offset `from` does not exist or records before it are lost.
     Reset {
         claim: Claim,
         from: u64,
@@ -173,6 +177,8 @@ struct State {
     refusal: Option<Error>,
     has_sought: bool,
     is_transforming: bool,
+    /// What lost claims of a transform had seen. Their results can reach further than their last commits.
+    lost_writers: BTreeMap<ProducerId, Fingerprint>,
     has_stopped: bool,
     /// The program has closed the consumer, and gets no more records.
     is_closing: bool,
@@ -197,6 +203,8 @@ pub(crate) struct Partitions {
     pub(crate) credit: Arc<FetchCredit>,
     /// Records below the log start are read, too.
     pub(crate) has_archive: bool,
+    /// After a loss of records, the consumer stops instead of going back.
+    pub(crate) fails_out_of_range: bool,
     fetcher: Notify,
     session: Notify,
     commit_wanted: Notify,
@@ -209,9 +217,18 @@ pub(crate) struct Partitions {
 impl State {
     /// Gives the partition its turn if it has something for the program.
     fn enter(&mut self, id: AssignmentId) {
-        let Some(partition) = self.partitions.get(&id) else {
+        let Some(partition) = self.partitions.get_mut(&id) else {
             return;
         };
+        if let Some((from, to)) = partition.take_rewind() {
+            let claim = partition.claim().clone();
+            self.tell(Next::Reset { claim, from, to });
+            return self.enter(id);
+        }
+        if partition.needs_new_writer() {
+            partition.renew_writer();
+            return self.rewound(id);
+        }
         self.growth.observe(partition);
         if partition.is_ready() && self.in_turn.insert(id) {
             self.turns.push_back(id);
@@ -318,6 +335,7 @@ impl Partitions {
             worker: Notify::new(),
             new_wait: Notify::new(),
             has_archive: false,
+            fails_out_of_range: false,
         }
     }
 

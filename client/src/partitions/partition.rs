@@ -14,12 +14,15 @@
 //!   open under the generation of their delivery; all others come again, and acknowledgements of their old
 //!   deliveries count for nothing.
 //! - **An offset is committed only if it exists.** Otherwise a group would skip everything up to it.
-//! - The committed offset never falls, unless a leader has said that it or the position is beyond the end.
+//! - The committed offset never falls, unless a leader has said that it or the position is beyond the end, or that
+//!   records are lost.
 
 mod commit;
+mod history;
 mod order;
 #[cfg(test)]
 mod tests;
+mod writer;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -28,12 +31,14 @@ use std::time::SystemTime;
 
 use qute_proto::batch::BatchView;
 use qute_proto::ids::PartitionId;
-use qute_proto::internal::CommitMetadata;
+use qute_proto::internal::{CommitMetadata, OutputMarks};
+use qute_proto::v1::Fingerprint;
 use tokio::time::Instant;
 
 use super::credit::HeldCredit;
 use crate::record::{ConsumedRecord, Position, unix_ms_of};
 pub(crate) use commit::Commit;
+use history::Check;
 pub(crate) use order::SourceFacts;
 pub use order::SourceWait;
 
@@ -103,6 +108,8 @@ pub(crate) struct FetchPlan {
     pub(crate) needs_leader: bool,
     /// The next record does not decode. It may be another one after a while.
     pub(crate) is_undecodable: bool,
+    /// No records are wanted, only the check of the history.
+    pub(crate) only_checks: bool,
 }
 
 /// What the stream takes out of the queue.
@@ -172,12 +179,20 @@ pub(crate) struct Partition {
     /// Until the end is known, if there is one.
     until: Option<Position>,
     end: Option<u64>,
+    /// Where reading ends, if the log decides about that offset.
+    relative_until: Option<Position>,
+    /// The log may have become shorter.
+    doubts_end: bool,
+    seen: Option<Fingerprint>,
+    check: Check,
+    /// Reading has gone back from here, and the program has not been told.
+    rewound_from: Option<u64>,
     position: u64,
     fetched: u64,
     /// A broker has confirmed the position.
     exists: bool,
     generation: u64,
-    /// The generations since the last seek of the program that ended because the log was shorter, each with the new position.
+    /// The generations since the last seek of the program that ended because records were lost, each with the new position.
     truncations: Vec<(u64, u64)>,
     queue: VecDeque<Queued>,
     /// By their first offset. Neighbours of one generation are one range.
@@ -206,9 +221,13 @@ pub(crate) struct Partition {
     plan: String,
     /// The revision in which that has changed last.
     plan_revision: u64,
+    /// A transform is running.
+    pub(super) is_transformed: bool,
+    outputs: OutputMarks,
+    writer_end: Option<writer::WriterEnd>,
     revision: u64,
     committed_revision: u64,
-    /// The revision in which the committed offset or the position turned out to be beyond the end.
+    /// The revision in which the committed offset or the position turned out to be beyond the end or a fork.
     reset_revision: Option<u64>,
 }
 
@@ -230,12 +249,23 @@ impl Partition {
             Some(Position::Offset(end)) => (None, Some(end)),
             until => (until, None),
         };
+        let metadata = CommitMetadata::new(metadata.as_deref().unwrap_or_default());
+        let seen = metadata.seen();
         Self {
             id,
             claim,
             start,
             until,
             end,
+            relative_until: until,
+            doubts_end: false,
+            seen,
+            check: match (seen, position) {
+                (Some(_), _) => Check::Required,
+                (None, 0) => Check::Done,
+                (None, _) => Check::Wanted,
+            },
+            rewound_from: None,
             position,
             fetched: position,
             exists: false,
@@ -244,14 +274,14 @@ impl Partition {
             queue: VecDeque::new(),
             open: BTreeMap::new(),
             returned: BTreeMap::new(),
-            plan: metadata
-                .as_deref()
-                .map(|text| CommitMetadata::new(text).plan_fields())
-                .unwrap_or_default(),
+            plan: metadata.plan_fields(),
             plan_revision: 0,
-            finished: metadata.map_or_else(Vec::new, |text| {
-                CommitMetadata::new(&text).finished(position)
-            }),
+            is_transformed: false,
+            outputs: metadata
+                .output_marks(position)
+                .unwrap_or_else(|| OutputMarks::new(position)),
+            writer_end: None,
+            finished: metadata.finished(position),
             high_watermark: None,
             is_paused: false,
             crowds: 0,
@@ -334,11 +364,13 @@ impl Partition {
             offset,
             needs_leader,
             is_undecodable: self.is_undecodable,
+            only_checks: false,
         })
     }
 
     fn needs_bounds(&self) -> bool {
         matches!(self.start, Some(Position::End | Position::Tail(_)))
+            || self.doubts_end
             || self.is_watched && self.start == Some(Position::Start)
             || self
                 .until
@@ -379,7 +411,9 @@ impl Partition {
     }
 
     fn begin_at(&mut self, offset: u64) {
-        self.start = None;
+        if self.start.take().is_some() && !self.covers(offset) {
+            self.check = Check::Required;
+        }
         self.position = offset;
         self.fetched = offset;
         self.exists = true;
@@ -408,6 +442,10 @@ impl Partition {
             return None;
         }
         self.high_watermark = Some(high_watermark);
+        self.doubts_end = false;
+        if self.relative_until.is_some() {
+            self.end = self.end.min(Some(high_watermark));
+        }
         let resolve = |place| match place {
             Position::Start => Some(log_start),
             Position::End => Some(high_watermark),
@@ -427,16 +465,23 @@ impl Partition {
         }
         let missing = self.missing_offset(generation, log_start, high_watermark);
         if self.fetched > high_watermark {
-            // What was fetched from beyond the end is not in the log any more.
-            self.begin_generation(self.position.min(high_watermark));
-            self.truncations.push((generation, self.position));
+            // Without a fingerprint, or from a broker that ignores it, this is all that is known about the loss.
+            self.rewind(high_watermark);
+            self.finished.clear();
+            self.seen.take_if(|it| it.offset >= high_watermark);
+            if self.writer().is_some() {
+                self.renew_writer();
+            }
         }
         self.exists = true;
+        self.check = match self.covers(self.fetched.max(log_start)) {
+            true => Check::Done,
+            false => Check::Required,
+        };
         let from = missing?;
         // S27: only a shorter log lowers a commit. After a seek back, deleted records can end below it too.
         if self.committed.max(Some(from)) > Some(high_watermark) {
-            self.revision += 1;
-            self.reset_revision = Some(self.revision);
+            self.replace_commit();
         }
         self.fetched = self.fetched.max(log_start);
         self.queue.push_back(Queued::Reset {
@@ -498,6 +543,8 @@ impl Partition {
         self.exists = true;
         self.is_undecodable = false;
         self.reported_failure = false;
+        let crc = batch.batch.header().crc;
+        self.see(Fingerprint::new(end - 1, batch.broker_time_ms, Some(crc)));
         let first = std::mem::replace(&mut self.fetched, end);
         self.queue.push_back(Queued::Batch(first, batch));
         Inserted::Queued
@@ -510,6 +557,10 @@ impl Partition {
 
     /// Whether it is known where reading begins and ends, or why that is not known yet.
     pub(crate) fn is_located(&self) -> bool {
+        // S38: an offset alone does not say which records are written from now on.
+        if self.awaits_check() && self.seen.is_none() {
+            return self.reported_failure;
+        }
         let begins_at_time = matches!(self.start, Some(Position::Time(_)));
         self.reported_failure || !self.needs_bounds() && !begins_at_time
     }
@@ -526,12 +577,15 @@ impl Partition {
         !self.rests()
             && self.revoked.is_none()
             && self.start.is_none()
+            && !self.awaits_writer()
             && (!self.queue.is_empty() && self.order.wait.is_none() || self.is_at_end())
     }
 
     /// Whether the program has everything up to the end, and has not been told yet.
     pub(crate) fn is_at_end(&self) -> bool {
-        !self.reported_end && self.end.is_some_and(|end| self.position >= end)
+        !self.reported_end
+            && self.end.is_some_and(|end| self.position >= end)
+            && !self.awaits_check()
     }
 
     /// Takes what comes next out of the queue. The batch before it must be delivered.
@@ -746,7 +800,11 @@ impl Partition {
     /// Continues at another offset, which exists. Open records below it stay open, all others come again.
     pub(crate) fn seek(&mut self, offset: u64) {
         self.truncations.clear();
+        self.plan.clear();
         self.begin_generation(offset);
+        if !self.covers(offset) {
+            self.check = self.check.max(Check::Wanted);
+        }
     }
 
     fn begin_generation(&mut self, offset: u64) {
@@ -755,8 +813,6 @@ impl Partition {
         self.queue.clear();
         self.begin_at(offset);
         self.finished.clear();
-        // S32: other records can have the same offsets now.
-        self.plan.clear();
         self.returned.split_off(&offset);
         self.open.split_off(&offset);
         if let Some(mut last) = self.open.last_entry() {

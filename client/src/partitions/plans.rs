@@ -1,5 +1,8 @@
 //! The plan of a transform, which is a part of each commit: called by its outlet.
 
+use qute_proto::ids::PartitionId;
+use qute_proto::internal::OutputMarks;
+
 use super::partition::Partition;
 use super::{AssignmentId, Partitions};
 use crate::error::Error;
@@ -12,8 +15,12 @@ impl Partitions {
             .partitions
             .values()
             .any(|it| it.oldest_open().is_some());
-        state.is_transforming = !state.has_sought && !has_open;
-        state.is_transforming
+        let is_transforming = !state.has_sought && !has_open;
+        state.is_transforming = is_transforming;
+        for partition in state.partitions.values_mut() {
+            partition.is_transformed = is_transforming;
+        }
+        is_transforming
     }
 
     /// With an error, the group is that of a transform: a member that reads or seeks without being one ends with it.
@@ -33,6 +40,34 @@ impl Partitions {
             .get(&id)?
             .plan(generation)
             .map(str::to_owned)
+    }
+
+    /// Reads or changes what commits say about the outputs. `None` if the claim or the generation has ended.
+    pub(crate) fn with_outputs<T>(
+        &self,
+        id: AssignmentId,
+        generation: u64,
+        with: impl FnOnce(&mut OutputMarks) -> T,
+    ) -> Option<T> {
+        let mut state = self.state.lock();
+        state.partitions.get_mut(&id)?.outputs(generation).map(with)
+    }
+
+    /// See [`Partition::repeat_results`].
+    pub(crate) fn repeat_results(
+        &self,
+        id: AssignmentId,
+        generation: u64,
+        output: PartitionId,
+        mark: u64,
+    ) -> Option<u64> {
+        self.update(|state| {
+            let partition = state.partitions.get_mut(&id)?;
+            let input = partition.repeat_results(generation, output, mark)?;
+            state.rewound(id);
+            state.enter(id);
+            Some(input)
+        })
     }
 
     /// The offset that the next commit has at least.

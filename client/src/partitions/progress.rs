@@ -5,10 +5,13 @@ use std::ops::Range;
 
 use qute_env::Threshold;
 use qute_proto::internal::CommitMetadata;
+use qute_proto::v1::Fingerprint;
 
 /// The longest field of finished ranges. Groups store up to 4 KiB of metadata, and other fields may follow.
 const TEXT_BYTES_MAX: Threshold<usize> =
     Threshold::new("client.progress_bytes_max", 3 * 1024, &[8, 20]);
+/// The plan of a transform is no longer.
+const PLAN_BYTES_MAX: usize = 4000;
 
 /// Names ranges above `offset`, which are in order. Those that do not fit are left out: their records come again.
 pub(super) fn encode(offset: u64, finished: impl Iterator<Item = Range<u64>>) -> String {
@@ -20,17 +23,26 @@ pub(super) fn encode(offset: u64, finished: impl Iterator<Item = Range<u64>>) ->
 }
 
 /// Joins all fields. If they are too long, the finished ranges are left out.
-pub(super) fn compose(finished: &str, partitions: Option<u32>, plan: &str) -> String {
-    let mut metadata = CommitMetadata::new(finished);
+pub(super) fn compose<'a>(
+    finished: &'a str,
+    partitions: Option<u32>,
+    seen: Option<Fingerprint>,
+    plan: &str,
+) -> CommitMetadata<'a> {
+    let mut others = CommitMetadata::default();
     if let Some(count) = partitions {
-        metadata.push_initial_partitions(count);
+        others.push_initial_partitions(count);
     }
-    metadata.push_fields(plan);
-    let text = metadata.into_string();
-    match text.len() > CommitMetadata::BYTES_MAX && !finished.is_empty() {
-        true => compose("", partitions, plan),
-        false => text,
+    // Only the text of another program leaves no room for it.
+    if let Some(seen) = seen.filter(|_| plan.len() <= PLAN_BYTES_MAX) {
+        others.push_seen(&seen);
     }
+    others.push_fields(plan);
+    let others = others.into_string();
+    let fits = finished.len() + others.len() < CommitMetadata::BYTES_MAX;
+    let mut metadata = CommitMetadata::new(if fits { finished } else { "" });
+    metadata.push_fields(&others);
+    metadata
 }
 
 #[cfg(test)]
@@ -41,11 +53,12 @@ mod tests {
 
     #[test]
     fn plan_is_kept_at_the_expense_of_the_ranges() {
-        let text = compose("done=2+3", Some(4), "writer=7;limit=9");
-        assert_eq!(text, "done=2+3;partitions=4;writer=7;limit=9");
-        assert_eq!(compose("", Some(0), ""), "partitions=0");
+        let seen = Some(Fingerprint::new(8, 5, None));
+        let text = compose("done=2+3", Some(4), seen, "writer=7;limit=9").into_string();
+        assert_eq!(text, "done=2+3;partitions=4;seen=8@5;writer=7;limit=9");
+        assert_eq!(compose("", Some(0), None, "").into_string(), "partitions=0");
         let long = format!("out={}", "0".repeat(4090));
-        assert_eq!(compose("done=2+3", None, &long), long);
+        assert_eq!(compose("done=2+3", None, seen, &long).into_string(), long);
     }
 
     proptest! {

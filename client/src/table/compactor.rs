@@ -14,6 +14,7 @@ use futures::future::BoxFuture;
 use qute_env::random::random;
 use qute_proto::batch::ProducerStamp;
 use qute_proto::ids::ProducerId;
+use qute_proto::internal::CommitMetadata;
 use qute_proto::topic::COMPACT_GROUP;
 use qute_proto::v1;
 use qute_proto::v1::append_if_request::Condition;
@@ -325,7 +326,13 @@ impl Round<'_> {
             let trimmed = routing.ask(&leader, source.deadline(), request).await;
             trimmed.map_err(|it| it.error.at(&self.snapshots.name, partition))?;
         }
-        let committed = self.commit(cut).await?;
+        // After an accepted loss, the time can be unknown.
+        let seen = snapshot
+            .header
+            .cut
+            .seen()
+            .filter(|it| it.broker_time_ms > 0);
+        let committed = self.commit(cut, seen).await?;
         if committed > cut && source.bounds(self.snapshots, partition).await?.end == end {
             warn!(target: trace::TABLE, topic = &*source.topic.name, partition, committed, cut, "the group {COMPACT_GROUP} is ahead of the last snapshot, and is moved back");
             let request = v1::ResetOffsetsRequest {
@@ -334,6 +341,7 @@ impl Round<'_> {
                     topic_id: source.topic.id.to_wire(),
                     partition,
                     offset: Some(cut),
+                    seen,
                 }],
                 force: false,
             };
@@ -349,7 +357,11 @@ impl Round<'_> {
     }
 
     /// Returns the group's offset, which a commit never lowers.
-    async fn commit(&self, offset: u64) -> Result<u64> {
+    async fn commit(&self, offset: u64, seen: Option<v1::Fingerprint>) -> Result<u64> {
+        let mut metadata = CommitMetadata::default();
+        if let Some(seen) = seen {
+            metadata.push_seen(&seen);
+        }
         let (source, partition) = (self.source, self.partition);
         let request = v1::CommitOffsetsRequest {
             group: COMPACT_GROUP.to_owned(),
@@ -357,6 +369,7 @@ impl Round<'_> {
                 topic_id: source.topic.id.to_wire(),
                 partition,
                 offset,
+                metadata: metadata.into_string(),
                 ..Default::default()
             }],
             ..Default::default()

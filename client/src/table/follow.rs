@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::RwLock;
+use qute_proto::v1::Fingerprint;
 use tokio::sync::Notify;
 use tokio::time::{sleep, sleep_until};
 use tracing::warn;
@@ -22,7 +23,7 @@ use super::source::{Source, not_compacted};
 use super::state::{State, is_temporary};
 use crate::consumer::{Batch, Consumer, Event};
 use crate::error::{Code, Error, Result};
-use crate::fetch::Tail;
+use crate::fetch::{Proof, Tail};
 use crate::interceptor::Received;
 use crate::record::{ConsumedRecord, Position};
 use crate::trace;
@@ -91,7 +92,6 @@ impl Follower {
 
     fn forget_position(&self, partition: u32) {
         let mut state = self.state.write();
-        state.continuity.forget(partition);
         if let Some(partition) = state.partitions.get_mut(partition as usize) {
             partition.position = None;
         }
@@ -118,8 +118,10 @@ impl Follower {
         for (partition, old) in missing {
             loader.bytes_max = self.bytes_max - (self.state.read().bytes - old.bytes);
             let loaded = loader.load(partition).await?;
-            let position =
-                Tail::new(loaded.cut.offset, loaded.cut.time_ms).with_log_start(loaded.log_start);
+            let position = Tail {
+                seen: loaded.cut.seen(),
+                is_deleted: loaded.cut.offset == loaded.log_start,
+            };
             let entries = self.intercept_all(loaded.entries, loader.bytes_max)?;
             self.update(|state| {
                 state.keyless += entries.keyless;
@@ -132,13 +134,33 @@ impl Follower {
     /// Returns `Ok` when an outage seems to be over. A consumer does not say when a partition recovers, so it is replaced.
     async fn follow(&self) -> Result<()> {
         self.load().await?;
-        let (source, name) = (&self.source, &self.source.topic.name);
         let has_problem = self.state.read().problem.is_some();
-        let mut current_at = match has_problem {
-            true => Some(source.ends().await?),
+        let current_at = match has_problem {
+            true => Some(self.source.ends().await?),
             false => None,
         };
         let mut consumer = self.subscribe().await?;
+        let result = self.read(&mut consumer, current_at).await;
+        self.keep_checksums(&consumer);
+        result
+    }
+
+    /// Broker times stand still after a clock was ahead, so the next consumer should not rely on them alone.
+    fn keep_checksums(&self, consumer: &Consumer) {
+        let mut state = self.state.write();
+        for (number, fetched) in consumer.partitions.fingerprints() {
+            let partition = state.partitions.get_mut(number as usize);
+            if let Some(seen) = partition.and_then(|it| it.position.as_mut()?.seen.as_mut())
+                && (seen.offset, seen.broker_time_ms) == (fetched.offset, fetched.broker_time_ms)
+            {
+                seen.crc = fetched.crc;
+            }
+        }
+    }
+
+    /// `current_at`: the problem ends once the table has reached these ends.
+    async fn read(&self, consumer: &mut Consumer, mut current_at: Option<Vec<u64>>) -> Result<()> {
+        let (source, name) = (&self.source, &self.source.topic.name);
         let mut recheck_at = source.deadline();
         let (mut has_failed, mut answered) = (false, pin!(self.until_leaders_answer()));
         loop {
@@ -187,16 +209,15 @@ impl Follower {
             let tails = (0..)
                 .zip(&state.partitions)
                 .filter_map(|(partition, it)| Some((partition, it.position?)));
-            state.continuity = Arc::new(
-                state
-                    .continuity
-                    .resume(tails.clone(), Arc::clone(&self.changed)),
-            );
+            state.proof = Arc::new(Proof::new(
+                tails.clone().collect(),
+                Arc::clone(&self.changed),
+            ));
             let mut consumer = source.client.consumer(Arc::clone(name));
             for (partition, tail) in tails {
-                consumer = consumer.start_at((name, partition), Position::Offset(tail.end));
+                consumer = consumer.start_at((name, partition), Position::Offset(tail.end()));
             }
-            consumer.continuity(Arc::clone(&state.continuity))
+            consumer.proof(Arc::clone(&state.proof))
         });
         source.open(&source.topic, consumer).await
     }
@@ -214,10 +235,11 @@ impl Follower {
         let Some(last) = batch.last() else {
             return Ok(());
         };
-        let (partition, tail) = (
-            last.partition,
-            Tail::new(last.offset + 1, last.broker_time_ms),
-        );
+        let partition = last.partition;
+        let tail = Tail {
+            seen: Some(Fingerprint::new(last.offset, last.broker_time_ms, None)),
+            is_deleted: false,
+        };
         let records = batch
             .into_iter()
             .map(|it| self.intercept(it.split().0).map(detach));

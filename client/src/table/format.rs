@@ -18,6 +18,7 @@ use std::collections::VecDeque;
 use bytes::{Buf as _, BufMut as _};
 use qute_proto::batch::{BatchBuilder, Codec, HEADER_BYTES, Push, RecordRef, UnsealedBatch};
 use qute_proto::ids::TopicId;
+use qute_proto::v1::Fingerprint;
 
 use crate::error::{Code, Error, Result};
 use crate::record::ConsumedRecord;
@@ -37,6 +38,17 @@ pub struct Cut {
     pub offset: u64,
     /// The broker time of the record before it. It differs if the log has lost that record and used its offset again.
     pub time_ms: u64,
+}
+
+impl Cut {
+    /// Of the record before it. Neither records nor snapshots have the checksum.
+    pub(super) fn seen(self) -> Option<Fingerprint> {
+        Some(Fingerprint::new(
+            self.offset.checked_sub(1)?,
+            self.time_ms,
+            None,
+        ))
+    }
 }
 
 /// What all batches of a snapshot have in common.

@@ -130,7 +130,7 @@ impl Source {
         }
         let consumer = self.client.consumer((Arc::clone(&topic.name), partition));
         let consumer = consumer
-            .continuity(Arc::default())
+            .proof(Arc::default())
             .start(Position::Offset(offsets.start))
             .until(Position::Offset(offsets.end));
         let mut consumer = self.open(topic, consumer).await?;

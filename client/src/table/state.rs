@@ -13,7 +13,7 @@ use tracing::warn;
 use super::changes::{Change, Pending};
 use super::entries::{Records, memory_bytes};
 use crate::error::{Code, Error};
-use crate::fetch::{Continuity, Tail};
+use crate::fetch::{Proof, Tail};
 use crate::record::ConsumedRecord;
 use crate::trace::{self, WarningLimit};
 
@@ -52,7 +52,7 @@ pub(super) struct State {
     pub(super) shadowed: BTreeMap<Bytes, Vec<Arc<ConsumedRecord>>>,
     pub(super) partitions: Vec<Partition>,
     /// That of the present consumer.
-    pub(super) continuity: Arc<Continuity>,
+    pub(super) proof: Arc<Proof>,
     pub(super) bytes: usize,
     pub(super) keyless: u64,
     /// Why the table does not follow its topic.
@@ -67,8 +67,8 @@ impl State {
         self.partitions
             .iter()
             .zip(ends)
-            .all(|(partition, end)| partition.position.is_some_and(|it| it.end >= *end))
-            && self.continuity.is_proven()
+            .all(|(partition, end)| partition.position.is_some_and(|it| it.end() >= *end))
+            && self.proof.is_complete()
     }
 
     /// Sets or deletes a key in one partition.

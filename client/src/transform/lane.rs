@@ -84,10 +84,6 @@ impl<T> Lane<T> {
         &self.stored
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.order.is_empty() && self.routed.is_empty()
-    }
-
     /// Whether anything can be stored without another handler.
     pub(super) fn is_storing(&self) -> bool {
         !self.routed.is_empty() || self.order.values().next().is_some_and(Option::is_some)
@@ -181,6 +177,16 @@ impl<T> Lane<T> {
             plan.limit = plan.limit.max(self.input_end.saturating_add(self.margin));
         }
         Some(self.proposed.insert(plan))
+    }
+
+    /// The proposed plan no longer says where the results of inputs below this one have gone.
+    pub(super) fn first_planned_input(&self) -> Option<u64> {
+        let proposed = self.proposed.as_ref()?;
+        let ended = self.stored.topics.iter().filter_map(|(id, before)| {
+            let (from, _) = before.next?;
+            (proposed.topics.get(id)?.partitions != before.partitions).then_some(from)
+        });
+        ended.max()
     }
 
     pub(super) fn plan_stored(&mut self) {

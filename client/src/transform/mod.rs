@@ -2,7 +2,7 @@
 //!
 //! Each input partition has a writer id. An output partition keeps a mark for each writer: its results of all inputs below
 //! the mark are stored. A batch moves the mark by compare-and-set. No fencing is needed, because a former holder of the
-//! input can only store what is missing.
+//! input can only store what is missing. After a loss of inputs or results, a new lane takes over as a new holder would (S38).
 //!
 //! | file | owns |
 //! | --- | --- |
@@ -76,17 +76,13 @@ type LaneId = (AssignmentId, u64);
 /// What became of the batch of a pipe.
 enum BatchOutcome {
     /// It has moved the mark, and its records begin at this offset.
-    Stored {
-        mark: u64,
-        offset: u64,
-    },
+    Stored { mark: u64, offset: u64 },
     /// Another holder has moved the mark, or an attempt whose answer was lost.
-    Conflict {
-        mark: u64,
-    },
+    Conflict { mark: u64 },
     /// No other attempt will succeed.
     Failed(Error),
-    ClaimEnded,
+    /// The claim or the generation has ended.
+    Obsolete,
 }
 
 enum Finding {
@@ -167,13 +163,10 @@ impl<T> Outlet<T> {
 
     /// An input was delivered. The calls for a partition are in the order of its offsets.
     pub(crate) fn expect(&mut self, id: AssignmentId, generation: u64, input: u64) {
-        if let Some(lane) = self.lanes.get_mut(&id) {
-            if lane.generation == generation {
-                return lane.expect(input);
-            }
-            if !lane.is_empty() {
-                return self.fail_truncated(id);
-            }
+        if let Some(lane) = self.lanes.get_mut(&id)
+            && lane.generation == generation
+        {
+            return lane.expect(input);
         }
         // Without a lane, the input's results are dropped, and it is not acknowledged.
         if let Some((claim, plan)) = self
@@ -181,30 +174,88 @@ impl<T> Outlet<T> {
             .claim(id)
             .zip(self.partitions.plan(id, generation))
         {
+            self.drop_lane(id);
             let plan = CommitMetadata::new(&plan)
                 .plan()
                 .unwrap_or_else(|| Plan::new(ProducerId(random::<u64>().max(1))));
             let mut lane = Lane::new(claim.id.partition, generation, plan, env::now());
+            self.partitions.with_outputs(id, generation, |outputs| {
+                // A higher mark would let results count as stored without a leader's word.
+                for (place, mark) in &outputs.marks {
+                    lane.pipes.entry(*place).or_default().mark = input.min(*mark);
+                }
+            });
             lane.expect(input);
             self.lanes.insert(id, lane);
-        } else {
-            self.fail_truncated(id);
         }
     }
 
-    /// Ends the run, unless the claim has ended anyway.
-    fn fail_truncated(&mut self, id: AssignmentId) {
-        if let Some(claim) = self.partitions.claim(id) {
-            let cause = "the partition has lost records that were being transformed: start again";
-            let error =
-                Error::new(Code::OffsetOutOfRange, cause).at(&claim.topic, claim.id.partition);
-            self.failure.get_or_insert(error);
+    /// The lane's claim or generation has ended, so its inputs come again.
+    fn drop_lane(&mut self, id: AssignmentId) {
+        let Some(lane) = self.lanes.remove(&id) else {
+            return;
+        };
+        self.bytes -= lane.bytes;
+        self.ending.remove(&id);
+        self.blocked.remove(&id);
+        self.turns.retain(|(_, waiting, _)| *waiting != id);
+        if lane.is_crowded {
+            self.partitions.set_crowded(id, false);
         }
+    }
+
+    /// The leader of an output has named this mark. `offset` is that of the batch that has moved it.
+    fn on_mark(
+        &mut self,
+        (id, generation): LaneId,
+        place: PartitionId,
+        mark: u64,
+        offset: Option<u64>,
+    ) {
+        let Some(lane) = self.lanes.get_mut(&id) else {
+            return;
+        };
+        // S18: only a confirmed leader names a lower mark than the expected one.
+        if lane.pipes.get(&place).is_some_and(|it| mark < it.mark) {
+            return self.on_lost_results((id, generation), place, mark);
+        }
+        lane.learn_mark(place, mark);
+        self.partitions.with_outputs(id, generation, |outputs| {
+            let known = outputs.marks.entry(place).or_default();
+            *known = mark.max(*known);
+        });
+        self.report_rerouted(id);
+        self.settle(id, place, offset);
+    }
+
+    /// S38: goes back to the first input whose results the output lacks, or ends the run.
+    fn on_lost_results(&mut self, (id, generation): LaneId, place: PartitionId, mark: u64) {
+        if let Some((claim, topic)) = self.partitions.claim(id).zip(self.topics.get(place.topic)) {
+            let cause = format!(
+                "the partition has lost the results of {}/{} from offset {mark} on",
+                claim.topic, claim.id.partition
+            );
+            let error = Error::new(Code::OffsetOutOfRange, cause).at(&topic.name, place.partition);
+            if self.partitions.fails_out_of_range {
+                self.failure = Some(error);
+            } else if let Some(offset) = self.partitions.repeat_results(id, generation, place, mark)
+            {
+                warn!(target: trace::PRODUCE, %error, offset, "results are lost: the transform stores those of the inputs from this offset on again");
+            }
+        }
+        self.drop_lane(id);
     }
 
     /// An input is handled, or its dead letter is stored. `ack` and `results` can also be those of the inputs right behind it,
     /// which then are not expected.
-    pub(crate) fn add(&mut self, id: AssignmentId, input: u64, ack: T, results: Vec<Output>) {
+    pub(crate) fn add(
+        &mut self,
+        id: AssignmentId,
+        generation: u64,
+        input: u64,
+        ack: T,
+        results: Vec<Output>,
+    ) {
         for result in results
             .chunk_by(|a, b| Arc::ptr_eq(&a.topic, &b.topic))
             .filter_map(<[_]>::first)
@@ -213,7 +264,9 @@ impl<T> Outlet<T> {
                 self.failure.get_or_insert(error);
             }
         }
-        if let Some(lane) = self.lanes.get_mut(&id) {
+        if let Some(lane) = self.lanes.get_mut(&id)
+            && lane.generation == generation
+        {
             let before = lane.bytes;
             self.stored.extend(lane.add(input, ack, results));
             self.bytes += lane.bytes - before;
@@ -221,14 +274,15 @@ impl<T> Outlet<T> {
         }
     }
 
-    /// Inputs were dropped without results, because their partitions are revoked, lost or truncated.
+    /// Inputs were dropped without results, because their partitions are revoked, lost or rewound.
     pub(crate) fn on_dropped_inputs(&mut self) {
         // Such a lane can keep every further input from being read.
-        let truncated = self.lanes.iter().filter(|(id, lane)| {
-            !lane.is_empty() && self.partitions.plan(**id, lane.generation).is_none()
-        });
-        for id in Vec::from_iter(truncated.map(|(id, _)| *id)) {
-            self.fail_truncated(id);
+        let ended = self
+            .lanes
+            .iter()
+            .filter(|(id, lane)| self.partitions.plan(**id, lane.generation).is_none());
+        for id in Vec::from_iter(ended.map(|(id, _)| *id)) {
+            self.drop_lane(id);
         }
         let revoked = self
             .lanes
@@ -283,13 +337,10 @@ impl<T> Outlet<T> {
         let Some(lane) = self.lanes.get_mut(&id) else {
             return;
         };
-        self.bytes -= lane.bytes;
         if self.partitions.claim(id).is_none() {
-            self.lanes.remove(&id);
-            self.ending.remove(&id);
-            self.blocked.remove(&id);
-            return;
+            return self.drop_lane(id);
         }
+        self.bytes -= lane.bytes;
         if lane
             .blocked_by()
             .is_some_and(|input| self.partitions.is_returned(id, input))
@@ -317,6 +368,11 @@ impl<T> Outlet<T> {
                 return;
             }
             let (partitions, text) = (Arc::clone(&self.partitions), plan.to_string());
+            if let Some(first) = lane.first_planned_input() {
+                partitions.with_outputs(id, lane_id.1, |it| {
+                    it.first_input = it.first_input.max(first)
+                });
+            }
             spawn_in(&mut self.tasks, async move {
                 Finding::Plan(lane_id, partitions.store_plan(id, lane_id.1, text).await)
             });
@@ -437,7 +493,7 @@ impl<T> Outlet<T> {
             (id, lane.generation),
         );
         spawn_in(&mut self.tasks, async move {
-            while partitions.claim(id).is_some() {
+            while partitions.plan(id, lane_id.1).is_some() {
                 let outcome = match batch
                     .send(
                         &shared,
@@ -464,7 +520,7 @@ impl<T> Outlet<T> {
                 };
                 return Finding::Batch(lane_id, place, outcome);
             }
-            Finding::Batch(lane_id, place, BatchOutcome::ClaimEnded)
+            Finding::Batch(lane_id, place, BatchOutcome::Obsolete)
         });
     }
 
@@ -495,14 +551,11 @@ impl<T> Outlet<T> {
                 .filter(|it| it.generation == generation)
         });
         match (finding, lane) {
-            (Finding::Batch((id, _), place, BatchOutcome::Stored { mark, offset }), Some(lane)) => {
-                lane.learn_mark(place, mark);
-                self.settle(id, place, Some(offset));
+            (Finding::Batch(id, place, BatchOutcome::Stored { mark, offset }), Some(_)) => {
+                self.on_mark(id, place, mark, Some(offset));
             }
-            (Finding::Batch((id, _), place, BatchOutcome::Conflict { mark }), Some(lane)) => {
-                lane.learn_mark(place, mark);
-                self.report_rerouted(id);
-                self.settle(id, place, None);
+            (Finding::Batch(id, place, BatchOutcome::Conflict { mark }), Some(_)) => {
+                self.on_mark(id, place, mark, None);
             }
             (Finding::Batch(.., BatchOutcome::Failed(error)), Some(_)) => {
                 self.failure = Some(error)
@@ -512,13 +565,9 @@ impl<T> Outlet<T> {
                 self.changed.insert(id);
             }
             (
-                Finding::Batch((id, _), _, BatchOutcome::ClaimEnded)
-                | Finding::Plan((id, _), false),
+                Finding::Batch((id, _), _, BatchOutcome::Obsolete) | Finding::Plan((id, _), false),
                 Some(_),
-            ) => {
-                self.ending.insert(id);
-                self.fail_truncated(id);
-            }
+            ) => self.drop_lane(id),
             (Finding::Topic(id, found), _) => {
                 self.looked_up.remove(&id);
                 self.changed.extend(self.lanes.keys());

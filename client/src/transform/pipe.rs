@@ -14,12 +14,12 @@ const BATCH_BYTES: Threshold<usize> = Threshold::new("transform.batch_bytes", 1 
 
 #[derive(Debug, Default)]
 pub(super) struct Pipe {
-    /// As last heard of. A new holder assumes 0, and learns it from the first refusal.
+    /// As last heard of. A new holder assumes what the commit says, or 0, and learns more from the first refusal.
     pub(super) mark: u64,
     /// Each with its input, in that order. The first ones can be in flight.
     results: VecDeque<(u64, PreparedRecord)>,
     bytes: usize,
-    /// Behind the last input whose results were taken as stored. A deposed leader can name a lower mark.
+    /// Behind the last input whose results were taken as stored.
     stored_end: u64,
     /// A batch is in flight, or waits for its turn.
     pub(super) is_busy: bool,

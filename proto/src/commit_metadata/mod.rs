@@ -3,6 +3,7 @@
 //! `docs/FORMATS.md` has the format. Any program can commit any text, so reading never fails: what cannot be read is absent.
 
 mod kafka;
+mod marks;
 mod plan;
 #[cfg(test)]
 mod tests;
@@ -11,6 +12,7 @@ use std::borrow::Cow;
 use std::fmt::Write as _;
 use std::ops::Range;
 
+pub use marks::OutputMarks;
 pub use plan::{Plan, Spread};
 
 use crate::v1::Fingerprint;
@@ -35,10 +37,12 @@ pub enum Field {
     Kafka,
     /// The newest record that the writer of the commit had seen.
     Seen,
+    /// [`OutputMarks`].
+    Marks,
 }
 
 impl Field {
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 9] = [
         Self::Done,
         Self::Partitions,
         Self::Writer,
@@ -47,6 +51,7 @@ impl Field {
         Self::Redrive,
         Self::Kafka,
         Self::Seen,
+        Self::Marks,
     ];
 
     /// What precedes the value.
@@ -61,6 +66,7 @@ impl Field {
             Self::Redrive => "redrive=",
             Self::Kafka => "kafka=",
             Self::Seen => "seen=",
+            Self::Marks => "marks=",
         }
     }
 

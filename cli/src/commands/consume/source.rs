@@ -189,7 +189,19 @@ impl Source {
                 partition,
                 from,
                 to,
-            } => say(format_args!("note: {}", moved(&partition, from, to))),
+            } => {
+                let has_more = to < from
+                    && self
+                        .consumer
+                        .control()
+                        .partitions()
+                        .get(&partition)
+                        .is_some_and(|it| it.lag > 0);
+                say(format_args!(
+                    "note: {}",
+                    moved(&partition, from, to, has_more)
+                ));
+            }
             // Without an end, it is read as soon as it can be. But only a person can change a rule.
             Event::Failed(_, error)
                 if self.unread.is_none()
@@ -317,9 +329,11 @@ pub(in crate::commands) fn start(position: StartPosition) -> Start {
 
 /// What is said of an offset that does not exist: it was deleted, or lies beyond the end. That is an event and
 /// not a fault, since reading goes on at the nearest offset there is.
-fn moved(partition: &TopicPartition, from: u64, to: u64) -> String {
+fn moved(partition: &TopicPartition, from: u64, to: u64, has_more: bool) -> String {
     if from < to {
         format!("{partition} begins at offset {to} now, and {from} is gone; reading on at {to}")
+    } else if has_more {
+        format!("{partition} has other records before offset {from} now; going back to {to}")
     } else {
         format!("{partition} ends at offset {to}, before {from}; reading on there")
     }

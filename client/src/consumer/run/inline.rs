@@ -108,7 +108,7 @@ impl Run {
             self.report.handled += u64::try_from(handled).unwrap_or(u64::MAX);
             self.inline.has_run = true;
             outlet.expect(id, generation, first);
-            outlet.add(id, first, batch, outputs);
+            outlet.add(id, generation, first, batch, outputs);
         }
         rest
     }

@@ -355,14 +355,8 @@ impl Run {
                     self.push(delivery, Step::Attempt);
                 }
             }
-            Ok(Event::Revoking(..) | Event::Lost(_)) => {
-                let is_wanted = |received: &OpenRecord| received.delivery.is_wanted();
-                self.schedule.retain(is_wanted, env::now());
-                self.sink
-                    .outlet_mut()
-                    .into_iter()
-                    .for_each(Outlet::on_dropped_inputs);
-            }
+            Ok(Event::Revoking(..) | Event::Lost(_)) => self.drop_unwanted(),
+            Ok(Event::OffsetReset { from, to, .. }) if to < from => self.drop_unwanted(),
             Ok(Event::OffsetReset { from, to, .. }) => {
                 self.report.skipped += to.saturating_sub(from)
             }
@@ -370,6 +364,14 @@ impl Run {
             Ok(_) => {}
             Err(ReadError::Refused { delivery, cause }) => self.refuse(*delivery, cause),
             Err(ReadError::Fatal(cause)) => self.fail(cause),
+        }
+    }
+
+    fn drop_unwanted(&mut self) {
+        let is_wanted = |received: &OpenRecord| received.delivery.is_wanted();
+        self.schedule.retain(is_wanted, env::now());
+        if let Some(outlet) = self.sink.outlet_mut() {
+            outlet.on_dropped_inputs();
         }
     }
 
@@ -516,8 +518,9 @@ impl Run {
             match (&mut self.sink, delivery.source()) {
                 // If it does not count any more, the record comes again, here or at another member.
                 (Sink::Acknowledgement, _) => _ = delivery.ack(),
-                (Sink::Outlet(outlet), Some((id, _))) => outlet.add(
+                (Sink::Outlet(outlet), Some((id, generation))) => outlet.add(
                     id,
+                    generation,
                     delivery.offset,
                     delivery.into_batch(),
                     std::mem::take(&mut results),

@@ -2,6 +2,8 @@
 
 use std::ops::Range;
 
+use qute_proto::internal::{CommitMetadata, Field, OutputMarks};
+
 use super::{AssignmentId, Claim, Partition};
 use crate::partitions::progress;
 
@@ -11,7 +13,7 @@ pub(crate) struct Commit {
     pub(crate) id: AssignmentId,
     pub(crate) claim: Claim,
     pub(crate) offset: u64,
-    /// Names the finished records above the offset.
+    /// Names the finished records above the offset, and their history.
     pub(crate) metadata: String,
     /// The stored offset does not exist, so this one replaces it even if it is lower.
     pub(crate) replaces: bool,
@@ -24,8 +26,11 @@ pub(crate) struct Commit {
 impl Commit {
     /// Whether a group with this offset and metadata has stored the commit, or has read beyond it.
     pub(crate) fn is_covered_by(&self, offset: u64, metadata: &str) -> bool {
+        // These fields also change without an acknowledgement.
+        let counts = |field: Option<Field>| !matches!(field, Some(Field::Seen | Field::Marks));
+        let progress_of = |text: &str| CommitMetadata::new(text).rewrite(counts, None);
         (offset > self.offset && !self.replaces)
-            || (offset == self.offset && metadata == self.metadata)
+            || (offset == self.offset && progress_of(metadata) == progress_of(&self.metadata))
     }
 }
 
@@ -45,7 +50,7 @@ impl Partition {
             && !commit.replaces
         {
             commit.offset = committed;
-            commit.metadata = self.metadata(String::new());
+            commit.metadata = self.metadata(committed, "");
         }
         Some(commit)
     }
@@ -58,15 +63,24 @@ impl Partition {
             id: self.id,
             claim: self.claim.clone(),
             offset,
-            metadata: self.metadata(progress::encode(offset, self.finished_above())),
+            metadata: self.metadata(offset, &progress::encode(offset, self.finished_above())),
             replaces: self.reset_revision.is_some(),
             has_new_plan: !self.is_plan_stored(),
             revision: self.revision,
         })
     }
 
-    fn metadata(&self, finished: String) -> String {
-        progress::compose(&finished, self.initial_partitions, &self.plan)
+    fn metadata(&self, offset: u64, finished: &str) -> String {
+        let seen = self.seen_for_commits();
+        let mut metadata = progress::compose(finished, self.initial_partitions, seen, &self.plan);
+        metadata.push_output_marks(offset, &self.outputs);
+        metadata.into_string()
+    }
+
+    /// S27: the next commit replaces the stored one even if it is lower, and no late one undoes that.
+    pub(super) fn replace_commit(&mut self) {
+        self.revision += 1;
+        self.reset_revision = Some(self.revision);
     }
 
     /// The plan of a transform, unless the generation has ended.
@@ -77,6 +91,9 @@ impl Partition {
     /// False if the generation has ended.
     pub(crate) fn set_plan(&mut self, generation: u64, plan: String) -> bool {
         if generation == self.generation {
+            if self.writer().is_none() {
+                self.outputs = OutputMarks::new(self.acknowledged());
+            }
             self.revision += 1;
             (self.plan, self.plan_revision) = (plan, self.revision);
         }
@@ -110,7 +127,7 @@ impl Partition {
     }
 
     /// The finished records above the acknowledged offset, in order.
-    fn finished_above(&self) -> impl Iterator<Item = Range<u64>> {
+    pub(super) fn finished_above(&self) -> impl Iterator<Item = Range<u64>> {
         let starts = self.open.keys().copied().skip(1).chain([self.position]);
         let between = self.open.values().zip(starts);
         let delivered = between.map(|(open, next)| open.end..next);

@@ -49,6 +49,7 @@ impl Partition {
     /// Ends the partition where it stands. True if that is a change.
     pub(crate) fn leave_unread(&mut self) -> bool {
         self.until = None;
+        self.relative_until = None;
         self.end.replace(0) != Some(0)
     }
 
