@@ -282,13 +282,17 @@ impl Fetcher {
     }
 
     pub(super) fn on_broken(&mut self, stream: u64, error: &Error) {
-        if matches!(
-            error.exact(),
-            Code::Tls | Code::Unauthenticated | Code::Denied
-        ) {
+        if matches!(error.exact(), Code::Unauthenticated | Code::Denied) {
             // Only a person can mend it.
             return self.partitions.stop_reading(error.clone());
         }
+        // While certificates are replaced, one broker can be ahead of the client's files.
+        let untrusted =
+            (error.exact() == Code::Tls).then(|| Error::new(Code::Unreachable, error.to_string()));
+        if untrusted.is_some() && self.tls_warnings.is_due() {
+            warn!(target: trace::FETCH, %error, "no encrypted connection to a replica: retrying");
+        }
+        let error = untrusted.as_ref().unwrap_or(error);
         if let Some(at) = self.streams.iter().position(|one| one.id == stream) {
             let broken = self.streams.remove(at);
             // The broker may be cut off from the others, and its view old.

@@ -25,7 +25,7 @@ use crate::error::{Code, Error};
 use crate::net::{Address, Backoff, until};
 use crate::partitions::{AssignmentId, FetchPlan, Partitions};
 use crate::routing::{Leader, Topic, TopicsInUse, View};
-use crate::trace;
+use crate::trace::{self, WarningLimit};
 
 /// A leader may take so many times the patience with a silent connection to answer a subscription, because it has to
 /// confirm itself first.
@@ -81,6 +81,7 @@ pub(crate) struct Fetcher {
     pub(super) questioned: HashSet<TopicId>,
     /// Topics that a broker has called deleted for certain.
     pub(super) deleted: HashSet<TopicId>,
+    pub(super) tls_warnings: WarningLimit,
     sender: mpsc::UnboundedSender<StreamEvent>,
     /// Limited by credit.
     events: mpsc::UnboundedReceiver<StreamEvent>,
@@ -110,6 +111,7 @@ impl Fetcher {
             questions: JoinSet::new(),
             questioned: HashSet::default(),
             deleted: HashSet::default(),
+            tls_warnings: WarningLimit::default(),
             sender,
             events,
         }

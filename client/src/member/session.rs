@@ -340,6 +340,9 @@ impl Session {
                 step
             }
             SessionEvent::Broken(error) => {
+                if error.exact() == Code::Tls && self.wait_warnings.is_due() {
+                    warn!(target: trace::GROUP, group = self.group, %error, "no encrypted connection to the coordinator: retrying");
+                }
                 debug!(target: trace::GROUP, group = self.group, %error, "no stream to the coordinator");
                 SessionStep::Reconnect
             }

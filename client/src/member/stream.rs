@@ -181,6 +181,10 @@ impl SessionStream {
                 },
             };
             self.fail(error.clone());
+            // While certificates are replaced, one broker can be ahead of the client's files.
+            if error.exact() == Code::Tls {
+                return SessionEvent::Broken(error);
+            }
             return ended(error);
         }
     }
