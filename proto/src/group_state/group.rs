@@ -161,7 +161,7 @@ impl Group {
                 }
                 self.empty_since_ms = 0;
                 if is_queue {
-                    self.become_queue();
+                    self.become_queue(join.keeps_fingerprints);
                 }
                 if let Some(queue) = self.queue.as_mut().filter(|_| keeps_loans) {
                     queue.reclaim(membership);

@@ -26,6 +26,7 @@
 //! | `offsets` | commits, resets and the expiry of offsets |
 //! | `partitions` | what a group knows about each partition |
 //! | `queue` | how a group becomes a queue, and its exchanges |
+//! | `history` | the fingerprints of a queue, and which reported ends count |
 //! | `refusal` | why a command was refused |
 //! | `checkpoint` | the format of checkpoints |
 //! | `describe` | the messages that members and tools get |
@@ -34,6 +35,7 @@ mod assignment;
 mod checkpoint;
 mod describe;
 mod group;
+mod history;
 mod members;
 mod offsets;
 mod partitions;

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use super::AppliedAt;
 use super::group::Group;
 use super::members::{MemberIndex, topic_id};
-use super::partitions::{Committed, PartitionState};
+use super::partitions::{Committed, PartitionState, metadata_of};
 use super::refusal::{refuse, refused_item};
 use crate::ids::{MemberId, PartitionId, TopicId};
 use crate::internal::{GroupsReply, SelectiveSweep};
@@ -109,11 +109,12 @@ impl Group {
         for (topic, one) in resets {
             match one.offset {
                 Some(offset) => {
+                    let metadata = one.seen.map(metadata_of).unwrap_or_default();
                     let committed = Committed {
                         offset,
                         leader_epoch: 0,
                         time_ms: at.time_ms,
-                        metadata: "",
+                        metadata: &metadata,
                     };
                     if let Some(entry) = self.partitions.entry_or_insert(topic, one.partition) {
                         entry.set_offset(&committed);

@@ -6,6 +6,7 @@
 use super::members::MemberIndex;
 use crate::commit_metadata::CommitMetadata;
 use crate::ids::TopicId;
+use crate::v1::Fingerprint;
 
 /// Stands for "no committed offset". No record can have this offset.
 const NO_OFFSET: u64 = u64::MAX;
@@ -35,6 +36,13 @@ impl Committed<'_> {
 #[must_use]
 pub fn has_plan(metadata: &str) -> bool {
     CommitMetadata::new(metadata).plan_writer().is_some()
+}
+
+/// Metadata with nothing but a fingerprint.
+pub(super) fn metadata_of(seen: Fingerprint) -> String {
+    let mut metadata = CommitMetadata::default();
+    metadata.push_seen(&seen);
+    metadata.into_string()
 }
 
 /// Boxed once more, because a thin pointer is smaller and most commits have no metadata.
@@ -166,6 +174,11 @@ impl PartitionState {
         };
     }
 
+    /// S38: the fingerprint of the committed offset.
+    pub(super) fn seen(&self) -> Option<Fingerprint> {
+        CommitMetadata::new(&self.metadata.as_deref()?.0).seen()
+    }
+
     pub(super) fn has_plan(&self) -> bool {
         self.metadata.as_deref().is_some_and(|it| has_plan(&it.0))
     }
@@ -245,6 +258,28 @@ impl PartitionEntry<'_> {
                 self.partition.time_ms,
             ) = (offset, 0, time_ms);
         }
+    }
+
+    /// Replaces the fingerprint of the committed offset. Of the other metadata, only those stay that a queue has.
+    pub(super) fn set_seen(self, seen: Option<Fingerprint>) {
+        let Some(present) = self.partition.committed() else {
+            return;
+        };
+        let mut metadata = CommitMetadata::default();
+        if let Some(count) = CommitMetadata::new(present.metadata).initial_partitions() {
+            metadata.push_initial_partitions(count);
+        }
+        if let Some(seen) = &seen {
+            metadata.push_seen(seen);
+        }
+        let metadata = metadata.into_string();
+        let committed = Committed {
+            offset: present.offset,
+            leader_epoch: present.leader_epoch,
+            time_ms: present.time_ms,
+            metadata: &metadata,
+        };
+        self.set_offset(&committed);
     }
 
     /// Removes the committed offset.
@@ -383,10 +418,14 @@ impl PartitionTable {
         }
     }
 
-    pub(super) fn clear_metadata(&mut self) {
-        self.iter_mut()
-            .for_each(|(_, partition)| partition.metadata = None);
-        self.totals.metadata_bytes = 0;
+    pub(super) fn clear_metadata(&mut self, keeps_fingerprints: bool) {
+        let mut bytes = 0;
+        for (_, partition) in self.iter_mut() {
+            let seen = partition.seen().filter(|_| keeps_fingerprints);
+            partition.metadata = seen.map(|it| Box::new(Metadata(metadata_of(it).into())));
+            bytes += partition.metadata_bytes();
+        }
+        self.totals.metadata_bytes = bytes;
         self.totals.plans = 0;
     }
 

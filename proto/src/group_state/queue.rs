@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use super::AppliedAt;
 use super::group::Group;
+use super::history::reported;
 use super::members::{Member, MemberIndex};
-use super::partitions::PartitionTable;
 use super::refusal::refuse;
 use crate::ids::PartitionId;
 use crate::internal::{ExchangeLoans, GroupsReply};
@@ -32,13 +32,7 @@ impl Group {
         found.ok_or_else(no_queue)
     }
 
-    /// Whether this report would change the queue.
-    #[must_use]
-    pub fn is_new_end(&self, end: &v1::PartitionEnd) -> bool {
-        start_of(&self.partitions, end).is_some() && self.queue().is_some_and(|it| it.is_new(end))
-    }
-
-    /// Whether an exchange would lend something to this member, or store one of `ends` that might, or that drops records.
+    /// Whether an exchange would lend something to this member, or store one of `ends` that might, or that cannot wait.
     pub fn would_lend(
         &self,
         request: &v1::ExchangeRequest,
@@ -50,7 +44,7 @@ impl Group {
             let reads = |topic| member.reads(topic);
             let demand = Demand::new(member.id, request, reads, now_ms, unfinished_max);
             let moved = ends.iter().filter(|(_, end)| self.is_new_end(end));
-            moved.clone().any(|(_, end)| queue.would_drop(end))
+            moved.clone().any(|(_, end)| self.is_urgent_end(end))
                 || queue.would_lend(&demand, moved.map(|(id, _)| *id))
         })
     }
@@ -69,10 +63,10 @@ impl Group {
         refuse(ErrorCode::InvalidArgument, text)
     }
 
-    pub(super) fn become_queue(&mut self) {
+    pub(super) fn become_queue(&mut self, keeps_fingerprints: bool) {
         if self.queue.is_none() {
             // They name records by their distance from offsets that the queue will move.
-            self.partitions.clear_metadata();
+            self.partitions.clear_metadata(keeps_fingerprints);
             self.queue = Some(Box::default());
         }
     }
@@ -85,13 +79,20 @@ impl Group {
         let empty = v1::ExchangeRequest::default();
         let request = command.request.as_ref().unwrap_or(&empty);
         let id = self.worker(request)?.1.id;
+        if let Some(queue) = self.queue.as_mut().filter(|_| command.level_4) {
+            queue.raise_to_level_4();
+        }
+        for end in request.ends.iter().filter(|it| it.history.is_some()) {
+            self.take_end(end, command.now_ms, at);
+        }
         if let Some((queue, member)) = self.queue.as_mut().zip(self.members.get(id)) {
-            if command.level_4 {
-                queue.raise_to_level_4();
-            }
             let reads = |topic| member.reads(topic);
             let demand = Demand::new(id, request, reads, command.now_ms, command.unfinished_max);
-            let start_of = |end: &v1::PartitionEnd| start_of(&self.partitions, end);
+            let start_of = |end: &v1::PartitionEnd| {
+                let (_, partition) =
+                    reported(&self.partitions, end).filter(|_| end.history.is_none())?;
+                Some(partition.committed()?.offset)
+            };
             for (id, offset) in queue.exchange(request, &demand, start_of, at.index) {
                 if let Some(entry) = self.partitions.entry(id.topic, id.partition) {
                     entry.move_offset(offset, at.time_ms);
@@ -122,7 +123,7 @@ impl Group {
     #[must_use]
     pub fn dropped_by(&self, request: &v1::ExchangeRequest) -> Vec<v1::JobRange> {
         let new = request.ends.iter().filter(|it| self.is_new_end(it));
-        new.filter_map(|it| self.queue()?.dropped_by(it)).collect()
+        new.filter_map(|it| self.dropped_by_end(it)).collect()
     }
 
     /// The partitions whose bounds a member can report, each with its claim epoch.
@@ -171,7 +172,9 @@ impl Group {
         let mut reply = GroupsReply::default();
         if request.action() == v1::QueueAction::Restore {
             self.restore_jobs(request, now_ms, at)?;
+            self.take_fingerprints(request, now_ms, at);
         } else {
+            self.take_fingerprints(request, now_ms, at);
             let before = BTreeMap::from_iter(self.queue.iter().flat_map(|it| it.unlent()));
             let committed = |id: PartitionId| {
                 Some(
@@ -189,15 +192,8 @@ impl Group {
             (reply.changed, reply.running) = (done.changed, done.running);
             // An earlier report of a new leader's end would look like a shorter log, and bring finished jobs back.
             for (id, unlent) in Vec::from_iter(self.queue.iter().flat_map(|it| it.unlent())) {
-                if let Some(partition) = self
-                    .partitions
-                    .get_mut(id.topic, id.partition)
-                    .filter(|_| before.get(&id) != Some(&unlent))
-                {
-                    partition.raise_epoch();
-                    if let Some(holder) = partition.holder {
-                        self.mark_changed(holder, at);
-                    }
+                if before.get(&id) != Some(&unlent) {
+                    self.void_reports(id, at);
                 }
             }
         }
@@ -238,8 +234,9 @@ impl Group {
             topic_id: it.topic_id.clone(),
             partition: it.partition,
             offset: Some(0),
+            seen: None,
         });
-        self.become_queue();
+        self.become_queue(!request.ends.is_empty());
         self.reset(
             &v1::ResetOffsetsRequest {
                 offsets: offsets.collect(),
@@ -260,12 +257,4 @@ impl Group {
 
 fn no_queue() -> v1::Error {
     v1::Error::new(ErrorCode::InvalidArgument, "the group is no queue")
-}
-
-/// The committed offset, if the end was reported under the partition's latest claim. An older report could undo a reset.
-fn start_of(partitions: &PartitionTable, end: &v1::PartitionEnd) -> Option<u64> {
-    let id = PartitionId::from_wire(&end.topic_id, end.partition)?;
-    let partition = partitions.get(id.topic, id.partition)?;
-    let committed = partition.committed()?;
-    (partition.claim_epoch == end.claim_epoch).then_some(committed.offset)
 }

@@ -1,5 +1,6 @@
 //! What operators change. Each action may be repeated.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::lane::Lane;
@@ -25,9 +26,11 @@ impl Queue {
             QueueAction::Pause if self.paused_since_ms == 0 => self.paused_since_ms = now_ms.max(1),
             QueueAction::Resume if self.paused_since_ms > 0 => self.resume(now_ms),
             action @ (QueueAction::RunNow | QueueAction::Cancel) => {
+                let unused = BTreeMap::from_iter(request.unused.iter().filter_map(offsets_of));
                 for (id, bounds) in request.bounds.iter().filter_map(offsets_of) {
                     let Some(next) = committed(id) else { continue };
                     self.lanes.entry(id).or_insert_with(|| Lane::at(next));
+                    self.skip_unused(id, unused.get(&id).map_or(0, |it| it.end), now_ms);
                     self.drop_below(id, bounds.start, now_ms);
                     self.lanes
                         .entry(id)
@@ -122,8 +125,7 @@ impl Queue {
     /// Whether the ranges of a restore are of different partitions and leave no gap, and its jobs are in order and within them.
     #[must_use]
     pub fn can_restore(&self, request: &v1::ControlQueueRequest) -> bool {
-        let mut left =
-            std::collections::BTreeMap::from_iter(request.ranges.iter().filter_map(offsets_of));
+        let mut left = BTreeMap::from_iter(request.ranges.iter().filter_map(offsets_of));
         let continues = |(id, offsets): (&PartitionId, &Range<u64>)| {
             offsets.start <= offsets.end.min(self.lanes.get(id).map_or(0, |it| it.next))
                 && offsets.end < u64::MAX

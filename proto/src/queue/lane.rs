@@ -18,6 +18,8 @@ pub(super) struct Lane {
     pub(super) end: u64,
     /// Of the leader that has named the end.
     pub(super) leader_epoch: u64,
+    /// S38: the ends that it names in that epoch count without a check. 0: none.
+    pub(super) subscription: u64,
     /// No free record is below it.
     pub(super) log_start: u64,
     /// The first offsets of the spans that members hold.
@@ -148,7 +150,15 @@ impl Lane {
             .sum()
     }
 
-    /// How many records that were never lent are below this log start. The offsets that a recreated partition leaves out had none.
+    /// How many records that were never lent are known to have been below the offset at which the partition has begun anew.
+    pub(super) fn known_below(&self, first_offset: u64) -> u64 {
+        match self.end < first_offset {
+            true => self.end.saturating_sub(self.next),
+            false => 0,
+        }
+    }
+
+    /// How many records that were never lent are below this log start. Feature level 4 knows a recreation only by its distance.
     pub(super) fn new_below(&self, log_start: u64) -> u64 {
         match log_start.saturating_sub(self.next) {
             gap if gap >> 40 > 0 => self.end.saturating_sub(self.next),

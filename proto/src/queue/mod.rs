@@ -20,10 +20,12 @@
 //! | `span.rs`, `lane.rs`, `timers.rs` | the history of records, and the free ones of a partition |
 //! | `lending.rs` | which records a member gets |
 //! | `settling.rs` | how they come back |
+//! | `history.rs` | what follows when a log has lost records |
 //! | `control.rs`, `report.rs` | what operators change, and what they and members see |
 //! | `state.rs` | the checkpoint |
 
 mod control;
+mod history;
 mod lane;
 mod lending;
 #[cfg(test)]
@@ -225,6 +227,7 @@ impl Queue {
         if is_new_leader {
             lane.log_start = 0;
         }
+        self.skip_unused(id, end.first_offset, now_ms);
         self.drop_below(id, end.log_start, now_ms);
         let lane = self.lanes.entry(id).or_default();
         lane.leader_epoch = end.leader_epoch;
@@ -239,6 +242,16 @@ impl Queue {
             let kept = 0..lane.end;
             let lost = self.clip(id, kept);
             self.count_dropped(lost, now_ms);
+        }
+    }
+
+    /// Goes on where the partition has begun anew. The offsets that it leaves out were no jobs.
+    fn skip_unused(&mut self, id: PartitionId, first_offset: u64, now_ms: u64) {
+        if let Some(lane) = self.lanes.get_mut(&id).filter(|it| it.next < first_offset) {
+            let lost = lane.known_below(first_offset);
+            lane.next = first_offset;
+            self.count_dropped(lost, now_ms);
+            self.drop_below(id, first_offset, now_ms);
         }
     }
 

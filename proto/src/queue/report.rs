@@ -59,6 +59,7 @@ impl Queue {
                 .then(|| now_ms.saturating_sub(span.failing_since_ms)),
             shared_crash: span.shared_crash,
             run_now: span.run_now,
+            ..v1::Loan::default()
         });
         v1::ExchangeResponse {
             loans: loans.collect(),
@@ -201,6 +202,7 @@ impl Queue {
         let given = BTreeMap::from_iter(request.bounds.iter().filter_map(offsets_of));
         let mut starts = BTreeMap::from_iter(given.iter().map(|(id, bounds)| (*id, bounds.start)));
         starts.extend(committed);
+        let unused = BTreeMap::from_iter(request.unused.iter().filter_map(offsets_of));
         for (id, start) in starts {
             let unreported = Lane::at(start);
             let (lane, given) = (
@@ -208,7 +210,8 @@ impl Queue {
                 given.get(&id).cloned().unwrap_or_default(),
             );
             let bounds = given.start.max(lane.log_start)..given.end.max(lane.end).max(lane.next);
-            self.count_jobs(id, lane, &bounds, &mut response);
+            let first_offset = unused.get(&id).map_or(0, |it| it.end.min(bounds.start));
+            self.count_jobs(id, lane, &bounds, first_offset, &mut response);
             self.list_jobs(id, lane, &bounds, request, &mut response);
             response.bounds.push(range(id, bounds));
         }
@@ -220,6 +223,7 @@ impl Queue {
         id: PartitionId,
         lane: &Lane,
         bounds: &Range<u64>,
+        first_offset: u64,
         response: &mut v1::DescribeQueueResponse,
     ) {
         let start = lane.next.max(bounds.start);
@@ -229,7 +233,11 @@ impl Queue {
             state: JobState::Ready,
             span: Span::default(),
         };
-        let (mut dropped, mut oldest) = (lane.new_below(bounds.start), u64::MAX);
+        let mut dropped = match lane.next < first_offset {
+            true => lane.known_below(first_offset) + (bounds.start - first_offset),
+            false => lane.new_below(bounds.start),
+        };
+        let mut oldest = u64::MAX;
         for Counted {
             start,
             jobs,

@@ -34,6 +34,7 @@ impl Queue {
             leader_epoch: lane.leader_epoch,
             had_turn: self.turn == Some(id),
             log_start: lane.log_start,
+            subscription: lane.subscription,
             ..QueueLane::default()
         };
         let mut spans = Vec::from_iter(lane.spans_from(0).map(|(start, span)| (start, span, None)));
@@ -101,6 +102,7 @@ impl Queue {
         let mut lane = Lane::at(stored.next);
         (lane.end, lane.leader_epoch, lane.log_start) =
             (stored.end, stored.leader_epoch, stored.log_start);
+        lane.subscription = stored.subscription;
         let mut last: Option<Timer> = None;
         for (gap, later) in stored.timer_offsets.iter().zip(&stored.timer_due_ms) {
             let offset = last

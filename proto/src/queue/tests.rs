@@ -161,6 +161,7 @@ impl Model {
             leader_epoch,
             // Feature level 3 ignores it.
             log_start: high_watermark,
+            ..Default::default()
         };
         let request = v1::ExchangeRequest {
             ends: vec![end.clone()],

@@ -7,7 +7,8 @@
 //! members are idle. Turns are offered after each exchange, and at each tick for what time or an expiry has freed.
 //!
 //! One member watches each partition for new records. Besides, any member is asked for the bounds now and then, so that the queue
-//! follows the log start, and does not depend on a watcher that has crashed or is cut off.
+//! follows the log start, and does not depend on a watcher that has crashed or is cut off. Polls also bring the fingerprints that a
+//! watcher of an earlier release does not report (S38).
 //!
 //! Lock order: `queues`, the sessions, the applied groups.
 
@@ -37,7 +38,8 @@ const UNFINISHED_MAX: Threshold<u64> = Threshold::new(
 );
 /// Shorter than clients wait for an answer.
 const WAIT_MAX: Duration = Duration::from_secs(3);
-/// How often a member is asked for the bounds of a topic, and how often while the stream of another one is broken.
+/// How often a member is asked for the bounds of a topic, and how often while the stream of another one is broken or jobs
+/// lack a fingerprint.
 const POLL_INTERVAL: Duration = Duration::from_millis(2500);
 const URGENT_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Queues leave room for other groups to join.
@@ -57,8 +59,8 @@ impl Coordinator {
         self: &Arc<Self>,
         request: v1::ExchangeRequest,
     ) -> Result<v1::ExchangeResponse, v1::Error> {
-        let request = self.within_memory(request);
-        self.collect_ends(&request)?;
+        let request = self.within_memory(self.with_first_offsets(request));
+        let checks = self.collect_ends(&request)?;
         let dropped = self
             .read(|groups| Ok::<_, v1::Error>(group_of(groups, &request)?.dropped_by(&request)))?;
         let proposed = self.propose_exchange(&request).await;
@@ -66,6 +68,7 @@ impl Coordinator {
         proposed?;
         Ok(v1::ExchangeResponse {
             dropped,
+            checks,
             ..self.answer(&request)?
         })
     }
@@ -81,9 +84,10 @@ impl Coordinator {
         self: &Arc<Self>,
         request: v1::ExchangeRequest,
     ) -> Result<v1::ExchangeResponse, v1::Error> {
-        let request = self.within_memory(request);
+        let request = self.within_memory(self.with_first_offsets(request));
         self.collect_ends(&request)?;
-        let held = self.loans(&request)?;
+        let held =
+            self.read(|groups| self.loans(group_of(groups, &request)?, &request, Vec::new()))?;
         // An earlier answer is lost.
         if held.loans.iter().any(|it| it.grant > request.revision) {
             return Ok(held);
@@ -109,8 +113,13 @@ impl Coordinator {
     /// Those of [`Coordinator::command`].
     pub async fn control_queue(
         self: &Arc<Self>,
-        request: v1::ControlQueueRequest,
+        mut request: v1::ControlQueueRequest,
     ) -> Result<v1::ControlQueueResponse, v1::Error> {
+        request.unused = self.unused_offsets(&request.bounds);
+        if !self.has_histories() {
+            request.unused.clear();
+            request.ends.clear();
+        }
         let name = request.group.clone();
         if request.action() == v1::QueueAction::Restore {
             self.check_offsets(
@@ -134,6 +143,40 @@ impl Coordinator {
         })
     }
 
+    /// The offsets below those at which these partitions have begun.
+    pub fn unused_offsets(&self, bounds: &[v1::JobRange]) -> Vec<v1::JobRange> {
+        let unused = bounds.iter().map(|it| v1::JobRange {
+            start: 0,
+            end: self.first_offset(&it.topic_id, it.partition, it.end),
+            ..it.clone()
+        });
+        unused.filter(|it| it.end > 0).collect()
+    }
+
+    /// 0 if `end` is from before the partition has begun there.
+    fn first_offset(&self, topic_id: &[u8], partition: u32, end: u64) -> u64 {
+        let view = self.context.metadata.view();
+        let first = PartitionId::from_wire(topic_id, partition).and_then(|id| {
+            let topic = view.topics_by_id.get(&id.topic)?;
+            Some(topic.first_offset(partition, view.placement(id)?.recreations))
+        });
+        first.filter(|it| *it <= end).unwrap_or(0)
+    }
+
+    /// A watcher names no log start, so the offsets that a partition leaves out would become jobs. Also removes what the cluster's
+    /// feature level lacks.
+    fn with_first_offsets(&self, mut request: v1::ExchangeRequest) -> v1::ExchangeRequest {
+        for end in &mut request.ends {
+            end.first_offset = self.first_offset(&end.topic_id, end.partition, end.high_watermark);
+            end.log_start = end.log_start.max(end.first_offset);
+            if !self.has_histories() {
+                end.first_offset = 0;
+                end.history = None;
+            }
+        }
+        request
+    }
+
     fn within_memory(&self, mut request: v1::ExchangeRequest) -> v1::ExchangeRequest {
         // A queue with few retries has to go on, or a state that others have filled would keep its due records for ever.
         let has_retries = |it: &Group| it.queue().is_some_and(|it| it.has_retries(SLOTS_MAX));
@@ -148,6 +191,10 @@ impl Coordinator {
 
     fn has_level_4(&self) -> bool {
         self.context.metadata.view().feature_level >= features::QUEUE_CONTROL
+    }
+
+    pub(super) fn has_histories(&self) -> bool {
+        self.context.metadata.view().feature_level >= features::QUEUE_HISTORIES
     }
 
     /// While the groups of the partition take too much memory, queues only finish what they have begun.
@@ -172,50 +219,51 @@ impl Coordinator {
 
     /// The member's loans, and the partitions that it has to poll.
     fn answer(&self, request: &v1::ExchangeRequest) -> Result<v1::ExchangeResponse, v1::Error> {
-        let (mut response, mut queues) = (self.loans(request)?, self.queues.lock());
+        let mut queues = self.queues.lock();
         let polled = &mut queues.entry(request.group.clone()).or_default().polled;
         self.read(|groups| {
             let group = group_of(groups, request)?;
             let (_, member) = group.worker(request)?;
+            let key = |topic: TopicId| (topic, checks_history(request));
+            let mut polls = Vec::new();
             if request.policy.is_some()
                 && member
                     .topics
                     .iter()
-                    .any(|it| !polled.contains_key(&it.topic))
+                    .any(|it| !polled.contains_key(&key(it.topic)))
             {
                 let is_due = |it: &v1::PartitionEnd| {
-                    TopicId::from_wire(&it.topic_id).is_some_and(|id| !polled.contains_key(&id))
+                    TopicId::from_wire(&it.topic_id)
+                        .is_some_and(|id| !polled.contains_key(&key(id)))
                 };
-                response.polls.extend(group.polls(member).filter(is_due));
+                polls.extend(group.polls(member).filter(is_due));
                 for it in &member.topics {
-                    polled.entry(it.topic).or_insert_with(Instant::now);
+                    polled.entry(key(it.topic)).or_insert_with(Instant::now);
                 }
             }
-            Ok(response)
+            self.loans(group, request, polls)
         })
     }
 
-    fn collect_ends(&self, request: &v1::ExchangeRequest) -> Result<(), v1::Error> {
+    /// Keeps the ends that count, and returns the checks that the others need.
+    fn collect_ends(
+        &self,
+        request: &v1::ExchangeRequest,
+    ) -> Result<Vec<v1::PartitionEnd>, v1::Error> {
         let mut queues = self.queues.lock();
         self.read(|groups| {
             let group = group_of(groups, request)?;
             group.worker(request)?;
-            for end in request.ends.iter().filter(|end| group.is_new_end(end)) {
+            for end in request.ends.iter() {
                 let Some(id) = PartitionId::from_wire(&end.topic_id, end.partition) else {
                     continue;
                 };
                 let ends = &mut queues.entry(request.group.clone()).or_default().ends;
-                let age =
-                    |it: &v1::PartitionEnd| (it.claim_epoch, it.leader_epoch, it.high_watermark);
-                let known = ends.entry(id).or_insert_with(|| end.clone());
-                if (known.claim_epoch, known.leader_epoch) == (end.claim_epoch, end.leader_epoch) {
-                    known.high_watermark = known.high_watermark.max(end.high_watermark);
-                    known.log_start = known.log_start.max(end.log_start);
-                } else if age(known) < age(end) {
-                    known.clone_from(end);
+                if let Some(merged) = group.merge_ends(ends.get(&id), end) {
+                    ends.insert(id, merged);
                 }
             }
-            Ok(())
+            Ok(group.checks_for(request))
         })
     }
 
@@ -253,14 +301,22 @@ impl Coordinator {
         Ok(())
     }
 
-    fn loans(&self, request: &v1::ExchangeRequest) -> Result<v1::ExchangeResponse, v1::Error> {
-        self.read(|groups| {
-            let (queue, member) = group_of(groups, request)?.worker(request)?;
-            Ok(v1::ExchangeResponse {
-                coordinator_epoch: self.term(),
-                ..queue.response(member.id, self.now_ms())
-            })
-        })
+    fn loans(
+        &self,
+        group: &Group,
+        request: &v1::ExchangeRequest,
+        polls: Vec<v1::PartitionEnd>,
+    ) -> Result<v1::ExchangeResponse, v1::Error> {
+        let (queue, member) = group.worker(request)?;
+        let mut response = v1::ExchangeResponse {
+            coordinator_epoch: self.term(),
+            polls,
+            ..queue.response(member.id, self.now_ms())
+        };
+        if self.has_histories() && checks_history(request) {
+            group.add_histories(&mut response);
+        }
+        Ok(response)
     }
 
     /// Gives the turn to the oldest waiting call that would get something.
@@ -305,20 +361,22 @@ impl Coordinator {
         let names: Vec<String> = {
             let mut queues = self.queues.lock();
             for (name, it) in queues.iter_mut() {
-                let is_urgent = self.has_disconnected(name);
-                let interval = if is_urgent {
-                    URGENT_POLL_INTERVAL
-                } else {
-                    POLL_INTERVAL
-                };
-                it.polled.retain(|_, at| at.elapsed() < interval);
-                if is_urgent
-                    && it.polled.is_empty()
-                    && let Some(place) = it
-                        .calls
-                        .iter()
-                        .position(|(request, _)| request.policy.is_some())
-                {
+                let has_disconnected = self.has_disconnected(name);
+                let is_uncovered = self.has_histories()
+                    && self.read(|groups| groups.get(name).is_some_and(Group::has_uncovered_jobs));
+                let is_urgent = |checks: bool| has_disconnected || checks && is_uncovered;
+                it.polled
+                    .retain(|(_, checks), at| match is_urgent(*checks) {
+                        true => at.elapsed() < URGENT_POLL_INTERVAL,
+                        false => at.elapsed() < POLL_INTERVAL,
+                    });
+                let place = it.calls.iter().position(|(request, _)| {
+                    let checks = checks_history(request);
+                    is_urgent(checks)
+                        && request.policy.is_some()
+                        && it.polled.keys().all(|(_, by)| *by != checks)
+                });
+                if let Some(place) = place {
                     // The call ends, and its answer has the polls.
                     it.calls.remove(place);
                 }
@@ -332,6 +390,10 @@ impl Coordinator {
             self.offer(&name);
         }
     }
+}
+
+fn checks_history(request: &v1::ExchangeRequest) -> bool {
+    request.policy.as_ref().is_some_and(|it| it.checks_history)
 }
 
 fn group_of<'a>(groups: &'a Groups, request: &v1::ExchangeRequest) -> Result<&'a Group, v1::Error> {

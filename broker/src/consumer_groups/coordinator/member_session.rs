@@ -157,6 +157,7 @@ impl Coordinator {
             join: Some(join.clone()),
             replaces: replaces.map_or_else(Bytes::new, |(id, _)| id.to_wire()),
             replaces_epoch: replaces.map(|(_, epoch)| epoch),
+            keeps_fingerprints: self.has_histories(),
         });
         let result = self.command(command).await;
         let refused = result.as_ref().err().map(v1::Error::code);

@@ -36,7 +36,10 @@ impl Coordinator {
     ///
     /// # Errors
     /// Those of [`Coordinator::command`]; `GROUP_LIMIT`.
-    pub async fn reset(&self, request: v1::ResetOffsetsRequest) -> Result<(), v1::Error> {
+    pub async fn reset(&self, mut request: v1::ResetOffsetsRequest) -> Result<(), v1::Error> {
+        if !self.has_histories() {
+            request.offsets.iter_mut().for_each(|it| it.seen = None);
+        }
         let set: Vec<(&[u8], u32)> = request
             .offsets
             .iter()

@@ -17,8 +17,8 @@ pub(super) struct WaitingCalls {
     pub(super) ends: Ends,
     pub(super) calls: VecDeque<(Arc<v1::ExchangeRequest>, oneshot::Sender<Turn>)>,
     pub(super) has_turn: bool,
-    /// When a member was last asked for the bounds of each topic.
-    pub(super) polled: BTreeMap<TopicId, Instant>,
+    /// When a member was last asked for the bounds of each topic. Those that check histories have turns of their own.
+    pub(super) polled: BTreeMap<(TopicId, bool), Instant>,
 }
 
 /// The right of one waiting call to propose. When it is dropped, the function passes it to the next call.

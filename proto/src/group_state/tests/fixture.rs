@@ -78,6 +78,7 @@ pub fn joins_for(join: Join, replaced: u8) -> Command {
         join: Some(join),
         replaces: member(replaced).to_wire(),
         replaces_epoch: Some(1),
+        ..JoinMember::default()
     })
 }
 
@@ -191,6 +192,7 @@ pub fn resets(offsets: &[(u32, Option<u64>)], force: bool) -> Command {
         topic_id: topic(0).to_wire(),
         partition: *partition,
         offset: *offset,
+        seen: None,
     });
     Command::Reset(ResetClaims {
         request: Some(ResetOffsetsRequest {

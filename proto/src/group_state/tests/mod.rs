@@ -3,6 +3,7 @@
 mod checkpoint;
 mod claims;
 mod fixture;
+mod history;
 mod measures;
 mod membership;
 mod offsets;

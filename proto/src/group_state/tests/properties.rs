@@ -121,7 +121,7 @@ impl CommandSeed {
                 ..join(self.member)
             }),
             replaces: replaces.unwrap_or_default(),
-            replaces_epoch: None,
+            ..JoinMember::default()
         })
     }
 

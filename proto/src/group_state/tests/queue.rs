@@ -20,12 +20,12 @@ fn works(number: u8) -> Command {
 /// Reports that partition 0 ends at 20, and asks for three records.
 fn exchanges(number: u8, claim_epoch: u64) -> Command {
     let end = PartitionEnd {
-        log_start: 0,
         topic_id: topic(0).to_wire(),
         partition: 0,
         claim_epoch,
         high_watermark: 20,
         leader_epoch: 3,
+        ..PartitionEnd::default()
     };
     let request = ExchangeRequest {
         group: GROUP.to_owned(),
