@@ -1,19 +1,24 @@
 //! Lists and changes the jobs of a queue, and pauses it.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
 
 use qute_proto::ids::{MemberId, PartitionId};
+use qute_proto::internal::CommitMetadata;
 use qute_proto::queue::SLOTS_MAX;
 use qute_proto::v1::{self, QueueAction};
+use tracing::warn;
 
 use super::lag::{key, unmeasured};
 use super::{GroupAdmin, GroupDescription, GroupPartition, PartitionLag, TopicsById};
 #[cfg(doc)]
 use crate::ErrorKind;
+use crate::admin::{check_of, poll_ends};
 use crate::error::{Code, Error, Result};
 use crate::record::TopicPartition;
 use crate::routing::Destination;
+use crate::{env, trace};
 
 /// A coordinator lists or restores so many items in one call.
 pub(super) const PAGE_ITEMS: u32 = 10_000;
@@ -147,7 +152,8 @@ impl GroupAdmin {
         after: Option<&Jobs>,
         limit: usize,
     ) -> Result<Vec<Jobs>> {
-        let (mut partitions, topics) = self.queue_partitions(queue).await?;
+        let (described, topics) = self.queue_description(queue).await?;
+        let mut partitions = unmeasured(&described, &topics);
         self.measure_ends(partitions.iter_mut().collect()).await;
         let request = v1::DescribeQueueRequest {
             group: queue.to_owned(),
@@ -231,7 +237,8 @@ impl GroupAdmin {
         mut request: v1::ControlQueueRequest,
         filter: JobFilter,
     ) -> Result<JobsChanged> {
-        let (mut partitions, _) = self.queue_partitions(&request.group).await?;
+        let (described, topics) = self.queue_description(&request.group).await?;
+        let mut partitions = unmeasured(&described, &topics);
         let offsets = match filter.0 {
             Selection::State(state) => {
                 request.state = state.to_wire();
@@ -256,6 +263,7 @@ impl GroupAdmin {
         let mut result = JobsChanged::default();
         for partitions in partitions.chunks(SLOTS_MAX) {
             request.bounds = bounds_of(partitions);
+            request.ends = self.checked_ends(&described, partitions).await;
             // With the present ends, a request that is repeated takes no newer job.
             request.ranges = Vec::from_iter(partitions.iter().map(|it| {
                 let end = it
@@ -275,13 +283,39 @@ impl GroupAdmin {
         }
     }
 
-    async fn queue_partitions(&self, queue: &str) -> Result<(Vec<PartitionLag>, TopicsById)> {
+    /// S38: a change can reach jobs that no worker has reported, so it brings their fingerprints.
+    async fn checked_ends(
+        &self,
+        queue: &GroupDescription,
+        partitions: &[PartitionLag],
+    ) -> Vec<v1::PartitionEnd> {
+        let seen = BTreeMap::from_iter(
+            queue
+                .offsets
+                .iter()
+                .map(|it| (key(&it.partition), CommitMetadata::new(&it.metadata).seen())),
+        );
+        let measured = partitions.iter().filter(|it| it.bounds.is_some());
+        let checks = Vec::from_iter(measured.filter_map(|it| {
+            let id = key(&it.partition);
+            Some(check_of(id, 0, *seen.get(&id)?))
+        }));
+        let ends = poll_ends(&self.shared, &checks, env::deadline(self.leader_timeout)).await;
+        for end in &ends {
+            if let Some(offset) = end.history.and_then(|it| it.fork_offset) {
+                warn!(target: trace::GROUP, group = %queue.listing.group, partition = end.partition, offset, "a partition of the queue has lost records, and can have other jobs from this offset on");
+            }
+        }
+        ends
+    }
+
+    async fn queue_description(&self, queue: &str) -> Result<(GroupDescription, TopicsById)> {
         let deadline = self.deadline();
         let response = self.ask_for_description(queue, deadline).await?;
         let topics = self.topics_by_id(deadline).await?;
         let described = GroupDescription::told(response, &topics)?;
         match described.listing.queue {
-            Some(_) => Ok((unmeasured(&described, &topics), topics)),
+            Some(_) => Ok((described, topics)),
             None => Err(no_queue(queue)),
         }
     }

@@ -1,6 +1,6 @@
 //! Reads and writes the whole state of a queue, for `qute cluster backup` and `qute cluster restore`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use qute_proto::ids::PartitionId;
@@ -9,6 +9,8 @@ use qute_proto::v1::{self, QueueAction};
 use super::jobs::{PAGE_ITEMS, control, is_below_level_4, job_range};
 use super::lag::key;
 use super::{GroupAdmin, GroupDescription, JobState, check_name};
+use crate::admin::{check_of, poll_ends};
+use crate::env;
 use crate::error::Result;
 
 /// The state of a queue.
@@ -85,6 +87,7 @@ impl GroupAdmin {
     #[doc(hidden)]
     pub async fn restore_queue(&self, queue: &str, saved: &SavedQueue) -> Result<()> {
         check_name(queue)?;
+        let mut ends = self.present_ends(saved).await?;
         for (id, partition) in &saved.partitions {
             let (mut start, mut rest) = (0, partition.jobs.as_slice());
             loop {
@@ -94,6 +97,7 @@ impl GroupAdmin {
                 let request = v1::ControlQueueRequest {
                     ranges: vec![job_range(*id, start..end)],
                     restored: page.iter().map(|it| it.to_wire(*id)).collect(),
+                    ends: Vec::from_iter(ends.remove(id)),
                     ..control(queue, QueueAction::Restore)
                 };
                 self.control(request).await?;
@@ -107,6 +111,29 @@ impl GroupAdmin {
             self.pause_queue(queue).await?;
         }
         Ok(())
+    }
+
+    /// S38: the restored state belongs to the history that the logs have now.
+    async fn present_ends(
+        &self,
+        saved: &SavedQueue,
+    ) -> Result<BTreeMap<PartitionId, v1::PartitionEnd>> {
+        let deadline = self.deadline();
+        self.shared.routing.first_view(deadline).await?;
+        let topics = self.topics_by_id(deadline).await?;
+        let ids = BTreeSet::from_iter(saved.partitions.keys().map(|it| it.topic));
+        for id in ids {
+            if let Some(topic) = topics.get(id) {
+                // It enters the client's view.
+                self.shared.routing.topic(&topic.name, deadline).await?;
+            }
+        }
+        let checks = Vec::from_iter(saved.partitions.keys().map(|id| check_of(*id, 0, None)));
+        let ends = poll_ends(&self.shared, &checks, env::deadline(self.leader_timeout)).await;
+        Ok(ends
+            .into_iter()
+            .filter_map(|it| Some((PartitionId::from_wire(&it.topic_id, it.partition)?, it)))
+            .collect())
     }
 }
 

@@ -17,6 +17,7 @@ use std::ops::Range;
 
 use qute_proto::ids::PartitionId;
 use qute_proto::queue::SLOTS_MAX;
+use qute_proto::v1::Fingerprint;
 use qute_proto::v1::settlement::Outcome;
 use tokio::time::Instant;
 
@@ -28,12 +29,26 @@ use crate::retry_share::RetryShare;
 const SLOTS_DEFAULT: usize = 16;
 /// A worker that meets delayed records asks for up to so many more than it has slots, so that it gets past them quickly.
 const SURPLUS_MAX: usize = 1024;
+
+/// S38: while these stay the same, the queue has not gone back in a partition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct LoanEpochs {
+    /// It rises with a fork or a reset.
+    pub(crate) claim: u64,
+    /// Claim epochs go back with `__groups`, which changes these two.
+    coordinator: u64,
+    member: u64,
+}
+
 /// Offsets that have to be fetched for a loan.
 #[derive(Debug)]
 pub(crate) struct Unread {
     pub(crate) id: AssignmentId,
     pub(crate) claim: Claim,
     pub(crate) offsets: Range<u64>,
+    /// The log that they are read from has to have it.
+    pub(crate) seen: Option<Fingerprint>,
+    pub(crate) epochs: LoanEpochs,
 }
 
 #[derive(Debug)]
@@ -41,6 +56,8 @@ pub(crate) struct Loan {
     /// Its epoch is the grant.
     pub(crate) claim: Claim,
     unread: Range<u64>,
+    seen: Option<Fingerprint>,
+    epochs: LoanEpochs,
     /// Ready, or with the program.
     open: BTreeSet<u64>,
     attempts: u32,
@@ -225,6 +242,8 @@ impl Ledger {
             id: *id,
             claim: loan.claim.clone(),
             offsets: loan.unread.clone(),
+            seen: loan.seen,
+            epochs: loan.epochs,
         });
         unread.collect()
     }

@@ -22,7 +22,7 @@ use tokio::sync::Notify;
 use crate::env;
 use crate::error::{Error, Result};
 use crate::partitions::{AssignmentId, Demand, Next, Partitions, Standing, warn_dropped};
-pub(crate) use ledger::{Ledger, RunTerms, Skip, Unread};
+pub(crate) use ledger::{Ledger, LoanEpochs, RunTerms, Skip, Unread};
 
 struct State {
     ledger: Ledger,

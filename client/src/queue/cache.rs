@@ -9,11 +9,14 @@ use qute_proto::batch::{BatchError, BatchView, Record};
 use qute_proto::ids::PartitionId;
 use qute_proto::v1;
 
+use crate::loans::LoanEpochs;
 use crate::record::ConsumedRecord;
 
-/// A partition, the leader epoch in which a batch was fetched, and its first offset. After a forced recovery, other
-/// records can have the same offsets.
-type Key = (PartitionId, u64, u64);
+/// The leader epoch in which a batch was fetched, and the epochs of its loan. Under others, its offsets can have other records.
+pub(super) type Epoch = (u64, LoanEpochs);
+
+/// It ends with the batch's first offset.
+type Key = (PartitionId, Epoch, u64);
 
 struct CachedBatch {
     view: BatchView,
@@ -46,7 +49,7 @@ impl BatchCache {
     pub(super) fn insert(
         &mut self,
         id: PartitionId,
-        epoch: u64,
+        epoch: Epoch,
         fetched: v1::FetchedBatch,
     ) -> Result<u32, BatchError> {
         let (key, bytes) = (
@@ -73,7 +76,7 @@ impl BatchCache {
         &mut self,
         topic: &Arc<str>,
         id: PartitionId,
-        epoch: u64,
+        epoch: Epoch,
         offsets: &Range<u64>,
     ) -> Result<Vec<ConsumedRecord>, BatchError> {
         let found = self
@@ -128,7 +131,7 @@ impl BatchCache {
         }
     }
 
-    /// Drops everything, because a batch does not decode.
+    /// Drops everything.
     pub(super) fn clear(&mut self) {
         *self = Self::new(self.bytes_max);
     }

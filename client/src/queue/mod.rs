@@ -14,20 +14,17 @@
 //! | --- | --- |
 //! | `reader.rs` | which offsets are fetched, and what follows a failure |
 //! | `cache.rs` | the last batches |
-//! | `poll.rs` | the bounds that the coordinator asks for |
+//! | `ends.rs` | the bounds and forks that are reported to the coordinator |
 
 mod cache;
-mod poll;
+mod ends;
 mod reader;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::StreamExt;
 use futures::future::{BoxFuture, OptionFuture};
-use futures::stream::FuturesUnordered;
 use qute_proto::ids::PartitionId;
-use qute_proto::queue::SLOTS_MAX;
 use qute_proto::v1;
 use tokio::time::{Instant, sleep};
 use tonic::transport::Channel;
@@ -41,6 +38,7 @@ use crate::net::{Backoff, Lane, groups_client, until};
 use crate::partitions::{Claim, Standing};
 use crate::routing::{Answering, Destination, RoutedRequest};
 use crate::trace::{self, WarningLimit};
+use ends::Ends;
 use reader::Reader;
 
 /// The shortest time between two exchanges that only report ends.
@@ -49,7 +47,7 @@ const ENDS_INTERVAL: Duration = Duration::from_millis(2);
 /// How a worker behaves.
 pub(crate) struct WorkerConfig {
     pub(crate) group: Arc<str>,
-    /// The consumer stops if lent records are deleted.
+    /// The consumer stops if lent records are deleted or lost.
     pub(crate) fails_out_of_range: bool,
     pub(crate) cache_bytes: usize,
     /// Limit of the last exchanges.
@@ -92,9 +90,7 @@ pub(crate) struct Worker {
     reader: Reader,
     exchange: Option<Call>,
     waiting: Option<Call>,
-    polls: FuturesUnordered<BoxFuture<'static, Vec<v1::PartitionEnd>>>,
-    /// Their results, for the next exchange.
-    polled: Vec<v1::PartitionEnd>,
+    ends: Ends,
     coordinator_epoch: Option<u64>,
     /// Ends wait for settlements until then.
     ends_at: Instant,
@@ -104,10 +100,9 @@ impl Worker {
     pub(crate) fn new(shared: Arc<Shared>, loans: Arc<Loans>, config: WorkerConfig) -> Self {
         Self {
             reader: Reader::new(Arc::clone(&shared), Arc::clone(&loans), &config),
+            ends: Ends::new(Arc::clone(&shared), Arc::clone(&loans.claims), &config),
             shared,
             loans,
-            polls: FuturesUnordered::new(),
-            polled: Vec::new(),
             config,
             exchange: None,
             waiting: None,
@@ -150,8 +145,12 @@ impl Worker {
                     let call = self.waiting.take();
                     self.receive(call, response);
                 }
-                Some(ends) = self.polls.next() => self.polled.extend(ends),
-                () = self.reader.changed() => {}
+                has_forks = self.ends.changed() => {
+                    if has_forks {
+                        self.reader.clear_cache();
+                    }
+                }
+                check = self.reader.changed() => self.ends.check(Vec::from_iter(check)),
                 () = self.loans.changed() => {}
                 () = until(due), if due.is_some() => {}
             }
@@ -186,7 +185,9 @@ impl Worker {
         }
         demand.group = self.config.group.to_string();
         demand.policy.get_or_insert_default().cached = self.reader.cached();
-        let ends = self.take_ends(settlements.is_some());
+        let ends = self
+            .ends
+            .take(settlements.is_some() || self.ends_at <= env::now());
         if settlements.is_some() || !ends.is_empty() {
             self.ends_at = env::deadline(ENDS_INTERVAL);
             let (settlements, confirmed) = settlements.unwrap_or_default();
@@ -213,20 +214,6 @@ impl Worker {
             });
         }
         true
-    }
-
-    fn take_ends(&mut self, has_settlements: bool) -> Vec<v1::PartitionEnd> {
-        let mut ends = self
-            .polled
-            .split_off(self.polled.len().saturating_sub(SLOTS_MAX));
-        if self.config.fails_out_of_range {
-            // It has to come upon the deleted records.
-            ends.iter_mut().for_each(|it| it.log_start = 0);
-        }
-        if has_settlements || self.ends_at <= env::now() {
-            ends.extend(self.loans.claims.take_ends(SLOTS_MAX - ends.len()));
-        }
-        ends
     }
 
     /// The session notices if the membership or the rights have ended, so the request is repeated until then.
@@ -299,12 +286,7 @@ impl Worker {
                 );
             }
         }
-        if !response.polls.is_empty() {
-            self.polls.push(Box::pin(poll::poll(
-                Arc::clone(&self.shared),
-                response.polls,
-            )));
-        }
+        self.ends.receive(response);
     }
 }
 

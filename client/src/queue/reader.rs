@@ -19,7 +19,8 @@ use tonic::transport::Channel;
 use tracing::warn;
 
 use super::WorkerConfig;
-use super::cache::BatchCache;
+use super::cache::{BatchCache, Epoch};
+use crate::admin::check_of;
 use crate::client::Shared;
 use crate::env;
 use crate::error::{Code, Error, Result};
@@ -46,6 +47,7 @@ const PREFERRED_MAX: usize = 16;
 #[derive(Clone)]
 struct ReadOnce(RangeRequest);
 
+/// There are no batches if the log has lost the fingerprint of the request.
 type Fetched = Result<Vec<v1::FetchedBatch>, v1::Error>;
 
 impl RoutedRequest for ReadOnce {
@@ -62,6 +64,7 @@ impl RoutedRequest for ReadOnce {
             while let Some(response) = read.next().await? {
                 match response {
                     Response::Batches(more) => batches.extend(more.batches),
+                    Response::Fork(_) => return Ok(tonic::Response::new(Ok(Vec::new()))),
                     Response::Error(error) if batches.is_empty() => {
                         return Ok(tonic::Response::new(Err(error)));
                     }
@@ -93,13 +96,15 @@ impl RoutedRequest for ReadOnce {
 
 enum ReadEvent {
     Read {
-        /// The leader epoch at its beginning.
-        epoch: u64,
+        /// At its beginning.
+        epoch: Epoch,
         /// What was asked for.
         offset: u64,
         began: Instant,
         read: Result<Vec<v1::FetchedBatch>>,
     },
+    /// The log has lost the fingerprint of the loan, which this poll would show.
+    Forked(v1::PartitionEnd),
     PauseOver,
 }
 
@@ -157,6 +162,11 @@ impl Reader {
         ranges.collect()
     }
 
+    /// After a fork. Below feature level 5, loans do not show it.
+    pub(super) fn clear_cache(&mut self) {
+        self.cache.clear();
+    }
+
     fn prefer(&mut self, id: PartitionId, start: u64) {
         self.preferred.retain(|it| it.0 != id);
         if self.batch_records > 1 {
@@ -180,6 +190,12 @@ impl Reader {
         }: Range<u64>,
     ) {
         qute_env::reached("queue.records_deleted");
+        if self.fails_out_of_range {
+            let message = format!("offset {from} does not exist: the partition begins at {to}");
+            let error =
+                Error::new(Code::OffsetOutOfRange, message).at(&claim.topic, claim.id.partition);
+            return self.loans.claims.stop_reading(error.with_offset(from));
+        }
         warn!(target: trace::FETCH, topic = &*claim.topic, partition = claim.id.partition, from, to, "records of the queue were deleted before they were done");
         self.loans.claims.tell(Next::Reset { claim, from, to });
     }
@@ -207,11 +223,12 @@ impl Reader {
             id,
             claim,
             mut offsets,
+            seen,
+            epochs,
         }: Unread,
     ) -> Result<()> {
-        let epoch = topic
-            .leader(claim.id.partition)
-            .map_or(0, |leader| leader.epoch);
+        let leader = topic.leader(claim.id.partition);
+        let epoch = (leader.map_or(0, |it| it.epoch), epochs);
         while !offsets.is_empty() {
             let records = self
                 .cache
@@ -240,6 +257,7 @@ impl Reader {
                 .saturating_mul(2 * self.record_bytes)
                 .min(READ_BYTES_MAX),
             stays_open: false,
+            seen,
         });
         let limit = self.slow.remove(&claim.id).map_or(SLOW_AFTER, |it| 2 * it);
         self.busy.insert(claim.id, Some(env::deadline(limit)));
@@ -251,7 +269,15 @@ impl Reader {
         self.events.push(Box::pin(async move {
             let deadline = env::deadline(shared.config.call_timeout.max(ReadOnce::TIMEOUT));
             let read = shared.routing.ask(&leader, deadline, request).await;
-            let read = read.map(Result::unwrap_or_default).map_err(Error::from);
+            let mut read = read.map(Result::unwrap_or_default).map_err(Error::from);
+            if read.as_ref().is_ok_and(Vec::is_empty) {
+                let check = check_of(claim.id, epochs.claim, seen);
+                return (claim, ReadEvent::Forked(check));
+            }
+            // S38: nobody would notice if the log lost only records behind the fingerprint.
+            if let (Ok(batches), Some(seen)) = (&mut read, seen) {
+                batches.retain(|it| it.base_offset < seen.end().max(offsets.end));
+            }
             let offset = offsets.start;
             (
                 claim,
@@ -266,16 +292,20 @@ impl Reader {
         Ok(())
     }
 
-    /// Waits until a read has ended or is slow.
+    /// Waits until a read has ended or is slow. Returns a check if the read has met a fork.
     ///
     /// # Cancel safety
     /// Safe: nothing is lost.
-    pub(super) async fn changed(&mut self) {
+    pub(super) async fn changed(&mut self) -> Option<v1::PartitionEnd> {
         let slow_at = self.busy.values().flatten().min().copied();
         tokio::select! {
             biased;
             Some((claim, event)) = self.events.next() => {
                 self.busy.remove(&claim.id);
+                if let ReadEvent::Forked(check) = event {
+                    self.pause(claim);
+                    return Some(check);
+                }
                 self.loans.with(|it| it.skip(&[claim.id], Skip::Unreadable, false));
                 if let ReadEvent::Read { epoch, offset, began, read } = event {
                     let took = env::now() - began;
@@ -296,12 +326,13 @@ impl Reader {
             }
             else => std::future::pending().await,
         }
+        None
     }
 
     fn keep(
         &mut self,
         id: PartitionId,
-        epoch: u64,
+        epoch: Epoch,
         offset: u64,
         batches: Vec<v1::FetchedBatch>,
     ) -> Result<()> {
@@ -349,15 +380,20 @@ impl Reader {
     }
 
     fn fail(&mut self, claim: Claim, error: Error) {
-        self.loans
-            .with(|it| it.skip(&[claim.id], Skip::Unreadable, true));
+        self.pause(claim.clone());
         if self.reported.insert(claim.id) {
             let error = error.at(&claim.topic, claim.id.partition);
             if self.warnings.is_due() {
                 warn!(target: trace::FETCH, %error, "a partition cannot be read at present: retrying");
             }
-            self.loans.claims.tell(Next::Failed(claim.clone(), error));
+            self.loans.claims.tell(Next::Failed(claim, error));
         }
+    }
+
+    /// Returns the unread loans of a partition, and takes no others for a while.
+    fn pause(&mut self, claim: Claim) {
+        self.loans
+            .with(|it| it.skip(&[claim.id], Skip::Unreadable, true));
         // A read that is under way ends the pause in its place.
         self.busy.entry(claim.id).or_insert_with(|| {
             self.events.push(Box::pin(async move {

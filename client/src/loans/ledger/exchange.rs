@@ -12,7 +12,7 @@ use qute_proto::queue::SLOTS_MAX;
 use qute_proto::v1::{self, settlement::Outcome};
 use tokio::time::Instant;
 
-use super::{Intake, Ledger, Loan, SLOTS_DEFAULT};
+use super::{Intake, Ledger, Loan, LoanEpochs, SLOTS_DEFAULT};
 use crate::partitions::{AssignmentId, Claim, Standing};
 
 /// After a response, settlements wait so long for the other records. Otherwise the first quick job would get an exchange of
@@ -117,6 +117,7 @@ impl Ledger {
                     .unwrap_or(0),
                 crashes_max: self.run.map_or(0, |it| it.crashes_max),
                 busy: !self.orphans.is_empty(),
+                checks_history: true,
                 ..v1::LendingPolicy::default()
             }),
             ..v1::ExchangeRequest::default()
@@ -217,6 +218,12 @@ impl Ledger {
                     epoch: loan.grant,
                 },
                 unread: loan.start..loan.end,
+                seen: loan.seen,
+                epochs: LoanEpochs {
+                    claim: loan.claim_epoch,
+                    coordinator: response.coordinator_epoch,
+                    member: demand.member_epoch,
+                },
                 open: BTreeSet::new(),
                 attempts: loan.attempts,
                 crashes: loan.crashes,

@@ -1,5 +1,10 @@
 //! Workers of queues.
 
+use std::ops::Range;
+
+use qute_client::OutOfRange;
+use qute_client::group::{JobFilter, JobState, ResetPlan, ResetTo};
+
 use super::*;
 
 #[tokio::test(start_paused = true)]
@@ -38,4 +43,131 @@ async fn delayed_records_do_not_take_an_exchange_each() {
     let mut second = worker().await.unwrap();
     let next = timeout(LIMIT, second.next()).await.expect("a job in time");
     assert_eq!(next.unwrap().unwrap().offset, 3_001);
+}
+
+fn worker(client: &Client) -> ConsumerBuilder {
+    client.consumer(TOPIC).queue(GROUP)
+}
+
+/// The values 0 to 9, of which those from 6 on are newer.
+async fn with_two_ages() -> (Fake, Client) {
+    let (fake, client) = filled(6).await;
+    fake.change(|state| state.clock_ms = Some(state.partition(0).time_of(5) + 1));
+    fill(&client, 1, 6..10).await;
+    (fake, client)
+}
+
+/// Before any worker sees it, a leader of this epoch has these values from offset 6 on.
+async fn replace_newer(fake: &Fake, leader_epoch: u64, values: Range<u32>) {
+    let (other, client) = filled(0).await;
+    fill(&client, 1, values).await;
+    let batches = other.change(|state| state.partition(0).batches.clone());
+    fake.change(|state| {
+        state.fetch_cuts += 1;
+        let partition = state.partition(0);
+        let time_ms = partition.time_of(6) + 1;
+        partition.batches.truncate(6);
+        partition.next_offset = 6;
+        partition.leader.1 = leader_epoch;
+        for (_, batch) in batches {
+            partition.times.insert(partition.next_offset, time_ms);
+            partition.push(batch);
+        }
+    });
+}
+
+/// Works until nothing comes any more. Returns the values, and the offsets that the worker has gone back to.
+async fn work(worker: &mut Consumer) -> (Vec<u32>, Vec<u64>) {
+    let (mut values, mut resets) = (Vec::new(), Vec::new());
+    while let Ok(event) = timeout(5 * SECOND, worker.next_event()).await {
+        match event.unwrap().unwrap() {
+            Event::Batch(batch) => {
+                assert!(batch.iter().all(|it| it.attempt == 1));
+                values.extend(batch.iter().map(value));
+                batch.ack();
+            }
+            Event::OffsetReset { to, .. } => resets.push(to),
+            _ => {}
+        }
+    }
+    values.sort_unstable();
+    (values, resets)
+}
+
+#[tokio::test(start_paused = true)]
+async fn s38_running_worker_gets_each_new_job_and_none_from_its_cache() {
+    for has_histories in [true, false] {
+        let (fake, client) = with_two_ages().await;
+        fake.change(|state| state.groups.has_histories = has_histories);
+        let mut worker = worker(&client).open().await.unwrap();
+        assert_eq!(work(&mut worker).await, (Vec::from_iter(0..10), vec![]));
+        // The same length, a longer log, a shorter one. Only fingerprints in the queue help where a term is repeated.
+        for (round, values) in [(0, 10..14), (1, 20..28), (2, 30..31)] {
+            let leader_epoch = if has_histories { 5 } else { 5 + round };
+            replace_newer(&fake, leader_epoch, values.clone()).await;
+            assert_eq!(work(&mut worker).await, (Vec::from_iter(values), vec![6]));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn s38_later_worker_goes_back_or_fails_however_the_lost_jobs_were_finished() {
+    for how in ["done", "cancelled", "reset", "restored"] {
+        let (fake, client) = with_two_ages().await;
+        let mut first = worker(&client).open().await.unwrap();
+        work(&mut first).await;
+        first.close(LIMIT).await.unwrap();
+        let groups = client.groups();
+        let reset = async |to: ResetTo| {
+            let planned = groups.reset(GROUP, ResetPlan::new(to)).await.unwrap();
+            planned.execute().await.unwrap();
+        };
+        match how {
+            "cancelled" => {
+                reset(ResetTo::Start).await;
+                let ready = JobFilter::state(JobState::Ready);
+                groups.cancel_jobs(GROUP, ready).await.unwrap();
+            }
+            "reset" => reset(ResetTo::End).await,
+            "restored" => {
+                let described = groups.describe(GROUP).await.unwrap();
+                let saved = groups.save_queue(&described).await.unwrap().unwrap();
+                groups.restore_queue(GROUP, &saved).await.unwrap();
+            }
+            _ => {}
+        }
+        replace_newer(&fake, 5, 10..18).await;
+
+        let strict = worker(&client).out_of_range(OutOfRange::Fail);
+        let mut strict = strict.open().await.unwrap();
+        let failed = timeout(LIMIT, strict.next()).await.unwrap().unwrap();
+        let Err(ReadError::Fatal(error)) = failed else {
+            panic!("{how}: the worker goes on");
+        };
+        assert_eq!(error.code(), "offset_out_of_range");
+        _ = strict.close(LIMIT).await;
+        assert_eq!(fake.committed(GROUP, 0), Some(10), "{how}");
+
+        let mut later = worker(&client).open().await.unwrap();
+        let expected = (Vec::from_iter(10..18), vec![6]);
+        assert_eq!(work(&mut later).await, expected, "{how}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn s38_jobs_need_no_checks_and_a_new_leader_repeats_none() {
+    let (fake, client) = filled(1).await;
+    let strict = worker(&client).out_of_range(OutOfRange::Fail);
+    let mut strict = strict.open().await.unwrap();
+    work(&mut strict).await;
+    let calls = fake.change(|state| {
+        state.partition(0).leader.1 += 1;
+        state.fetch_cuts += 1;
+        state.offset_calls
+    });
+    for number in 1..8 {
+        write(&client, 0, number).await;
+        assert_eq!(work(&mut strict).await, (vec![number], vec![]));
+    }
+    assert!(fake.state.lock().offset_calls <= calls + 1);
 }

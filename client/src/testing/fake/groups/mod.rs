@@ -55,6 +55,8 @@ pub struct Script {
     pub mute_commits: bool,
     /// Members learn the committed offsets without their metadata, as if there were too much of it.
     pub omit_metadata: bool,
+    /// Queues keep fingerprints, as from feature level 5.
+    pub has_histories: bool,
     /// Counted up to break all sessions.
     pub session_cuts: usize,
     /// Sessions under way.
@@ -88,6 +90,7 @@ impl Default for Script {
             ignore_publish: false,
             mute_commits: false,
             omit_metadata: false,
+            has_histories: true,
             session_cuts: 0,
             sessions: 0,
             commits: Vec::new(),

@@ -22,13 +22,16 @@ impl Endpoint {
                 return Ok(v1::ExchangeResponse::default());
             }
             let now_ms = env::unix_ms();
-            let dropped = state
-                .groups
-                .groups
-                .get(&request.group)
-                .map(|it| it.dropped_by(request));
+            let mut proposed = request.clone();
+            if !state.groups.has_histories {
+                proposed.ends.iter_mut().for_each(|it| it.history = None);
+            }
+            let before = state.groups.groups.get(&request.group);
+            let (dropped, checks) = before
+                .map(|it| (it.dropped_by(&proposed), it.checks_for(&proposed)))
+                .unwrap_or_default();
             state.apply(Command::Exchange(ExchangeLoans {
-                request: Some(request.clone()),
+                request: Some(proposed),
                 now_ms,
                 unfinished_max: JOBS_MAX,
                 level_4: true,
@@ -40,12 +43,17 @@ impl Endpoint {
                 && request.ends.is_empty()
                 && queue.unfinished() > 0
                 && queue.held_by(member.id) == 0;
-            Ok(v1::ExchangeResponse {
-                dropped: dropped.unwrap_or_default(),
+            let mut response = v1::ExchangeResponse {
+                dropped,
+                checks,
                 polls: group.polls(member).filter(|_| polls).collect(),
                 coordinator_epoch: state.coordinates(self.broker, &request.group)?,
                 ..queue.response(member.id, now_ms)
-            })
+            };
+            if state.groups.has_histories {
+                group.add_histories(&mut response);
+            }
+            Ok(response)
         };
         self.group_call(&request.group, refused, done).await
     }

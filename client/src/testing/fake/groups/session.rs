@@ -136,6 +136,7 @@ impl Session {
                 keeps_loans: join.keeps_loans && is_member,
                 ..join.clone()
             }),
+            keeps_fingerprints: true,
             replaces: holder.map(|it| it.id.to_wire()).unwrap_or_default(),
             replaces_epoch: None,
         }))?;
