@@ -86,6 +86,7 @@ fn batches(fetch: &mut wire::Fetch<'_>) -> Result<Batches> {
     wait::until("batches", SOON, || match fetch.next(SOON)? {
         Some(Response::Batches(batches)) => Ok(Some(batches)),
         Some(Response::Error(error)) => bail!("{error:?}"),
+        Some(Response::Fork(fork)) => bail!("{fork:?}"),
         Some(Response::Subscribed(_)) | None => Ok(None),
     })
 }

@@ -203,6 +203,7 @@ impl Raw {
             topic_id: topic_id.clone(),
             partition: 0,
             position: Some(position),
+            ..OffsetQuery::default()
         };
         let request = ListOffsetsRequest {
             queries: vec![query],

@@ -92,7 +92,9 @@ impl Ledger {
                 let reply: v1::FetchResponse = message.read()?;
                 let mut items = self.items.lock();
                 match reply.response {
-                    Some(FetchAnswer::Error(_)) => items.remove(&reply.subscription_id),
+                    Some(FetchAnswer::Error(_) | FetchAnswer::Fork(_)) => {
+                        items.remove(&reply.subscription_id)
+                    }
                     _ => {
                         let item = items.get(&reply.subscription_id);
                         return item.map(|(place, _)| place.clone());

@@ -700,6 +700,7 @@ async fn offsets_are_listed_in_the_order_of_the_queries() {
         topic_id: to.topic.to_wire(),
         partition: to.partition,
         position,
+        ..v1::OffsetQuery::default()
     };
     let queries = vec![
         query(partition(0), Some(v1::offset_query::Position::End(true))),

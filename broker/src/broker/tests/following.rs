@@ -48,7 +48,7 @@ impl FetchCall {
             partition: 0,
             offset,
             follower: true,
-            bounds_only: false,
+            ..v1::Subscribe::default()
         }))
         .await;
         match self.next().await {
