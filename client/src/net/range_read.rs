@@ -23,6 +23,8 @@ pub(crate) struct RangeRequest {
     pub(crate) credit_bytes: u64,
     /// Otherwise the broker ends the stream at the high watermark, or with the credit.
     pub(crate) stays_open: bool,
+    /// S38: a log that has lost this record answers with a fork.
+    pub(crate) seen: Option<v1::Fingerprint>,
 }
 
 /// An open stream. Dropping it resets the stream.
@@ -38,6 +40,7 @@ impl RangeRequest {
             topic_id: self.id.topic.to_wire(),
             partition: self.id.partition,
             offset: self.offset,
+            seen: self.seen,
             ..Default::default()
         };
         let credit = v1::Credit {

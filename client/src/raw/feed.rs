@@ -194,7 +194,7 @@ impl Drop for Subscriber {
 pub(super) fn batch_bytes(response: &Response) -> u64 {
     match response {
         Response::Batches(message) => message.batches.iter().map(|it| it.batch.len() as u64).sum(),
-        Response::Subscribed(_) | Response::Error(_) => 0,
+        Response::Subscribed(_) | Response::Error(_) | Response::Fork(_) => 0,
     }
 }
 

@@ -2,6 +2,9 @@
 //!
 //! A reader that is behind asks for so many bytes at a time. One at the end subscribes on a shared stream. Each call is one
 //! attempt: after a retriable error, the next one backs off and finds the leader again.
+//!
+//! S38: all that a follower returns is of one history. Once the log has lost some of it, each call fails with
+//! [`Code::OffsetOutOfRange`], and [`Follower::fork`] says from where on.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -46,6 +49,8 @@ pub struct Follower {
     search: LeaderSearch,
     /// Leads to a leader that has answered.
     feed: Option<Arc<Feed>>,
+    seen: Option<v1::Fingerprint>,
+    fork: Option<v1::Fork>,
 }
 
 /// The permission for one [`Follower::read`].
@@ -81,17 +86,47 @@ impl Follower {
             feeds,
             search,
             feed: None,
+            seen: None,
+            fork: None,
         }
+    }
+
+    /// The newest record that it has seen.
+    #[must_use]
+    pub fn seen(&self) -> Option<v1::Fingerprint> {
+        self.seen
+    }
+
+    /// Counts a record as seen, such as the last one of an earlier follower.
+    pub fn see(&mut self, record: Option<v1::Fingerprint>) {
+        if record.map(|it| it.offset) > self.seen.map(|it| it.offset) {
+            self.seen = record;
+        }
+    }
+
+    /// Counts the whole present log as seen.
+    pub async fn see_end(&mut self) -> Result<()> {
+        let request = v1::Subscribe {
+            with_fingerprints: true,
+            ..self.request(0, true)
+        };
+        self.open(request).await.map(drop)
+    }
+
+    /// Where the histories part, once a call has failed for that.
+    #[must_use]
+    pub fn fork(&self) -> Option<v1::Fork> {
+        self.fork
     }
 
     /// The log start and the high watermark. It fails if a confirmed leader's log ends before `offset` (S18).
     pub async fn locate(&mut self, offset: u64) -> Result<Range<u64>> {
-        Ok(self.open(offset, true).await?.1)
+        Ok(self.open(self.request(offset, true)).await?.1)
     }
 
     /// Subscribes, and also returns the bounds.
     pub async fn subscribe(&mut self, offset: u64) -> Result<(Tail, Range<u64>)> {
-        let (subscriber, bounds) = self.open(offset, false).await?;
+        let (subscriber, bounds) = self.open(self.request(offset, false)).await?;
         self.search.succeeded();
         Ok((
             Tail {
@@ -134,7 +169,7 @@ impl Follower {
 
     /// Reads up to the high watermark, but stops with the batch that reaches `bytes`.
     pub async fn read(&mut self, turn: &ReadTurn, mut offset: u64, bytes: u64) -> Result<Fetched> {
-        let call = self.call(turn, self.partition.range(offset, bytes.max(1)));
+        let call = self.call(turn, self.partition.range(offset, bytes.max(1), self.seen));
         let responses = self.while_leading(call).await?;
         let fetched = self.accept(responses, &mut offset)?;
         self.search.succeeded();
@@ -157,18 +192,15 @@ impl Follower {
         })
     }
 
-    fn open(
-        &mut self,
-        mut offset: u64,
-        bounds_only: bool,
-    ) -> BoxFuture<'_, Result<(Subscriber, Range<u64>)>> {
+    fn open(&mut self, request: v1::Subscribe) -> BoxFuture<'_, Result<(Subscriber, Range<u64>)>> {
         Box::pin(async move {
+            let mut offset = request.offset;
             let topic = &self.partition.topic;
             topic.shared.connections.check_open()?;
             self.feed = None;
             let (_, address) = self.search.next(topic.deadline()).await?;
             let feed = self.feeds.to(&topic.shared, &address);
-            let mut subscriber = feed.subscribe(self.request(offset, bounds_only));
+            let mut subscriber = feed.subscribe(request);
             let silent = |_| {
                 Error::new(
                     Code::Timeout,
@@ -194,6 +226,8 @@ impl Follower {
             offset,
             follower: false,
             bounds_only,
+            seen: self.seen,
+            with_fingerprints: !bounds_only && self.seen.map_or(0, |it| it.end()) < offset,
         }
     }
 
@@ -238,7 +272,14 @@ impl Follower {
         let mut fetched = Fetched::default();
         for response in responses {
             match response {
-                Response::Subscribed(it) => fetched.bounds = it.log_start_offset..it.high_watermark,
+                Response::Subscribed(it) => {
+                    fetched.bounds = it.log_start_offset..it.high_watermark;
+                    self.see(it.previous);
+                }
+                Response::Fork(fork) => {
+                    self.fork = Some(fork);
+                    return Err(self.partition.forked(&fork));
+                }
                 Response::Batches(message) => {
                     fetched.bounds = message.log_start_offset..message.high_watermark;
                     for one in message.batches {
@@ -257,6 +298,7 @@ impl Follower {
                 Response::Error(_) => break,
             }
         }
+        self.see(fetched.batches.last().map(Batch::fingerprint));
         Ok(fetched)
     }
 }
@@ -278,7 +320,7 @@ async fn read_range(
         is_done = match &response {
             Response::Subscribed(it) => range.offset >= it.high_watermark,
             Response::Batches(message) => bytes == 0 || reaches_end(message),
-            Response::Error(_) => true,
+            Response::Error(_) | Response::Fork(_) => true,
         };
         responses.push(response);
     }

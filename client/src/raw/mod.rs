@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 use qute_proto::batch::BatchView;
 use qute_proto::ids::{ClusterId, TopicId};
+use qute_proto::internal::CommitMetadata;
 use qute_proto::v1;
 use tokio::time::Instant;
 
@@ -59,6 +60,12 @@ impl Batch {
     pub fn end(&self) -> u64 {
         let records = self.batch.header().record_count;
         self.base_offset.saturating_add(records.into())
+    }
+
+    /// Of its last record (S38).
+    fn fingerprint(&self) -> v1::Fingerprint {
+        let crc = self.batch.header().crc;
+        v1::Fingerprint::new(self.end().saturating_sub(1), self.broker_time_ms, Some(crc))
     }
 }
 
@@ -147,12 +154,27 @@ impl Partition {
 
     /// Commits for a group without members. Returns the group's offset, which is higher if it was higher before.
     pub async fn commit(&self, group: &str, offset: u64) -> Result<u64> {
+        self.commit_seen(group, offset, None).await
+    }
+
+    /// As [`Self::commit`], with the history to which the offset belongs (S38).
+    pub async fn commit_seen(
+        &self,
+        group: &str,
+        offset: u64,
+        seen: Option<v1::Fingerprint>,
+    ) -> Result<u64> {
+        let mut metadata = CommitMetadata::default();
+        if let Some(seen) = &seen {
+            metadata.push_seen(seen);
+        }
         let request = v1::CommitOffsetsRequest {
             group: group.to_owned(),
             offsets: vec![v1::OffsetCommit {
                 topic_id: self.topic.id().to_wire(),
                 partition: self.number,
                 offset,
+                metadata: metadata.into_string(),
                 ..Default::default()
             }],
             ..Default::default()
@@ -175,6 +197,15 @@ impl Partition {
 
     fn locate(&self, error: Error) -> Error {
         error.at(&self.topic.known.name, self.number)
+    }
+
+    /// It has no bounds, since the reader's offset can be within them.
+    fn forked(&self, fork: &v1::Fork) -> Error {
+        let message = format!(
+            "the log has lost records that were read, and can have other ones from offset {} on",
+            fork.offset
+        );
+        self.error(Code::OffsetOutOfRange, message)
     }
 
     fn error(&self, code: Code, message: impl Into<String>) -> Error {

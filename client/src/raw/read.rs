@@ -25,6 +25,7 @@ struct Open(RangeRequest);
 
 struct Subscription {
     refusal: Option<v1::Error>,
+    is_forked: bool,
     read: RangeRead,
 }
 
@@ -37,12 +38,17 @@ impl RoutedRequest for Open {
     fn send(self, channel: Channel) -> Answering<Subscription> {
         Box::pin(async move {
             let mut read = self.0.open(channel).await?;
-            let refusal = match read.next().await? {
-                Some(Response::Subscribed(_)) => None,
-                Some(Response::Error(error)) => Some(error),
+            let (refusal, is_forked) = match read.next().await? {
+                Some(Response::Subscribed(_)) => (None, false),
+                Some(Response::Fork(_)) => (None, true),
+                Some(Response::Error(error)) => (Some(error), false),
                 _ => return Err(Status::unavailable("the broker ended the stream")),
             };
-            Ok(tonic::Response::new(Subscription { refusal, read }))
+            Ok(tonic::Response::new(Subscription {
+                refusal,
+                is_forked,
+                read,
+            }))
         })
     }
 
@@ -81,24 +87,60 @@ impl Partition {
 
     /// Reads the batches that hold these committed offsets, but stops with the batch that reaches `bytes`.
     pub async fn read(&self, offsets: Range<u64>, bytes: u64) -> Result<Reader> {
-        self.open_reader(offsets, bytes).await
+        Ok(self.open_reader(offsets, bytes, None).await?.0)
     }
 
-    fn open_reader(&self, offsets: Range<u64>, bytes: u64) -> BoxFuture<'_, Result<Reader>> {
+    /// S38: whether the log has lost this record. If it has not, what was read before this call continues that record's history.
+    ///
+    /// The batch is compared here too, since brokers of earlier releases ignore the fingerprint.
+    pub fn has_lost(&self, seen: v1::Fingerprint) -> BoxFuture<'_, Result<bool>> {
         Box::pin(async move {
-            let open = Open(self.range(offsets.start, bytes));
-            let (routing, deadline) = (&self.topic.shared.routing, self.topic.deadline());
-            let opened = routing.ask(&self.leader(), deadline, open).await;
-            Ok(Reader {
-                partition: self.clone(),
-                read: opened.map_err(|it| self.locate(it.error))?.read,
-                offsets,
-                credit: bytes,
-            })
+            let mut reader = match self
+                .open_reader(seen.offset..seen.end(), 1, Some(seen))
+                .await
+            {
+                Ok((_, true)) => return Ok(true),
+                Ok((reader, false)) => reader,
+                Err(error) => {
+                    let bounds = error.bounds().ok_or(error)?;
+                    return Ok(seen.offset >= bounds.high_watermark);
+                }
+            };
+            let batches = reader.next().await?.unwrap_or_default();
+            Ok(batches
+                .first()
+                .is_none_or(|it| !seen.matches(it.broker_time_ms, it.batch.header().crc)))
         })
     }
 
-    pub(super) fn range(&self, offset: u64, credit_bytes: u64) -> RangeRequest {
+    /// Also returns whether the leader has ended the subscription with a fork.
+    fn open_reader(
+        &self,
+        offsets: Range<u64>,
+        bytes: u64,
+        seen: Option<v1::Fingerprint>,
+    ) -> BoxFuture<'_, Result<(Reader, bool)>> {
+        Box::pin(async move {
+            let open = Open(self.range(offsets.start, bytes, seen));
+            let (routing, deadline) = (&self.topic.shared.routing, self.topic.deadline());
+            let opened = routing.ask(&self.leader(), deadline, open).await;
+            let opened = opened.map_err(|it| self.locate(it.error))?;
+            let reader = Reader {
+                partition: self.clone(),
+                read: opened.read,
+                offsets,
+                credit: bytes,
+            };
+            Ok((reader, opened.is_forked))
+        })
+    }
+
+    pub(super) fn range(
+        &self,
+        offset: u64,
+        credit_bytes: u64,
+        seen: Option<v1::Fingerprint>,
+    ) -> RangeRequest {
         RangeRequest {
             id: PartitionId {
                 topic: self.topic.id(),
@@ -107,6 +149,7 @@ impl Partition {
             offset,
             credit_bytes,
             stays_open: true,
+            seen,
         }
     }
 }
@@ -133,6 +176,7 @@ impl Reader {
             Some(Response::Batches(batches)) => Ok(batches.batches),
             Some(Response::Subscribed(_)) => Ok(Vec::new()),
             Some(Response::Error(error)) => Err(Error::from_wire(&error)),
+            Some(Response::Fork(fork)) => Err(self.partition.forked(&fork)),
             None => Err(Error::new(Code::Unreachable, "the broker ended the stream")),
         }
     }

@@ -145,6 +145,10 @@ fn fill(
         return (!state.has_leader && !gateways.living().leads())
             .then_some(ResponseError::NotLeaderOrFollower);
     };
+    if error == ResponseError::OffsetOutOfRange {
+        // The consumer chooses a new position, which is one of the present history.
+        state.seen = None;
+    }
     state.close();
     Some(match error {
         ResponseError::UnknownTopicOrPartition if cx.version >= TOPIC_IDS_SINCE => {

@@ -40,11 +40,13 @@ impl Cursor {
         queue: &Arc<Queue>,
         load: &Arc<Mutex<Load>>,
     ) -> Self {
+        let mut log = Log::new(cx, topic.partition(partition));
+        log.follower.see(queue.state.lock().seen);
         Self {
             cx: cx.clone(),
             topic: topic.clone(),
             partition,
-            log: Log::new(cx, topic.partition(partition)),
+            log,
             queue: Arc::clone(queue),
             load: Arc::clone(load),
             next: queue.state.lock().position,
@@ -61,6 +63,9 @@ impl Cursor {
                 Err(failure) => break failure,
             }
         };
+        if self.forget_read_ahead() {
+            return;
+        }
         let (topic, partition, offset) = (self.topic.name(), self.partition, self.next);
         if self.load.lock().is_warning_due() {
             warn!(topic, partition, offset, client_id = &*self.cx.client_id, error = %failure, "a fetch is refused");
@@ -69,6 +74,28 @@ impl Cursor {
             state.error = Some(failure.kafka_error());
             state.has_started = true;
         });
+    }
+
+    /// S38: a fork is no concern of a consumer that has got nothing behind it, and a new cursor serves it. That does not hold
+    /// for a snapshot, which lacks the records that lost ones have replaced.
+    fn forget_read_ahead(&self) -> bool {
+        let Some(fork) = self.log.follower.fork() else {
+            return false;
+        };
+        let unaffected = if self.topic.is_compacted() {
+            0
+        } else {
+            fork.offset
+        };
+        let mut is_forgotten = false;
+        self.queue.report(|state| {
+            is_forgotten = state.position <= unaffected;
+            if is_forgotten {
+                (state.seen, state.has_started) = (fork.previous, true);
+                state.close();
+            }
+        });
+        is_forgotten
     }
 
     fn note_outage(&mut self, failure: &Failure) {
@@ -93,7 +120,7 @@ impl Cursor {
             self.begin_table().await?;
         }
         if !self.load.lock().needs_snapshot_at(self.next) {
-            // S18: this refusal of the leader is the only source of OFFSET_OUT_OF_RANGE.
+            // S18, S38: only a refusal or a fork that the leader names becomes OFFSET_OUT_OF_RANGE.
             let Err(failure) = self.serve_log().await;
             let bounds = match &failure {
                 Failure::Client(error) if failure.is(Code::OffsetOutOfRange) => error.bounds(),
@@ -161,6 +188,10 @@ impl Cursor {
 
     async fn serve_snapshot(&mut self) -> Result<()> {
         let served = Box::pin(self.replay()).await;
+        if matches!(served, Err(Failure::Overtaken)) {
+            // After a fork, the same bounds can hold another snapshot.
+            self.load.lock().scanned = None;
+        }
         if served.as_ref().is_err_and(Failure::is_retriable) {
             qute_env::reached("kafka.snapshot_retried");
             sleep(SNAPSHOT_RETRY_PAUSE).await;
@@ -171,6 +202,8 @@ impl Cursor {
     async fn replay(&mut self) -> Result<()> {
         let (mut replay, bounds) =
             Replay::open(&self.cx, &self.topic, self.partition, &self.load, self.next).await?;
+        // S38: the log behind the snapshot has to be the one with which that was just compared.
+        self.log.follower.see_end().await?;
         self.set_bounds(bounds);
         while !replay.is_done() {
             let bytes = self.queue.space(&self.cx.shared.memory.fetch_buffers).await;
@@ -180,10 +213,12 @@ impl Cursor {
         Ok(())
     }
 
+    /// Notes what the leader has just said, before its records are queued.
     fn set_bounds(&self, bounds: Range<u64>) -> u64 {
         let end = bounds.end;
         let mut state = self.queue.state.lock();
         (state.bounds, state.has_leader) = (Some(bounds), true);
+        state.seen = self.log.follower.seen();
         end
     }
 

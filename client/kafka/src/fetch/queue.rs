@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use qute_proto::v1::Fingerprint;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -35,6 +36,8 @@ pub(super) struct Queued {
 pub(super) struct State {
     /// The offset that the consumer is expected to ask for.
     pub(super) position: u64,
+    /// S38: the newest record that was read for the consumer.
+    pub(super) seen: Option<Fingerprint>,
     items: VecDeque<Queued>,
     /// The most that the items take in an answer.
     pub(super) bytes: usize,
@@ -88,9 +91,15 @@ impl State {
 }
 
 impl Queue {
-    pub(super) fn new(position: u64, read_bytes: usize, news: Arc<Notify>) -> Self {
+    pub(super) fn new(
+        position: u64,
+        seen: Option<Fingerprint>,
+        read_bytes: usize,
+        news: Arc<Notify>,
+    ) -> Self {
         let state = State {
             position,
+            seen,
             items: VecDeque::new(),
             bytes: 0,
             bounds: None,

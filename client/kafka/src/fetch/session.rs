@@ -4,7 +4,6 @@
 //! those that are idle, and those whose batches lie unused while memory is scarce.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +13,7 @@ use kafka_protocol::messages::{FetchRequest, FetchResponse};
 use parking_lot::Mutex;
 use qute_client::raw::{self, Code};
 use qute_proto::ids::TopicId;
+use qute_proto::v1::Fingerprint;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
@@ -41,17 +41,21 @@ const IDLE_MAX: Duration = Duration::from_secs(30);
 const READS_BYTES: usize = 8 << 20;
 /// The memory of a slot with its task and its subscription.
 const SLOT_BYTES: usize = 6 << 10;
+/// The memory of an idle slot, which only remembers its history.
+const IDLE_SLOT_BYTES: usize = 512;
 
 type Slots = Mutex<BTreeMap<(TopicId, u32), Slot>>;
 
 /// One partition of a connection.
 struct Slot {
     cursor: Option<Running>,
+    /// S38: the position at which the last cursor has ended, and its history.
+    left_at: Option<(u64, Fingerprint)>,
     load: Arc<Mutex<Load>>,
     /// The number of the last request that named it, and when that is answered at the latest.
     request: u64,
     wanted_until: Instant,
-    _memory: Reservation,
+    memory: Reservation,
 }
 
 struct Running {
@@ -169,27 +173,29 @@ impl Session {
         let bytes_max = asked.partition_max_bytes.try_into().unwrap_or(0);
         let read_bytes = share.min(bytes_max).clamp(READ_BYTES_MIN, READ_BYTES_MAX);
         let mut slots = self.slots.lock();
-        let slot = match slots.entry((topic.id(), partition)) {
-            Entry::Occupied(slot) => slot.into_mut(),
-            Entry::Vacant(vacant) => {
-                let Some(_memory) = cx.shared.memory.cursors.try_reserve(SLOT_BYTES) else {
-                    if !std::mem::replace(&mut self.has_met_limit, true) {
-                        warn!(
-                            client_id = &*cx.client_id,
-                            "consumers read too many partitions at this gateway: raise --memory"
-                        );
-                    }
-                    return Part::Refused(ResponseError::PolicyViolation);
-                };
-                vacant.insert(Slot {
-                    cursor: None,
-                    load: Arc::default(),
-                    request: 0,
-                    wanted_until: deadline,
-                    _memory,
-                })
-            }
+        let key = (topic.id(), partition);
+        let reserved = match SLOT_BYTES - slots.get(&key).map_or(0, |it| it.memory.bytes()) {
+            0 => Some(Reservation::default()),
+            missing => cx.shared.memory.cursors.try_reserve(missing),
         };
+        let Some(memory) = reserved else {
+            if !std::mem::replace(&mut self.has_met_limit, true) {
+                warn!(
+                    client_id = &*cx.client_id,
+                    "consumers read too many partitions at this gateway: raise --memory"
+                );
+            }
+            return Part::Refused(ResponseError::PolicyViolation);
+        };
+        let slot = slots.entry(key).or_insert_with(|| Slot {
+            cursor: None,
+            left_at: None,
+            load: Arc::default(),
+            request: 0,
+            wanted_until: deadline,
+            memory: Reservation::default(),
+        });
+        slot.memory.merge(memory);
         if slot.request == self.requests {
             return Part::Refused(ResponseError::InvalidRequest);
         }
@@ -199,7 +205,13 @@ impl Session {
             if offset == 0 && topic.is_compacted() {
                 slot.load.lock().begin(&cx.shared.memory.table_keys);
             }
-            let queue = Arc::new(Queue::new(offset, read_bytes, Arc::clone(&self.news)));
+            // A higher offset is from elsewhere, such as the commit of another member.
+            let left_at = slot
+                .left_at
+                .take()
+                .filter(|(position, _)| offset <= *position);
+            let seen = left_at.map(|(_, seen)| seen);
+            let queue = Arc::new(Queue::new(offset, seen, read_bytes, Arc::clone(&self.news)));
             let cursor = Cursor::new(cx, topic, partition, &queue, &slot.load);
             let _task = AbortOnDropHandle::new(qute_env::task::spawn(cursor.run()));
             Running {
@@ -220,12 +232,14 @@ impl Session {
 impl Slot {
     /// Keeps the cursor if it is at this offset.
     fn resume(&mut self, offset: u64, read_bytes: usize) {
-        let Some(running) = self.cursor.take() else {
+        let Some(running) = &self.cursor else {
             return;
         };
-        let mut state = running.queue.state.lock();
+        let queue = Arc::clone(&running.queue);
+        let mut state = queue.state.lock();
         if state.is_closed || state.position != offset {
-            return drop(state);
+            drop(state);
+            return self.end_cursor();
         }
         (state.is_wanted, state.read_bytes) = (true, read_bytes);
         let is_at_end = state.has_leader && !state.is_behind();
@@ -233,8 +247,14 @@ impl Slot {
         if is_at_end {
             self.load.lock().finish();
         }
-        running.queue.demand.notify_one();
-        self.cursor = Some(running);
+        queue.demand.notify_one();
+    }
+
+    fn end_cursor(&mut self) {
+        if let Some(running) = self.cursor.take() {
+            let state = running.queue.state.lock();
+            self.left_at = state.seen.map(|seen| (state.position, seen));
+        }
     }
 }
 
@@ -298,6 +318,9 @@ async fn sweep(slots: Arc<Slots>, budget: Budget, news: Arc<Notify>) {
         sleep(pause).await;
         let (now, is_scarce) = (Instant::now(), is_scarce(&budget));
         slots.lock().retain(|_, slot| {
+            if slot.memory.bytes() == IDLE_SLOT_BYTES {
+                return true;
+            }
             let is_idle = now > slot.wanted_until + IDLE_MAX;
             let is_unused = |running: &Running| {
                 let state = running.queue.state.lock();
@@ -305,9 +328,14 @@ async fn sweep(slots: Arc<Slots>, budget: Budget, news: Arc<Notify>) {
             };
             if is_idle || (is_scarce && slot.cursor.as_ref().is_some_and(is_unused)) {
                 qute_env::reached("kafka.cursor_swept");
-                slot.cursor = None;
+                slot.end_cursor();
             }
-            !is_idle || slot.load.lock().is_under_way()
+            if !is_idle || slot.load.lock().is_under_way() {
+                return true;
+            }
+            slot.load = Arc::default();
+            slot.memory.shrink_to(IDLE_SLOT_BYTES);
+            slot.left_at.is_some()
         });
         if is_scarce {
             news.notify_one();

@@ -166,7 +166,7 @@ pub(super) fn seal(mut batch: &mut [u8], base_offset: u64) {
     );
     batch.put_u64(base_offset);
     batch.put_uint(length as u64, 4);
-    // No leader epoch: Qute never takes back what was read.
+    // No leader epoch: the gateway checks histories itself (S38).
     batch.put_i32(-1);
     batch.put_u8(FORMAT);
     batch.put_u32(crc);
