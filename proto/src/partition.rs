@@ -21,6 +21,10 @@ pub use sources::{Barrier, KeySource};
 /// Maximum partitions per topic.
 pub const PARTITIONS_MAX: u32 = 1024;
 
+/// Each recreation of a partition begins so much higher: three years of a million records a second. Part of the format.
+#[doc(hidden)]
+pub const OFFSETS_PER_RECREATION: u64 = 100_000_000_000_000;
+
 /// The longest time for which a source's leader goes on taking batches that were routed before partitions were added.
 #[doc(hidden)]
 pub const FENCE_DELAY_MAX: std::time::Duration = std::time::Duration::from_secs(30);

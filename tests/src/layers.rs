@@ -92,7 +92,7 @@ const KAFKA: Layers = &[
 ];
 
 const OPERATIONS: Layers = &[
-    &["observer", "text"],
+    &["history", "observer", "text"],
     &["error"],
     &["backup", "mirror", "redrive"],
     &["failover", "restore"],

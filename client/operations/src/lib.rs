@@ -30,6 +30,7 @@
 pub mod backup;
 mod error;
 pub mod failover;
+mod history;
 pub mod mirror;
 mod observer;
 pub mod redrive;

@@ -10,9 +10,10 @@ use qute_proto::topic::retention_groups;
 use super::translate::{count, gaps, translate, unfinished};
 use super::{Options, repeats};
 use crate::error::{Error, failure};
+use crate::history;
 use crate::mirror::state::links::{self, Link, LinkKey};
 use crate::mirror::state::positions::{self, Kind, Place, PositionKey, Positions};
-use crate::mirror::state::runs::{self, Pair, Run, RunKey};
+use crate::mirror::state::runs::{self, Pair, Run, RunKey, Runs};
 use crate::mirror::state::{is_state, map::Map};
 use crate::observer::Observer;
 use crate::text::counted;
@@ -33,7 +34,7 @@ pub(super) type Plan = BTreeMap<String, Vec<Target>>;
 /// The state of one mirror.
 struct Saved {
     links: BTreeMap<LinkKey, Link>,
-    runs: BTreeMap<RunKey, Run>,
+    runs: Runs,
     positions: Positions,
 }
 
@@ -209,11 +210,8 @@ async fn add_copy(
                 copy: copy.id.to_string(),
                 partition,
             };
-            let runs = mirrors.iter().flat_map(|it| runs::of_pair(&it.runs, &pair));
-            it.runs.insert(
-                partition,
-                runs.filter_map(|it| it.within_copy(log.clone())).collect(),
-            );
+            let runs = kept_runs(client, &copy.name, &pair, &log, mirrors).await?;
+            it.runs.insert(partition, runs);
         }
         let unknown =
             find_unknown(client, (&copy.name, partition), &log, &originals, observer).await?;
@@ -243,6 +241,29 @@ async fn add_copy(
         .keys()
         .for_each(|group| warn(group, copy, &originals, observer));
     Ok(())
+}
+
+/// S38: behind a fork of the copy, the offsets of runs can have other records.
+async fn kept_runs(
+    client: &Client,
+    topic: &str,
+    pair: &Pair,
+    log: &Range<u64>,
+    mirrors: &[Saved],
+) -> Result<Vec<Run>, Error> {
+    let mut kept = Vec::new();
+    for mirror in mirrors {
+        let Some(seen) = runs::seen(&mirror.runs, pair) else {
+            continue;
+        };
+        let checked = history::check(client, (topic, pair.partition, Some(seen))).await;
+        let fork = checked.map_err(|error| failure(&error))?.fork;
+        let end = fork.map_or(log.end, |it| it.min(log.end));
+        for run in runs::of_pair(&mirror.runs, pair) {
+            kept.extend(run.within_copy(log.start..end));
+        }
+    }
+    Ok(kept)
 }
 
 async fn find_unknown(

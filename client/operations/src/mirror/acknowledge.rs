@@ -1,6 +1,5 @@
-//! Acknowledges records in the source once they and their runs are stored in the destination.
+//! Acknowledges records in the source once they and their runs are stored in the destination, and a receipt covers them.
 
-use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -10,7 +9,8 @@ use qute_client::{Batch, Ticket, TopicPartition};
 
 use super::attempt::Attempt;
 use super::errors::not_copied;
-use super::state::runs::{self, Pair, Run};
+use super::state::runs::{self, Run};
+use super::verify::{self, ByPlace, Stored};
 use crate::error::Error;
 
 /// Stored batches wait this long to share one write of their runs, unless they take [`WAITING_BYTES_MAX`] of the consumer's buffer.
@@ -22,14 +22,8 @@ const RECORD_OVERHEAD_BYTES: usize = 32;
 pub(super) struct Sent {
     pub(super) place: TopicPartition,
     pub(super) batch: Batch,
+    pub(super) leader_epoch: Option<u64>,
     pub(super) tickets: Vec<Ticket>,
-}
-
-struct Stored {
-    place: TopicPartition,
-    batch: Batch,
-    runs: Vec<Run>,
-    bytes: usize,
 }
 
 /// Batches are acknowledged in any order: no commit passes one that is not.
@@ -56,7 +50,16 @@ pub(super) async fn run(attempt: &Attempt<'_>, pending: mpsc::UnboundedReceiver<
             bytes += next.bytes;
             all.push(next);
         }
-        if let Err(error) = record(attempt, &all).await {
+        let mut by_place = ByPlace::new();
+        for it in &all {
+            by_place.entry(&it.place).or_default().push(it);
+        }
+        match Box::pin(verify::batches(attempt, &by_place)).await {
+            Ok(true) => {}
+            Ok(false) => return attempt.restart(),
+            Err(error) => return attempt.fail(error),
+        }
+        if let Err(error) = record(attempt, by_place).await {
             return attempt.fail(error);
         }
         for it in all {
@@ -80,6 +83,7 @@ async fn stored(
     Sent {
         place,
         mut batch,
+        leader_epoch,
         tickets,
     }: Sent,
 ) -> Stored {
@@ -115,6 +119,7 @@ async fn stored(
     Stored {
         place,
         batch,
+        leader_epoch,
         runs,
         bytes,
     }
@@ -126,19 +131,18 @@ fn push(runs: &mut Vec<Run>, run: Run) {
     }
 }
 
-async fn record(attempt: &Attempt<'_>, stored: &[Stored]) -> Result<(), Error> {
-    let mut by_place = BTreeMap::<&TopicPartition, Vec<Run>>::new();
-    for it in stored {
-        let runs = by_place.entry(&it.place).or_default();
-        it.runs.iter().for_each(|run| push(runs, *run));
-    }
-    let new: Vec<(_, Pair, _)> = by_place
-        .into_iter()
-        .filter_map(|(place, runs)| Some((place, attempt.copies.pair(place)?, runs)))
-        .collect();
+async fn record(attempt: &Attempt<'_>, stored: ByPlace<'_>) -> Result<(), Error> {
+    let new = Vec::from_iter(stored.into_iter().filter_map(|(place, batches)| {
+        let mut runs = Vec::new();
+        for run in batches.iter().flat_map(|it| &it.runs) {
+            push(&mut runs, *run);
+        }
+        let seen = attempt.receipt(place).and_then(|it| it.seen);
+        Some((place, attempt.copies.pair(place)?, runs, seen))
+    }));
     let recording = attempt.recorder.update(&attempt.recorder.runs, |entries| {
         let mut changes = Vec::new();
-        for (place, pair, new) in &new {
+        for (place, pair, new, seen) in &new {
             let old = runs::of_pair(entries, pair);
             if let Some(run) = new
                 .iter()
@@ -149,7 +153,7 @@ async fn record(attempt: &Attempt<'_>, stored: &[Stored]) -> Result<(), Error> {
                     run.copy
                 ));
             }
-            changes.extend(runs::changes(entries, pair, new));
+            changes.extend(runs::changes(entries, pair, new, *seen));
         }
         changes
     });

@@ -19,7 +19,7 @@ use super::errors::{not_copied, of_destination, of_source};
 use super::originals::{self, Originals};
 use super::recorder::Recorder;
 use super::topics::Copies;
-use super::{Mirroring, divergence, groups, upkeep};
+use super::{Mirroring, groups, resume, upkeep};
 use crate::error::Error;
 use crate::text::time::from_unix_ms;
 
@@ -54,6 +54,8 @@ pub(super) async fn run(
         recorder: &recorder,
         copies: Copies::new(mirroring, &originals, &recorder),
         producer: producer.map_err(|error| of_destination(&error))?,
+        control: consumer.control(),
+        verified: RefCell::default(),
         in_flight: RefCell::default(),
         paused: RefCell::default(),
         stopped: CancellationToken::new(),
@@ -124,7 +126,6 @@ impl Attempt<'_> {
     async fn copy(&self, consumer: &mut Consumer) {
         // It is bounded by the consumer's buffer, which counts a batch until it is acknowledged.
         let (sent, pending) = mpsc::unbounded();
-        let control = consumer.control();
         let reading = async {
             self.read(consumer, sent)
                 .await
@@ -133,7 +134,7 @@ impl Attempt<'_> {
         };
         let upkeep = self
             .stopped
-            .run_until_cancelled(Box::pin(upkeep::run(self, &control)));
+            .run_until_cancelled(Box::pin(upkeep::run(self)));
         tokio::join!(reading, upkeep, acknowledge::run(self, pending));
     }
 
@@ -207,7 +208,7 @@ impl Attempt<'_> {
             match event.map_err(|error| of_source(&error.into()))? {
                 Event::Batch(batch) => self.send(batch, &sent).await?,
                 Event::Assigned(partitions) => {
-                    let taking = Box::pin(self.take(&partitions, consumer));
+                    let taking = Box::pin(self.take(&partitions));
                     self.stopped.run_until_cancelled(taking).await.transpose()?;
                     ever_held.extend(partitions);
                 }
@@ -224,7 +225,7 @@ impl Attempt<'_> {
                     ));
                     self.copies.check_gap(&partition.topic).await?;
                 }
-                Event::OffsetReset { partition, to, .. } => self.check_end(&partition, to).await,
+                Event::OffsetReset { partition, to, .. } => self.note_fork(&partition, to),
                 Event::Failed(_, error) if error.kind() == ErrorKind::Denied => {
                     return Err(of_source(&error));
                 }
@@ -238,7 +239,7 @@ impl Attempt<'_> {
         Ok(())
     }
 
-    async fn take(&self, partitions: &[TopicPartition], consumer: &Consumer) -> Result<(), Error> {
+    async fn take(&self, partitions: &[TopicPartition]) -> Result<(), Error> {
         if partitions.is_empty() {
             return Ok(());
         }
@@ -247,29 +248,30 @@ impl Attempt<'_> {
         self.copies.prepare(partitions).await?;
         // The links are stored by now. So of two opposed mirrors that start together, one sees those of the other.
         self.check_originals().await?;
+        resume::run(self, partitions).await?;
         // An attempt can be shorter than the interval of the upkeep.
         self.copies.prune_runs().await?;
-        divergence::repair(self, partitions, &consumer.control()).await?;
         for it in partitions {
             self.in_flight.borrow_mut().entry(it.clone()).or_default();
             if self.copies.name(it).is_none() {
-                consumer.control().pause(it.clone());
+                self.control.pause(it.clone());
                 self.paused.borrow_mut().insert(it.clone());
             }
         }
         Ok(())
     }
 
-    /// If a log has lost copied records, the next attempt finds out from where on.
-    async fn check_end(&self, place: &TopicPartition, end: u64) {
-        if !divergence::runs_from(self, place, end).await.is_empty() {
-            self.ended.set(Ended::Outdated);
-            self.stopped.cancel();
+    /// S38: the records in flight are of the old history, so the next attempt cuts the runs, once theirs are stored too.
+    fn note_fork(&self, place: &TopicPartition, offset: u64) {
+        if let Some(pair) = self.copies.pair(place) {
+            self.mirroring.forks.borrow_mut().insert(pair, offset);
         }
+        self.restart();
     }
 
     async fn lose(&self, partitions: &[TopicPartition]) {
         for it in partitions {
+            self.verified.borrow_mut().remove(it);
             let batches = self.in_flight.borrow_mut().remove(it);
             // These records would be stored behind the newer ones of the next holder.
             if batches > Some(0) {
@@ -293,6 +295,7 @@ impl Attempt<'_> {
             .copies
             .name(&place)
             .ok_or_else(|| Error::retriable(format!("destination: {place} has no copy yet")))?;
+        let leader_epoch = self.leader_epoch(&place);
         let (mut tickets, mut result) = (Vec::with_capacity(batch.len()), Ok(()));
         for record in batch.iter() {
             match self
@@ -317,6 +320,7 @@ impl Attempt<'_> {
         let _ = sent.unbounded_send(Sent {
             place,
             batch,
+            leader_epoch,
             tickets,
         });
         result

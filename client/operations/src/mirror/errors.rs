@@ -22,6 +22,16 @@ pub(super) fn not_copied(record: &ConsumedRecord, error: &qute_client::Error) ->
     }
 }
 
+/// The next attempt finds out what has become of a copy that is gone.
+pub(super) fn not_checked(error: &qute_client::Error) -> Error {
+    match error.kind() {
+        ErrorKind::NotFound | ErrorKind::Recreated => {
+            Error::retriable(format!("destination: {error}"))
+        }
+        _ => of_destination(error),
+    }
+}
+
 pub(super) fn of_source(error: &qute_client::Error) -> Error {
     failure(error).at("source")
 }

@@ -8,6 +8,7 @@ use qute_client::{Client, ErrorKind};
 use qute_proto::ids::TopicId;
 use qute_proto::internal::{CommitMetadata, Field};
 use qute_proto::topic::COMPACT_GROUP;
+use qute_proto::v1::Fingerprint;
 
 use super::Mirroring;
 use super::errors::of_source;
@@ -16,9 +17,17 @@ use super::recorder::Recorder;
 use super::state::map::Changes;
 use super::state::positions::{self, Entry, Kind, Place, PositionKey, Positions};
 use crate::error::Error;
+use crate::history;
 use crate::text::time::unix_ms;
 
 const GROUPS_AT_ONCE: usize = 8;
+
+/// The history to which a position belongs. It is one of the source, so it is checked here and never saved.
+struct Seen {
+    place: Place,
+    topic: String,
+    fingerprint: Fingerprint,
+}
 
 /// An input of a transform is finished in the copy only when its results are there. So its positions wait until the mirror has
 /// reached the ends that all topics had after they were read.
@@ -142,24 +151,46 @@ async fn read_groups(
     let mut groups = stream::iter(names)
         .map(|name| read_group(&mirroring.source, name, topics))
         .buffered(GROUPS_AT_ONCE);
-    let mut all = Positions::new();
+    let (mut all, mut all_seen) = (Positions::new(), Vec::new());
     while let Some(group) = groups.next().await {
         match group {
             Err(error) if error.code() == "unknown_group" => {}
             Err(error) if error.kind() == ErrorKind::Denied => {
                 mirroring.warn_once(format!("a group is not saved for `qute failover`: {error}"))
             }
-            group => all.extend(group?),
+            group => {
+                let (read, seen) = group?;
+                all.extend(read);
+                all_seen.extend(seen);
+            }
         }
     }
+    cut_at_forks(&mirroring.source, &mut all, &all_seen).await;
     Ok(all)
+}
+
+/// S38: a group that has not run since a fork has finished none of the records from there on. A partition without a leader keeps
+/// its positions, since nothing is copied from it either.
+async fn cut_at_forks(source: &Client, positions: &mut Positions, seen: &[Seen]) {
+    let queries = Vec::from_iter(
+        seen.iter()
+            .map(|it| (&*it.topic, it.place.partition, Some(it.fingerprint))),
+    );
+    for (it, checked) in seen.iter().zip(history::check_all(source, &queries).await) {
+        if let Some(fork) = checked.ok().and_then(|checked| checked.fork)
+            && let Some(Entry::Offset(offset, _)) =
+                positions.get_mut(&PositionKey::Offset(it.place.clone()))
+        {
+            *offset = fork.min(*offset);
+        }
+    }
 }
 
 async fn read_group(
     source: &Client,
     name: &str,
     topics: &BTreeSet<TopicId>,
-) -> qute_client::Result<Positions> {
+) -> qute_client::Result<(Positions, Vec<Seen>)> {
     let mut group = source.groups().describe(name).await?;
     group
         .offsets
@@ -173,7 +204,7 @@ async fn read_group(
             .unwrap_or_default(),
         false => Default::default(),
     };
-    let mut read = Positions::new();
+    let (mut read, mut seen) = (Positions::new(), Vec::new());
     for commit in group.offsets {
         let (topic, partition) = (commit.partition.topic_id, commit.partition.partition);
         let kind = match is_queue {
@@ -193,18 +224,22 @@ async fn read_group(
             end: commit.offset,
             jobs: Vec::new(),
         });
-        positions::insert(
-            &mut read,
-            Place {
-                topic: topic.to_string(),
-                group: name.to_owned(),
-                partition,
-            },
-            kind,
-            saved,
-        );
+        let place = Place {
+            topic: topic.to_string(),
+            group: name.to_owned(),
+            partition,
+        };
+        let fingerprint = CommitMetadata::new(&commit.metadata).seen();
+        if let Some((topic, fingerprint)) = commit.partition.topic.as_deref().zip(fingerprint) {
+            seen.push(Seen {
+                place: place.clone(),
+                topic: topic.to_owned(),
+                fingerprint,
+            });
+        }
+        positions::insert(&mut read, place, kind, saved);
     }
-    Ok(read)
+    Ok((read, seen))
 }
 
 impl Mirroring<'_> {

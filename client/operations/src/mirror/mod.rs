@@ -13,7 +13,8 @@
 //! | `options.rs` | what is copied, and how |
 //! | `copy.rs`, `attempt.rs` | one consumer and one producer, until the end or a failure |
 //! | `acknowledge.rs` | the way back from tickets to acknowledgements |
-//! | `divergence.rs` | originals that have lost copied records |
+//! | `resume.rs`, `divergence.rs` | where copying goes on if an original or its copy has lost records |
+//! | `receipt.rs`, `verify.rs` | what commits say about the copies, and its check while the mirror runs |
 //! | `upkeep.rs` | what is done at intervals |
 //! | `originals.rs`, `loops.rs` | which topics of the source are copied |
 //! | `topics.rs`, `growth.rs` | the topics of the destination, and when they grow |
@@ -32,11 +33,14 @@ mod growth;
 mod loops;
 mod options;
 mod originals;
+mod receipt;
 mod recorder;
+mod resume;
 pub(crate) mod state;
 mod status;
 mod topics;
 mod upkeep;
+mod verify;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -74,6 +78,8 @@ pub struct Mirroring<'a> {
     reversals: RefCell<BTreeMap<TopicId, Option<&'static str>>>,
     /// Where partitions without a commit begin.
     first: Cell<Position>,
+    /// The offsets to which a consumer has gone back, until the next attempt has cut the runs there.
+    forks: RefCell<BTreeMap<state::runs::Pair, u64>>,
     said: RefCell<BTreeSet<String>>,
     /// Whether a topic of the source is copied.
     selects: Arc<dyn Fn(&str) -> bool + Send + Sync>,
@@ -82,7 +88,7 @@ pub struct Mirroring<'a> {
     patience: Duration,
     /// Records that the destination has stored.
     copied: Cell<u64>,
-    /// Records that the source deleted before they were copied.
+    /// Records that the source has deleted, and that a copy lacks.
     missed: Cell<u64>,
     /// A standby has not.
     has_had_partitions: Cell<bool>,
@@ -279,6 +285,7 @@ async fn prepare<'a>(
         source_links: Default::default(),
         first: Cell::new(options.start),
         reversals: RefCell::default(),
+        forks: RefCell::default(),
         said: RefCell::default(),
         selects,
         patience: if options.end {

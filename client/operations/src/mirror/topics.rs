@@ -4,20 +4,20 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use qute_client::group::PartitionLag;
-use qute_client::{
-    Client, ErrorKind, OffsetSpec, Position, TopicDescription, TopicPartition, TopicSpec,
-};
+use qute_client::group::{CommittedOffset, PartitionLag};
+use qute_client::{Client, ErrorKind, Position, TopicDescription, TopicPartition, TopicSpec};
 use qute_proto::ids::TopicId;
 use qute_proto::topic::{is_compacted, retention_groups};
 
 use super::errors::of_destination;
 use super::originals::{Original, Originals, partial_table};
+use super::receipt::Receipt;
 use super::recorder::Recorder;
 use super::state::links::{self, Ancestor, Link, LinkKey};
 use super::state::runs::Pair;
 use super::{Mirroring, copied_offset, growth};
 use crate::error::Error;
+use crate::history;
 use crate::observer::Observer;
 use crate::text::counted;
 
@@ -74,12 +74,13 @@ impl<'a> Copies<'a> {
     /// Creates and checks the copies that these partitions belong to.
     pub(super) async fn prepare(&self, partitions: &[TopicPartition]) -> Result<(), Error> {
         let lags = self.mirroring.lags().await?;
+        let commits = self.mirroring.commits().await?;
         for original in partitions
             .iter()
             .filter_map(|it| self.originals.get(&*it.topic))
         {
             if !self.known.borrow().contains_key(&*original.topic.name) {
-                let copy = self.open(original, &lags).await?;
+                let copy = self.open(original, &lags, &commits).await?;
                 self.known.borrow_mut().insert(&original.topic.name, copy);
             }
         }
@@ -90,6 +91,7 @@ impl<'a> Copies<'a> {
         &self,
         original: &'a Original,
         lags: &[PartitionLag],
+        commits: &[CommittedOffset],
     ) -> Result<KnownCopy<'a>, Error> {
         let (destination, options, topic) = (
             &self.mirroring.destination,
@@ -97,15 +99,21 @@ impl<'a> Copies<'a> {
             &original.topic,
         );
         let name = format!("{}{}", options.prefix, topic.name);
-        self.check_complete(&topic.name, &name, lags).await?;
-        let copy = match destination.describe_topic(&name).await {
-            Err(error) if error.kind() == ErrorKind::NotFound => {
-                self.link(original, None, false).await?;
-                create(destination, &name, topic, self.mirroring.observer).await
-            }
-            described => described,
+        let present = match destination.describe_topic(&name).await {
+            Err(error) if error.kind() == ErrorKind::NotFound => None,
+            described => Some(described.map_err(|error| of_destination(&error))?),
         };
-        let copy = copy.map_err(|error| of_destination(&error))?;
+        let id = present.as_ref().map(|it| it.id);
+        self.check_complete(&topic.name, (&name, id), lags, commits)
+            .await?;
+        let copy = match present {
+            Some(copy) => copy,
+            None => {
+                self.link(original, None, false).await?;
+                let created = create(destination, &name, topic, self.mirroring.observer).await;
+                created.map_err(|error| of_destination(&error))?
+            }
+        };
         let lacks_keys = links::originals(&self.recorder.links.lock().await.entries, &copy)
             .any(|(_, it)| it.lacks_keys);
         if lacks_keys && !options.allow_gaps {
@@ -290,8 +298,8 @@ impl<'a> Copies<'a> {
             }
         }
         let pruning = self.recorder.update(&self.recorder.runs, |runs| {
-            let deleted = runs.iter().filter(|((pair, _), run)| {
-                starts.get(&(pair.copy.clone(), pair.partition)) >= Some(&run.in_copy().end)
+            let deleted = runs.iter().filter(|((pair, _), entry)| {
+                starts.get(&(pair.copy.clone(), pair.partition)) >= Some(&entry.run().in_copy().end)
             });
             deleted.map(|(key, _)| (key.clone(), None)).collect()
         });
@@ -318,12 +326,14 @@ impl<'a> Copies<'a> {
         })
     }
 
-    /// A copy has at least one offset for each record that the group has committed, unless it was deleted.
+    /// Refuses a copy that was deleted. Unless a receipt names this very topic, it needs the record of the receipt, and an offset
+    /// for each record that the group has committed.
     async fn check_complete(
         &self,
         topic: &str,
-        name: &str,
+        (name, id): (&str, Option<TopicId>),
         lags: &[PartitionLag],
+        commits: &[CommittedOffset],
     ) -> Result<(), Error> {
         let Mirroring {
             destination,
@@ -334,28 +344,40 @@ impl<'a> Copies<'a> {
         if options.allow_gaps || options.start != Position::Start {
             return Ok(());
         }
-        let copied = lags
+        let id = id.map(|it| it.to_string());
+        let (mut queries, mut counts) = (Vec::new(), Vec::new());
+        for commit in commits
             .iter()
             .filter(|it| it.partition.topic.as_deref() == Some(topic))
-            .filter_map(|it| {
-                let records = it.committed?.saturating_sub(it.bounds?.log_start_offset);
-                (records > 0).then_some((it.partition.partition, records))
-            });
-        let copied = Vec::from_iter(copied);
-        let queries = Vec::from_iter(
-            copied
-                .iter()
-                .map(|(partition, _)| (*partition, OffsetSpec::End)),
-        );
-        let is_complete = copied.is_empty()
-            || match destination.list_offsets(name, &queries).await {
-                Ok(ends) => ends
-                    .iter()
-                    .zip(&copied)
-                    .all(|(end, (_, records))| end.offset >= *records),
+        {
+            let receipt = Receipt::of(commit);
+            if receipt
+                .as_ref()
+                .is_some_and(|it| Some(&it.copy_id) == id.as_ref())
+            {
+                continue;
+            }
+            let seen = receipt.and_then(|it| it.seen);
+            let lag = lags.iter().find(|it| it.partition == commit.partition);
+            let bounds = lag.and_then(|it| it.bounds);
+            let records = bounds.map_or(0, |it| commit.offset.saturating_sub(it.log_start_offset));
+            if records > 0 || seen.is_some() {
+                queries.push((name, commit.partition.partition, seen));
+                counts.push(records);
+            }
+        }
+        let mut is_complete = true;
+        for (copy, records) in history::check_all(destination, &queries)
+            .await
+            .into_iter()
+            .zip(counts)
+        {
+            is_complete &= match copy {
+                Ok(copy) => copy.fork.is_none() && copy.log.end >= records,
                 Err(error) if error.kind() == ErrorKind::NotFound => false,
                 Err(error) => return Err(of_destination(&error)),
             };
+        }
         if is_complete {
             return Ok(());
         }

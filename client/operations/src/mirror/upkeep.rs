@@ -2,25 +2,24 @@
 
 use std::time::Duration;
 
-use qute_client::ConsumerControl;
 use tokio::time::{Instant, sleep};
 
 use super::attempt::Attempt;
-use super::groups;
+use super::{groups, verify};
 use crate::error::Error;
 
 const GROWTH_INTERVAL: Duration = Duration::from_millis(250);
 const TOPICS_INTERVAL: Duration = Duration::from_secs(2);
 const POSITIONS_INTERVAL: Duration = Duration::from_secs(5);
 const POSITIONS_INTERVAL_MAX: Duration = Duration::from_secs(60);
+const VERIFY_INTERVAL: Duration = Duration::from_secs(5);
 const PRUNE_INTERVAL: Duration = Duration::from_mins(5);
 
 /// Runs until it is dropped.
-pub(super) async fn run(attempt: &Attempt<'_>, control: &ConsumerControl) {
+pub(super) async fn run(attempt: &Attempt<'_>) {
     let copies = &attempt.copies;
     tokio::join!(
-        every(attempt, GROWTH_INTERVAL, async || grow(attempt, control)
-            .await),
+        every(attempt, GROWTH_INTERVAL, async || grow(attempt).await),
         every(attempt, TOPICS_INTERVAL, async || attempt
             .check_originals()
             .await),
@@ -28,6 +27,8 @@ pub(super) async fn run(attempt: &Attempt<'_>, control: &ConsumerControl) {
             .check_same()
             .await
             .inspect_err(|error| attempt.fail(error.clone()))),
+        every(attempt, VERIFY_INTERVAL, async || verify::all(attempt)
+            .await),
         every(attempt, PRUNE_INTERVAL, async || copies.prune_runs().await),
         save_positions(attempt),
     );
@@ -49,12 +50,16 @@ async fn every(
     }
 }
 
-async fn grow(attempt: &Attempt<'_>, control: &ConsumerControl) -> Result<(), Error> {
+async fn grow(attempt: &Attempt<'_>) -> Result<(), Error> {
+    // Until the partitions are taken, their commits can be above a barrier that the copy has lost.
+    if attempt.in_flight.borrow().is_empty() {
+        return Ok(());
+    }
     let grown = attempt.copies.grow().await;
     attempt.paused.borrow_mut().retain(|it| {
         let waits = attempt.copies.name(it).is_none();
         if !waits {
-            control.resume(it.clone());
+            attempt.control.resume(it.clone());
         }
         waits
     });

@@ -32,6 +32,14 @@ impl Partitions<'_> {
                     Event::Failed(_, error) if !error.is_retriable() => {
                         return Err(failure(&error));
                     }
+                    Event::OffsetReset {
+                        partition,
+                        from,
+                        to,
+                    } if to <= from => {
+                        self.warn_of_fork(partition.partition, to);
+                        continue;
+                    }
                     _ => continue,
                 };
                 while let Some(first) = rest.first().map(|it| it.offset) {

@@ -15,6 +15,7 @@ use super::selection::{Selection, counted_bytes};
 use super::writer::Writer;
 use super::{Request, interrupted};
 use crate::error::{Error, explained, failure};
+use crate::history;
 use crate::observer::Observer;
 use crate::text::counted;
 
@@ -101,21 +102,8 @@ impl Partitions<'_> {
             ));
         }
         let stored = stored.starting_at(bounds.log_start_offset);
-        // Read after the commit, so that only a shorter log can end below what that names.
-        let present = self
-            .patiently(
-                self.client
-                    .list_offsets(&topic.name, &[(partition, OffsetSpec::End)]),
-            )
-            .await?;
-        let present_end = present.first().map_or(end, |it| it.high_watermark);
-        if stored.offset > present_end {
-            self.observer.warn(format_args!(
-                "{name}/{partition} has lost records, and letters written since then count as redriven; `qute group reset {group} --topic {name}` goes back to them"
-            ));
-            return self.rewind(partition, present_end).await;
-        }
-        let stored = stored.ending_at(present_end);
+        let (stored, present_end) = self.check_history(partition, stored).await?;
+        let end = end.min(present_end);
         // Nothing is written unless the group takes commits.
         let mut last = self
             .patiently(self.commit(partition, stored.clone()))
@@ -142,7 +130,7 @@ impl Partitions<'_> {
                 if self.request.execute {
                     // The lock ends with its session.
                     let now = self.stored(topic, partition).await?;
-                    if (now.offset, now.metadata()) != (last.offset, last.metadata()) {
+                    if (now.offset, now.fields()) != (last.offset, last.fields()) {
                         return Err(Error::failed(
                             "another redrive or a reset has changed the group meanwhile",
                         )
@@ -154,6 +142,39 @@ impl Partitions<'_> {
             }
         }
         Ok(())
+    }
+
+    /// S38: forgets what was done from a fork on, and takes the present history. Also returns the end of the log, which is read
+    /// after the commit, so that only a shorter log can end below what that names.
+    async fn check_history(
+        &self,
+        partition: u32,
+        stored: Progress,
+    ) -> Result<(Progress, u64), Error> {
+        let Request { topic, group, .. } = self.request;
+        let checking = history::check(self.client, (topic.as_str(), partition, stored.seen));
+        let present = self.patiently(checking).await?;
+        let kept = present.fork.unwrap_or(present.log.end);
+        if present.fork.is_some() {
+            self.warn_of_fork(partition, kept);
+        } else if stored.offset > kept {
+            self.observer.warn(format_args!(
+                "{topic}/{partition} has lost records, and letters written since then count as redriven; `qute group reset {group} --topic {topic}` goes back to them"
+            ));
+        }
+        if stored.offset > kept {
+            self.rewind(partition, kept).await?;
+        }
+        let mut stored = stored.ending_at(kept);
+        stored.seen = present.last;
+        Ok((stored, present.log.end))
+    }
+
+    pub(super) fn warn_of_fork(&self, partition: u32, offset: u64) {
+        self.observer.warn(format_args!(
+            "{}/{partition} has lost records, as after a forced recovery; its letters from offset {offset} on count as waiting",
+            self.request.topic
+        ));
     }
 
     /// Most dead letters are a batch of their own, which is too little for a commit. False at the end.
@@ -174,6 +195,15 @@ impl Partitions<'_> {
                 }
                 Some(Event::Failed(_, error)) if !error.is_retriable() => {
                     return Err(failure(&error));
+                }
+                Some(Event::OffsetReset {
+                    partition,
+                    from,
+                    to,
+                }) if to <= from => {
+                    let message = format!("{partition} has lost records while it was read");
+                    return Err(Error::retriable(message)
+                        .hint("another run goes back to the letters that have their offsets"));
                 }
                 Some(_) => {}
                 None => return Ok(false),

@@ -17,10 +17,12 @@ use std::ops::Range;
 
 use qute_client::group::CommittedOffset;
 use qute_proto::internal::{CommitMetadata, Field};
+use qute_proto::v1::Fingerprint;
 use serde::{Deserialize, Serialize};
 
 use super::selection::{Letter, Selection};
 
+const FIELDS_BYTES_MAX: usize = CommitMetadata::BYTES_MAX - CommitMetadata::SEEN_BYTES_MAX;
 /// Leaves room for numbers that grow, so that a run which leaves no letter behind can always commit.
 const PLANNED_BYTES_MAX: usize = 3900;
 /// More ranges would leave too little room for the passes of later runs.
@@ -68,6 +70,8 @@ pub(super) struct Progress {
     /// In order, and above the offset.
     done: Vec<Range<u64>>,
     notes: Notes,
+    /// S38: the history to which all of that belongs.
+    pub(super) seen: Option<Fingerprint>,
 }
 
 /// How many records of a partition with these bounds wait for a redrive. It reads none, so new records count even if
@@ -92,10 +96,22 @@ impl Progress {
             offset,
             done,
             notes: notes.unwrap_or_default(),
+            seen: metadata.seen(),
         }
     }
 
+    /// A commit of an earlier release can leave no room for the fingerprint.
     pub(super) fn metadata(&self) -> String {
+        let fields = self.fields();
+        let mut metadata = CommitMetadata::new(&fields);
+        if let Some(seen) = self.seen.filter(|_| fields.len() <= FIELDS_BYTES_MAX) {
+            metadata.push_seen(&seen);
+        }
+        metadata.into_string()
+    }
+
+    /// The ranges and the passes.
+    pub(super) fn fields(&self) -> String {
         let mut metadata = CommitMetadata::default();
         metadata.push_finished(self.offset, self.done.iter().cloned(), usize::MAX);
         if !self.notes.passes.is_empty() {
@@ -125,8 +141,10 @@ impl Progress {
         self.with(Some(0..offset))
     }
 
-    /// The same in a partition that a forced recovery may have shortened.
+    /// The same with nothing done from this offset on.
     pub(super) fn ending_at(mut self, end: u64) -> Self {
+        self.offset = self.offset.min(end);
+        self.notes.waiting.0 = self.notes.waiting.0.min(end);
         self.done.retain(|it| it.start < end);
         let ends = self.done.iter_mut().map(|it| &mut it.end);
         ends.chain(self.notes.passes.iter_mut().map(|it| &mut it.end))
@@ -233,13 +251,13 @@ impl Scan {
 
     /// Whether a commit can hold all of it.
     pub(super) fn fits(&self, rule: &Rule) -> bool {
-        self.left == 0 || self.exact(rule).metadata().len() <= PLANNED_BYTES_MAX
+        self.left == 0 || self.exact(rule).fields().len() <= PLANNED_BYTES_MAX
     }
 
     /// What to commit. If writes have failed, it can be less than what is done.
     pub(super) fn progress(&self, rule: &Rule) -> Progress {
         let mut progress = self.exact(rule);
-        if progress.metadata().len() > CommitMetadata::BYTES_MAX {
+        if progress.fields().len() > FIELDS_BYTES_MAX {
             progress = self.before.clone().starting_at(progress.offset);
         }
         progress
@@ -252,7 +270,7 @@ impl Scan {
             .filter(|it| it.start == self.before.offset);
         let mut base = self.before.clone().with(prefix.cloned());
         base.notes.waiting = (self.position, self.left);
-        let size = |progress: &Progress| progress.metadata().len();
+        let size = |progress: &Progress| progress.fields().len();
         let is_short = |ranges: &[Range<u64>]| ranges.len() < CommitMetadata::BYTES_MAX;
 
         let expanded = is_short(&self.done).then(|| {

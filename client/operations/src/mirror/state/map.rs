@@ -8,12 +8,14 @@ use std::ops::{ControlFlow, Range};
 use std::time::Duration;
 
 use qute_client::{
-    Append, Client, ConsumedRecord, ErrorKind, OffsetSpec, OutOfRange, Position, Producer, Record,
+    Append, Client, ConsumedRecord, ErrorKind, OutOfRange, Position, Producer, Record,
 };
+use qute_proto::v1::Fingerprint;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::error::{Error, failure};
+use crate::history;
 use crate::observer::Observer;
 
 const VERSION: u32 = 1;
@@ -38,6 +40,8 @@ pub(crate) struct Map<K: Key> {
     pub(crate) entries: BTreeMap<K, K::Value>,
     /// The entries reflect the log below this offset.
     next: u64,
+    /// The last record of the log when it was last read.
+    seen: Option<Fingerprint>,
     log_bytes: usize,
     log_bytes_max: usize,
 }
@@ -49,6 +53,7 @@ impl<K: Key> Map<K> {
             topic: topic.to_owned(),
             entries: BTreeMap::new(),
             next: 0,
+            seen: None,
             log_bytes: 0,
             log_bytes_max: SLACK_BYTES,
         }
@@ -67,36 +72,34 @@ impl<K: Key> Map<K> {
     /// They are retriable if another attempt can succeed.
     pub(crate) async fn catch_up(&mut self) -> Result<(), Error> {
         let (client, topic) = (self.client.clone(), self.topic.clone());
-        let bounds = client
-            .list_offsets(&topic, &[(K::PARTITION, OffsetSpec::End)])
-            .await;
-        for bounds in bounds.map_err(|error| failed(&error))? {
-            if !(bounds.log_start_offset..=bounds.high_watermark).contains(&self.next) {
-                self.entries.clear();
-                (self.next, self.log_bytes) = (bounds.log_start_offset, 0);
-            }
-            let unread = self.next..bounds.high_watermark;
-            let read = read_range(&client, (&topic, K::PARTITION), unread, |record| {
-                let Some((key, value)) = decode(record) else {
-                    return ControlFlow::Break(());
-                };
-                self.apply(key, value);
-                self.next = record.offset + 1;
-                self.log_bytes += record
-                    .key
-                    .iter()
-                    .chain(&record.value)
-                    .map(|it| it.len())
-                    .sum::<usize>();
-                ControlFlow::Continue(())
-            });
-            if read.await?.is_break() {
-                return Err(Error::failed(format!(
-                    "{topic}/{} at offset {} is of a newer release, or not from a mirror",
-                    K::PARTITION,
-                    self.next
-                )));
-            }
+        let checked = history::check(&client, (&*topic, K::PARTITION, self.seen)).await;
+        let checked = checked.map_err(|error| failed(&error))?;
+        if checked.fork.is_some() || !(checked.log.start..=checked.log.end).contains(&self.next) {
+            self.entries.clear();
+            (self.next, self.log_bytes) = (checked.log.start, 0);
+        }
+        self.seen = checked.last;
+        let unread = self.next..checked.log.end;
+        let read = read_range(&client, (&topic, K::PARTITION), unread, |record| {
+            let Some((key, value)) = decode(record) else {
+                return ControlFlow::Break(());
+            };
+            self.apply(key, value);
+            self.next = record.offset + 1;
+            self.log_bytes += record
+                .key
+                .iter()
+                .chain(&record.value)
+                .map(|it| it.len())
+                .sum::<usize>();
+            ControlFlow::Continue(())
+        });
+        if read.await?.is_break() {
+            return Err(Error::failed(format!(
+                "{topic}/{} at offset {} is of a newer release, or not from a mirror",
+                K::PARTITION,
+                self.next
+            )));
         }
         Ok(())
     }

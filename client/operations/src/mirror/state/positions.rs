@@ -6,6 +6,8 @@ use std::ops::Range;
 use qute_client::group::{SavedJobs, SavedPartition};
 use serde::{Deserialize, Serialize};
 
+use super::map::Changes;
+
 /// The jobs among so many offsets are one entry: it fits into a record, and is written only when it changes.
 const BLOCK_OFFSETS: u64 = 4096;
 
@@ -103,6 +105,26 @@ pub(crate) fn get(positions: &Positions, place: &Place) -> SavedPartition {
         }
     }
     SavedPartition { end, jobs }
+}
+
+/// S38: no position in this partition passes its fork.
+pub(crate) fn cut(
+    positions: &Positions,
+    topic: &str,
+    partition: u32,
+    fork: u64,
+) -> Changes<PositionKey, Entry> {
+    let lowered = positions
+        .iter()
+        .filter_map(|(key, entry)| match (key, entry) {
+            (PositionKey::Offset(place), Entry::Offset(offset, kind))
+                if *offset > fork && place.partition == partition && place.topic == topic =>
+            {
+                Some((key.clone(), Some(Entry::Offset(fork, *kind))))
+            }
+            _ => None,
+        });
+    lowered.collect()
 }
 
 /// The groups that read a topic, each once for every partition.

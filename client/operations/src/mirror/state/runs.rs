@@ -5,9 +5,10 @@
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 
 use qute_client::ConsumedRecord;
+use qute_proto::v1::Fingerprint;
 use serde::{Deserialize, Serialize};
 
 use super::map::Changes;
@@ -16,7 +17,7 @@ use super::map::Changes;
 const RUNS_MAX: usize = 4096;
 
 /// Records that are consecutive in both topics.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Run {
     /// The first offset in the original.
     pub(crate) original: u64,
@@ -24,6 +25,38 @@ pub(crate) struct Run {
     pub(crate) copy: u64,
     pub(crate) records: u64,
 }
+
+/// A run as it is stored.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Entry {
+    original: u64,
+    copy: u64,
+    records: u64,
+    /// S38: a fingerprint of the copy that covers the run. Earlier releases write none, and ignore it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    seen: Option<String>,
+}
+
+impl Entry {
+    fn new(run: Run, seen: Option<Fingerprint>) -> Self {
+        Self {
+            original: run.original,
+            copy: run.copy,
+            records: run.records,
+            seen: seen.map(|it| it.to_string()),
+        }
+    }
+
+    pub(crate) fn run(&self) -> Run {
+        Run {
+            original: self.original,
+            copy: self.copy,
+            records: self.records,
+        }
+    }
+}
+
+pub(crate) type Runs = BTreeMap<RunKey, Entry>;
 
 /// One partition of two topics, by their ids.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -38,7 +71,7 @@ pub(crate) type RunKey = (Pair, u64);
 
 impl super::map::Key for RunKey {
     const PARTITION: u32 = 1;
-    type Value = Run;
+    type Value = Entry;
 }
 
 impl Run {
@@ -89,38 +122,52 @@ impl Run {
 }
 
 /// In the order of the copy.
-pub(crate) fn of_pair(entries: &BTreeMap<RunKey, Run>, pair: &Pair) -> Vec<Run> {
-    entries
-        .range((pair.clone(), 0)..=(pair.clone(), u64::MAX))
-        .map(|(_, run)| *run)
-        .collect()
+pub(crate) fn of_pair(entries: &Runs, pair: &Pair) -> Vec<Run> {
+    entries.range(keys(pair)).map(|(_, it)| it.run()).collect()
 }
 
-/// What has to change for these new runs, which can come in any order.
+fn keys(pair: &Pair) -> RangeInclusive<RunKey> {
+    (pair.clone(), 0)..=(pair.clone(), u64::MAX)
+}
+
+/// A copy that has this record has those of all runs. Of a run without a fingerprint, only the last offset is known.
+pub(crate) fn seen(entries: &Runs, pair: &Pair) -> Option<Fingerprint> {
+    let (_, last) = entries.range(keys(pair)).next_back()?;
+    let offset = last.run().in_copy().end.checked_sub(1)?;
+    let stored = last.seen.as_deref().and_then(Fingerprint::parse);
+    Some(stored.unwrap_or(Fingerprint::upper_bound(offset, u64::MAX)))
+}
+
+/// What has to change for these new runs, which can come in any order. `seen` covers them.
 pub(crate) fn changes(
-    entries: &BTreeMap<RunKey, Run>,
+    entries: &Runs,
     pair: &Pair,
     new: &[Run],
-) -> Changes<RunKey, Run> {
+    seen: Option<Fingerprint>,
+) -> Changes<RunKey, Entry> {
     let old = of_pair(entries, pair);
     let all = new.iter().fold(old.clone(), |all, new| with(all, *new));
-    let removed = old
-        .iter()
-        .filter(|old| all.binary_search_by_key(&old.copy, |it| it.copy).is_err());
-    let removed = removed.map(|it| ((pair.clone(), it.copy), None));
+    let find = |runs: &[Run], copy: u64| {
+        let found = runs.binary_search_by_key(&copy, |it| it.copy);
+        found.ok().map(|index| runs[index])
+    };
+    let removed = old.iter().filter(|it| find(&all, it.copy).is_none());
+    let changed = all.iter().filter(|it| find(&old, it.copy) != Some(**it));
     removed
-        .chain(all.iter().map(|it| ((pair.clone(), it.copy), Some(*it))))
+        .map(|it| ((pair.clone(), it.copy), None))
+        .chain(changed.map(|it| ((pair.clone(), it.copy), Some(Entry::new(*it, seen)))))
         .collect()
 }
 
-/// Forgets the offsets of the original from this one on. The last run goes last, since it shows that a cut is due.
+/// Shortens each run to the beginning that `kept` returns. The last run goes last, since it shows that a cut is due.
 pub(crate) fn cut(
-    entries: &BTreeMap<RunKey, Run>,
+    entries: &Runs,
     pair: &Pair,
-    offset: u64,
-) -> Changes<RunKey, Run> {
-    let runs = of_pair(entries, pair).into_iter();
-    runs.map(|it| ((pair.clone(), it.copy), it.within_original(0..offset)))
+    kept: impl Fn(Run) -> Option<Run>,
+    seen: Option<Fingerprint>,
+) -> Changes<RunKey, Entry> {
+    let all = entries.range(keys(pair));
+    all.map(|(key, it)| (key.clone(), kept(it.run()).map(|run| Entry::new(run, seen))))
         .collect()
 }
 
@@ -185,6 +232,21 @@ pub(crate) mod tests {
             new.into_iter().fold(Vec::new(), with),
             [run(40..60, 0), run(60..70, 30)]
         );
+    }
+
+    #[test]
+    fn golden_entries_differ_only_by_a_field_that_earlier_releases_ignore() {
+        for (text, seen) in [
+            (r#"{"original":40,"copy":0,"records":20}"#, None),
+            (
+                r#"{"original":40,"copy":0,"records":20,"seen":"19@100:beef"}"#,
+                Some(Fingerprint::new(19, 100, Some(0xbeef))),
+            ),
+        ] {
+            let entry = Entry::new(run(40..60, 0), seen);
+            assert_eq!(serde_json::to_string(&entry).unwrap(), text);
+            assert_eq!(serde_json::from_str::<Entry>(text).unwrap(), entry);
+        }
     }
 
     #[test]
