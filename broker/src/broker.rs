@@ -621,7 +621,8 @@ async fn serve_grpc(
         tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(qute_proto::DESCRIPTORS)
     };
-    let control = AccessControl::new(cluster.watch_view(), audit);
+    let control = AccessControl::new(cluster.watch_view(), audit)
+        .with_directory(Arc::clone(cluster.directory()));
     let routes = Routes::default()
         .add_service(HealthApi::server(cluster.clone(), watches.clone()))
         .add_service(reflection().build_v1()?)

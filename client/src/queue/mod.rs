@@ -216,7 +216,7 @@ impl Worker {
         true
     }
 
-    /// The session notices if the membership or the rights have ended, so the request is repeated until then.
+    /// The session notices if the membership has ended, so the request is repeated until then.
     fn ask<R: RoutedRequest>(&self, request: R) -> BoxFuture<'static, Result<R::Answer>> {
         let (shared, group) = (Arc::clone(&self.shared), Arc::clone(&self.config.group));
         Box::pin(async move {
@@ -234,7 +234,9 @@ impl Worker {
                     Err(failed) => failed.error,
                 };
                 match error.exact() {
-                    Code::InvalidArgument | Code::Protocol | Code::Closed => return Err(error),
+                    Code::InvalidArgument | Code::Protocol | Code::Closed | Code::Denied => {
+                        return Err(error);
+                    }
                     Code::StorageFull if warnings.is_due() => {
                         warn!(target: trace::GROUP, %group, %error, "the queue cannot settle or lend records");
                     }
