@@ -359,9 +359,9 @@ fn s25_restore_below_level_4_skips_nothing_and_names_what_needs_that_level() -> 
     new.stop_all()?;
     new.node(0)?.set_wrap(&[]);
     new.start_all()?;
-    wait::until_true("feature level 4", wait::LONG, || {
+    wait::until_true("feature level 5", wait::LONG, || {
         ok(&new, "cluster finalize")?;
-        Ok(ok(&new, "cluster info --allow-unready --output json")?.json()?["feature_level"] == 4)
+        Ok(ok(&new, "cluster info --allow-unready --output json")?.json()?["feature_level"] == 5)
     })?;
     ok(&new, &restore)?;
     ensure!(ok(&new, "consume held -g g -e")?.text() == "b\n");

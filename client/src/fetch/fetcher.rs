@@ -280,10 +280,14 @@ impl Fetcher {
             .iter()
             .filter(|stream| stream.leads_to(broker, address));
         let used: HashSet<usize> = to_broker.map(|stream| stream.connection).collect();
+        let is_free = |number: &usize| {
+            let subscriptions = self.shared.connections.subscriptions(address, *number);
+            !used.contains(number) && FetchStream::takes_more(&subscriptions)
+        };
         let target = StreamTarget {
             broker,
             address: Arc::clone(address),
-            connection: (0..).find(|number| !used.contains(number)).unwrap_or(0),
+            connection: (0..).find(is_free).unwrap_or(0),
             share: self.config.buffer_bytes / u64::try_from(brokers.max(1)).unwrap_or(1),
         };
         let credit = &self.partitions.credit;

@@ -65,6 +65,8 @@ pub(super) struct FetchStream {
     credit: Arc<FetchCredit>,
     requests: mpsc::UnboundedSender<v1::FetchRequest>,
     subscriptions: AtomicUsize,
+    /// Those of all consumers that use its connection.
+    connection_subscriptions: Arc<AtomicUsize>,
     is_broken: Arc<AtomicBool>,
     _stop: DropGuard,
 }
@@ -115,6 +117,9 @@ impl FetchStream {
             id,
             broker: target.broker,
             connection: target.connection,
+            connection_subscriptions: shared
+                .connections
+                .subscriptions(&target.address, target.connection),
             address: target.address,
             credit: Arc::clone(credit),
             requests,
@@ -131,16 +136,25 @@ impl FetchStream {
     }
 
     pub(super) fn has_space(&self) -> bool {
-        self.subscriptions.load(Ordering::Relaxed) < SUBSCRIPTIONS_MAX.get()
+        Self::takes_more(&self.connection_subscriptions)
+    }
+
+    /// Whether a connection with so many subscriptions takes another one.
+    pub(super) fn takes_more(subscriptions: &AtomicUsize) -> bool {
+        subscriptions.load(Ordering::Relaxed) < SUBSCRIPTIONS_MAX.get()
     }
 
     pub(super) fn subscribe(&self, subscribe: v1::Subscribe) {
         self.subscriptions.fetch_add(1, Ordering::Relaxed);
+        self.connection_subscriptions
+            .fetch_add(1, Ordering::Relaxed);
         self.request(Request::Subscribe(subscribe));
     }
 
     pub(super) fn unsubscribe(&self, subscription_id: u64) {
         self.subscriptions.fetch_sub(1, Ordering::Relaxed);
+        self.connection_subscriptions
+            .fetch_sub(1, Ordering::Relaxed);
         self.request(Request::Unsubscribe(v1::Unsubscribe { subscription_id }));
     }
 
@@ -154,6 +168,8 @@ impl FetchStream {
 
 impl Drop for FetchStream {
     fn drop(&mut self) {
+        self.connection_subscriptions
+            .fetch_sub(*self.subscriptions.get_mut(), Ordering::Relaxed);
         self.credit.close(self.id);
     }
 }

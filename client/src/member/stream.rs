@@ -66,7 +66,6 @@ struct OpenStream {
 /// See the module header.
 pub(crate) struct SessionStream {
     connections: Arc<Connections>,
-    lane: Arc<Lane>,
     /// `None` while [`Stage::Searching`] has it.
     search: Option<LeaderSearch>,
     stage: Stage,
@@ -77,7 +76,6 @@ impl SessionStream {
         let coordinator = Destination::Coordinator(group.into());
         Self {
             connections: Arc::clone(&shared.connections),
-            lane: shared.connections.session_lane(),
             search: Some(LeaderSearch::new(&shared.routing, coordinator)),
             stage: Stage::Closed,
         }
@@ -148,8 +146,7 @@ impl SessionStream {
                     self.stage = Stage::Closed;
                     match found {
                         Ok((_, address)) => {
-                            let connecting =
-                                connect(Arc::clone(&self.connections), address, *self.lane);
+                            let connecting = connect(Arc::clone(&self.connections), address);
                             self.stage = Stage::Connecting(Box::pin(connecting));
                             continue;
                         }
@@ -252,12 +249,8 @@ async fn next_response(
     }
 }
 
-async fn connect(
-    connections: Arc<Connections>,
-    address: Address,
-    lane: Lane,
-) -> Result<Coordinator> {
-    let connection = connections.ready(&address, lane).await?;
+async fn connect(connections: Arc<Connections>, address: Address) -> Result<Coordinator> {
+    let connection = connections.ready(&address, Lane::Control).await?;
     Ok(Coordinator {
         address,
         connection,

@@ -170,6 +170,8 @@ async fn observe(cluster: &Cluster) -> Result<Observation, Violation> {
         .map_err(silent)?;
     let topics = client.list_all_topics().await.map_err(silent)?;
     let brokers = brokers(cluster).await;
+    let mut faults = info.faults;
+    faults.retain(|fault| !is_journal_of_failed_disk(cluster, fault));
     let targets = &cluster.truth.lock().targets;
     let partitions = topics.iter().flat_map(|topic| partitions(topic, targets));
     let mut seen = Observation {
@@ -178,11 +180,20 @@ async fn observe(cluster: &Cluster) -> Result<Observation, Violation> {
         partitions: partitions.collect(),
         listed: info.brokers,
         unsettled: info.unsettled,
-        faults: info.faults,
+        faults,
         waits: info.waits,
     };
     seen.note_cancelled_moves();
     Ok(seen)
+}
+
+/// S4: a storage error freezes the journal until the next start, so that report stays true after the disk is healed.
+fn is_journal_of_failed_disk(cluster: &Cluster, fault: &str) -> bool {
+    cluster.all().any(|machine| {
+        let disk = cluster.truth.lock().machines[machine].disk;
+        let report = format!("{}: its journal is off", cluster.machines[machine].address);
+        (disk.had_eio || disk.is_damaged || disk.times_full > 0) && fault.starts_with(&report)
+    })
 }
 
 fn partitions(topic: &TopicDescription, targets: &Targets) -> impl Iterator<Item = Partition> {

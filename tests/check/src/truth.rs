@@ -19,6 +19,7 @@ pub(crate) struct Disk {
     /// Damage can stay unnoticed for any time, so only a new disk ends this.
     pub(crate) is_damaged: bool,
     pub(crate) times_full: u32,
+    pub(crate) had_eio: bool,
     /// It has replaced another one.
     pub(crate) is_replacement: bool,
 }
@@ -91,6 +92,7 @@ impl Truth {
         match *fault {
             Fault::Eio { machine, .. } => {
                 self.machines[machine].had_eio = true;
+                self.machines[machine].disk.had_eio = true;
                 self.machines[machine].had_eio_since_start = true;
                 self.may_have_failed_replicas = true;
             }

@@ -404,7 +404,9 @@ async fn s4_replica_whose_disk_failed_is_closed_and_named() {
     assert!(doomed.await.is_err());
     let wait = waits_for(&node, |wait| wait.contains("has failed")).await;
     assert!(wait.starts_with("t/0: replica "), "{wait}");
-    assert_eq!(node.faults().await, [wait]);
+    let [of_replica, of_journal] = <[String; 2]>::try_from(node.faults().await).unwrap();
+    assert_eq!(of_replica, wait);
+    assert!(of_journal.contains("journal is off"), "{of_journal}");
     let progress = node.cluster.health().progress();
     assert_eq!((progress.open, progress.desired), (0, 1));
     assert_eq!(replica.serving(), None);

@@ -259,6 +259,8 @@ impl Fake {
             let log = LogServer::new(endpoint.clone()).max_decoding_message_size(usize::MAX);
             tokio::spawn(
                 tonic::transport::Server::builder()
+                    // As a real broker.
+                    .max_concurrent_streams(256_u32)
                     .add_service(ClusterServer::new(endpoint.clone()))
                     .add_service(log)
                     .add_service(GroupsServer::new(endpoint))
