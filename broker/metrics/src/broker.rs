@@ -41,7 +41,8 @@ declare! {
         REPLICAS_IMPAIRED: Sampled Gauge = "qute_replicas_impaired" [condition];
         /// 1 while the replica on this broker is `damaged`, `full` (its disk has no room for records), `paused` (it cannot write
         /// at present), `slow` (its disk takes seconds per fsync), `unreachable` (most other brokers cannot connect to this
-        /// one), `stalled` (as the leader it could not commit), `obstructed` (it cannot be opened yet, for instance because the
+        /// one), `stalled` (as the leader it could not commit), `unregistered` (`__cluster` does not list this process yet),
+        /// `obstructed` (it cannot be opened yet, for instance because the
         /// disk is full) or `failed` (it is closed and will be opened again); absent otherwise
         REPLICA_CONDITION: Sampled Gauge = "qute_replica_condition" [topic, partition, condition];
         /// 1 where this broker leads with a quorum

@@ -225,6 +225,7 @@ impl TestBroker {
     pub(crate) fn change(&self, change: impl FnOnce(&mut DesiredReplicas)) {
         let mut desired = self.desired.lock();
         change(&mut desired);
+        self.replicas.allow_writes();
         self.replicas.set_desired(desired.clone());
     }
 

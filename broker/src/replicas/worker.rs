@@ -33,6 +33,8 @@ const WORK_DEADLINE: Duration = Duration::from_secs(10);
 const OBSERVE_INTERVAL: Duration = Duration::from_secs(1);
 /// All are looked at each time of this number. Most failures are reported at once.
 const OBSERVE_ALL_AFTER: u64 = 5;
+/// After so many looks, a broker that is not registered leaves leadership to others.
+const REGISTERED_WITHIN: u64 = 5;
 /// A group that could not be initialized is tried again after this time.
 const INITIALIZE_RETRY: Duration = Duration::from_millis(500);
 /// How long an empty replica that has voted waits for the first entry, before it writes that entry itself.
@@ -66,8 +68,8 @@ pub(super) struct Worker {
     waiting: VecDeque<(ReplicaKey, Work)>,
     removing: usize,
     working: FuturesUnordered<BoxFuture<'static, (ReplicaKey, Outcome)>>,
-    /// Whether the disk has no room for records, and whether others cannot connect to this broker.
-    common_causes: [bool; 2],
+    /// Whether the disk has no room for records, whether others cannot connect to this broker, and whether it is unregistered.
+    common_causes: [bool; 3],
     /// How often the replicas were looked at.
     observations: u64,
     forming: Forming,
@@ -111,7 +113,7 @@ impl Worker {
             waiting: VecDeque::new(),
             removing: 0,
             working: FuturesUnordered::new(),
-            common_causes: [false; 2],
+            common_causes: [false; 3],
             observations: 0,
             forming: Forming::default(),
         }
@@ -289,11 +291,16 @@ impl Worker {
                 is_unreachable,
                 "most other brokers cannot connect to this one: check its addresses and the network",
             ),
+            (
+                Impairment::Unregistered,
+                self.observations >= REGISTERED_WITHIN && !self.registry.is_registered(),
+                "it takes no writes until `__cluster` lists this process",
+            ),
         ];
         let before = std::mem::replace(&mut self.common_causes, causes.map(|(_, holds, _)| holds));
         self.observations += 1;
-        let is_common = before != [false; 2]
-            || self.common_causes != [false; 2]
+        let is_common = before != [false; 3]
+            || self.common_causes != [false; 3]
             || self.registry.groups.outdated().is_some();
         let is_full_round = is_common || self.observations.is_multiple_of(OBSERVE_ALL_AFTER);
         let needs_look = |managed: &Managed| {
@@ -307,7 +314,10 @@ impl Worker {
         for key in keys {
             // Others can lead better.
             for ((impairment, holds, reason), held) in causes.into_iter().zip(before) {
-                if holds {
+                // Nobody can register without a leader of `__cluster`.
+                let is_exempt =
+                    impairment == Impairment::Unregistered && key.partition == PartitionId::CLUSTER;
+                if holds && !is_exempt {
                     self.on_event(key, ReplicaEvent::Impaired(impairment, reason.to_owned()));
                 } else if held {
                     self.on_event(key, ReplicaEvent::Recovered(impairment));

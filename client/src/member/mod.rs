@@ -349,6 +349,7 @@ impl Member {
                 }
             }
             Response::Heartbeat(ack) => self.heartbeat_confirmed(ack.sequence),
+            Response::Update(update) if self.has_gone_back(&update) => return self.lose_session(),
             Response::Update(update) => {
                 self.lookup = self.lookup_for(&update);
                 self.awaits_offsets = self.lookup.is_some();
@@ -366,6 +367,14 @@ impl Member {
             step => return step,
         }
         SessionStep::Continue
+    }
+
+    /// Whether a new stream begins with an older state in the known epoch: a restore has repeated the epoch, and will repeat
+    /// those of claims.
+    fn has_gone_back(&self, update: &v1::GroupUpdate) -> bool {
+        let stream = self.stream.as_ref().filter(|it| !it.has_update);
+        stream.is_some_and(|it| it.coordinator_epoch == Some(self.floor.0))
+            && update.revision < self.floor.1
     }
 
     /// False if another broker has replaced this coordinator (S28).
@@ -434,6 +443,8 @@ impl Member {
         self.close();
         self.epoch += 1;
         self.has_asked_for_epoch = false;
+        // A recovery can bring a coordinator with a lower epoch. A deposed one cannot confirm the next session.
+        self.floor = (0, 0);
         self.lease = None;
         self.update = None;
         if self.is_leaving {

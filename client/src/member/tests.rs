@@ -521,3 +521,20 @@ async fn assignment_that_names_a_replaced_member_is_computed_again() {
     group.says(ask);
     assert!(group.member.take_task().is_some());
 }
+
+#[tokio::test(start_paused = true)]
+async fn s28_coordinator_that_has_gone_back_within_its_epoch_voids_the_claims() {
+    let mut played = PlayedCoordinator::new("");
+    played.revision = 10;
+    played.accept();
+    played.update(&[0], &[(0, 7, Some(0))]);
+    played.accept();
+    let restored = Response::Update(v1::GroupUpdate::default());
+    let step = played.member.receive(restored, env::now());
+    assert!(matches!(step, SessionStep::Reconnect), "{step:?}");
+    assert!(played.member.claims.is_empty());
+    played.revision = 0;
+    assert_eq!(played.accept().member_epoch, 2);
+    played.update(&[0], &[(0, 3, Some(0))]);
+    assert_eq!(played.member.claims.len(), 1);
+}

@@ -128,6 +128,12 @@ impl Queue {
             .is_some()
     }
 
+    /// The newest leader epoch under which an end of this partition was reported.
+    #[must_use]
+    pub fn leader_epoch(&self, id: PartitionId) -> Option<u64> {
+        Some(self.lanes.get(&id)?.leader_epoch)
+    }
+
     fn lane_of(&self, end: &v1::PartitionEnd) -> Option<&Lane> {
         self.lanes
             .get(&PartitionId::from_wire(&end.topic_id, end.partition)?)

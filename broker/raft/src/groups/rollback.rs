@@ -27,8 +27,8 @@ pub(super) async fn raise_ages(ages: Weak<AgeStore>, peers: Peers) {
         let Some(ages) = ages.upgrade() else {
             return;
         };
-        // A broker that is alone leaves its disk idle. The store reports its own failures.
-        let has_peers = peers.alive().len() > 1 || !peers.ages().heard().is_empty();
+        // A broker that is alone leaves its disk idle, and makes up for no reverted ages. The store reports its own failures.
+        let has_peers = peers.ages().take_news() || peers.alive().len() > 1;
         if is_outdated || has_peers && ages.has_room() {
             let _ = ages.raise().await;
         }

@@ -53,7 +53,7 @@ impl Context {
             newest_protocol_version: *PROTOCOL_VERSIONS.end(),
             process_id: self.identity.process,
             earlier_process_ids: self.earlier_processes.clone(),
-            history: self.ages.history.get().cloned(),
+            history: self.ages.present_history(),
         }
     }
 
@@ -71,7 +71,13 @@ impl Context {
                 known: heard.boot,
             });
         }
-        self.known.accept(self.identity, cluster, hello)
+        let peer = self.known.accept(self.identity, cluster, hello)?;
+        // S23. A stranger is no witness.
+        if self.ages.is_reverted(self.identity.process, hello) && self.address(broker).is_some() {
+            self.ages.outdated.cancel();
+            return Err(HelloRefusal::NotFormed);
+        }
+        Ok(peer)
     }
 
     /// Notes what a message says about its sender.

@@ -88,7 +88,8 @@ async fn serve<S>(
         let mut outdated = false;
         let hello = receive_hello(&mut inbound).await;
         let accepted = hello.and_then(|(hello, time_ms)| {
-            outdated = context.ages.missed_by(&hello).is_some();
+            outdated =
+                context.ages.missed_by(&hello).is_some() || context.known.has_run_beside(&hello);
             accept(&peers, &hello, time_ms)
         });
         let peer = match accepted {

@@ -65,7 +65,7 @@ pub(super) async fn append(
     wait_for_quota(rights, request.batch.len()).await?;
     let share = wait_for_budget(shared, usage, request.batch.len()).await;
     let _share = share.ok_or_else(|| refusal(Refused::Busy.into()))?;
-    let replica = shared.replicas.get::<Replica>(partition);
+    let replica = shared.replicas.get_writable::<Replica>(partition);
     let replica = replica.map_err(|refused| refusal(refused.into()))?;
     match replica.append_if(request.batch, condition).await {
         Ok(ack) => Ok(Answer::Ack(BatchCounters::new().acknowledge(

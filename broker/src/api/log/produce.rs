@@ -219,7 +219,7 @@ fn submit(
     let submitted = match &share {
         Some(_) => shared
             .replicas
-            .get::<Replica>(partition)
+            .get_writable::<Replica>(partition)
             .map_err(Error::from)
             .and_then(|replica| replica.append_routed(request.batch, request.routed_by)),
         None => Err(Refused::Busy.into()),

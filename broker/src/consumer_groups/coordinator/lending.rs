@@ -246,6 +246,18 @@ impl Coordinator {
     }
 
     /// Keeps the ends that count, and returns the checks that the others need.
+    /// S28: after a repeated restore, the present leader can be below the epoch that the queue has stored. Its reports then
+    /// count under the stored one.
+    fn lift_epoch(&self, queue: &qute_proto::queue::Queue, end: &mut v1::PartitionEnd) {
+        if let Some(id) = PartitionId::from_wire(&end.topic_id, end.partition)
+            && let Some(stored) = queue.leader_epoch(id).filter(|it| *it > end.leader_epoch)
+            && let Some(leader) = self.context.directory.leader_hint(id)
+            && leader.leader_epoch == end.leader_epoch
+        {
+            end.leader_epoch = stored;
+        }
+    }
+
     fn collect_ends(
         &self,
         request: &v1::ExchangeRequest,
@@ -253,8 +265,12 @@ impl Coordinator {
         let mut queues = self.queues.lock();
         self.read(|groups| {
             let group = group_of(groups, request)?;
-            group.worker(request)?;
-            for end in request.ends.iter() {
+            let (queue, _) = group.worker(request)?;
+            let mut reported = request.ends.clone();
+            for end in &mut reported {
+                self.lift_epoch(queue, end);
+            }
+            for end in reported.iter() {
                 let Some(id) = PartitionId::from_wire(&end.topic_id, end.partition) else {
                     continue;
                 };

@@ -238,6 +238,9 @@ impl Session {
                 if revision >= self.floor {
                     self.floor = revision;
                     self.apply(update);
+                } else if revision.0 == self.floor.0 {
+                    // A restore has repeated the coordinator's epoch, and will repeat those of claims.
+                    return self.lose_lease();
                 }
             }
             Response::Done(done) => return self.done(done),
