@@ -346,7 +346,12 @@ impl ClusterApi {
     ) -> Result<Response<CreateTopicResponse>, Status> {
         let rights = Rights::of(&request)?;
         let request = request.into_inner();
-        let allowed = rights.check(v1::Operation::Create, Resource::Topic(&request.name));
+        let check = |operation| rights.check(operation, Resource::Topic(&request.name));
+        let allowed = match request.first_offsets.is_empty() {
+            true => Ok(()),
+            false => check(v1::Operation::Copy),
+        };
+        let allowed = allowed.and_then(|()| check(v1::Operation::Create));
         let outcome = match allowed {
             Ok(()) => {
                 let count = request.partitions;

@@ -468,6 +468,7 @@ mod tests {
             settings: TopicSettings::default(),
             partitions: Vec::new(),
             key_ranges: KeyRanges::equal(1),
+            first_offsets: Vec::new(),
         };
         views.send_modify(|view| {
             Arc::make_mut(view).put_topic(topic);

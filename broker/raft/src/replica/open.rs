@@ -99,7 +99,7 @@ impl BuiltReplica {
         if let Some((members, origin)) = survey.take_first_members() {
             let is_recovered = !peers.lost_brokers().is_empty();
             let written = match origin {
-                Some(origin) => write_origin(&log, members, origin).await,
+                Some(origin) => write_origin(&log, members, origin, is_recovered).await,
                 None => {
                     write_first_entry(log_store.clone(), spec.replica.0, &members, is_recovered)
                         .await

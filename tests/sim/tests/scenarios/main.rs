@@ -20,6 +20,7 @@
 //! | `readiness` | when it is safe to go on to the next broker (S30) |
 //! | `snapshots`, `lost_partitions` | disks that go back in time; partitions without any replica |
 //! | `stale_views` | brokers that have missed a deletion or a recreation (S40) |
+//! | `copies` | first offsets, and restores that keep offsets and times (S39) |
 //! | `moves` | kills at each step of a move |
 //! | `growth` | kills at each step of adding partitions, and the loss of fences and sources (S36) |
 //! | `placement` | the cluster places its replicas by itself |
@@ -29,6 +30,7 @@
 mod bootstrap;
 mod check_quorum;
 mod controller;
+mod copies;
 mod corruption;
 mod disk;
 mod elections;
