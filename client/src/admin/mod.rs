@@ -40,6 +40,7 @@ use crate::error::Result;
 use crate::routing::{Destination, RoutedRequest};
 pub use access::{AccessDescription, AccessRule, Quota, UserDescription};
 pub use health::Greeting;
+pub(crate) use history::check_positions;
 pub(crate) use offsets::{Lookup, list_each_offset, list_offsets, unknown_partition};
 pub use readiness::UnreadyBroker;
 

@@ -231,3 +231,24 @@ async fn s28_view_goes_back_only_by_the_word_of_the_controller() {
     let deadline = env::deadline(Duration::from_secs(5));
     routing(&client).confirm_view(deadline).await.unwrap();
 }
+
+#[cfg(feature = "tls")]
+#[tokio::test(start_paused = true)]
+async fn tls_error_of_a_leader_or_a_coordinator_ends_no_consumer() {
+    let fake = Fake::start(2, 1).await;
+    fake.set_coordinator("g", 1, 1);
+    let view = fake.state.lock().view_of(1);
+    for is_member in [false, true] {
+        let config = ClientConfig::new(&format!("qutes://{}", view.brokers[0].address)).unwrap();
+        let client = Client::lazy(config.tls(crate::Tls::new("missing.pem"))).unwrap();
+        let _in_use = [TOPIC, "__groups"].map(|it| TopicsInUse::of(routing(&client), &it.into()));
+        routing(&client).take(&view, false).unwrap();
+        let reading = async {
+            let builder = client.consumer(TOPIC);
+            let builder = if is_member { builder.group("g") } else { builder };
+            builder.open().await.unwrap().next().await
+        };
+        let read = tokio::time::timeout(Duration::from_secs(120), reading).await;
+        assert!(read.is_err(), "{read:?}");
+    }
+}

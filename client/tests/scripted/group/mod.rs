@@ -8,6 +8,7 @@ mod batches;
 mod close;
 mod coordinator;
 mod growth;
+mod history;
 mod lost;
 mod queue;
 mod rebalance;
