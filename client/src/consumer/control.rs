@@ -200,6 +200,20 @@ impl ConsumerControl {
         found
     }
 
+    /// For mirrors: seeks, and commits the offset even if the group has a higher one.
+    #[doc(hidden)]
+    pub async fn rewind(&self, place: &TopicPartition, offset: u64) -> Result<()> {
+        self.seek(place.clone(), Position::Offset(offset)).await?;
+        self.partitions.lower_commit(place);
+        self.commit().await
+    }
+
+    /// For mirrors: all later commits of the partition have this text, also those of later members.
+    #[doc(hidden)]
+    pub fn set_receipt(&self, place: &TopicPartition, receipt: &str) {
+        self.partitions.set_receipt(place, receipt);
+    }
+
     /// Extends a leader's answer by the archive, if the position may lie there.
     async fn include_archive(
         &self,

@@ -42,6 +42,7 @@ pub(crate) mod credit;
 mod delivery;
 mod fetching;
 mod history;
+mod mirroring;
 mod order;
 mod partition;
 mod plans;

@@ -221,6 +221,8 @@ pub(crate) struct Partition {
     plan: String,
     /// The revision in which that has changed last.
     plan_revision: u64,
+    /// What a mirror stores with each commit.
+    receipt: Option<Box<str>>,
     /// A transform is running.
     pub(super) is_transformed: bool,
     outputs: OutputMarks,
@@ -276,6 +278,7 @@ impl Partition {
             returned: BTreeMap::new(),
             plan: metadata.plan_fields(),
             plan_revision: 0,
+            receipt: metadata.receipt().map(Box::from),
             is_transformed: false,
             outputs: metadata
                 .output_marks(position)

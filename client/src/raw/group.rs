@@ -162,6 +162,7 @@ impl Group {
             topic_id: it.topic.to_wire(),
             partition: it.partition,
             offset: None,
+            seen: None,
         });
         let request = v1::ResetOffsetsRequest {
             group: self.name.clone(),

@@ -39,10 +39,12 @@ pub enum Field {
     Seen,
     /// [`OutputMarks`].
     Marks,
+    /// What a mirror knows about its copy.
+    Receipt,
 }
 
 impl Field {
-    const ALL: [Self; 9] = [
+    const ALL: [Self; 10] = [
         Self::Done,
         Self::Partitions,
         Self::Writer,
@@ -52,6 +54,7 @@ impl Field {
         Self::Kafka,
         Self::Seen,
         Self::Marks,
+        Self::Receipt,
     ];
 
     /// What precedes the value.
@@ -66,6 +69,7 @@ impl Field {
             Self::Redrive => "redrive=",
             Self::Kafka => "kafka=",
             Self::Seen => "seen=",
+            Self::Receipt => "receipt=",
             Self::Marks => "marks=",
         }
     }
@@ -90,6 +94,7 @@ pub struct CommitMetadata<'a>(Cow<'a, str>);
 impl<'a> CommitMetadata<'a> {
     /// The longest text that a group stores.
     pub const BYTES_MAX: usize = 4096;
+    const RECEIPT_BYTES_MAX: usize = 256;
     /// The longest [`Field::Seen`], with its separator.
     pub const SEEN_BYTES_MAX: usize = 56;
 
@@ -180,6 +185,17 @@ impl<'a> CommitMetadata<'a> {
     /// Appends [`Field::Seen`], which takes at most [`Self::SEEN_BYTES_MAX`].
     pub fn push_seen(&mut self, seen: &Fingerprint) {
         self.push_fields(&format!("{}{seen}", Field::Seen.prefix()));
+    }
+
+    /// [`Field::Receipt`], unless it is longer than any that a mirror writes.
+    #[must_use]
+    pub fn receipt(&self) -> Option<&str> {
+        self.get(Field::Receipt).filter(|it| it.len() <= Self::RECEIPT_BYTES_MAX)
+    }
+
+    /// Appends [`Field::Receipt`].
+    pub fn push_receipt(&mut self, receipt: &str) {
+        self.push_fields(&[Field::Receipt.prefix(), receipt].concat());
     }
 
     /// Appends [`Field::Redrive`]. [`Self::get`] returns JSON of the same meaning.

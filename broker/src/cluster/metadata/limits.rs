@@ -9,7 +9,7 @@ use qute_proto::v1::{self, ErrorCode};
 /// The most replicas of one partition.
 pub const REPLICAS_MAX: u32 = 7;
 /// More offsets and indexes than a partition reaches: three years of a million records a second. Part of the format.
-pub const OFFSETS_PER_RECREATION: u64 = 100_000_000_000_000;
+pub const OFFSETS_PER_RECREATION: u64 = qute_proto::partition::OFFSETS_PER_RECREATION;
 /// A little below 2^53, up to which offsets are exact in JSON.
 pub const FIRST_OFFSET_MAX: u64 = 90 * OFFSETS_PER_RECREATION;
 

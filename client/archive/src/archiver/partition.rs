@@ -7,12 +7,13 @@ use std::ops::Range;
 use std::time::Duration;
 
 use qute_client::raw;
+use qute_proto::v1::Fingerprint;
 use tokio::time::timeout;
 
 use super::Archiver;
 use crate::catalog::Objects;
 use crate::error::{Error, ErrorKind, Result};
-use crate::format::{Fingerprint, Header, ObjectBuilder};
+use crate::format::{Header, ObjectBuilder};
 
 /// How long a slow leader can hold up the read of another partition.
 const READ_WAIT_MAX: Duration = Duration::from_millis(250);
@@ -108,13 +109,15 @@ impl Partition {
             self.target = self.target.min(bounds.end);
             let gap = self.check_bounds(archiver, &bounds).await?;
             let object = self.read(archiver, bounds).await?;
+            self.check_history(archiver).await?;
             self.is_checked = true;
             if self.end() < self.target {
                 self.upload(archiver, object, gap).await?;
             }
         }
         if self.committed < Some(self.end()) {
-            self.committed = Some(self.log.commit(&archiver.group, self.end()).await?);
+            let committing = self.log.commit_seen(&archiver.group, self.end(), self.seen());
+            self.committed = Some(committing.await?);
         }
         Ok(())
     }
@@ -193,37 +196,33 @@ impl Partition {
         }
     }
 
-    /// Reads what is due. The subscription begins with the last archived batch, if the log has its offset.
+    /// The last archived record.
+    fn seen(&self) -> Option<Fingerprint> {
+        let Header { end, last, .. } = self.last.filter(Header::has_records)?;
+        Some(Fingerprint::new(end - 1, last.broker_time_ms, Some(last.crc)))
+    }
+
+    /// S38: what was just read continues the archive. Objects are never replaced, so an archiver cannot go back to a fork.
+    async fn check_history(&self, archiver: &Archiver) -> Result<()> {
+        if let Some(seen) = self.seen()
+            && self.log.has_lost(seen).await?
+        {
+            let finding = format!("the log has another record at offset {} than the archive", seen.offset);
+            return Err(self.diverged(archiver, &finding));
+        }
+        Ok(())
+    }
+
+    /// Reads what is due.
     async fn read(&self, archiver: &Archiver, bounds: Range<u64>) -> Result<ObjectBuilder> {
         let (name, first) = (self.end(), self.end().max(bounds.start));
         let mut object = ObjectBuilder::new(self.objects.partition, name, first);
-        let (mut offsets, mut credit) = match name < self.target {
-            true => (first..bounds.end, archiver.object_bytes),
-            false => (first..first, 0),
-        };
-        let mut known = self
-            .last
-            .filter(|it| it.has_records() && bounds.start < name);
-        if let Some(header) = known {
-            offsets.start -= 1;
-            credit += u64::from(header.last.body_bytes) + qute_proto::batch::HEADER_BYTES as u64;
-        }
-        if offsets.is_empty() {
+        if name >= self.target || first >= bounds.end {
             return Ok(object);
         }
         let _reading = timeout(READ_WAIT_MAX, archiver.reading.acquire()).await;
-        let mut reader = self.log.read(offsets, credit).await?;
-        while let Some(mut batches) = reader.next().await? {
-            if let Some(header) = known.take() {
-                let batch = batches.remove(0);
-                if (batch.end(), Fingerprint::of(&batch)) != (name, header.last) {
-                    let finding = format!(
-                        "the log has another record at offset {} than the archive",
-                        name - 1
-                    );
-                    return Err(self.diverged(archiver, &finding));
-                }
-            }
+        let mut reader = self.log.read(first..bounds.end, archiver.object_bytes).await?;
+        while let Some(batches) = reader.next().await? {
             if object.fill(&batches, archiver.object_bytes) {
                 break;
             }

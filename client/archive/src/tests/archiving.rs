@@ -190,8 +190,24 @@ async fn deleted_records_stop_it_until_gaps_are_allowed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn log_that_is_shorter_or_rewritten_is_refused() {
+async fn s38_commit_names_the_last_archived_record() {
     let world = World::archived(2).await;
+    let commits = world.client.groups().offsets(GROUP).await.unwrap();
+    let seen = qute_proto::internal::CommitMetadata::new(&commits[0].metadata).seen();
+    let mut answers = world.client.check_positions(&[(TOPIC, 0, 4, None)]).await;
+    assert_eq!(seen.unwrap(), answers.remove(0).unwrap().previous.unwrap());
+}
+
+#[tokio::test(start_paused = true)]
+async fn log_that_is_shorter_or_rewritten_is_refused() {
+    for ignores_history in [false, true] {
+        assert_refuses_other_logs(ignores_history).await;
+    }
+}
+
+async fn assert_refuses_other_logs(ignores_history: bool) {
+    let world = World::archived(2).await;
+    world.fake.change(|state| state.fetch.ignores_history = ignores_history);
     world.fake.change(|state| {
         state.partition(0).next_offset = state.partition(0).batches.pop().unwrap().0
     });

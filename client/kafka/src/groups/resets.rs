@@ -10,6 +10,7 @@ use std::net::SocketAddr;
 use parking_lot::Mutex;
 use qute_client::raw;
 use qute_env::time::unix_ms;
+use qute_proto::internal::{CommitMetadata, Field};
 use qute_proto::v1::CommittedOffset;
 
 use super::Offsets;
@@ -53,8 +54,9 @@ impl ResetReaders {
     }
 }
 
-/// A reset stores neither metadata nor a leader epoch. A gateway's commits always have metadata.
+/// A reset stores no leader epoch, and no metadata but a fingerprint. A gateway's commits always have other metadata.
 fn recent_reset(offset: &CommittedOffset) -> Option<u64> {
-    let is_reset = offset.metadata.is_empty() && offset.leader_epoch == 0;
+    let others = CommitMetadata::new(&offset.metadata).rewrite(|it| it != Some(Field::Seen), None);
+    let is_reset = others.is_empty() && offset.leader_epoch == 0;
     (is_reset && unix_ms().saturating_sub(offset.time_ms) < RECENT_MS).then_some(offset.time_ms)
 }

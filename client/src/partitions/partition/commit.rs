@@ -27,7 +27,7 @@ impl Commit {
     /// Whether a group with this offset and metadata has stored the commit, or has read beyond it.
     pub(crate) fn is_covered_by(&self, offset: u64, metadata: &str) -> bool {
         // These fields also change without an acknowledgement.
-        let counts = |field: Option<Field>| !matches!(field, Some(Field::Seen | Field::Marks));
+        let counts = |field: Option<Field>| !matches!(field, Some(Field::Seen | Field::Marks | Field::Receipt));
         let progress_of = |text: &str| CommitMetadata::new(text).rewrite(counts, None);
         (offset > self.offset && !self.replaces)
             || (offset == self.offset && progress_of(metadata) == progress_of(&self.metadata))
@@ -73,14 +73,25 @@ impl Partition {
     fn metadata(&self, offset: u64, finished: &str) -> String {
         let seen = self.seen_for_commits();
         let mut metadata = progress::compose(finished, self.initial_partitions, seen, &self.plan);
+        // It fits beside anything but a plan.
+        if let Some(receipt) = self.receipt.as_deref().filter(|_| self.plan.is_empty()) {
+            metadata.push_receipt(receipt);
+        }
         metadata.push_output_marks(offset, &self.outputs);
         metadata.into_string()
     }
 
     /// S27: the next commit replaces the stored one even if it is lower, and no late one undoes that.
-    pub(super) fn replace_commit(&mut self) {
+    pub(crate) fn replace_commit(&mut self) {
         self.revision += 1;
         self.reset_revision = Some(self.revision);
+    }
+
+    pub(crate) fn set_receipt(&mut self, receipt: &str) {
+        if self.receipt.as_deref() != Some(receipt) {
+            self.receipt = Some(receipt.into());
+            self.revision += 1;
+        }
     }
 
     /// The plan of a transform, unless the generation has ended.

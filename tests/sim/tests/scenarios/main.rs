@@ -21,6 +21,7 @@
 //! | `snapshots`, `lost_partitions` | disks that go back in time; partitions without any replica |
 //! | `stale_views` | brokers that have missed a deletion or a recreation (S40) |
 //! | `copies` | first offsets, and restores that keep offsets and times (S39) |
+//! | `lost_records` | mirrors, failovers, redrives and gateways after a loss (S38) |
 //! | `moves` | kills at each step of a move |
 //! | `growth` | kills at each step of adding partitions, and the loss of fences and sources (S36) |
 //! | `placement` | the cluster places its replicas by itself |
@@ -40,6 +41,7 @@ mod growth;
 mod harness;
 mod housekeeping;
 mod lost_partitions;
+mod lost_records;
 mod moves;
 mod outages;
 mod peers;
