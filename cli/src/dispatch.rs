@@ -5,7 +5,7 @@ use futures::future::{LocalBoxFuture, ready};
 use qute_archive::Archive;
 
 use crate::args::tree::{Command, CommandLine, Partition, Topic};
-use crate::args::{ClusterCommand, ClusterOptions, Extended, Global, TopicCommand, TopicOptions};
+use crate::args::{GroupCommand, GroupOptions, ClusterCommand, ClusterOptions, Extended, Global, TopicCommand, TopicOptions};
 use crate::exit::{CommandError, Exit};
 use crate::interrupt::{Interrupt, Listen};
 use crate::{commands, output};
@@ -67,8 +67,8 @@ fn start<'a>(command: Command, global: &'a Global, overrides: &'a Overrides) -> 
         Command::Produce(Extended(args, options)) => Box::pin(async move {
             commands::produce::run_with(args, options, global, &interrupt()?).await
         }),
-        Command::Consume(Extended(args, archive)) => Box::pin(async move {
-            commands::consume::run_with(args, &archive, global, &interrupt()?).await
+        Command::Consume(Extended(args, options)) => Box::pin(async move {
+            commands::consume::run_with(args, &options, global, &interrupt()?).await
         }),
         Command::Work(Extended(args, options)) => Box::pin(async move {
             let given = overrides.interrupt.clone();
@@ -82,7 +82,10 @@ fn start<'a>(command: Command, global: &'a Global, overrides: &'a Overrides) -> 
             commands::mirror::run_with(&args, options, global, &interrupt()?).await
         }),
         Command::Cluster(command) => cluster(command, global, overrides.archive.clone()),
-        Command::Group(command) => Box::pin(commands::group::run(command, global)),
+        Command::Group(Extended(GroupCommand::Reset(args), GroupOptions::Reset(options))) => {
+Box::pin(async move { commands::group::reset_offsets(&args, options.to_timestamp, global).await })
+}
+Command::Group(Extended(command, _)) => Box::pin(commands::group::run(command, global)),
         Command::Top(args) => {
             Box::pin(async move { commands::top::run(args, global, &interrupt()?).await })
         }
@@ -128,7 +131,10 @@ fn topic<'a>(command: Topic, global: &'a Global, listen: impl Listen + 'a) -> Ru
         )) => Box::pin(async move {
             commands::topic::add_partitions(&name, partitions, !unordered, global).await
         }),
-        Topic::Released(Extended(command, _)) => Box::pin(commands::topic::run(command, global)),
+        Topic::Released(Extended(TopicCommand::Trim { name, before, partitions, dry_run }, TopicOptions::Trim { before_timestamp })) => Box::pin(async move {
+commands::topic::trim::run(&name, before, before_timestamp, partitions, dry_run, global).await
+}),
+Topic::Released(Extended(command, _)) => Box::pin(commands::topic::run(command, global)),
         Topic::Compact(args) => Box::pin(commands::table::compact(args, global, listen)),
     }
 }

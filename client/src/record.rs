@@ -142,6 +142,9 @@ pub enum Position {
     Tail(u64),
     /// The first record that a broker stored at this time or later.
     Time(SystemTime),
+    /// The first record in the log whose own timestamp is this time or later, or the present end if there is none. Later records
+    /// can have any timestamp. A consumer with an archive refuses it.
+    Timestamp(SystemTime),
 }
 
 /// A record to be written. An absent key or value is not the same as an empty one.

@@ -67,6 +67,10 @@ pub(crate) struct MirrorOptions {
     /// Also copy topics that a mirror has filled from the destination, as after a failover
     #[arg(long)]
     pub(crate) copy_back: bool,
+
+    /// In place of -o: start at the first record whose own timestamp is TIME or later
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = crate::text::timestamp::parse_likely, conflicts_with = "offset")]
+    pub(crate) from_timestamp: Option<jiff::Timestamp>,
 }
 
 /// Carry the positions of groups and queues over to a mirror's copies

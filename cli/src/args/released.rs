@@ -151,7 +151,7 @@ impl From<Command> for tree::Command {
             Command::Redrive(args) => Self::Redrive(args.into()),
             Command::Mirror(args) => Self::Mirror(args.into()),
             Command::Cluster(command) => Self::Cluster(command.into()),
-            Command::Group(command) => Self::Group(command),
+            Command::Group(command) => Self::Group(command.into()),
             Command::Top(args) => Self::Top(args),
             Command::Console(args) => Self::Console(args),
             Command::Exporter(args) => Self::Exporter(args),

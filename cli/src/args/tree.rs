@@ -9,8 +9,7 @@
 use clap::{Parser, Subcommand};
 use clap_complete::Shell;
 
-use super::archive::ArchiveSource;
-use super::{
+use super::{ConsumeOptions, GroupOptions, 
     AclCommand, ArchiveCommand, BenchCommand, CertCommand, ClusterCommand, ClusterOptions, Compact,
     Console, Consume, ContextCommand, Dev, DevKafka, Exporter, Extended, Failover, Global,
     GroupCommand, Kafka, KeyOptions, Man, Mirror, MirrorOptions, PartitionCommand, PartitionOf,
@@ -63,7 +62,7 @@ pub(crate) enum Command {
     /// Write lines of standard input, or one file, to a topic
     Produce(Extended<Produce, KeyOptions>),
     /// Read a topic to standard output
-    Consume(Extended<Consume, ArchiveSource>),
+    Consume(Extended<Consume, ConsumeOptions>),
     /// Run a command for each record, with retries and dead letters
     Work(Extended<Work, WorkOptions>),
     /// Write dead letters back to their topics
@@ -75,7 +74,7 @@ pub(crate) enum Command {
     Cluster(Extended<ClusterCommand, ClusterOptions>),
     /// List, describe, reset and delete consumer groups
     #[command(subcommand)]
-    Group(GroupCommand),
+    Group(Extended<GroupCommand, GroupOptions>),
     /// Monitor brokers, topics and groups live
     Top(Top),
     /// Serve a web console on this machine
@@ -161,6 +160,9 @@ mod tests {
                 "qute cluster restore f --same-offsets",
                 "same_offsets: true",
             ),
+("qute consume t --from-timestamp -1h", "timestamp: Some("),
+("qute group reset g --to-timestamp 0", "timestamp: Some("),
+("qute topic trim t --before-timestamp 0", "before: Start"),
             ("qute cluster brokers", "Extended(Brokers, None)"),
         ] {
             let parsed = CommandLine::try_parse_from(line.split(' ')).unwrap();

@@ -109,6 +109,10 @@ pub(crate) struct WorkOptions {
     /// With --to: give each result the headers and the timestamp of its input
     #[arg(long, requires = "to", conflicts_with = "queue")]
     pub(crate) keep_headers: bool,
+
+    /// In place of -o: start at the first record whose own timestamp is TIME or later
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = crate::text::timestamp::parse, conflicts_with = "offset")]
+    pub(crate) from_timestamp: Option<jiff::Timestamp>,
 }
 
 impl WorkOptions {

@@ -62,7 +62,7 @@ fn mirror_options(args: &Mirror, flags: &MirrorOptions, global: &Global) -> Opti
     options.regex = args.regex;
     options.prefix = args.prefix.clone();
     options.group = args.group.clone();
-    options.start = start(args.offset);
+    options.start = start(args.offset, flags.from_timestamp);
     options.end = args.end;
     options.timeout = global.delivery_timeout();
     options.allow_gaps = args.allow_gaps;

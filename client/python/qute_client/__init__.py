@@ -9,7 +9,7 @@
 """
 
 from . import _exit, _native
-from ._arguments import Data, Duration, Headers, Position, Topics
+from ._arguments import Data, Duration, Headers, Position, Timestamp, Topics
 from ._client import Client
 from ._consumer import Consumer
 from ._errors import (
@@ -82,6 +82,7 @@ __all__ = [
     "RunReport",
     "SendError",
     "Timeout",
+    "Timestamp",
     "TooLarge",
     "Topic",
     "Topics",

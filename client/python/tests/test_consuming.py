@@ -24,6 +24,13 @@ def test_a_reader_starts_and_ends_at_positions(qute, letters):
     assert texts(qute.consumer(letters, start="end", start_at={(letters, 0): 1}, until=3)) == ["b", "c"]
 
 
+def test_a_reader_starts_and_ends_at_timestamps(qute, topic):
+    for year in 1950, 1965, 1955, 2013:
+        qute.send(topic, str(year), partition=0, timestamp=datetime(year, 1, 1, tzinfo=timezone.utc))
+    start, end = (qute_client.Timestamp(datetime(year, 1, 1, tzinfo=timezone.utc)) for year in (1960, 2000))
+    assert texts(qute.consumer(topic, start=start, until=end)) == ["1965", "1955"]
+
+
 def test_a_reader_takes_topics_or_partitions(qute, letters):
     other = qute.create_topic(f"{letters}-other", partitions=2).name
     qute.send(other, "x", partition=0)

@@ -73,6 +73,7 @@ async fn search_at(
         offset,
         credit_bytes: 1,
         stays_open: false,
+        seen: None,
     });
     let leader = Destination::Leader(Arc::clone(&query.topic), query.partition);
     let batches = match routing.ask(&leader, deadline, request).await {

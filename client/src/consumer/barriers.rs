@@ -18,12 +18,12 @@ use qute_proto::ids::PartitionId;
 use tokio::time::{Instant, sleep};
 use tracing::{debug, warn};
 
-use crate::admin::{ListedOffset, OffsetSpec, list_each_offset};
+use crate::admin::{Lookup, ListedOffset, list_each_offset};
 use crate::client::Shared;
 use crate::env;
 use crate::member::fetch_offsets;
 use crate::partitions::{AssignmentId, Partitions, SourceWait, Waiter};
-use crate::record::{Position, unix_ms_of};
+use crate::record::{Position, };
 use crate::trace::{self, WarningLimit};
 
 /// The first and the longest pause between two polls.
@@ -132,12 +132,7 @@ impl BarrierPoll {
 
     /// The bounds of the sources whose leaders answer. The offset is their end, or that of the time at which reading ends.
     async fn logs(&self, waiters: &[Waiter]) -> BTreeMap<PartitionId, ListedOffset> {
-        let spec = match self.until {
-            Some(Position::Time(time)) => {
-                OffsetSpec::TimeMs(u64::try_from(unix_ms_of(time)).unwrap_or(0))
-            }
-            _ => OffsetSpec::End,
-        };
+        let spec = Lookup::of(self.until.unwrap_or(Position::End));
         let mut sources = BTreeMap::<_, BTreeSet<u32>>::new();
         for Waiter { claim, wait, .. } in waiters.iter().filter(|it| it.wait.barrier.is_some()) {
             sources

@@ -192,7 +192,8 @@ impl ConsumerBuilder {
 
     /// Reads records that brokers have deleted from an archive, at the same offsets, and then continues in the log.
     ///
-    /// [`Position::Start`], offsets and times include the archive, also in a seek; [`Position::Tail`] does not. Offsets that it
+    /// [`Position::Start`], offsets and times include the archive, also in a seek; [`Position::Tail`] does not, and
+    /// [`Position::Timestamp`] is refused. Offsets that it
     /// never had are [out of range](Self::out_of_range). If it cannot be read, or an object is lost or has expired,
     /// the partition [fails](crate::Event::Failed) with the
     /// code `archive`, skips nothing, and is tried again. Besides its buffer, the consumer holds up to three objects of 32 MiB. A
@@ -318,6 +319,7 @@ impl ConsumerBuilder {
             ends: self.until.is_some(),
         };
         self.check_queue()?;
+self.check_archive()?;
         let source = match self.is_queue {
             true => Source::Loans(Arc::new(Loans::new(self.buffer_bytes, self.slots))),
             false => {
@@ -444,10 +446,10 @@ impl ConsumerBuilder {
         };
         match (self.until, &self.group) {
             _ if self.is_queue || !self.keeps_key_order => KeyOrder::Ignored,
-            (Some(Position::End | Position::Tail(_)), Some(_)) => {
+            (Some(Position::End | Position::Tail(_) | Position::Timestamp(_)), Some(_)) => {
                 KeyOrder::BarriersOf(self.shared.routing.view())
             }
-            (Some(Position::End | Position::Tail(_)), None) => with_ends,
+            (Some(Position::End | Position::Tail(_) | Position::Timestamp(_)), None) => with_ends,
             (Some(Position::Time(time)), None) if has_passed(time) => with_ends,
             _ => KeyOrder::Barriers,
         }
@@ -475,6 +477,14 @@ impl ConsumerBuilder {
                 }
             }
         }
+    }
+
+    fn check_archive(&self) -> Result<()> {
+        let mut positions = self.start_at.values().chain([&self.start]).chain(&self.until);
+        if self.archive.is_some() && positions.any(|it| matches!(it, Position::Timestamp(_))) {
+            return Err(Error::config(super::control::NO_TIMESTAMPS));
+        }
+        Ok(())
     }
 
     fn check_queue(&self) -> Result<()> {

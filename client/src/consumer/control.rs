@@ -11,7 +11,7 @@ use qute_proto::v1::Fingerprint;
 
 use super::shutdown::Shutdown;
 use super::topics::Topics;
-use crate::admin::{ListedOffset, OffsetSpec, check_positions, list_offsets};
+use crate::admin::{Lookup, ListedOffset, check_positions, list_offsets};
 use crate::client::{Close, Shared};
 use crate::env;
 use crate::error::{Code, Error, OffsetBounds, Result};
@@ -19,6 +19,10 @@ use crate::loans::Skip;
 use crate::partitions::{AssignmentId, Claim, Partitions, Progress, SourceWait};
 use crate::record::{Position, TopicPartition, unix_ms_of};
 use crate::routing::Topic;
+
+/// A search of the log alone would pass archived records without a word.
+pub(super) const NO_TIMESTAMPS: &str =
+    "an archive cannot be searched by timestamps: give an offset or a broker time";
 
 /// Controls a [`crate::Consumer`] from any task. It is cheap to clone, and keeps nothing running.
 #[derive(Clone)]
@@ -118,12 +122,7 @@ impl ConsumerControl {
                 None => error,
             });
         }
-        let spec = match to {
-            Position::Time(time) => {
-                OffsetSpec::TimeMs(u64::try_from(unix_ms_of(time)).unwrap_or_default())
-            }
-            _ => OffsetSpec::End,
-        };
+        let spec = Lookup::of(to);
         let mut targets = Vec::with_capacity(selected.len());
         let mut listed = self.list(&selected, spec).await?;
         let mut lookups = Vec::new();
@@ -152,7 +151,7 @@ impl ConsumerControl {
                     return Err(error.with_offset(offset).with_bounds(Some(bounds)));
                 }
                 Position::Offset(offset) => offset,
-                Position::End | Position::Time(_) => listed.offset,
+                Position::End | Position::Time(_) | Position::Timestamp(_) => listed.offset,
             };
             targets.push((id, offset));
         }
@@ -226,6 +225,7 @@ impl ConsumerControl {
         };
         match to {
             Position::End | Position::Tail(_) => {}
+Position::Timestamp(_) => return Err(Error::new(Code::InvalidArgument, NO_TIMESTAMPS)),
             Position::Offset(offset) if offset >= listed.log_start_offset => {}
             Position::Start | Position::Offset(_) => {
                 listed.offset = listed.log_start_offset;
@@ -279,7 +279,7 @@ impl ConsumerControl {
         loop {
             let selected = self.partitions.selected(|_| true).await;
             let selected = selected.ok_or_else(|| Error::closed("consumer"))?;
-            let listed = self.list(&selected, OffsetSpec::End).await?;
+            let listed = self.list(&selected, Lookup::of(Position::End)).await?;
             let ends = listed
                 .iter()
                 .map(|(id, _, listed)| (*id, listed.high_watermark));
@@ -321,7 +321,7 @@ impl ConsumerControl {
     async fn list<'a>(
         &self,
         selected: &'a [(AssignmentId, Claim)],
-        spec: OffsetSpec,
+        spec: Lookup,
     ) -> Result<Vec<(AssignmentId, &'a Claim, ListedOffset)>> {
         let deadline = env::deadline(self.shared.config.call_timeout);
         let view = self.shared.routing.view();

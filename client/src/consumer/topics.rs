@@ -174,7 +174,7 @@ impl TopicReader {
         // An end that was looked up once does not include what is added later.
         let is_complete = matches!(
             self.until,
-            Some(Position::Start | Position::End | Position::Tail(_))
+            Some(Position::Start | Position::End | Position::Tail(_) | Position::Timestamp(_))
         );
         if is_complete && !is_first {
             return;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, };
 
 use qute_env::task::spawn_in;
 use qute_proto::ids::TopicId;
@@ -11,11 +11,11 @@ use tracing::warn;
 
 use super::fetcher::Fetcher;
 use super::source::{Source, SourceRoute};
-use crate::admin::{ListedOffset, OffsetSpec, list_offsets};
+use crate::admin::{Lookup, ListedOffset, list_offsets};
 use crate::env;
 use crate::error::{Code, Error, Result};
 use crate::partitions::AssignmentId;
-use crate::record::unix_ms_of;
+use crate::record::{Position, unix_ms_of};
 use crate::routing::{Incarnation, Replica, Topic, View};
 use crate::trace;
 
@@ -25,7 +25,7 @@ pub(super) enum Answer {
     Topic(Arc<Topic>, Result<Option<Incarnation>>),
     Time {
         id: AssignmentId,
-        time: SystemTime,
+        time: Position,
         listed: Result<Vec<ListedOffset>>,
     },
     /// How far the leaders of one topic are.
@@ -194,14 +194,18 @@ impl Fetcher {
         let (archive, claim) = (self.config.archive.clone(), source.claim.clone());
         spawn_in(&mut self.questions, async move {
             // The end at a time to come is known once that has come.
-            let time_ms = u64::try_from(unix_ms_of(time)).unwrap_or(0);
+            let time_ms = match time {
+Position::Time(time) => u64::try_from(unix_ms_of(time)).unwrap_or(0),
+// A timestamp is not waited for, and its consumer has no archive.
+_ => 0,
+};
             let now_ms = if ends_now { time_ms } else { env::unix_ms() };
             let left = Duration::from_millis(time_ms.saturating_sub(now_ms));
             tokio::time::sleep_until(env::deadline(left.saturating_add(pause))).await;
             let deadline = env::deadline(shared.config.call_timeout);
             let view = shared.routing.view();
             let present = view.topic_by_id(&topic.name, topic.id).unwrap_or(&topic);
-            let query = [(partition, OffsetSpec::TimeMs(time_ms))];
+            let query = [(partition, Lookup::of(time))];
             let mut listed = list_offsets(&shared, present, &query, deadline).await;
             if let (Some(archive), Ok([found])) = (archive, listed.as_deref_mut()) {
                 match archive.offset_at(&claim, time_ms, found).await {

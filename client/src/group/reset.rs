@@ -14,7 +14,7 @@ use super::lag::{concerned, key, unmeasured};
 use super::{GroupAdmin, GroupDescription, GroupPartition};
 #[cfg(doc)]
 use crate::ErrorKind;
-use crate::admin::{
+use crate::admin::{Lookup, 
     ListedOffset, OffsetSpec, check_positions, list_each_offset, unknown_partition,
 };
 use crate::client::Shared;
@@ -42,6 +42,9 @@ pub enum ResetTo {
     Offsets(BTreeMap<(String, u32), u64>),
     /// Deletes the committed offset: members start as if there had never been one.
     Forget,
+    /// The first record whose own timestamp is at least this, Unix milliseconds; the end if there is none. It needs the right to read
+    /// the topic.
+    TimestampMs(i64),
 }
 
 /// The target and partitions of a reset. If none are named, it covers all that the group has a commit for, or that
@@ -332,8 +335,9 @@ impl GroupAdmin {
     ) -> Result<()> {
         let topics = self.topics_by_id(deadline).await?;
         let spec = match to {
-            ResetTo::TimeMs(time_ms) => OffsetSpec::TimeMs(*time_ms),
-            _ => OffsetSpec::End,
+            ResetTo::TimeMs(time_ms) => Lookup::Spec(OffsetSpec::TimeMs(*time_ms)),
+ResetTo::TimestampMs(timestamp_ms) => Lookup::TimestampMs(*timestamp_ms),
+_ => Lookup::Spec(OffsetSpec::End),
         };
         // Those of a topic stand side by side.
         for of_topic in moves.chunk_by_mut(|a, b| a.partition.topic_id == b.partition.topic_id) {
@@ -394,7 +398,7 @@ impl OffsetMove {
             ResetTo::Start => start,
             ResetTo::End => end,
             ResetTo::Offset(offset) => *offset,
-            ResetTo::TimeMs(_) => told.offset,
+            ResetTo::TimeMs(_) | ResetTo::TimestampMs(_) => told.offset,
             ResetTo::Shift(by) => from.unwrap_or(start).saturating_add_signed(*by),
             ResetTo::Offsets(offsets) => {
                 let saved = self.partition.topic.as_ref().map(named);

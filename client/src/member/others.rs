@@ -24,11 +24,11 @@ use super::claims::read_partitions;
 use super::session::{MemberTopics, by_partition};
 use super::start::CommittedOffsets;
 use super::{LONG_WAIT, Member};
-use crate::admin::{ListedOffset, OffsetSpec, check_positions, list_offsets};
+use crate::admin::{Lookup, ListedOffset, OffsetSpec, check_positions, list_offsets};
 use crate::client::Shared;
 use crate::env;
 use crate::error::{Code, Result};
-use crate::record::{Position, unix_ms_of};
+use crate::record::{Position, };
 use crate::routing::Destination;
 use crate::trace::{self, WarningLimit};
 
@@ -156,13 +156,10 @@ impl EndCheck {
     async fn ends(&self, mut partitions: BTreeSet<PartitionId>) -> Ends {
         partitions.retain(|place| self.topics.contains_key(&place.topic));
         let mut ends: Ends = partitions.iter().map(|place| (*place, None)).collect();
-        let spec = match self.until {
-            Position::Time(time) => match u64::try_from(unix_ms_of(time)).unwrap_or(0) {
-                time_ms if time_ms > env::unix_ms() => return ends,
-                time_ms => OffsetSpec::TimeMs(time_ms),
-            },
-            _ => OffsetSpec::End,
-        };
+        let spec = Lookup::of(self.until);
+if matches!(spec, Lookup::Spec(OffsetSpec::TimeMs(time_ms)) if time_ms > env::unix_ms()) {
+return ends;
+}
         let mut queries = BTreeMap::<TopicId, Vec<_>>::new();
         for place in partitions {
             queries
@@ -221,7 +218,7 @@ impl EndCheck {
             Position::Start => listed.log_start_offset,
             Position::Offset(offset) => offset,
             Position::Tail(records) => listed.high_watermark.saturating_sub(records),
-            Position::End | Position::Time(_) => listed.offset,
+            Position::End | Position::Time(_) | Position::Timestamp(_) => listed.offset,
         }
     }
 }

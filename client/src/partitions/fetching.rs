@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::time::SystemTime;
 
 use tracing::warn;
 
 use super::partition::Partition;
 use super::{AssignmentId, Claim, FetchPlan, FetchedBatch, Inserted, Next, Partitions};
+use crate::record::Position;
 use crate::error::Error;
 use crate::trace;
 
@@ -47,7 +47,7 @@ impl Partitions {
     }
 
     /// The time whose offset the leader has to look up, because reading begins or ends there.
-    pub(crate) fn time_to_look_up(&self, id: AssignmentId) -> Option<SystemTime> {
+    pub(crate) fn time_to_look_up(&self, id: AssignmentId) -> Option<Position> {
         self.state.lock().partitions.get(&id)?.time_to_look_up()
     }
 
@@ -64,7 +64,7 @@ impl Partitions {
     pub(crate) fn found_time(
         &self,
         id: AssignmentId,
-        time: SystemTime,
+        time: Position,
         offset: u64,
         high_watermark: u64,
     ) {

@@ -27,7 +27,6 @@ mod writer;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use qute_proto::batch::BatchView;
 use qute_proto::ids::PartitionId;
@@ -354,7 +353,8 @@ impl Partition {
             return None;
         }
         let (offset, needs_leader) = match self.start {
-            Some(Position::Time(_)) => return None,
+            Some(Position::Time(_) | Position::Timestamp(_)) => return None,
+_ if self.awaits_end() => return None,
             _ if self.needs_bounds() => (u64::MAX, true),
             Some(_) if self.order.wait.is_some() => (u64::MAX, true),
             None if self.order.wait.is_some() => return None,
@@ -377,14 +377,19 @@ impl Partition {
             || self.is_watched && self.start == Some(Position::Start)
             || self
                 .until
-                .is_some_and(|until| !matches!(until, Position::Time(_)))
+                .is_some_and(|until| !matches!(until, Position::Time(_) | Position::Timestamp(_)))
+    }
+
+    /// Whether reading ends at a timestamp whose offset is not known yet.
+    fn awaits_end(&self) -> bool {
+        matches!(self.until, Some(Position::Timestamp(_)))
     }
 
     /// The time whose offset a leader has to look up, because reading begins or ends there.
-    pub(crate) fn time_to_look_up(&self) -> Option<SystemTime> {
+    pub(crate) fn time_to_look_up(&self) -> Option<Position> {
         let (start, until) = (self.start, self.until);
         [start, until].into_iter().find_map(|place| match place {
-            Some(Position::Time(time)) if self.revoked.is_none() => Some(time),
+            Some(Position::Time(_) | Position::Timestamp(_)) if self.revoked.is_none() => place,
             _ => None,
         })
     }
@@ -394,12 +399,12 @@ impl Partition {
         self.until == Some(Position::End)
     }
 
-    /// The leader's answer to [`Self::time_to_look_up`], given once that time has passed or if reading [ends now](Self::ends_now).
+    /// The leader's answer to [`Self::time_to_look_up`], given once a broker time has passed or if reading [ends now](Self::ends_now).
     /// The offset is the first one of
     /// that time or later, or the high watermark if there is none yet.
-    pub(crate) fn found_time(&mut self, time: SystemTime, offset: u64, high_watermark: u64) {
+    pub(crate) fn found_time(&mut self, time: Position, offset: u64, high_watermark: u64) {
         self.saw(high_watermark);
-        let place = Some(Position::Time(time));
+        let place = Some(time);
         if self.start == place {
             self.begin_at(offset);
             // A later end would include records from before a start in the future.
@@ -454,7 +459,7 @@ impl Partition {
             Position::End => Some(high_watermark),
             Position::Tail(records) => Some(high_watermark.saturating_sub(records).max(log_start)),
             Position::Offset(offset) => Some(offset),
-            Position::Time(_) => None,
+            Position::Time(_) | Position::Timestamp(_) => None,
         };
         if let Some(end) = self.until.and_then(resolve) {
             self.until = None;
@@ -564,8 +569,8 @@ impl Partition {
         if self.awaits_check() && self.seen.is_none() {
             return self.reported_failure;
         }
-        let begins_at_time = matches!(self.start, Some(Position::Time(_)));
-        self.reported_failure || !self.needs_bounds() && !begins_at_time
+        let begins_at_time = matches!(self.start, Some(Position::Time(_) | Position::Timestamp(_)));
+        self.reported_failure || !self.needs_bounds() && !begins_at_time && !self.awaits_end()
     }
 
     /// Whether the program has everything that is fetched.

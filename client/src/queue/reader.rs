@@ -13,9 +13,8 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use qute_env::Threshold;
 use qute_proto::ids::PartitionId;
-use qute_proto::v1::{self, fetch_response::Response};
+use qute_proto::v1;
 use tokio::time::{Instant, sleep};
-use tonic::transport::Channel;
 use tracing::warn;
 
 use super::WorkerConfig;
@@ -26,9 +25,9 @@ use crate::env;
 use crate::error::{Code, Error, Result};
 use crate::loans::{Loans, Skip, Unread};
 use crate::net::range_read::RangeRequest;
-use crate::net::{Lane, until};
+use crate::net::{until};
 use crate::partitions::{Claim, Next};
-use crate::routing::{Answering, Destination, RoutedRequest, Topic};
+use crate::routing::{ReadOnce, Destination, RoutedRequest, Topic};
 use crate::trace::{self, WarningLimit};
 
 /// The records of a read that takes longer go back to the queue. After a slow read, the next one gets twice its time:
@@ -43,56 +42,6 @@ const PREFERRED_BYTES_MIN: usize = 16 << 10;
 const PREFERRED_FOR: Duration = Duration::from_secs(10);
 const PREFERRED_MAX: usize = 16;
 
-/// A fetch stream that ends at the high watermark, or with its credit.
-#[derive(Clone)]
-struct ReadOnce(RangeRequest);
-
-/// There are no batches if the log has lost the fingerprint of the request.
-type Fetched = Result<Vec<v1::FetchedBatch>, v1::Error>;
-
-impl RoutedRequest for ReadOnce {
-    type Answer = Fetched;
-
-    const LANE: Lane = Lane::Fetch(0);
-    /// A quota or a slow link can hold a batch up. A leader that is deposed is left before.
-    const TIMEOUT: Duration = Duration::from_secs(30);
-
-    fn send(self, channel: Channel) -> Answering<Fetched> {
-        Box::pin(async move {
-            let mut read = self.0.open(channel).await?;
-            let mut batches = Vec::new();
-            while let Some(response) = read.next().await? {
-                match response {
-                    Response::Batches(more) => batches.extend(more.batches),
-                    Response::Fork(_) => return Ok(tonic::Response::new(Ok(Vec::new()))),
-                    Response::Error(error) if batches.is_empty() => {
-                        return Ok(tonic::Response::new(Err(error)));
-                    }
-                    _ => {}
-                }
-            }
-            // Lent offsets exist, so this leader is behind its successor.
-            let behind = || {
-                v1::Error::new(
-                    v1::ErrorCode::NotReady,
-                    "the broker does not have the record yet",
-                )
-            };
-            let has_first = batches
-                .first()
-                .is_some_and(|it: &v1::FetchedBatch| it.base_offset <= self.0.offset);
-            Ok(tonic::Response::new(if has_first {
-                Ok(batches)
-            } else {
-                Err(behind())
-            }))
-        })
-    }
-
-    fn refusal(answer: &Fetched) -> Option<&v1::Error> {
-        answer.as_ref().err()
-    }
-}
 
 enum ReadEvent {
     Read {

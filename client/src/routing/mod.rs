@@ -15,6 +15,7 @@
 //! | `rewind.rs` | the task that follows a cluster which a recovery has taken back |
 //! | `route.rs` | [`Route`]: the present way to a replica of one partition (pure) |
 //! | `request.rs` | [`RoutedRequest`]: the requests that have one answer |
+//! | `read_once.rs` | [`ReadOnce`]: a short read as such a request |
 //! | `ask.rs` | [`Routing::ask`]: one request to whoever serves it, until the deadline |
 //! | `search.rs` | [`LeaderSearch`]: follows one leader; also for streams, which last |
 //!
@@ -23,6 +24,7 @@
 mod ask;
 mod in_use;
 mod majority;
+mod read_once;
 mod request;
 mod rewind;
 mod route;
@@ -63,6 +65,7 @@ pub(crate) use ask::is_final;
 pub(crate) use ask::{AskError, Destination};
 pub(crate) use in_use::TopicsInUse;
 pub(crate) use majority::CoordinatorWarnings;
+pub(crate) use read_once::ReadOnce;
 pub(crate) use request::{Answering, RoutedRequest};
 pub(crate) use route::{NextRoute, Replica, RetryCost, Route, choose_replica};
 pub(crate) use search::{GROUPS_TOPIC, LeaderSearch};

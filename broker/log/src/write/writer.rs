@@ -175,6 +175,11 @@ impl Writer {
         if let Some(last) = frames.iter().rfind(|it| it.entry.kind == EntryKind::Batch) {
             self.segment.pages.set_follower(last.is_from_leader);
         }
+        let mut zones = self.segment.zones.lock();
+        for PendingFrame { entry, .. } in frames {
+            zones.note(entry, &entry.payload);
+        }
+        drop(zones);
         self.end = end;
         self.segment.note(headers, end);
     }

@@ -63,10 +63,12 @@ impl Source {
     /// An unknown topic or partition, a name or an expression that makes no sense, a timeout.
     pub async fn open(
         args: &Consume,
+timestamp: Option<jiff::Timestamp>,
         archive: Option<Archive>,
         global: &Global,
     ) -> Result<Self, CommandError> {
         let topics = topics(args)?;
+let first = start(args.offset, timestamp);
         let client = connect(global).await?;
         if args.group.is_some() && !args.regex {
             // A group would wait for a topic that is only misspelled.
@@ -74,7 +76,7 @@ impl Source {
                 return Err(explain(&client, &error).await);
             }
         }
-        let mut consumer = client.consumer(topics).start(start(args.offset));
+        let mut consumer = client.consumer(topics).start(first);
         if args.end {
             consumer = consumer.until(Start::End).assume_growth();
         }
@@ -107,7 +109,7 @@ impl Source {
             has_failure: false,
             waits: BTreeMap::new(),
             caveats: [
-                caveats::check(&client, args, archive.is_some()),
+                caveats::check(&client, args, first, archive.is_some()),
                 archive.map(|it| caveats::check_archive(&client, args, it)),
             ],
         })
@@ -313,7 +315,10 @@ fn topics(args: &Consume) -> Result<Topics, CommandError> {
     })
 }
 
-pub(in crate::commands) fn start(position: StartPosition) -> Start {
+pub(in crate::commands) fn start(position: StartPosition, timestamp: Option<jiff::Timestamp>) -> Start {
+if let Some(timestamp) = timestamp {
+return Start::Timestamp(timestamp.into());
+}
     match position {
         StartPosition::Start => Start::Start,
         StartPosition::End => Start::End,
@@ -350,7 +355,7 @@ mod tests {
 
     #[test]
     fn start_of_ago_is_a_time_before_now() {
-        let time = |position| match start(position) {
+        let time = |position| match start(position, None) {
             Start::Time(time) => time,
             other => panic!("{other:?}"),
         };
@@ -358,7 +363,7 @@ mod tests {
         let now = time(StartPosition::Ago(Duration::ZERO));
         let before = now.duration_since(time(StartPosition::Ago(hour))).unwrap();
         assert!((hour - Duration::from_secs(60)..=hour).contains(&before));
-        assert_eq!(start(StartPosition::Last(5)), Start::Tail(5));
+        assert_eq!(start(StartPosition::Last(5), None), Start::Tail(5));
     }
 
     #[test]

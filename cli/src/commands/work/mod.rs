@@ -186,7 +186,7 @@ async fn open(
     {
         explained(&client, client.describe_topic(topic).await).await?;
     }
-    let builder = client.consumer(&args.topic).start(start(args.offset));
+    let builder = client.consumer(&args.topic).start(start(args.offset, options.from_timestamp));
     let mut builder = builder.session_timeout(args.session_timeout);
     if let Some(group) = &args.group {
         builder = builder.group(group).revoke_timeout(options.stop_timeout());

@@ -17,6 +17,7 @@ mod control;
 mod lost;
 mod memory;
 mod replicas;
+mod timestamps;
 mod topic;
 
 use std::collections::BTreeMap;

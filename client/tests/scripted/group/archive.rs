@@ -313,3 +313,18 @@ async fn queue_with_an_archive_is_refused() {
         ErrorKind::Invalid
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn timestamps_are_refused_because_they_would_pass_archived_records() {
+    let (_fake, _, builder) = archived().await;
+    let position = Position::Timestamp(UNIX_EPOCH);
+    let seeker = builder.clone().open().await.unwrap();
+    let errors = [
+        seeker.control().seek(TOPIC, position).await.unwrap_err(),
+        builder.clone().start(position).open().await.unwrap_err(),
+        builder.until(position).open().await.unwrap_err(),
+    ];
+    for error in errors {
+        assert!(error.to_string().contains("by timestamps"), "{error}");
+    }
+}

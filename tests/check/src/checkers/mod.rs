@@ -40,6 +40,7 @@ mod readers;
 mod replicas;
 mod retention;
 mod sessions;
+mod timestamps;
 mod transform;
 mod views;
 
@@ -63,6 +64,7 @@ const CHECKERS: &[(&str, Checker)] = &[
     ("replicas", replicas::check),
     ("readers", readers::check),
     ("ends", ends::check),
+    ("timestamps", timestamps::check),
     ("views", views::check),
     ("bounded_reads", bounded_reads::check),
     ("commits", commits::check),
