@@ -12,6 +12,7 @@
 //! | `readiness.rs` | whether all brokers are ready |
 //! | `leaders.rs` | who leads partitions, and the feature level |
 //! | `offsets.rs` | offsets by position or time, from the leaders |
+//! | `queue_ends.rs` | the ends and forks that are reported to a queue |
 //! | `timestamps.rs` | the record of a timestamp, in the batch that a leader has found |
 
 mod access;
@@ -23,6 +24,7 @@ mod history;
 mod leaders;
 mod missing_leaders;
 mod offsets;
+mod queue_ends;
 mod readiness;
 mod timestamps;
 mod topics;
@@ -42,6 +44,7 @@ pub use access::{AccessDescription, AccessRule, Quota, UserDescription};
 pub use health::Greeting;
 pub(crate) use history::check_positions;
 pub(crate) use offsets::{Lookup, list_each_offset, list_offsets, unknown_partition};
+pub(crate) use queue_ends::{check_of, poll_ends};
 pub use readiness::UnreadyBroker;
 
 impl Client {

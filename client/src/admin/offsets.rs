@@ -312,7 +312,7 @@ pub(super) struct LeaderQuery {
 }
 
 impl LeaderQuery {
-    fn new(topic: &Arc<Topic>, partition: u32, position: Position) -> Result<Self> {
+    pub(super) fn new(topic: &Arc<Topic>, partition: u32, position: Position) -> Result<Self> {
         if partition >= topic.partitions() {
             return Err(unknown_partition(topic, partition));
         }

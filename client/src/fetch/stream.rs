@@ -42,6 +42,8 @@ pub(super) enum StreamEvent {
     /// There is no batch if the subscription waits for credit.
     Batches {
         subscription: u64,
+        /// The record before the high watermark, for a watcher.
+        last: Option<v1::Fingerprint>,
         high_watermark: u64,
         batches: Vec<Result<FetchedBatch, BatchError>>,
     },
@@ -232,6 +234,7 @@ impl StreamTask {
             Some(Response::Fork(fork)) => StreamEvent::Forked { subscription, fork },
             Some(Response::Batches(batches)) => StreamEvent::Batches {
                 subscription,
+last: batches.last,
                 high_watermark: batches.high_watermark,
                 batches: self.check(&self.connections.stats, batches.batches),
             },

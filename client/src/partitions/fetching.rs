@@ -98,7 +98,6 @@ impl Partitions {
     /// The partition has at least so many records.
     pub(crate) fn saw(&self, id: AssignmentId, high_watermark: u64) {
         self.change(id, |partition| partition.saw(high_watermark));
-        self.watch_end(id, None, high_watermark);
     }
 
     /// Queues a batch that was fetched in this generation.

@@ -207,8 +207,8 @@ pub(crate) struct Partition {
     pub(super) order: order::Order,
     /// A queue only needs its start and its end.
     pub(super) is_watched: bool,
-    /// Of a watched partition: the leader epoch, and the high watermark in it.
-    pub(super) watched_end: Option<(u64, u64)>,
+    /// Of a watched partition: the leader epoch, the high watermark in it, and its history.
+    pub(super) watched_end: Option<(u64, u64, qute_proto::v1::EndHistory)>,
     /// The program's time to finish its records ends then.
     revoked: Option<Instant>,
     is_undecodable: bool,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use qute_env::random::random;
 use qute_proto::ids::MemberId;
 use qute_proto::v1;
 
@@ -43,14 +44,17 @@ impl State {
     /// `None` until the partition's start is committed.
     fn end_of(&self, id: AssignmentId) -> Option<v1::PartitionEnd> {
         let partition = self.partitions.get(&id)?;
-        let (claim, (leader_epoch, high_watermark)) = (partition.claim(), partition.watched_end?);
+        let (leader_epoch, high_watermark, history) = partition.watched_end?;
+let claim = partition.claim();
         partition.last_committed().map(|_| v1::PartitionEnd {
             topic_id: claim.id.topic.to_wire(),
             partition: claim.id.partition,
             claim_epoch: claim.epoch,
             high_watermark,
             leader_epoch,
-            log_start: 0,
+            // A broker of an earlier release has no fingerprints.
+history: (history.last.is_some() || high_watermark == 0).then_some(history),
+..v1::PartitionEnd::default()
         })
     }
 }
@@ -90,12 +94,18 @@ impl Partitions {
         id: AssignmentId,
         leader_epoch: Option<u64>,
         high_watermark: u64,
+last: Option<v1::Fingerprint>,
     ) {
         self.update(|state| {
             if let Some(partition) = state.partitions.get_mut(&id).filter(|it| it.is_watched) {
-                let epoch = leader_epoch.or(partition.watched_end.map(|(epoch, _)| epoch));
-                partition.watched_end = epoch.map(|epoch| (epoch, high_watermark));
-                state.report_end(id);
+                let (epoch, subscription) = match (leader_epoch, partition.watched_end) {
+(Some(epoch), _) => (epoch, random::<u64>().max(1)),
+(None, Some((epoch, _, known))) => (epoch, known.subscription),
+(None, None) => return,
+};
+let history = v1::EndHistory { last, subscription, ..v1::EndHistory::default() };
+partition.watched_end = Some((epoch, high_watermark, history));
+state.report_end(id);
             }
         });
     }

@@ -214,6 +214,7 @@ pub(super) fn bounds(bounds: &[v1::JobRange]) -> Checked {
 /// Checks a change of a queue.
 pub(super) fn control(request: &v1::ControlQueueRequest) -> Checked {
     count("ranges", request.ranges.len(), SLOTS_MAX)?;
+    count("ends", request.ends.len(), SLOTS_MAX)?;
     count("restored jobs", request.restored.len(), LISTED_MAX)?;
     bounds(&request.bounds)?;
     let mut ranges = Vec::from_iter(

@@ -26,7 +26,7 @@ impl Inner {
     pub(super) async fn describe_queue(
         &self,
         rights: &Rights,
-        request: v1::DescribeQueueRequest,
+        mut request: v1::DescribeQueueRequest,
     ) -> Result<v1::DescribeQueueResponse, v1::Error> {
         rights.check(Operation::Describe, Resource::Group(&request.group))?;
         self.cluster
@@ -35,6 +35,7 @@ impl Inner {
             .await?;
         check::bounds(&request.bounds)?;
         let coordinator = self.confirmed_of(&request.group).await?;
+request.unused = coordinator.unused_offsets(&request.bounds);
         coordinator.read(|groups| {
             groups.describe_queue(
                 &request,
@@ -60,13 +61,13 @@ impl Inner {
             request.action(),
             v1::QueueAction::Pause | v1::QueueAction::Resume
         ) {
-            // The log starts among the bounds drop jobs, too.
+            // Log starts and forks drop jobs, too.
             let topics = topic_ids(
                 request
                     .ranges
                     .iter()
                     .chain(&request.bounds)
-                    .map(|it| &it.topic_id),
+                    .map(|it| &it.topic_id).chain(request.ends.iter().map(|it| &it.topic_id)),
             );
             self.denials(rights, &request.group, Role::Operator, topics)
                 .await?

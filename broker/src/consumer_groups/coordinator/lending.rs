@@ -245,11 +245,11 @@ impl Coordinator {
         })
     }
 
-    /// Keeps the ends that count, and returns the checks that the others need.
     /// S28: after a repeated restore, the present leader can be below the epoch that the queue has stored. Its reports then
-    /// count under the stored one.
+    /// count under the stored one, unless they have a history.
     fn lift_epoch(&self, queue: &qute_proto::queue::Queue, end: &mut v1::PartitionEnd) {
         if let Some(id) = PartitionId::from_wire(&end.topic_id, end.partition)
+            && end.history.is_none()
             && let Some(stored) = queue.leader_epoch(id).filter(|it| *it > end.leader_epoch)
             && let Some(leader) = self.context.directory.leader_hint(id)
             && leader.leader_epoch == end.leader_epoch
@@ -258,6 +258,7 @@ impl Coordinator {
         }
     }
 
+    /// Keeps the ends that count, and returns the checks that the others need.
     fn collect_ends(
         &self,
         request: &v1::ExchangeRequest,

@@ -46,6 +46,7 @@ mod moves;
 mod outages;
 mod peers;
 mod placement;
+mod queue_histories;
 mod readiness;
 mod recovery;
 mod retention;
