@@ -5,7 +5,10 @@ use futures::future::{LocalBoxFuture, ready};
 use qute_archive::Archive;
 
 use crate::args::tree::{Command, CommandLine, Partition, Topic};
-use crate::args::{GroupCommand, GroupOptions, ClusterCommand, ClusterOptions, Extended, Global, TopicCommand, TopicOptions};
+use crate::args::{
+    ClusterCommand, ClusterOptions, Extended, Global, GroupCommand, GroupOptions, TopicCommand,
+    TopicOptions,
+};
 use crate::exit::{CommandError, Exit};
 use crate::interrupt::{Interrupt, Listen};
 use crate::{commands, output};
@@ -83,9 +86,11 @@ fn start<'a>(command: Command, global: &'a Global, overrides: &'a Overrides) -> 
         }),
         Command::Cluster(command) => cluster(command, global, overrides.archive.clone()),
         Command::Group(Extended(GroupCommand::Reset(args), GroupOptions::Reset(options))) => {
-Box::pin(async move { commands::group::reset_offsets(&args, options.to_timestamp, global).await })
-}
-Command::Group(Extended(command, _)) => Box::pin(commands::group::run(command, global)),
+            Box::pin(async move {
+                commands::group::reset_offsets(&args, options.to_timestamp, global).await
+            })
+        }
+        Command::Group(Extended(command, _)) => Box::pin(commands::group::run(command, global)),
         Command::Top(args) => {
             Box::pin(async move { commands::top::run(args, global, &interrupt()?).await })
         }
@@ -131,10 +136,19 @@ fn topic<'a>(command: Topic, global: &'a Global, listen: impl Listen + 'a) -> Ru
         )) => Box::pin(async move {
             commands::topic::add_partitions(&name, partitions, !unordered, global).await
         }),
-        Topic::Released(Extended(TopicCommand::Trim { name, before, partitions, dry_run }, TopicOptions::Trim { before_timestamp })) => Box::pin(async move {
-commands::topic::trim::run(&name, before, before_timestamp, partitions, dry_run, global).await
-}),
-Topic::Released(Extended(command, _)) => Box::pin(commands::topic::run(command, global)),
+        Topic::Released(Extended(
+            TopicCommand::Trim {
+                name,
+                before,
+                partitions,
+                dry_run,
+            },
+            TopicOptions::Trim { before_timestamp },
+        )) => Box::pin(async move {
+            commands::topic::trim::run(&name, before, before_timestamp, partitions, dry_run, global)
+                .await
+        }),
+        Topic::Released(Extended(command, _)) => Box::pin(commands::topic::run(command, global)),
         Topic::Compact(args) => Box::pin(commands::table::compact(args, global, listen)),
     }
 }

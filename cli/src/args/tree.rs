@@ -9,12 +9,12 @@
 use clap::{Parser, Subcommand};
 use clap_complete::Shell;
 
-use super::{ConsumeOptions, GroupOptions, 
+use super::{
     AclCommand, ArchiveCommand, BenchCommand, CertCommand, ClusterCommand, ClusterOptions, Compact,
-    Console, Consume, ContextCommand, Dev, DevKafka, Exporter, Extended, Failover, Global,
-    GroupCommand, Kafka, KeyOptions, Man, Mirror, MirrorOptions, PartitionCommand, PartitionOf,
-    PrintTable, Produce, QueueCommand, QuotaCommand, Recreate, Redrive, RedriveOptions, Top,
-    TopicCommand, TopicOptions, UserCommand, Work, WorkOptions,
+    Console, Consume, ConsumeOptions, ContextCommand, Dev, DevKafka, Exporter, Extended, Failover,
+    Global, GroupCommand, GroupOptions, Kafka, KeyOptions, Man, Mirror, MirrorOptions,
+    PartitionCommand, PartitionOf, PrintTable, Produce, QueueCommand, QuotaCommand, Recreate,
+    Redrive, RedriveOptions, Top, TopicCommand, TopicOptions, UserCommand, Work, WorkOptions,
 };
 
 // Places in the help. `clap` numbers the ten global flags and then the variants, and sorts commands of one place by name.
@@ -160,9 +160,9 @@ mod tests {
                 "qute cluster restore f --same-offsets",
                 "same_offsets: true",
             ),
-("qute consume t --from-timestamp -1h", "timestamp: Some("),
-("qute group reset g --to-timestamp 0", "timestamp: Some("),
-("qute topic trim t --before-timestamp 0", "before: Start"),
+            ("qute consume t --from-timestamp -1h", "timestamp: Some("),
+            ("qute group reset g --to-timestamp 0", "timestamp: Some("),
+            ("qute topic trim t --before-timestamp 0", "before: Start"),
             ("qute cluster brokers", "Extended(Brokers, None)"),
         ] {
             let parsed = CommandLine::try_parse_from(line.split(' ')).unwrap();

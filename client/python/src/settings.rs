@@ -56,7 +56,7 @@ impl From<TaggedPosition> for Position {
             "start" => Self::Start,
             "end" => Self::End,
             "time" => Self::Time(time_of(number)),
-"timestamp" => Self::Timestamp(time_of(number)),
+            "timestamp" => Self::Timestamp(time_of(number)),
             _ => Self::Offset(number.unsigned_abs()),
         }
     }

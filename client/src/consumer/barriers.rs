@@ -18,12 +18,12 @@ use qute_proto::ids::PartitionId;
 use tokio::time::{Instant, sleep};
 use tracing::{debug, warn};
 
-use crate::admin::{Lookup, ListedOffset, list_each_offset};
+use crate::admin::{ListedOffset, Lookup, list_each_offset};
 use crate::client::Shared;
 use crate::env;
 use crate::member::fetch_offsets;
 use crate::partitions::{AssignmentId, Partitions, SourceWait, Waiter};
-use crate::record::{Position, };
+use crate::record::Position;
 use crate::trace::{self, WarningLimit};
 
 /// The first and the longest pause between two polls.

@@ -319,7 +319,7 @@ impl ConsumerBuilder {
             ends: self.until.is_some(),
         };
         self.check_queue()?;
-self.check_archive()?;
+        self.check_archive()?;
         let source = match self.is_queue {
             true => Source::Loans(Arc::new(Loans::new(self.buffer_bytes, self.slots))),
             false => {
@@ -480,7 +480,11 @@ self.check_archive()?;
     }
 
     fn check_archive(&self) -> Result<()> {
-        let mut positions = self.start_at.values().chain([&self.start]).chain(&self.until);
+        let mut positions = self
+            .start_at
+            .values()
+            .chain([&self.start])
+            .chain(&self.until);
         if self.archive.is_some() && positions.any(|it| matches!(it, Position::Timestamp(_))) {
             return Err(Error::config(super::control::NO_TIMESTAMPS));
         }

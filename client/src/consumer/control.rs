@@ -11,7 +11,7 @@ use qute_proto::v1::Fingerprint;
 
 use super::shutdown::Shutdown;
 use super::topics::Topics;
-use crate::admin::{Lookup, ListedOffset, check_positions, list_offsets};
+use crate::admin::{ListedOffset, Lookup, check_positions, list_offsets};
 use crate::client::{Close, Shared};
 use crate::env;
 use crate::error::{Code, Error, OffsetBounds, Result};
@@ -225,7 +225,7 @@ impl ConsumerControl {
         };
         match to {
             Position::End | Position::Tail(_) => {}
-Position::Timestamp(_) => return Err(Error::new(Code::InvalidArgument, NO_TIMESTAMPS)),
+            Position::Timestamp(_) => return Err(Error::new(Code::InvalidArgument, NO_TIMESTAMPS)),
             Position::Offset(offset) if offset >= listed.log_start_offset => {}
             Position::Start | Position::Offset(_) => {
                 listed.offset = listed.log_start_offset;

@@ -37,8 +37,12 @@ impl Fetcher {
                         ..
                     } = subscribed;
                     self.on_subscribed(id, high_watermark);
-                    self.partitions
-                        .watch_end(id, Some(leader_epoch), high_watermark, subscribed.previous);
+                    self.partitions.watch_end(
+                        id,
+                        Some(leader_epoch),
+                        high_watermark,
+                        subscribed.previous,
+                    );
                 }
             }
             StreamEvent::Forked { subscription, fork } => {
@@ -48,13 +52,13 @@ impl Fetcher {
             }
             StreamEvent::Batches {
                 subscription,
-last,
+                last,
                 high_watermark,
                 batches,
             } => {
                 if let Some(&id) = self.subscriptions.get(&subscription) {
                     self.partitions.saw(id, high_watermark);
-self.partitions.watch_end(id, None, high_watermark, last);
+                    self.partitions.watch_end(id, None, high_watermark, last);
                 }
                 for batch in batches {
                     // A batch that cannot be right ends the subscription.

@@ -331,7 +331,7 @@ impl Fetcher {
             follower: is_follower,
             bounds_only: plan.only_checks || self.partitions.only_watches(),
             seen,
-with_fingerprints: with_fingerprints || self.partitions.only_watches(),
+            with_fingerprints: with_fingerprints || self.partitions.only_watches(),
         });
         self.subscriptions.insert(self.last_subscription, id);
         self.arm(answer_by);

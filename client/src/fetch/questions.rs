@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, };
+use std::time::Duration;
 
 use qute_env::task::spawn_in;
 use qute_proto::ids::TopicId;
@@ -11,7 +11,7 @@ use tracing::warn;
 
 use super::fetcher::Fetcher;
 use super::source::{Source, SourceRoute};
-use crate::admin::{Lookup, ListedOffset, list_offsets};
+use crate::admin::{ListedOffset, Lookup, list_offsets};
 use crate::env;
 use crate::error::{Code, Error, Result};
 use crate::partitions::AssignmentId;
@@ -195,10 +195,10 @@ impl Fetcher {
         spawn_in(&mut self.questions, async move {
             // The end at a time to come is known once that has come.
             let time_ms = match time {
-Position::Time(time) => u64::try_from(unix_ms_of(time)).unwrap_or(0),
-// A timestamp is not waited for, and its consumer has no archive.
-_ => 0,
-};
+                Position::Time(time) => u64::try_from(unix_ms_of(time)).unwrap_or(0),
+                // A timestamp is not waited for, and its consumer has no archive.
+                _ => 0,
+            };
             let now_ms = if ends_now { time_ms } else { env::unix_ms() };
             let left = Duration::from_millis(time_ms.saturating_sub(now_ms));
             tokio::time::sleep_until(env::deadline(left.saturating_add(pause))).await;

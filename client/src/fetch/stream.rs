@@ -234,7 +234,7 @@ impl StreamTask {
             Some(Response::Fork(fork)) => StreamEvent::Forked { subscription, fork },
             Some(Response::Batches(batches)) => StreamEvent::Batches {
                 subscription,
-last: batches.last,
+                last: batches.last,
                 high_watermark: batches.high_watermark,
                 batches: self.check(&self.connections.stats, batches.batches),
             },

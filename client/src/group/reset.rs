@@ -14,8 +14,8 @@ use super::lag::{concerned, key, unmeasured};
 use super::{GroupAdmin, GroupDescription, GroupPartition};
 #[cfg(doc)]
 use crate::ErrorKind;
-use crate::admin::{Lookup, 
-    ListedOffset, OffsetSpec, check_positions, list_each_offset, unknown_partition,
+use crate::admin::{
+    ListedOffset, Lookup, OffsetSpec, check_positions, list_each_offset, unknown_partition,
 };
 use crate::client::Shared;
 use crate::env;
@@ -336,8 +336,8 @@ impl GroupAdmin {
         let topics = self.topics_by_id(deadline).await?;
         let spec = match to {
             ResetTo::TimeMs(time_ms) => Lookup::Spec(OffsetSpec::TimeMs(*time_ms)),
-ResetTo::TimestampMs(timestamp_ms) => Lookup::TimestampMs(*timestamp_ms),
-_ => Lookup::Spec(OffsetSpec::End),
+            ResetTo::TimestampMs(timestamp_ms) => Lookup::TimestampMs(*timestamp_ms),
+            _ => Lookup::Spec(OffsetSpec::End),
         };
         // Those of a topic stand side by side.
         for of_topic in moves.chunk_by_mut(|a, b| a.partition.topic_id == b.partition.topic_id) {

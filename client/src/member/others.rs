@@ -24,11 +24,11 @@ use super::claims::read_partitions;
 use super::session::{MemberTopics, by_partition};
 use super::start::CommittedOffsets;
 use super::{LONG_WAIT, Member};
-use crate::admin::{Lookup, ListedOffset, OffsetSpec, check_positions, list_offsets};
+use crate::admin::{ListedOffset, Lookup, OffsetSpec, check_positions, list_offsets};
 use crate::client::Shared;
 use crate::env;
 use crate::error::{Code, Result};
-use crate::record::{Position, };
+use crate::record::Position;
 use crate::routing::Destination;
 use crate::trace::{self, WarningLimit};
 
@@ -157,9 +157,9 @@ impl EndCheck {
         partitions.retain(|place| self.topics.contains_key(&place.topic));
         let mut ends: Ends = partitions.iter().map(|place| (*place, None)).collect();
         let spec = Lookup::of(self.until);
-if matches!(spec, Lookup::Spec(OffsetSpec::TimeMs(time_ms)) if time_ms > env::unix_ms()) {
-return ends;
-}
+        if matches!(spec, Lookup::Spec(OffsetSpec::TimeMs(time_ms)) if time_ms > env::unix_ms()) {
+            return ends;
+        }
         let mut queries = BTreeMap::<TopicId, Vec<_>>::new();
         for place in partitions {
             queries

@@ -7,8 +7,8 @@ use tracing::warn;
 
 use super::partition::Partition;
 use super::{AssignmentId, Claim, FetchPlan, FetchedBatch, Inserted, Next, Partitions};
-use crate::record::Position;
 use crate::error::Error;
+use crate::record::Position;
 use crate::trace;
 
 impl Partitions {

@@ -354,7 +354,7 @@ impl Partition {
         }
         let (offset, needs_leader) = match self.start {
             Some(Position::Time(_) | Position::Timestamp(_)) => return None,
-_ if self.awaits_end() => return None,
+            _ if self.awaits_end() => return None,
             _ if self.needs_bounds() => (u64::MAX, true),
             Some(_) if self.order.wait.is_some() => (u64::MAX, true),
             None if self.order.wait.is_some() => return None,

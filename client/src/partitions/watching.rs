@@ -45,7 +45,7 @@ impl State {
     fn end_of(&self, id: AssignmentId) -> Option<v1::PartitionEnd> {
         let partition = self.partitions.get(&id)?;
         let (leader_epoch, high_watermark, history) = partition.watched_end?;
-let claim = partition.claim();
+        let claim = partition.claim();
         partition.last_committed().map(|_| v1::PartitionEnd {
             topic_id: claim.id.topic.to_wire(),
             partition: claim.id.partition,
@@ -53,8 +53,8 @@ let claim = partition.claim();
             high_watermark,
             leader_epoch,
             // A broker of an earlier release has no fingerprints.
-history: (history.last.is_some() || high_watermark == 0).then_some(history),
-..v1::PartitionEnd::default()
+            history: (history.last.is_some() || high_watermark == 0).then_some(history),
+            ..v1::PartitionEnd::default()
         })
     }
 }
@@ -94,18 +94,22 @@ impl Partitions {
         id: AssignmentId,
         leader_epoch: Option<u64>,
         high_watermark: u64,
-last: Option<v1::Fingerprint>,
+        last: Option<v1::Fingerprint>,
     ) {
         self.update(|state| {
             if let Some(partition) = state.partitions.get_mut(&id).filter(|it| it.is_watched) {
                 let (epoch, subscription) = match (leader_epoch, partition.watched_end) {
-(Some(epoch), _) => (epoch, random::<u64>().max(1)),
-(None, Some((epoch, _, known))) => (epoch, known.subscription),
-(None, None) => return,
-};
-let history = v1::EndHistory { last, subscription, ..v1::EndHistory::default() };
-partition.watched_end = Some((epoch, high_watermark, history));
-state.report_end(id);
+                    (Some(epoch), _) => (epoch, random::<u64>().max(1)),
+                    (None, Some((epoch, _, known))) => (epoch, known.subscription),
+                    (None, None) => return,
+                };
+                let history = v1::EndHistory {
+                    last,
+                    subscription,
+                    ..v1::EndHistory::default()
+                };
+                partition.watched_end = Some((epoch, high_watermark, history));
+                state.report_end(id);
             }
         });
     }

@@ -25,9 +25,9 @@ use crate::env;
 use crate::error::{Code, Error, Result};
 use crate::loans::{Loans, Skip, Unread};
 use crate::net::range_read::RangeRequest;
-use crate::net::{until};
+use crate::net::until;
 use crate::partitions::{Claim, Next};
-use crate::routing::{ReadOnce, Destination, RoutedRequest, Topic};
+use crate::routing::{Destination, ReadOnce, RoutedRequest, Topic};
 use crate::trace::{self, WarningLimit};
 
 /// The records of a read that takes longer go back to the queue. After a slow read, the next one gets twice its time:
@@ -41,7 +41,6 @@ const READ_BYTES_MAX: u64 = 1 << 20;
 const PREFERRED_BYTES_MIN: usize = 16 << 10;
 const PREFERRED_FOR: Duration = Duration::from_secs(10);
 const PREFERRED_MAX: usize = 16;
-
 
 enum ReadEvent {
     Read {

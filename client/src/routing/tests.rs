@@ -245,7 +245,11 @@ async fn tls_error_of_a_leader_or_a_coordinator_ends_no_consumer() {
         routing(&client).take(&view, false).unwrap();
         let reading = async {
             let builder = client.consumer(TOPIC);
-            let builder = if is_member { builder.group("g") } else { builder };
+            let builder = if is_member {
+                builder.group("g")
+            } else {
+                builder
+            };
             builder.open().await.unwrap().next().await
         };
         let read = tokio::time::timeout(Duration::from_secs(120), reading).await;

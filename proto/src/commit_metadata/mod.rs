@@ -190,7 +190,8 @@ impl<'a> CommitMetadata<'a> {
     /// [`Field::Receipt`], unless it is longer than any that a mirror writes.
     #[must_use]
     pub fn receipt(&self) -> Option<&str> {
-        self.get(Field::Receipt).filter(|it| it.len() <= Self::RECEIPT_BYTES_MAX)
+        self.get(Field::Receipt)
+            .filter(|it| it.len() <= Self::RECEIPT_BYTES_MAX)
     }
 
     /// Appends [`Field::Receipt`].

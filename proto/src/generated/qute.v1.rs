@@ -321,7 +321,11 @@ pub struct SetQuotaResponse {
     pub error: ::core::option::Option<Error>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct DescribeAccessRequest {}
+pub struct DescribeAccessRequest {
+    /// Also lists the rules for OPERATION_COPY, which earlier releases would show and back up as rules for all operations.
+    #[prost(bool, tag = "1")]
+    pub with_copy_rules: bool,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DescribeAccessResponse {
     #[prost(message, repeated, tag = "1")]
@@ -359,6 +363,9 @@ pub enum Operation {
     Write = 6,
     /// Sets the committed offsets of a group.
     Reset = 7,
+    /// Chooses the offsets and broker times of a topic's records. Implied by permission to create, alter and write the topic.
+    /// Rules can name it from feature level 5.
+    Copy = 8,
 }
 impl Operation {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -375,6 +382,7 @@ impl Operation {
             Self::Read => "OPERATION_READ",
             Self::Write => "OPERATION_WRITE",
             Self::Reset => "OPERATION_RESET",
+            Self::Copy => "OPERATION_COPY",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -388,6 +396,7 @@ impl Operation {
             "OPERATION_READ" => Some(Self::Read),
             "OPERATION_WRITE" => Some(Self::Write),
             "OPERATION_RESET" => Some(Self::Reset),
+            "OPERATION_COPY" => Some(Self::Copy),
             _ => None,
         }
     }
@@ -1528,6 +1537,10 @@ pub struct CreateTopicRequest {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
+    /// By partition, also for those that are added later: the offset of its first record, at most 9 * 10^15; otherwise 0.
+    /// Needs the right to copy, and feature level 5. Check the level first, because older releases ignore the field.
+    #[prost(uint64, repeated, tag = "5")]
+    pub first_offsets: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CreateTopicResponse {
@@ -3932,6 +3945,9 @@ pub struct OffsetReset {
     /// Absent: the committed offset is deleted.
     #[prost(uint64, optional, tag = "3")]
     pub offset: ::core::option::Option<u64>,
+    /// The record before it, which becomes the `seen` of its metadata. Ignored below feature level 5.
+    #[prost(message, optional, tag = "4")]
+    pub seen: ::core::option::Option<Fingerprint>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ResetOffsetsResponse {
@@ -3993,6 +4009,9 @@ pub struct LendingPolicy {
     /// No record is lent for its first attempt. The coordinator sets it while it has no memory for further failures.
     #[prost(bool, tag = "5")]
     pub retries_only: bool,
+    /// The member answers polls with their `history`.
+    #[prost(bool, tag = "6")]
+    pub checks_history: bool,
 }
 /// What became of the offsets `start..end`. It counts only for those that the member holds under this grant.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4049,6 +4068,29 @@ pub struct PartitionEnd {
     /// Unfinished records below it are dropped. 0: unknown. Ignored below feature level 4.
     #[prost(uint64, tag = "6")]
     pub log_start: u64,
+    /// Ignored below feature level 5.
+    #[prost(message, optional, tag = "7")]
+    pub history: ::core::option::Option<EndHistory>,
+    /// Where the partition has begun, or begun anew. The coordinator sets it from feature level 5.
+    #[prost(uint64, tag = "8")]
+    pub first_offset: u64,
+}
+/// Ties a reported end to the queue's fingerprint, which is the `seen` in the metadata of the partition's committed offset. The end
+/// counts if `checked` or `last` is that fingerprint, or if an earlier end of its subscription has counted.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EndHistory {
+    /// The record before the high watermark, which becomes the queue's fingerprint.
+    #[prost(message, optional, tag = "1")]
+    pub last: ::core::option::Option<Fingerprint>,
+    /// The leader has looked for this record: when it named the end, or after the subscription had begun.
+    #[prost(message, optional, tag = "2")]
+    pub checked: ::core::option::Option<Fingerprint>,
+    /// The log has lost `checked`. The queue lends the offsets from here on again.
+    #[prost(uint64, optional, tag = "3")]
+    pub fork_offset: ::core::option::Option<u64>,
+    /// A random number for the subscription that has named the end. 0: there is none.
+    #[prost(fixed64, tag = "4")]
+    pub subscription: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ExchangeResponse {
@@ -4074,6 +4116,12 @@ pub struct ExchangeResponse {
     /// The log starts of the request have dropped the unfinished records among these offsets.
     #[prost(message, repeated, tag = "8")]
     pub dropped: ::prost::alloc::vec::Vec<JobRange>,
+    /// The cluster has feature level 5. Each poll then has the queue's fingerprint as `history.checked`.
+    #[prost(bool, tag = "9")]
+    pub has_histories: bool,
+    /// As `polls`, for ends of the request that count only once the member has checked these fingerprints.
+    #[prost(message, repeated, tag = "10")]
+    pub checks: ::prost::alloc::vec::Vec<PartitionEnd>,
 }
 /// The offsets `start..end`, lent to one member. It handles each of them once for each grant.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4103,6 +4151,12 @@ pub struct Loan {
     /// An operator wants them to run, whatever their `qute-deliver-at` says.
     #[prost(bool, tag = "10")]
     pub run_now: bool,
+    /// From feature level 5: the queue's fingerprint. A log that lacks it can have other records at these offsets.
+    #[prost(message, optional, tag = "11")]
+    pub seen: ::core::option::Option<Fingerprint>,
+    /// From feature level 5: that of the partition. Records that were fetched under another one may be lost.
+    #[prost(uint64, tag = "12")]
+    pub claim_epoch: u64,
 }
 /// The offsets `start..end` of a partition.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4153,6 +4207,9 @@ pub struct DescribeQueueRequest {
     /// The list goes on behind this range.
     #[prost(message, optional, tag = "5")]
     pub after: ::core::option::Option<JobRange>,
+    /// The offsets below those at which partitions have begun, or begun anew. The coordinator sets it.
+    #[prost(message, repeated, tag = "6")]
+    pub unused: ::prost::alloc::vec::Vec<JobRange>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JobCount {
@@ -4239,6 +4296,12 @@ pub struct ControlQueueRequest {
     /// In the order of DescribeQueue; 10,000 at most.
     #[prost(message, repeated, tag = "6")]
     pub restored: ::prost::alloc::vec::Vec<Jobs>,
+    /// As in DescribeQueueRequest.
+    #[prost(message, repeated, tag = "7")]
+    pub unused: ::prost::alloc::vec::Vec<JobRange>,
+    /// Their `history` covers what is changed or restored; 4,096 at most. Ignored below feature level 5.
+    #[prost(message, repeated, tag = "8")]
+    pub ends: ::prost::alloc::vec::Vec<PartitionEnd>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ControlQueueResponse {
@@ -5634,6 +5697,35 @@ pub mod append_if_response {
         Actual(u64),
     }
 }
+/// The leader takes the steps in the order of their fields. After an error, some batches may be stored: repeat the request.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CopyRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub topic_id: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    /// Begins a copy, if the partition has never had a record or a copy. Until its end, other writes get NOT_READY, and age
+    /// deletes nothing.
+    #[prost(bool, tag = "3")]
+    pub begin: bool,
+    /// Consecutive batches, which are replicated without waiting for each other's commits. Those that are stored already are
+    /// skipped. A time that falls is INVALID_ARGUMENT, and one more than 10 s ahead of cluster time becomes the present.
+    #[prost(message, repeated, tag = "4")]
+    pub batches: ::prost::alloc::vec::Vec<FetchedBatch>,
+    /// Ends the copy, which has to have reached this offset. Retention counts from the last such request.
+    #[prost(uint64, optional, tag = "5")]
+    pub end: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CopyResponse {
+    #[prost(message, optional, tag = "1")]
+    pub error: ::core::option::Option<Error>,
+    /// A step was not taken: the log ends elsewhere, has other records, or takes no copy.
+    #[prost(bool, tag = "2")]
+    pub conflict: bool,
+    #[prost(uint64, tag = "3")]
+    pub high_watermark: u64,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FetchRequest {
     #[prost(oneof = "fetch_request::Request", tags = "1, 2, 3")]
@@ -5817,6 +5909,7 @@ pub mod offset_query {
 /// Finds the first batch whose header has a max timestamp of at least `timestamp_ms`, among those with records from `from_offset` and
 /// from the log start on. The answer is the first such offset of that batch, or the high watermark if there is none. Brokers do not
 /// decode records, so the caller reads that batch. If no record from the answer on qualifies, it searches again behind the batch.
+/// A search that takes long, as the first one in segments of earlier releases does, answers with the batch that it has reached.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TimestampSearch {
     #[prost(sint64, tag = "1")]
@@ -5841,7 +5934,7 @@ pub struct OffsetAnswer {
     /// Bounds at the time of the answer.
     #[prost(message, optional, tag = "4")]
     pub bounds: ::core::option::Option<OffsetBounds>,
-    /// For `age_of`: how long ago the record was stored, by cluster time; 0 at the high watermark.
+    /// For `age_of`: how long ago the record was stored or its copy has ended, by cluster time; 0 at the high watermark.
     #[prost(uint64, tag = "5")]
     pub age_ms: u64,
     /// The size of the leader's segments, without preallocated blocks; absent if not reported.
@@ -5854,6 +5947,9 @@ pub struct OffsetAnswer {
     pub previous: ::core::option::Option<Fingerprint>,
     #[prost(message, optional, tag = "9")]
     pub fork: ::core::option::Option<Fork>,
+    /// A copy has begun and not ended.
+    #[prost(bool, tag = "10")]
+    pub is_copying: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TrimRequest {
@@ -6108,6 +6204,26 @@ pub mod log_client {
             req.extensions_mut().insert(GrpcMethod::new("qute.v1.Log", "AppendIf"));
             crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
         }
+        /// Fills a new partition with batches that keep their offsets and broker times. Needs feature level 5, and the rights to
+        /// write and to copy.
+        pub async fn copy(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CopyRequest>,
+        ) -> std::result::Result<tonic::Response<super::CopyResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::unary::Codec;
+            let path = http::uri::PathAndQuery::from_static("/qute.v1.Log/Copy");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("qute.v1.Log", "Copy"));
+            crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
+        }
     }
 }
 /// Generated server implementations.
@@ -6168,6 +6284,15 @@ pub mod log_server {
             tonic::Response<super::AppendIfResponse>,
             tonic::Status,
         > {
+            let _ = request;
+            Err(tonic::Status::unimplemented(""))
+        }
+        /// Fills a new partition with batches that keep their offsets and broker times. Needs feature level 5, and the rights to
+        /// write and to copy.
+        async fn copy(
+            &self,
+            request: tonic::Request<super::CopyRequest>,
+        ) -> std::result::Result<tonic::Response<super::CopyResponse>, tonic::Status> {
             let _ = request;
             Err(tonic::Status::unimplemented(""))
         }
@@ -6456,6 +6581,49 @@ pub mod log_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = AppendIfSvc(inner);
+                        let codec = crate::unary::Codec;
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/qute.v1.Log/Copy" => {
+                    #[allow(non_camel_case_types)]
+                    struct CopySvc<T: Log>(pub Arc<T>);
+                    impl<T: Log> tonic::server::UnaryService<super::CopyRequest>
+                    for CopySvc<T> {
+                        type Response = super::CopyResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CopyRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Log>::copy(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CopySvc(inner);
                         let codec = crate::unary::Codec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -35,7 +35,7 @@ impl Inner {
             .await?;
         check::bounds(&request.bounds)?;
         let coordinator = self.confirmed_of(&request.group).await?;
-request.unused = coordinator.unused_offsets(&request.bounds);
+        request.unused = coordinator.unused_offsets(&request.bounds);
         coordinator.read(|groups| {
             groups.describe_queue(
                 &request,
@@ -67,7 +67,8 @@ request.unused = coordinator.unused_offsets(&request.bounds);
                     .ranges
                     .iter()
                     .chain(&request.bounds)
-                    .map(|it| &it.topic_id).chain(request.ends.iter().map(|it| &it.topic_id)),
+                    .map(|it| &it.topic_id)
+                    .chain(request.ends.iter().map(|it| &it.topic_id)),
             );
             self.denials(rights, &request.group, Role::Operator, topics)
                 .await?

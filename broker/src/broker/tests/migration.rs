@@ -234,8 +234,8 @@ async fn remove_first_offset(cluster: &TestCluster, group: &str) -> Option<Error
             topic_id: TOPIC_ID,
             partition: 0,
             offset: None,
-seen: None,
-}],
+            seen: None,
+        }],
         force: false,
     };
     code(

@@ -130,8 +130,8 @@ fn forced_reset(group: &str, offsets: Vec<v1::CommittedOffset>) -> Command {
         topic_id: it.topic_id,
         partition: it.partition,
         offset: Some(it.offset),
-seen: None,
-});
+        seen: None,
+    });
     let request = Some(v1::ResetOffsetsRequest {
         group: group.to_owned(),
         offsets: offsets.collect(),

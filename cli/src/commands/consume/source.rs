@@ -63,12 +63,12 @@ impl Source {
     /// An unknown topic or partition, a name or an expression that makes no sense, a timeout.
     pub async fn open(
         args: &Consume,
-timestamp: Option<jiff::Timestamp>,
+        timestamp: Option<jiff::Timestamp>,
         archive: Option<Archive>,
         global: &Global,
     ) -> Result<Self, CommandError> {
         let topics = topics(args)?;
-let first = start(args.offset, timestamp);
+        let first = start(args.offset, timestamp);
         let client = connect(global).await?;
         if args.group.is_some() && !args.regex {
             // A group would wait for a topic that is only misspelled.
@@ -315,10 +315,13 @@ fn topics(args: &Consume) -> Result<Topics, CommandError> {
     })
 }
 
-pub(in crate::commands) fn start(position: StartPosition, timestamp: Option<jiff::Timestamp>) -> Start {
-if let Some(timestamp) = timestamp {
-return Start::Timestamp(timestamp.into());
-}
+pub(in crate::commands) fn start(
+    position: StartPosition,
+    timestamp: Option<jiff::Timestamp>,
+) -> Start {
+    if let Some(timestamp) = timestamp {
+        return Start::Timestamp(timestamp.into());
+    }
     match position {
         StartPosition::Start => Start::Start,
         StartPosition::End => Start::End,

@@ -186,7 +186,9 @@ async fn open(
     {
         explained(&client, client.describe_topic(topic).await).await?;
     }
-    let builder = client.consumer(&args.topic).start(start(args.offset, options.from_timestamp));
+    let builder = client
+        .consumer(&args.topic)
+        .start(start(args.offset, options.from_timestamp));
     let mut builder = builder.session_timeout(args.session_timeout);
     if let Some(group) = &args.group {
         builder = builder.group(group).revoke_timeout(options.stop_timeout());

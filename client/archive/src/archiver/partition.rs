@@ -116,7 +116,9 @@ impl Partition {
             }
         }
         if self.committed < Some(self.end()) {
-            let committing = self.log.commit_seen(&archiver.group, self.end(), self.seen());
+            let committing = self
+                .log
+                .commit_seen(&archiver.group, self.end(), self.seen());
             self.committed = Some(committing.await?);
         }
         Ok(())
@@ -199,7 +201,11 @@ impl Partition {
     /// The last archived record.
     fn seen(&self) -> Option<Fingerprint> {
         let Header { end, last, .. } = self.last.filter(Header::has_records)?;
-        Some(Fingerprint::new(end - 1, last.broker_time_ms, Some(last.crc)))
+        Some(Fingerprint::new(
+            end - 1,
+            last.broker_time_ms,
+            Some(last.crc),
+        ))
     }
 
     /// S38: what was just read continues the archive. Objects are never replaced, so an archiver cannot go back to a fork.
@@ -207,7 +213,10 @@ impl Partition {
         if let Some(seen) = self.seen()
             && self.log.has_lost(seen).await?
         {
-            let finding = format!("the log has another record at offset {} than the archive", seen.offset);
+            let finding = format!(
+                "the log has another record at offset {} than the archive",
+                seen.offset
+            );
             return Err(self.diverged(archiver, &finding));
         }
         Ok(())
@@ -221,7 +230,10 @@ impl Partition {
             return Ok(object);
         }
         let _reading = timeout(READ_WAIT_MAX, archiver.reading.acquire()).await;
-        let mut reader = self.log.read(first..bounds.end, archiver.object_bytes).await?;
+        let mut reader = self
+            .log
+            .read(first..bounds.end, archiver.object_bytes)
+            .await?;
         while let Some(batches) = reader.next().await? {
             if object.fill(&batches, archiver.object_bytes) {
                 break;

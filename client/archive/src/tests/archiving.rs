@@ -207,7 +207,9 @@ async fn log_that_is_shorter_or_rewritten_is_refused() {
 
 async fn assert_refuses_other_logs(ignores_history: bool) {
     let world = World::archived(2).await;
-    world.fake.change(|state| state.fetch.ignores_history = ignores_history);
+    world
+        .fake
+        .change(|state| state.fetch.ignores_history = ignores_history);
     world.fake.change(|state| {
         state.partition(0).next_offset = state.partition(0).batches.pop().unwrap().0
     });

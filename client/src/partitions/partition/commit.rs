@@ -27,7 +27,9 @@ impl Commit {
     /// Whether a group with this offset and metadata has stored the commit, or has read beyond it.
     pub(crate) fn is_covered_by(&self, offset: u64, metadata: &str) -> bool {
         // These fields also change without an acknowledgement.
-        let counts = |field: Option<Field>| !matches!(field, Some(Field::Seen | Field::Marks | Field::Receipt));
+        let counts = |field: Option<Field>| {
+            !matches!(field, Some(Field::Seen | Field::Marks | Field::Receipt))
+        };
         let progress_of = |text: &str| CommitMetadata::new(text).rewrite(counts, None);
         (offset > self.offset && !self.replaces)
             || (offset == self.offset && progress_of(metadata) == progress_of(&self.metadata))

@@ -417,7 +417,8 @@ fn commit_beyond_the_end_is_replaced_also_if_a_seek_or_a_revocation_comes_betwee
 
 #[test]
 fn partition_begins_and_ends_at_the_offsets_of_times() {
-    let at = |seconds| Position::Time(std::time::UNIX_EPOCH + std::time::Duration::from_secs(seconds));
+    let at =
+        |seconds| Position::Time(std::time::UNIX_EPOCH + std::time::Duration::from_secs(seconds));
     let mut partition = partition_at(at(100), Some(at(500)));
     assert_eq!(partition.fetch_plan(), None, "the start is not known");
     assert_eq!(partition.time_to_look_up(), Some(at(100)));

@@ -699,9 +699,12 @@ impl Log for Endpoint {
                 Some(Position::TimeMs(time_ms)) => partition.first_since(time_ms),
                 Some(Position::AgeOf(it)) => it.max(partition.log_start).min(partition.next_offset),
                 Some(Position::Timestamp(_)) if ignores_history => {
-return v1::OffsetAnswer { error: Some(error(ErrorCode::InvalidArgument)), ..Default::default() };
-}
-Some(Position::Timestamp(search)) => partition.search_timestamp(search),
+                    return v1::OffsetAnswer {
+                        error: Some(error(ErrorCode::InvalidArgument)),
+                        ..Default::default()
+                    };
+                }
+                Some(Position::Timestamp(search)) => partition.search_timestamp(search),
                 _ => partition.next_offset,
             };
             let history = partition.check_history(query.seen.filter(|_| !ignores_history));

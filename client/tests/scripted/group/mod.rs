@@ -75,8 +75,8 @@ fn force_reset(state: &mut fake::State, partition: u32, offset: Option<u64>) {
             topic_id: state.topics[TOPIC].0.to_wire(),
             partition,
             offset,
-seen: None,
-}],
+            seen: None,
+        }],
         force: true,
     });
     state

@@ -134,8 +134,8 @@ impl Run {
             log_start: 0,
             records: BTreeMap::new(),
             letters: Vec::new(),
-timestamps: BTreeMap::new(),
-searches: Vec::new(),
+            timestamps: BTreeMap::new(),
+            searches: Vec::new(),
         };
         self.state.topics.entry(self.place.clone()).or_insert(empty)
     }

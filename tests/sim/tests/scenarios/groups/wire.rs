@@ -123,8 +123,8 @@ impl<'a> Group<'a> {
             topic_id: TOPIC_ID,
             partition,
             offset,
-seen: None,
-});
+            seen: None,
+        });
         let request = v1::ResetOffsetsRequest {
             group: self.name.clone(),
             offsets: offsets.collect(),
