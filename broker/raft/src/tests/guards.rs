@@ -415,6 +415,34 @@ fn reopened_follower_holds_no_lease_against_its_restarted_leader() {
 }
 
 #[test]
+fn reopened_follower_stands_at_once_when_it_is_asked_to() {
+    with_paused_clock(async {
+        let mut cluster = Cluster::form(2).await;
+        cluster.lead_on(0).await;
+        cluster.broker(1).groups.close(cluster.group).await;
+        cluster
+            .broker(1)
+            .lose_frames(|frame| frame.append.is_some());
+        sleep(MOMENT).await;
+        let (kinds, received) = std::sync::mpsc::channel();
+        cluster.broker(0).lose_frames(move |frame| {
+            let _ = kinds.send(frame.kind());
+            false
+        });
+        cluster.open(1).await;
+        sleep(MOMENT).await;
+        cluster.handle(1).elect().await.unwrap();
+        sleep(MOMENT).await;
+        assert!(
+            received
+                .try_iter()
+                .any(|kind| kind == FrameKind::PreVoteRequest)
+        );
+        cluster.stop_all().await;
+    });
+}
+
+#[test]
 fn followers_of_a_quiet_group_hold_no_elections() {
     with_paused_clock(async {
         let mut cluster = Cluster::form(2).await;

@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use qute_proto::ids::PartitionId;
+use qute_proto::internal::FrameKind;
 use tokio::time::{Instant, sleep};
 
 use super::harness::{Cluster, Numbers, eventually};
-use super::paused::with_paused_clock;
+use super::paused::{IO_LATENCY, with_paused_clock};
 use crate::{GroupId, GroupSpec, RaftReplica};
 
 /// Opens a broker's replicas of so many further groups.
@@ -102,6 +103,61 @@ fn s15_groups_without_a_quorum_delay_no_failover() {
         })
         .await;
         drop(voter);
+        cluster.stop_all().await;
+    });
+}
+
+#[test]
+fn s15_unanswered_elections_return_their_permits_although_others_get_votes() {
+    with_paused_clock(async {
+        let mut cluster = Cluster::form(2).await;
+        cluster.leader().await;
+        cluster
+            .broker(1)
+            .lose_frames(|frame| frame.group.as_ref().is_some_and(|it| it.partition > 0));
+        let unanswered = open_groups(&cluster, 0, 70).await;
+        let transfers = async {
+            for turn in 0..30 {
+                cluster.lead_on(turn % 2).await;
+                sleep(Duration::from_millis(50)).await;
+            }
+        };
+        tokio::select! {
+            () = initialize(&cluster, &unanswered) => {}
+            () = transfers => panic!("the last groups have got no permits"),
+        }
+        drop(unanswered);
+        cluster.stop_all().await;
+    });
+}
+
+#[test]
+fn candidate_does_not_stand_again_while_it_syncs_its_vote() {
+    with_paused_clock(async {
+        let mut cluster = Cluster::form(3).await;
+        cluster.lead_on(0).await;
+        for at in [1, 2] {
+            cluster.handle(at).stand_for_election(false);
+        }
+        sleep(Duration::from_secs(3)).await;
+        cluster.stop(0).await;
+        sleep(Duration::from_secs(3)).await;
+        let (kinds, received) = std::sync::mpsc::channel();
+        cluster.broker(2).lose_frames(move |frame| {
+            let _ = kinds.send(frame.kind());
+            false
+        });
+        let usual = IO_LATENCY.replace(Duration::from_secs(1));
+        cluster.handle(1).stand_for_election(true);
+        eventually("a leader", async || {
+            cluster.handle(1).is_leader().then_some(())
+        })
+        .await;
+        IO_LATENCY.set(usual);
+        let pre_votes = received
+            .try_iter()
+            .filter(|it| *it == FrameKind::PreVoteRequest);
+        assert_eq!(pre_votes.count(), 1);
         cluster.stop_all().await;
     });
 }

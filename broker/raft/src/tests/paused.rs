@@ -3,7 +3,7 @@
 //! A paused clock would jump while a thread or a socket is at work. So the whole test is one simulated process, in which
 //! the stores run as tasks, and brokers are connected in memory. Files are real, and thresholds are those of production.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::panic::Location;
@@ -22,6 +22,8 @@ type Accepted = io::Result<DuplexStream>;
 thread_local! {
     /// By port.
     static LISTENERS: RefCell<Vec<mpsc::UnboundedSender<Accepted>>> = RefCell::default();
+    /// How long each step on a disk takes.
+    pub static IO_LATENCY: Cell<Duration> = const { Cell::new(Duration::from_millis(1)) };
 }
 
 pub fn with_paused_clock(test: impl Future<Output = ()>) {
@@ -73,7 +75,7 @@ impl Process for OneProcess {
     fn reached(&self, _: &'static str) {}
 
     fn io_latency(self: Arc<Self>) -> Pending<()> {
-        Box::pin(tokio::time::sleep(Duration::from_millis(1)))
+        Box::pin(tokio::time::sleep(IO_LATENCY.get()))
     }
 
     fn new_task(self: Arc<Self>, _: &'static Location<'static>) -> Box<dyn Task> {
