@@ -11,7 +11,7 @@ use futures::future::{BoxFuture, join_all};
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use qute_env::Threshold;
 use qute_log::{Condition, ReplicaKey, StorageEvent};
-use qute_proto::ids::PartitionId;
+use qute_proto::ids::{BrokerId, PartitionId};
 use qute_raft::RaftReplica;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, timeout_at};
@@ -94,6 +94,19 @@ impl Forming {
     fn prolongs(&self, wait: Duration, due: Instant, replicas: usize) -> bool {
         let longest = FORMING_WAIT_PER_REPLICA * u32::try_from(replicas).unwrap_or(u32::MAX);
         self.changed_at.is_some_and(|at| at.elapsed() < wait) && due.elapsed() < longest
+    }
+}
+
+/// The wait for the first replica of a new group that [`Forming`] may prolong. It is zero if that replica's broker is down.
+fn forming_wait(spec: &ReplicaSpec, has_voted: bool, alive: &BTreeMap<BrokerId, u64>) -> Duration {
+    let awaited = spec.first.as_ref().filter(|first| {
+        let broker = first.voters.values().next();
+        broker.is_some_and(|broker| alive.contains_key(broker))
+    });
+    match awaited {
+        Some(_) if has_voted => FIRST_ENTRY_WAIT,
+        Some(first) => first.delay,
+        None => Duration::ZERO,
     }
 }
 
@@ -476,15 +489,12 @@ impl Worker {
         let Some(managed) = self.replicas.get_mut(&key) else {
             return;
         };
-        let wait = match &managed.spec.first {
-            Some(_) if managed.has_voted_while_empty => FIRST_ENTRY_WAIT,
-            Some(first) => first.delay,
-            None => Duration::ZERO,
+        let Some(due) = managed.initialize_at.filter(|at| *at <= now) else {
+            return;
         };
-        if managed
-            .initialize_at
-            .is_none_or(|at| now < at || self.forming.prolongs(wait, at, replicas))
-        {
+        let alive = self.registry.groups.peers().alive();
+        let wait = forming_wait(&managed.spec, managed.has_voted_while_empty, &alive);
+        if self.forming.prolongs(wait, due, replicas) {
             return;
         }
         managed.initialize_at = None;
@@ -585,7 +595,24 @@ fn leader_location(raft: Option<&RaftReplica>) -> LeaderLocation {
 
 #[cfg(test)]
 mod tests {
+    use qute_proto::ids::ReplicaId;
+
     use super::*;
+    use crate::replicas::FirstPlacement;
+
+    #[test]
+    fn wait_for_a_first_replica_whose_broker_is_down_is_not_prolonged() {
+        let delay = Duration::from_secs(4);
+        let voters = BTreeMap::from([1, 2, 3].map(|id| (ReplicaId(id), BrokerId(id))));
+        let spec = ReplicaSpec {
+            first: Some(FirstPlacement { voters, delay }),
+            ..ReplicaSpec::default()
+        };
+        for (brokers, wait) in [([1, 3], delay), ([2, 3], Duration::ZERO)] {
+            let alive = BTreeMap::from(brokers.map(|id| (BrokerId(id), 1)));
+            assert_eq!(forming_wait(&spec, false, &alive), wait);
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn second_replica_waits_while_other_groups_form_but_not_for_ever() {

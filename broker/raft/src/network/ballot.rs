@@ -94,7 +94,6 @@ impl Ballot {
         if is_granted {
             round.answers.insert(voter, Answer::Granted);
             round.progress_at = Some(Instant::now());
-            self.elections.note_grant();
         } else {
             round.answers.insert(voter, Answer::Refused);
             self.refused.notify_waiters();

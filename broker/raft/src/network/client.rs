@@ -148,8 +148,12 @@ impl ReplicaClient {
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
         let ballot = &self.network.ballot;
         let number = ballot.note_request(self.target, request.vote.leader_id.term);
+        let asked_at = Instant::now();
         let response = self.call_voter(kind, request).await;
         let is_granted = response.as_ref().is_ok_and(|it| it.vote_granted);
+        if is_granted {
+            ballot.elections.note_grant(asked_at.elapsed());
+        }
         ballot.note_answer(self.target, number, is_granted);
         response
     }

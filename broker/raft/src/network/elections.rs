@@ -11,8 +11,8 @@ use qute_env::Threshold;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
-/// Elections at the same time. Their votes are synced together.
-const ELECTIONS_MAX: Threshold<usize> = Threshold::new("raft.elections_max", 32, &[8]);
+/// Elections at the same time. Their votes are synced together, so the time of a failover grows with the number of such rounds.
+const ELECTIONS_MAX: Threshold<usize> = Threshold::new("raft.elections_max", 64, &[8]);
 
 pub(crate) const ELECTION_TIMEOUT_MIN: Duration = Duration::from_millis(300);
 pub(crate) const ELECTION_TIMEOUT_MAX: Duration = Duration::from_secs(5);
@@ -27,8 +27,8 @@ pub(crate) struct Elections {
     retry_permits: Arc<Semaphore>,
     /// The moving average of the time that it took to win, and when it was updated.
     duration: Mutex<Option<(Duration, Instant)>>,
-    /// When a candidate of this broker has last got a vote.
-    granted_at: Mutex<Option<Instant>>,
+    /// How long a candidate of this broker has waited for the newest vote, and when it got it.
+    last_grant: Mutex<Option<(Duration, Instant)>>,
     /// Each campaign that has failed holds a clone.
     pub(crate) failing: Arc<()>,
     /// Notified when a broker is lost or back.
@@ -48,7 +48,7 @@ impl Default for Elections {
             permits: Arc::new(Semaphore::new(ELECTIONS_MAX.get())),
             retry_permits: Arc::new(Semaphore::new(ELECTIONS_MAX.get() / 2)),
             duration: Mutex::default(),
-            granted_at: Mutex::default(),
+            last_grant: Mutex::default(),
             failing: Arc::default(),
             brokers_changed: Notify::new(),
         }
@@ -76,30 +76,28 @@ impl Elections {
 
     /// An election that makes no progress for so long has failed.
     pub(crate) fn timeout(&self) -> Duration {
-        (self.recent_duration() * 2).clamp(ELECTION_TIMEOUT_MIN, ELECTION_TIMEOUT_MAX)
-    }
-
-    fn recent_duration(&self) -> Duration {
-        let known = *self.duration.lock();
-        let recent = known.filter(|(_, at)| at.elapsed() < DURATION_VALID_FOR);
-        recent.map_or(Duration::ZERO, |(duration, _)| duration)
+        (recent(&self.duration) * 2).clamp(ELECTION_TIMEOUT_MIN, ELECTION_TIMEOUT_MAX)
     }
 
     pub(crate) fn note_win(&self, took: Duration) {
-        let average = (self.recent_duration() * 7 + took) / 8;
+        let average = (recent(&self.duration) * 7 + took) / 8;
         *self.duration.lock() = Some((average, Instant::now()));
-        self.note_grant();
     }
 
-    pub(super) fn note_grant(&self) {
-        *self.granted_at.lock() = Some(Instant::now());
+    pub(super) fn note_grant(&self, took: Duration) {
+        *self.last_grant.lock() = Some((took, Instant::now()));
     }
 
-    /// Whether no election makes progress. Their voters are then stuck rather than busy, and other groups may have a try.
-    pub(crate) fn are_stuck(&self) -> bool {
-        let granted_at = *self.granted_at.lock();
-        granted_at.is_none_or(|at| at.elapsed() >= self.timeout())
+    /// How long an election keeps its permit. If it takes much longer than other votes do, its voters are stuck rather than busy.
+    pub(crate) fn permit_timeout(&self) -> Duration {
+        (recent(&self.last_grant) * 4).clamp(self.timeout(), ELECTION_TIMEOUT_MAX)
     }
+}
+
+fn recent(measured: &Mutex<Option<(Duration, Instant)>>) -> Duration {
+    let known = *measured.lock();
+    let valid = known.filter(|(_, at)| at.elapsed() < DURATION_VALID_FOR);
+    valid.map_or(Duration::ZERO, |(duration, _)| duration)
 }
 
 #[cfg(test)]
@@ -125,7 +123,7 @@ mod tests {
         assert!(!elections.are_queued());
         let others = take(&elections, false).await;
         assert!(elections.are_queued());
-        assert_eq!((failing.len(), others.len()), (16, 16));
+        assert_eq!((failing.len(), others.len()), (32, 32));
     }
 
     #[tokio::test(start_paused = true)]
@@ -134,10 +132,12 @@ mod tests {
         for _ in 0..8 {
             elections.note_win(second);
         }
+        elections.note_grant(second);
         advance(second).await;
-        assert!(elections.timeout() > second && !elections.are_stuck());
+        assert!(elections.timeout() > second);
+        assert_eq!(elections.permit_timeout(), second * 4);
         advance(DURATION_VALID_FOR).await;
         assert_eq!(elections.timeout(), ELECTION_TIMEOUT_MIN);
-        assert!(elections.are_stuck());
+        assert_eq!(elections.permit_timeout(), ELECTION_TIMEOUT_MIN);
     }
 }

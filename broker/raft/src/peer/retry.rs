@@ -4,7 +4,8 @@ use std::time::Duration;
 
 /// Together, they come down to one retry in this time.
 const RETRY_SPACING: Duration = Duration::from_millis(10);
-const PAUSE_MAX: Duration = Duration::from_secs(10);
+/// S15: a leader whose appends paused for longer would count as stalled once its follower answers heartbeats.
+const PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// The pause of one among so many `groups` that keep failing. It prolongs an outage by a third at most.
 pub(crate) fn retry_pause(failing_for: Duration, groups: usize) -> Duration {
@@ -21,9 +22,9 @@ mod tests {
         for (seconds, groups, ms) in [
             (0, 500, 0),
             (3, 500, 1000),
-            (60, 500, 5000),
+            (60, 400, 4000),
             (60, 2, 20),
-            (60, 5000, 10_000),
+            (60, 5000, 5000),
         ] {
             assert_eq!(
                 retry_pause(Duration::from_secs(seconds), groups).as_millis(),

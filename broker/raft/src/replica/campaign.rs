@@ -84,6 +84,10 @@ impl RaftReplica {
         let mut failing: Option<(Instant, Arc<()>)> = None;
         while self.lacks_leader() {
             self.give_up_lease().await;
+            // While Raft syncs a vote, the election of that vote only seems to have failed.
+            if self.processed().await.is_err() {
+                return false;
+            }
             // S24: a group that waits for survivors must not take the permit of one that can elect.
             if !self.stands() || !self.survey_permits_election().await {
                 return false;
@@ -154,7 +158,8 @@ impl RaftReplica {
 
     /// Waits until the election of this replica is won or lost.
     async fn election_end(&self, mut permit: Option<ElectionPermit>, failing_for: Duration) {
-        let began = permit.is_some().then(Instant::now);
+        let began = Instant::now();
+        let is_from_start = permit.is_some();
         let mut leadership = self.watch_leadership();
         loop {
             let refused = self.inner.ballot.refused.notified();
@@ -166,11 +171,11 @@ impl RaftReplica {
                 Some(_) = leadership.changed() => {}
                 () = refused => {}
                 () = sleep(ELECTION_TIMEOUT_MIN) => {
-                    drop(permit.take_if(|_| self.elections().are_stuck()));
+                    drop(permit.take_if(|_| began.elapsed() >= self.elections().permit_timeout()));
                 }
             }
         }
-        if let Some(began) = began.filter(|_| self.is_leader()) {
+        if is_from_start && self.is_leader() {
             self.elections().note_win(began.elapsed());
         }
     }

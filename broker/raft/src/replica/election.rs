@@ -26,6 +26,7 @@ impl RaftReplica {
         if !self.survey_permits_election().await {
             return Ok(());
         }
+        self.give_up_stored_lease().await;
         let elected = self.raft().trigger().elect(true).await;
         elected.map_err(|_| Refused::Stopped)
     }
@@ -37,6 +38,13 @@ impl RaftReplica {
         let request = TransferLeaderRequest::new(vote, NOBODY, None);
         // If Raft has stopped, there is nothing to elect.
         let _ = self.raft().handle_transfer_leader(request).await;
+    }
+
+    /// openraft renews the lease of the stored leader at its start, for reads that rely on leases. Qute has no such reads.
+    pub(super) async fn give_up_stored_lease(&self) {
+        if self.contact().silence().is_none() {
+            self.give_up_lease().await;
+        }
     }
 
     /// S24, S34: after a forced recovery or a restore, only the longest log may lead.

@@ -124,10 +124,7 @@ async fn answer(replica: &RaftReplica, content: RequestContent) -> Result<Bytes,
                 return Ok(codec::encode_vote_response(&refusal));
             }
             replica.check_candidate(request.last_log_id).await?;
-            if replica.contact().silence().is_none() {
-                // openraft renews the lease of the stored leader at its start, for reads that rely on leases.
-                replica.give_up_lease().await;
-            }
+            replica.give_up_stored_lease().await;
             let request = replica.waive_tail(request);
             let term = request.vote.leader_id.term;
             let candidate_last = request.last_log_id;
