@@ -30,7 +30,8 @@ pub(super) fn raft_config(id: GroupId, log_use: LogUse) -> Result<openraft::Conf
         // This is also the leader's lease.
         election_timeout_max: LEASE_MS,
         enable_pre_vote: Some(true),
-        // A restarted leader would stand without a pre-vote (S14) and without a survey (S24, S34).
+        // S8: a restarted leader takes a new term either way. With `true`, it would stand at once,
+        // without a pre-vote (S14) and without a survey (S24, S34).
         enable_leader_restore: Some(false),
         max_payload_entries: APPEND_ENTRIES_MAX.get(),
         replication_lag_threshold: 16,
