@@ -278,6 +278,22 @@ mod tests {
     }
 
     #[test]
+    fn offsets_that_a_recreation_has_passed_do_not_count_as_lost_records() {
+        const HIGH: u64 = 100_000_000_000_000;
+        let id = TopicId::from_wire(&[1; 16]).unwrap();
+        // The backup is from before the recreation, or from after it.
+        for (log, groups) in [(5..150, 3), (HIGH..HIGH + 9, 2)] {
+            let mut backup = backup();
+            backup.logs.get_mut("t").unwrap().partitions.insert(0, log);
+            let warnings = carry(&mut backup, "t", id, &[HIGH..HIGH + 9, 0..9]);
+            assert_eq!(warnings.len(), groups, "{warnings:?}");
+            for it in warnings.values().flatten() {
+                assert!(it.contains("loses any unfinished records of t/0"), "{it}");
+            }
+        }
+    }
+
+    #[test]
     fn plan_names_the_outputs_of_a_transform() {
         assert_eq!(writers(&backup(), "t"), ["g"]);
     }

@@ -91,7 +91,7 @@ fn s39_ten_records_come_back_as_quickly_at_any_offset_and_are_found_by_both_time
 }
 
 #[test]
-fn s39_grown_topic_comes_back_at_its_high_offsets_but_not_by_padding() -> Result<()> {
+fn s39_grown_topic_comes_back_at_its_high_offsets_in_place_of_an_empty_one() -> Result<()> {
     scenario(async |world| {
         let cluster = Cluster::start(&world, 1).await?;
         let client = cluster.client().await?;
@@ -108,10 +108,18 @@ fn s39_grown_topic_comes_back_at_its_high_offsets_but_not_by_padding() -> Result
         let archive = archive_and_delete(&client).await?;
 
         client.create_topic(topic(1)).await?;
-        let planned = Restore::plan(&client, &archive, "t", id, &Selection::default()).await;
-        ensure!(planned.is_err_and(|it| it.to_string().contains("needs a new topic")));
+        let mut late = Restore::plan(&client, &archive, "t", id, &Selection::default()).await?;
+        cluster.produce("t", "early\n").await?;
+        let loaded = late.load(&|_, _| {}).await;
+        ensure!(loaded.is_err_and(|it| it.to_string().contains("has been written to")));
+        ensure!(places(&cluster).await?.len() == 1);
         client.delete_topic("t").await?;
+
+        client
+            .create_topic(topic(1).config("segment_bytes", "65536"))
+            .await?;
         restore(&client, &archive, id).await?;
+        ensure!(client.describe_topic("t").await?.config["segment_bytes"] == "65536");
         ensure!(places(&cluster).await? == original);
         Ok(())
     })
@@ -193,6 +201,48 @@ fn s39_recreation_begins_above_the_first_offset() -> Result<()> {
         cluster.produce("t", "new\n").await?;
         let found = places(&cluster).await?;
         ensure!(found.len() == 1 && found[0].1 == 2 * HIGH + 7, "{found:?}");
+        Ok(())
+    })
+}
+
+#[test]
+fn partitions_with_a_first_offset_elect_their_leaders_at_once() -> Result<()> {
+    scenario(async |world| {
+        let cluster = Cluster::start(&world, 3).await?;
+        let client = cluster.client().await?;
+        let mut took = Vec::new();
+        for first in [0, HIGH] {
+            let began = Instant::now();
+            for number in 0..8 {
+                let name = format!("t{first}-{number}");
+                let spec = TopicSpec::new(&name).partitions(1);
+                client.create_topic_at(spec, &[first]).await?;
+            }
+            took.push(began.elapsed());
+        }
+        ensure!(took[1] < took[0] + Duration::from_secs(3), "{took:?}");
+        Ok(())
+    })
+}
+
+#[test]
+fn s39_doctor_counts_the_age_of_restored_records_from_their_restore() -> Result<()> {
+    scenario(async |world| {
+        let cluster = Cluster::start(&world, 1).await?;
+        let client = cluster.client().await?;
+        let spec = topic(1)
+            .config("retention_ms", "30000")
+            .config("retention_groups", "g,qute-archive");
+        let id = client.create_topic(spec).await?.id;
+        cluster.produce("t", "a\nb\n").await?;
+        let archive = archive_and_delete(&client).await?;
+        sleep(Duration::from_secs(31)).await;
+        restore(&client, &archive, id).await?;
+        for (seconds, expected) in [(0, "(0 expired records"), (31, "(2 expired records")] {
+            sleep(Duration::from_secs(seconds)).await;
+            let doctor = cluster.qute(["doctor", "--output", "json"]).await?.text();
+            ensure!(doctor.contains(expected), "{doctor}");
+        }
         Ok(())
     })
 }
