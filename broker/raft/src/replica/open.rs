@@ -70,6 +70,8 @@ pub(crate) struct BuiltReplica {
     pub(crate) open: OpenReplica,
     saved: watch::Receiver<u64>,
     guard: Arc<DropGuard>,
+    /// This opening has given the log its first offset and members.
+    has_new_origin: bool,
 }
 
 impl BuiltReplica {
@@ -96,7 +98,9 @@ impl BuiltReplica {
             recovery.clone(),
             hold(),
         );
-        if let Some((members, origin)) = survey.take_first_members() {
+        let beginning = survey.take_first_members();
+        let has_new_origin = matches!(beginning, Some((_, Some(_)))) && log.next_index() == 0;
+        if let Some((members, origin)) = beginning {
             let is_recovered = !peers.lost_brokers().is_empty();
             let written = match origin {
                 Some(origin) => write_origin(&log, members, origin, is_recovered).await,
@@ -183,6 +187,7 @@ impl BuiltReplica {
             },
             saved: watched.saved,
             guard,
+            has_new_origin,
         })
     }
 
@@ -191,6 +196,16 @@ impl BuiltReplica {
         let replica = self.open.handle;
         replica.raft().run();
         replica.resume_reversion();
+        if self.has_new_origin {
+            // The driver would notice it up to five seconds later.
+            let candidate = replica.clone();
+            replica.spawn_while_open(async move {
+                // Raft has published its members by its first answer.
+                if candidate.processed().await.is_ok() {
+                    candidate.start_campaign();
+                }
+            });
+        }
         if replica.inner.log_use == LogUse::Commands {
             let (raft, log) = (replica.raft().clone(), Arc::clone(replica.log()));
             qute_env::task::spawn(purge::run(raft, log, self.saved, Some(self.guard)));
