@@ -31,6 +31,13 @@ const APPEND_TIMEOUT: Duration = Duration::from_secs(120);
 const STREAM_TIMEOUT: Duration = Duration::from_secs(60);
 const IN_FLIGHT_BATCHES_MAX: usize = 256;
 const IN_FLIGHT_BYTES_MAX: usize = 2 << 20;
+/// A request of a copy is stored only if all of it arrives in time. So the first one is small, and each further one has the
+/// bytes that the one before would have carried in this time.
+const COPY_REQUEST_MS: usize = 5000;
+const COPY_BYTES_MIN: usize = 128 << 10;
+/// Six such requests can arrive on one connection at once.
+const COPY_BYTES_MAX: usize = 5 << 20;
+const COPY_BATCHES_MAX: usize = 4096;
 /// A log that is trimmed to its end does not show the last epoch. It is searched for in so many steps, which double.
 const EPOCH_STEPS_MAX: u32 = 24;
 
@@ -44,6 +51,8 @@ pub struct Appender {
     last: Option<Batch>,
     /// During a copy: the broker time of the last batch.
     copied_until_ms: Option<u64>,
+    /// The size of the next request of a copy.
+    copy_bytes: usize,
 }
 
 impl Appender {
@@ -64,6 +73,7 @@ impl Appender {
             bounds,
             last,
             copied_until_ms: None,
+            copy_bytes: COPY_BYTES_MIN,
         })
     }
 
@@ -97,13 +107,14 @@ impl Appender {
             let batches = Vec::from_iter(batches.iter().map(|(_, batch)| batch.clone()));
             return self.append(&batches).await;
         };
-        let mut left = batches.iter();
-        while !left.as_slice().is_empty() {
+        let mut left = batches;
+        while !left.is_empty() {
             let (mut request, mut bytes) = (v1::CopyRequest::default(), 0);
-            while bytes < IN_FLIGHT_BYTES_MAX
-                && request.batches.len() < IN_FLIGHT_BATCHES_MAX
-                && let Some((own_ms, batch)) = left.next()
+            while let [(own_ms, batch), others @ ..] = left
+                && request.batches.len() < COPY_BATCHES_MAX
+                && (bytes == 0 || bytes + batch.as_bytes().len() <= self.copy_bytes)
             {
+                left = others;
                 time_ms = time_ms.max(*own_ms);
                 request.batches.push(v1::FetchedBatch {
                     base_offset: self.bounds.end,
@@ -113,7 +124,9 @@ impl Appender {
                 bytes += batch.as_bytes().len();
                 self.bounds.end += u64::from(batch.header().record_count);
             }
+            let began = env::now();
             let answer = self.partition.ask_to_copy(request).await?;
+            self.copy_bytes = next_copy_bytes(bytes, env::now() - began);
             if answer.conflict {
                 return Ok(Append::Conflict {
                     end: answer.high_watermark,
@@ -272,6 +285,13 @@ impl Appender {
     }
 }
 
+fn next_copy_bytes(sent_bytes: usize, took: Duration) -> usize {
+    let took_ms = usize::try_from(took.as_millis()).unwrap_or(usize::MAX);
+    (sent_bytes / took_ms.max(1))
+        .saturating_mul(COPY_REQUEST_MS)
+        .clamp(COPY_BYTES_MIN, COPY_BYTES_MAX)
+}
+
 impl Partition {
     /// Opens a copied partition to other writers, and lets its records age from now on. `false`: the log does not reach `end`.
     pub async fn end_copy(&self, end: u64) -> Result<bool> {
@@ -305,5 +325,19 @@ impl RoutedRequest for v1::CopyRequest {
 
     fn refusal(answer: &Self::Answer) -> Option<&v1::Error> {
         answer.error.as_ref()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_of_a_copy_are_large_unless_the_link_is_slow() {
+        let after = |ms| next_copy_bytes(100_000, Duration::from_millis(ms));
+        assert_eq!(
+            [0, 50, 1000, 50_000].map(after),
+            [COPY_BYTES_MAX, COPY_BYTES_MAX, 500_000, COPY_BYTES_MIN]
+        );
     }
 }
