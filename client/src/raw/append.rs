@@ -91,11 +91,7 @@ impl Appender {
 
     /// Begins or resumes a copy, which needs feature level 5. Does nothing if the partition has had other records.
     pub async fn begin_copy(&mut self) -> Result<()> {
-        let request = v1::CopyRequest {
-            begin: true,
-            ..Default::default()
-        };
-        if !self.partition.ask_to_copy(request).await?.conflict {
+        if self.partition.begin_copy().await? {
             self.copied_until_ms = Some(self.last.as_ref().map_or(0, |it| it.broker_time_ms));
         }
         Ok(())
@@ -293,6 +289,15 @@ fn next_copy_bytes(sent_bytes: usize, took: Duration) -> usize {
 }
 
 impl Partition {
+    /// Closes the partition to all but copied batches. `false`: it has had other entries, and stays open.
+    pub async fn begin_copy(&self) -> Result<bool> {
+        let request = v1::CopyRequest {
+            begin: true,
+            ..Default::default()
+        };
+        Ok(!self.ask_to_copy(request).await?.conflict)
+    }
+
     /// Opens a copied partition to other writers, and lets its records age from now on. `false`: the log does not reach `end`.
     pub async fn end_copy(&self, end: u64) -> Result<bool> {
         let request = v1::CopyRequest {

@@ -1,13 +1,25 @@
 //! Where the logs of a restore begin, and how their copies end (S39).
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use qute_client::raw::Topic;
+use qute_client::raw::{Partition, Topic};
 use qute_proto::v1::{Fingerprint, HistoryCheck};
 
-use super::{PARTITIONS_AT_ONCE, Restore, is_unfinished, partition, refused, retried};
+use super::{
+    PARTITIONS_AT_ONCE, RECORD_BYTES_MAX, RETENTION_MS, Restore, is_unfinished, partition, refused,
+    retried,
+};
 use crate::error::{Error, ErrorKind, Result};
 
+/// So little padding is not worth a new id for a topic.
+const CHEAP_PADDING_MAX: u64 = 1_000_000_000;
+
 impl Restore {
+    /// Whether an empty topic of this name is created again, because only a new topic can have first offsets.
+    #[must_use]
+    pub fn replaces_topic(&self) -> bool {
+        self.replaces_topic
+    }
+
     /// Whether the records have their broker times, or before [`Self::load`], whether the cluster can keep them.
     #[must_use]
     pub fn keeps_times(&self) -> bool {
@@ -29,7 +41,8 @@ impl Restore {
         })
     }
 
-    pub(super) async fn check_padding(&self) -> Result<()> {
+    /// Returns whether the present topic is to be replaced instead of padded.
+    pub(super) async fn check_padding(&self) -> Result<bool> {
         let logs = match &self.present {
             Some(present) => self.open(present.id).await?.bounds().await,
             None => Vec::new(),
@@ -45,9 +58,41 @@ impl Restore {
                 None if self.can_copy && is_own => continue,
                 None => 0,
             };
-            partition::check_padding(&self.name, number, end..source.extent.offsets.start)?;
+            let start = source.extent.offsets.start;
+            if self.can_copy && !self.is_linked && start.saturating_sub(end) > CHEAP_PADDING_MAX {
+                return Ok(true);
+            }
+            partition::check_padding(&self.name, number, end..start)?;
+        }
+        Ok(false)
+    }
+
+    /// Deletes a topic that is to be replaced, and takes over the settings that it would have kept.
+    pub(super) async fn delete_replaced(&mut self) -> Result<()> {
+        let Some(present) = self.present.clone().filter(|_| self.replaces_topic) else {
+            return Ok(());
+        };
+        let topic = retried(|| self.open(present.id)).await?;
+        for number in 0..topic.partitions() {
+            if !retried(|| stays_empty(topic.partition(number))).await? {
+                return Err(refused(&self.name, "has been written to"));
+            }
+        }
+        retried(|| self.delete(&topic)).await?;
+        self.present = None;
+        for (key, value) in present.config {
+            if key != RETENTION_MS && key != RECORD_BYTES_MAX {
+                self.description.settings.entry(key).or_insert(value);
+            }
         }
         Ok(())
+    }
+
+    async fn delete(&self, topic: &Topic) -> Result<()> {
+        match topic.delete(&self.client).await {
+            Err(error) if error.kind() != qute_client::ErrorKind::NotFound => Err(error.into()),
+            _ => Ok(()),
+        }
     }
 
     /// Empty unless the topic is to be created with them.
@@ -134,4 +179,9 @@ impl Restore {
         );
         Error::new(ErrorKind::Refused, message)
     }
+}
+
+/// Begins a copy, after which no producer gets a record into the log.
+async fn stays_empty(log: Partition) -> Result<bool> {
+    Ok(log.begin_copy().await? && log.bounds().await?.is_empty())
 }

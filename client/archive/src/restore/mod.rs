@@ -78,6 +78,7 @@ pub struct Restore {
     present: Option<TopicDescription>,
     is_linked: bool,
     can_copy: bool,
+    replaces_topic: bool,
     sources: Vec<Source>,
     /// For each partition of a table whose log lacks its beginning.
     snapshots: BTreeMap<u32, Option<Snapshot>>,
@@ -159,11 +160,13 @@ impl Restore {
             present,
             is_linked: origin.is_some(),
             can_copy: cluster.feature_level >= COPIES,
+            replaces_topic: false,
             sources,
             snapshots: BTreeMap::new(),
         };
         retried(|| restore.check_present()).await?;
-        retried(|| restore.check_padding()).await?;
+        let replaces_topic = retried(|| restore.check_padding()).await?;
+        restore.replaces_topic = replaces_topic;
         restore.find_snapshots().await?;
         Ok(restore)
     }
@@ -231,6 +234,7 @@ impl Restore {
 
     /// Creates the topic and loads its records. `progress` gets the records and bytes of each append.
     pub async fn load(&mut self, progress: &(dyn Fn(u64, u64) + Sync)) -> Result<TopicDescription> {
+        self.delete_replaced().await?;
         let (first, steps) =
             growth::steps(&self.description.partitions, self.key_ranges.grown_from());
         let first_offsets = self.first_offsets().await?;

@@ -1,7 +1,7 @@
 //! Fills one partition with the archived batches, as a copy (S39) if it takes one.
 //!
 //! A log that begins below the first batch gets padding up to it, which is then trimmed. That is needed below feature level 5, in a
-//! topic that existed before, and if objects expire between two runs.
+//! topic that existed before and needs little of it, and if objects expire between two runs.
 //!
 //! Padding and records have different producer ids, so the log's last batch tells a later run where the earlier one has stopped.
 //! That batch has to equal the archived one at its offset, which it does not once another producer has written.

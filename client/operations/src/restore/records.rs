@@ -217,6 +217,11 @@ impl Loading<'_> {
             .flatten()
             .for_each(|loss| self.observer.warn(loss));
         let mut notes = notes(name, &extents, &unfinished);
+        if restore.replaces_topic() {
+            notes.push(
+                "the empty topic is created again, to begin at the archived offsets".to_owned(),
+            );
+        }
         if !restore.keeps_times() && records(&extents) > 0 {
             notes.push(
                 "broker times are not kept, as below feature level 5 or if they lie in the future"
