@@ -98,13 +98,23 @@ async fn hold(client: &Client, retention: &Retention<'_>, group: &str) -> Result
             .flatten()
             .filter(|it| it.partition.topic_id == topic.id);
         let commits = BTreeMap::from_iter(commits.map(|it| (it.partition.partition, it.offset)));
+        let (mut oldest, mut counts) = (Vec::new(), Vec::new());
         for cutoff in cutoffs {
             let committed = commits.get(&cutoff.partition).copied().unwrap_or(0);
             has_advanced |= committed > 0;
             is_overtaken |= committed < cutoff.log_start_offset;
-            expired += cutoff
-                .offset
-                .saturating_sub(committed.max(cutoff.log_start_offset));
+            let first = committed.max(cutoff.log_start_offset);
+            if first < cutoff.offset {
+                oldest.push((topic.name.as_str(), cutoff.partition, first, None));
+                counts.push(cutoff.offset - first);
+            }
+        }
+        // S39: restored records are younger than their broker times.
+        let ages = client.check_positions(&oldest).await;
+        for (answer, count) in ages.into_iter().zip(counts) {
+            if !answer.is_ok_and(|it| it.age_ms < age_ms) {
+                expired += count;
+            }
         }
     }
     let others = retention

@@ -110,25 +110,43 @@ pub(super) fn carry(
     restored: &[Range<u64>],
 ) -> BTreeMap<String, Vec<String>> {
     let mut warnings = BTreeMap::<String, Vec<String>>::new();
-    let mut note_loss = |group: &str, partition: u32, skipped: u64| {
+    let logs = backup.logs.get(topic).map(|it| &it.partitions);
+    let mut note_loss = |group: &str, partition: u32, passed: Range<u64>, skipped: u64| {
         // An archiver goes on at the restored end.
-        if skipped > 0 && !group.starts_with(qute_archive::GROUP) {
-            let records = counted(skipped, "unfinished record");
-            warnings.entry(group.to_owned()).or_default().push(format!(
-                "group {group} loses {records} of {topic}/{partition}, which the restored log lacks"
-            ));
+        if skipped == 0 || group.starts_with(qute_archive::GROUP) {
+            return;
         }
+        // Offsets outside the saved log need not have had records: a recreation leaves 10^14 unused.
+        let is_saved = |log: &Range<u64>| log.start <= passed.start && passed.end <= log.end;
+        let log = logs.and_then(|it| it.get(&partition));
+        let records = match passed.is_empty() || log.is_some_and(is_saved) {
+            true => format!(
+                "{} of {topic}/{partition}",
+                counted(skipped, "unfinished record")
+            ),
+            false => format!(
+                "any unfinished records of {topic}/{partition} below offset {}",
+                passed.end
+            ),
+        };
+        warnings.entry(group.to_owned()).or_default().push(format!(
+            "group {group} loses {records}, which the restored log lacks"
+        ));
     };
     for group in expected_readers(backup, topic) {
         let commits = backup.groups.get(group).and_then(|it| it.get(topic));
         for (partition, bounds) in (0..).zip(restored) {
             if commits.is_none_or(|it| !it.contains_key(&partition)) {
                 let start = saved_log(backup, topic, partition).map_or(0, |it| it.start);
-                note_loss(group, partition, bounds.start.saturating_sub(start));
+                note_loss(
+                    group,
+                    partition,
+                    start..bounds.start,
+                    bounds.start.saturating_sub(start),
+                );
             }
         }
     }
-    let logs = backup.logs.get(topic).map(|it| &it.partitions);
     for (group, offsets) in &mut backup.groups {
         let mut metadata = backup
             .metadata
@@ -142,6 +160,7 @@ pub(super) fn carry(
                 .unwrap_or_default();
             let log = logs.and_then(|it| it.get(partition));
             let saved = std::mem::replace(offset, (*offset).max(bounds.start).min(bounds.end));
+            let mut passed = saved..bounds.start;
             let mut skipped = bounds.start.saturating_sub(saved);
             if let Some(metadata) = &mut metadata {
                 metadata.topic_id = id.to_string();
@@ -159,9 +178,11 @@ pub(super) fn carry(
                     .and_then(|it| it.get_mut(partition))
             {
                 queue.topic_ids.insert(topic.to_owned(), id.to_string());
-                skipped = carry_jobs(jobs, log.map_or(0, |it| it.start), bounds);
+                let log_start = log.map_or(0, |it| it.start);
+                passed.start = saved.max(log_start);
+                skipped = carry_jobs(jobs, log_start, bounds);
             }
-            note_loss(group, *partition, skipped);
+            note_loss(group, *partition, passed, skipped);
         }
     }
     warnings

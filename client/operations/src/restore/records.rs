@@ -348,7 +348,7 @@ impl Loading<'_> {
             .into_iter()
             .flat_map(|it| &it.partitions);
         if let lost @ 1.. = logs
-            .map(|(partition, log)| log.end.saturating_sub(end(partition)))
+            .map(|(partition, log)| log.end.saturating_sub(end(partition).max(log.start)))
             .sum::<u64>()
         {
             self.observer.warn(format_args!(
