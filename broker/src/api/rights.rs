@@ -277,6 +277,15 @@ impl Rights {
         }
     }
 
+    /// As [`Self::allow`] for a topic by its id. Only a caller that may do everything is allowed an unknown one.
+    pub(super) fn allow_topic(&self, operation: Operation, id: TopicId) -> bool {
+        let view = self.control.current();
+        match view.topics_by_id.get(&id) {
+            Some(topic) => self.allow(operation, Resource::Topic(&topic.name)),
+            None => self.allow_everything(),
+        }
+    }
+
     /// Waits until the caller may do less or more than at the last return of this function.
     ///
     /// # Cancel safety
