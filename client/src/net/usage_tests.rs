@@ -84,7 +84,7 @@ async fn calls_that_wait_for_work_spread_and_a_burst_of_short_ones_does_not() {
         let before = client.stats().connections_opened;
         let deadline = crate::env::deadline(SECOND);
         let calls = (0..MANY).map(|_| {
-            let silent = async |_| std::future::pending::<Result<tonic::Response<()>, _>>().await;
+            let silent = |_| std::future::pending::<Result<tonic::Response<()>, tonic::Status>>();
             client
                 .shared
                 .connections

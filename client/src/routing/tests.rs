@@ -256,3 +256,20 @@ async fn tls_error_of_a_leader_or_a_coordinator_ends_no_consumer() {
         assert!(read.is_err(), "{read:?}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn s28_controller_that_has_missed_an_election_takes_no_leader_back() {
+    let fake = Fake::start(2, 1).await;
+    let client = fake.client().await;
+    let _in_use = TopicsInUse::of(routing(&client), &TOPIC.into());
+    until_leader(&client, (1, 5)).await;
+    let old = fake.state.lock().view_of(1);
+    fake.change(|state| state.partition(0).leader = (2, 6));
+    until_leader(&client, (2, 6)).await;
+    fake.state.lock().old_views.insert(1, old);
+    for _ in 0..30 {
+        routing(&client).refresh().await.unwrap();
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert_eq!(leader(&client), Some((2, 6)));
+    }
+}

@@ -300,7 +300,7 @@ async fn queues(site: &mut Site<'_>) -> Result<()> {
         log_start: 1,
         ..Default::default()
     };
-    for ends in [Vec::new(), vec![end]] {
+    for ends in [Vec::new(), vec![end.clone()]] {
         let request = v1::ExchangeRequest {
             group: "queue".to_owned(),
             member_id: worker.id.clone(),
@@ -320,18 +320,20 @@ async fn queues(site: &mut Site<'_>) -> Result<()> {
         end: 1,
         ..Default::default()
     };
-    for (action, ranges, bounds, expected) in [
-        (v1::QueueAction::Cancel, 1, 0, DENIED),
-        (v1::QueueAction::Restore, 1, 0, DENIED),
-        // A log start drops the jobs below it.
-        (v1::QueueAction::RunNow, 0, 1, DENIED),
-        (v1::QueueAction::Pause, 0, 1, None),
+    for (action, ranges, bounds, ends, expected) in [
+        (v1::QueueAction::Cancel, 1, 0, 0, DENIED),
+        (v1::QueueAction::Restore, 1, 0, 0, DENIED),
+        // A log start drops the jobs below it, and a fork those above it.
+        (v1::QueueAction::RunNow, 0, 1, 0, DENIED),
+        (v1::QueueAction::Pause, 0, 0, 1, DENIED),
+        (v1::QueueAction::Pause, 0, 1, 0, None),
     ] {
         let request = v1::ControlQueueRequest {
             group: "queue".to_owned(),
             action: action.into(),
             ranges: vec![range.clone(); ranges],
             bounds: vec![range.clone(); bounds],
+            ends: vec![end.clone(); ends],
             ..Default::default()
         };
         let answer = site.groups.control_queue(request).await?.into_inner();
@@ -342,6 +344,9 @@ async fn queues(site: &mut Site<'_>) -> Result<()> {
 }
 
 async fn tables(site: &mut Site<'_>) -> Result<()> {
+    site.admin("topic create orders.snapshot")?;
+    site.admin("topic alter orders --set cleanup=compact")?
+        .says("orders.snapshot exists already")?;
     site.create_group("qute-compact")?;
     site.admin("acl add alice read topic:secret")?;
     site.alice("group reset qute-compact --topic secret --to end --execute")?

@@ -187,11 +187,36 @@ fn s4_journal_gives_back_what_a_failed_sync_has_lost_without_a_restart() {
     let open = |store: &Store, replica| store.open_log(key(replica), one_segment()).unwrap();
     logs.insert(0, open(&store, 1));
     assert!(logs[0].next_index() >= acknowledged);
+    assert_eq!(store.journal_failure(), None);
+    wait_until("the journal", || is_journaling(&fs, &logs[1]));
     fill_all(&logs, 30);
     let written: Vec<_> = logs.iter().map(|log| content(log)).collect();
     let store = journaled(&fs.crash());
     let found = (1..=LOGS).map(|replica| content(&open(&store, replica)));
     assert_eq!(found.collect::<Vec<_>>(), written);
+}
+
+#[test]
+fn s4_journal_is_frozen_until_each_failed_log_is_restored_or_removed() {
+    let fs = SimFs::new(1);
+    let store = journaled(&fs);
+    let (acknowledged, mut logs) = fail_first(&fs, &store);
+    logs.remove(0).core.fail("test".into());
+    store.remove_replica(key(2)).unwrap();
+    fs.inject(super::failures::fault(FaultOp::Sync, "3-1/", 5, u64::MAX));
+    assert!(store.open_log(key(1), one_segment()).is_err());
+    assert!(store.journal_failure().is_some() && !is_journaling(&fs, &logs[0]));
+
+    fs.clear_faults();
+    let _idle = store.open_log(key(1), one_segment()).unwrap();
+    // The others write over both files.
+    for _ in 0..30 {
+        wait_until("the journal", || is_journaling(&fs, &logs[0]));
+        fill_all(&logs, 1);
+    }
+    let restarted = journaled(&fs.crash());
+    let log = restarted.open_log(key(1), one_segment()).unwrap();
+    assert!(content(&log).len() as u64 >= acknowledged);
 }
 
 #[test]

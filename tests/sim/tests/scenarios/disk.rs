@@ -122,6 +122,27 @@ fn full_disk_is_freed_by_retention_alone() -> Result<()> {
 }
 
 #[test]
+fn s40_broker_that_starts_on_a_full_disk_registers_and_writes_once_there_is_space() -> Result<()> {
+    scenario(async |world| {
+        let cluster = on_small_disk(&world, 1);
+        cluster.start_all().await?;
+        cluster.create_topic(TOPIC, 1, 1).await?;
+        produce(&cluster, 0..1).await?;
+        let machine = &cluster.machines[0];
+        machine.terminate().await?;
+        machine.disk().fill_up();
+        machine.start()?;
+        sleep(Duration::from_secs(10)).await;
+        let waits = machine.waits();
+        ensure!(!waits.contains("does not list this process"), "{waits}");
+        machine.disk().set_capacity(SMALL_DISK_BYTES);
+        machine.wait_ready().await?;
+        produce(&cluster, 1..2).await?;
+        verify(&cluster, 0..2).await
+    })
+}
+
+#[test]
 fn s4_replica_whose_sync_failed_once_is_opened_again_and_catches_up() -> Result<()> {
     scenario(async |world| {
         let cluster = three(&world).await?;
@@ -147,8 +168,8 @@ fn s4_replica_whose_sync_failed_once_is_opened_again_and_catches_up() -> Result<
             .await?;
         ensure!(cluster.busiest_leader(TOPIC).await? == leader);
         verify(&cluster, 0..6).await?;
-        let doctor = cluster.qute(["doctor"]).await?;
-        ensure!(doctor.code == Some(1) && doctor.text().contains("journal is off"));
+        let doctor = cluster.qute(["doctor"]).await?.text();
+        ensure!(!doctor.contains("journal is off"), "{doctor}");
         cluster.stop().await
     })
 }

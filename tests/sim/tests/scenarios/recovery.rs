@@ -3,9 +3,12 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use qute_broker::RecoveryPlan;
+use qute_check::Snapshot;
+use qute_client::{ProducerConfig, Record};
 use qute_log::fs::{Fs as _, read_all, write_atomically};
 use qute_proto::ids::TopicId;
 use qute_sim::cluster::DATA_DIR;
@@ -137,7 +140,7 @@ fn s24_former_replica_makes_way_for_a_new_one() -> Result<()> {
         cluster.machines[3].terminate().await?;
         move_to(&cluster, "b1,b2,b0").await?;
         // b0 stores the tombstone.
-        sleep(std::time::Duration::from_secs(1)).await;
+        sleep(Duration::from_secs(1)).await;
         let former = cluster.machines[3].replica_dirs(topic);
         lose_b1_and_b2(&cluster)?;
 
@@ -168,7 +171,7 @@ fn s24_partition_whose_surviving_replica_is_empty_goes_on() -> Result<()> {
         cluster.read(TOPIC, |it| it.group("g")).await?;
         cluster.run("topic delete t").await?;
         cluster.machines[3].start()?;
-        sleep(std::time::Duration::from_secs(5)).await;
+        sleep(Duration::from_secs(5)).await;
         lose_b1_and_b2(&cluster)?;
 
         for place in [3, 0] {
@@ -182,11 +185,77 @@ fn s24_partition_whose_surviving_replica_is_empty_goes_on() -> Result<()> {
 fn s24_first_group_after_a_recovery_gets_a_coordinator() -> Result<()> {
     scenario(async |world| {
         let cluster = Cluster::start(&world, 3).await?;
-        cluster.machines.iter().for_each(Machine::kill);
-        let (disk, lost) = (cluster.machines[0].disk(), ["b1", "b2"].map(str::to_owned));
-        RecoveryPlan::new_on(Arc::new(disk), Path::new(DATA_DIR), &lost)?.execute()?;
-        cluster.machines[0].start()?;
+        recover_b0(&cluster, ["b1", "b2"])?;
         expect_working_group(&cluster).await
+    })
+}
+
+/// Kills the brokers that run, and starts b0 as the only survivor.
+fn recover_b0(cluster: &Cluster, lost: [&str; 2]) -> Result<()> {
+    cluster.machines.iter().for_each(Machine::kill);
+    let (disk, lost) = (cluster.machines[0].disk(), lost.map(str::to_owned));
+    RecoveryPlan::new_on(Arc::new(disk), Path::new(DATA_DIR), &lost)?.execute()?;
+    cluster.machines[0].start()?;
+    Ok(())
+}
+
+#[test]
+fn s24_cluster_that_has_grown_again_is_recovered_a_second_time() -> Result<()> {
+    scenario(async |world| {
+        let cluster = Cluster::with_spares(&world, 3, 2).await?;
+        cluster.create_topic(TOPIC, 1, 3).await?;
+        let running = cluster
+            .client()
+            .await?
+            .producer(ProducerConfig::default())?;
+        running.send(Record::to(TOPIC).value("0")).await?;
+        sleep(Duration::from_secs(5)).await;
+        recover_b0(&cluster, ["b1", "b2"])?;
+        running.send(Record::to(TOPIC).value("1")).await?;
+        cluster.machines[3..].iter().try_for_each(Machine::start)?;
+        for place in [3, 4] {
+            wait_records(&cluster, place, 2).await?;
+        }
+        // They get their votes.
+        sleep(Duration::from_secs(60)).await;
+        recover_b0(&cluster, ["b3", "b4"])?;
+        running.send(Record::to(TOPIC).value("2")).await?;
+        ensure!(consume(&cluster).await? == [0, 1, 2]);
+        Ok(())
+    })
+}
+
+/// The second attempt has a lower index of `__cluster`, and lower terms, than the client has seen in the first.
+#[test]
+fn s28_client_follows_a_recovery_that_is_repeated_from_a_copy_of_the_survivor() -> Result<()> {
+    scenario(async |world| {
+        let cluster = Cluster::start(&world, 3).await?;
+        cluster.create_topic(TOPIC, 1, 3).await?;
+        produce(&cluster, 0..1).await?;
+        sleep(Duration::from_secs(5)).await;
+        let b0 = &cluster.machines[0];
+        let copy = Snapshot::take(&b0.disk(), Path::new(DATA_DIR))?;
+        recover_b0(&cluster, ["b1", "b2"])?;
+        for _ in 0..4 {
+            sleep(Duration::from_secs(10)).await;
+            b0.kill();
+            b0.start()?;
+        }
+        sleep(Duration::from_secs(10)).await;
+        cluster.create_topic("lost", 1, 1).await?;
+        let running = cluster.client().await?;
+        let first = running.producer(ProducerConfig::default())?;
+        first.send(Record::to(TOPIC).value("100")).await?;
+
+        b0.replace_disk();
+        copy.restore(&b0.disk())?;
+        recover_b0(&cluster, ["b1", "b2"])?;
+        sleep(Duration::from_secs(60)).await;
+        ensure!(running.list_topics().await?.len() == 1);
+        let second = running.producer(ProducerConfig::default())?;
+        second.send(Record::to(TOPIC).value("1")).await?;
+        ensure!(consume(&cluster).await? == [0, 1]);
+        Ok(())
     })
 }
 
