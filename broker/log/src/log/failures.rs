@@ -11,9 +11,9 @@ use crate::types::ReplicaKey;
 #[derive(Default)]
 pub(crate) struct Failures {
     has_any: AtomicBool,
-    /// The first reason for which the journal has to stay as it is until the next start.
+    /// The first failure of the journal itself, which lasts until the next start.
     journal: OnceLock<String>,
-    /// Logs whose segments may lack what the journal has.
+    /// Logs whose segments may lack what the journal has. It is frozen while there is one.
     pub unrestored: Mutex<BTreeSet<ReplicaKey>>,
     /// Held from an fsync of an active segment through a second handle until its failure is on record. In between, an fsync
     /// through a third one would succeed and free the journal.
@@ -24,7 +24,6 @@ impl Failures {
     /// A write or sync of this log has failed: its next opening replays the journal.
     pub(crate) fn record(&self, key: ReplicaKey) {
         self.has_any.store(true, Ordering::Release);
-        self.freeze_journal(format!("it is kept since a storage error of replica {key}"));
         self.unrestored.lock().insert(key);
     }
 
@@ -37,8 +36,18 @@ impl Failures {
         self.journal.get_or_init(|| reason);
     }
 
-    /// Why the journal is frozen, if it is.
-    pub(crate) fn of_journal(&self) -> Option<&str> {
-        self.journal.get().map(String::as_str)
+    pub(crate) fn is_journal_frozen(&self) -> bool {
+        self.journal.get().is_some() || !self.unrestored.lock().is_empty()
+    }
+
+    /// Why the journal is frozen, if it is, and what ends that.
+    pub(crate) fn of_journal(&self) -> Option<String> {
+        if let Some(reason) = self.journal.get() {
+            return Some(format!("{reason}; check the disk, then restart the broker"));
+        }
+        let key = *self.unrestored.lock().first()?;
+        Some(format!(
+            "it is kept until the failed replica {key} is opened again or replaced"
+        ))
     }
 }

@@ -205,9 +205,9 @@ impl Store {
         self.handle.disk.repaired_segments.load(Ordering::Relaxed)
     }
 
-    /// Why the journal is not used until the next start. Each segment then takes an fsync of its own.
+    /// Why the journal is not used, and what ends that. Meanwhile each segment takes an fsync of its own.
     #[must_use]
-    pub fn journal_failure(&self) -> Option<&str> {
+    pub fn journal_failure(&self) -> Option<String> {
         self.handle.resources.failures.of_journal()
     }
 

@@ -143,6 +143,7 @@ impl Store {
             true => handle.disk.ballast.spend_on(restore)?,
             false => restore()?,
         })?;
+        // S6: its frames are written anew and synced, so the journal may be written over.
         handle.resources.failures.unrestored.lock().remove(&key);
         Ok(())
     }
@@ -200,6 +201,7 @@ impl Store {
             });
         }
         self.meta(vec![MetaRecord::ReplicaRemoved(key)])?;
+        handle.resources.failures.unrestored.lock().remove(&key);
         replica_dir::remove(handle.disk.fs.as_ref(), &self.replica_dir(&key))
     }
 

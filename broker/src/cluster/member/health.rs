@@ -68,10 +68,7 @@ impl Health {
         // It goes on serving by the time of the others.
         faults.extend(self.clock.fault());
         faults.extend(self.store.journal_failure().map(|reason| {
-            format!(
-                "its journal is off, so writes to many partitions are slow: {reason}; check the \
-                 disk, then restart the broker"
-            )
+            format!("its journal is off, so writes to many partitions are slow: {reason}")
         }));
         let mut replicas = self.replicas.all::<Replica>().into_iter();
         if let Some((partition, _)) = replicas.find(|(_, it)| it.refuses_new_producers()) {

@@ -16,8 +16,8 @@
 //! Without a file handle or space, segments are synced for a while, and then the journal is tried again. So every step before the
 //! fsync of a record can be repeated.
 //!
-//! After the failure of a log, the journal stays as it is until the next opening, because nobody knows what the disk has of that log's
-//! segment (S4). If the log is opened again before that, it gets back what it lacks.
+//! After the failure of a log, the journal stays as it is, because nobody knows what the disk has of that log's segment (S4). It goes
+//! on once that log has got back what it lacks, by being opened again, or is removed.
 //!
 //! Earlier releases do not know the journal. `VERSION` keeps them away as long as there is one, which is until a clean stop.
 

@@ -141,9 +141,9 @@ impl Journal {
         !self.disk.space.is_ample(2 * FILE_BYTES.get())
     }
 
-    /// Whether the journal has to stay as it is until the next opening.
+    /// Whether the journal has to stay as it is.
     fn is_kept(&self) -> bool {
-        self.failures.of_journal().is_some()
+        self.failures.is_journal_frozen()
     }
 
     /// Begins a record for so many bytes of so many segments. Returns false if there is no space before more segments are synced.
