@@ -9,7 +9,7 @@
 //! - Leaders have an epoch of their own. The highest one counts, whatever brings it: an answer, however old,
 //!   or the hint of a broker that refuses a request.
 //! - A hint to a broker that no answer knows counts only with an address, and until the next answer.
-//! - Only the controller can say that the cluster itself has gone back: [`View::rewound`].
+//! - Only the controller can say that the cluster itself has gone back: [`View::rewound`], [`View::with_lowered`].
 //!
 //! The leader of `__cluster` is known like that of any other partition: [`Topic::cluster`].
 
@@ -32,6 +32,14 @@ pub(super) const CLUSTER_TOPIC: &str = "__cluster";
 pub(crate) struct Leader {
     pub(crate) broker: BrokerId,
     pub(crate) epoch: u64,
+}
+
+/// A leader in an answer that differs from the known one without being newer.
+pub(super) struct HiddenLeader<'a> {
+    pub(super) topic: &'a Topic,
+    pub(super) partition: u32,
+    pub(super) known: Leader,
+    named: Leader,
 }
 
 /// A broker as the cluster knows it.
@@ -268,8 +276,29 @@ impl View {
         answer.cluster_index < self.cluster_index || !self.hidden_leaders(answer).is_empty()
     }
 
-    /// The leaders of an answer that differ from the known ones without being newer, with their topics and partitions.
-    fn hidden_leaders(&self, answer: &v1::MetadataResponse) -> Vec<(&Topic, u32, Leader)> {
+    pub(super) fn hidden_leaders(&self, answer: &v1::MetadataResponse) -> Vec<HiddenLeader<'_>> {
+        let mut hidden = Vec::new();
+        for (topic, partition, named) in self.named_leaders(answer) {
+            if let Some(known) = topic.leader(partition)
+                && known != named
+                && known.epoch >= named.epoch
+            {
+                hidden.push(HiddenLeader {
+                    topic,
+                    partition,
+                    known,
+                    named,
+                });
+            }
+        }
+        hidden
+    }
+
+    /// The leaders that an answer names for the topics of this view, with their partitions.
+    pub(super) fn named_leaders(
+        &self,
+        answer: &v1::MetadataResponse,
+    ) -> Vec<(&Topic, u32, Leader)> {
         let mut named: Vec<(&Topic, u32, Leader)> = Vec::new();
         let controller = answer.controller.as_ref().and_then(leader_of_hint);
         if let Some((topic, leader)) = self.topic(CLUSTER_TOPIC).zip(controller) {
@@ -288,15 +317,11 @@ impl View {
                 named.push((topic.as_ref(), partition.partition, leader));
             }
         }
-        named.retain(|(topic, partition, leader)| {
-            let known = topic.leader(*partition);
-            known.is_some_and(|known| known != *leader && known.epoch >= leader.epoch)
-        });
         named
     }
 
-    /// The view with the leaders of a controller's answer, whatever their epochs. If the answer is below the index that the view
-    /// had before the question (`asked_at`), a recovery has lowered the index, and the view follows.
+    /// If the controller's answer is below the index that the view had before the question (`asked_at`), a recovery has lowered
+    /// the index, and the view follows.
     pub(crate) fn rewound(&self, answer: &v1::MetadataResponse, asked_at: u64) -> Self {
         let mut next = self.clone();
         let index = answer.cluster_index;
@@ -312,11 +337,19 @@ impl View {
             }
             next.cluster_index = index;
         }
-        for (topic, partition, leader) in self.hidden_leaders(answer) {
-            if let Some(topic) = next.topics.get_mut(&topic.name)
-                && let Some(known) = Arc::make_mut(topic).leaders.get_mut(partition as usize)
+        next
+    }
+
+    /// The view with these leaders, except where it has learnt of another one meanwhile.
+    pub(super) fn with_lowered(&self, leaders: &[HiddenLeader<'_>]) -> Self {
+        let mut next = self.clone();
+        for it in leaders {
+            if let Some(topic) = next.topics.get_mut(&it.topic.name)
+                && topic.id == it.topic.id
+                && topic.leader(it.partition) == Some(it.known)
+                && let Some(known) = Arc::make_mut(topic).leaders.get_mut(it.partition as usize)
             {
-                *known = Some(leader);
+                *known = Some(it.named);
             }
         }
         next
