@@ -57,23 +57,18 @@ impl Inner {
             .await?;
         check::control(&request)?;
         let coordinator = self.coordinator_of(&request.group, |_| true).await?;
+        // A fork drops jobs with any action, and a log start with those that change jobs.
+        let mut topics = topic_ids(request.ends.iter().map(|it| &it.topic_id));
         if !matches!(
             request.action(),
             v1::QueueAction::Pause | v1::QueueAction::Resume
         ) {
-            // Log starts and forks drop jobs, too.
-            let topics = topic_ids(
-                request
-                    .ranges
-                    .iter()
-                    .chain(&request.bounds)
-                    .map(|it| &it.topic_id)
-                    .chain(request.ends.iter().map(|it| &it.topic_id)),
-            );
-            self.denials(rights, &request.group, Role::Operator, topics)
-                .await?
-                .check()?;
+            let ranges = request.ranges.iter().chain(&request.bounds);
+            topics.extend(topic_ids(ranges.map(|it| &it.topic_id)));
         }
+        self.denials(rights, &request.group, Role::Operator, topics)
+            .await?
+            .check()?;
         coordinator.control_queue(request).await
     }
 

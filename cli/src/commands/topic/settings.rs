@@ -93,6 +93,9 @@ pub(super) async fn alter(
     if touched.contains("cleanup") || touched.contains("retention_bytes") {
         table_warnings::after_settings(&client, &topic).await;
     }
+    if touched.contains("cleanup") && qute_proto::topic::is_compacted(&topic.config) {
+        table_warnings::warn_of_foreign_snapshots(&client, &topic).await;
+    }
     match global.output {
         Output::Json | Output::Jsonl => output::print(&settings, global.output),
         Output::Table | Output::Raw => {

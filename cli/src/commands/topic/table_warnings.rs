@@ -56,6 +56,23 @@ pub(super) async fn after_settings(client: &Client, topic: &TopicDescription) {
     warn_of_gap(client, name, &starts).await;
 }
 
+/// Until the topic became a table, writing to its snapshot topic needed no right to it.
+pub(super) async fn warn_of_foreign_snapshots(client: &Client, topic: &TopicDescription) {
+    let snapshots = format!("{}{SNAPSHOT_SUFFIX}", topic.name);
+    let topics = visible_topics(client).await;
+    if topics.iter().all(|it| it.name != snapshots) {
+        return;
+    }
+    let cuts = look_up(client.groups().offsets(COMPACT_GROUP))
+        .await
+        .unwrap_or_default();
+    if cuts.iter().all(|it| it.partition.topic_id != topic.id) {
+        say(format_args!(
+            "warning: topic {snapshots} exists already, and no compactor is known to have written it; tables load what it holds"
+        ));
+    }
+}
+
 pub(super) async fn after_delete(client: &Client, name: &str) {
     let (topics, snapshots) = (
         visible_topics(client).await,
