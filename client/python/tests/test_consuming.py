@@ -1,6 +1,7 @@
 """Readers, groups and queues in a loop of the program's own."""
 
 import logging
+import subprocess
 from datetime import datetime, timedelta, timezone
 from itertools import islice
 
@@ -8,7 +9,7 @@ import pytest
 
 import qute_client
 from apis import stored, texts
-from cluster import DEADLINE_S, until
+from cluster import DEADLINE_S, program, until
 
 
 @pytest.fixture
@@ -73,6 +74,35 @@ def test_deleted_records_are_skipped_with_a_warning_or_raise(qute, cluster, lett
     with pytest.raises(qute_client.OutOfRange) as raised:
         stored(qute, letters, start=1, out_of_range="fail")
     assert (raised.value.topic, raised.value.partition) == (letters, 0)
+
+
+def test_a_reader_goes_back_or_raises_after_a_disk_is_restored(own_cluster, name, caplog):
+    def restart_after(*commands):
+        own_cluster.brokers[0].stop()
+        for command in commands:
+            subprocess.run(command, cwd=own_cluster.directory, env={}, check=True, timeout=DEADLINE_S)
+        own_cluster.start_broker(0)
+        own_cluster.until_ready()
+
+    with qute_client.Client(own_cluster.bootstrap) as client:
+        client.create_topic(name, partitions=1)
+        client.send(name, "kept")
+        restart_after(["cp", "-a", "--sparse=always", "b0", "snapshot"])
+        client.send(name, "lost")
+        with client.consumer(name) as reader, client.consumer(name, out_of_range="fail") as strict:
+            for consumer in reader, strict:
+                assert texts(islice(consumer, 2)) == ["kept", "lost"]
+                # It must not see the log while that is shorter.
+                consumer.pause(name)
+            restore = [program("qute-broker"), "restore", "--unsafe", "b0"]
+            restart_after(["mv", "b0", "newer"], ["mv", "snapshot", "b0"], restore)
+            own_cluster.qute(f"produce {name}", ["new", "newer"])
+            reader.resume(name)
+            assert texts(islice(reader, 1)) == ["new"]
+            until("the loss is logged", lambda: "has lost records" in caplog.text)
+            strict.resume(name)
+            with pytest.raises(qute_client.OutOfRange):
+                next(iter(strict))
 
 
 def test_a_group_repeats_only_what_was_not_acknowledged(qute, letters):

@@ -538,3 +538,41 @@ async fn s28_coordinator_that_has_gone_back_within_its_epoch_voids_the_claims() 
     played.update(&[0], &[(0, 3, Some(0))]);
     assert_eq!(played.member.claims.len(), 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn denied_commit_names_its_cause_and_is_stored_once_the_right_returns() {
+    let mut group = PlayedCoordinator::with_claims("", &[(0, 1, Some(10))]);
+    group.deliver(0, 10..15);
+    group.finish(0, 10..15);
+    let partitions = Arc::clone(&group.partitions);
+    for error in [Some(v1::Error::new(ErrorCode::Denied, "no right")), None] {
+        let expected = error.as_ref().map(|_| crate::ErrorKind::Denied);
+        let mut commit = Box::pin(partitions.commit());
+        assert!(commit.as_mut().now_or_never().is_none());
+        let (correlation_id, _) = group.committed();
+        group.says(Response::Done(v1::Done {
+            correlation_id,
+            error: error.clone(),
+            offsets: vec![v1::OffsetCommitted { offset: 0, error }],
+        }));
+        let result = commit.now_or_never().unwrap();
+        assert_eq!(result.err().map(|it| it.kind()), expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn busy_partitions_that_fill_a_request_hold_up_no_other_commit() {
+    let last = u32::try_from(OFFSETS_MAX.get()).unwrap();
+    let claims = Vec::from_iter((0..=last).map(|partition| (partition, 1, Some(10))));
+    let mut group = PlayedCoordinator::with_claims("", &claims);
+    for partition in 0..=last {
+        group.deliver(partition, 10..12);
+        group.finish(partition, 10..11);
+    }
+    let (id, offsets) = group.committed();
+    for partition in 0..last {
+        group.finish(partition, 11..12);
+    }
+    group.accepts(id, offsets.len());
+    assert!(group.committed().1.contains(&(last, 11, 0)));
+}

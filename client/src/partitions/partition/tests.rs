@@ -436,3 +436,14 @@ fn partition_begins_and_ends_at_the_offsets_of_times() {
         (Some(75), None)
     );
 }
+
+#[test]
+fn s38_commit_finishes_no_input_above_its_offset_whose_results_can_be_lost() {
+    let mut partition = partition_at(Position::Offset(10), None);
+    partition.deliver(0, &[10..12, 12..20], 20, Some(env::now()));
+    partition.finish(0, 12..20);
+    let output = partition.claim().id;
+    partition.outputs.marks.insert(output, 17);
+    let commit = partition.commit().unwrap();
+    assert_eq!((commit.offset, &*commit.metadata), (10, "done=7+3"));
+}

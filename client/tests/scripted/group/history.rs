@@ -129,7 +129,9 @@ async fn s38_strict_member_fails_only_if_it_has_received_a_lost_record() {
 
 #[tokio::test(start_paused = true)]
 async fn s38_every_kind_of_commit_shows_its_lag_and_reports_the_fork_once() {
-    for path in ["release", "start", "seek", "manual", "reset", "bare"] {
+    for path in [
+        "release", "start", "seek", "manual", "text", "reset", "bare",
+    ] {
         let (fake, client) = six().await;
         let (groups, bounded) = (client.groups(), group(&client).until(Position::End));
         match path {
@@ -137,6 +139,12 @@ async fn s38_every_kind_of_commit_shows_its_lag_and_reports_the_fork_once() {
                 .commit(GROUP, [OffsetCommit::new(TOPIC, 0, 6)])
                 .await
                 .unwrap(),
+            "text" => {
+                let text = "x".repeat(4096);
+                let commit = OffsetCommit::new(TOPIC, 0, 6).metadata(&text);
+                groups.commit(GROUP, [commit]).await.unwrap();
+                assert_eq!(groups.offsets(GROUP).await.unwrap()[0].metadata, text);
+            }
             "reset" => {
                 let plan = ResetPlan::new(ResetTo::End).topic(TOPIC);
                 let planned = groups.reset(GROUP, plan).await.unwrap();
@@ -154,8 +162,10 @@ async fn s38_every_kind_of_commit_shows_its_lag_and_reports_the_fork_once() {
             }
             _ => {
                 if path == "bare" {
-                    let commit = OffsetCommit::new(TOPIC, 0, 6).metadata("mine");
+                    fake.change(|state| state.fetch.ignores_history = true);
+                    let commit = OffsetCommit::new(TOPIC, 0, 6);
                     groups.commit(GROUP, [commit]).await.unwrap();
+                    fake.change(|state| state.fetch.ignores_history = false);
                 }
                 read_to_end(bounded.clone().open().await.unwrap()).await;
             }
@@ -260,7 +270,6 @@ async fn s38_transform_stores_the_results_of_surviving_and_new_inputs_once() {
     for loses_session in [false, true] {
         let (fake, client) = six().await;
         let lose = async {
-            // No commit covers these inputs.
             append(&fake, 6..9).await;
             sleep(SECOND).await;
             if loses_session {
@@ -337,4 +346,42 @@ async fn s38_transform_stores_again_what_an_output_has_lost_or_fails() {
     );
     split(group(&client), async {}).await.unwrap();
     assert_eq!(results(&fake), ["2 4 6 8 10", "3 5 7 9"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn s38_successor_of_a_crashed_transform_notices_the_loss_of_its_last_inputs() {
+    let (fake, client) = six().await;
+    let crash = async {
+        sleep(SECOND).await;
+        append(&fake, 6..9).await;
+        sleep(SECOND).await;
+        // The last commit of the dropped member is refused.
+        fake.expire_all(GROUP);
+    };
+    tokio::select! {
+        ended = split(group(&client).commit_interval(HOUR), async {}) => panic!("{ended:?}"),
+        () = crash => {}
+    }
+    recover(&fake, 7, 10..14).await;
+    split(group(&client), sleep(LIMIT)).await.unwrap();
+    assert_eq!(results(&fake), ["0 2 4 6 8 10 12", "1 3 5 7 11 13"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn run_does_not_count_the_offsets_that_a_recreation_leaves_out() {
+    let (fake, client) = six().await;
+    let commit = OffsetCommit::new(TOPIC, 0, 5);
+    client.groups().commit(GROUP, [commit]).await.unwrap();
+    fake.change(|state| {
+        let log = state.partition(0);
+        log.batches.clear();
+        log.log_start = qute_proto::partition::OFFSETS_PER_RECREATION;
+        log.next_offset = log.log_start;
+    });
+    append(&fake, 10..12).await;
+    let handle = async |_: ConsumedRecord| Ok::<(), HandlerError>(());
+    let member = join(&client).await;
+    let run = member.run(RunPolicy::default(), handle, sleep(LIMIT));
+    let report = run.await.unwrap();
+    assert_eq!((report.handled, report.skipped), (2, 1));
 }
