@@ -244,6 +244,10 @@ impl Member {
         }
         self.wants_commit = false;
         let mut commits = self.partitions.commits();
+        // Partitions take turns, since the first ones may never stop changing.
+        let served = commits.partition_point(|it| Some(it.id) < self.next_to_commit);
+        commits.rotate_left(served);
+        self.next_to_commit = commits.get(OFFSETS_MAX.get()).map(|it| it.id);
         commits.truncate(OFFSETS_MAX.get());
         commits.retain(|commit| self.claims.contains_key(&commit.claim.id));
         let mut offsets = Vec::with_capacity(commits.len());
@@ -343,6 +347,16 @@ impl Member {
             self.partitions.confirm_releases(&ids);
         } else {
             self.lose(&ids);
+        }
+    }
+
+    /// These commits can still arrive. S38: none may replace a transform's later fingerprint at the same offset.
+    pub(super) fn unanswered(&mut self, commits: &[Commit]) {
+        self.wants_commit = true;
+        for commit in commits.iter().filter(|it| has_plan(&it.metadata)) {
+            if let Some(held) = self.claims.get_mut(&commit.claim.id) {
+                held.resets += 1;
+            }
         }
     }
 

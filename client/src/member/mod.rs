@@ -177,6 +177,8 @@ pub(crate) struct Member {
     waits_since: Option<Instant>,
     /// A commit is wanted as soon as the present one has an answer.
     wants_commit: bool,
+    /// The first partition that did not fit into the last commit.
+    next_to_commit: Option<AssignmentId>,
     requests: Vec<Request>,
     task: Option<v1::AssignTask>,
 }
@@ -210,6 +212,7 @@ impl Member {
             is_leaving: false,
             waits_since: Some(env::now()),
             wants_commit: false,
+            next_to_commit: None,
             requests: Vec::new(),
             task: None,
         }
@@ -333,8 +336,11 @@ impl Member {
     /// The stream has ended.
     pub(crate) fn close(&mut self) {
         if let Some(stream) = self.stream.take() {
-            let is_commit = |pending: &PendingRequest| matches!(pending, PendingRequest::Commit(_));
-            self.wants_commit |= stream.pending.values().any(is_commit);
+            for pending in stream.pending.values() {
+                if let PendingRequest::Commit(commits) = pending {
+                    self.unanswered(commits);
+                }
+            }
         }
         self.requests.clear();
         self.task = None;

@@ -178,7 +178,7 @@ struct State {
     refusal: Option<Error>,
     has_sought: bool,
     is_transforming: bool,
-    /// What lost claims of a transform had seen. Their results can reach further than their last commits.
+    /// What lost claims of a transform had seen. The recovery that has lost their inputs can have lost their commits, too.
     lost_writers: BTreeMap<ProducerId, Fingerprint>,
     has_stopped: bool,
     /// The program has closed the consumer, and gets no more records.

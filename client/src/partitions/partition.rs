@@ -225,6 +225,8 @@ pub(crate) struct Partition {
     /// A transform is running.
     pub(super) is_transformed: bool,
     outputs: OutputMarks,
+    /// The fingerprint of the stored commit covers the records below this offset.
+    covered_end: u64,
     writer_end: Option<writer::WriterEnd>,
     revision: u64,
     committed_revision: u64,
@@ -282,6 +284,7 @@ impl Partition {
             outputs: metadata
                 .output_marks(position)
                 .unwrap_or_else(|| OutputMarks::new(position)),
+            covered_end: seen.map_or(0, |it| it.end()),
             writer_end: None,
             finished: metadata.finished(position),
             high_watermark: None,

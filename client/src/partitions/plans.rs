@@ -97,6 +97,23 @@ impl Partitions {
         .await
     }
 
+    /// Waits until the group has a fingerprint that covers the inputs below `end`, or the claim or the generation has ended.
+    ///
+    /// # Cancel safety
+    /// Once polled, the fingerprint is stored nevertheless.
+    pub(crate) async fn store_fingerprint(&self, id: AssignmentId, generation: u64, end: u64) {
+        if self.change(id, |partition| partition.store_fingerprint(end)) != Some(true) {
+            return;
+        }
+        self.commit_wanted.notify_one();
+        self.wait_for(|state| {
+            let is_over =
+                |it: &Partition| it.plan(generation).is_none() || it.is_fingerprint_stored(end);
+            state.partitions.get(&id).is_none_or(is_over).then_some(())
+        })
+        .await;
+    }
+
     /// Whether the partition goes to another member, or has gone.
     pub(crate) fn is_revoked(&self, id: AssignmentId) -> bool {
         let state = self.state.lock();

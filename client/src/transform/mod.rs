@@ -493,6 +493,8 @@ impl<T> Outlet<T> {
             (id, lane.generation),
         );
         spawn_in(&mut self.tasks, async move {
+            // S38: if these inputs were lost unnoticed, the mark would drop the results of those that take their offsets.
+            partitions.store_fingerprint(id, lane_id.1, mark).await;
             while partitions.plan(id, lane_id.1).is_some() {
                 let outcome = match batch
                     .send(

@@ -19,6 +19,8 @@ pub(crate) struct Commit {
     pub(crate) replaces: bool,
     /// It has a plan that is not known to be stored, which no late commit may undo (S32).
     pub(crate) has_new_plan: bool,
+    /// By this commit, a successor notices the loss of any record below this offset.
+    covered_end: u64,
     /// Counts changes, so that one during the commit is not overlooked.
     revision: u64,
 }
@@ -68,6 +70,10 @@ impl Partition {
             metadata: self.metadata(offset, &progress::encode(offset, self.finished_above())),
             replaces: self.reset_revision.is_some(),
             has_new_plan: !self.is_plan_stored(),
+            covered_end: match self.writer_end {
+                Some(_) => u64::MAX,
+                None => self.seen().map_or(0, |it| it.end()),
+            },
             revision: self.revision,
         })
     }
@@ -131,6 +137,9 @@ impl Partition {
             self.reset_revision = None;
             self.committed = None;
         }
+        if commit.revision >= self.committed_revision {
+            self.covered_end = commit.covered_end;
+        }
         self.committed = self.committed.max(Some(commit.offset));
         self.committed_revision = self.committed_revision.max(commit.revision);
     }
@@ -146,6 +155,11 @@ impl Partition {
         let delivered = between.map(|(open, next)| open.end..next);
         let before = self.finished.iter();
         let before = before.map(|range| range.start.max(self.position)..range.end);
-        delivered.chain(before).filter(|range| !range.is_empty())
+        // S38: a successor expects no mark above the offset, so it would not notice the loss of such results.
+        let marked = self.outputs.marks.values().copied().max().unwrap_or(0);
+        delivered
+            .chain(before)
+            .map(move |range| range.start.max(marked)..range.end)
+            .filter(|range| !range.is_empty())
     }
 }

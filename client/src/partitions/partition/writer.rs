@@ -31,6 +31,18 @@ impl Partition {
         self.writer_end.map_or(self.seen(), |it| it.lost)
     }
 
+    /// Whether a successor would notice the loss of any input below this offset.
+    pub(crate) fn is_fingerprint_stored(&self, end: u64) -> bool {
+        self.covered_end >= end
+    }
+
+    /// Makes a commit due, unless [`Self::is_fingerprint_stored`]. True if it does.
+    pub(crate) fn store_fingerprint(&mut self, end: u64) -> bool {
+        let is_missing = !self.is_fingerprint_stored(end);
+        self.revision += u64::from(is_missing);
+        is_missing
+    }
+
     pub(super) fn end_writer_at(&mut self, offset: u64) {
         if self.writer().is_some() {
             let lost = self.seen;
