@@ -49,6 +49,12 @@ impl Marks {
         self.writers.get(&writer).map_or(0, |it| it.mark)
     }
 
+    /// Whether the writer may have had a mark that was removed. A table that has removed one stays full.
+    #[must_use]
+    pub fn may_have_evicted(&self, writer: ProducerId) -> bool {
+        self.writers.len() >= WRITERS_MAX && !self.writers.contains_key(&writer)
+    }
+
     /// Whether the writer can have a mark. The writers in flight may all be new ones.
     #[must_use]
     pub fn has_room(&self, writer: ProducerId, in_flight: usize, now_ms: u64) -> bool {
@@ -132,6 +138,7 @@ mod tests {
             marks.record(ProducerId(id), 7, id, id);
         }
         assert!(marks.has_room(new, 0, last) && !marks.has_room(new, 1, last));
+        assert!(!marks.may_have_evicted(new));
         // However late it is, nothing is removed while there is room.
         let later = KEPT_MS + 2;
         marks.record(ProducerId(last), 7, last, later);
@@ -139,6 +146,7 @@ mod tests {
         assert!(marks.has_room(new, 0, later));
         marks.record(new, 9, last + 1, later);
         assert_eq!([1, 2, new.0].map(|id| marks.get(ProducerId(id))), [0, 7, 9]);
+        assert!(marks.may_have_evicted(ProducerId(1)) && !marks.may_have_evicted(ProducerId(2)));
         assert!(!marks.has_room(ProducerId(1), 0, later));
         assert!(marks.has_room(ProducerId(2), 0, later));
     }

@@ -75,11 +75,23 @@ impl AppendWorker {
         }
         let (writer, in_flight) = (batch.producer, self.in_flight.producers());
         let now_ms = self.clock.now_ms();
-        let found = self
-            .records
-            .with_marks(|it| (it.get(writer), it.has_room(writer, in_flight, now_ms)));
+        let found = self.records.with_marks(|it| {
+            let actual = (!it.may_have_evicted(writer)).then(|| it.get(writer));
+            (actual, it.has_room(writer, in_flight, now_ms))
+        });
         match found {
-            Some((actual, true)) => compare(actual, expected),
+            Some((Some(actual), true)) => compare(actual, expected),
+            // S38: the writer would take a mark of 0 for a loss, and store all its results again.
+            Some((None, true)) => {
+                if expected > 0 {
+                    tracing::warn!(
+                        writer = writer.0,
+                        mark = expected,
+                        "a full table of marks lacks a transform's writer: its earlier results are taken as stored"
+                    );
+                }
+                Ok(Decision::Propose)
+            }
             Some((_, false)) => Err(Error::TooManyWriters),
             None => Err(Error::Failed("the marks are not enabled".into())),
         }
