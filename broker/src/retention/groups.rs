@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use qute_proto::ids::{Offset, PartitionId};
-use qute_proto::internal::CommitMetadata;
 use qute_proto::partition::partition_of;
 use qute_proto::v1;
 use tokio::time::{Instant, timeout};
@@ -121,7 +120,7 @@ impl GroupOffsets {
             match answer {
                 Ok(committed) => offsets.extend(committed.iter().filter_map(|it| {
                     let partition = PartitionId::from_wire(&it.topic_id, it.partition)?;
-                    let seen = CommitMetadata::new(&it.metadata).seen();
+                    let seen = it.fingerprint();
                     Some(((group, partition), (Offset(it.offset), seen)))
                 })),
                 Err(cause) => {

@@ -30,6 +30,7 @@ pub struct OffsetCommit {
     pub offset: u64,
     /// Application metadata; 4 KiB at most.
     pub metadata: String,
+    seen: Option<v1::Fingerprint>,
 }
 
 impl OffsetCommit {
@@ -41,6 +42,7 @@ impl OffsetCommit {
             partition,
             offset,
             metadata: String::new(),
+            seen: None,
         }
     }
 
@@ -51,17 +53,30 @@ impl OffsetCommit {
         self
     }
 
-    /// The offset after all that is finished. `None` if the metadata has a fingerprint, or fields that members do not write.
+    /// The offset after all that is finished. `None` if the metadata has a fingerprint.
     fn end_to_cover(&self) -> Option<u64> {
         let metadata = CommitMetadata::new(&self.metadata);
+        let finished = metadata.finished(self.offset);
+        let end = finished.last().map_or(self.offset, |it| it.end);
+        (metadata.seen().is_none() && end > 0).then_some(end)
+    }
+
+    /// Among the fields of members it needs no feature level. Any other text stays as it is.
+    fn set_fingerprint(&mut self, seen: v1::Fingerprint) {
         let is_of_members = |it: Field| {
             it.is_of_plan() || matches!(it, Field::Done | Field::Partitions | Field::Marks)
         };
-        let known = metadata.rewrite(|field| field.is_some_and(is_of_members), None);
+        let known = CommitMetadata::new(&self.metadata)
+            .rewrite(|field| field.is_some_and(is_of_members), None);
         let has_room = known.len() + CommitMetadata::SEEN_BYTES_MAX <= METADATA_BYTES_MAX;
-        let finished = metadata.finished(self.offset);
-        let end = finished.last().map_or(self.offset, |it| it.end);
-        (known == self.metadata && has_room && end > 0).then_some(end)
+        if known == self.metadata && has_room {
+            let mut metadata = CommitMetadata::default();
+            metadata.push_seen(&seen);
+            metadata.push_fields(&known);
+            self.metadata = metadata.into_string();
+        } else {
+            self.seen = Some(seen);
+        }
     }
 }
 
@@ -70,7 +85,7 @@ impl GroupAdmin {
     /// first checked against the partitions' leaders.
     ///
     /// A commit without metadata gets the fingerprint of the record before it there, by which a member notices a later loss
-    /// of records. Application metadata is stored unchanged, and so without that protection.
+    /// of records. Application metadata is stored unchanged, and has that protection from feature level 5.
     ///
     /// A refused offset does not block the other partitions, except for [`ErrorKind::OutOfRange`],
     /// which is detected before anything is committed.
@@ -98,20 +113,17 @@ impl GroupAdmin {
 
     /// S38. A record that cannot be read must not keep a group from passing it, so its commit stays without one.
     async fn add_fingerprints(&self, offsets: &mut [(Arc<Topic>, OffsetCommit)]) {
-        let (mut texts, mut positions) = (Vec::new(), Vec::new());
+        let (mut asked, mut positions) = (Vec::new(), Vec::new());
         for (topic, commit) in offsets {
             if let Some(end) = commit.end_to_cover() {
                 positions.push((Arc::clone(&topic.name), commit.partition, end, None));
-                texts.push(&mut commit.metadata);
+                asked.push(commit);
             }
         }
         let answers = check_positions(&self.shared, positions, self.leader_timeout).await;
-        for (text, answer) in texts.into_iter().zip(answers) {
+        for (commit, answer) in asked.into_iter().zip(answers) {
             if let Some(previous) = answer.ok().and_then(|it| it.previous) {
-                let mut metadata = CommitMetadata::default();
-                metadata.push_seen(&previous);
-                metadata.push_fields(text);
-                *text = metadata.into_string();
+                commit.set_fingerprint(previous);
             }
         }
     }
@@ -185,6 +197,7 @@ impl GroupAdmin {
             partition: offset.partition,
             offset: offset.offset,
             metadata: offset.metadata.clone(),
+            seen: offset.seen,
             ..Default::default()
         };
         let request = v1::CommitOffsetsRequest {

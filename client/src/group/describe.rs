@@ -126,6 +126,7 @@ pub struct CommittedOffset {
     pub metadata: String,
     /// Broker time of the commit, Unix milliseconds.
     pub time_ms: u64,
+    seen: Option<v1::Fingerprint>,
 }
 
 /// A claim that a member holds.
@@ -358,11 +359,19 @@ impl AssignorName {
 }
 
 impl CommittedOffset {
+    /// S38: the history of the commit.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn fingerprint(&self) -> Option<v1::Fingerprint> {
+        self.seen
+    }
+
     fn told(told: v1::CommittedOffset, topics: &TopicsById) -> Result<Self> {
         Ok(Self {
             partition: topics.partition(topic_id(&told.topic_id)?, told.partition),
             offset: told.offset,
             leader_epoch: told.leader_epoch,
+            seen: told.fingerprint(),
             metadata: told.metadata,
             time_ms: told.time_ms,
         })

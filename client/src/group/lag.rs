@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use qute_proto::ids::{MemberId, PartitionId, TopicId};
-use qute_proto::internal::CommitMetadata;
 use qute_proto::partition::Barrier;
 use qute_proto::v1::{self, offset_query::Position};
 
@@ -373,7 +372,7 @@ pub(super) fn unmeasured(described: &GroupDescription, topics: &TopicsById) -> V
         seen: committed
             .get(&key(&partition))
             .filter(|_| described.listing.queue.is_none())
-            .and_then(|it| CommitMetadata::new(&it.metadata).seen()),
+            .and_then(|it| it.fingerprint()),
         fork: None,
         member: holders.get(&key(&partition)).copied(),
         backlog: described.backlogs.get(&key(&partition)).copied(),

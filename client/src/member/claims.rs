@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use qute_proto::group_state::{has_plan, transform_refusal};
 use qute_proto::ids::{PartitionId, TopicId};
+use qute_proto::internal::CommitMetadata;
 use qute_proto::v1::session_request::Request;
 use qute_proto::v1::{self, ErrorCode};
 use tokio::time::Instant;
@@ -130,7 +131,12 @@ impl Member {
                     },
                     start: self.start_of(place, &topic.name),
                     until: self.settings.until,
-                    committed: committed.map(|it| (it.offset, it.metadata.clone())),
+                    committed: committed.map(|it| {
+                        (
+                            it.offset,
+                            CommitMetadata::attach(it.seen, &it.metadata).into_owned(),
+                        )
+                    }),
                     initial_partitions: self.initial_partitions(place, committed),
                 });
             }
@@ -432,5 +438,6 @@ fn final_commit(release: v1::ClaimRelease) -> Option<v1::OffsetCommit> {
         leader_epoch: release.leader_epoch,
         metadata: release.metadata,
         resets: release.resets,
+        seen: None,
     })
 }

@@ -16,7 +16,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use qute_proto::ids::{PartitionId, TopicId};
-use qute_proto::internal::CommitMetadata;
 use qute_proto::v1;
 use tracing::{debug, warn};
 
@@ -194,7 +193,7 @@ impl EndCheck {
         for (place, end) in ends {
             if let Some((topic, commit)) = self.topics.get(&place.topic).zip(offsets.get(place))
                 && end.is_some_and(|end| commit.offset >= end)
-                && let Some(seen) = CommitMetadata::new(&commit.metadata).seen()
+                && let Some(seen) = commit.fingerprint()
             {
                 asked.push(end);
                 positions.push((

@@ -15,7 +15,19 @@ use std::ops::Range;
 pub use marks::OutputMarks;
 pub use plan::{Plan, Spread};
 
-use crate::v1::Fingerprint;
+use crate::v1::{CommittedOffset, Fingerprint};
+
+/// Separates a fingerprint from a text that is returned without it.
+const ATTACHED: &str = ";\0;";
+
+impl CommittedOffset {
+    /// S38: the history of the commit, whether it is in the metadata or beside them.
+    #[must_use]
+    pub fn fingerprint(&self) -> Option<Fingerprint> {
+        self.seen
+            .or_else(|| CommitMetadata::new(&self.metadata).seen())
+    }
+}
 
 /// The fields that Qute writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -185,6 +197,27 @@ impl<'a> CommitMetadata<'a> {
     /// Appends [`Field::Seen`], which takes at most [`Self::SEEN_BYTES_MAX`].
     pub fn push_seen(&mut self, seen: &Fingerprint) {
         self.push_fields(&format!("{}{seen}", Field::Seen.prefix()));
+    }
+
+    /// Joins a fingerprint and the text of a program, as a group stores them. All fields keep their meaning.
+    #[must_use]
+    pub fn attach(seen: Option<Fingerprint>, text: &'a str) -> Cow<'a, str> {
+        match seen {
+            Some(seen) => Cow::Owned(format!("{}{seen}{ATTACHED}{text}", Field::Seen.prefix())),
+            None => Cow::Borrowed(text),
+        }
+    }
+
+    /// The parts that [`Self::attach`] has joined.
+    #[must_use]
+    pub fn detach(stored: &'a str) -> (Option<Fingerprint>, &'a str) {
+        if let Some(rest) = stored.strip_prefix(Field::Seen.prefix())
+            && let Some((seen, text)) = rest.split_once(ATTACHED)
+            && let Some(seen) = Fingerprint::parse(seen)
+        {
+            return (Some(seen), text);
+        }
+        (None, stored)
     }
 
     /// [`Field::Receipt`], unless it is longer than any that a mirror writes.

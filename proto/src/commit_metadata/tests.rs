@@ -115,3 +115,15 @@ fn fields_of_an_unreadable_plan_are_found() {
         [true, true, false]
     );
 }
+
+#[test]
+fn attached_fingerprint_has_its_golden_text_and_comes_off_again() {
+    let seen = Some(crate::v1::Fingerprint::new(7, 100, None));
+    let stored = CommitMetadata::attach(seen, "a;\0;b");
+    assert_eq!(stored, "seen=7@100;\0;a;\0;b");
+    assert_eq!(CommitMetadata::new(&stored).seen(), seen);
+    assert_eq!(CommitMetadata::detach(&stored), (seen, "a;\0;b"));
+    for text in ["seen=7@100;done=1+1", "seen=me;\0;b"] {
+        assert_eq!(CommitMetadata::detach(text), (None, text));
+    }
+}

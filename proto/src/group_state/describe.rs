@@ -3,6 +3,7 @@
 use super::group::Group;
 use super::members::{Member, MemberIndex};
 use super::partitions::PartitionState;
+use crate::commit_metadata::CommitMetadata;
 use crate::ids::{MemberId, TopicId};
 use crate::v1::{
     AssignTask, Claim, CommittedOffset, DescribeGroupResponse, GroupListing, GroupMember,
@@ -197,12 +198,14 @@ fn member_to_wire(member: &Member) -> GroupMember {
 
 fn committed_to_wire(topic: TopicId, partition: &PartitionState) -> Option<CommittedOffset> {
     let committed = partition.committed()?;
+    let (seen, metadata) = CommitMetadata::detach(committed.metadata);
     Some(CommittedOffset {
         topic_id: topic.to_wire(),
         partition: partition.number(),
         offset: committed.offset,
         leader_epoch: committed.leader_epoch,
-        metadata: committed.metadata.to_owned(),
+        metadata: metadata.to_owned(),
+        seen,
         time_ms: committed.time_ms,
     })
 }

@@ -11,6 +11,7 @@ use super::group::Group;
 use super::members::{MemberIndex, topic_id};
 use super::partitions::{Committed, PartitionState, metadata_of};
 use super::refusal::{refuse, refused_item};
+use crate::commit_metadata::CommitMetadata;
 use crate::ids::{MemberId, PartitionId, TopicId};
 use crate::internal::{GroupsReply, SelectiveSweep};
 use crate::v1::{
@@ -68,11 +69,12 @@ impl Group {
             Some(index) => Some(self.claimed(index, topic, one.partition, one.claim_epoch)?),
             None => self.partitions.entry_or_insert(topic, one.partition),
         };
+        let metadata = CommitMetadata::attach(one.seen, &one.metadata);
         let committed = Committed {
             offset: one.offset,
             leader_epoch: one.leader_epoch,
             time_ms: at.time_ms,
-            metadata: &one.metadata,
+            metadata: &metadata,
         };
         let offset = entry.map_or(0, |entry| {
             // The members of a queue only say where it starts.
@@ -261,6 +263,7 @@ pub fn final_offset(claim: v1::ClaimRelease) -> Option<OffsetCommit> {
         leader_epoch: claim.leader_epoch,
         metadata: claim.metadata,
         resets: claim.resets,
+        seen: None,
     })
 }
 

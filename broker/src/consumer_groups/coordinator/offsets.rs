@@ -14,8 +14,11 @@ impl Coordinator {
     /// Those of [`Coordinator::command`] if the whole request was refused; `GROUP_LIMIT`.
     pub async fn commit(
         &self,
-        request: v1::CommitOffsetsRequest,
+        mut request: v1::CommitOffsetsRequest,
     ) -> Result<Vec<v1::OffsetCommitted>, v1::Error> {
+        if !self.has_histories() {
+            request.offsets.iter_mut().for_each(|it| it.seen = None);
+        }
         if request.member_id.is_empty() {
             self.check_group(&request.group)?;
         }

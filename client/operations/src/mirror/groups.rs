@@ -229,7 +229,7 @@ async fn read_group(
             group: name.to_owned(),
             partition,
         };
-        let fingerprint = CommitMetadata::new(&commit.metadata).seen();
+        let fingerprint = commit.fingerprint();
         if let Some((topic, fingerprint)) = commit.partition.topic.as_deref().zip(fingerprint) {
             seen.push(Seen {
                 place: place.clone(),
