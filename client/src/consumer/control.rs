@@ -243,6 +243,7 @@ impl ConsumerControl {
     ///
     /// # Errors
     /// [`crate::ErrorKind::Timeout`] if the coordinator has not confirmed it within the call timeout,
+    /// [`crate::ErrorKind::Denied`] if the caller may no longer read a topic,
     /// [`crate::ErrorKind::Fenced`] if acknowledgements since the previous call were lost with a session or a partition, and
     /// [`crate::ErrorKind::Closed`] if the consumer has ended.
     ///

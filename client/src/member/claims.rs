@@ -303,6 +303,12 @@ impl Member {
         let stream = self.stream.as_mut();
         let pending = stream.and_then(|stream| stream.pending.remove(&done.correlation_id));
         let is_stored = done.error.is_none();
+        if self.is_leaving
+            && let Some(error) = &done.error
+            && error.code() == ErrorCode::Denied
+        {
+            self.final_denial = Some(Error::from_wire(error));
+        }
         // With offsets, the error is that of one of them.
         let refusal = done.error.filter(|_| done.offsets.is_empty());
         match (pending, refusal) {
@@ -368,16 +374,24 @@ impl Member {
 
     fn committed(&mut self, commits: &[Commit], results: &[v1::OffsetCommitted]) {
         let (mut stored, mut lost) = (Vec::new(), Vec::new());
+        let mut denial = None;
         for (commit, result) in commits.iter().zip(results) {
             match &result.error {
                 None => stored.push(commit.clone()),
                 // The next update says who has the claim.
                 Some(refusal) if refusal.code() == ErrorCode::ClaimFenced => lost.push(commit.id),
+                Some(refusal) if refusal.code() == ErrorCode::Denied => {
+                    let (topic, partition) = (&commit.claim.topic, commit.claim.id.partition);
+                    denial.get_or_insert_with(|| Error::from_wire(refusal).at(topic, partition));
+                }
                 Some(_) => {}
             }
         }
         self.partitions.committed(&stored);
         self.lose(&lost);
+        if let Some(denial) = denial {
+            self.partitions.deny_commit(denial);
+        }
         if self.wants_commit || commits.len() == OFFSETS_MAX.get() {
             self.commit();
         }

@@ -173,6 +173,8 @@ pub(crate) struct Member {
     group_partitions: BTreeMap<TopicId, u32>,
     claims: BTreeMap<PartitionId, MemberClaim>,
     is_leaving: bool,
+    /// Set if the coordinator has denied an offset of the leaving member.
+    final_denial: Option<Error>,
     /// Since when the member has waited for partitions that the group gives it.
     waits_since: Option<Instant>,
     /// A commit is wanted as soon as the present one has an answer.
@@ -210,6 +212,7 @@ impl Member {
             group_partitions: BTreeMap::new(),
             claims: BTreeMap::new(),
             is_leaving: false,
+            final_denial: None,
             waits_since: Some(env::now()),
             wants_commit: false,
             next_to_commit: None,

@@ -272,7 +272,8 @@ impl Session {
             stored.is_some_and(|it| commit.is_covered_by(it.offset, &it.metadata))
         };
         if !commits.iter().all(is_stored) {
-            return Err(Error::commit_fenced());
+            let denial = self.member.final_denial.take();
+            return Err(denial.unwrap_or_else(Error::commit_fenced));
         }
         self.partitions.confirm_releases(&ids);
         Ok(())

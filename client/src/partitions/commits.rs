@@ -23,6 +23,9 @@ pub(super) struct Unstored {
     pub(super) has_lost: bool,
     /// Counts losses, so that a waiting commit overlooks none.
     losses: u64,
+    /// Counts denied commits in the same way.
+    denials: u64,
+    last_denial: Option<Error>,
     /// The highest lost commit of each partition since the last call of `commit`.
     unreported: BTreeMap<PartitionId, Commit>,
 }
@@ -89,6 +92,14 @@ impl Partitions {
         });
     }
 
+    /// The coordinator has denied an offset. The calls of [`Self::commit`] that wait now fail with this.
+    pub(crate) fn deny_commit(&self, error: Error) {
+        self.update(|state| {
+            state.unstored.denials += 1;
+            state.unstored.last_denial = Some(error);
+        });
+    }
+
     /// Waits until the program wants everything stored that it has acknowledged, without waiting for the interval.
     ///
     /// # Cancel safety
@@ -125,19 +136,24 @@ impl Partitions {
     /// Waits until everything is stored that is acknowledged now.
     ///
     /// # Errors
-    /// The consumer has ended, or a claim was lost before its acknowledgements were stored.
+    /// The consumer has ended, an offset is denied, or a claim was lost before its acknowledgements were stored.
     ///
     /// # Cancel safety
     /// Safe: the session stores it nevertheless.
     pub(crate) async fn commit(&self) -> Result<()> {
-        let (wanted, had_lost, losses) = {
+        let (wanted, had_lost, losses, denials) = {
             let state = self.state.lock();
             let commits = state.partitions.values().filter_map(Partition::commit);
             let wanted: Vec<_> = commits
                 .chain(state.unstored.releases.values().cloned())
                 .collect();
             let had_lost = state.unstored.has_lost || state.has_unreported_loss();
-            (wanted, had_lost, state.unstored.losses)
+            (
+                wanted,
+                had_lost,
+                state.unstored.losses,
+                state.unstored.denials,
+            )
         };
         self.commit_wanted.notify_one();
         let stored = self.wait_for(|state| {
@@ -148,7 +164,11 @@ impl Partitions {
             if state.has_stopped && !state.has_read_all {
                 Some(Err(Error::closed("consumer")))
             } else if wanted.iter().any(is_pending) {
-                None
+                let denial = state.unstored.last_denial.as_ref();
+                denial
+                    .filter(|_| state.unstored.denials > denials)
+                    .cloned()
+                    .map(Err)
             } else if had_lost || state.unstored.losses > losses {
                 Some(Err(Error::commit_fenced()))
             } else {
@@ -156,6 +176,10 @@ impl Partitions {
             }
         });
         let result = stored.await;
+        // A later call has to report the losses.
+        if result.as_ref().is_err_and(Error::is_denial) {
+            return result;
+        }
         let unstored = &mut self.state.lock().unstored;
         if result.is_err() || unstored.losses == losses {
             unstored.unreported.clear();
