@@ -47,7 +47,7 @@ impl Undone {
             }),
             (self.deleted > 0).then(|| {
                 format!(
-                    "retention or a trim has deleted {}",
+                    "retention, a recreation or a trim has deleted at least {}",
                     counted(self.deleted, "unhandled record")
                 )
             }),

@@ -42,6 +42,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, OptionFuture};
+use qute_proto::partition::OFFSETS_PER_RECREATION;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, sleep_until};
 use tracing::warn;
@@ -358,7 +359,11 @@ impl Run {
             Ok(Event::Revoking(..) | Event::Lost(_)) => self.drop_unwanted(),
             Ok(Event::OffsetReset { from, to, .. }) if to < from => self.drop_unwanted(),
             Ok(Event::OffsetReset { from, to, .. }) => {
-                self.report.skipped += to.saturating_sub(from)
+                // Nobody knows how far a recreated partition had come, but 0 would hide the loss.
+                self.report.skipped += match to - from {
+                    gap if gap > OFFSETS_PER_RECREATION / 2 => 1,
+                    gap => gap,
+                };
             }
             // Everything else has been logged.
             Ok(_) => {}

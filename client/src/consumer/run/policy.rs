@@ -57,6 +57,7 @@ pub struct RunReport {
     /// Handlers that were cut off by a stop or a lost claim, or have released their records. These are redelivered.
     pub interrupted: u64,
     /// Offsets that were passed over, because their records were deleted. In a queue, some of them can have been done.
+    /// A recreated partition counts as one, because the number of its lost records is unknown.
     pub skipped: u64,
     /// Why the run has ended.
     pub end: RunEnd,
