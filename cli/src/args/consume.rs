@@ -75,6 +75,10 @@ pub(crate) struct ConsumeOptions {
     /// In place of -o: start at the first record whose own timestamp is TIME or later
     #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = timestamp::parse, conflicts_with_all = ["offset", "archive"])]
     pub(crate) from_timestamp: Option<jiff::Timestamp>,
+
+    /// Fail if the next offset does not exist, or if a partition has lost records that were read
+    #[arg(long)]
+    pub(crate) fail_on_loss: bool,
 }
 
 #[cfg(test)]

@@ -113,6 +113,10 @@ pub(crate) struct WorkOptions {
     /// In place of -o: start at the first record whose own timestamp is TIME or later
     #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = crate::text::timestamp::parse, conflicts_with = "offset")]
     pub(crate) from_timestamp: Option<jiff::Timestamp>,
+
+    /// Fail if the next offset does not exist, or if a partition has lost records that were read
+    #[arg(long)]
+    pub(crate) fail_on_loss: bool,
 }
 
 impl WorkOptions {

@@ -127,10 +127,19 @@ async fn exit_code_tells_of_a_missed_end_deleted_records_and_a_deleted_topic() {
         .expect(4)
         .says("before the end");
     ok(&cluster, "topic trim in -p 0 --before 3").await;
+    let consume = ["consume", "in", "-g", "g", "-e", "--fail-on-loss"];
+    run(&cluster, &consume)
+        .await
+        .expect(1)
+        .says("does not exist");
+    run(&cluster, &work("-g g -e --fail-on-loss", "cat"))
+        .await
+        .expect(1)
+        .says("does not exist");
     let ended = run(&cluster, &work("-g g -e", "cat"))
         .await
         .expect(4)
-        .says("deleted 2 unhandled records");
+        .says("deleted at least 2 unhandled records");
     assert!(
         ended.text() == "d" && !ended.err.contains(&u64::MAX.to_string()),
         "{ended:?}"

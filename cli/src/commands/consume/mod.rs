@@ -51,7 +51,7 @@ pub(crate) async fn run_with(
     let archive = options.source.open()?;
     let printer = Printer::new(args.format.clone(), global.output)?;
     let source = tokio::select! {
-        opened = Source::open(&args, options.from_timestamp, archive, global) => opened?,
+        opened = Source::open(&args, options, archive, global) => opened?,
         () = interrupt.wait() => return Ok(Exit::Done),
     };
     let (sink, reader_left) = match Sink::stdout() {

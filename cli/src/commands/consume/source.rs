@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use futures::FutureExt as _;
 use qute_archive::Archive;
 use qute_client::{
-    Batch, Client, Consumer, Error, ErrorKind, Event, Position as Start, SourceWait,
+    Batch, Client, Consumer, Error, ErrorKind, Event, OutOfRange, Position as Start, SourceWait,
     TopicPartition, Topics,
 };
 use qute_operations::text::regex;
@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use super::caveats;
-use crate::args::{Consume, Global};
+use crate::args::{Consume, ConsumeOptions, Global};
 use crate::connection::{connect, explain, failure};
 use crate::exit::CommandError;
 use crate::output::say;
@@ -61,14 +61,14 @@ impl Source {
     ///
     /// # Errors
     /// An unknown topic or partition, a name or an expression that makes no sense, a timeout.
-    pub async fn open(
+    pub(super) async fn open(
         args: &Consume,
-        timestamp: Option<jiff::Timestamp>,
+        options: &ConsumeOptions,
         archive: Option<Archive>,
         global: &Global,
     ) -> Result<Self, CommandError> {
         let topics = topics(args)?;
-        let first = start(args.offset, timestamp);
+        let first = start(args.offset, options.from_timestamp);
         let client = connect(global).await?;
         if args.group.is_some() && !args.regex {
             // A group would wait for a topic that is only misspelled.
@@ -77,6 +77,9 @@ impl Source {
             }
         }
         let mut consumer = client.consumer(topics).start(first);
+        if options.fail_on_loss {
+            consumer = consumer.out_of_range(OutOfRange::Fail);
+        }
         if args.end {
             consumer = consumer.until(Start::End).assume_growth();
         }

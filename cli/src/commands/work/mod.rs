@@ -21,7 +21,8 @@ use std::time::{Duration, Instant};
 
 use futures::future::OptionFuture;
 use qute_client::{
-    Client, ConsumedRecord, Consumer, ErrorKind, Position, Record, RunEnd, RunPolicy, RunReport,
+    Client, ConsumedRecord, Consumer, ErrorKind, OutOfRange, Position, Record, RunEnd, RunPolicy,
+    RunReport,
 };
 use tokio::time::timeout;
 
@@ -195,6 +196,9 @@ async fn open(
     }
     if let Some(queue) = &args.queue {
         builder = builder.queue(queue);
+    }
+    if options.fail_on_loss {
+        builder = builder.out_of_range(OutOfRange::Fail);
     }
     if args.end && args.group.is_some() {
         builder = builder.until(Position::End);
