@@ -131,11 +131,11 @@ async fn exit_code_tells_of_a_missed_end_deleted_records_and_a_deleted_topic() {
     run(&cluster, &consume)
         .await
         .expect(1)
-        .says("does not exist");
+        .says("is outside of 3..4");
     run(&cluster, &work("-g g -e --fail-on-loss", "cat"))
         .await
         .expect(1)
-        .says("does not exist");
+        .says("is outside of 3..4");
     let ended = run(&cluster, &work("-g g -e", "cat"))
         .await
         .expect(4)
