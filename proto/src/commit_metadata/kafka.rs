@@ -68,6 +68,7 @@ mod tests {
         assert_eq!(encode("a;5%", true).unwrap(), "kafka=a%3B5%25;unset");
         assert_eq!(decode(7, "kafka=a%3B5%25;unset"), (-1, "a;5%".into()));
         assert_eq!(decode(7, "done=2+3;partitions=4"), (7, String::new()));
+        assert_eq!(decode(7, "seen=6@100:beef"), (7, String::new()));
         assert_eq!(decode(7, "a;kafka=b"), (7, String::new()));
         assert_eq!(decode(7, "%3B;redrive={}"), (7, "%3B;redrive={}".into()));
         let longest = "x".repeat(CommitMetadata::BYTES_MAX);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use qute_proto::ids::Offset;
 use qute_proto::v1::{Fingerprint, HistoryCheck};
 
@@ -54,6 +55,16 @@ async fn s38_what_the_log_has_passes_after_an_election_and_a_trim() {
             "{next}"
         );
     }
+    broker.stop().await;
+}
+
+#[tokio::test]
+async fn repeated_check_does_not_wait_for_the_disk() {
+    let (broker, replica) = recovered().await;
+    let seen = replica.fingerprint_before(Offset(20)).await.unwrap();
+    replica.fingerprint_before(Offset(10)).await.unwrap();
+    let checked = replica.compare(seen).now_or_never();
+    assert_eq!(checked, Some(Ok(Some(HistoryCheck::Passed))));
     broker.stop().await;
 }
 

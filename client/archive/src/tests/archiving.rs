@@ -199,6 +199,23 @@ async fn s38_commit_names_the_last_archived_record() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn s38_idle_archiver_notices_a_log_that_is_refilled_to_its_end() {
+    let world = World::archived(2).await;
+    let archiver = world.archiver();
+    let refill = async {
+        sleep(EVERY * 3 / 2).await;
+        world.fake.change(|state| {
+            let log = state.partition(0);
+            log.next_offset = log.batches.pop().unwrap().0;
+            log.push(batch(["x", "y"]).as_bytes().clone());
+        });
+    };
+    let (ended, ()) = tokio::join!(tokio::time::timeout(EVERY * 4, archiver.run()), refill);
+    let error = ended.unwrap().unwrap_err();
+    assert_error(&error, ErrorKind::Refused, "another record at offset 3");
+}
+
+#[tokio::test(start_paused = true)]
 async fn log_that_is_shorter_or_rewritten_is_refused() {
     for ignores_history in [false, true] {
         assert_refuses_other_logs(ignores_history).await;

@@ -124,4 +124,13 @@ mod tests {
         assert_eq!(beginning_at(500), None);
         assert_eq!(beginning_at(OFFSETS_PER_RECREATION), Some(0));
     }
+
+    #[test]
+    fn s38_receipt_of_an_empty_recreated_copy_shows_no_further_loss() {
+        let copy = Checked {
+            log: OFFSETS_PER_RECREATION..OFFSETS_PER_RECREATION,
+            ..Checked::default()
+        };
+        assert_eq!(lost_from(&copy, last_of(&copy)), None);
+    }
 }

@@ -138,7 +138,7 @@ impl Rig {
                 member_epoch: 1,
                 ..request
             }),
-            now_ms: 5,
+            now_ms: self.now_ms,
             unfinished_max: 1000,
             level_4: true,
         });
@@ -267,6 +267,22 @@ fn s38_nothing_of_lost_jobs_applies_to_their_offsets() {
     rig.settle(late);
     assert_eq!(rig.finish(), [(2, 6, 0)]);
     assert_eq!(rig.commands.offsets()[&0], 1, "it still waits");
+}
+
+#[test]
+fn s33_settlement_misses_the_loan_of_an_index_that_is_used_again() {
+    let mut rig = Rig::finished(1);
+    let (checkpoint, index) = (rig.commands.groups.encode(), rig.commands.index);
+    rig.append(1);
+    rig.report(rig.poll());
+    let late = rig.handle(1, &mut BTreeSet::new());
+    rig.commands.groups = Groups::decode(&checkpoint).unwrap();
+    rig.commands.index = index;
+    rig.recover(1, 3, 1);
+    rig.report(rig.poll());
+    rig.lend(1);
+    rig.settle(late);
+    assert_eq!(rig.finish(), [(1, 2, 0)]);
 }
 
 #[test]

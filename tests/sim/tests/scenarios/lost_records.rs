@@ -310,8 +310,8 @@ fn s38_redrive_takes_the_letters_at_offsets_that_it_had_finished() -> Result<()>
     })
 }
 
-/// Asks for one batch until it comes or is refused, and returns its number.
-async fn fetch(kafka: &mut Connection, offset: i64) -> Result<u64> {
+/// Asks for one batch until it comes or is refused, and returns its numbers.
+async fn fetch(kafka: &mut Connection, offset: i64) -> Result<Vec<u64>> {
     let request = requests::fetch(TOPIC, &[(0, offset)]).with_max_bytes(1);
     for _ in 0..100 {
         let pending = kafka.send(12, &request).await?;
@@ -319,32 +319,43 @@ async fn fetch(kafka: &mut Connection, offset: i64) -> Result<u64> {
         if error_of(&fetched) != Some(ResponseError::NotLeaderOrFollower)
             && let Some(batch) = fetched?.first()
         {
-            let value = batch.records[0].value.as_deref().unwrap_or_default();
-            return Ok(std::str::from_utf8(value)?.parse()?);
+            let mut numbers = Vec::new();
+            for record in &batch.records {
+                let value = record.value.as_deref().unwrap_or_default();
+                numbers.push(std::str::from_utf8(value)?.parse::<u64>()?);
+            }
+            return Ok(numbers);
         }
         sleep(Duration::from_millis(200)).await;
     }
     bail!("nothing comes at offset {offset}")
 }
 
+/// Also returns its address.
+async fn start_gateway(cluster: &Cluster) -> Result<(Arc<Process>, String)> {
+    let host = cluster.new_client_host();
+    let address = SocketAddr::new(host.ip, 9092);
+    let mut config = qute_kafka::Config::new(ClientConfig::new(&cluster.bootstrap())?);
+    (config.id, config.listen) = (1, address);
+    config.gateways = [(1, address.into())].into_iter().collect();
+    let process = Process::new(&host, "gateway");
+    let gateway = process.spawn(qute_kafka::Gateway::bind(config)).await??;
+    process.spawn(async move { gateway.run(CancellationToken::new()).await });
+    Ok((process, address.to_string()))
+}
+
 #[test]
 fn s38_gateway_refuses_only_the_consumers_that_have_got_lost_records() -> Result<()> {
     scenario(async |world| {
         let cluster = Cluster::start(&world, 1).await?;
-        let (site, host) = (Site(&cluster.machines[0]), cluster.new_client_host());
-        let address = SocketAddr::new(host.ip, 9092);
-        let mut config = qute_kafka::Config::new(ClientConfig::new(&cluster.bootstrap())?);
-        (config.id, config.listen) = (1, address);
-        config.gateways = [(1, address.into())].into_iter().collect();
-        let process = Process::new(&host, "gateway");
-        let gateway = process.spawn(qute_kafka::Gateway::bind(config)).await??;
-        process.spawn(async move { gateway.run(CancellationToken::new()).await });
+        let site = Site(&cluster.machines[0]);
+        let (process, address) = start_gateway(&cluster).await?;
         site.create(TOPIC).await?;
         site.write(0..3).await?;
         let snapshot = site.snapshot().await?;
         site.write(3..5).await?;
         let having = async |offset: i64| {
-            let mut kafka = Connection::open(&address.to_string()).await?;
+            let mut kafka = Connection::open(&address).await?;
             fetch(&mut kafka, offset).await?;
             anyhow::Ok(kafka)
         };
@@ -358,15 +369,54 @@ fn s38_gateway_refuses_only_the_consumers_that_have_got_lost_records() -> Result
         site.write(13..17).await?;
         process.set_frozen(false);
         sleep(SETTLED).await;
-        ensure!(fetch(&mut behind, 3).await? == 13);
+        ensure!(fetch(&mut behind, 3).await? == [13]);
         for mut kafka in [running, paused] {
             let fetched = fetch(&mut kafka, 5).await;
             ensure!(
                 error_of(&fetched) == Some(ResponseError::OffsetOutOfRange),
                 "{fetched:?}"
             );
-            ensure!(fetch(&mut kafka, 5).await? == 15);
+            ensure!(fetch(&mut kafka, 5).await? == [15]);
         }
+        Ok(())
+    })
+}
+
+/// The new snapshot of the table has the same cut as the lost one, and the same offsets in its own topic.
+#[test]
+fn s38_gateway_refuses_a_table_with_lost_keys_and_serves_it_anew() -> Result<()> {
+    scenario(async |world| {
+        let cluster = Cluster::start(&world, 1).await?;
+        let site = Site(&cluster.machines[0]);
+        let (process, address) = start_gateway(&cluster).await?;
+        let spec = TopicSpec::new(TOPIC)
+            .partitions(1)
+            .config("cleanup", "compact");
+        site.client().await?.create_topic(spec).await?;
+        let compact_with = async |keys: Range<u64>| {
+            let records =
+                keys.map(|it| Record::to(TOPIC).key(it.to_string()).value(it.to_string()));
+            site.send(records.collect()).await?;
+            let client = site.client().await?;
+            client.compactor(TOPIC).force(true).compact().await?;
+            anyhow::Ok(())
+        };
+        compact_with(0..3).await?;
+        let snapshot = site.snapshot().await?;
+        compact_with(3..5).await?;
+        let mut kafka = Connection::open(&address).await?;
+        ensure!(fetch(&mut kafka, 0).await? == [0, 1, 2, 3, 4]);
+
+        process.set_frozen(true);
+        site.restore(&snapshot).await?;
+        compact_with(13..15).await?;
+        process.set_frozen(false);
+        let fetched = fetch(&mut kafka, 5).await;
+        ensure!(
+            error_of(&fetched) == Some(ResponseError::OffsetOutOfRange),
+            "{fetched:?}"
+        );
+        ensure!(fetch(&mut kafka, 0).await? == [0, 1, 2, 13, 14]);
         Ok(())
     })
 }

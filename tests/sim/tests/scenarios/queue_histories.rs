@@ -130,6 +130,28 @@ fn s38_worker_does_each_new_job_where_the_queue_has_gone_back_too() -> Result<()
     })
 }
 
+/// The second restore repeats the terms of the first one, and both are over before the session expires.
+#[test]
+fn s38_worker_does_each_job_after_repeated_restores_of_one_snapshot() -> Result<()> {
+    scenario(async |world| {
+        let (cluster, done) = (Cluster::start(&world, 1).await?, Done::default());
+        let machine = &cluster.machines[0];
+        cluster.create_topic("t", 1, 1).await?;
+        produce(&cluster, 0..10).await?;
+        let _worker = start_worker(&cluster, &done);
+        ensure_done(&done, 0..10).await?;
+        let snapshot = take(machine)?;
+        for values in [100..105, 200..205] {
+            machine.kill();
+            restore(machine, &snapshot)?;
+            machine.wait_ready().await?;
+            produce(&cluster, values.clone()).await?;
+            ensure_done(&done, values).await?;
+        }
+        Ok(())
+    })
+}
+
 #[test]
 fn recreation_drops_nothing_of_a_queue_that_had_finished() -> Result<()> {
     scenario(async |world| {
