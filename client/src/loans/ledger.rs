@@ -30,13 +30,20 @@ const SLOTS_DEFAULT: usize = 16;
 /// A worker that meets delayed records asks for up to so many more than it has slots, so that it gets past them quickly.
 const SURPLUS_MAX: usize = 1024;
 
+/// Who has answered. Restoring one snapshot twice repeats the epoch.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Coordinator {
+    epoch: u64,
+    incarnation: u64,
+}
+
 /// S38: while these stay the same, the queue has not gone back in a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct LoanEpochs {
     /// It rises with a fork or a reset.
     pub(crate) claim: u64,
-    /// Claim epochs go back with `__groups`, which changes these two.
-    coordinator: u64,
+    /// Claim epochs go back with `__groups`, which changes one of these two.
+    coordinator: Coordinator,
     member: u64,
 }
 
@@ -115,7 +122,7 @@ pub(crate) struct Ledger {
     run: Option<RunTerms>,
     skipped: BTreeSet<(PartitionId, Skip)>,
     /// Of the newest response.
-    coordinator_epoch: u64,
+    coordinator: Coordinator,
     revision: u64,
     can_park: bool,
     /// The cluster time in the newest response, and when that has arrived.

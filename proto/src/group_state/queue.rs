@@ -93,7 +93,11 @@ impl Group {
                     reported(&self.partitions, end).filter(|_| end.history.is_none())?;
                 Some(partition.committed()?.offset)
             };
-            for (id, offset) in queue.exchange(request, &demand, start_of, at.index) {
+            let grant = match command.level_5 {
+                true => queue.next_grant(command.now_ms),
+                false => at.index,
+            };
+            for (id, offset) in queue.exchange(request, &demand, start_of, grant) {
                 if let Some(entry) = self.partitions.entry(id.topic, id.partition) {
                     entry.move_offset(offset, at.time_ms);
                 }

@@ -4,7 +4,25 @@ use super::Queue;
 use crate::ids::PartitionId;
 use crate::v1;
 
+/// More than a queue has changes, so that its revision does not run ahead of the time.
+const GRANTS_PER_MS: u64 = 1000;
+
 impl Queue {
+    /// S33: the grant of an exchange from feature level 5. Indexes are used again when `__groups` loses entries, so the settlement
+    /// of a lost job could finish the one that has its offset now.
+    pub(crate) fn next_grant(&self, now_ms: u64) -> u64 {
+        let by_time = now_ms.saturating_mul(GRANTS_PER_MS);
+        by_time.max(self.revision.saturating_add(1))
+    }
+
+    /// Only [`Self::next_grant`] takes the revision above the index.
+    pub(super) fn revise(&mut self, index: u64) {
+        self.revision = match self.revision > index {
+            true => self.revision.saturating_add(1),
+            false => index,
+        };
+    }
+
     /// The first offset that was never lent. `None` until the partition's end is reported.
     pub(crate) fn next_of(&self, id: PartitionId) -> Option<u64> {
         self.lanes.get(&id).map(|it| it.next)

@@ -72,7 +72,7 @@ pub struct Queue {
     holders: BTreeMap<MemberId, Loans>,
     /// The records in all spans.
     unfinished: u64,
-    /// The index of the last change.
+    /// It rises with each change. Below feature level 5, it is the index of that entry.
     revision: u64,
     /// The partition that has had the last turn.
     turn: Option<PartitionId>,
@@ -190,7 +190,7 @@ impl Queue {
         start_of: impl Fn(&v1::PartitionEnd) -> Option<u64>,
         index: u64,
     ) -> Vec<(PartitionId, u64)> {
-        self.revision = index;
+        self.revise(index);
         if self.is_ahead_of(demand.now_ms) {
             self.follow_clock(demand.now_ms);
         }
@@ -313,7 +313,7 @@ impl Queue {
 
     /// Forgets partitions. Each one begins again at its committed offset with the next report of its end.
     pub fn forget(&mut self, selects: impl Fn(PartitionId) -> bool, index: u64) {
-        self.revision = index;
+        self.revise(index);
         for id in Vec::from_iter(self.lanes.keys().copied().filter(|id| selects(*id))) {
             self.clip(id, 0..0);
             self.lanes.remove(&id);

@@ -184,7 +184,7 @@ impl Queue {
         index: u64,
         now_ms: u64,
     ) {
-        self.revision = index;
+        self.revise(index);
         self.draining.take_if(|it| *it == member);
         let (has_level_4, is_shared) = (self.has_level_4(), self.held_by(member) > 1);
         for ((id, start), mut span) in self.holders.remove(&member).unwrap_or_default() {

@@ -258,8 +258,9 @@ proptest! {
             prop_assert!(model.queue.unfinished() <= LIMIT);
             prop_assert_eq!(Queue::from_state(model.queue.to_state()), Some(model.queue.clone()));
         }
-        model.queue.forget(|_| true, 0);
-        prop_assert_eq!(model.queue, Queue::default());
+        model.queue.forget(|_| true, model.index);
+        let empty = Queue { revision: model.index, ..Queue::default() };
+        prop_assert_eq!(model.queue, empty);
     }
 }
 

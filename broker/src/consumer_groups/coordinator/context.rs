@@ -35,6 +35,8 @@ pub(super) struct CoordinatorContext {
     pub(super) directory: Arc<Directory>,
     pub(super) metadata: Metadata,
     pub(super) clock: Arc<dyn Clock>,
+    /// Random, because a restored disk repeats terms and counters.
+    pub(super) incarnation: u64,
     /// The applied state of each running coordinator, by partition number. Locked before the groups.
     pub(super) states: Mutex<BTreeMap<u32, GroupsState>>,
 }

@@ -308,6 +308,7 @@ impl Coordinator {
                     now_ms,
                     unfinished_max: self.unfinished_max(groups),
                     level_4,
+                    level_5: self.has_histories(),
                 })
             })
         };
@@ -327,6 +328,7 @@ impl Coordinator {
         let (queue, member) = group.worker(request)?;
         let mut response = v1::ExchangeResponse {
             coordinator_epoch: self.term(),
+            coordinator_incarnation: self.context.incarnation,
             polls,
             ..queue.response(member.id, self.now_ms())
         };

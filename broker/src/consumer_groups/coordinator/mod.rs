@@ -104,6 +104,7 @@ impl Coordinators {
                 directory,
                 metadata,
                 clock,
+                incarnation: qute_env::random::random(),
                 states: Mutex::default(),
             }),
             running: Running::default(),

@@ -12,7 +12,7 @@ use qute_proto::queue::SLOTS_MAX;
 use qute_proto::v1::{self, settlement::Outcome};
 use tokio::time::Instant;
 
-use super::{Intake, Ledger, Loan, LoanEpochs, SLOTS_DEFAULT};
+use super::{Coordinator, Intake, Ledger, Loan, LoanEpochs, SLOTS_DEFAULT};
 use crate::partitions::{AssignmentId, Claim, Standing};
 
 /// After a response, settlements wait so long for the other records. Otherwise the first quick job would get an exchange of
@@ -176,11 +176,16 @@ impl Ledger {
         self.settlements
             .drain(..(self.confirmed..confirmed).count());
         (self.confirmed, self.news.for_watchers) = (self.confirmed.max(confirmed), true);
+        let coordinator = Coordinator {
+            epoch: response.coordinator_epoch,
+            incarnation: response.coordinator_incarnation,
+        };
+        let is_stale = match coordinator == self.coordinator {
+            true => response.revision < self.revision,
+            false => coordinator.epoch < self.coordinator.epoch,
+        };
         // A queue that was deleted meanwhile has begun anew.
-        if !self.is_rejoining
-            && (response.coordinator_epoch, response.revision)
-                < (self.coordinator_epoch, self.revision)
-        {
+        if is_stale && !self.is_rejoining {
             return;
         }
         let has_rejoined = std::mem::take(&mut self.is_rejoining);
@@ -188,9 +193,7 @@ impl Ledger {
             self.resume(response);
         }
         self.can_park = response.can_park;
-        let is_successor =
-            std::mem::replace(&mut self.coordinator_epoch, response.coordinator_epoch)
-                < response.coordinator_epoch;
+        let is_successor = std::mem::replace(&mut self.coordinator, coordinator) != coordinator;
         let seen = std::mem::replace(&mut self.revision, response.revision);
         self.clock = Some((response.time_ms, now));
         let mut listed = BTreeSet::new();
@@ -221,7 +224,7 @@ impl Ledger {
                 seen: loan.seen,
                 epochs: LoanEpochs {
                     claim: loan.claim_epoch,
-                    coordinator: response.coordinator_epoch,
+                    coordinator,
                     member: demand.member_epoch,
                 },
                 open: BTreeSet::new(),
@@ -308,5 +311,13 @@ mod tests {
         assert_eq!(outcomes(&loans), [(8, 9, Some(Outcome::Done(true)))]);
         loans.receive((&demand, 1), &response(3, 5, 10), now, |_| None);
         assert_eq!(outcomes(&loans), [(8, 10, Some(Outcome::Untouched(true)))]);
+        // All is settled, and then a restore repeats the epoch.
+        loans.receive((&demand, 3), &response(3, 7, 8), now, |_| None);
+        let mut older = response(3, 5, 9);
+        loans.receive((&demand, 3), &older, now, |_| None);
+        assert!(outcomes(&loans).is_empty());
+        older.coordinator_incarnation = 1;
+        loans.receive((&demand, 3), &older, now, |_| None);
+        assert_eq!(outcomes(&loans), [(8, 9, Some(Outcome::Untouched(true)))]);
     }
 }

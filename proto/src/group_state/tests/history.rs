@@ -141,6 +141,7 @@ impl Rig {
             now_ms: self.now_ms,
             unfinished_max: 1000,
             level_4: true,
+            level_5: true,
         });
         // `does` compares the memory with that after a restart, where timers can be in other blocks.
         self.commands.index += 1;

@@ -37,6 +37,7 @@ fn exchanges(number: u8, claim_epoch: u64) -> Command {
     };
     Command::Exchange(ExchangeLoans {
         level_4: false,
+        level_5: false,
         request: Some(request),
         now_ms: 5,
         unfinished_max: 100,

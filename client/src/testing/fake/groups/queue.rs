@@ -23,7 +23,8 @@ impl Endpoint {
             }
             let now_ms = env::unix_ms();
             let mut proposed = request.clone();
-            if !state.groups.has_histories {
+            let level_5 = state.groups.has_histories;
+            if !level_5 {
                 proposed.ends.iter_mut().for_each(|it| it.history = None);
             }
             let before = state.groups.groups.get(&request.group);
@@ -35,6 +36,7 @@ impl Endpoint {
                 now_ms,
                 unfinished_max: JOBS_MAX,
                 level_4: true,
+                level_5,
             }))?;
             let group = state.groups.groups.get(&request.group).unwrap();
             let (queue, member) = group.worker(request)?;
@@ -50,7 +52,7 @@ impl Endpoint {
                 coordinator_epoch: state.coordinates(self.broker, &request.group)?,
                 ..queue.response(member.id, now_ms)
             };
-            if state.groups.has_histories {
+            if level_5 {
                 group.add_histories(&mut response);
             }
             Ok(response)
