@@ -145,9 +145,21 @@ impl Replica {
         {
             return Ok(cached);
         }
-        match self.blocking(move |log| read_batch(log, offset)).await {
-            Err(Error::Refused(Refused::Damaged)) if self.group().voters().len() == 1 => Ok(None),
-            other => other,
+        let known = self.last_checked.lock().filter(|(at, _)| *at == offset);
+        if let Some((_, batch)) = known {
+            return Ok(Some(batch));
         }
+        let is_committed = offset < self.bounds().high_watermark.0;
+        let read = match self.blocking(move |log| read_batch(log, offset)).await {
+            Err(Error::Refused(Refused::Damaged)) if self.group().voters().len() == 1 => None,
+            read => read?,
+        };
+        if let Some(batch) = read.filter(|_| is_committed) {
+            let mut last = self.last_checked.lock();
+            if last.is_none_or(|(at, _)| at < offset) {
+                *last = Some((offset, batch));
+            }
+        }
+        Ok(read)
     }
 }

@@ -21,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::append_queue::{AppendQueue, AppendResult, Condition, PendingAppend};
 use super::error::Error;
+use super::history::StoredBatch;
 use super::machine::{CopyState, RecordsCommand, RecordsMachine, RecordsState};
 use super::rounds::ReadIndexRounds;
 use crate::clock::Clock;
@@ -124,6 +125,8 @@ pub struct Replica {
     pub(super) unpurged_since: Mutex<Option<Instant>>,
     /// The log start below which nothing is left to purge.
     pub(super) purged_to: Mutex<Offset>,
+    /// The highest committed offset whose batch a check has read from the disk. Each read of a queue's backlog asks for it again.
+    pub(super) last_checked: Mutex<Option<(u64, StoredBatch)>>,
     /// What idle readers ask for.
     rounds: ReadIndexRounds,
     closed: CancellationToken,
@@ -171,6 +174,7 @@ impl Replica {
             settings: RwLock::new(settings),
             unpurged_since: Mutex::default(),
             purged_to: Mutex::new(Offset(0)),
+            last_checked: Mutex::default(),
             rounds: ReadIndexRounds::default(),
             closed: CancellationToken::new(),
         }
