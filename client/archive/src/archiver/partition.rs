@@ -79,6 +79,16 @@ impl Partition {
         self.bounds.is_some() && (is_behind || !self.is_checked)
     }
 
+    /// The last archived record, unless this pass compares it with the log anyway, or cannot.
+    pub(super) fn idle_at(&self) -> Option<Fingerprint> {
+        let is_idle = self.bounds.is_some() && self.is_checked && self.target <= self.end();
+        self.seen().filter(|_| is_idle)
+    }
+
+    pub(super) fn require_check(&mut self) {
+        self.is_checked = false;
+    }
+
     pub(super) fn has_reached_goal(&self) -> bool {
         self.is_checked && self.goal.is_some_and(|it| it <= self.end())
     }

@@ -80,9 +80,27 @@ impl Topic {
             partition.is_compacted = is_compacted(&self.listed.config);
             partition.plan(bounds.clone().ok(), take_new);
         }
+        self.check_idle(archiver).await;
         self.store_description(archiver).await?;
         self.is_ready = true;
         Ok(bounds.into_iter().try_for_each(|it| it.map(drop))?)
+    }
+
+    /// S38: a log can have lost records and reached the same end again. A leader that does not answer is asked in the next pass.
+    async fn check_idle(&mut self, archiver: &Archiver) {
+        let (mut idle, mut positions) = (Vec::new(), Vec::new());
+        for (number, partition) in (0..).zip(&mut self.partitions) {
+            if let Some(seen) = partition.idle_at() {
+                positions.push((self.opened.name(), number, seen.end(), Some(seen)));
+                idle.push(partition);
+            }
+        }
+        let answers = archiver.client.check_positions(&positions).await;
+        for (partition, answer) in idle.into_iter().zip(answers) {
+            if answer.is_ok_and(|it| it.fork.is_some()) {
+                partition.require_check();
+            }
+        }
     }
 
     /// Records the ends that this pass has reached.

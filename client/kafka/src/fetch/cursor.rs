@@ -82,6 +82,7 @@ impl Cursor {
         let Some(fork) = self.log.follower.fork() else {
             return false;
         };
+        self.load.lock().forget_scan();
         let unaffected = if self.topic.is_compacted() {
             0
         } else {
@@ -189,8 +190,7 @@ impl Cursor {
     async fn serve_snapshot(&mut self) -> Result<()> {
         let served = Box::pin(self.replay()).await;
         if matches!(served, Err(Failure::Overtaken)) {
-            // After a fork, the same bounds can hold another snapshot.
-            self.load.lock().scanned = None;
+            self.load.lock().forget_scan();
         }
         if served.as_ref().is_err_and(Failure::is_retriable) {
             qute_env::reached("kafka.snapshot_retried");
@@ -200,6 +200,10 @@ impl Cursor {
     }
 
     async fn replay(&mut self) -> Result<()> {
+        // S38: a consumer that goes on has to hear of a fork, and not of a snapshot that no longer fits the log.
+        if self.load.lock().needs_snapshot_at(self.next) {
+            self.log.follower.locate(0).await?;
+        }
         let (mut replay, bounds) =
             Replay::open(&self.cx, &self.topic, self.partition, &self.load, self.next).await?;
         // S38: the log behind the snapshot has to be the one with which that was just compared.

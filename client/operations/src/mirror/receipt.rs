@@ -75,7 +75,8 @@ pub(super) fn last_of(copy: &Checked) -> Option<Fingerprint> {
 
 /// The offset from which a copy has lost its records.
 pub(super) fn lost_from(copy: &Checked, seen: Option<Fingerprint>) -> Option<u64> {
-    is_recreated(copy, seen?.offset).then_some(0).or(copy.fork)
+    // The fingerprint of a recreated copy that is still empty is of the offset before its first one.
+    is_recreated(copy, seen?.end()).then_some(0).or(copy.fork)
 }
 
 /// Whether the partition was recreated since it had this offset. That is no fork, since it uses no offset again.

@@ -79,6 +79,11 @@ impl Load {
         (self.keys, self.snapshot_until) = (Keys::Unknown, 0);
     }
 
+    /// S38: after a fork, the same bounds can hold another snapshot.
+    pub(in crate::fetch) fn forget_scan(&mut self) {
+        self.scanned = None;
+    }
+
     pub(in crate::fetch) fn is_under_way(&self) -> bool {
         !matches!(self.keys, Keys::Unknown)
     }
