@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use super::facts::Facts;
+use super::forks;
 use super::offsets::Offsets;
 use super::progress::{Key, Progress};
 use super::retention::allowed_start;
@@ -30,13 +31,6 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<String> {
         .filter(|(name, it)| it.began < began && facts.exited(name) > at);
     let (bounded, endless): (Vec<_>, Vec<_>) =
         running.partition(|(_, it)| it.subscription.is_bounded);
-    // After a forced recovery, the end that was looked up may not exist any more. A member then holds up its group.
-    let (stranded, bounded): (Vec<_>, Vec<_>) = bounded.into_iter().partition(|(_, it)| {
-        facts.recoveries.last() > Some(&it.began)
-            && facts
-                .losses
-                .hit(|topic| it.subscription.topics.contains(topic))
-    });
     for place in facts.places().filter(|it| facts.is_kept(&it.topic, at)) {
         let (start, end) = (
             allowed_start(facts, place, at),
@@ -53,13 +47,10 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<String> {
         };
         for (group, subscription) in &offsets.groups {
             if subscription.topics.contains(&place.topic) {
-                let is_held_up = stranded
-                    .iter()
-                    .any(|it| it.1.subscription.group == subscription.group);
                 report(
                     group,
                     lag_of_group(&offsets, (group, place), [start, end], at),
-                    is_held_up,
+                    false,
                 );
             }
         }
@@ -80,6 +71,7 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<String> {
             .iter()
             .map(|(program, _)| format!("{program} has not reached its end at {at:.3?}")),
     );
+    found.extend(forks::missed(facts, &offsets, [began, at]));
     found
 }
 

@@ -197,7 +197,7 @@ impl<'a> Claims<'a> {
             self.facts.sessions.runs.contains(program),
         );
         holder.next = Some(if is_run { next } else { offset + 1 });
-        let fault = if self.facts.is_lost(self.key.1, offset, between[1]) {
+        let fault = if self.facts.may_repeat(self.key.1, offset, between[1]) {
             return Ok(());
         } else if offset < next {
             format!("but all below {next} was committed, released or delivered")

@@ -319,7 +319,13 @@ impl<'a> Facts<'a> {
         self.recoveries.first().is_some_and(|it| *it < at) && self.losses.contains(place, offset)
     }
 
-    /// How far a position can have gone back until then, because the record before it is lost.
+    /// Whether a fork before that time can make this offset come again (S38).
+    pub fn may_repeat(&self, place: &TopicPartition, offset: u64, at: Duration) -> bool {
+        self.recoveries.first().is_some_and(|it| *it < at)
+            && self.losses.repeated(place).contains(&offset)
+    }
+
+    /// How far an end can have gone back until then, because the record before it is lost.
     pub fn fallback(&self, place: &TopicPartition, position: u64, at: Duration) -> u64 {
         match position > 0 && self.is_lost(place, position - 1, at) {
             true => self.losses.offsets(place).start,

@@ -1,4 +1,4 @@
-//! No outage makes a consumer fail. Only a topic that may not exist does, and a transform whose inputs a forced recovery has lost.
+//! No outage and no forced recovery makes a consumer fail. Only a topic that may not exist does.
 
 use qute_client::ErrorKind;
 
@@ -27,14 +27,8 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<String> {
                 .any(|it| matches!(it.change, Change::CreateTopic { topic, .. } if topic == name));
             !is_created || !facts.is_kept(name, *at)
         });
-        let has_lost_inputs = program.starts_with("transformer")
-            && facts.recoveries.iter().any(|it| it < at)
-            && facts
-                .losses
-                .hit(|name| topic.as_deref().is_none_or(|it| it == name));
-        let is_allowed = may_be_absent
-            && matches!(kind, ErrorKind::NotFound | ErrorKind::Recreated)
-            || has_lost_inputs && *kind == ErrorKind::OutOfRange;
+        let is_allowed =
+            may_be_absent && matches!(kind, ErrorKind::NotFound | ErrorKind::Recreated);
         excused.extend(is_allowed.then(|| program.clone()));
         (!is_allowed).then(|| format!("{program} has failed at {at:.3?} with {kind:?}: {message}"))
     });

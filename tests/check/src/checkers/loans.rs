@@ -154,7 +154,7 @@ impl<'a> Loans<'a> {
             .map_or(Duration::ZERO, |it| it.began);
         let since = sent.max(facts.started(&job.program));
         facts.is_kept(&job.place.topic, until)
-            && !facts.is_lost(&job.place, job.offset, until)
+            && !facts.may_repeat(&job.place, job.offset, until)
             && self
                 .offsets
                 .resets((&self.queue.name, &job.place), [since, until])

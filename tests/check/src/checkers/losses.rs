@@ -2,16 +2,24 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::time::Duration;
 
 use qute_client::TopicPartition;
 
-use super::facts::Facts;
+use super::facts::{Facts, NEVER};
 use crate::history::{Change, RecordId};
+
+/// Broker times have whole milliseconds.
+const TICK: Duration = Duration::from_millis(1);
 
 #[derive(Default)]
 pub(super) struct Losses {
     /// The offsets that can have had two records.
     offsets: BTreeMap<TopicPartition, Range<u64>>,
+    /// The lowest fork that a leader can name (S38).
+    forks: BTreeMap<TopicPartition, u64>,
+    /// The partitions with an input of the transform whose result is lost.
+    pub inputs: BTreeSet<TopicPartition>,
     pub records: BTreeSet<RecordId>,
 }
 
@@ -54,8 +62,18 @@ impl Losses {
                 }
             }
             for (place, range) in ranges.into_iter().filter(|it| !it.1.is_empty()) {
+                let fork = lowest_fork(facts, &place, surviving, destroyed, attempt.began)
+                    .min(range.start);
+                let lowest = this.forks.entry(place.clone()).or_insert(fork);
+                *lowest = fork.min(*lowest);
                 let all = this.offsets.entry(place).or_insert(range.clone());
                 *all = all.start.min(range.start)..all.end.max(range.end);
+            }
+        }
+        for seen in &facts.observations {
+            let mut results = seen.record.into_iter().flat_map(RecordId::results);
+            if results.any(|it| this.records.contains(&it)) {
+                this.inputs.insert(seen.place.clone());
             }
         }
         this
@@ -69,8 +87,48 @@ impl Losses {
         self.offsets(place).contains(&offset)
     }
 
-    /// Whether one of the selected topics has lost records.
-    pub fn hit(&self, selects: impl Fn(&str) -> bool) -> bool {
-        self.offsets.keys().any(|it| selects(&it.topic))
+    /// The offsets that come again when a reader goes back to a fork.
+    pub fn repeated(&self, place: &TopicPartition) -> Range<u64> {
+        self.forks.get(place).copied().unwrap_or(0)..self.offsets(place).end
     }
+}
+
+/// A fork lies behind the records that are older than all lost ones. It is the log start if times do not order the histories: after
+/// a wrong clock, or if a survivor had uncommitted records at lost offsets.
+fn lowest_fork(
+    facts: &Facts<'_>,
+    place: &TopicPartition,
+    surviving: &BTreeSet<(RecordId, u64)>,
+    destroyed: &BTreeSet<(RecordId, u32, u64)>,
+    recovered: Duration,
+) -> u64 {
+    let (mut lost_offsets, mut first_sent) = (BTreeSet::new(), NEVER);
+    let mut kept = Vec::new();
+    for seen in facts.observations.iter().filter(|it| it.place == *place) {
+        if seen
+            .record
+            .is_some_and(|id| surviving.contains(&(id, seen.offset)))
+        {
+            kept.push(seen);
+        }
+    }
+    for (id, partition, offset) in destroyed {
+        if let Some(write) = facts.writes.get(id)
+            && write.sent.topic == place.topic
+            && *partition == place.partition
+        {
+            lost_offsets.insert(*offset);
+            first_sent = first_sent.min(write.began);
+        }
+    }
+    let had_wrong_clock = !facts
+        .clock_steps([first_sent.min(recovered), facts.end])
+        .is_zero();
+    if had_wrong_clock || kept.iter().any(|it| lost_offsets.contains(&it.offset)) {
+        return 0;
+    }
+    let older = kept
+        .iter()
+        .filter(|it| it.at + facts.slack + TICK < first_sent);
+    older.map(|it| it.offset + 1).max().unwrap_or(0)
 }

@@ -26,6 +26,7 @@ mod facts;
 mod failures;
 #[cfg(test)]
 mod fixture;
+mod forks;
 mod handover;
 mod incarnations;
 mod integrity;

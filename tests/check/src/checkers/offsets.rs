@@ -133,9 +133,24 @@ impl<'a> Offsets<'a> {
         let floors = self.commits(key, from).filter_map(|commit| {
             let resets = self.resets(key, [commit.since, to]);
             let offset = resets.map(|it| it.1).chain([Some(commit.offset)]).min()??;
-            Some(self.facts.fallback(key.1, offset, to))
+            Some(self.rewound(key, offset, to))
         });
         floors.max()
+    }
+
+    /// S38: how far members can have taken a commit back until then: to a fork, or to the mark of an output that has lost results.
+    fn rewound(&self, (group, place): Key<'a>, offset: u64, at: Duration) -> u64 {
+        let facts = self.facts;
+        let repeats_results = facts.losses.inputs.contains(place)
+            && facts.recoveries.first().is_some_and(|it| *it < at)
+            && crew(facts, CrewKind::Transform).is_some_and(|it| *it.name == *group);
+        if repeats_results {
+            0
+        } else if offset > 0 && facts.may_repeat(place, offset - 1, at) {
+            facts.losses.repeated(place).start
+        } else {
+            offset
+        }
     }
 
     /// The highest commit before that time which no later reset has replaced.

@@ -1,5 +1,7 @@
 //! A consumer without a group begins where it was asked to (S18), repeats no record, and skips only deleted ones.
+//! One that has outlived a forced recovery goes back to the fork once (S38).
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use qute_client::{Position, TopicPartition};
@@ -11,7 +13,10 @@ use crate::history::{Entry, Event};
 
 pub(super) fn check(facts: &Facts<'_>) -> Vec<String> {
     let (progress, mut found) = (Progress::new(facts), Vec::new());
+    // Who has gone back since the last seek, and after how many recoveries.
+    let mut rewinds = BTreeSet::new();
     for &Entry { at, ref event } in facts.entries {
+        let era = facts.recoveries.partition_point(|it| *it < at);
         match event {
             Event::Positioned {
                 program,
@@ -20,6 +25,7 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<String> {
                 offset,
                 asked,
             } if facts.group_of(program).is_none() => {
+                rewinds.remove(&((&**program, place), era));
                 // Without the controller's word, the partition can count as added later.
                 let is_added = facts.started(program) >= *asked
                     && *to != Position::Start
@@ -42,11 +48,12 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<String> {
                     .positions(key, at)
                     .next_back()
                     .or_else(|| progress.reader_start(facts, key));
-                if facts.judges(
-                    next.is_some()
-                        && facts.is_kept(&place.topic, at)
-                        && !facts.is_lost(place, *offset, at),
-                ) && let Some(next) = next
+                let is_rewind = Some(*offset) < next
+                    && facts.may_repeat(place, *offset, at)
+                    && facts.recoveries[..era].last() > Some(&facts.started(program))
+                    && rewinds.insert((key, era));
+                if facts.judges(next.is_some() && facts.is_kept(&place.topic, at) && !is_rewind)
+                    && let Some(next) = next
                     && (*offset < next
                         || (*offset > next && *offset > possible_start(facts, place, at)))
                 {
@@ -136,6 +143,35 @@ mod tests {
         recovered().receive("r", &[3]).passes(check);
         recovered()
             .receive("r", &[2])
+            .fails(check, "instead of offset 4");
+    }
+
+    #[test]
+    fn s38_reader_goes_back_once_and_skips_no_offset_that_is_used_again() {
+        let recovered = || run().receive("r", &[0, 1, 2, 3]).recover(1);
+        recovered().receive("r", &[1, 2, 3]).passes(check);
+        recovered()
+            .receive("r", &[1, 3])
+            .fails(check, "instead of offset 2");
+        recovered()
+            .receive("r", &[1, 1])
+            .fails(check, "instead of offset 2");
+        recovered()
+            .reader("new", |_| {})
+            .receive("new", &[0, 1, 1])
+            .fails(check, "instead of offset 2");
+    }
+
+    #[test]
+    fn s38_wrong_clock_explains_a_fork_at_the_start_only_after_a_loss() {
+        let step = crate::history::Change::ClockStep {
+            machine: 0,
+            by_ms: 4000,
+        };
+        let read = run().receive("r", &[0, 1, 2, 3]).change(step);
+        read.clone().recover(3).receive("r", &[0]).passes(check);
+        read.recover(4)
+            .receive("r", &[0])
             .fails(check, "instead of offset 4");
     }
 
