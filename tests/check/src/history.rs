@@ -18,8 +18,8 @@ use qute_client::{TopicId, TopicPartition};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-pub(crate) use crew::POISON;
 pub use crew::{Crew, CrewKind, DEAD_LETTERS, FIRST_TOPIC, Job, JobEnd};
+pub(crate) use crew::{POISON, is_foreign};
 pub(crate) use event::{AGAIN, WATCH_INTERVAL};
 pub use event::{
     Change, ChangeId, Claim, Event, Name, Outcome, RecordId, Selection, SendResult, Sent,

@@ -6,6 +6,7 @@
 //! | --- | --- |
 //! | `plan`, `dice` | what a seed chooses |
 //! | `run`, `storm` | the phases and rounds of a run |
+//! | [`Driver`] | the same steps, for a caller with programs and recoveries of its own |
 //! | `cluster`, `truth`, `targets` | the actions on machines and partitions, and what they have done to them |
 //! | `faults` | when and where faults strike |
 //! | `operator`, `supervisor` | administration by the manual; restarts |
@@ -17,6 +18,7 @@ pub mod checkers;
 mod cluster;
 pub mod deployment;
 mod dice;
+mod driver;
 mod faults;
 pub mod history;
 mod liveness;
@@ -33,6 +35,7 @@ mod targets;
 mod truth;
 pub mod work;
 
+pub use driver::Driver;
 pub use plan::Plan;
 pub use report::{Report, Violation};
 pub use run::run;

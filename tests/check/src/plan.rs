@@ -277,6 +277,30 @@ impl Plan {
         }
     }
 
+    /// A short plan with little work and frequent faults, for a [`Driver`](crate::Driver). It loses no record, and has a spare machine.
+    #[must_use]
+    pub fn beside_features(seed: u64, brokers: usize) -> Self {
+        use {Damage::*, FaultKind::*};
+        let dice = &Dice::new(seed);
+        let mut plan = Self::choose(seed, dice, brokers);
+        plan.faults.push(dice.one_of([Kill, PowerCut, FullDisk]));
+        plan.topic_operations.push(TopicOperation::AddPartitions);
+        let damage = [FlippedBit, BadSector, LostFile, LostDirectory, OldSnapshot];
+        Self {
+            racks: vec![String::new(); brokers + 1],
+            spares: 1,
+            duration: Duration::from_secs(dice.within(6..=12)),
+            topics: vec![1],
+            replicas: vec![3],
+            batches_per_second: 1.0,
+            fault_pause_max_ms: dice.one_of([1_000, 3_000]),
+            damage: subset(dice, 10, &damage),
+            has_long_shutdown: false,
+            has_forced_recovery: false,
+            ..plan
+        }
+    }
+
     /// A plan for real processes that share one machine.
     #[must_use]
     pub fn for_real_processes(seed: u64) -> Self {

@@ -24,7 +24,7 @@ use crate::cluster::{Cluster, Hold};
 use crate::deployment::{Deployment, Status};
 use crate::faults::schedule::{self, Minority};
 use crate::faults::{aim, damage, harmless};
-use crate::history::FinalState;
+use crate::history::{FinalState, is_foreign};
 use crate::operator::{self, brokers, groups, placement, recovery, topics};
 use crate::plan::Plan;
 use crate::report::{Report, Violation};
@@ -41,23 +41,34 @@ const UNDRAIN_ATTEMPTS: usize = 45;
 
 /// Starts the brokers of `deployment`, carries out `plan`, and checks what has happened.
 pub async fn run(deployment: Arc<dyn Deployment>, plan: Plan) -> Report {
-    let mut report = Report::default();
-    let result = async {
-        let cluster = Cluster::new(deployment, plan)?;
-        let supervisors = (0..cluster.machines.len()).map(|it| supervisor::supervise(&cluster, it));
-        let result = tokio::select! {
-            biased;
-            Err(error) = try_join_all(supervisors) => Err(error),
-            result = phases(&cluster).boxed() => result,
-        };
-        report.counts = counts(&cluster);
-        result
+    match Cluster::new(deployment, plan) {
+        Ok(cluster) => supervised(&cluster, phases(&cluster).boxed()).await,
+        Err(error) => Report {
+            violations: violations(error),
+            ..Report::default()
+        },
+    }
+}
+
+pub(crate) async fn supervised(
+    cluster: &Cluster,
+    main: impl Future<Output = Result<Vec<Violation>>>,
+) -> Report {
+    let supervisors = (0..cluster.machines.len()).map(|it| supervisor::supervise(cluster, it));
+    let result = tokio::select! {
+        biased;
+        Err(error) = try_join_all(supervisors) => Err(error),
+        result = main => result,
     };
-    report.violations = result.await.unwrap_or_else(|error| {
-        let violation = error.downcast::<Violation>();
-        vec![violation.unwrap_or_else(|error| Violation::new("run", format!("{error:#}")))]
-    });
-    report
+    Report {
+        violations: result.unwrap_or_else(violations),
+        counts: counts(cluster),
+    }
+}
+
+fn violations(error: anyhow::Error) -> Vec<Violation> {
+    let violation = error.downcast::<Violation>();
+    vec![violation.unwrap_or_else(|error| Violation::new("run", format!("{error:#}")))]
 }
 
 fn counts(cluster: &Cluster) -> std::collections::BTreeMap<String, u64> {
@@ -76,7 +87,7 @@ fn counts(cluster: &Cluster) -> std::collections::BTreeMap<String, u64> {
     counts
 }
 
-async fn phases(cluster: &Cluster) -> Result<Vec<Violation>> {
+pub(crate) async fn phases(cluster: &Cluster) -> Result<Vec<Violation>> {
     let plan = &cluster.plan;
     tracing::info!("the plan: {plan}");
     settle(cluster).await?;
@@ -152,7 +163,10 @@ async fn rounds(cluster: &Cluster) -> Result<()> {
         let length = storm_length(cluster).min(end - Instant::now());
         round(cluster, length).boxed().await?;
         if recovery_at.take_if(is_due).is_some() {
+            settle(cluster).await?;
             disaster(cluster).boxed().await?;
+            settle(cluster).await?;
+            expect_writes(cluster).await?;
         }
         let damages = !plan.damage.is_empty() && dice.percent(70);
         if damages || dice.percent(10) {
@@ -203,7 +217,7 @@ async fn round(cluster: &Cluster, length: Duration) -> Result<()> {
 }
 
 /// Ends the storm after `length`, and leaves its last faults in place.
-async fn cause_faults<'a>(
+pub(crate) async fn cause_faults<'a>(
     cluster: &'a Cluster,
     storm: &Storm,
     length: Duration,
@@ -297,8 +311,7 @@ async fn operate(cluster: &Cluster, length: Duration) -> Result<()> {
 }
 
 /// A round that ends with a forced recovery. That can undo its changes of `__cluster`, so topics stay as they are.
-async fn disaster(cluster: &Cluster) -> Result<()> {
-    settle(cluster).await?;
+pub(crate) async fn disaster(cluster: &Cluster) -> Result<Instant> {
     let absent = schedule::break_minority(cluster, cluster.dice.within(cluster.all())).await?;
     let storm = Storm::default();
     let (last, ()) = try_join!(
@@ -306,9 +319,7 @@ async fn disaster(cluster: &Cluster) -> Result<()> {
         operator::change_placements(cluster, &storm).boxed(),
     )?;
     let down = last.dead.into_iter().chain(absent.dead).collect();
-    recovery::lose_majority(cluster, down).await?;
-    settle(cluster).await?;
-    Ok(expect_writes(cluster).await?)
+    recovery::lose_majority(cluster, down).await
 }
 
 async fn expect_writes(cluster: &Cluster) -> Result<(), Violation> {
@@ -318,7 +329,7 @@ async fn expect_writes(cluster: &Cluster) -> Result<(), Violation> {
         .await
 }
 
-async fn settle(cluster: &Cluster) -> Result<(), Violation> {
+pub(crate) async fn settle(cluster: &Cluster) -> Result<(), Violation> {
     cluster.count("check.settled");
     for _ in 0..UNDRAIN_ATTEMPTS {
         if brokers::resolve_drains(cluster).await {
@@ -350,7 +361,8 @@ async fn try_other_leaders(cluster: &Cluster) -> Result<()> {
 
 /// Leaves all brokers stopped.
 async fn final_state(cluster: &Cluster) -> Result<(FinalState, Vec<Hold<'_>>)> {
-    let topics = work::read_topics(&cluster.client(), |_| true, FINISH_LIMIT).await;
+    let is_judged = |topic: &str| !is_foreign(topic);
+    let topics = work::read_topics(&cluster.client(), is_judged, FINISH_LIMIT).await;
     let topics = topics.context("reading all topics of a healed cluster")?;
     // Reading may have come upon damage, which has to be repaired, too.
     settle(cluster).await?;

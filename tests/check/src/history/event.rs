@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use qute_client::{ErrorKind, Position, TopicPartition, Topics};
 
-use super::crew::{Crew, DEAD_LETTERS, Job, JobEnd};
+use super::crew::{Crew, DEAD_LETTERS, Job, JobEnd, is_foreign};
 
 /// How often a program looks at its sessions and claims.
 pub(crate) const WATCH_INTERVAL: Duration = Duration::from_millis(250);
@@ -298,7 +298,9 @@ impl Selection {
         match self {
             Self::Names(names) => names.iter().any(|name| &**name == topic),
             Self::OneIn(count) => {
-                topic != DEAD_LETTERS && topic.bytes().map(u32::from).sum::<u32>() % count == 0
+                topic != DEAD_LETTERS
+                    && !is_foreign(topic)
+                    && topic.bytes().map(u32::from).sum::<u32>() % count == 0
             }
         }
     }

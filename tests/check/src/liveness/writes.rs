@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::observation::{Condition, Observation, Partition};
+use crate::history::is_foreign;
 use crate::report::Violation;
 
 /// The outcome of the last write, by the name of the partition.
@@ -43,9 +44,9 @@ pub(crate) fn check(seen: &Observation, probes: &Probes) -> Result<(), Violation
     Ok(())
 }
 
-/// No producer can write to it.
+/// No probe may be written to it.
 fn is_internal(partition: &Partition) -> bool {
-    partition.topic.starts_with("__")
+    partition.topic.starts_with("__") || is_foreign(&partition.topic)
 }
 
 #[cfg(test)]

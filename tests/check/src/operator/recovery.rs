@@ -3,7 +3,7 @@
 //! Two are a majority of three replicas and leave one of them, so no partition is lost completely.
 
 use anyhow::{Context as _, Result};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::cluster::{Cluster, Hold};
 use crate::history::Outcome;
@@ -13,7 +13,11 @@ use crate::work;
 const LOST: usize = 2;
 
 /// Begins amid the faults of a storm, so that the survivors can be behind. The `absent` ones are down already.
-pub(crate) async fn lose_majority<'a>(cluster: &'a Cluster, absent: Vec<Hold<'a>>) -> Result<()> {
+/// Returns the time of the commands.
+pub(crate) async fn lose_majority<'a>(
+    cluster: &'a Cluster,
+    absent: Vec<Hold<'a>>,
+) -> Result<Instant> {
     let mut lost = cluster.hold_all().await;
     lost.extend(absent);
     let survivors = cluster.dice.shuffled(lost.split_off(LOST));
@@ -49,6 +53,7 @@ pub(crate) async fn lose_majority<'a>(cluster: &'a Cluster, absent: Vec<Hold<'a>
     }
     cluster.history.end(change, Outcome::Done);
 
+    let recovered = Instant::now();
     // S28: the present client may know a newer state of `__cluster` than any survivor.
     cluster.reconnect()?;
     for hold in &lost {
@@ -58,5 +63,5 @@ pub(crate) async fn lose_majority<'a>(cluster: &'a Cluster, absent: Vec<Hold<'a>
         drop(hold);
         sleep(cluster.dice.millis(100..=8000)).await;
     }
-    Ok(())
+    Ok(recovered)
 }

@@ -13,7 +13,7 @@ use qute_proto::partition::FENCE_DELAY_MAX;
 use crate::cluster::Cluster;
 use crate::deployment::Status;
 use crate::dice::Dice;
-use crate::history::{Change, DEAD_LETTERS, Event, FIRST_TOPIC, Outcome};
+use crate::history::{Change, DEAD_LETTERS, Event, FIRST_TOPIC, Outcome, is_foreign};
 use crate::plan::TopicOperation;
 use crate::storm::Storm;
 
@@ -32,7 +32,7 @@ pub(super) async fn perform(
 ) -> Result<()> {
     let (client, dice) = (cluster.client(), &cluster.dice);
     let mut topics = client.list_topics().await?;
-    topics.retain(|it| it.name != DEAD_LETTERS);
+    topics.retain(|it| it.name != DEAD_LETTERS && !is_foreign(&it.name));
     let Some(topic) = dice.pick(&topics) else {
         return Ok(());
     };

@@ -39,7 +39,7 @@ impl Load {
     }
 
     /// Sleeps for `time` and to the end of a pause. Returns whether a burst is wanted.
-    pub(super) async fn rest(&self, time: Duration) -> bool {
+    pub async fn rest(&self, time: Duration) -> bool {
         let is_burst = timeout(time, self.bursts.notified()).await.is_ok();
         self.pauses.closed().await;
         is_burst
