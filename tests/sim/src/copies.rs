@@ -96,7 +96,7 @@ fn number(record: &ConsumedRecord) -> Result<u64> {
     Ok(record.value_str()?.parse()?)
 }
 
-async fn read(consumer: ConsumerBuilder) -> Result<Vec<ConsumedRecord>> {
+pub(crate) async fn read(consumer: ConsumerBuilder) -> Result<Vec<ConsumedRecord>> {
     let (mut consumer, mut records) = (consumer.until(Position::End).open().await?, Vec::new());
     while let Some(record) = consumer.next().await {
         records.push(ConsumedRecord::clone(&*record?));

@@ -12,6 +12,7 @@
 //! | `growth` | the seeds in which a topic grows under lagging consumers |
 //! | `copies` | the seeds in which a mirror is killed, and groups fail over to its copy |
 //! | `kafka` | the seeds in which Kafka's clients use gateways that fail |
+//! | `combined` | the seeds in which all features run together, through faults and recovery commands |
 //! | `operation` | the clients and the notices of mirrors, failovers and restores |
 //! | [`batch`] | many seeds, each in a process of its own |
 //! | [`rare_paths`] | which paths the seeds should take |
@@ -21,6 +22,7 @@
 mod archives;
 pub mod batch;
 pub mod cluster;
+mod combined;
 mod copies;
 mod growth;
 mod jobs;

@@ -44,6 +44,9 @@ mod tests {
             "log.repair",
             "log.journal_reuse",
             "cluster.move_cancelled",
+            "records.fork",
+            "records.copy_repeated",
+            "queue.rewound",
         ] {
             assert!(all.contains(path), "{path} is not in {all:?}");
         }

@@ -48,6 +48,17 @@ pub(crate) fn forget_history() {
     });
 }
 
+/// As [`forget_history`], if the stopped replicas have also gone back in time.
+pub(crate) fn forget_disks() {
+    forget_history();
+    GROUPS.with_borrow_mut(|all| all.values_mut().for_each(|it| it.members.clear()));
+}
+
+/// Nothing is judged until the next [`watch`].
+pub(crate) fn pause() {
+    facts::set_monitor(|_, _| {});
+}
+
 /// The replica of a file in `topics/TOPIC_ID/PARTITION-REPLICA`.
 fn replica_of(file: &Path) -> Option<Replica> {
     let mut names = file.to_str()?.rsplit('/').skip(1);

@@ -8,7 +8,6 @@ use clap::ValueEnum;
 use qute_check::{Plan, Report, Violation};
 use serde::{Deserialize, Serialize};
 
-use crate::Cluster;
 use crate::cluster::Deployed;
 use crate::world::{self, Options, World};
 
@@ -33,6 +32,8 @@ pub enum SeedRange {
     Growth = 5,
     /// Runs Kafka's clients behind three gateways.
     Kafka = 6,
+    /// Runs all features beside a random plan, and then recovery commands.
+    Combined = 7,
 }
 
 impl SeedRange {
@@ -75,7 +76,10 @@ pub fn run(seed: u64) -> Result<SeedReport> {
         ..Options::from_seed(seed)
     };
     let range = SeedRange::of(seed);
-    if !matches!(range, SeedRange::General | SeedRange::Growth) {
+    if !matches!(
+        range,
+        SeedRange::General | SeedRange::Growth | SeedRange::Combined
+    ) {
         // Jobs that never end would fill a queue with a small limit.
         options.small_thresholds_percent = 0;
         options.smallest_thresholds.extend([
@@ -92,6 +96,11 @@ pub fn run(seed: u64) -> Result<SeedReport> {
             .push("cluster.groups_partitions");
         options.time_max = std::time::Duration::from_mins(20);
     }
+    if range == SeedRange::Combined {
+        options
+            .smallest_thresholds
+            .push("cluster.groups_partitions");
+    }
     let outcome = world::run(options, move |world| async move {
         // The rules would take the metadata of two clusters for one Raft group.
         if range != SeedRange::Mirror {
@@ -106,11 +115,17 @@ pub fn run(seed: u64) -> Result<SeedReport> {
             SeedRange::Table => report_of("tables", Box::pin(crate::tables::run(&world)).await),
             SeedRange::Mirror => report_of("copies", Box::pin(crate::copies::run(&world)).await),
             SeedRange::Growth => report_of("growth", Box::pin(crate::growth::run(&world)).await),
+            SeedRange::Combined => Box::pin(crate::combined::run(&world, seed))
+                .await
+                .unwrap_or_else(|error| report_of("combined", Err(error))),
             SeedRange::Kafka => report_of("kafka", Box::pin(crate::kafka::run(&world)).await),
         }
     })?;
     let (violations, counts) = match outcome.result {
-        Ok(report) => {
+        Ok(mut report) => {
+            report
+                .violations
+                .extend(false_fork(range, &report.counts, &outcome.reached));
             let violations = report.violations.iter();
             (
                 violations
@@ -140,19 +155,31 @@ pub fn run(seed: u64) -> Result<SeedReport> {
 
 async fn run_plan(world: &Arc<World>, seed: u64) -> Report {
     let plan = Plan::from_seed(seed);
-    tracing::info!(options = ?world.options, "the world of seed {seed}");
-    let cluster = Cluster::new(world, &plan.racks);
-    cluster.set_founders(plan.racks.len() - plan.spares);
-    for (key, value) in &plan.settings {
-        cluster.set(key, value);
-    }
-    let mut report = qute_check::run(Deployed::new(cluster), plan).await;
+    let mut report = qute_check::run(Deployed::for_plan(world, &plan), plan).await;
     for (fault, method, hits) in world.network.hit_calls() {
         report
             .counts
             .insert(format!("call.{fault:?}.{method}"), hits.into());
     }
     report
+}
+
+/// S38: without a lossy recovery, no leader names a fork and no queue goes back, even if no program shows it.
+fn false_fork(
+    range: SeedRange,
+    counts: &BTreeMap<String, u64>,
+    reached: &BTreeMap<&str, u64>,
+) -> Option<Violation> {
+    let has_loss = range == SeedRange::Archive
+        || counts.contains_key("operation.forced_recovery")
+        || counts.contains_key("combined.losses");
+    let path = ["records.fork", "queue.rewound"]
+        .into_iter()
+        .find(|it| !has_loss && reached.contains_key(it))?;
+    let message = format!(
+        "the rare path {path} was taken without a lossy recovery; QUTE_LOG=info,qute_simkit=debug shows when"
+    );
+    Some(Violation::new("forks", message))
 }
 
 /// The report of a run that has its own checker.
@@ -171,4 +198,21 @@ fn report_of(checker: &'static str, counts: Result<BTreeMap<String, u64>>) -> Re
 #[must_use]
 pub fn command(seed: u64) -> String {
     format!("QUTE_LOG=info cargo run --profile sim --package qute-sim -- seed {seed}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn s38_fork_needs_a_lossy_recovery() {
+        let reached = BTreeMap::from([("records.fork", 1)]);
+        for (count, is_false) in [("fault.OldSnapshot", true), ("combined.losses", false)] {
+            let counts = BTreeMap::from([(count.to_owned(), 1)]);
+            assert_eq!(
+                false_fork(SeedRange::Combined, &counts, &reached).is_some(),
+                is_false
+            );
+        }
+    }
 }

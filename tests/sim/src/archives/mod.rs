@@ -30,7 +30,8 @@ use crate::jobs::{insist, one_of, up_to};
 use crate::world::net::CallFault;
 use crate::world::{Process, World};
 use crate::{Cluster, until};
-use store::Store;
+pub(crate) use store::Store;
+pub(crate) use successor::compare_batches;
 use verdict::{KEYS, Place, check_order, check_records};
 
 const TOPIC: &str = "events";
@@ -122,11 +123,11 @@ impl Run {
     }
 
     fn faulty_archive(&self) -> Archive {
-        Archive::in_store(Arc::new(self.store.clone()), "store")
+        self.store.faulty()
     }
 
     fn sound_archive(&self) -> Archive {
-        Archive::in_store(self.store.objects.clone(), "store")
+        self.store.sound()
     }
 
     /// Restarts a program after kills and outages, until it succeeds or fails for another cause.
@@ -385,7 +386,7 @@ fn numbered(record: &ConsumedRecord) -> Result<(Place, u64)> {
     ))
 }
 
-fn is_outage(error: &anyhow::Error) -> bool {
+pub(crate) fn is_outage(error: &anyhow::Error) -> bool {
     error
         .downcast_ref()
         .is_some_and(qute_archive::Error::is_retriable)

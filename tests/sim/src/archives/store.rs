@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
+use qute_archive::Archive;
 use qute_archive::object_store::memory::InMemory;
 use qute_archive::object_store::path::Path;
 use qute_archive::object_store::{
@@ -19,13 +20,22 @@ use tokio::time::sleep;
 use crate::jobs::{one_of, up_to};
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Store {
-    pub(super) objects: Arc<InMemory>,
+pub(crate) struct Store {
+    objects: Arc<InMemory>,
     failing_percent: Arc<AtomicU32>,
 }
 
 impl Store {
-    pub(super) fn fail(&self, percent: u32) {
+    pub(crate) fn faulty(&self) -> Archive {
+        Archive::in_store(Arc::new(self.clone()), "store")
+    }
+
+    /// The same objects, without delays and failures.
+    pub(crate) fn sound(&self) -> Archive {
+        Archive::in_store(self.objects.clone(), "store")
+    }
+
+    pub(crate) fn fail(&self, percent: u32) {
         self.failing_percent.store(percent, Relaxed);
     }
 

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use anyhow::{Context as _, Result, ensure};
-use qute_archive::Archiver;
-use qute_client::{Client, ConsumerBuilder, Position, TopicDescription, raw};
+use qute_archive::{Archive, Archiver};
+use qute_client::{Client, ConsumerBuilder, Position, TopicDescription, TopicId, raw};
 use tokio::time::timeout;
 
 use super::verdict::{check_order, check_records};
 use super::{READERS, Run, TOPIC, WITHIN, logs, numbered, queue, table};
-use crate::jobs::{one_of, up_to};
+use crate::jobs::{insist, one_of, up_to};
 
 impl Run {
     pub(super) async fn come_back(
@@ -56,7 +56,12 @@ impl Run {
         }
         for it in originals {
             if [TOPIC, queue::TOPIC, table::TOPIC].contains(&it.name.as_str()) {
-                self.compare_batches(&client, it).await?;
+                let topic = raw::Topic::open(&client, &it.name).await?;
+                let bounds: Vec<_> =
+                    insist(async || topic.bounds().await.into_iter().collect()).await;
+                let compared =
+                    compare_batches(&topic, &bounds, &self.sound_archive(), it.id).await?;
+                self.count("compared_batches", compared);
             }
         }
         self.restore_again(&options).await?;
@@ -88,36 +93,6 @@ impl Run {
             },
         )
         .map(drop)
-    }
-
-    /// S39: each restored batch has the offset, the broker time and the checksum of the archived one.
-    async fn compare_batches(&self, client: &Client, original: &TopicDescription) -> Result<()> {
-        let (name, archive) = (&original.name, self.sound_archive());
-        let topic = raw::Topic::open(client, name).await?;
-        let identity = |it: &raw::Batch| (it.base_offset, it.broker_time_ms, it.batch.header().crc);
-        for number in 0..topic.partitions() {
-            let log = topic.partition(number);
-            let read = async || -> qute_client::Result<Vec<raw::Batch>> {
-                let mut reader = log.read(log.bounds().await?, 1 << 30).await?;
-                let mut batches = Vec::new();
-                while let Some(more) = reader.next().await? {
-                    batches.extend(more);
-                }
-                Ok(batches)
-            };
-            let history = archive.history(name, original.id, number).await?;
-            for batch in crate::jobs::insist(read).await {
-                let chunk = history.read(batch.end() - 1).await?;
-                let (restored, archived) =
-                    (identity(&batch), chunk.map(|it| identity(&it.batches[0])));
-                ensure!(
-                    Some(restored) == archived,
-                    "{name}/{number} has {restored:?} in place of {archived:?}"
-                );
-                self.count("compared_batches", 1);
-            }
-        }
-        Ok(())
     }
 
     /// The group gets all from the backup's positions on, and the new records that take the offsets of lost ones.
@@ -189,4 +164,43 @@ impl Run {
         ensure!(repeats == 0, "{repeats} records come again");
         check_order(&read)
     }
+}
+
+/// S39: each batch up to these ends has the offset, the broker time and the checksum of the one that is archived for the topic `id`.
+/// Returns their number.
+pub(crate) async fn compare_batches(
+    topic: &raw::Topic,
+    logs: &[Range<u64>],
+    archive: &Archive,
+    id: TopicId,
+) -> Result<u64> {
+    let identity = |it: &raw::Batch| (it.base_offset, it.broker_time_ms, it.batch.header().crc);
+    let (name, mut compared) = (topic.name(), 0);
+    for (number, offsets) in (0..).zip(logs) {
+        let log = topic.partition(number);
+        let read = async || -> qute_client::Result<Vec<raw::Batch>> {
+            let mut reader = log.read(log.bounds().await?, 1 << 30).await?;
+            let mut batches = Vec::<raw::Batch>::new();
+            while let Some(more) = reader.next().await? {
+                batches.extend(more);
+            }
+            batches.retain(|it| it.base_offset < offsets.end);
+            Ok(batches)
+        };
+        let history = archive.history(name, id, number).await?;
+        // The newest one first, since an archive that is behind lacks it.
+        for batch in insist(read).await.iter().rev() {
+            let chunk = history.read(batch.end() - 1).await?;
+            let (stored, archived) = (
+                identity(batch),
+                chunk.and_then(|it| it.batches.first().map(identity)),
+            );
+            ensure!(
+                Some(stored) == archived,
+                "{name}/{number} has {stored:?}, and its archive {archived:?}"
+            );
+            compared += 1;
+        }
+    }
+    Ok(compared)
 }

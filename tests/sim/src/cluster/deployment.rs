@@ -140,9 +140,7 @@ impl Deployment for Deployed {
     }
 
     fn spawn_client(&self, name: &str, main: BoxFuture<'static, ()>) -> Box<dyn Program> {
-        let process = Process::new(&self.new_client_host(), name);
-        self.programs.lock().push(process.host.ip);
-        self.update_network();
+        let process = Process::new(&self.new_program_host(), name);
         let exiting = Arc::clone(&process);
         process.spawn(async move {
             main.await;

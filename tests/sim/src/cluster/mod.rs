@@ -9,11 +9,12 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use qute_check::Plan;
 use qute_check::deployment::Fault;
 use tokio::sync::broadcast;
 
 use crate::Cluster;
-use crate::world::MAIN_HOST;
+use crate::world::{Host, MAIN_HOST, World};
 pub use inspect::Inspect;
 pub use qute_simkit::cluster::{DATA_DIR, Machine};
 
@@ -27,7 +28,14 @@ pub(crate) struct Deployed {
 }
 
 impl Deployed {
-    pub(crate) fn new(cluster: Arc<Cluster>) -> Arc<Self> {
+    /// The machines of a plan. No broker is started.
+    pub(crate) fn for_plan(world: &Arc<World>, plan: &Plan) -> Arc<Self> {
+        tracing::info!(options = ?world.options, "the world of seed {}", plan.seed);
+        let cluster = Cluster::new(world, &plan.racks);
+        cluster.set_founders(plan.racks.len() - plan.spares);
+        for (key, value) in &plan.settings {
+            cluster.set(key, value);
+        }
         cluster.world.network.expose_calls(MAIN_HOST);
         let rare_paths = broadcast::Sender::new(256);
         for (number, machine) in cluster.machines.iter().enumerate() {
@@ -43,6 +51,14 @@ impl Deployed {
             faults: Mutex::default(),
             rare_paths,
         })
+    }
+
+    /// A host in the next zone of the network.
+    pub(crate) fn new_program_host(&self) -> Arc<Host> {
+        let host = self.new_client_host();
+        self.programs.lock().push(host.ip);
+        self.update_network();
+        host
     }
 }
 

@@ -1,0 +1,230 @@
+//! All features at once under the whole fault model, and then recovery commands in a random sequence.
+//!
+//! ```text
+//! the programs start -> a general plan with all its checkers runs beside them, and their topic grows -> verdict
+//! for each recovery:    the loss and the command, with some programs frozen -> faults -> new records -> mostly a verdict
+//! ```
+//!
+//! | module | holds |
+//! | --- | --- |
+//! | `programs` | the writers and readers, and which of their failures a loss explains |
+//! | `supervisor` | starts, kills and freezes them |
+//! | `recoveries` | the accidents, and the operator's commands |
+//! | `ledger` | what was written, read and lost, and what each reader is owed (pure) |
+//! | `verdict` | waits until each reader has that |
+
+mod ledger;
+mod programs;
+mod recoveries;
+mod supervisor;
+mod verdict;
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use futures::FutureExt as _;
+use parking_lot::Mutex;
+use qute_check::{Driver, Plan, Report, Violation};
+use qute_client::{Client, ClientConfig, TopicSpec};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::archives::Store;
+use crate::cluster::{Deployed, Machine};
+use crate::jobs::{one_of, up_to};
+use crate::operation::Notices;
+use crate::world::{Host, Process, World};
+use ledger::Ledger;
+use programs::Role;
+use recoveries::Recovery;
+
+/// It keeps everything, so only a loss excuses a record.
+const EVENTS: &str = "feature.events";
+/// The transform's output.
+const RESULTS: &str = "feature.results";
+/// The mirror copies within the cluster, so that faults and losses hit both of its sides.
+const COPY_PREFIX: &str = "feature.copy.";
+const COPY: &str = "feature.copy.feature.events";
+/// Each record has a key of its own, so no later one hides that it was missed.
+const TABLE: &str = "feature.table";
+
+/// For anything that a healed cluster owes.
+const WITHIN: Duration = Duration::from_mins(4);
+
+struct Run {
+    cluster: Arc<Deployed>,
+    driver: Driver,
+    /// Whether retention deletes the table's log behind its snapshots.
+    frees_table: bool,
+    ledger: Mutex<Ledger>,
+    /// The archiver needs a new one after each fork.
+    stores: Mutex<Vec<Store>>,
+    mirror_notices: Notices,
+    hosts: BTreeMap<Role, Arc<Host>>,
+    processes: Mutex<BTreeMap<Role, Arc<Process>>>,
+    /// Each ends the pause of one writer.
+    hurries: BTreeMap<Role, Notify>,
+    /// No program is started.
+    is_suspended: Cell<bool>,
+    /// The recoveries, forks and ends of programs so far. Each violation shows them.
+    timeline: Mutex<String>,
+}
+
+pub(crate) async fn run(world: &Arc<World>, seed: u64) -> Result<Report> {
+    let recoveries = Recovery::sequence(seed);
+    // The recoveries rely on each broker having all partitions.
+    let brokers = if recoveries.is_empty() {
+        one_of([3, 4])
+    } else {
+        3
+    };
+    let plan = Plan::beside_features(seed, brokers);
+    let cluster = Deployed::for_plan(world, &plan);
+    let needs_log = |it: &Recovery| matches!(it, Recovery::Truncation | Recovery::Archive);
+    let run = Run {
+        driver: Driver::new(cluster.clone(), plan)?,
+        frees_table: !recoveries.iter().any(needs_log),
+        ledger: Mutex::default(),
+        stores: Mutex::new(vec![Store::default()]),
+        mirror_notices: Notices::default(),
+        hosts: Role::ALL.map(|it| (it, cluster.new_program_host())).into(),
+        processes: Mutex::default(),
+        hurries: Role::WRITERS.map(|it| (it, Notify::new())).into(),
+        is_suspended: Cell::new(true),
+        timeline: Mutex::default(),
+        cluster,
+    };
+    run.note(&format!("the seed has the recoveries {recoveries:?}"));
+    let main = async {
+        tokio::select! {
+            biased;
+            Err(error) = run.keep_programs() => Err(error),
+            ended = run.phases(&recoveries).boxed_local() => ended,
+        }
+    };
+    let mut report = run.driver.supervise(main.boxed_local()).await;
+    if let Some(first) = report.violations.first_mut() {
+        first.message.push_str(&run.timeline.lock());
+    }
+    Ok(report)
+}
+
+impl Run {
+    async fn phases(&self, recoveries: &[Recovery]) -> Result<Vec<Violation>> {
+        self.driver.settle().await?;
+        self.create_topics().await?;
+        self.is_suspended.set(false);
+        self.await_writes(1).await?;
+        let length = self.driver.plan().duration;
+        let (violations, ..) = tokio::try_join!(
+            self.driver.run_plan(),
+            self.grow().boxed_local(),
+            self.disturb(length).map(anyhow::Ok),
+        )?;
+        if !violations.is_empty() {
+            return Ok(violations);
+        }
+        self.driver.settle().await?;
+        self.judge().await?;
+        for (number, &recovery) in recoveries.iter().enumerate() {
+            self.driver.replace_damaged_disk().await?;
+            self.driver.settle().await?;
+            self.recover(recovery)
+                .await
+                .with_context(|| format!("in the recovery {recovery:?}"))?;
+            // Otherwise the next loss meets readers that have not got over this one.
+            if number + 1 == recoveries.len() || one_of([true, true, false]) {
+                self.judge().await?;
+            }
+        }
+        Ok(Vec::new())
+    }
+
+    async fn create_topics(&self) -> Result<()> {
+        let topic = |name: &str| {
+            TopicSpec::new(name)
+                .partitions(1)
+                .config("retention_ms", "-1")
+        };
+        let mut table = topic(TABLE)
+            .config("cleanup", "compact")
+            .config("batch_bytes", "1024");
+        if self.frees_table {
+            table = table
+                .config("retention_ms", "2000")
+                .config("segment_ms", "5000");
+        }
+        let client = self.client()?;
+        for spec in [topic(EVENTS), topic(RESULTS), table] {
+            client.create_topic(spec).await?;
+        }
+        Ok(())
+    }
+
+    async fn grow(&self) -> Result<()> {
+        sleep(up_to(8000)).await;
+        let client = self.client()?;
+        let grow = async || Ok(Some(client.grow_topic(EVENTS, 2).await?));
+        // An outage can last as long as the plan's checks of liveness allow.
+        crate::until(
+            "the events get a second partition",
+            Duration::from_mins(30),
+            grow,
+        )
+        .await?;
+        Ok(())
+    }
+
+    /// Without the spare machine.
+    fn brokers(&self) -> &[Machine] {
+        &self.cluster.machines[..self.cluster.machines.len() - 1]
+    }
+
+    fn client_config(&self) -> qute_client::Result<ClientConfig> {
+        let addresses = Vec::from_iter(self.brokers().iter().map(|it| it.address.as_str()));
+        Ok(ClientConfig::new(&addresses.join(","))?.call_timeout(Duration::from_secs(10)))
+    }
+
+    /// A new client in the caller's process.
+    fn client(&self) -> qute_client::Result<Client> {
+        Client::lazy(self.client_config()?)
+    }
+
+    fn store(&self) -> Store {
+        self.stores.lock().last().cloned().unwrap_or_default()
+    }
+
+    /// As in the log.
+    fn now(&self) -> Duration {
+        self.cluster.world.elapsed()
+    }
+
+    fn count(&self, what: &str) {
+        self.driver.count(format!("combined.{what}"));
+    }
+
+    fn note(&self, text: &str) {
+        tracing::info!("{text}");
+        let line = format!("\n  {:.3?}: {text}", self.now());
+        self.timeline.lock().push_str(&line);
+    }
+}
+
+/// Repeats an attempt until it succeeds. Its pauses are longer than those of [`crate::until`], because attempts read whole topics.
+async fn eventually<T>(what: &str, attempt: impl AsyncFn() -> Result<T>) -> Result<T> {
+    let began = Instant::now();
+    loop {
+        let result = timeout(WITHIN, attempt().boxed_local()).await;
+        match result.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+            Ok(answer) => return Ok(answer),
+            Err(error) if began.elapsed() >= WITHIN => {
+                let message = format!("not within {WITHIN:?}: {what}: {error:#}");
+                return Err(Violation::new("combined", message).into());
+            }
+            Err(_) => sleep(Duration::from_millis(500) + began.elapsed() / 5).await,
+        }
+    }
+}
