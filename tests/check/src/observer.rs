@@ -187,12 +187,14 @@ async fn observe(cluster: &Cluster) -> Result<Observation, Violation> {
     Ok(seen)
 }
 
-/// S4: a storage error freezes the journal until the next start, so that report stays true after the disk is healed.
+/// S4: an error of the journal itself, or of its replay, freezes it until the next start, so that report stays true after the disk is healed.
 fn is_journal_of_failed_disk(cluster: &Cluster, fault: &str) -> bool {
     cluster.all().any(|machine| {
         let disk = cluster.truth.lock().machines[machine].disk;
         let report = format!("{}: its journal is off", cluster.machines[machine].address);
-        (disk.had_eio || disk.is_damaged || disk.times_full > 0) && fault.starts_with(&report)
+        (disk.has_failed_since_start || disk.is_damaged)
+            && fault.starts_with(&report)
+            && fault.contains("restart the broker")
     })
 }
 

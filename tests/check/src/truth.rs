@@ -19,7 +19,8 @@ pub(crate) struct Disk {
     /// Damage can stay unnoticed for any time, so only a new disk ends this.
     pub(crate) is_damaged: bool,
     pub(crate) times_full: u32,
-    pub(crate) had_eio: bool,
+    /// It has failed or was full since its broker was last started.
+    pub(crate) has_failed_since_start: bool,
     /// It has replaced another one.
     pub(crate) is_replacement: bool,
 }
@@ -92,11 +93,14 @@ impl Truth {
         match *fault {
             Fault::Eio { machine, .. } => {
                 self.machines[machine].had_eio = true;
-                self.machines[machine].disk.had_eio = true;
+                self.machines[machine].disk.has_failed_since_start = true;
                 self.machines[machine].had_eio_since_start = true;
                 self.may_have_failed_replicas = true;
             }
-            Fault::FullDisk { machine, .. } => self.machines[machine].disk.times_full += 1,
+            Fault::FullDisk { machine, .. } => {
+                self.machines[machine].disk.times_full += 1;
+                self.machines[machine].disk.has_failed_since_start = true;
+            }
             Fault::SlowDisk { machine, .. } | Fault::Freeze { machine } => {
                 self.machines[machine].was_delayed = true
             }
@@ -127,7 +131,11 @@ impl Truth {
         let is_delayed = self
             .faults_of(machine)
             .any(|it| matches!(it, Fault::SlowDisk { .. } | Fault::Freeze { .. }));
+        let is_full = self
+            .faults_of(machine)
+            .any(|it| matches!(it, Fault::FullDisk { .. }));
         let state = &mut self.machines[machine];
+        state.disk.has_failed_since_start = has_eio || is_full;
         (state.had_eio_since_start, state.was_delayed) = (has_eio, is_delayed);
         state.is_exit_judged = false;
     }

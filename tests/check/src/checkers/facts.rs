@@ -96,7 +96,7 @@ pub(super) struct Facts<'a> {
     exits: BTreeMap<&'a str, Duration>,
     deleted_topics: BTreeMap<&'a str, Duration>,
     /// When each program made its client, and its call timeout.
-    clients: BTreeMap<&'a str, (Duration, Duration)>,
+    pub clients: BTreeMap<&'a str, (Duration, Duration)>,
     openings: BTreeMap<&'a str, Duration>,
     stops: BTreeMap<&'a str, Duration>,
     /// The changes that can set committed offsets.

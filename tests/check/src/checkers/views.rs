@@ -1,5 +1,5 @@
 //! What a client knows never goes back (S28): neither its index of `__cluster`, nor a topic's number of partitions.
-//! Each forced recovery, which takes the cluster itself back, allows one step.
+//! Each forced recovery, which takes the cluster itself back, allows one step to the clients from before it.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,9 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<String> {
                 .insert((program, name), reach)
                 .filter(|it| *it > reach)
         {
-            let steps = followed.entry((program, name)).or_insert(0usize);
+            let connected = facts.clients.get(&**program).map(|it| it.0);
+            let earlier = facts.recoveries.partition_point(|it| Some(*it) < connected);
+            let steps = followed.entry((program, name)).or_insert(earlier);
             if facts.recoveries.get(*steps).is_some_and(|it| it < at) {
                 *steps += 1;
                 continue;
@@ -50,6 +52,9 @@ mod tests {
         run.passes(check);
         let recovered = run.clone().recover(0).event(view("a", 1));
         recovered.passes(check);
+        let connected = Event::Connected("c".into(), std::time::Duration::ZERO);
+        let later = recovered.clone().event(connected).event(view("c", 2));
+        later.event(view("c", 1)).fails(check, "from 2 to 1");
         recovered.event(view("a", 0)).fails(check, "from 1 to 0");
         run.event(view("a", 1)).fails(check, "from 2 to 1");
     }
