@@ -2176,6 +2176,9 @@ pub struct ExchangeLoans {
     /// The cluster has feature level 4, whose rules the queue follows from now on.
     #[prost(bool, tag = "4")]
     pub level_4: bool,
+    /// The cluster has feature level 5, so the grant follows `now_ms`.
+    #[prost(bool, tag = "5")]
+    pub level_5: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ControlJobs {

@@ -3712,6 +3712,9 @@ pub struct CommittedOffset {
     /// Broker time of the commit, Unix milliseconds.
     #[prost(uint64, tag = "6")]
     pub time_ms: u64,
+    /// OffsetCommit.seen. Members have their fingerprints in the metadata instead.
+    #[prost(message, optional, tag = "7")]
+    pub seen: ::core::option::Option<Fingerprint>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GroupMember {
@@ -3774,6 +3777,9 @@ pub struct OffsetCommit {
     /// lower number is late and changes nothing. Without membership, it has no meaning.
     #[prost(uint32, tag = "7")]
     pub resets: u32,
+    /// A fingerprint that is kept apart from the metadata. It is ignored below feature level 5.
+    #[prost(message, optional, tag = "8")]
+    pub seen: ::core::option::Option<Fingerprint>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CommitOffsetsResponse {
@@ -4122,6 +4128,9 @@ pub struct ExchangeResponse {
     /// As `polls`, for ends of the request that count only once the member has checked these fingerprints.
     #[prost(message, repeated, tag = "10")]
     pub checks: ::prost::alloc::vec::Vec<PartitionEnd>,
+    /// A random number for each start of a broker. Under another one, a restore can have repeated the epoch and lowered the revision.
+    #[prost(fixed64, tag = "11")]
+    pub coordinator_incarnation: u64,
 }
 /// The offsets `start..end`, lent to one member. It handles each of them once for each grant.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5674,7 +5683,7 @@ pub mod append_if_request {
         #[prost(uint64, tag = "4")]
         Offset(u64),
         /// The partition has this mark for the batch's producer id; a new id has 0. The batch has the epoch 2^32 - 1, and its
-        /// base sequence is the new mark, which has to be higher.
+        /// base sequence is the new mark, which has to be higher. A full table of marks takes any mark for an id that it lacks.
         #[prost(uint64, tag = "5")]
         Mark(u64),
     }
