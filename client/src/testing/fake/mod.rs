@@ -103,6 +103,8 @@ pub struct Partition {
     pub tables: HashMap<u64, Table>,
     /// By writer.
     pub marks: HashMap<u64, u64>,
+    /// The log's end at each recovery.
+    pub recovered_at: Vec<u64>,
 }
 
 pub struct State {
@@ -718,6 +720,7 @@ impl Log for Endpoint {
                 leader_epoch: partition.leader.1,
                 size_bytes: Some(partition.batches.iter().map(|it| it.1.len() as u64).sum()),
                 age_ms: 0,
+                is_copying: false,
                 error: None,
                 bounds: Some(v1::OffsetBounds {
                     log_start_offset: partition.log_start,

@@ -39,6 +39,7 @@ async fn recover(fake: &Fake, kept: u64, values: Range<u32>) {
         state.fetch.frozen.extend([1, 2]);
         state.fetch_cuts += 1;
         truncate(state.partition(0), kept);
+        state.partition(0).recovered_at.push(kept);
     });
     fake::tick().await;
     append(fake, values).await;
@@ -169,6 +170,10 @@ async fn s38_every_kind_of_commit_shows_its_lag_and_reports_the_fork_once() {
                 }
                 read_to_end(bounded.clone().open().await.unwrap()).await;
             }
+        }
+        if matches!(path, "release" | "manual" | "reset") {
+            let stored = groups.offsets(GROUP).await.unwrap().remove(0);
+            assert!(!stored.metadata.starts_with("seen="), "{path}: {stored:?}");
         }
         recover(&fake, 3, 10..13).await;
         assert_eq!(groups.lag(GROUP).await.unwrap()[0].lag, Some(3), "{path}");
@@ -365,6 +370,45 @@ async fn s38_successor_of_a_crashed_transform_notices_the_loss_of_its_last_input
     recover(&fake, 7, 10..14).await;
     split(group(&client), sleep(LIMIT)).await.unwrap();
     assert_eq!(results(&fake), ["0 2 4 6 8 10 12", "1 3 5 7 11 13"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn s38_transform_whose_commits_are_lost_with_its_inputs_stores_each_result_once() {
+    for kept in [6, 7, 9] {
+        let (fake, client) = six().await;
+        let groups = client.groups();
+        split(group(&client), async {}).await.unwrap();
+        let saved = groups.offsets(GROUP).await.unwrap().remove(0);
+        append(&fake, 6..9).await;
+        split(group(&client), async {}).await.unwrap();
+
+        groups.delete(GROUP).await.unwrap();
+        let commit = OffsetCommit::new(TOPIC, 0, saved.offset).metadata(&saved.metadata);
+        groups.commit(GROUP, [commit]).await.unwrap();
+        recover(&fake, kept, 10..11).await;
+        split(group(&client), async {}).await.unwrap();
+        append(&fake, 11..14).await;
+        split(group(&client), async {}).await.unwrap();
+        assert_eq!(
+            results(&fake),
+            ["0 2 4 6 8 10 12", "1 3 5 7 11 13"],
+            "{kept}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn s38_transform_takes_no_mark_from_after_a_recovery_for_a_lost_one() {
+    let (fake, client) = six().await;
+    let lose_session = async {
+        recover(&fake, 6, 6..9).await;
+        sleep(5 * SECOND).await;
+        fake.expire_all(GROUP);
+    };
+    split(group(&client).commit_interval(HOUR), lose_session)
+        .await
+        .unwrap();
+    assert_eq!(results(&fake), ["0 2 4 6 8", "1 3 5 7"]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,4 +1,4 @@
-//! Mirrors, failovers, redrives and gateways after a disk has gone back to a snapshot (S38). A record's value is its number.
+//! Forks, mirrors, failovers, redrives and gateways after a loss of records (S38). A record's value is its number.
 
 use std::net::SocketAddr;
 use std::ops::Range;
@@ -417,6 +417,60 @@ fn s38_gateway_refuses_a_table_with_lost_keys_and_serves_it_anew() -> Result<()>
             "{fetched:?}"
         );
         ensure!(fetch(&mut kafka, 0).await? == [0, 1, 2, 13, 14]);
+        Ok(())
+    })
+}
+
+/// Record 100 is older than the lost records, but only the recovery commits it.
+#[test]
+fn s38_fork_lies_before_the_uncommitted_tail_that_a_recovery_keeps() -> Result<()> {
+    scenario(async |world| {
+        let cluster = Cluster::prepare(&world, 3);
+        let net = PeerNet::before(&cluster)?;
+        cluster.start_all().await?;
+        cluster.create_topic(TOPIC, 1, 3).await?;
+        Site(&cluster.machines[0]).write(0..3).await?;
+        sleep(SETTLED).await;
+        let leader = cluster.place_of(cluster.busiest_leader(TOPIC).await?)?;
+        let others = [1, 2].map(|it| (leader + it) % 3);
+        let [deposed, other] = [leader, others[0]].map(|it| Site(&cluster.machines[it]));
+
+        let (address, cutter) = (deposed.0.address.clone(), net.clone());
+        let writer = cluster.program("writer");
+        writer.spawn(async move {
+            let client = Client::connect(&address).await?;
+            let producer = client.producer(ProducerConfig::default())?;
+            producer.send(Record::to(TOPIC).value("3")).await?;
+            cutter.cut_off(leader);
+            producer.send(Record::to(TOPIC).value("100")).await?;
+            anyhow::Ok(())
+        });
+        sleep(Duration::from_secs(1)).await;
+        writer.kill();
+        deposed.0.kill();
+        sleep(SETTLED).await;
+        other.write(4..7).await?;
+        other.reads(None, 0..7).await?;
+        let client = other.client().await?;
+        let mut answers = client.check_positions(&[(TOPIC, 0, 7, None)]).await;
+        let seen = answers.remove(0)?.previous;
+
+        cluster.machines.iter().for_each(Machine::kill);
+        net.heal();
+        let (disk, lost) = (deposed.0.disk(), others.map(|it| format!("b{it}")));
+        qute_broker::RecoveryPlan::new_on(Arc::new(disk), Path::new(DATA_DIR), &lost)?.execute()?;
+        // The second start shows that the log keeps what the first one knew.
+        for number in [101, 102] {
+            deposed.0.start()?;
+            sleep(SETTLED).await;
+            deposed.write(number..number + 1).await?;
+            deposed.reads(None, (0..4).chain(100..=number)).await?;
+            let client = deposed.client().await?;
+            let mut answers = client.check_positions(&[(TOPIC, 0, 7, seen)]).await;
+            let fork = answers.remove(0)?.fork.map(|it| it.offset);
+            ensure!(matches!(fork, Some(3 | 4)), "{fork:?}");
+            deposed.0.kill();
+        }
         Ok(())
     })
 }
