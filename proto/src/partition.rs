@@ -25,6 +25,10 @@ pub const PARTITIONS_MAX: u32 = 1024;
 #[doc(hidden)]
 pub const OFFSETS_PER_RECREATION: u64 = 100_000_000_000_000;
 
+/// Each forced recovery, restore of a disk and truncation raises the terms of its replicas by this. Part of the format.
+#[doc(hidden)]
+pub const TERMS_PER_RECOVERY: u64 = 1_000_000;
+
 /// The longest time for which a source's leader goes on taking batches that were routed before partitions were added.
 #[doc(hidden)]
 pub const FENCE_DELAY_MAX: std::time::Duration = std::time::Duration::from_secs(30);

@@ -19,7 +19,7 @@ use super::types::LogPosition;
 pub enum EntryKind {
     /// A record batch: the only kind that consumes offsets.
     Batch = 1,
-    /// The first entry of a leader's term. Its payload is empty.
+    /// The first entry of a leader's term. Its payload is empty, except after a recovery (S38).
     Blank = 2,
     /// A change of voters or learners.
     Membership = 3,

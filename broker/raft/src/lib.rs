@@ -59,5 +59,6 @@ pub use replica::{
 };
 pub use storage::{
     AppliedMark, GroupSpec, LogUse, OpenError, RestoreError, StateMachine, UnknownCommand,
+    recovered_tail,
 };
 pub use types::{Admission, Applied, GroupId, MEMBERS_MAX, ReplicaNode, tell};

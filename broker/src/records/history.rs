@@ -5,7 +5,7 @@ use std::time::Duration;
 use qute_proto::batch::BatchHeader;
 use qute_proto::ids::Offset;
 use qute_proto::v1::{self, Fingerprint, HistoryCheck};
-use qute_raft::Refused;
+use qute_raft::{Refused, recovered_tail};
 
 use super::error::Error;
 use super::machine::CopyState;
@@ -109,7 +109,8 @@ impl Replica {
         }))
     }
 
-    /// The first record that is as new as the lost one. `None` if records that were written after the loss can be older.
+    /// The first record that is as new as the lost one, or that the recovery may have committed.
+    /// `None` if records that were written after the loss can be older.
     async fn fork_by_time(
         &self,
         lost: Fingerprint,
@@ -135,7 +136,11 @@ impl Replica {
             Some(newer) => self.batch_at(newer).await?.map(|it| it.term),
             None => Some(confirmed.leader_epoch),
         };
-        Ok((older_term.is_some() && older_term < newer_term).then_some(fork))
+        let Some(term) = older_term.filter(|_| older_term < newer_term) else {
+            return Ok(None);
+        };
+        let tail = self.blocking(move |log| recovered_tail(log, term)).await?;
+        Ok(Some(tail.map_or(fork, |tail| tail.min(fork))))
     }
 
     /// Also below the log start, until its segment is purged. Damage that nobody can repair must not stop those who read behind it.

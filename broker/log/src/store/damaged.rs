@@ -1,5 +1,7 @@
 //! What can be done with a log that does not open: repair it from another replica, or accept a loss.
 
+use qute_proto::partition::TERMS_PER_RECOVERY;
+
 use super::Store;
 use super::stopped::StoppedLog;
 use crate::error::Error;
@@ -67,6 +69,8 @@ impl Store {
         self.wait_closed(&key)?;
         self.restore_from_journal(key)?;
         let meta = self.replica_meta(key)?;
+        // S38: the terms of later entries show the loss.
+        self.raise_terms(&[key], TERMS_PER_RECOVERY)?;
         loss::truncate_at_damage(fs, key, &dir, &meta, &|records| self.meta(records))
     }
 }

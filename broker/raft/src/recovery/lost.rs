@@ -13,7 +13,7 @@ const SURVIVORS: &str = "raft/survivors";
 
 /// The lost brokers may have held so many elections that the survivors do not know of. Clients ignore leaders with lower terms
 /// than they have seen. `__cluster` derives replica ids from this number, so it must not change (S13).
-pub const UNKNOWN_TERMS: u64 = 1_000_000;
+pub const UNKNOWN_TERMS: u64 = qute_proto::partition::TERMS_PER_RECOVERY;
 
 /// Adds brokers to those that this broker does without from its next start on. `replicas` are those whose groups may have no
 /// majority without them. Blocks on files.

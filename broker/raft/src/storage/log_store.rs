@@ -28,6 +28,7 @@ use qute_log::{EntryKind, Log, LogEntry, VoteRecord};
 use tokio_util::sync::DropGuard;
 
 use super::forced_members::Recovery;
+use super::recovered_tail::note_recovered_tail;
 use crate::types::{
     Entry, LogId, TypeConfig, Vote, decode_membership, described, log_id, log_id_at, position,
     tell, vote,
@@ -272,6 +273,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I::IntoIter: OptionalSend,
     {
         let mut entries: Vec<LogEntry> = entries.into_iter().map(|entry| entry.0).collect();
+        if let Some(first) = entries.first_mut() {
+            note_recovered_tail(&self.log, first);
+        }
         let key = self.log.key();
         for entry in &entries {
             tell(key, || Fact::Appended(described(entry)));

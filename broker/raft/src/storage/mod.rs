@@ -6,6 +6,7 @@
 //! | `state_machine` | the pure trait that sits on a group |
 //! | `checkpoint` | the envelope around a state machine's checkpoint |
 //! | `forced_members` | the members that openraft is shown after a forced recovery |
+//! | `recovered_tail` | the entries that a recovery may have been the first to commit |
 //! | `log_store` | `RaftLogStorage`: one write per byte |
 //! | `restore`, `snapshot` | which checkpoint a restart begins with, and which one a new replica gets |
 //! | `machine` | `RaftStateMachine`: apply, checkpoints, snapshots |
@@ -15,6 +16,7 @@ mod checksum;
 mod forced_members;
 mod log_store;
 mod machine;
+mod recovered_tail;
 mod restore;
 mod snapshot;
 mod spec;
@@ -26,6 +28,7 @@ pub(crate) use forced_members::{Recovery, has_quorum, is_forced, is_left};
 pub(crate) use log_store::LogStore;
 pub use machine::AppliedMark;
 pub(crate) use machine::{Machine, Raft};
+pub use recovered_tail::recovered_tail;
 pub(crate) use snapshot::{Snapshot, SnapshotData, SnapshotMeta};
 pub use spec::{GroupSpec, LogUse, OpenError};
 pub use state_machine::{RestoreError, StateMachine, UnknownCommand};

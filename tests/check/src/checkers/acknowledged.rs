@@ -192,6 +192,7 @@ mod tests {
             .change(Change::ForcedRecovery {
                 surviving,
                 destroyed: (0..3).map(|it| (id(it), 0, u64::from(it))).collect(),
+                unconfirmed: [].into(),
             })
             .stored(&[2])
             .passes(check);
@@ -204,6 +205,7 @@ mod tests {
             .change(Change::ForcedRecovery {
                 surviving,
                 destroyed,
+                unconfirmed: [].into(),
             })
             .stored(&[])
             .fails(check, "offset 0");
@@ -215,6 +217,7 @@ mod tests {
             .change(Change::ForcedRecovery {
                 surviving: [(id(0), 0), (id(1), 1)].into(),
                 destroyed: [(id(2), 0, 2)].into(),
+                unconfirmed: [].into(),
             })
             .stored(&[0, 1])
             .write(1)

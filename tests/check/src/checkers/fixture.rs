@@ -107,6 +107,7 @@ impl Run {
         self.change(Change::ForcedRecovery {
             surviving: (0..surviving).map(|it| (id(it), it.into())).collect(),
             destroyed: [].into(),
+            unconfirmed: [].into(),
         })
     }
 

@@ -30,6 +30,7 @@ impl Losses {
             let Change::ForcedRecovery {
                 surviving,
                 destroyed,
+                unconfirmed,
             } = attempt.change
             else {
                 continue;
@@ -62,8 +63,16 @@ impl Losses {
                 }
             }
             for (place, range) in ranges.into_iter().filter(|it| !it.1.is_empty()) {
-                let fork = lowest_fork(facts, &place, surviving, destroyed, attempt.began)
-                    .min(range.start);
+                let by_time = lowest_fork(facts, &place, surviving, destroyed, attempt.began);
+                let tail = facts.observations.iter().filter(|it| {
+                    it.place == place
+                        && it
+                            .record
+                            .is_some_and(|id| unconfirmed.contains(&(id, it.offset)))
+                });
+                let fork = tail
+                    .map(|it| it.offset)
+                    .fold(by_time.min(range.start), u64::min);
                 let lowest = this.forks.entry(place.clone()).or_insert(fork);
                 *lowest = fork.min(*lowest);
                 let all = this.offsets.entry(place).or_insert(range.clone());

@@ -71,6 +71,7 @@ mod tests {
             .change(Change::ForcedRecovery {
                 surviving,
                 destroyed,
+                unconfirmed: [].into(),
             })
             .passes(check);
     }

@@ -210,6 +210,8 @@ pub enum Change {
         surviving: BTreeSet<(RecordId, u64)>,
         /// What only the lost disks had, each record with the number of its partition and its offset.
         destroyed: BTreeSet<(RecordId, u32, u64)>,
+        /// The surviving records behind the commit mark of a log that can be elected (S38).
+        unconfirmed: BTreeSet<(RecordId, u64)>,
     },
 }
 

@@ -195,7 +195,20 @@ pub async fn forced_recovery(
         let records = records_of(&replica.entries).filter(|it| !surviving.contains(it));
         records.map(|(id, offset)| (id, replica.partition.partition, offset))
     });
+    let last = |it: &StoredReplica| it.entries.last().map(|it| (it.term, it.index));
+    let mut unconfirmed = BTreeSet::new();
+    for replica in &survivors {
+        let is_longer =
+            |it: &StoredReplica| it.partition == replica.partition && last(it) > last(replica);
+        if let Some(committed) = replica.committed
+            && !survivors.iter().any(is_longer)
+        {
+            let tail = replica.entries.partition_point(|it| it.index <= committed);
+            unconfirmed.extend(records_of(&replica.entries[tail..]));
+        }
+    }
     Ok(Change::ForcedRecovery {
+        unconfirmed,
         destroyed: destroyed.collect(),
         surviving,
     })
