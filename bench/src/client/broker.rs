@@ -199,6 +199,7 @@ impl Fetch {
             batches.push(v1::FetchedBatch {
                 base_offset,
                 broker_time_ms: 1,
+                recoveries: 0,
                 batch,
             });
         }

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
 use qute_proto::ids::{Offset, ProducerId};
+use qute_proto::partition::TERMS_PER_RECOVERY;
 use qute_proto::v1::TimestampSearch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -61,6 +62,8 @@ pub struct CommittedBatch {
     pub base_offset: Offset,
     /// When the leader stamped it, Unix milliseconds.
     pub broker_time_ms: u64,
+    /// How many recovery commands have raised its term.
+    pub recoveries: u64,
     /// As the producer encoded it.
     pub bytes: Bytes,
 }
@@ -373,11 +376,18 @@ impl Replica {
                 .map(|frame| CommittedBatch {
                     base_offset: Offset(frame.base_offset),
                     broker_time_ms: frame.time_ms,
+                    recoveries: frame.term / TERMS_PER_RECOVERY,
                     bytes: frame.payload,
                 })
                 .collect(),
             bounds,
         }))
+    }
+
+    /// The applied mark of a transform's writer; 0 if it has none.
+    #[must_use]
+    pub fn mark_of(&self, writer: ProducerId) -> u64 {
+        self.state.with_marks(|it| it.get(writer)).unwrap_or(0)
     }
 
     /// An offset that can't be read here, with what can.

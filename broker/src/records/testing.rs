@@ -115,6 +115,7 @@ pub(crate) async fn copy(replica: &Replica, places: &[(u64, u64)]) -> Result<(),
                 .map(|&(base_offset, broker_time_ms)| FetchedBatch {
                     base_offset,
                     broker_time_ms,
+                    recoveries: 0,
                     batch: batch(7, base_offset, 10),
                 }),
         );

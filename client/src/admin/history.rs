@@ -4,12 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use qute_proto::ids::ProducerId;
 use qute_proto::v1::{self, offset_query::Position};
 
-use super::offsets::list;
+use super::offsets::{LeaderQuery, list};
 use crate::client::{Client, Shared};
 use crate::env;
 use crate::error::Result;
+use crate::routing::Topic;
 
 /// A broker takes 10,000 in one call.
 const QUERIES_AT_ONCE: usize = 5000;
@@ -58,5 +60,27 @@ pub(crate) fn check_positions(
             answers.extend(list(&client.shared.routing, queries.into_iter(), deadline).await);
         }
         answers
+    })
+}
+
+/// The highest mark of a transform's writer in any partition of a topic. Brokers of earlier releases name none.
+pub(crate) fn highest_mark<'a>(
+    shared: &'a Shared,
+    topic: &'a Arc<Topic>,
+    writer: ProducerId,
+) -> BoxFuture<'a, Result<u64>> {
+    Box::pin(async move {
+        let mut queries = Vec::new();
+        for partition in 0..topic.partitions() {
+            let mut query = LeaderQuery::new(topic, partition, Position::End(true))?;
+            query.mark_of = Some(writer.0);
+            queries.push(Ok(query));
+        }
+        let deadline = env::deadline(shared.config.call_timeout);
+        let mut highest = 0_u64;
+        for answer in list(&shared.routing, queries.into_iter(), deadline).await {
+            highest = highest.max(answer?.mark);
+        }
+        Ok(highest)
     })
 }

@@ -309,6 +309,7 @@ pub(super) struct LeaderQuery {
     pub(super) position: Position,
     seen: Option<v1::Fingerprint>,
     with_fingerprint: bool,
+    pub(super) mark_of: Option<u64>,
 }
 
 impl LeaderQuery {
@@ -322,6 +323,7 @@ impl LeaderQuery {
             position,
             seen: None,
             with_fingerprint: false,
+            mark_of: None,
         })
     }
 
@@ -372,6 +374,7 @@ impl LeaderQuery {
             position: Some(self.position),
             seen: self.seen,
             with_fingerprint: self.with_fingerprint,
+            mark_of: self.mark_of,
         }
     }
 }

@@ -356,6 +356,7 @@ impl ArchiveRead {
                 FetchedBatch {
                     base_offset,
                     broker_time_ms,
+                    recoveries: 0,
                     batch,
                     held,
                 },

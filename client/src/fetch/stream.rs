@@ -272,15 +272,16 @@ impl StreamTask {
                 let body = usize::try_from(header.uncompressed_bytes).unwrap_or(usize::MAX);
                 charge += HEADER_BYTES.saturating_add(body).saturating_sub(bytes);
             }
-            parsed.push((one.base_offset, one.broker_time_ms, batch));
+            parsed.push((one.base_offset, one.broker_time_ms, one.recoveries, batch));
         }
         let held = Arc::new(self.credit.hold(self.id, wire, charge));
         let fetched = parsed
             .into_iter()
-            .map(|(base_offset, broker_time_ms, batch)| {
+            .map(|(base_offset, broker_time_ms, recoveries, batch)| {
                 Ok(FetchedBatch {
                     base_offset,
                     broker_time_ms,
+                    recoveries,
                     batch: batch?,
                     held: Arc::clone(&held),
                 })

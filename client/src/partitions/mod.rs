@@ -74,7 +74,7 @@ pub(crate) use order::{Lineage, Waiter, ancestors};
 pub use partition::SourceWait;
 pub(crate) use partition::{
     Assignment, AssignmentId, Claim, Commit, FetchPlan, FetchedBatch, Inserted, Permission,
-    ReturnedRecord, SourceFacts, WantedBatch,
+    Recovery, ReturnedRecord, SourceFacts, WantedBatch,
 };
 use partition::{Partition, Taken};
 use watching::Watch;

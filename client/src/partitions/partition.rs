@@ -40,6 +40,7 @@ pub(crate) use commit::Commit;
 use history::Check;
 pub(crate) use order::SourceFacts;
 pub use order::SourceWait;
+pub(crate) use writer::Recovery;
 
 /// Names one assignment of a partition. A partition that is assigned again gets another id, so that deliveries of
 /// the earlier assignment count for nothing.
@@ -74,6 +75,8 @@ pub(crate) struct Assignment {
 pub(crate) struct FetchedBatch {
     pub(crate) base_offset: u64,
     pub(crate) broker_time_ms: u64,
+    /// Rises where the log can have lost records.
+    pub(crate) recoveries: u64,
     pub(crate) batch: BatchView,
     pub(crate) held: Arc<HeldCredit>,
 }
@@ -228,6 +231,8 @@ pub(crate) struct Partition {
     /// The fingerprint of the stored commit covers the records below this offset.
     covered_end: u64,
     writer_end: Option<writer::WriterEnd>,
+    /// Those before the batches that were taken in this generation, in order.
+    recoveries: Vec<Recovery>,
     revision: u64,
     committed_revision: u64,
     /// The revision in which the committed offset or the position turned out to be beyond the end or a fork.
@@ -286,6 +291,7 @@ impl Partition {
                 .unwrap_or_else(|| OutputMarks::new(position)),
             covered_end: seen.map_or(0, |it| it.end()),
             writer_end: None,
+            recoveries: Vec::new(),
             finished: metadata.finished(position),
             high_watermark: None,
             is_paused: false,
@@ -615,6 +621,7 @@ impl Partition {
             if wanted.is_empty() {
                 continue;
             }
+            self.note_recoveries(fetched.recoveries, wanted.start);
             self.finished.retain(|range| range.end > wanted.start);
             let finished = self.finished.iter();
             return Some(Taken::Batch(WantedBatch {
@@ -824,6 +831,7 @@ impl Partition {
         self.queue.clear();
         self.begin_at(offset);
         self.finished.clear();
+        self.recoveries.clear();
         self.returned.split_off(&offset);
         self.open.split_off(&offset);
         if let Some(mut last) = self.open.last_entry() {

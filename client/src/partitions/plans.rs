@@ -1,9 +1,11 @@
 //! The plan of a transform, which is a part of each commit: called by its outlet.
 
-use qute_proto::ids::PartitionId;
+use std::collections::BTreeSet;
+
+use qute_proto::ids::{PartitionId, TopicId};
 use qute_proto::internal::OutputMarks;
 
-use super::partition::Partition;
+use super::partition::{Partition, Recovery};
 use super::{AssignmentId, Partitions};
 use crate::error::Error;
 
@@ -70,6 +72,38 @@ impl Partitions {
         })
     }
 
+    /// The first of these outputs that has an [unchecked recovery](Partition::unchecked_recovery).
+    pub(crate) fn unchecked_output(
+        &self,
+        id: AssignmentId,
+        outputs: &BTreeSet<TopicId>,
+    ) -> Option<(TopicId, Recovery)> {
+        let state = self.state.lock();
+        let partition = state.partitions.get(&id)?;
+        outputs
+            .iter()
+            .find_map(|it| Some((*it, partition.unchecked_recovery(*it)?)))
+    }
+
+    /// See [`Partition::check_mark`].
+    pub(crate) fn check_mark(
+        &self,
+        id: AssignmentId,
+        generation: u64,
+        output: TopicId,
+        recovery: Recovery,
+        mark: u64,
+    ) -> Option<u64> {
+        self.update(|state| {
+            let partition = state.partitions.get_mut(&id)?;
+            partition.plan(generation)?;
+            let input = partition.check_mark(output, recovery, mark)?;
+            state.rewound(id);
+            state.enter(id);
+            Some(input)
+        })
+    }
+
     /// The offset that the next commit has at least.
     pub(crate) fn acknowledged(&self, id: AssignmentId) -> Option<u64> {
         self.state
@@ -87,6 +121,11 @@ impl Partitions {
         if self.change(id, |partition| partition.set_plan(generation, plan)) != Some(true) {
             return false;
         }
+        self.commit_plan(id, generation).await
+    }
+
+    /// As [`Self::store_plan`], for the present plan.
+    pub(crate) async fn commit_plan(&self, id: AssignmentId, generation: u64) -> bool {
         self.commit_wanted.notify_one();
         self.wait_for(|state| match state.partitions.get(&id) {
             Some(partition) if partition.plan(generation).is_some() => {

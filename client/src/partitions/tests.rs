@@ -53,6 +53,7 @@ pub(super) fn batch(credit: &Arc<FetchCredit>, offsets: Range<u64>) -> FetchedBa
     FetchedBatch {
         base_offset: offsets.start,
         broker_time_ms: 1,
+        recoveries: 0,
         held: Arc::new(credit.hold(1, batch.len(), batch.len())),
         batch: BatchView::parse(batch).unwrap(),
     }

@@ -115,6 +115,7 @@ impl Appender {
                 request.batches.push(v1::FetchedBatch {
                     base_offset: self.bounds.end,
                     broker_time_ms: time_ms,
+                    recoveries: 0,
                     batch: batch.as_bytes().clone(),
                 });
                 bytes += batch.as_bytes().len();

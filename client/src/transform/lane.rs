@@ -51,7 +51,9 @@ pub(super) struct Lane<T> {
     routed_end: u64,
     /// Behind the last input that has a result.
     input_end: u64,
-    topics: BTreeSet<TopicId>,
+    pub(super) topics: BTreeSet<TopicId>,
+    /// S38: nothing is routed while the marks in an output are checked.
+    pub(super) is_checking: bool,
     margin: u64,
     raised_at: Instant,
     pub(super) is_crowded: bool,
@@ -74,6 +76,7 @@ impl<T> Lane<T> {
             proposed: None,
             input_end: 0,
             topics: BTreeSet::new(),
+            is_checking: false,
             margin: MARGIN_MIN.get(),
             raised_at: now,
             is_crowded: false,
@@ -203,7 +206,9 @@ impl<T> Lane<T> {
         mut touched: impl FnMut(PartitionId, &mut Pipe),
     ) -> Option<TopicId> {
         let mut places = Vec::new();
-        while let Some(first) = self.order.first_entry() {
+        while !self.is_checking
+            && let Some(first) = self.order.first_entry()
+        {
             let first_input = *first.key();
             places.clear();
             for result in &first.get().as_ref()?.1 {

@@ -8,6 +8,7 @@
 //! | --- | --- |
 //! | `mod.rs` | the [`Outlet`]: the calls for all inputs, and their pace |
 //! | `lane.rs` | one input partition: the order, and when its plan changes |
+//! | `mark_check.rs` | whether marks cover inputs that a recovery has lost |
 //! | `pipe.rs` | one pair of an input and an output partition |
 //! | `replay.rs` | whether a handler routes inputs as it did before |
 //! | `topics.rs` | the output topics, and the partition of a result |
@@ -15,6 +16,7 @@
 mod lane;
 #[cfg(test)]
 mod lane_model;
+mod mark_check;
 mod pipe;
 mod replay;
 mod topics;
@@ -46,6 +48,7 @@ use crate::producer::conditional::{ConditionalBatch, PreparedRecord, encode};
 use crate::routing::{RoutedRequest as _, Topic};
 use crate::trace::{self, WarningLimit};
 use lane::Lane;
+use mark_check::MarkCheck;
 use topics::OutputTopics;
 
 /// With so many bytes of results that are not stored, no more inputs are read. Those that wait behind slow or failing inputs
@@ -89,6 +92,8 @@ enum Finding {
     Batch(LaneId, PartitionId, BatchOutcome),
     /// Whether the plan is stored.
     Plan(LaneId, bool),
+    /// Whether the lane may go on after a [`MarkCheck`].
+    Marks(LaneId, Result<bool>),
     Topic(TopicId, Result<Arc<Topic>>),
 }
 
@@ -305,6 +310,7 @@ impl<T> Outlet<T> {
         while self.failure.is_none()
             && let Some(id) = self.changed.pop_first()
         {
+            self.check_marks(id);
             self.advance_lane(id, now);
         }
         for id in self.ending.clone() {
@@ -349,6 +355,27 @@ impl<T> Outlet<T> {
             self.blocked.remove(&id);
         }
         self.bytes += lane.bytes;
+    }
+
+    /// S38: no result of an input after a recovery meets a mark that has not been checked since.
+    fn check_marks(&mut self, id: AssignmentId) {
+        if let Some(lane) = self.lanes.get_mut(&id).filter(|it| !it.is_checking)
+            && let Some((output, recovery)) = self.partitions.unchecked_output(id, &lane.topics)
+            && let Some(output) = self.topics.get(output)
+        {
+            lane.is_checking = true;
+            let generation = lane.generation;
+            let check = MarkCheck {
+                shared: Arc::clone(&self.shared),
+                partitions: Arc::clone(&self.partitions),
+                writer: lane.plan().writer,
+                output: Arc::clone(output),
+                recovery,
+            };
+            spawn_in(&mut self.tasks, async move {
+                Finding::Marks((id, generation), check.run(id, generation).await)
+            });
+        }
     }
 
     fn advance_lane(&mut self, id: AssignmentId, now: Instant) {
@@ -544,7 +571,9 @@ impl<T> Outlet<T> {
 
     fn take(&mut self, finding: Finding) {
         let lane_id = match &finding {
-            Finding::Batch(lane_id, ..) | Finding::Plan(lane_id, _) => Some(*lane_id),
+            Finding::Batch(lane_id, ..)
+            | Finding::Plan(lane_id, _)
+            | Finding::Marks(lane_id, _) => Some(*lane_id),
             Finding::Topic(..) => None,
         };
         let lane = lane_id.and_then(|(id, generation)| {
@@ -559,15 +588,22 @@ impl<T> Outlet<T> {
             (Finding::Batch(id, place, BatchOutcome::Conflict { mark }), Some(_)) => {
                 self.on_mark(id, place, mark, None);
             }
-            (Finding::Batch(.., BatchOutcome::Failed(error)), Some(_)) => {
-                self.failure = Some(error)
+            (
+                Finding::Batch(.., BatchOutcome::Failed(error)) | Finding::Marks(_, Err(error)),
+                Some(_),
+            ) => self.failure = Some(error),
+            (Finding::Marks((id, _), Ok(true)), Some(lane)) => {
+                lane.is_checking = false;
+                self.changed.insert(id);
             }
             (Finding::Plan((id, _), true), Some(lane)) => {
                 lane.plan_stored();
                 self.changed.insert(id);
             }
             (
-                Finding::Batch((id, _), _, BatchOutcome::Obsolete) | Finding::Plan((id, _), false),
+                Finding::Batch((id, _), _, BatchOutcome::Obsolete)
+                | Finding::Plan((id, _), false)
+                | Finding::Marks((id, _), Ok(false)),
                 Some(_),
             ) => self.drop_lane(id),
             (Finding::Topic(id, found), _) => {

@@ -13,6 +13,8 @@ pub struct OutputMarks {
     pub first_input: u64,
     /// The writer's marks have been at least these.
     pub marks: BTreeMap<PartitionId, u64>,
+    /// By output topic: after so many recoveries of the input, no mark there has covered a lost input.
+    pub checked: BTreeMap<TopicId, u64>,
 }
 
 impl OutputMarks {
@@ -22,6 +24,7 @@ impl OutputMarks {
         Self {
             first_input,
             marks: BTreeMap::new(),
+            checked: BTreeMap::new(),
         }
     }
 }
@@ -35,9 +38,17 @@ impl CommitMetadata<'_> {
             return None;
         }
         let mut known = OutputMarks::new(parts.next()?.parse().ok()?);
+        let topic_of =
+            |id: &str| TopicId::from_wire(&u128::from_str_radix(id, 16).ok()?.to_be_bytes());
         for part in parts {
+            if let Some((id, recoveries)) = part.split_once('@') {
+                known
+                    .checked
+                    .insert(topic_of(id)?, recoveries.parse().ok()?);
+                continue;
+            }
             let (id, distances) = part.split_once(':')?;
-            let topic = TopicId::from_wire(&u128::from_str_radix(id, 16).ok()?.to_be_bytes())?;
+            let topic = topic_of(id)?;
             for (partition, distance) in (0..).zip(distances.split(',')) {
                 if !distance.is_empty() {
                     let mark = offset.checked_sub(distance.parse().ok()?)?;
@@ -60,6 +71,12 @@ impl CommitMetadata<'_> {
             writer.0,
             known.first_input
         );
+        for (topic, recoveries) in &known.checked {
+            let item = format!("/{:x}@{recoveries}", topic.0.as_u128());
+            if field.len() + item.len() <= room {
+                field.push_str(&item);
+            }
+        }
         let mut previous: Option<PartitionId> = None;
         for (place, mark) in &known.marks {
             let (mut item, from) = match previous.replace(*place) {
@@ -110,6 +127,15 @@ mod tests {
         );
         let renewed = text.replace("writer=7", "writer=8");
         assert_eq!(CommitMetadata::new(&renewed).output_marks(100), None);
+    }
+
+    #[test]
+    fn checked_outputs_have_their_golden_text() {
+        let mut known = known([(31, 0, 97)]);
+        known.checked.insert(TopicId(uuid::Uuid::from_u128(32)), 2);
+        let text = stored(&known);
+        assert_eq!(text, format!("{PLAN};marks=7/5/20@2/1f:3"));
+        assert_eq!(CommitMetadata::new(&text).output_marks(100), Some(known));
     }
 
     #[test]

@@ -5873,6 +5873,9 @@ pub struct FetchedBatch {
     /// The batch as its producer encoded it.
     #[prost(bytes = "bytes", tag = "3")]
     pub batch: ::prost::bytes::Bytes,
+    /// Rises along the log where a recovery command can have lost records. `Copy` ignores it.
+    #[prost(uint64, tag = "4")]
+    pub recoveries: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListOffsetsRequest {
@@ -5891,6 +5894,9 @@ pub struct OffsetQuery {
     /// Asks for `OffsetAnswer.previous`.
     #[prost(bool, tag = "9")]
     pub with_fingerprint: bool,
+    /// A producer id whose mark is wanted; see AppendIfRequest.
+    #[prost(fixed64, optional, tag = "10")]
+    pub mark_of: ::core::option::Option<u64>,
     #[prost(oneof = "offset_query::Position", tags = "3, 4, 5, 6, 7")]
     pub position: ::core::option::Option<offset_query::Position>,
 }
@@ -5959,6 +5965,9 @@ pub struct OffsetAnswer {
     /// A copy has begun and not ended.
     #[prost(bool, tag = "10")]
     pub is_copying: bool,
+    /// For `mark_of`; 0 if it has none.
+    #[prost(uint64, tag = "11")]
+    pub mark: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TrimRequest {

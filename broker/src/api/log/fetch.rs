@@ -459,6 +459,7 @@ impl Fetcher {
         let batches = chunk.batches.into_iter().map(|one| v1::FetchedBatch {
             base_offset: one.base_offset.0,
             broker_time_ms: one.broker_time_ms,
+            recoveries: one.recoveries,
             batch: one.bytes,
         });
         message(id, batches.collect(), chunk.bounds, None)

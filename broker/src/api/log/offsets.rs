@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use qute_proto::ids::{Offset, PartitionId};
+use qute_proto::ids::{Offset, PartitionId, ProducerId};
 use qute_proto::v1::{self, offset_query::Position};
 
 use super::{Shared, wire};
@@ -79,6 +79,9 @@ async fn look_up(
         bounds: Some(wire::bounds(found.bounds)),
         age_ms: found.age_ms,
         is_copying: replica.is_copying(found.leader_epoch),
+        mark: query
+            .mark_of
+            .map_or(0, |it| replica.mark_of(ProducerId(it))),
         size_bytes: Some(replica.group().log().size_bytes()),
         ..v1::OffsetAnswer::default()
     };

@@ -3,12 +3,13 @@
 //! | loss in | the writer's marks | so |
 //! | --- | --- | --- |
 //! | the input | can be above new inputs | it finishes the inputs below the fork, and a new writer takes the others |
+//! | the input and the commits | likewise, but no fingerprint shows it | after each recovery of the input, it asks for its marks before results leave |
 //! | an output | are lower there | it repeats the inputs from that mark on, and other outputs drop the repeats |
 //!
 //! Until the writer is replaced, commits keep the lost fingerprint. A successor therefore finds the fork, too.
 
 use qute_env::random::random;
-use qute_proto::ids::{PartitionId, ProducerId};
+use qute_proto::ids::{PartitionId, ProducerId, TopicId};
 use qute_proto::internal::{CommitMetadata, OutputMarks, Plan};
 use qute_proto::v1::Fingerprint;
 
@@ -19,6 +20,14 @@ use super::Partition;
 pub(super) struct WriterEnd {
     offset: u64,
     lost: Option<Fingerprint>,
+}
+
+/// A recovery of the input, which can have lost records.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Recovery {
+    number: u64,
+    /// The first input that was taken after it.
+    next_input: u64,
 }
 
 impl Partition {
@@ -74,6 +83,43 @@ impl Partition {
     /// `None` if the generation has ended.
     pub(crate) fn outputs(&mut self, generation: u64) -> Option<&mut OutputMarks> {
         (generation == self.generation).then_some(&mut self.outputs)
+    }
+
+    pub(super) fn note_recoveries(&mut self, number: u64, next_input: u64) {
+        if number > self.recoveries.last().map_or(0, |it| it.number) {
+            self.recoveries.push(Recovery { number, next_input });
+        }
+    }
+
+    /// The first recovery after which the marks in this output have not been checked.
+    pub(crate) fn unchecked_recovery(&self, output: TopicId) -> Option<Recovery> {
+        let checked = self.outputs.checked.get(&output).copied().unwrap_or(0);
+        self.recoveries
+            .iter()
+            .copied()
+            .find(|it| it.number > checked)
+    }
+
+    /// Takes the writer's highest mark in an output. No result of an input after the recovery has left for it, so a mark above
+    /// such an input stems from a lost history. Then the writer ends, and this gives the first input of the next one.
+    pub(crate) fn check_mark(
+        &mut self,
+        output: TopicId,
+        recovery: Recovery,
+        mark: u64,
+    ) -> Option<u64> {
+        let input = recovery.next_input.max(self.acknowledged());
+        if mark > input {
+            self.end_writer_at(input);
+            self.rewind(input);
+            self.replace_commit();
+            return Some(input);
+        }
+        self.outputs.checked.insert(output, recovery.number);
+        // It is stored like a plan, since a successor would take later marks for stale ones.
+        self.revision += 1;
+        self.plan_revision = self.revision;
+        None
     }
 
     /// An output has only the results below this mark. Gives the input from which the others are stored again.

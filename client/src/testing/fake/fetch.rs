@@ -324,6 +324,11 @@ impl Session {
                 batches: vec![v1::FetchedBatch {
                     base_offset: *base_offset,
                     broker_time_ms: partition.time_of(*base_offset),
+                    recoveries: partition
+                        .recovered_at
+                        .iter()
+                        .filter(|at| **at <= *base_offset)
+                        .count() as u64,
                     batch: bytes,
                 }],
                 last: None,

@@ -721,6 +721,10 @@ impl Log for Endpoint {
                 size_bytes: Some(partition.batches.iter().map(|it| it.1.len() as u64).sum()),
                 age_ms: 0,
                 is_copying: false,
+                mark: query
+                    .mark_of
+                    .and_then(|it| partition.marks.get(&it).copied())
+                    .unwrap_or(0),
                 error: None,
                 bounds: Some(v1::OffsetBounds {
                     log_start_offset: partition.log_start,
