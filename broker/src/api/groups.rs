@@ -250,6 +250,7 @@ impl Inner {
         if described.encoded_len() > RESPONSE_BYTES_MAX {
             for offset in &mut described.offsets {
                 offset.metadata.clear();
+                offset.seen = None;
             }
         }
         described.coordinator = self.cluster.me().broker_id;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::future::try_join_all;
-use qute_proto::internal::{CommitMetadata, Field};
+use qute_proto::internal::CommitMetadata;
 use qute_proto::v1;
 use tokio::time::Instant;
 
@@ -60,32 +60,14 @@ impl OffsetCommit {
         let end = finished.last().map_or(self.offset, |it| it.end);
         (metadata.seen().is_none() && end > 0).then_some(end)
     }
-
-    /// Among the fields of members it needs no feature level. Any other text stays as it is.
-    fn set_fingerprint(&mut self, seen: v1::Fingerprint) {
-        let is_of_members = |it: Field| {
-            it.is_of_plan() || matches!(it, Field::Done | Field::Partitions | Field::Marks)
-        };
-        let known = CommitMetadata::new(&self.metadata)
-            .rewrite(|field| field.is_some_and(is_of_members), None);
-        let has_room = known.len() + CommitMetadata::SEEN_BYTES_MAX <= METADATA_BYTES_MAX;
-        if known == self.metadata && has_room {
-            let mut metadata = CommitMetadata::default();
-            metadata.push_seen(&seen);
-            metadata.push_fields(&known);
-            self.metadata = metadata.into_string();
-        } else {
-            self.seen = Some(seen);
-        }
-    }
 }
 
 impl GroupAdmin {
     /// Commits offsets for a group without members, creating the group if needed. The offsets are
     /// first checked against the partitions' leaders.
     ///
-    /// A commit without metadata gets the fingerprint of the record before it there, by which a member notices a later loss
-    /// of records. Application metadata is stored unchanged, and has that protection from feature level 5.
+    /// From feature level 5, a commit gets the fingerprint of the record before it, by which a member notices a later loss
+    /// of records. Its metadata is stored unchanged.
     ///
     /// A refused offset does not block the other partitions, except for [`ErrorKind::OutOfRange`],
     /// which is detected before anything is committed.
@@ -122,9 +104,7 @@ impl GroupAdmin {
         }
         let answers = check_positions(&self.shared, positions, self.leader_timeout).await;
         for (commit, answer) in asked.into_iter().zip(answers) {
-            if let Some(previous) = answer.ok().and_then(|it| it.previous) {
-                commit.set_fingerprint(previous);
-            }
+            commit.seen = answer.ok().and_then(|it| it.previous);
         }
     }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures::future::try_join_all;
 use qute_proto::ids::{BrokerId, MemberId, PartitionId, TopicId};
+use qute_proto::internal::CommitMetadata;
 use qute_proto::v1;
 use tokio::time::Instant;
 
@@ -364,6 +365,17 @@ impl CommittedOffset {
     #[must_use]
     pub fn fingerprint(&self) -> Option<v1::Fingerprint> {
         self.seen
+    }
+
+    /// The metadata by which a commit restores this one: in place of an empty text, the fingerprint.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn saved_metadata(&self) -> String {
+        let mut metadata = CommitMetadata::new(&self.metadata);
+        if let Some(seen) = self.seen.filter(|_| self.metadata.is_empty()) {
+            metadata.push_seen(&seen);
+        }
+        metadata.into_string()
     }
 
     fn told(told: v1::CommittedOffset, topics: &TopicsById) -> Result<Self> {

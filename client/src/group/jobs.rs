@@ -5,7 +5,6 @@ use std::fmt;
 use std::ops::Range;
 
 use qute_proto::ids::{MemberId, PartitionId};
-use qute_proto::internal::CommitMetadata;
 use qute_proto::queue::SLOTS_MAX;
 use qute_proto::v1::{self, QueueAction};
 use tracing::warn;
@@ -293,7 +292,7 @@ impl GroupAdmin {
             queue
                 .offsets
                 .iter()
-                .map(|it| (key(&it.partition), CommitMetadata::new(&it.metadata).seen())),
+                .map(|it| (key(&it.partition), it.fingerprint())),
         );
         let measured = partitions.iter().filter(|it| it.bounds.is_some());
         let checks = Vec::from_iter(measured.filter_map(|it| {

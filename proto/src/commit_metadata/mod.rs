@@ -208,14 +208,14 @@ impl<'a> CommitMetadata<'a> {
         }
     }
 
-    /// The parts that [`Self::attach`] has joined.
+    /// The parts that [`Self::attach`] has joined. A text that is only a fingerprint leaves none, as earlier releases expect.
     #[must_use]
     pub fn detach(stored: &'a str) -> (Option<Fingerprint>, &'a str) {
-        if let Some(rest) = stored.strip_prefix(Field::Seen.prefix())
-            && let Some((seen, text)) = rest.split_once(ATTACHED)
-            && let Some(seen) = Fingerprint::parse(seen)
-        {
-            return (Some(seen), text);
+        if let Some(rest) = stored.strip_prefix(Field::Seen.prefix()) {
+            let (seen, text) = rest.split_once(ATTACHED).unwrap_or((rest, ""));
+            if let Some(seen) = Fingerprint::parse(seen) {
+                return (Some(seen), text);
+            }
         }
         (None, stored)
     }

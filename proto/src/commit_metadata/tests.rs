@@ -123,6 +123,7 @@ fn attached_fingerprint_has_its_golden_text_and_comes_off_again() {
     assert_eq!(stored, "seen=7@100;\0;a;\0;b");
     assert_eq!(CommitMetadata::new(&stored).seen(), seen);
     assert_eq!(CommitMetadata::detach(&stored), (seen, "a;\0;b"));
+    assert_eq!(CommitMetadata::detach("seen=7@100"), (seen, ""));
     for text in ["seen=7@100;done=1+1", "seen=me;\0;b"] {
         assert_eq!(CommitMetadata::detach(text), (None, text));
     }

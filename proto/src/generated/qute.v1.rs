@@ -3712,7 +3712,7 @@ pub struct CommittedOffset {
     /// Broker time of the commit, Unix milliseconds.
     #[prost(uint64, tag = "6")]
     pub time_ms: u64,
-    /// OffsetCommit.seen. Members have their fingerprints in the metadata instead.
+    /// The fingerprint of the offset, unless it is the field `seen=` among others in the metadata.
     #[prost(message, optional, tag = "7")]
     pub seen: ::core::option::Option<Fingerprint>,
 }
@@ -3951,7 +3951,7 @@ pub struct OffsetReset {
     /// Absent: the committed offset is deleted.
     #[prost(uint64, optional, tag = "3")]
     pub offset: ::core::option::Option<u64>,
-    /// The record before it, which becomes the `seen` of its metadata. Ignored below feature level 5.
+    /// The record before it, which becomes its fingerprint. Ignored below feature level 5.
     #[prost(message, optional, tag = "4")]
     pub seen: ::core::option::Option<Fingerprint>,
 }
@@ -4081,7 +4081,7 @@ pub struct PartitionEnd {
     #[prost(uint64, tag = "8")]
     pub first_offset: u64,
 }
-/// Ties a reported end to the queue's fingerprint, which is the `seen` in the metadata of the partition's committed offset. The end
+/// Ties a reported end to the queue's fingerprint, which is that of the partition's committed offset. The end
 /// counts if `checked` or `last` is that fingerprint, or if an earlier end of its subscription has counted.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EndHistory {

@@ -446,6 +446,7 @@ fn limit_size(mut update: v1::GroupUpdate) -> v1::GroupUpdate {
             .filter_map(|it| it.committed.as_mut());
         for offset in committed {
             offset.metadata.clear();
+            offset.seen = None;
         }
     }
     update

@@ -193,7 +193,7 @@ async fn deleted_records_stop_it_until_gaps_are_allowed() {
 async fn s38_commit_names_the_last_archived_record() {
     let world = World::archived(2).await;
     let commits = world.client.groups().offsets(GROUP).await.unwrap();
-    let seen = qute_proto::internal::CommitMetadata::new(&commits[0].metadata).seen();
+    let seen = commits[0].fingerprint();
     let mut answers = world.client.check_positions(&[(TOPIC, 0, 4, None)]).await;
     assert_eq!(seen.unwrap(), answers.remove(0).unwrap().previous.unwrap());
 }

@@ -236,6 +236,7 @@ async fn read_group(
     }
     let mut offsets = SavedOffsets::new();
     for committed in described.offsets {
+        let metadata = committed.saved_metadata();
         // Nobody can read the partitions of a topic that is gone.
         let Some(topic) = committed.partition.topic else {
             continue;
@@ -245,11 +246,11 @@ async fn read_group(
             .entry(topic.to_string())
             .or_default()
             .insert(partition, committed.offset);
-        if !committed.metadata.is_empty() {
+        if !metadata.is_empty() {
             let of_group = backup.metadata.entry(name.to_owned()).or_default();
             let of_topic = of_group.entry(topic.to_string()).or_default();
             of_topic.topic_id = committed.partition.topic_id.to_string();
-            of_topic.partitions.insert(partition, committed.metadata);
+            of_topic.partitions.insert(partition, metadata);
         }
     }
     backup.groups.insert(name.to_owned(), offsets);

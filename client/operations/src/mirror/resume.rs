@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use qute_client::group::CommittedOffset;
 use qute_client::{Position, TopicPartition};
-use qute_proto::internal::CommitMetadata;
 use qute_proto::v1::Fingerprint;
 
 use super::attempt::Attempt;
@@ -30,9 +29,7 @@ pub(super) async fn run(attempt: &Attempt<'_>, partitions: &[TopicPartition]) ->
         Some((TopicPartition::new(topic, it.partition.partition), it))
     }));
     let queries = Vec::from_iter(partitions.iter().map(|place| {
-        let seen = commits
-            .get(place)
-            .and_then(|it| CommitMetadata::new(&it.metadata).seen());
+        let seen = commits.get(place).and_then(|it| it.fingerprint());
         (&*place.topic, place.partition, seen)
     }));
     let originals = history::check_all(&attempt.mirroring.source, &queries).await;

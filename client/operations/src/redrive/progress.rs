@@ -82,7 +82,9 @@ pub fn waiting(commit: Option<&CommittedOffset>, bounds: Range<u64>) -> u64 {
 
 impl Progress {
     pub(super) fn of(commit: Option<&CommittedOffset>) -> Self {
-        commit.map_or_else(Self::default, |it| Self::parse(it.offset, &it.metadata))
+        commit.map_or_else(Self::default, |it| {
+            Self::parse(it.offset, &it.saved_metadata())
+        })
     }
 
     /// What cannot be read counts as not done.

@@ -270,7 +270,7 @@ async fn plan_offsets(
                         && saved
                             .partitions
                             .get(&it.partition.partition)
-                            .is_some_and(|text| *text != it.metadata)
+                            .is_some_and(|text| *text != it.saved_metadata())
                 })
         });
     }

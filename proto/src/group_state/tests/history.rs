@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use super::super::{AppliedAt, Groups};
 use super::fixture::*;
 use crate::internal::groups_command::Command;
-use crate::internal::{CommitMetadata, ControlJobs, ExchangeLoans, JoinMember};
+use crate::internal::{ControlJobs, ExchangeLoans, JoinMember};
 use crate::v1::settlement::Outcome;
 use crate::v1::{self, EndHistory, Fingerprint, PartitionEnd};
 
@@ -86,7 +86,7 @@ impl Rig {
 
     fn seen(&self) -> Option<Fingerprint> {
         let committed = self.commands.group().offset(topic(0), 0)?;
-        CommitMetadata::new(&committed.metadata).seen()
+        committed.fingerprint()
     }
 
     fn last(&self) -> Option<Fingerprint> {

@@ -240,6 +240,7 @@ fn without_metadata(mut update: v1::GroupUpdate) -> v1::GroupUpdate {
     let committed = update.claims.iter_mut();
     for offset in committed.filter_map(|claim| claim.committed.as_mut()) {
         offset.metadata.clear();
+        offset.seen = None;
     }
     update
 }
