@@ -6,5 +6,6 @@ New records get the offsets of lost ones. Readers of this release notice that an
 - clients of earlier releases, and groups whose last commit is theirs;
 - Kafka's clients;
 - programs that store bare offsets;
-- queues below feature level 5, and all readers of brokers that run an earlier release.
+- below feature level 5: queues, and groups whose offsets are from a reset or a commit without membership;
+- all readers of brokers that run an earlier release.
 Before producers write again, stop such readers and set them back, for instance with `qute group reset`.";
