@@ -24,7 +24,8 @@ use qute_env::time::monotonic;
 
 use super::journal::writer::Journal;
 use super::meta_writer::MetaWriter;
-use super::open_log::{OpenLog, Pause};
+use super::open_log::OpenLog;
+use super::pause::Pause;
 use super::progress::Progress;
 use super::queue::{MetaWrite, Op, Queue};
 use super::sync_pool::SyncPool;

@@ -2,6 +2,7 @@
 //!
 //! | module | holds |
 //! | --- | --- |
+//! | `pause` | when a failed step is repeated |
 //! | `progress` | how far the flusher is, and whether it can go on |
 //! | `journaled_segments` | segments that were synced only with the journal |
 //! | `jobs` | the work that is left to the background thread |
@@ -20,6 +21,7 @@ pub(crate) mod journal;
 pub(crate) mod journaled_segments;
 pub(crate) mod meta_writer;
 mod open_log;
+mod pause;
 pub(crate) mod progress;
 pub(crate) mod queue;
 mod sync_pool;

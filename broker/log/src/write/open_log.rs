@@ -11,13 +11,13 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use qute_env::Threshold;
-use qute_env::time::monotonic;
 
 use super::journal::writer::{JOURNALED_BYTES_MAX, Journal};
 use super::meta_writer::MetaWriter;
+use super::pause::Pause;
 use super::queue::{Done, ExclusiveOp, LogOp, MetaWrite};
 use super::write_buffers::WriteBuffers;
 use super::writer::{JournaledBatch, PendingFrame, Writer};
@@ -34,8 +34,6 @@ const WRITE_BYTES_MAX: Threshold<usize> =
 /// Journaled frames are written into their segment once they are so many bytes.
 const UNWRITTEN_BYTES_MAX: Threshold<u64> =
     Threshold::new("log.unwritten_bytes_max", 256 << 10, &[1, 4 << 10]);
-const PAUSE_MIN: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(2);
 
 pub(super) struct OpenLog {
     pub core: Arc<LogCore>,
@@ -74,24 +72,6 @@ impl NextFrames {
         self.frames
             .iter()
             .any(|it| it.entry.kind == EntryKind::Batch)
-    }
-}
-
-/// A step failed and is repeated later.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Pause {
-    pub until: Instant,
-    delay: Duration,
-}
-
-impl Pause {
-    /// Each pause in a row is twice as long as the one before.
-    pub fn after(previous: Option<Self>) -> Self {
-        let delay = previous.map_or(PAUSE_MIN, |pause| (pause.delay * 2).min(PAUSE_MAX));
-        Self {
-            until: monotonic() + delay,
-            delay,
-        }
     }
 }
 

@@ -12,7 +12,8 @@ use qute_env::collections::HashMap;
 use qute_env::time::monotonic;
 
 use super::journal::writer::Journal;
-use super::open_log::{OpenLog, Pause};
+use super::open_log::OpenLog;
+use super::pause::Pause;
 use super::write_buffers::WriteBuffers;
 
 /// Frames wait for so long.

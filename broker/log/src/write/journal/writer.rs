@@ -26,7 +26,7 @@ use crate::log::core::LogCore;
 use crate::log::failures::Failures;
 use crate::write::jobs::Jobs;
 use crate::write::journaled_segments::{JournaledSegments, sync_segments};
-use crate::write::open_log::Pause;
+use crate::write::pause::Pause;
 use crate::write::writer::{JournaledBatch, PendingFrame, Writer};
 
 /// Larger pieces are limited by the disk's bandwidth, and writing them twice would take half of it.
