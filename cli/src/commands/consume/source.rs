@@ -323,7 +323,8 @@ pub(in crate::commands) fn start(
     timestamp: Option<jiff::Timestamp>,
 ) -> Start {
     if let Some(timestamp) = timestamp {
-        return Start::Timestamp(timestamp.into());
+        // On Unix, every timestamp fits.
+        return Start::Timestamp(timestamp.try_into().unwrap_or(UNIX_EPOCH));
     }
     match position {
         StartPosition::Start => Start::Start,

@@ -110,7 +110,7 @@ async fn repeats(
     Ok(runs.iter().any(|((pair, _), run)| {
         pair.copy == id
             && !commits.iter().any(|it| {
-                it.partition.partition == pair.partition && it.offset >= run.in_copy().end
+                it.partition.partition == pair.partition && it.offset >= run.run().in_copy().end
             })
     }))
 }

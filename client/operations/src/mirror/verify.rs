@@ -44,7 +44,7 @@ pub(super) async fn all(attempt: &Attempt<'_>) -> Result<(), Error> {
 /// Extends the receipts to these batches, or returns false after a loss. It waits through an outage.
 pub(super) async fn batches(attempt: &Attempt<'_>, stored: &ByPlace<'_>) -> Result<bool, Error> {
     let began = Instant::now();
-    let mut places = Vec::from_iter(stored.keys().map(|it| TopicPartition::clone(it)));
+    let mut places = Vec::from_iter(stored.keys().copied().cloned());
     loop {
         for (place, name, copy) in ask(attempt, std::mem::take(&mut places)).await {
             let batches = stored.get(&place).map_or(&[][..], Vec::as_slice);

@@ -227,7 +227,7 @@ impl Loading<'_> {
                 "broker times are not kept, as below feature level 5 or if they lie in the future"
                     .to_owned(),
             );
-            if extents.len() > 1 && is_compacted(restore.settings()) {
+            if extents.len() > 1 && is_compacted(&*restore.settings()) {
                 self.observer.warn(format_args!(
                     "table {name} gets new broker times, so a key that was written to several partitions can have an old value"
                 ));
