@@ -102,7 +102,9 @@ impl Session {
         }
         let mut subscribed = false;
         loop {
-            if !self.send_all() {
+            // What has changed together with a cut is for the next stream.
+            let is_cut = self.endpoint.fake.state.lock().fetch_cuts > cuts;
+            if !is_cut && !self.send_all() {
                 return;
             }
             {
