@@ -288,14 +288,15 @@ impl Fetcher {
     }
 
     pub(super) fn on_broken(&mut self, stream: u64, error: &Error) {
-        if matches!(error.exact(), Code::Unauthenticated | Code::Denied) {
+        let is_tls = error.exact() == Code::Tls;
+        if matches!(error.exact(), Code::Unauthenticated | Code::Denied)
+            || is_tls && self.shared.routing.tls_fails_everywhere()
+        {
             // Only a person can mend it.
             return self.partitions.stop_reading(error.clone());
         }
-        // While certificates are replaced, one broker can be ahead of the client's files.
-        let untrusted =
-            (error.exact() == Code::Tls).then(|| Error::new(Code::Unreachable, error.to_string()));
-        if untrusted.is_some() && self.tls_warnings.is_due() {
+        let untrusted = is_tls.then(|| Error::new(Code::Unreachable, error.to_string()));
+        if is_tls && self.tls_warnings.is_due() {
             warn!(target: trace::FETCH, %error, "no encrypted connection to a replica: retrying");
         }
         let error = untrusted.as_ref().unwrap_or(error);

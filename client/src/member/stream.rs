@@ -22,7 +22,7 @@ use crate::client::Shared;
 use crate::env;
 use crate::error::{Code, Error, Result};
 use crate::net::{Address, Connection, Connections, Lane, call_error, groups_client};
-use crate::routing::{Destination, Leader, LeaderSearch};
+use crate::routing::{Destination, Leader, LeaderSearch, Routing};
 
 /// Limit of one search, after which it begins anew.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -66,6 +66,7 @@ struct OpenStream {
 /// See the module header.
 pub(crate) struct SessionStream {
     connections: Arc<Connections>,
+    routing: Arc<Routing>,
     /// `None` while [`Stage::Searching`] has it.
     search: Option<LeaderSearch>,
     stage: Stage,
@@ -76,6 +77,7 @@ impl SessionStream {
         let coordinator = Destination::Coordinator(group.into());
         Self {
             connections: Arc::clone(&shared.connections),
+            routing: Arc::clone(&shared.routing),
             search: Some(LeaderSearch::new(&shared.routing, coordinator)),
             stage: Stage::Closed,
         }
@@ -178,8 +180,7 @@ impl SessionStream {
                 },
             };
             self.fail(error.clone());
-            // While certificates are replaced, one broker can be ahead of the client's files.
-            if error.exact() == Code::Tls {
+            if error.exact() == Code::Tls && !self.routing.tls_fails_everywhere() {
                 return SessionEvent::Broken(error);
             }
             return ended(error);

@@ -300,6 +300,14 @@ impl Connections {
         self.inner.brokers.lock().get(address)?.last_failure.clone()
     }
 
+    /// Whether that attempt failed in TLS.
+    pub(crate) fn has_tls_error(&self, address: &Address) -> bool {
+        let brokers = self.inner.brokers.lock();
+        brokers
+            .get(address)
+            .is_some_and(|it| it.tls_error.is_some())
+    }
+
     /// The open connection, or a dial that is under way, begun if need be.
     fn find(&self, address: &Address, lane: Lane, number: usize) -> Result<Found> {
         self.check_open()?;
@@ -449,6 +457,7 @@ impl Inner {
         let broker = brokers.entry(Arc::clone(address)).or_default();
         broker.breaker.succeeded();
         broker.last_failure = None;
+        broker.tls_error = None;
     }
 
     fn failed(

@@ -267,6 +267,13 @@ impl Routing {
         endpoints
     }
 
+    /// Whether TLS fails at every broker. While certificates are replaced, only some are ahead of the client's files.
+    pub(crate) fn tls_fails_everywhere(&self) -> bool {
+        let view = self.view();
+        let mut known = view.brokers.values().filter(|it| !it.address.is_empty());
+        known.all(|it| self.connections.has_tls_error(&it.address))
+    }
+
     /// Makes sure that there is a view. A cluster that is forming is waited for; if nobody listens at any
     /// address, that is reported at once.
     pub(crate) fn first_view(&self, deadline: Instant) -> BoxFuture<'_, Result<()>> {

@@ -237,7 +237,9 @@ async fn s28_view_goes_back_only_by_the_word_of_the_controller() {
 async fn tls_error_of_a_leader_or_a_coordinator_ends_no_consumer() {
     let fake = Fake::start(2, 1).await;
     fake.set_coordinator("g", 1, 1);
-    let view = fake.state.lock().view_of(1);
+    let mut view = fake.state.lock().view_of(1);
+    // This one could be trusted.
+    view.brokers[1].address = crate::testing::fake::refused_address();
     for is_member in [false, true] {
         let config = ClientConfig::new(&format!("qutes://{}", view.brokers[0].address)).unwrap();
         let client = Client::lazy(config.tls(crate::Tls::new("missing.pem"))).unwrap();
