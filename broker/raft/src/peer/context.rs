@@ -45,6 +45,12 @@ impl Context {
     }
 
     pub(super) fn hello_in(&self, cluster: Option<ClusterId>) -> PeerHello {
+        // S23: without its past, an outdated directory continues no start. Otherwise a unary call to a broker that has not heard
+        // as much would make it the newest one there, and the right directory would be refused.
+        let (earlier_process_ids, history) = match self.ages.outdated.is_cancelled() {
+            true => (Vec::new(), None),
+            false => (self.earlier_processes.clone(), self.ages.present_history()),
+        };
         PeerHello {
             cluster_id: cluster.map(ClusterId::to_wire).unwrap_or_default(),
             broker_id: self.identity.broker.0,
@@ -52,8 +58,8 @@ impl Context {
             oldest_protocol_version: *PROTOCOL_VERSIONS.start(),
             newest_protocol_version: *PROTOCOL_VERSIONS.end(),
             process_id: self.identity.process,
-            earlier_process_ids: self.earlier_processes.clone(),
-            history: self.ages.present_history(),
+            earlier_process_ids,
+            history,
         }
     }
 
