@@ -103,7 +103,7 @@ async fn s38_running_worker_gets_each_new_job_and_none_from_its_cache() {
         assert_eq!(work(&mut worker).await, (Vec::from_iter(0..10), vec![]));
         // The same length, a longer log, a shorter one. Only fingerprints in the queue help where a term is repeated.
         for (round, values) in [(0, 10..14), (1, 20..28), (2, 30..31)] {
-            let leader_epoch = if has_histories { 5 } else { 5 + round };
+            let leader_epoch = if has_histories { 5 } else { 6 + round };
             replace_newer(&fake, leader_epoch, values.clone()).await;
             assert_eq!(work(&mut worker).await, (Vec::from_iter(values), vec![6]));
         }
