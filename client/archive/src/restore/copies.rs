@@ -75,6 +75,9 @@ impl Restore {
         let topic = retried(|| self.open(present.id)).await?;
         for number in 0..topic.partitions() {
             if !retried(|| stays_empty(topic.partition(number))).await? {
+                // Otherwise its producer would wait at the partitions before this one.
+                let begun = || Vec::from_iter((0..number).map(|it| (it, 0)));
+                retried(|| self.end_copies(&topic, begun())).await?;
                 return Err(refused(&self.name, "has been written to"));
             }
         }

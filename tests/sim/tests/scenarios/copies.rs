@@ -109,10 +109,17 @@ fn s39_grown_topic_comes_back_at_its_high_offsets_in_place_of_an_empty_one() -> 
 
         client.create_topic(topic(1)).await?;
         let mut late = Restore::plan(&client, &archive, "t", id, &Selection::default()).await?;
-        cluster.produce("t", "early\n").await?;
+        client.grow_topic("t", 2).await?;
+        let producer = client.producer(ProducerConfig::default())?;
+        producer
+            .send(Record::to("t").value("early").partition(1))
+            .await?;
         let loaded = late.load(&|_, _| {}).await;
         ensure!(loaded.is_err_and(|it| it.to_string().contains("has been written to")));
-        ensure!(places(&cluster).await?.len() == 1);
+        producer
+            .send(Record::to("t").value("early").partition(0))
+            .await?;
+        ensure!(places(&cluster).await?.len() == 2);
         client.delete_topic("t").await?;
 
         client
