@@ -63,7 +63,7 @@ pub enum Fact {
     },
     /// The entry at `index`, which it has applied, has these sets of voters.
     Members { index: u64, voters: Vec<Vec<u64>> },
-    /// It has got an append or a heartbeat of the leader of `term`.
+    /// It has got an append, a heartbeat or a snapshot of the leader of `term`.
     Heard { term: u64 },
     /// It relies on having led in `term` after `since`, and on having applied all that was committed until then.
     Confirmed {

@@ -146,6 +146,9 @@ async fn answer(replica: &RaftReplica, content: RequestContent) -> Result<Bytes,
                 .inner
                 .agreement
                 .check_leader(message.vote, message.last_log_id)?;
+            // Its answer confirms a leader, as that of a heartbeat does.
+            let term = message.vote.leader_id.term;
+            tell(replica.log().key(), || Fact::Heard { term });
             let snapshot = openraft::Snapshot {
                 meta: SnapshotMeta {
                     last_log_id: message.last_log_id,
