@@ -110,7 +110,7 @@ fn parse_time(text: &str) -> Result<StartPosition, String> {
     let midnight = format!("{text}T00:00:00Z");
     let time: Timestamp = text.parse().or_else(|_| midnight.parse()).map_err(|_| {
         format!(
-            "`{text}` is not a time; write @2026-01-31, @2026-01-31T12:00:00Z, Unix seconds or milliseconds, or \
+            "`{text}` is not a time; write @2026-01-31, @2026-01-31T12:00:00Z with its zone, Unix seconds or milliseconds, or \
              @-1h for an hour ago"
         )
     })?;

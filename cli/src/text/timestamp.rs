@@ -13,7 +13,8 @@ pub(crate) fn parse(text: &str) -> Result<Timestamp, String> {
     {
         return Ok(time);
     }
-    position::parse_no_compact_date(&format!("@{text}"))?
+    position::parse_no_compact_date(&format!("@{text}"))
+        .map_err(|error| error.replace(", or write start or end", ""))?
         .time_ms(qute_env::time::unix_ms())
         .and_then(|ms| Timestamp::from_millisecond(i64::try_from(ms).ok()?).ok())
         .ok_or_else(|| format!("`{text}` is beyond the year 9999"))

@@ -180,7 +180,7 @@ fn hint_of(error: &qute_client::Error) -> Option<String> {
         "invalid_topic_name" | "invalid_group_name" => "choose another name".to_owned(),
         "batch_too_large" => "send smaller records".to_owned(),
         "offset_out_of_range" => {
-            "begin at start or end, or at an offset that is still there".to_owned()
+            "begin at start or end, or at an offset that is still there; for a group, use `qute group reset`".to_owned()
         }
         "topic_recreated" => {
             "the topic was deleted and recreated: check it and start over".to_owned()
