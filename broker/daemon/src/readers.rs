@@ -6,6 +6,7 @@ New records get the offsets of lost ones. Readers of this release notice that an
 - clients of earlier releases, and groups whose last commit is theirs;
 - Kafka's clients;
 - programs that store bare offsets;
+- groups and queues that are newer than the recovered state, and begin at the end;
 - below feature level 5: queues, and groups whose offsets are from a reset or a commit without membership;
 - all readers of brokers that run an earlier release.
 Before producers write again, stop such readers and set them back, for instance with `qute group reset`.";

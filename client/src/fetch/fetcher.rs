@@ -312,7 +312,7 @@ impl Fetcher {
                 LEADER_ANSWER_PATIENCE
             };
         let answer_by = env::now() + patience;
-        let seen = self.partitions.seen(id);
+        let seen = self.partitions.to_check(id);
         // A table has nothing to prove before it has read a record.
         let with_fingerprints = self.partitions.wants_fingerprint(id)
             && (seen.is_some() || self.config.proof.is_none());

@@ -66,6 +66,9 @@ impl Partitions {
                 {
                     partition.see(seen);
                 }
+                if let Some(lost) = state.lost_claims.remove(&partition.claim().id) {
+                    partition.succeed(lost);
+                }
                 state.partitions.insert(id, partition);
                 state.to_fetch.insert(id);
                 state.enter(id);
@@ -192,6 +195,8 @@ impl Partitions {
                 let partition = state.partitions.get(id);
                 let writer = partition.and_then(|it| it.writer().zip(it.seen_for_commits()));
                 state.lost_writers.extend(writer);
+                let lost = partition.and_then(|it| Some((it.claim().id, it.as_lost_claim()?)));
+                state.lost_claims.extend(lost);
                 let pending = state.partitions.get(id).and_then(Partition::commit);
                 if let Some(commit) = pending.or_else(|| state.unstored.releases.remove(id)) {
                     state.unstored.note_loss(commit);

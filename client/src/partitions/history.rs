@@ -46,6 +46,11 @@ impl Partitions {
         }
     }
 
+    /// See [`Partition::to_check`].
+    pub(crate) fn to_check(&self, id: AssignmentId) -> Option<Fingerprint> {
+        self.state.lock().partitions.get(&id)?.to_check()
+    }
+
     /// See [`Partition::wants_fingerprint`].
     pub(crate) fn wants_fingerprint(&self, id: AssignmentId) -> bool {
         let state = self.state.lock();
@@ -60,7 +65,10 @@ impl Partitions {
 
     /// See [`Partition::checked`].
     pub(crate) fn checked(&self, id: AssignmentId, generation: u64, previous: Option<Fingerprint>) {
-        if self.change(id, |partition| partition.checked(generation, previous)) == Some(true) {
+        if self.change(id, Partition::pass_lost_claim) == Some(true) {
+            self.update(|state| state.to_fetch.insert(id));
+        } else if self.change(id, |partition| partition.checked(generation, previous)) == Some(true)
+        {
             self.commit_wanted.notify_one();
         }
     }

@@ -57,7 +57,7 @@ use std::task::Waker;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use qute_proto::ids::ProducerId;
+use qute_proto::ids::{PartitionId, ProducerId};
 use qute_proto::v1::Fingerprint;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -180,6 +180,7 @@ struct State {
     is_transforming: bool,
     /// What lost claims of a transform had seen. The recovery that has lost their inputs can have lost their commits, too.
     lost_writers: BTreeMap<ProducerId, Fingerprint>,
+    lost_claims: BTreeMap<PartitionId, partition::LostClaim>,
     has_stopped: bool,
     /// The program has closed the consumer, and gets no more records.
     is_closing: bool,

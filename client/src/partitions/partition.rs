@@ -38,6 +38,7 @@ use super::credit::HeldCredit;
 use crate::record::{ConsumedRecord, Position, unix_ms_of};
 pub(crate) use commit::Commit;
 use history::Check;
+pub(super) use history::LostClaim;
 pub(crate) use order::SourceFacts;
 pub use order::SourceWait;
 pub(crate) use writer::Recovery;
@@ -187,6 +188,8 @@ pub(crate) struct Partition {
     doubts_end: bool,
     seen: Option<Fingerprint>,
     check: Check,
+    /// It is checked before anything is fetched.
+    lost_claim: Option<LostClaim>,
     /// Reading has gone back from here, and the program has not been told.
     rewound_from: Option<u64>,
     position: u64,
@@ -273,6 +276,7 @@ impl Partition {
                 (None, 0) => Check::Done,
                 (None, _) => Check::Wanted,
             },
+            lost_claim: None,
             rewound_from: None,
             position,
             fetched: position,
@@ -363,7 +367,7 @@ impl Partition {
         }
         let (offset, needs_leader) = match self.start {
             Some(Position::Time(_) | Position::Timestamp(_)) => return None,
-            _ if self.awaits_end() => return None,
+            _ if self.awaits_end() || self.lost_claim.is_some() => return None,
             _ if self.needs_bounds() => (u64::MAX, true),
             Some(_) if self.order.wait.is_some() => (u64::MAX, true),
             None if self.order.wait.is_some() => return None,

@@ -5,8 +5,8 @@
 //!                                                                            '-----> a fork, at which the queue rewinds
 //! ```
 //!
-//! Below feature level 5 the coordinator has no fingerprints. A watcher then checks the last one of its previous subscription, and
-//! reports a fork as the end of a shorter log.
+//! A watcher also checks the last fingerprint of its previous subscription, because a recovery can take the queue back together with
+//! the log. Below feature level 5 the coordinator has no fingerprints, and a fork is reported as the end of a shorter log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -106,7 +106,7 @@ impl Ends {
         ends
     }
 
-    /// Adds what was checked for the subscription of a watched end. Returns the check that a new one needs below feature level 5.
+    /// Adds what was checked for the subscription of a watched end. Returns the check that a new one needs.
     fn follow(&mut self, end: &mut PartitionEnd) -> Option<PartitionEnd> {
         let id = id_of(end)?;
         let history = end.history.as_mut()?;
@@ -114,8 +114,12 @@ impl Ends {
         let is_same = known.subscription == history.subscription;
         history.checked = known.checked.filter(|_| is_same);
         let last = std::mem::replace(known, *history).last?;
-        let needs_check = !is_same && !self.has_histories && history.last != Some(last);
-        needs_check.then(|| check_of(id, end.claim_epoch, Some(last)))
+        if is_same || history.last == Some(last) {
+            return None;
+        }
+        // A second restore repeats the epochs.
+        self.told.remove(&id);
+        Some(check_of(id, end.claim_epoch, Some(last)))
     }
 
     /// Begins what the coordinator asks for.

@@ -12,6 +12,7 @@
 use qute_proto::v1::{Fingerprint, Fork};
 
 use super::{FetchPlan, Partition};
+use crate::record::Position;
 
 /// Whether a broker has to check the fingerprint, or to name one, even if nothing is to be fetched.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -22,7 +23,54 @@ pub(super) enum Check {
     Required,
 }
 
+/// How far a member had come when it lost a partition. A recovery can take its commits back together with the records, and then
+/// only this shows the loss.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct LostClaim {
+    position: u64,
+    seen: Fingerprint,
+}
+
 impl Partition {
+    pub(crate) fn as_lost_claim(&self) -> Option<LostClaim> {
+        let position = self.position;
+        let own = self.seen().map(|seen| LostClaim { position, seen });
+        self.lost_claim.or(own)
+    }
+
+    /// The member has got the partition again. The two fingerprints can be of different histories, so each needs its own check.
+    pub(crate) fn succeed(&mut self, lost: LostClaim) {
+        if self.committed < Some(lost.position) && self.seen != Some(lost.seen) {
+            self.lost_claim = Some(lost);
+        }
+    }
+
+    /// The fingerprint of the next subscription.
+    pub(crate) fn to_check(&self) -> Option<Fingerprint> {
+        self.lost_claim.map(|it| it.seen).or(self.seen())
+    }
+
+    /// A broker has found no fork. True if that was the check of a lost claim.
+    pub(crate) fn pass_lost_claim(&mut self) -> bool {
+        self.lost_claim.take().is_some()
+    }
+
+    /// As [`Self::fork`], but a commit stays, because another member can have made it in the new history.
+    fn fork_lost_claim(&mut self, lost: LostClaim, fork: u64, fails: bool) -> Option<u64> {
+        let reached = Some(lost.position).filter(|it| *it > fork);
+        if fails && reached.is_some() {
+            return reached;
+        }
+        self.lost_claim = None;
+        // The group has lost all its commits, and its configured start would skip the new records.
+        let skips = self.start.is_some_and(|it| it != Position::Start);
+        if skips && self.generation == 0 {
+            self.begin_generation(lost.position.min(fork));
+        }
+        self.rewound_from = reached;
+        reached
+    }
+
     /// The newest record that is known. Queues keep theirs at the coordinator.
     pub(crate) fn seen(&self) -> Option<Fingerprint> {
         self.seen.filter(|_| !self.is_watched)
@@ -34,12 +82,13 @@ impl Partition {
     }
 
     pub(crate) fn awaits_check(&self) -> bool {
-        self.check == Check::Required
+        self.check == Check::Required || self.lost_claim.is_some()
     }
 
     /// The subscription of a partition that has no [`Self::fetch_plan`].
     pub(crate) fn check_plan(&self) -> Option<FetchPlan> {
-        let is_due = self.check != Check::Done && self.revoked.is_none() && !self.is_watched;
+        let is_wanted = self.check != Check::Done || self.lost_claim.is_some();
+        let is_due = is_wanted && self.revoked.is_none() && !self.is_watched;
         is_due.then_some(FetchPlan {
             generation: self.generation,
             offset: 0,
@@ -97,6 +146,9 @@ impl Partition {
     pub(crate) fn fork(&mut self, generation: u64, fork: Fork, fails: bool) -> Option<u64> {
         if generation != self.generation {
             return None;
+        }
+        if let Some(lost) = self.lost_claim {
+            return self.fork_lost_claim(lost, fork.offset, fails);
         }
         let finished = self.finished.last().map(|it| it.end);
         let reached = Some(self.position).max(finished).max(self.committed);

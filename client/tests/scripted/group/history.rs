@@ -129,6 +129,38 @@ async fn s38_strict_member_fails_only_if_it_has_received_a_lost_record() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn s38_running_member_tells_of_a_loss_that_has_taken_its_commits_too() {
+    for (has_commit, is_strict) in [(true, false), (false, false), (true, true)] {
+        let (fake, client) = six().await;
+        let mut builder = group(&client).start(Position::End);
+        if has_commit {
+            let commit = OffsetCommit::new(TOPIC, 0, 6);
+            client.groups().commit(GROUP, [commit]).await.unwrap();
+        }
+        if is_strict {
+            builder = builder.out_of_range(OutOfRange::Fail);
+        }
+        let restore = fake.snapshot_groups();
+        let mut member = builder.open().await.unwrap();
+        assert_eq!(drain(&mut member).await, NOTHING);
+        append(&fake, 6..9).await;
+        assert_eq!(events(&mut member).await, (vec![], vec![6, 7, 8]));
+
+        fake.change(|state| state.fetch.frozen.extend([1, 2]));
+        restore();
+        sleep(SECOND).await;
+        recover(&fake, 6, 10..14).await;
+        if is_strict {
+            let failed = timeout(LIMIT, member.next()).await.unwrap();
+            assert!(matches!(failed, Some(Err(ReadError::Fatal(_)))));
+        } else {
+            let expected = (vec![(9, 6)], vec![10, 11, 12, 13]);
+            assert_eq!(events(&mut member).await, expected, "{has_commit}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn s38_every_kind_of_commit_shows_its_lag_and_reports_the_fork_once() {
     for path in [
         "release", "start", "seek", "manual", "text", "reset", "bare",

@@ -111,6 +111,24 @@ async fn s38_running_worker_gets_each_new_job_and_none_from_its_cache() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn s38_running_worker_tells_of_each_loss_that_has_taken_its_queue_back_too() {
+    let (fake, client) = filled(6).await;
+    let mut first = worker(&client).open().await.unwrap();
+    work(&mut first).await;
+    first.close(LIMIT).await.unwrap();
+    let restore = fake.snapshot_groups();
+    fake.change(|state| state.clock_ms = Some(state.partition(0).time_of(5) + 1));
+    fill(&client, 1, 6..10).await;
+    let mut worker = worker(&client).open().await.unwrap();
+    work(&mut worker).await;
+    for values in [10..18, 20..28] {
+        replace_newer(&fake, 5, values.clone()).await;
+        restore();
+        assert_eq!(work(&mut worker).await, (Vec::from_iter(values), vec![6]));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn s38_later_worker_goes_back_or_fails_however_the_lost_jobs_were_finished() {
     for how in ["done", "cancelled", "reset", "restored"] {
         let (fake, client) = with_two_ages().await;

@@ -25,6 +25,8 @@ pub struct Script {
     pub groups: group_state::Groups,
     /// Stands for the Raft index of the last command.
     index: u64,
+    /// Each restarts the coordinator.
+    restores: u64,
     /// The number of open streams, by member id.
     streams: BTreeMap<Bytes, usize>,
     /// Groups that had topics when one was deleted. If they have none left, they have read all.
@@ -75,6 +77,7 @@ impl Default for Script {
             delay: std::time::Duration::ZERO,
             groups: group_state::Groups::default(),
             index: 0,
+            restores: 0,
             streams: BTreeMap::new(),
             past_readers: BTreeSet::new(),
             partitions: 4,
@@ -136,6 +139,18 @@ impl Fake {
     pub fn expire_all(&self, group: &str) {
         for member in self.group(group).members().iter() {
             self.expire(group, &member.id.to_wire());
+        }
+    }
+
+    /// Takes a snapshot of all groups, and returns what restores it.
+    pub fn snapshot_groups(&self) -> impl Fn() {
+        let snapshot = self.state.lock().groups.groups.clone();
+        move || {
+            self.change(|state| {
+                state.groups.groups = snapshot.clone();
+                state.groups.restores += 1;
+            });
+            self.cut_sessions();
         }
     }
 

@@ -50,6 +50,7 @@ impl Endpoint {
                 checks,
                 polls: group.polls(member).filter(|_| polls).collect(),
                 coordinator_epoch: state.coordinates(self.broker, &request.group)?,
+                coordinator_incarnation: state.groups.restores,
                 ..queue.response(member.id, now_ms)
             };
             if level_5 {
