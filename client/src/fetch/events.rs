@@ -185,7 +185,12 @@ impl Fetcher {
                 if refusal.authoritative {
                     self.deleted.insert(topic.id);
                 }
+                // A broker that lags, or has a new disk, says so too. The program must not take that for a deletion.
+                let outage = Error::new(Code::NoLeader, error.message()).at(&topic.name, number);
                 self.confirm(topic);
+                if !refusal.authoritative {
+                    return self.fail(id, &outage);
+                }
             }
             // A broker of an early release knows neither fingerprints nor subscriptions without records.
             ErrorCode::OffsetOutOfRange if source.only_checks => {

@@ -44,6 +44,8 @@ pub struct Script {
     pub unopened: BTreeSet<u64>,
     /// Every subscription ends with the word that the topic is gone for good.
     pub topic_gone: bool,
+    /// The same from a broker that only has not heard of the topic.
+    pub topic_unknown: bool,
     /// The brokers are of a release without fingerprints.
     pub ignores_history: bool,
 }
@@ -178,9 +180,9 @@ impl Session {
         state: &mut State,
         subscribe: &v1::Subscribe,
     ) -> Option<Result<u64, v1::Error>> {
-        if state.fetch.topic_gone {
+        if state.fetch.topic_gone || state.fetch.topic_unknown {
             return Some(Err(v1::Error {
-                authoritative: true,
+                authoritative: state.fetch.topic_gone,
                 ..error(ErrorCode::UnknownTopic)
             }));
         }

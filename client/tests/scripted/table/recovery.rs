@@ -166,3 +166,18 @@ async fn caught_up_stops_waiting_for_a_lost_end_while_another_partition_is_busy(
     .await;
     waiting.await.unwrap().unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn table_outlasts_a_broker_with_a_new_disk_at_the_address_of_its_leader() {
+    let rig = Rig::new(1).await;
+    let table = rig.open().await.unwrap();
+    rig.fake.change(|state| {
+        state.fetch.topic_unknown = true;
+        state.fetch_cuts += 1;
+    });
+    sleep(Duration::from_secs(40)).await;
+    rig.fake.change(|state| state.fetch.topic_unknown = false);
+    rig.write("a=1").await;
+    within(table.caught_up()).await.unwrap();
+    assert_eq!(text(&table), "a=1");
+}
