@@ -33,6 +33,17 @@ const ADDED_CALLS: [&str; 9] = [
     "control_queue",
 ];
 
+/// Internal messages that were released with `Eq` and `Hash`. prost derives them for no message that holds a list of messages.
+const HASHED: [&str; 7] = [
+    "JoinRequest",
+    "MisplacedGroupRequest",
+    "PeerHello",
+    "PeerHistory",
+    "ProbeRequest",
+    "ProposeRequest",
+    "User",
+];
+
 fn with_defaults(mut code: String) -> String {
     for call in ADDED_CALLS {
         if let Some(start) = code.find(&format!("async fn {call}(\n            &self,"))
@@ -77,12 +88,15 @@ fn generated_code_matches_the_proto_files() {
     let fresh = tempfile::tempdir().unwrap();
     let encoded = descriptors.encode_to_vec();
     std::fs::write(fresh.path().join("descriptors.bin"), encoded).unwrap();
-    tonic_prost_build::configure()
+    let mut builder = tonic_prost_build::configure();
+    for name in HASHED {
+        builder =
+            builder.message_attribute(format!(".qute.internal.v1.{name}"), "#[derive(Eq, Hash)]");
+    }
+    builder
         .bytes(".")
         // Checkpoints of `__cluster` encode in one order.
         .btree_map(".qute.internal.v1")
-        // It was released with these, and prost derives them for no message that has a list of messages.
-        .message_attribute(".qute.internal.v1.User", "#[derive(Eq, Hash)]")
         .out_dir(fresh.path())
         .compile_fds(descriptors)
         .unwrap();
