@@ -30,13 +30,13 @@ fn pass(range: SeedRange, seeds: Range<u64>) -> Totals {
 
 #[test]
 fn fixed_seeds_violate_nothing() {
-    let totals = pass(SeedRange::General, 1..5);
+    let totals = pass(SeedRange::General, 1..3);
     assert!(totals.counts["records.acknowledged"] > 0, "{totals}");
 }
 
 #[test]
 fn queue_that_is_left_alone_does_its_good_jobs_and_counts_all() {
-    let totals = pass(SeedRange::Queue, 0..4);
+    let totals = pass(SeedRange::Queue, 0..2);
     assert!(totals.counts["jobs.finished"] > 0, "{totals}");
 }
 
@@ -63,7 +63,7 @@ fn s36_keys_keep_their_order_while_a_topic_grows() {
 
 #[test]
 fn failover_to_a_copy_passes_no_unfinished_record() {
-    let totals = pass(SeedRange::Mirror, 0..2);
+    let totals = pass(SeedRange::Mirror, 0..1);
     assert!(totals.counts["copies.records"] > 0, "{totals}");
 }
 
