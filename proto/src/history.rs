@@ -28,6 +28,15 @@ impl Fingerprint {
         }
     }
 
+    /// Of a record that the caller has written. It knows the checksum of the batch, but not its broker time.
+    #[must_use]
+    pub fn of_written(offset: u64, crc: u32) -> Self {
+        Self {
+            crc: Some(crc),
+            ..Self::upper_bound(offset, u64::MAX)
+        }
+    }
+
     /// The offset after the record.
     #[must_use]
     pub fn end(&self) -> u64 {
@@ -37,10 +46,11 @@ impl Fingerprint {
     /// Whether the batch that has this offset now is the one that was seen.
     #[must_use]
     pub fn matches(&self, broker_time_ms: u64, crc: u32) -> bool {
-        match self.is_upper_bound {
+        let is_of_time = match self.is_upper_bound {
             true => broker_time_ms <= self.broker_time_ms,
-            false => broker_time_ms == self.broker_time_ms && self.crc.is_none_or(|it| it == crc),
-        }
+            false => broker_time_ms == self.broker_time_ms,
+        };
+        is_of_time && self.crc.is_none_or(|it| it == crc)
     }
 
     /// Reads what `Display` writes: `OFFSET@TIME`, followed by `:CRC` in hexadecimal, by `:max`, or by nothing.

@@ -126,7 +126,7 @@ impl LogService {
         rights.check_topic(v1::Operation::Delete, partition.topic)?;
         rights.add_to_object(|| format!("/{} before={}", partition.partition, request.before));
         let trimmed = match self.shared.replicas.get::<Replica>(partition) {
-            Ok(replica) => replica.trim(Offset(request.before)).await,
+            Ok(replica) => replica.trim(Offset(request.before), request.seen).await,
             Err(refused) => Err(refused.into()),
         };
         let bounds = trimmed

@@ -27,6 +27,7 @@ use super::machine::{CopyState, RecordsCommand, RecordsMachine, RecordsState};
 use super::rounds::ReadIndexRounds;
 use crate::clock::Clock;
 use crate::replicas::{Prepared, ReplicaSettings, Service};
+use qute_proto::v1::Fingerprint;
 use qute_raft::{Leadership, LogUse, RaftReplica, Refused};
 
 /// How long a reader waits on a leader that shows no sign of life.
@@ -491,10 +492,11 @@ impl Replica {
     /// Deletes the records below `before`. Their segments go with the next run of the retention.
     ///
     /// # Errors
-    /// [`Error::OutOfRange`] behind the high watermark; otherwise those of [`Replica::set_log_start`].
-    pub async fn trim(&self, before: Offset) -> Result<Bounds, Error> {
+    /// [`Error::OutOfRange`] behind the high watermark, or if the log has lost what the caller has `seen` (S38); otherwise those
+    /// of [`Replica::set_log_start`].
+    pub async fn trim(&self, before: Offset, seen: Option<Fingerprint>) -> Result<Bounds, Error> {
         let bounds = self.confirm(CONFIRM_WITHIN).await?.bounds;
-        if before > bounds.high_watermark {
+        if before > bounds.high_watermark || self.compare(seen).await?.is_none() {
             return Err(self.out_of_range(before));
         }
         if before > bounds.log_start {

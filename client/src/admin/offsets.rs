@@ -82,6 +82,7 @@ impl Client {
             topic_id: topic.id.to_wire(),
             partition,
             before,
+            seen: None,
         };
         let leader = Destination::Leader(Arc::clone(&topic), partition);
         let answer = self.shared.routing.ask(&leader, deadline, request).await;

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use qute_env::random::random;
-use qute_proto::batch::ProducerStamp;
+use qute_proto::batch::{BatchHeader, ProducerStamp};
 use qute_proto::ids::ProducerId;
 use qute_proto::internal::CommitMetadata;
 use qute_proto::topic::COMPACT_GROUP;
@@ -300,11 +300,13 @@ impl Round<'_> {
             end += u64::from(batch.records);
             stamp.epoch += 1;
             if rest.is_empty() {
+                let sealed = BatchHeader::parse(&batch.batch).ok();
                 return Ok(Some((
                     Snapshot {
                         header,
                         start,
                         stored: records.len(),
+                        last: sealed.map(|it| v1::Fingerprint::of_written(end - 1, it.crc)),
                     },
                     end,
                 )));
@@ -321,10 +323,19 @@ impl Round<'_> {
                 topic_id: self.snapshots.id.to_wire(),
                 partition,
                 before: snapshot.start,
+                // S38: the request can outlast a recovery, after which the earlier snapshot is the only one.
+                seen: snapshot.last,
             };
             let leader = Destination::Leader(Arc::clone(self.snapshots), partition);
             let trimmed = routing.ask(&leader, source.deadline(), request).await;
-            trimmed.map_err(|it| it.error.at(&self.snapshots.name, partition))?;
+            let trimmed = trimmed.map_err(|it| match it.error.exact() {
+                Code::OffsetOutOfRange => Error::new(
+                    Code::NotReady,
+                    "a recovery has lost the newest snapshot: compact again",
+                ),
+                _ => it.error,
+            });
+            trimmed.map_err(|error| error.at(&self.snapshots.name, partition))?;
         }
         // After an accepted loss, the time can be unknown.
         let seen = snapshot

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use qute_proto::ids::TopicId;
+use qute_proto::v1::Fingerprint;
 
 use super::entries::Entries;
 use super::format::{Header, Marker};
@@ -18,6 +19,8 @@ pub(super) struct Snapshot {
     pub(super) start: u64,
     /// How many of its records are stored.
     pub(super) stored: usize,
+    /// Of its last record in the snapshot topic, once it is complete.
+    pub(super) last: Option<Fingerprint>,
 }
 
 pub(super) struct Scan {
@@ -44,6 +47,7 @@ impl Scan {
 
     /// Batches are atomic, so a record that somebody has produced by mistake is between two of them, and is skipped.
     pub(super) fn push(&mut self, mut record: ConsumedRecord) -> Result<()> {
+        let last = Some(Fingerprint::new(record.offset, record.broker_time_ms, None));
         if record.key.is_none() {
             let at_record = |error: Error| {
                 error
@@ -59,11 +63,11 @@ impl Scan {
             entries.apply(record, self.bytes_max)?;
             snapshot.stored += 1;
         }
-        if let Some(complete) = self
+        if let Some((snapshot, entries)) = self
             .unfinished
             .take_if(|(it, _)| it.stored as u64 == it.header.records)
         {
-            self.complete = Some(complete);
+            self.complete = Some((Snapshot { last, ..snapshot }, entries));
         }
         Ok(())
     }
@@ -92,6 +96,7 @@ impl Scan {
                     header,
                     start: record.offset,
                     stored: 0,
+                    last: None,
                 },
                 Entries::default(),
             )),

@@ -32,7 +32,7 @@ pub struct Fingerprint {
     /// From the header of that batch. Without it, only the time is compared.
     #[prost(fixed32, optional, tag = "3")]
     pub crc: ::core::option::Option<u32>,
-    /// The record was deleted already when the fingerprint was taken, so its time is only known to be no later.
+    /// The time is only known to be no later, as when the record was deleted before the fingerprint was taken.
     #[prost(bool, tag = "4")]
     pub is_upper_bound: bool,
 }
@@ -5978,6 +5978,9 @@ pub struct TrimRequest {
     /// The new log start offset; it never decreases.
     #[prost(uint64, tag = "3")]
     pub before: u64,
+    /// If the log has lost this record, nothing is deleted, and the error is OFFSET_OUT_OF_RANGE. Earlier releases ignore it.
+    #[prost(message, optional, tag = "4")]
+    pub seen: ::core::option::Option<Fingerprint>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TrimResponse {

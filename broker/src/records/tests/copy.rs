@@ -26,7 +26,7 @@ async fn s39_times_are_kept_through_commands_a_restart_and_repeats() {
     replica.set_fence(term, 2).await.unwrap();
     replica.begin_copy().await.unwrap();
     copy(&replica, &all[..30]).await.unwrap();
-    replica.trim(Offset(5)).await.unwrap();
+    replica.trim(Offset(5), None).await.unwrap();
     replica.set_fence(term, 3).await.unwrap();
     drop(replica);
 
@@ -68,7 +68,7 @@ async fn s39_partition_that_has_had_a_record_takes_no_copy() {
     let broker = TestBroker::start().await;
     let replica = broker.open(0).await;
     append(&replica, batch(8, 0, 10)).await.unwrap();
-    replica.trim(Offset(10)).await.unwrap();
+    replica.trim(Offset(10), None).await.unwrap();
     let conflict = Err(Error::Conflict { actual: 10 });
     assert_eq!(replica.begin_copy().await, conflict);
     assert_eq!(copy(&replica, &[(10, START_MS)]).await, conflict);

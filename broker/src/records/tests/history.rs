@@ -44,7 +44,7 @@ async fn fork(replica: &Replica, seen: Fingerprint) -> u64 {
 #[tokio::test]
 async fn s38_what_the_log_has_passes_after_an_election_and_a_trim() {
     let (broker, replica) = recovered().await;
-    replica.trim(Offset(20)).await.unwrap();
+    replica.trim(Offset(20), None).await.unwrap();
     assert_eq!(replica.fingerprint_before(Offset(0)).await, Ok(None));
     for next in [1, 10, 20, 25, 40] {
         let seen = replica.fingerprint_before(Offset(next)).await.unwrap();
@@ -85,7 +85,21 @@ async fn s38_the_fork_is_where_the_histories_part_or_before() {
     }
     let deleted = Fingerprint::upper_bound(35, START_MS + 50);
     assert_eq!(fork(&replica, deleted).await, 20);
-    replica.trim(Offset(36)).await.unwrap();
+    replica.trim(Offset(36), None).await.unwrap();
     assert_eq!(fork(&replica, deleted).await, 36);
+    broker.stop().await;
+}
+
+#[tokio::test]
+async fn s38_trim_deletes_nothing_if_the_log_has_lost_what_its_caller_has_written() {
+    let (broker, replica) = recovered().await;
+    let last = replica.fingerprint_before(Offset(40)).await.unwrap();
+    let crc = last.unwrap().crc.unwrap();
+    for (offset, crc, start) in [(40, crc, 0), (39, !crc, 0), (39, crc, 30)] {
+        let seen = Fingerprint::of_written(offset, crc);
+        let trimmed = replica.trim(Offset(30), Some(seen)).await;
+        assert_eq!(trimmed.is_ok(), start > 0, "{seen:?}");
+        assert_eq!(replica.bounds().log_start, Offset(start));
+    }
     broker.stop().await;
 }

@@ -152,6 +152,7 @@ pub struct State {
     pub served_subscriptions: usize,
     /// Counted up to end all fetch streams.
     pub fetch_cuts: usize,
+    pub refuses_trims: bool,
     /// What the brokers tell that they accept.
     pub limits: Option<v1::Limits>,
     pub metadata: MetadataCalls,
@@ -235,6 +236,7 @@ impl Fake {
             fetched_bytes: 0,
             served_subscriptions: 0,
             fetch_cuts: 0,
+            refuses_trims: false,
             limits: None,
             metadata: MetadataCalls::default(),
             fetch: fetch::Script::default(),
@@ -760,13 +762,18 @@ impl Log for Endpoint {
             }))
         };
         self.fake.change(|state| {
+            if state.refuses_trims {
+                return refuse(error(ErrorCode::NotReady));
+            }
             let Some(partition) = state.find(&request.topic_id, request.partition) else {
                 return refuse(error(ErrorCode::UnknownTopic));
             };
             if partition.leader.0 != self.broker {
                 return refuse(not_leader(partition.leader.0, partition.leader.1));
             }
-            if request.before > partition.next_offset {
+            if request.before > partition.next_offset
+                || partition.check_history(request.seen).is_err()
+            {
                 return refuse(error(ErrorCode::OffsetOutOfRange));
             }
             partition.log_start = partition.log_start.max(request.before);

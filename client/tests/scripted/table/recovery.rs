@@ -181,3 +181,31 @@ async fn table_outlasts_a_broker_with_a_new_disk_at_the_address_of_its_leader() 
     within(table.caught_up()).await.unwrap();
     assert_eq!(text(&table), "a=1");
 }
+
+#[tokio::test(start_paused = true)]
+async fn compactor_whose_snapshot_is_lost_before_its_trim_keeps_the_earlier_one() {
+    for is_written_before in [false, true] {
+        let rig = Rig::new(1).await;
+        rig.write("a=1").await;
+        rig.compact().await.unwrap();
+        let kept = rig.partition(SNAPSHOTS, |it| it.next_offset);
+        rig.write("b=1").await;
+        rig.fake.change(|state| state.refuses_trims = true);
+        let compactor = rig.client.compactor(PRICES).force(true);
+        if is_written_before {
+            compactor.compact().await.unwrap_err();
+        }
+        let (compacted, ()) = tokio::join!(compactor.compact(), async {
+            sleep(Duration::from_secs(1)).await;
+            rig.partition(SNAPSHOTS, |it| {
+                it.batches.retain(|(offset, _)| *offset < kept);
+                it.next_offset = kept;
+            });
+            rig.fake.change(|state| state.refuses_trims = false);
+        });
+        assert_eq!(rig.retained(SNAPSHOTS), kept);
+        assert!(compacted.unwrap_err().is_retriable());
+        rig.compact().await.unwrap();
+        assert_eq!(rig.text().await, "a=1 b=1");
+    }
+}
