@@ -108,6 +108,7 @@ impl Member {
                 calls,
                 addresses: Arc::clone(&directory.addresses),
                 view: base.view.clone(),
+                refusal: member.readiness.probe_refusal.clone(),
             },
             metadata,
             bootstrap,

@@ -45,6 +45,8 @@ pub struct Readiness {
     /// The broker has never been ready. It may have been started for any missing broker, under another name and address.
     is_newcomer: watch::Sender<bool>,
     is_stopping: AtomicBool,
+    /// Why the last round of probes was refused. A broker with an empty view has no connections that could say so.
+    pub(super) probe_refusal: watch::Sender<Option<String>>,
 }
 
 impl Readiness {
@@ -71,6 +73,7 @@ impl Readiness {
             fatal,
             is_newcomer: watch::Sender::new(is_stored || store.replicas().is_empty()),
             is_stopping: AtomicBool::new(false),
+            probe_refusal: watch::Sender::new(None),
         }
     }
 
@@ -123,6 +126,9 @@ impl Readiness {
         // Other members may say why. Otherwise, a refusal is the trouble of one connection, and does not make it unready.
         if !waits.is_empty() {
             waits.extend(self.peers.refusals().into_values().take(FAULTS_MAX));
+        }
+        if view.brokers.is_empty() {
+            waits.extend(self.probe_refusal.borrow().clone());
         }
         let progress = self.health.progress();
         if progress.open < progress.desired {

@@ -43,6 +43,8 @@ pub struct Reconnect {
     pub addresses: Arc<Addresses>,
     /// Lists the members.
     pub view: watch::Receiver<Arc<ClusterView>>,
+    /// Receives a refusal of the last round.
+    pub refusal: watch::Sender<Option<String>>,
 }
 
 impl Reconnect {
@@ -132,21 +134,25 @@ impl Reconnect {
                 }
             })
             .collect();
-        let mut failures = Vec::new();
+        let (mut failures, mut refusal) = (Vec::new(), None);
         while let Some((address, outcome)) = probes.next().await {
             match outcome {
+                Ok(ProbeResponse {
+                    error: Some(error), ..
+                }) => {
+                    refusal = Some(format!("{address} refuses this broker: {}", error.message));
+                    failures.extend(refusal.clone());
+                }
                 Ok(response) => failures.extend(self.learn(&address, response)),
                 Err(error) => failures.push(error.to_string()),
             }
         }
+        self.refusal.send_replace(refusal);
         failures
     }
 
     /// Learns the addresses of an answer, or returns why it is of no use.
     fn learn(&self, address: &str, response: ProbeResponse) -> Option<String> {
-        if let Some(error) = response.error {
-            return Some(format!("{address} refuses this broker: {}", error.message));
-        }
         let hello = response.hello.unwrap_or_default();
         if hello.broker_id == self.me.broker_id {
             return None;
