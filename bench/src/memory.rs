@@ -28,7 +28,7 @@ const VALUE: [u8; 100] = [b'x'; 100];
 
 /// What `docs/BENCH.md` tells people to plan: for a broker, and for each replica that is written all the time.
 const PLANNED_MB: f64 = 300.0;
-const PLANNED_MB_PER_REPLICA: f64 = 0.9;
+const PLANNED_MB_PER_REPLICA: f64 = 0.2;
 /// A partition takes so many new producers within five minutes.
 const PRODUCERS_MAX: u64 = 32_768;
 const SAMPLES: u64 = 20;
