@@ -9,4 +9,5 @@ New records get the offsets of lost ones. Readers of this release notice that an
 - groups and queues that are newer than the recovered state, and begin at the end;
 - below feature level 5: queues, and groups whose offsets are from a reset or a commit without membership;
 - all readers of brokers that run an earlier release.
-Before producers write again, stop such readers and set them back, for instance with `qute group reset`.";
+Before producers write again, stop such readers and set them back, for instance with `qute group reset`.
+Do so for all readers if this undoes an earlier restore, or they can skip the records that come back.";
