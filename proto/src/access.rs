@@ -61,6 +61,25 @@ pub fn decide<'a>(
     (decides.is_some_and(|rule| !rule.deny), decides)
 }
 
+/// As [`decide`], for the topic that holds the snapshots of `table`. Where no rule for that topic decides, `read` on the table
+/// allows reading and describing it.
+#[doc(hidden)]
+#[must_use]
+pub fn decide_for_snapshots<'a>(
+    rules: &'a [AccessRule],
+    principal: &str,
+    operation: Operation,
+    table: &str,
+) -> (bool, Option<&'a AccessRule>) {
+    let name = format!("{table}{}", topic::SNAPSHOT_SUFFIX);
+    match decide(rules, principal, operation, Resource::Topic(&name)) {
+        (_, None) if matches!(operation, Operation::Read | Operation::Describe) => {
+            decide(rules, principal, Operation::Read, Resource::Topic(table))
+        }
+        decided => decided,
+    }
+}
+
 /// Checks that a new rule can match a request. Stored rules are not checked.
 ///
 /// # Errors

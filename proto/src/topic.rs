@@ -1,5 +1,6 @@
 //! Topic name validation. A valid name is safe as a path component.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
@@ -29,6 +30,35 @@ pub const COMPACT_GROUP: &str = "qute-compact";
 #[doc(hidden)]
 pub const SNAPSHOT_SUFFIX: &str = ".snapshot";
 
+/// The topic setting that lets agents compact a table: `true` or `false`. Its default depends on the cluster.
+#[doc(hidden)]
+pub const AUTO_COMPACT: &str = "auto_compact";
+
+/// The topic setting that names the groups for which retention waits.
+#[doc(hidden)]
+pub const RETENTION_GROUPS: &str = "retention_groups";
+
+/// How many groups [`RETENTION_GROUPS`] can name.
+#[doc(hidden)]
+pub const RETENTION_GROUPS_MAX: usize = 8;
+
+/// Whether a topic with these settings is a table that agents may compact, in a cluster with these defaults.
+#[doc(hidden)]
+#[must_use]
+pub fn auto_compacts(
+    config: &BTreeMap<String, String>,
+    defaults: &BTreeMap<String, String>,
+) -> bool {
+    is_compacted(config) && auto_compact(config).or(auto_compact(defaults)) == Some(true)
+}
+
+/// The value of [`AUTO_COMPACT`], if these settings have it.
+#[doc(hidden)]
+#[must_use]
+pub fn auto_compact(config: &BTreeMap<String, String>) -> Option<bool> {
+    config.get(AUTO_COMPACT).map(|it| it == "true")
+}
+
 /// Whether the settings of a topic have `cleanup=compact`.
 #[doc(hidden)]
 pub fn is_compacted<'a>(config: impl IntoIterator<Item = (&'a String, &'a String)>) -> bool {
@@ -40,6 +70,47 @@ pub fn is_compacted<'a>(config: impl IntoIterator<Item = (&'a String, &'a String
 #[doc(hidden)]
 pub fn retention_groups(value: &str) -> impl Iterator<Item = &str> {
     value.split(',').map(str::trim).filter(|it| !it.is_empty())
+}
+
+/// Adds groups to [`RETENTION_GROUPS`], and removes others. The setting goes with its last group.
+///
+/// # Errors
+/// The setting cannot hold a name, or so many. Nothing is changed then.
+#[doc(hidden)]
+pub fn change_retention_groups(
+    config: &mut BTreeMap<String, String>,
+    add: &[String],
+    remove: &[String],
+) -> Result<(), String> {
+    let value = config.get(RETENTION_GROUPS).map_or("", String::as_str);
+    let present = BTreeSet::from_iter(retention_groups(value));
+    let mut names = present.clone();
+    for name in remove {
+        names.remove(name.as_str());
+    }
+    for name in add {
+        crate::group::check_name(name).map_err(|problem| problem.to_string())?;
+        if name.contains(',') || name.trim() != name.as_str() {
+            return Err(format!(
+                "`{RETENTION_GROUPS}` cannot name the group `{name}`, which has a comma, or a space at one end"
+            ));
+        }
+        names.insert(name.as_str());
+        if names.len() > RETENTION_GROUPS_MAX {
+            return Err(format!(
+                "retention cannot wait for the group `{name}`, because `{RETENTION_GROUPS}` takes at most {RETENTION_GROUPS_MAX} groups: \
+                 remove one of `{value}` with `qute topic alter`"
+            ));
+        }
+    }
+    if names != present {
+        let changed = Vec::from_iter(names).join(",");
+        match changed.is_empty() {
+            true => config.remove(RETENTION_GROUPS),
+            false => config.insert(RETENTION_GROUPS.to_owned(), changed),
+        };
+    }
+    Ok(())
 }
 
 /// Why a topic name is invalid.

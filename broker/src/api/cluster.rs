@@ -102,7 +102,7 @@ impl ClusterApi {
         } else {
             self.delay_if_cut_off(selection.as_ref()).await;
         }
-        let whole = metadata(&self.cluster, selection.as_ref());
+        let whole = metadata(&self.cluster, selection.as_ref(), request.names);
         let mut response = visible(whole, selection.as_ref(), rights);
         // Clients report a refusal only by this answer, so it is the one that counts as such.
         if request.authoritative {
@@ -320,7 +320,7 @@ impl ClusterApi {
             time_ms: qute_raft::wall_ms(),
             storage: Some(self.cluster.health().storage_status()),
             replicas: Some(self.cluster.health().replica_status()),
-            topic_defaults: settings::defaults(self.cluster.segment_bytes())
+            topic_defaults: settings::defaults(self.cluster.segment_bytes(), view.auto_compact)
                 .into_iter()
                 .map(|(name, value)| (name.to_owned(), value))
                 .collect(),

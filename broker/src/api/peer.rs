@@ -493,6 +493,7 @@ mod tests {
             partitions: vec![Placement::new(replicas)],
             key_ranges: KeyRanges::equal(1),
             first_offsets: Vec::new(),
+            table_id: None,
         };
         let mut view = ClusterView::default();
         view.put_topic(topic);

@@ -5,6 +5,7 @@
 
 mod indirect;
 mod report;
+mod snapshots;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -192,6 +193,12 @@ impl Rights {
 
     /// Whether the caller may do this.
     pub(super) fn allow(&self, operation: Operation, resource: Resource<'_>) -> bool {
+        self.allow_directly(operation, resource)
+            || matches!(resource, Resource::Topic(name) if self.allow_through_table(operation, name))
+    }
+
+    /// Whether the rules for the resource itself allow this.
+    fn allow_directly(&self, operation: Operation, resource: Resource<'_>) -> bool {
         match &self.who {
             Who::Anybody | Who::Broker(_) => true,
             Who::Named(named) => {
@@ -478,6 +485,7 @@ mod tests {
             partitions: Vec::new(),
             key_ranges: KeyRanges::equal(1),
             first_offsets: Vec::new(),
+            table_id: None,
         };
         views.send_modify(|view| {
             Arc::make_mut(view).put_topic(topic);
@@ -538,6 +546,46 @@ mod tests {
                 stream.check(snapshots).unwrap();
             }
         }
+    }
+
+    #[test]
+    fn read_on_a_table_covers_only_its_own_snapshots_and_only_by_name() {
+        use Operation::{Describe, Read, Write};
+        const NAME: &str = "t.snapshot";
+        let views = watch::Sender::new(Arc::new(ClusterView {
+            feature_level: 5,
+            ..ClusterView::default()
+        }));
+        let (rights, table) = (alice(&views), TopicId::random());
+        let may = || [Describe, Read, Write].map(|it| rights.allow(it, Resource::Topic(NAME)));
+        allow(&views, &[(Operation::Unspecified, "t")]);
+        put_topic(&views, "t", table, "compact");
+        assert_eq!(may(), [true, false, false], "before it exists");
+        put_topic(&views, NAME, TopicId::random(), "delete");
+        assert_eq!(may(), [false; 3], "without a link");
+        views.send_modify(|view| {
+            let linked = Topic {
+                table_id: Some(table),
+                ..Topic::clone(&view.topics[NAME])
+            };
+            Arc::make_mut(view).put_topic(linked);
+        });
+        assert_eq!(may(), [true, true, false]);
+        assert!(rights.shows(NAME, true) && !rights.shows(NAME, false));
+        allow(&views, &[(Write, "t")]);
+        assert_eq!(may(), [false; 3]);
+        allow(&views, &[(Read, "t"), (Describe, NAME)]);
+        assert!(rights.shows(NAME, false) && !rights.shows_to_patterns(NAME));
+        allow(&views, &[(Read, "t"), (Read, NAME)]);
+        assert!(rights.shows_to_patterns(NAME));
+        views.send_modify(|view| {
+            Arc::make_mut(&mut Arc::make_mut(view).access).rules[1].deny = true
+        });
+        assert_eq!(may(), [true, false, false], "a denial wins");
+        allow(&views, &[(Read, "t")]);
+        views.send_modify(|view| Arc::make_mut(view).remove_topic(table));
+        put_topic(&views, "t", TopicId::random(), "compact");
+        assert_eq!(may(), [false; 3], "another table");
     }
 
     #[test]

@@ -61,7 +61,12 @@ pub(crate) async fn metadata(
     let topics = match request.topics.filter(|it| cx.version > 0 || !it.is_empty()) {
         None => {
             let topics = list(cx, deadline).await?;
-            topics.into_iter().map(present).collect()
+            // Kafka's consumers match their patterns against this list.
+            topics
+                .into_iter()
+                .filter(|it| !it.is_hidden)
+                .map(present)
+                .collect()
         }
         Some(named) => {
             let creates = request.allow_auto_topic_creation && cx.config().auto_create_topics;
@@ -194,6 +199,7 @@ async fn look_up(cx: &Context, name: &str, creates: bool, deadline: Instant) -> 
             name: name.to_owned(),
             id: topic.id(),
             partitions: topic.partitions(),
+            is_hidden: false,
         }),
         Ok(Err(error)) if !error.is_retriable() => Err(kafka_error(&error, Resource::Topic)),
         // On this code, clients keep their records and assignments, and ask again.
@@ -203,7 +209,7 @@ async fn look_up(cx: &Context, name: &str, creates: bool, deadline: Instant) -> 
 
 async fn create(cx: &Context, topic: &str) -> qute_client::Result<raw::Topic> {
     let spec = TopicSpec::new(topic).partitions(cx.config().default_partitions);
-    match cx.client().create_topic(spec).await {
+    match cx.create_topic(spec).await {
         Ok(_) => info!(topic, peer = %cx.peer, "created a topic that a client asked for"),
         Err(error) if error.kind() == ErrorKind::Exists => {}
         // The brokers' audit log has it, and the client's code says why.

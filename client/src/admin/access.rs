@@ -175,6 +175,20 @@ impl AccessDescription {
         let (is_allowed, rule) = decide(&rules, principal, meant.operation(), wanted);
         Ok((is_allowed, rule.cloned().map(AccessRule)))
     }
+
+    /// As [`Self::decide`], for the snapshot topic that is linked to a table.
+    #[doc(hidden)]
+    pub fn decide_for_snapshots(
+        &self,
+        principal: &str,
+        operation: &str,
+        table: &str,
+    ) -> Result<(bool, Option<AccessRule>)> {
+        let rules = Vec::from_iter(self.rules.iter().map(|rule| rule.0.clone()));
+        let (is_allowed, rule) =
+            access::decide_for_snapshots(&rules, principal, operation_of(operation)?, table);
+        Ok((is_allowed, rule.cloned().map(AccessRule)))
+    }
 }
 
 impl Client {

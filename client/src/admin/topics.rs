@@ -186,6 +186,7 @@ impl Client {
             set: changes.set.into_iter().collect(),
             unset: changes.unset.into_iter().collect(),
             topic_id: topic.id.to_wire(),
+            ..Default::default()
         };
         let routing = &self.shared.routing;
         let altered = routing

@@ -3,10 +3,11 @@
 //! The first lookup asks the controller. From then on a broker pushes the topic's changes, for as long as it is looked up.
 //! Absence is never cached, and internal topics are never found.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use qute_proto::ids::TopicId;
 use qute_proto::topic::check_name;
 use qute_proto::v1;
@@ -21,6 +22,9 @@ use crate::routing::Destination;
 /// How long the controller is waited for where another broker's word will do. Partitions serve without it.
 const CONTROLLER_PATIENCE: Duration = Duration::from_secs(1);
 
+/// From this feature level on, there are `auto_compact`, links of snapshot topics, and changes of single `retention_groups`.
+pub(super) const AGENTS_LEVEL: u32 = 5;
+
 /// A topic in the answer of [`list_topics`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListedTopic {
@@ -30,28 +34,58 @@ pub struct ListedTopic {
     pub id: TopicId,
     /// The number of its partitions.
     pub partitions: u32,
+    /// It holds snapshots, and patterns must not match it.
+    pub is_hidden: bool,
+}
+
+/// Asks the controller, or any broker while that is silent.
+fn ask(
+    client: &Client,
+    mut request: v1::MetadataRequest,
+) -> BoxFuture<'_, Result<v1::MetadataResponse>> {
+    Box::pin(async move {
+        let routing = &client.shared.routing;
+        let deadline = env::deadline(client.shared.config.call_timeout);
+        routing.first_view(deadline).await?;
+        let confirmed = v1::MetadataRequest {
+            authoritative: true,
+            ..request.clone()
+        };
+        let soon = env::deadline(CONTROLLER_PATIENCE);
+        let answer = match routing.ask(&Destination::Controller, soon, confirmed).await {
+            Err(failed) if failed.error.is_retriable() => {
+                request.min_cluster_index = routing.view().cluster_index;
+                routing.ask(&Destination::Any, deadline, request).await
+            }
+            answer => answer,
+        };
+        answer.map_err(|failed| failed.error)
+    })
+}
+
+/// The metadata without any topic.
+pub(super) async fn head(client: &Client) -> Result<v1::MetadataResponse> {
+    let request = v1::MetadataRequest {
+        selected: true,
+        ..Default::default()
+    };
+    ask(client, request).await
 }
 
 /// All topics that the client may describe, by name: from the controller, or from any broker while that is silent.
 pub async fn list_topics(client: &Client) -> Result<Vec<ListedTopic>> {
-    let routing = &client.shared.routing;
-    let deadline = env::deadline(client.shared.config.call_timeout);
-    routing.first_view(deadline).await?;
     let request = v1::MetadataRequest {
-        authoritative: true,
+        names: true,
         ..Default::default()
     };
-    let soon = env::deadline(CONTROLLER_PATIENCE);
-    let answer = match routing.ask(&Destination::Controller, soon, request).await {
-        Ok(answer) => answer,
-        Err(failed) if failed.error.is_retriable() => client.metadata(Vec::new(), deadline).await?,
-        Err(failed) => return Err(failed.error),
-    };
+    let answer = ask(client, request).await?;
+    let names = BTreeSet::from_iter(answer.names);
     let topics = answer.topics.into_iter().filter(|it| !it.internal);
     let mut topics = Vec::from_iter(topics.filter_map(|it| {
         Some(ListedTopic {
             id: TopicId::from_wire(&it.topic_id)?,
             partitions: u32::try_from(it.partitions.len()).ok()?,
+            is_hidden: !it.table_id.is_empty() && !names.contains(&it.name),
             name: it.name,
         })
     }));

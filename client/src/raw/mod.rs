@@ -3,6 +3,7 @@
 //! A [`Topic`] and its [`Partition`]s are one incarnation: nothing here touches a later topic of the same name (S28).
 
 mod append;
+mod consent;
 mod feed;
 mod follow;
 mod group;
@@ -10,6 +11,8 @@ mod login;
 mod membership;
 mod metadata;
 mod read;
+pub mod retention;
+mod snapshots;
 mod stamped;
 
 use std::ops::Range;
@@ -31,6 +34,7 @@ pub use crate::error::Code;
 pub use crate::group::kafka::ASSIGNOR as KAFKA_ASSIGNOR;
 pub use crate::table::format::{Header as SnapshotHeader, Marker as SnapshotMarker};
 pub use append::Appender;
+pub use consent::Consent;
 pub use feed::Feeds;
 pub use follow::{Fetched, Follower, ReadTurn, Tail};
 pub use group::{Commit, Group};
@@ -38,6 +42,7 @@ pub use login::{check_login, with_token};
 pub use membership::{Membership, MembershipConfig};
 pub use metadata::{ListedTopic, list_topics};
 pub use read::Reader;
+pub use snapshots::Snapshots;
 pub use stamped::{AppendFailure, AppendStreams, Pipeline};
 
 /// The metadata of the commits of Kafka's clients begin with this field.

@@ -70,10 +70,14 @@ pub fn settings(request: &v1::AlterTopicRequest) -> String {
     let set = BTreeMap::from_iter(&request.set).into_iter();
     let set = set.map(|(key, value)| format!(" {key}={value}"));
     let unset = request.unset.iter().map(|key| format!(" {key}=default"));
+    let added = request.add_retention_groups.iter();
+    let added = added.map(|group| format!(" retention_groups+={group}"));
+    let removed = request.remove_retention_groups.iter();
+    let removed = removed.map(|group| format!(" retention_groups-={group}"));
     format!(
         "topic:{}{}",
         request.name,
-        String::from_iter(set.chain(unset))
+        String::from_iter(set.chain(unset).chain(added).chain(removed))
     )
 }
 

@@ -7,9 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use qute_proto::access::Resource;
 use qute_proto::ids::{BrokerId, TopicId};
-use qute_proto::v1::{MetadataResponse, Operation, TopicInfo};
+use qute_proto::v1::{MetadataResponse, TopicInfo};
 use tokio::time::Instant;
 
 use super::describe::{described_topic, head, topic_names};
@@ -133,16 +132,19 @@ impl MetadataCache {
             Some(it) => it.topics().iter().filter_map(|it| view.topic(it)).collect(),
             None => view.topics.values().collect(),
         };
-        let is_visible = |name: &String| rights.allow(Operation::Describe, Resource::Topic(name));
         let sees_all = rights.allow_everything();
         let visible = selected
             .into_iter()
-            .filter(|it| sees_all || is_visible(&it.name));
+            .filter(|it| sees_all || rights.shows(&it.name, selection.is_some()));
         let topics = visible
             .map(|it| self.parts.lock().topic(cluster.directory(), it))
             .collect();
         if !sees_all {
-            names = names.iter().filter(|it| is_visible(it)).cloned().collect();
+            names = names
+                .iter()
+                .filter(|it| rights.shows_to_patterns(it))
+                .cloned()
+                .collect();
         }
         Snapshot {
             head,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use qute_proto::access::Resource;
-use qute_proto::ids::{BrokerId, ClusterId, PartitionId};
+use qute_proto::ids::{BrokerId, ClusterId, PartitionId, TopicId};
 use qute_proto::v1::{
     BrokerInfo, BrokerState, Drain, MetadataResponse, Operation, PartitionInfo, ReplicaInfo,
     ReplicaRole, TopicInfo,
@@ -20,6 +20,7 @@ use crate::directory::Directory;
 pub(in crate::api) fn metadata(
     cluster: &Cluster,
     selection: Option<&Selection>,
+    has_names: bool,
 ) -> MetadataResponse {
     let (view, directory) = (cluster.view(), cluster.directory());
     let mut absent = Vec::new();
@@ -36,7 +37,6 @@ pub(in crate::api) fn metadata(
             selection.topics().iter().filter_map(find).collect()
         }
     };
-    let has_names = selection.is_some_and(Selection::has_names);
     MetadataResponse {
         topics: chosen
             .into_iter()
@@ -59,13 +59,18 @@ pub(super) fn head(cluster: &Cluster, view: &ClusterView) -> MetadataResponse {
         cluster_index: view.index,
         brokers: brokers(cluster.directory(), view),
         controller: cluster.controller(),
+        feature_level: view.feature_level,
+        auto_compact: view.auto_compact,
         ..MetadataResponse::default()
     }
 }
 
-/// In order, and without internal topics.
+/// What patterns are matched against, in order: no internal topics, and none that agents create unasked.
 pub(super) fn topic_names(view: &ClusterView) -> Vec<String> {
-    let topics = view.topics.values().filter(|topic| !topic.is_internal());
+    let topics = view
+        .topics
+        .values()
+        .filter(|topic| !topic.is_internal() && !view.is_automatic(topic));
     topics.map(|topic| topic.name.clone()).collect()
 }
 
@@ -80,8 +85,10 @@ pub(in crate::api) fn visible(
     }
     let is_visible = |name: &String| rights.allow(Operation::Describe, Resource::Topic(name));
     let mut visible = whole;
-    visible.topics.retain(|topic| is_visible(&topic.name));
-    visible.names.retain(is_visible);
+    visible
+        .topics
+        .retain(|topic| rights.shows(&topic.name, selection.is_some()));
+    visible.names.retain(|name| rights.shows_to_patterns(name));
     // Whether they exist is hidden, too.
     visible.absent.retain(is_visible);
     let named = selection.map(Selection::topics).unwrap_or_default();
@@ -146,6 +153,7 @@ pub(super) fn described_topic(
         partitions: partitions.collect(),
         config: topic.config.clone().into_iter().collect(),
         internal: topic.is_internal(),
+        table_id: topic.table_id.map(TopicId::to_wire).unwrap_or_default(),
         partition_count: u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX),
     }
 }

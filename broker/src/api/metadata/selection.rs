@@ -105,6 +105,8 @@ impl Selection {
             cluster_id: now.head.cluster_id.clone(),
             cluster_index: now.head.cluster_index,
             controller: now.head.controller.clone(),
+            feature_level: now.head.feature_level,
+            auto_compact: now.head.auto_compact,
             changes: true,
             ..MetadataResponse::default()
         };
@@ -178,6 +180,7 @@ fn topic_changes(before: Option<&TopicInfo>, now: &TopicInfo) -> Option<TopicInf
         partitions: now.partitions.iter().zip(old).filter_map(changed).collect(),
         config: now.config.clone(),
         internal: now.internal,
+        table_id: now.table_id.clone(),
         partition_count: now.partition_count,
     })
 }

@@ -28,6 +28,7 @@ fn request(name: &str, set: &[(&str, &str)], unset: &[&str]) -> AlterTopicReques
         set: set.iter().map(pair).collect(),
         unset: unset.iter().map(|key| (*key).to_owned()).collect(),
         topic_id: Bytes::new(),
+        ..AlterTopicRequest::default()
     }
 }
 

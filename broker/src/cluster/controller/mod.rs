@@ -10,6 +10,7 @@
 //! | `founding` | records the founding, and adds new brokers to `__cluster` |
 //! | `planner` | replaces, drains and balances replicas; chooses the voters of `__cluster` |
 //! | `admin` | [`Admin`]: the requests of operators and programs |
+//! | `orphans` | deletes the snapshot topics of deleted tables |
 
 mod admin;
 mod admission;
@@ -17,6 +18,7 @@ mod capacity;
 mod collector;
 mod founding;
 mod gossip_keys;
+mod orphans;
 mod placement;
 mod planner;
 
@@ -84,6 +86,10 @@ impl Controller {
     /// Works whenever `raft`, the replica of `__cluster`, leads. Ends with it.
     pub async fn run(&self, raft: &RaftReplica, founders: Option<&FoundingSet>) {
         let founding = founding::run(raft, founders, &self.planner.metadata);
-        tokio::join!(founding, self.planner.run(raft));
+        tokio::select! {
+            biased;
+            _ = async { tokio::join!(founding, self.planner.run(raft)) } => {}
+            () = orphans::run(&self.admin, &self.planner.metadata) => {}
+        }
     }
 }

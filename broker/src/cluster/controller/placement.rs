@@ -471,6 +471,7 @@ mod tests {
                 partitions: (0..partitions).map(placement).collect(),
                 key_ranges: KeyRanges::equal(partitions),
                 first_offsets: Vec::new(),
+                table_id: None,
             };
             (name.to_owned(), Arc::new(topic))
         };

@@ -42,6 +42,7 @@ pub(super) fn view_to_wire(view: &ClusterView) -> internal::ClusterState {
         tombstones: view.tombstones.values().map(tombstone_to_wire).collect(),
         applied_index: view.index,
         feature_level: view.feature_level,
+        auto_compact: view.auto_compact,
         gossip_keys: view.gossip_keys.iter().map(key_to_wire).collect(),
         users: view.access.users.iter().map(user_to_wire).collect(),
         access_rules: view.access.rules.clone(),
@@ -63,6 +64,7 @@ pub(super) fn view_from_wire(
         index: state.applied_index,
         groups_partitions: state.groups_partitions,
         feature_level: state.feature_level,
+        auto_compact: state.auto_compact,
         removed_brokers: state
             .removed_broker_ids
             .iter()
@@ -178,6 +180,7 @@ fn topic_to_wire(topic: &Topic) -> internal::TopicState {
         topic_id: topic.id.to_wire(),
         config: topic.config.clone(),
         first_offsets: topic.first_offsets.clone(),
+        table_id: topic.table_id.map(TopicId::to_wire).unwrap_or_default(),
         partitions: (0..)
             .zip(&topic.partitions)
             .zip(topic.key_ranges.first_hashes())
@@ -258,6 +261,7 @@ fn topic_from_wire(topic: &internal::TopicState) -> Result<Topic, ClusterCheckpo
             .ok_or(ClusterCheckpointError::Malformed("topic id"))?,
         config: topic.config.clone(),
         first_offsets: topic.first_offsets.clone(),
+        table_id: TopicId::from_wire(&topic.table_id),
         settings: TopicSettings::from_config(&topic.config),
         partitions: topic
             .partitions

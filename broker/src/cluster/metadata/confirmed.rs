@@ -48,6 +48,7 @@ impl ConfirmedView {
             partitions: Vec::new(),
             key_ranges: qute_proto::partition::KeyRanges::equal(1),
             first_offsets: Vec::new(),
+            table_id: None,
         };
         let mut view = ClusterView::default();
         view.put_topic(topic);

@@ -10,6 +10,7 @@
 //! | `durability` | `disk` | yes; `memory` is refused until replicas can be rebuilt (S9) |
 //! | `timestamp` | `create` | yes: records keep the time of their producer |
 //! | `cleanup` | `delete`, `compact` | yes: `compact` waits for the group `qute-compact`, and ignores `retention_bytes` |
+//! | `auto_compact` | `true`, `false` | in agents; brokers delete the snapshots of such a table after it |
 //! | `retention_ms`, `retention_bytes` | a duration or size, -1 for no limit | yes |
 //! | `retention_groups` | up to 8 groups, with commas | yes: age deletes only what they have committed |
 //! | `batch_bytes` | 1 KiB to 4 MiB, -1 for no limit | in producers; brokers take larger batches |
@@ -19,7 +20,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use qute_env::Threshold;
-use qute_proto::topic::{CLEANUP_COMPACT, COMPACT_GROUP, is_compacted};
+use qute_proto::topic::{
+    AUTO_COMPACT, CLEANUP_COMPACT, COMPACT_GROUP, RETENTION_GROUPS, RETENTION_GROUPS_MAX,
+    is_compacted,
+};
 
 use super::limits;
 
@@ -36,13 +40,12 @@ pub const SEGMENT_BYTES_MIN: Threshold<u64> =
 pub const REPLICAS: &str = "replicas";
 
 const BATCH_BYTES: &str = "batch_bytes";
-const RETENTION_GROUPS: &str = "retention_groups";
-const RETENTION_GROUPS_MAX: usize = 8;
 
 /// S25: older releases would ignore these, and could not unset them.
 pub const OF_LEVEL_4: [&str; 2] = [BATCH_BYTES, RETENTION_GROUPS];
 
-const KEYS: [&str; 11] = [
+const KEYS: [&str; 12] = [
+    AUTO_COMPACT,
     BATCH_BYTES,
     "cleanup",
     "durability",
@@ -137,9 +140,9 @@ impl TopicSettings {
     }
 }
 
-/// The default of each setting, in its normal form. `segment_bytes` is this broker's own setting.
+/// The default of each setting, in its normal form. `segment_bytes` is this broker's own setting, and `auto_compact` the cluster's.
 #[must_use]
-pub fn defaults(segment_bytes: u64) -> BTreeMap<&'static str, String> {
+pub fn defaults(segment_bytes: u64, auto_compact: bool) -> BTreeMap<&'static str, String> {
     let TopicSettings {
         segment_bytes: _,
         segment_ms,
@@ -151,6 +154,7 @@ pub fn defaults(segment_bytes: u64) -> BTreeMap<&'static str, String> {
     } = TopicSettings::default();
     let limit = |limit: Option<u64>| limit.map_or_else(|| "-1".to_owned(), |max| max.to_string());
     BTreeMap::from([
+        (AUTO_COMPACT, auto_compact.to_string()),
         (BATCH_BYTES, limit(None)),
         ("cleanup", "delete".to_owned()),
         ("durability", "disk".to_owned()),
@@ -280,6 +284,8 @@ fn normal_value(key: &str, value: &str) -> Result<String, SettingsError> {
         "timestamp" => Err(bad("only `create` (the producer's time) for now")),
         "cleanup" if value == "delete" || value == CLEANUP_COMPACT => Ok(value.to_owned()),
         "cleanup" => Err(bad("`delete` or `compact`")),
+        AUTO_COMPACT if value == "true" || value == "false" => Ok(value.to_owned()),
+        AUTO_COMPACT => Err(bad("`true` or `false`")),
         _ => check_key(key).and(Err(bad("this version does not know what to do with it"))),
     }
 }
@@ -338,7 +344,7 @@ mod tests {
 
     #[test]
     fn defaults_name_every_setting_and_are_in_their_normal_form() {
-        let defaults = defaults(1 << 20);
+        let defaults = defaults(1 << 20, true);
         assert!(defaults.keys().copied().eq(KEYS));
         for (key, value) in &defaults {
             assert_eq!(one(key, value).as_ref(), Ok(value), "{key}");
@@ -406,6 +412,7 @@ mod tests {
             ("durability", ""),
             ("cleanup", "compact,delete"),
             ("timestamp", "append"),
+            ("auto_compact", "yes"),
             ("segment_ms", "1"),
             ("batch_bytes", "1023"),
             ("batch_bytes", "5MiB"),

@@ -31,6 +31,7 @@ use qute_raft::UnknownCommand;
 use tokio::sync::watch;
 
 use super::checkpoint::{self, ClusterCheckpointError, broker_from};
+use super::features;
 use super::placement::PlacedReplica;
 use super::view::{ClusterView, Tombstone};
 use crate::gossip::GossipKey;
@@ -215,6 +216,8 @@ impl ClusterState {
         view.groups_partitions = found.groups_partitions;
         view.may_have_misplaced_groups = checkpoint::predates_feature_levels(&set);
         view.feature_level = found.feature_level.max(1);
+        // Earlier releases have promised that a table keeps everything until somebody compacts it.
+        view.auto_compact = found.feature_level >= features::AUTO_COMPACT;
         view.founding = set.brokers.iter().map(|b| BrokerId(b.broker_id)).collect();
         view.brokers = brokers;
         self.next_cluster_replica = next;
@@ -256,7 +259,11 @@ impl ClusterState {
             )));
         }
         if level > self.view.feature_level {
+            let had_links = self.view.feature_level >= features::AUTO_COMPACT;
             self.edit().feature_level = level;
+            if !had_links {
+                self.link_snapshot_topics();
+            }
         }
         Ok(())
     }

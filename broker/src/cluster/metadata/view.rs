@@ -4,6 +4,7 @@
 //! other code reads without locks. The `index` of the views only rises within a process.
 
 mod hosted;
+mod tables;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -76,6 +77,8 @@ pub struct Topic {
     pub key_ranges: KeyRanges,
     /// By partition, also for those that are yet to be added. The others begin at 0.
     pub first_offsets: Vec<u64>,
+    /// The table whose snapshots it holds (`tables.rs`).
+    pub table_id: Option<TopicId>,
 }
 
 impl Topic {
@@ -140,7 +143,9 @@ pub struct ClusterView {
     pub may_have_misplaced_groups: bool,
     /// Which features are in use ([`super::features`]).
     pub feature_level: u32,
-    /// Who may do what. It is another one only after a change.
+    /// The default of the topic setting, which is fixed when the cluster is founded.
+    pub auto_compact: bool,
+    /// Who may do what. It is another one only after a change of rights.
     pub access: Arc<AccessTable>,
     /// What gossip is encrypted with, the newest key last.
     pub gossip_keys: Vec<GossipKey>,
@@ -158,7 +163,7 @@ pub struct ClusterView {
     pub tombstones: RedBlackTreeMapSync<ReplicaId, Tombstone>,
     /// The partitions and tombstones of each broker that has some.
     pub hosted: BTreeMap<BrokerId, Arc<Hosted>>,
-    /// Another pointer after a topic was created, enlarged or deleted.
+    /// Another pointer after a topic was created, enlarged or deleted, or its link or `auto_compact` has changed.
     pub catalog: Arc<()>,
 }
 

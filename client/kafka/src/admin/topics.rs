@@ -83,7 +83,7 @@ async fn create(
             Err(error) => Err(error.into()),
         };
     }
-    let created = cx.client().create_topic(spec).await;
+    let created = cx.create_topic(spec).await;
     let created = created.map_err(|error| Refusal::of(&error, ResponseError::InvalidConfig))?;
     Ok(result.with_topic_id(created.id.0))
 }
@@ -226,7 +226,12 @@ async fn delete(cx: &Context, wanted: &DeleteTopicState) -> Outcome<raw::Topic> 
     };
     topic.delete(client).await.map_err(refusal)?;
     let snapshots = format!("{}{SNAPSHOT_SUFFIX}", topic.name());
-    if topic.is_compacted() && raw::Topic::current(client, &snapshots).await.is_ok() {
+    if topic.is_compacted()
+        && matches!(
+            raw::Snapshots::of(client, topic.name()).await,
+            Ok(raw::Snapshots::Unlinked)
+        )
+    {
         warn!(
             topic = topic.name(),
             "a compacted topic was deleted, and the topic {snapshots} still has its snapshots"

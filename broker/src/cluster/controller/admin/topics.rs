@@ -149,7 +149,15 @@ impl Admin {
         request: v1::AlterTopicRequest,
     ) -> Result<(Arc<Topic>, u64), v1::Error> {
         let mut keys = request.set.keys().chain(&request.unset);
-        if request.name != topic::GROUPS_NAME || keys.any(|it| it != settings::REPLICAS) {
+        let (add, remove) = (
+            &request.add_retention_groups,
+            &request.remove_retention_groups,
+        );
+        let changes_groups = !add.is_empty() || !remove.is_empty();
+        if request.name != topic::GROUPS_NAME
+            || changes_groups
+            || keys.any(|it| it != settings::REPLICAS)
+        {
             refuse_internal(&request.name, "altered, except for its setting `replicas`")?;
             check_name(&request.name)?;
         }
@@ -168,6 +176,10 @@ impl Admin {
         let now = self.confirm().await?;
         let topic = incarnation(&now, &request.name, wanted_id)?;
         check_level(&now, &set)?;
+        if changes_groups {
+            let what = "single groups of `retention_groups` can be changed";
+            features::check_level(&now, features::RETENTION_HOLDS, what)?;
+        }
         if topic.id == TopicId::GROUPS {
             features::check_level(&now, features::GROUPS_REPLICAS, "`__groups` can be altered")?;
         }
@@ -179,13 +191,15 @@ impl Admin {
         }
         let has = |(key, value): (&String, &String)| topic.config.get(key) == Some(value);
         let lacks = |key: &String| !topic.config.contains_key(key);
-        if set.iter().all(has) && request.unset.iter().all(lacks) {
+        if !changes_groups && set.iter().all(has) && request.unset.iter().all(lacks) {
             return Ok((topic, now.index));
         }
         let command = encode(Command::AlterTopic(AlterTopicCommand {
             topic_id: topic.id.to_wire(),
             set,
             unset: request.unset,
+            add_retention_groups: request.add_retention_groups,
+            remove_retention_groups: request.remove_retention_groups,
         }));
         let decided = self.decide(command).await?;
         let altered = self.metadata.view().topics_by_id.get(&topic.id).cloned();
@@ -219,6 +233,10 @@ impl Admin {
 }
 
 fn check_level(view: &ClusterView, config: &BTreeMap<String, String>) -> Result<(), v1::Error> {
+    if config.contains_key(topic::AUTO_COMPACT) {
+        let what = "`auto_compact` needs feature level 5: it can be set";
+        features::check_level(view, features::AUTO_COMPACT, what)?;
+    }
     let level = features::RETENTION_GROUPS;
     let key = settings::OF_LEVEL_4
         .into_iter()

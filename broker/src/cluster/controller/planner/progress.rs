@@ -237,6 +237,7 @@ mod tests {
             partitions: vec![placement],
             key_ranges: KeyRanges::equal(1),
             first_offsets: Vec::new(),
+            table_id: None,
         };
         let mut view = ClusterView {
             feature_level: features::LEARNER_REPORTS,

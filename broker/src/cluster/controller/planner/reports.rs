@@ -224,6 +224,7 @@ mod tests {
             partitions: vec![Placement::new(Vec::new())],
             key_ranges: KeyRanges::equal(1),
             first_offsets: Vec::new(),
+            table_id: None,
         };
         let former = Tombstone {
             partition: PartitionId {

@@ -51,6 +51,7 @@ fn view(partitions: u32, is_initialized: bool) -> ClusterView {
         settings: TopicSettings::default(),
         key_ranges: KeyRanges::equal(partitions),
         first_offsets: Vec::new(),
+        table_id: None,
         partitions: placements,
     };
     let mut view = ClusterView {

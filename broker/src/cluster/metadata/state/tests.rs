@@ -17,6 +17,7 @@ use crate::cluster::metadata::placement::Placement;
 use crate::cluster::metadata::settings::TopicSettings;
 
 mod growth;
+mod tables;
 mod targets;
 
 const CLUSTER: [u8; 16] = [7; 16];
@@ -97,6 +98,7 @@ fn alter(id: u8, set: &[(&str, &str)], unset: &[&str]) -> Command {
         topic_id: topic_id(id),
         set: set.iter().map(pair).collect(),
         unset: unset.iter().map(|key| (*key).to_owned()).collect(),
+        ..AlterTopicCommand::default()
     })
 }
 
@@ -188,6 +190,36 @@ impl TestedState {
         self.state.edit().index = index;
         (ErrorCode::try_from(reply.code).unwrap(), reply.refused)
     }
+}
+
+#[test]
+fn change_of_one_retention_group_keeps_the_others_and_the_limit() {
+    let change = |add: &str, remove: &str| {
+        Command::AlterTopic(AlterTopicCommand {
+            topic_id: topic_id(10),
+            add_retention_groups: add.split_whitespace().map(str::to_owned).collect(),
+            remove_retention_groups: remove.split_whitespace().map(str::to_owned).collect(),
+            ..AlterTopicCommand::default()
+        })
+    };
+    let mut machine = TestedState::founded();
+    machine.accepted(create("t", 10, &[&[1]]));
+    for (add, remove) in [("c", ""), ("a b", ""), ("a", "b unknown")] {
+        machine.accepted(change(add, remove));
+    }
+    assert_eq!(
+        machine.state.view().topics["t"].settings.retention_groups,
+        ["a", "c"]
+    );
+    assert!(machine.refused(change("x,y", "")).1.contains("comma"));
+    machine.accepted(change("3 4 5 6 7 8 a", ""));
+    assert!(machine.refused(change("9", "")).1.contains("at most 8"));
+    machine.accepted(change("", "a c 3 4 5 6 7 8"));
+    assert!(
+        !machine.state.view().topics["t"]
+            .config
+            .contains_key("retention_groups")
+    );
 }
 
 #[test]

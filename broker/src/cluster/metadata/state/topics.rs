@@ -51,7 +51,10 @@ impl ClusterState {
         check_first_offsets(&create.first_offsets)?;
         let (partitions, next) = self.place(&create.placement)?;
         self.next_replica = next;
-        self.edit().put_topic(Topic {
+        if let Some(orphaned) = self.view.linked_snapshots(&create.name).cloned() {
+            self.remove_topic(&orphaned);
+        }
+        let mut topic = Topic {
             settings: TopicSettings::from_config(&create.config),
             name: create.name,
             id,
@@ -59,8 +62,24 @@ impl ClusterState {
             partitions,
             key_ranges: KeyRanges::equal(count),
             first_offsets: create.first_offsets,
-        });
+            table_id: None,
+        };
+        topic.table_id = self.view.table_to_link(&topic);
+        self.edit().put_topic(topic);
         Ok(())
+    }
+
+    /// Links the snapshot topics that were created below the feature level of links.
+    pub(super) fn link_snapshot_topics(&mut self) {
+        let view = Arc::clone(&self.view);
+        for topic in view.topics.values() {
+            if let Some(table) = view.table_to_link(topic) {
+                self.edit().put_topic(Topic {
+                    table_id: Some(table),
+                    ..Topic::clone(topic)
+                });
+            }
+        }
     }
 
     /// The command contains the new total number. A repeated command therefore has no effect.
@@ -134,6 +153,8 @@ impl ClusterState {
         for key in &alter.unset {
             config.remove(key);
         }
+        let (add, remove) = (&alter.add_retention_groups, &alter.remove_retention_groups);
+        topic::change_retention_groups(&mut config, add, remove).map_err(|it| invalid(&it))?;
         if config != topic.config {
             self.edit().put_topic(Topic {
                 settings: TopicSettings::from_config(&config),
@@ -159,6 +180,22 @@ impl ClusterState {
             );
         };
         refuse_internal(&topic)?;
+        if let Some(snapshots) = self.view.linked_snapshots(&topic.name).cloned() {
+            let view = self.edit();
+            if !view.is_automatic(&snapshots) {
+                view.put_topic(Topic {
+                    table_id: None,
+                    ..Topic::clone(&snapshots)
+                });
+            }
+            // The table's readers lose their right to its snapshots, so open streams are judged again.
+            view.access = Arc::new(view.access.as_ref().clone());
+        }
+        self.remove_topic(&topic);
+        Ok(())
+    }
+
+    fn remove_topic(&mut self, topic: &Topic) {
         self.edit().remove_topic(topic.id);
         for (number, placement) in (0..).zip(&topic.partitions) {
             let partition = PartitionId {
@@ -167,7 +204,6 @@ impl ClusterState {
             };
             self.permit_deletion(partition, placement.all());
         }
-        Ok(())
     }
 
     /// Finds a topic by its incarnation.

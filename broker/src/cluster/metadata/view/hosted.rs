@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use qute_proto::ids::{BrokerId, PartitionId, ReplicaId, TopicId};
+use qute_proto::topic::auto_compact;
 use rpds::RedBlackTreeSetSync;
 
 use super::{ClusterView, Tombstone, Topic};
@@ -31,7 +32,10 @@ impl ClusterView {
         };
         let is_alike = before.as_ref().filter(is_alike).is_some();
         let old = before.as_ref().map_or(&[][..], |it| &it.partitions);
-        if old.len() != topic.partitions.len() {
+        let naming = |it: &Arc<Topic>| (it.table_id, auto_compact(&it.config));
+        if old.len() != topic.partitions.len()
+            || before.as_ref().map(naming) != Some(naming(&topic))
+        {
             self.catalog = Arc::default();
         }
         let mut old = old.iter();

@@ -93,6 +93,7 @@ impl Example {
             partitions: placements.collect(),
             key_ranges: KeyRanges::equal(1),
             first_offsets: Vec::new(),
+            table_id: None,
         };
         self.view.put_topic(topic);
     }

@@ -1,0 +1,71 @@
+//! The link from a snapshot topic to its table.
+//!
+//! A name alone links nothing: whoever may create or alter `T` could otherwise read and delete an unrelated `T.snapshot`. A topic is
+//! linked only if it is created for a table that exists, and only to that incarnation.
+//!
+//! ```text
+//!  linked --table deleted, with `auto_compact`--> orphaned --a grace period, or the name is used again--> deleted
+//!        '--table deleted, without it-----------> an ordinary topic
+//! ```
+
+use std::sync::Arc;
+
+use qute_proto::ids::TopicId;
+use qute_proto::topic::{SNAPSHOT_SUFFIX, auto_compact, is_compacted};
+
+use super::{ClusterView, Topic};
+use crate::cluster::metadata::features;
+
+impl ClusterView {
+    /// The table that a topic of this name can be linked to.
+    #[must_use]
+    pub fn table_named_by(&self, name: &str) -> Option<&Arc<Topic>> {
+        let table = self.topic(name.strip_suffix(SNAPSHOT_SUFFIX)?)?;
+        (self.feature_level >= features::AUTO_COMPACT && is_compacted(&table.config))
+            .then_some(table)
+    }
+
+    /// The table for which this topic was created: it is younger, and has the settings that compactors of all releases give it.
+    #[must_use]
+    pub fn table_to_link(&self, topic: &Topic) -> Option<TopicId> {
+        let table = self.table_named_by(&topic.name)?;
+        // S9: replica ids only rise.
+        let first_replica = |topic: &Topic| {
+            let replicas = topic.partitions.iter().flat_map(|it| &it.first);
+            replicas.map(|it| it.replica).min()
+        };
+        // A restore sets `record_bytes_max` on the ordinary topics that it fills.
+        let fits = topic.settings.retention_ms.is_none()
+            && !is_compacted(&topic.config)
+            && !topic.config.contains_key("record_bytes_max");
+        (fits && first_replica(topic) > first_replica(table.as_ref())).then_some(table.id)
+    }
+
+    /// The table whose snapshots this topic holds, unless that is deleted.
+    #[must_use]
+    pub fn linked_table(&self, topic: &Topic) -> Option<&Arc<Topic>> {
+        self.topics_by_id.get(&topic.table_id?)
+    }
+
+    /// The topic that is linked to a present or deleted table of this name.
+    #[must_use]
+    pub fn linked_snapshots(&self, table: &str) -> Option<&Arc<Topic>> {
+        let topic = self.topic(&format!("{table}{SNAPSHOT_SUFFIX}"));
+        topic.filter(|it| it.table_id.is_some())
+    }
+
+    /// Whether this topic holds the snapshots of a deleted table. S29: that is irrevocable.
+    #[must_use]
+    pub fn is_orphaned(&self, topic: &Topic) -> bool {
+        topic.table_id.is_some() && self.linked_table(topic).is_none()
+    }
+
+    /// Whether this topic holds the snapshots of a table with `auto_compact`, so that nobody need have asked for it.
+    #[must_use]
+    pub fn is_automatic(&self, topic: &Topic) -> bool {
+        match self.linked_table(topic) {
+            Some(table) => auto_compact(&table.config).unwrap_or(self.auto_compact),
+            None => topic.table_id.is_some(),
+        }
+    }
+}

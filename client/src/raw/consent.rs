@@ -1,0 +1,89 @@
+//! Which tables agents may compact, and how that consent is carried to another cluster.
+//!
+//! The default of `auto_compact` differs between clusters, so settings cannot be copied as they are. In exported settings, a table
+//! has consent only if they say so. That also holds for the backups and archives of earlier releases.
+
+use std::collections::BTreeMap;
+
+use qute_proto::topic::{AUTO_COMPACT, auto_compact, is_compacted};
+
+use super::metadata::{self, AGENTS_LEVEL};
+use crate::client::Client;
+use crate::error::Result;
+
+/// What one cluster makes of the topic setting `auto_compact`. The default is a cluster that lacks the setting.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Consent {
+    /// `None` below feature level 5.
+    default: Option<bool>,
+}
+
+impl Consent {
+    /// Asks the cluster. It needs no right.
+    pub async fn of(client: &Client) -> Result<Self> {
+        let head = metadata::head(client).await?;
+        let default = (head.feature_level >= AGENTS_LEVEL).then_some(head.auto_compact);
+        Ok(Self { default })
+    }
+
+    /// Whether the cluster has the setting.
+    #[must_use]
+    pub fn can_be_given(self) -> bool {
+        self.default.is_some()
+    }
+
+    /// Whether a topic of this cluster is a table that agents may compact.
+    #[must_use]
+    pub fn covers(self, config: &BTreeMap<String, String>) -> bool {
+        is_compacted(config) && auto_compact(config).or(self.default) == Some(true)
+    }
+
+    /// The settings of a topic of this cluster, for a backup, an archive or a mirror.
+    #[must_use]
+    pub fn export(self, config: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+        let mut exported = config.clone();
+        if self.covers(config) {
+            exported.insert(AUTO_COMPACT.to_owned(), true.to_string());
+        }
+        exported
+    }
+
+    /// The settings that mean the same in this cluster as the exported ones, as far as its feature level allows.
+    #[must_use]
+    pub fn import(self, exported: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+        let wanted = auto_compact(exported).or(is_compacted(exported).then_some(false));
+        let mut config = exported.clone();
+        match wanted.zip(self.default) {
+            Some((wanted, default)) if wanted != default => {
+                config.insert(AUTO_COMPACT.to_owned(), wanted.to_string())
+            }
+            _ => config.remove(AUTO_COMPACT),
+        };
+        config
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn copy_has_the_consent_of_its_original_wherever_the_setting_exists() {
+        let values = [None, Some(false), Some(true)];
+        let clusters = values.map(|default| Consent { default });
+        for set in values {
+            let mut table = BTreeMap::from([("cleanup".to_owned(), "compact".to_owned())]);
+            table.extend(set.map(|it| (AUTO_COMPACT.to_owned(), it.to_string())));
+            for (from, to) in clusters
+                .into_iter()
+                .flat_map(|from| clusters.map(|to| (from, to)))
+            {
+                let copy = to.import(&from.export(&table));
+                assert_eq!(to.covers(&copy), from.covers(&table) && to.can_be_given());
+                assert!(to.can_be_given() || !copy.contains_key(AUTO_COMPACT));
+                assert_eq!(to.import(&to.export(&copy)), copy);
+                assert!(to.import(&from.export(&BTreeMap::new())).is_empty());
+            }
+        }
+    }
+}
