@@ -31,6 +31,8 @@ pub mod ids;
 pub mod partition;
 #[doc(hidden)]
 pub mod queue;
+#[doc(hidden)]
+pub mod task;
 pub mod topic;
 mod unary;
 

@@ -190,6 +190,26 @@ declare! {
         /// records of coordinated queues that are held, delayed or waiting for a retry
         QUEUE_UNFINISHED: Sampled Gauge = "qute_queue_unfinished_records";
     }
+    "Tasks" {
+        /// tasks in the groups that this broker coordinates; up to 100 of each kind have series of their own, late and failing ones first
+        TASKS: Sampled Gauge = "qute_tasks" [kind];
+        /// tasks that have missed three rounds
+        TASKS_LATE: Sampled Gauge = "qute_tasks_late" [kind];
+        /// tasks whose last round has failed, as a whole or for a topic
+        TASKS_FAILING: Sampled Gauge = "qute_tasks_failing" [kind];
+        /// 1 if the task has missed three rounds
+        TASK_LATE: Sampled Gauge = "qute_task_late" [kind, task, group];
+        /// 1 if the task's last round has failed as a whole
+        TASK_FAILING: Sampled Gauge = "qute_task_failing" [kind, task, group];
+        /// topics that fail while the task goes on
+        TASK_FAILING_TOPICS: Sampled Gauge = "qute_task_failing_topics" [kind, task, group];
+        /// how far the task's work is behind in any topic; for an archive, what a restore would lose
+        TASK_BEHIND_SECONDS: Sampled Gauge = "qute_task_behind_seconds" [kind, task, group];
+        /// how far the task's work is behind in a failing topic, for up to 32 of them
+        TASK_TOPIC_BEHIND_SECONDS: Sampled Gauge = "qute_task_topic_behind_seconds" [kind, task, group, topic];
+        /// the time between two rounds of the task
+        TASK_INTERVAL_SECONDS: Sampled Gauge = "qute_task_interval_seconds" [kind, task, group];
+    }
     "Process" {
         /// always 1; the labels are the version, the broker's identity, and the commit if it is known
         BUILD: Sampled Gauge = "qute_build_info" [version, name, id, rack, commit];

@@ -172,6 +172,13 @@ const CALLS: &[(&str, Needs, MessageLimits)] = &[
         Needs::Caller,
         MessageLimits::bytes(1 << 20),
     ),
+    (
+        "/qute.v1.Groups/ReportTasks",
+        Needs::Caller,
+        MessageLimits::bytes(qute_proto::task::REQUEST_BYTES_MAX),
+    ),
+    ("/qute.v1.Groups/ListTasks", Needs::Caller, SMALL),
+    ("/qute.v1.Groups/ForgetTask", Needs::Caller, SMALL),
     // The first message only says who the other broker is. Snapshots can follow it.
     (
         "/qute.internal.v1.Peer/Stream",

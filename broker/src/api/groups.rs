@@ -8,6 +8,7 @@ mod member_rights;
 mod misplaced;
 mod queue;
 mod session;
+mod tasks;
 mod topic_rights;
 
 use std::collections::BTreeSet;
@@ -44,7 +45,7 @@ const CREATE_TIMEOUT: Duration = Duration::from_secs(8);
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
 /// Messages that a session's stream may queue for the client.
 const RESPONSES_MAX: usize = 4;
-/// Groups in one response.
+/// Groups or tasks in one response.
 const LISTED_MAX: Threshold<usize> = Threshold::new("groups.listed_max", 1000, &[1, 2]);
 /// A larger response is refused, or sent without the metadata of offsets.
 const RESPONSE_BYTES_MAX: usize = MESSAGE_BYTES_MAX / 2;
@@ -68,6 +69,17 @@ impl Inner {
             )),
             partitions => Ok(partition_of(group.as_bytes(), partitions)),
         }
+    }
+
+    /// Checks that `__groups` has this partition, and returns how many it has.
+    fn check_partition(&self, partition: u32) -> Result<u32, v1::Error> {
+        let partitions = self.cluster.view().groups_partitions;
+        if partition < partitions {
+            return Ok(partitions);
+        }
+        let text =
+            format!("`__groups` has {partitions} partitions, so there is no partition {partition}");
+        Err(v1::Error::new(ErrorCode::UnknownPartition, text))
     }
 
     /// The coordinator of a group, after its migration. [`GroupMigration::ensure`] explains `can_do_without`.
@@ -183,14 +195,7 @@ impl Inner {
         rights: &Rights,
         wants_misplaced: bool,
     ) -> Result<v1::ListGroupsResponse, v1::Error> {
-        let partitions = self.cluster.view().groups_partitions;
-        if request.partition >= partitions {
-            let text = format!(
-                "`__groups` has {partitions} partitions, so there is no partition {}",
-                request.partition
-            );
-            return Err(v1::Error::new(ErrorCode::UnknownPartition, text));
-        }
+        let partitions = self.check_partition(request.partition)?;
         // A leader that runs f1082da lists the misplaced groups of its partition itself.
         let mut listed_elsewhere = BTreeSet::new();
         if !wants_misplaced {
@@ -353,6 +358,9 @@ service! {
         fn describe_queue(v1::DescribeQueueRequest) -> v1::DescribeQueueResponse;
         fn control_queue(v1::ControlQueueRequest) -> v1::ControlQueueResponse;
         fn await_loans(v1::ExchangeRequest) -> v1::ExchangeResponse;
+        fn report_tasks(v1::ReportTasksRequest) -> v1::ReportTasksResponse;
+        fn list_tasks(v1::ListTasksRequest) -> v1::ListTasksResponse;
+        fn forget_task(v1::ForgetTaskRequest) -> v1::ForgetTaskResponse;
     }
 }
 

@@ -11,6 +11,7 @@ use crate::net::ConnectionCount;
 use crate::replicas::Replicas;
 
 mod samples;
+mod tasks;
 
 /// What the HTTP endpoints report of this broker.
 pub(super) struct BrokerStatus {

@@ -43,7 +43,7 @@ fn state_bytes_max(command: &Command) -> Option<usize> {
             .as_ref()
             .filter(|it| !it.restored.is_empty())
             .map(|_| STATE_BYTES_NEW_MAX),
-        Command::Join(_) => Some(STATE_BYTES_NEW_MAX),
+        Command::Join(_) | Command::RecordTasks(_) => Some(STATE_BYTES_NEW_MAX),
         Command::Commit(commit) => {
             let by_member = commit
                 .request
@@ -64,6 +64,7 @@ fn state_bytes_max(command: &Command) -> Option<usize> {
         | Command::Remove(_)
         | Command::Sweep(_)
         | Command::SelectiveSweep(_)
+        | Command::ForgetTask(_)
         | Command::ForgetTopics(_) => None,
     }
 }

@@ -128,7 +128,7 @@ impl GroupAdmin {
     }
 
     /// `None`: the cluster has never had a group.
-    async fn groups_topic(&self, deadline: Instant) -> Result<Option<Arc<Topic>>> {
+    pub(crate) async fn groups_topic(&self, deadline: Instant) -> Result<Option<Arc<Topic>>> {
         let routing = &self.shared.routing;
         routing.first_view(deadline).await?;
         match routing.topic(GROUPS_TOPIC, deadline).await {

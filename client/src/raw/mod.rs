@@ -14,6 +14,7 @@ mod read;
 pub mod retention;
 mod snapshots;
 mod stamped;
+pub mod tasks;
 
 use std::ops::Range;
 use std::sync::Arc;

@@ -89,6 +89,8 @@ requests! {
     groups_client.delete_group: DeleteGroupRequest -> DeleteGroupResponse, |it| it.error.as_ref();
     groups_client.describe_queue: DescribeQueueRequest -> DescribeQueueResponse, |it| it.error.as_ref();
     groups_client.control_queue: ControlQueueRequest -> ControlQueueResponse, |it| it.error.as_ref();
+    groups_client.list_tasks: ListTasksRequest -> ListTasksResponse, |it| it.error.as_ref();
+    groups_client.forget_task: ForgetTaskRequest -> ForgetTaskResponse, |it| it.error.as_ref();
     groups_client.exchange: ExchangeRequest -> ExchangeResponse, |it| it.error.as_ref();
 }
 

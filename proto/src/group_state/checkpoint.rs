@@ -18,6 +18,7 @@
 //!
 //! Version 2 is written only while there is a queue. It appends `queues n, (name text, length n, QueueState)...`, the last
 //! in protobuf. Version 3 is written only while there is a tombstone. It appends `tombstones n, id...` to version 2.
+//! Version 4 is written only while there is a task. It appends `tasks n, (group text, length n, Task)...` to version 3.
 //!
 //! The flags say which parts are present: 1 holder, 2 target, 4 claim epoch, 8 offset, 16 metadata, 32 resets. A topic
 //! is its number in the table. A holder or target is the number of the member in the order of joining,
@@ -38,11 +39,12 @@ use crate::group::check_name;
 use crate::ids::{MemberId, TopicId};
 use crate::internal::QueueState;
 use crate::queue::Queue;
-use crate::v1::AssignorVersion;
+use crate::v1::{AssignorVersion, Task};
 
 const VERSION: u8 = 1;
 const VERSION_QUEUES: u8 = 2;
 const VERSION_TOMBSTONES: u8 = 3;
+const VERSION_TASKS: u8 = 4;
 const HAS_HOLDER: u8 = 1;
 const HAS_TARGET: u8 = 2;
 const HAS_CLAIM_EPOCH: u8 = 4;
@@ -69,7 +71,9 @@ impl Groups {
         let queues: Vec<_> = queues
             .filter_map(|(name, group)| Some((name, group.queue()?)))
             .collect();
+        let tasks = Vec::from_iter(self.tasks());
         let version = match (self.tombstones.is_empty(), queues.is_empty()) {
+            _ if !tasks.is_empty() => VERSION_TASKS,
             (true, true) => VERSION,
             (true, false) => VERSION_QUEUES,
             (false, _) => VERSION_TOMBSTONES,
@@ -100,6 +104,13 @@ impl Groups {
         for topic in &self.tombstones {
             writer.out.put_slice(topic.0.as_bytes());
         }
+        if version >= VERSION_TASKS {
+            writer.count(tasks.len());
+        }
+        for (group, task) in tasks {
+            writer.text(group);
+            writer.out.put_slice(&task.encode_length_delimited_to_vec());
+        }
         writer.out.into()
     }
 
@@ -121,9 +132,9 @@ impl Groups {
     pub fn decode(input: &[u8]) -> Result<Self, CheckpointError> {
         let mut reader = CheckpointReader { input };
         let version = reader.byte()?;
-        if !(VERSION..=VERSION_TOMBSTONES).contains(&version) {
+        if !(VERSION..=VERSION_TASKS).contains(&version) {
             return Err(CheckpointError(format!(
-                "version {version}, this broker reads up to {VERSION_TOMBSTONES}"
+                "version {version}, this broker reads up to {VERSION_TASKS}"
             )));
         }
         let time_ms = reader.number()?;
@@ -155,6 +166,13 @@ impl Groups {
         if version >= VERSION_TOMBSTONES {
             for _ in 0..reader.number()? {
                 groups.tombstones.push_back(reader.topic_id()?);
+            }
+        }
+        if version >= VERSION_TASKS {
+            for _ in 0..reader.number()? {
+                let group = groups.groups.get_mut(reader.text()?);
+                let group = group.ok_or_else(|| malformed("group of a task"))?;
+                group.tasks.insert(reader.task()?);
             }
         }
         if !reader.input.is_empty() {
@@ -323,6 +341,12 @@ impl<'a> CheckpointReader<'a> {
         state
             .and_then(Queue::from_state)
             .ok_or_else(|| malformed("queue"))
+    }
+
+    fn task(&mut self) -> Result<Task, CheckpointError> {
+        let task = Task::decode_length_delimited(&mut self.input).ok();
+        task.filter(|it| !it.id.is_empty())
+            .ok_or_else(|| malformed("task"))
     }
 
     fn topic_id(&mut self) -> Result<TopicId, CheckpointError> {

@@ -16,6 +16,7 @@ use super::AppliedAt;
 use super::members::{Member, MemberIndex, Members, member_id, subscribed_topics, topic_id};
 use super::partitions::PartitionTable;
 use super::refusal::{refuse, refused_item};
+use super::tasks::Tasks;
 use crate::ids::TopicId;
 use crate::internal::{ExpireMembers, GroupsReply, JoinMember, LeaveMember, MemberEpoch};
 use crate::internal::{ForgetTopics, SubscribeMember};
@@ -33,6 +34,7 @@ pub struct Group {
     pub(super) members: Members,
     pub(super) partitions: PartitionTable,
     pub(super) queue: Option<Box<Queue>>,
+    pub(super) tasks: Tasks,
 }
 
 impl Group {
@@ -81,11 +83,14 @@ impl Group {
         &self.partitions
     }
 
-    /// The topics that members read or that have offsets or claims, with repetitions.
+    /// The topics that members read or that have offsets, claims or a task, with repetitions.
     pub fn topics(&self) -> impl Iterator<Item = TopicId> {
         let subscribed = self.members.iter().flat_map(|member| &member.topics);
         let with_partitions = self.partitions.iter().map(|(topic, _)| topic);
-        subscribed.map(|one| one.topic).chain(with_partitions)
+        subscribed
+            .map(|one| one.topic)
+            .chain(with_partitions)
+            .chain(self.tasks.topics())
     }
 
     /// The member that has a stable name.
@@ -100,15 +105,19 @@ impl Group {
         common_assignor(&self.members.iter().collect::<Vec<_>>())
     }
 
-    /// Whether the group has neither members nor offsets, and can be removed.
+    /// Whether the group has no members, offsets or tasks, and can be removed.
     pub(super) fn is_unused(&self) -> bool {
-        self.members.is_empty() && self.partitions.committed() == 0
+        self.members.is_empty() && self.partitions.committed() == 0 && self.tasks.is_empty()
     }
 
     /// The approximate size in memory.
     pub(super) fn bytes(&self) -> usize {
         let queue = self.queue().map_or(0, Queue::bytes);
-        size_of::<Self>() + self.members.bytes() + self.partitions.bytes() + queue
+        size_of::<Self>()
+            + self.members.bytes()
+            + self.partitions.bytes()
+            + queue
+            + self.tasks.bytes()
     }
 
     // Commands.
@@ -355,11 +364,12 @@ impl Group {
         self.raise_generation(at);
     }
 
-    /// Removes deleted topics from partitions and subscriptions, so that later assignments cannot
+    /// Removes deleted topics from tasks, partitions and subscriptions, so that later assignments cannot
     /// contain them.
     pub(super) fn forget_topics(&mut self, forget: &ForgetTopics, at: AppliedAt) {
         let deleted = forget.topic_ids.iter();
         let deleted: Vec<_> = deleted.filter_map(|id| topic_id(id).ok()).collect();
+        self.tasks.forget_topics(&deleted);
         let was_subscribed = self
             .members
             .retain_topics(|one| !deleted.contains(&one.topic));

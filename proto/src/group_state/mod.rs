@@ -15,7 +15,7 @@
 //!   release it.
 //! - Only a reset decreases a committed offset.
 //!
-//! A command is carried out or refused as a whole. Commits, releases and leaves are the exception: each
+//! A command is carried out or refused as a whole. Commits, releases, leaves and reports of tasks are the exception: each
 //! of their items is accepted or refused by itself. A refusal is a reply, not an error.
 //!
 //! | file | holds |
@@ -27,6 +27,7 @@
 //! | `partitions` | what a group knows about each partition |
 //! | `queue` | how a group becomes a queue, and its exchanges |
 //! | `history` | the fingerprints of a queue, and which reported ends count |
+//! | `tasks` | the repeated work that commits in a group |
 //! | `refusal` | why a command was refused |
 //! | `checkpoint` | the format of checkpoints |
 //! | `describe` | the messages that members and tools get |
@@ -41,6 +42,7 @@ mod offsets;
 mod partitions;
 mod queue;
 mod refusal;
+mod tasks;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
@@ -236,6 +238,14 @@ impl Groups {
                     group.control_jobs(&request, it.now_ms, at)
                 })
             }
+            Command::RecordTasks(it) => {
+                self.edit_or_create(&it.group, at, changed, |group| Ok(group.tasks.record(&it)))
+            }
+            Command::ForgetTask(it) => {
+                let reply = self.edit(&it.group, changed, |group| Ok(group.tasks.forget(&it.id)));
+                // If the group does not exist, neither does the task.
+                Ok(reply.unwrap_or_default())
+            }
             Command::Remove(it) => self.remove(&it.group, changed),
             Command::Sweep(it) => {
                 let sweep = SelectiveSweep {
@@ -289,7 +299,7 @@ impl Groups {
         result
     }
 
-    /// Changes a group, or creates it. A new group without members and offsets is not kept.
+    /// Changes a group, or creates it. A new group without members, offsets and tasks is not kept.
     fn edit_or_create(
         &mut self,
         name: &str,

@@ -201,12 +201,14 @@ impl Group {
         }
     }
 
-    /// Whether the group's offsets outlast this sweep, however old they are. They go with their topics, and then the group does.
+    /// Whether the group's offsets outlast this sweep, however old they are. They go with their topics, and then the group does,
+    /// unless it has a task.
     #[must_use]
     pub fn is_kept_by(&self, name: &str, sweep: &SelectiveSweep) -> bool {
         let is_work = || self.queue.is_some() || self.is_transform() || is_of_a_command(name);
         let is_named = || sweep.kept_groups.iter().any(|it| it == name);
-        self.partitions.committed() > 0 && (sweep.keeps_work && is_work() || is_named())
+        !self.tasks.is_empty()
+            || self.partitions.committed() > 0 && (sweep.keeps_work && is_work() || is_named())
     }
 
     /// Removes expired offsets of a group that has had no members for the retention time.

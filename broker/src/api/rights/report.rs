@@ -65,7 +65,13 @@ impl Rights {
         format!("{name} may not {verb} {what}: {reason}")
     }
 
-    pub(super) fn note_change(&self, operation: Operation, resource: Resource<'_>) {
+    /// Where the call comes from.
+    pub(in crate::api) fn address(&self) -> Option<std::net::IpAddr> {
+        self.address
+    }
+
+    /// Makes the call a change for the audit log.
+    pub(in crate::api) fn note_change(&self, operation: Operation, resource: Resource<'_>) {
         if self.control.audit.is_on() {
             *self.change.lock() = Some(self.event(operation, resource));
         }

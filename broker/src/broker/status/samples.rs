@@ -27,6 +27,7 @@ pub(super) fn read(status: &BrokerStatus) -> Scrape {
     traffic(status, &view, &mut scrape);
     storage(status, &mut scrape);
     groups(status, &mut scrape);
+    super::tasks::read(&status.coordinators, &mut scrape);
     scrape
 }
 

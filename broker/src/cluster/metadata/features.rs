@@ -11,7 +11,7 @@
 //! | 2 | moving replicas |
 //! | 3 | replacing a failed replica of `__cluster`; after a forced recovery, ending renewals, skipping replica ids, and even targets; judging copies by the leader's report; tokens that overlap; queues, conditional appends and marks |
 //! | 4 | recreating a lost partition; the setting `replicas` of `__groups`; comparing replaced replicas; the lending policies, parked jobs and control of queues; retention that waits for groups; `cleanup=compact`; sources, fences and barriers of added partitions |
-//! | 5 | first offsets and copies; `auto_compact`, links of snapshot topics, and changes of single `retention_groups`; fingerprints of queues, and grants that follow the time |
+//! | 5 | first offsets and copies; `auto_compact`, links of snapshot topics, and changes of single `retention_groups`; fingerprints of queues, and grants that follow the time; tasks |
 
 use qute_proto::ids::BrokerId;
 use qute_proto::v1::{Error, ErrorCode};
@@ -53,6 +53,8 @@ pub const AUTO_COMPACT: u32 = 5;
 pub const RETENTION_HOLDS: u32 = 5;
 /// From this level on, a queue knows the history of each partition.
 pub const QUEUE_HISTORIES: u32 = 5;
+/// From this level on, groups store tasks.
+pub const TASKS: u32 = 5;
 
 /// Refuses what needs replicas to be moved.
 ///

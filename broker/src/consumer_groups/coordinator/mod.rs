@@ -24,6 +24,7 @@
 //! | `lending` | the exchanges of queues |
 //! | `waiting_calls` | the members of queues that wait for work |
 //! | `offsets` | calls that need no session |
+//! | `tasks` | recording and forgetting tasks |
 //! | `misplaced` | the steps of a migration |
 //! | `cleanup` | the periodic removal of expired offsets and deleted topics |
 //! | `deleted_topics` | takes deleted topics out of groups and assignments |
@@ -42,6 +43,7 @@ pub mod partition;
 pub mod session_updates;
 pub mod sessions;
 pub mod stall_tolerant_clock;
+mod tasks;
 mod waiting_calls;
 
 use std::collections::BTreeMap;
@@ -163,6 +165,16 @@ impl Coordinators {
         let coordinators = self.running.borrow();
         let found = coordinators.get(&partition);
         found.filter(|it| it.is_leader()).cloned()
+    }
+
+    /// All coordinators that run here.
+    pub fn all_running(&self) -> Vec<Arc<Coordinator>> {
+        let coordinators = self.running.borrow();
+        coordinators
+            .values()
+            .filter(|it| it.is_leader())
+            .cloned()
+            .collect()
     }
 
     /// The totals of all groups that this broker coordinates.

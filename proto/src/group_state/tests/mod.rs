@@ -9,3 +9,4 @@ mod membership;
 mod offsets;
 mod properties;
 mod queue;
+mod tasks;

@@ -6,6 +6,7 @@
 
 mod queue;
 mod session;
+mod tasks;
 
 pub use qute_proto::group_state::Group;
 use qute_proto::group_state::{self, AppliedAt, commit_of};
@@ -478,6 +479,27 @@ impl Groups for Endpoint {
     ) -> Result<Response<v1::ExchangeResponse>, Status> {
         self.wait_for_work(request.get_ref()).await;
         self.lend(request.get_ref()).await
+    }
+
+    async fn report_tasks(
+        &self,
+        request: Request<v1::ReportTasksRequest>,
+    ) -> Result<Response<v1::ReportTasksResponse>, Status> {
+        self.record_tasks(request.get_ref()).await
+    }
+
+    async fn list_tasks(
+        &self,
+        request: Request<v1::ListTasksRequest>,
+    ) -> Result<Response<v1::ListTasksResponse>, Status> {
+        Ok(Response::new(self.page_of_tasks(request.get_ref())))
+    }
+
+    async fn forget_task(
+        &self,
+        request: Request<v1::ForgetTaskRequest>,
+    ) -> Result<Response<v1::ForgetTaskResponse>, Status> {
+        self.remove_task(request.get_ref()).await
     }
 
     async fn delete_group(
