@@ -26,6 +26,7 @@ mod producer_turns;
 mod queue_admin;
 mod routing;
 mod table;
+mod tasks;
 mod testing;
 
 use qute_client::testing::fake;

@@ -209,7 +209,8 @@ fn caller_without_a_right_to_a_topic_frees_none_of_its_records() -> Result<()> {
         commits_and_resets(&mut site).await?;
         members(&mut site).await?;
         queues(&mut site).await?;
-        tables(&mut site).await
+        tables(&mut site).await?;
+        tasks(&mut site).await
     })?;
     cluster.stop()
 }
@@ -371,5 +372,68 @@ async fn tables(site: &mut Site<'_>) -> Result<()> {
         .run_with(b"x\n")?
         .expect(1)?
         .says("may not read topic `secret`")?;
+    Ok(())
+}
+
+/// Nor does the caller report or see tasks beyond its rights.
+async fn tasks(site: &mut Site<'_>) -> Result<()> {
+    site.admin("acl add alice delete topic:orders")?;
+    let report = |table: &str, topic_id: &Bytes| v1::TaskReport {
+        id: format!("compact/{table}"),
+        topic_id: topic_id.clone(),
+        outcome: v1::TaskOutcome::Succeeded.into(),
+        failures: vec![v1::FailedTopic {
+            topic: "other".to_owned(),
+            ..Default::default()
+        }],
+        ..Default::default()
+    };
+    let request = v1::ReportTasksRequest {
+        group: "qute-compact".to_owned(),
+        reports: vec![
+            report("secret", &site.secret),
+            report("orders", &site.secret),
+            report("orders", &site.orders),
+        ],
+    };
+    let answer = site
+        .groups
+        .report_tasks(request.clone())
+        .await?
+        .into_inner();
+    let results = Vec::from_iter(answer.results.into_iter().map(|it| code(it.error)));
+    assert_eq!(results, [DENIED, Some(ErrorCode::UnknownTopic), None]);
+
+    let group = request.group.clone();
+    let found = site
+        .groups
+        .find_coordinator(v1::FindCoordinatorRequest { group })
+        .await?;
+    let list = v1::ListTasksRequest {
+        partition: found.into_inner().partition,
+        ..Default::default()
+    };
+    // After each change, the number of named failures of the task, if it is listed.
+    for (change, expected) in [
+        ("remove alice read topic:orders", Some(1)),
+        ("remove alice describe topic:*", Some(0)),
+        ("remove alice delete topic:orders", None),
+        ("add alice delete topic:orders", Some(0)),
+        ("remove alice all group:*", None),
+    ] {
+        site.admin(&format!("acl {change}"))?;
+        let page = site.groups.list_tasks(list.clone()).await?.into_inner();
+        assert_eq!(code(page.error), None);
+        let task = page.tasks.into_iter().find_map(|it| it.task);
+        assert_eq!(task.map(|it| it.failures.len()), expected, "{change}");
+    }
+    let forget = v1::ForgetTaskRequest {
+        group: request.group.clone(),
+        id: "compact/orders".to_owned(),
+    };
+    let answer = site.groups.forget_task(forget).await?.into_inner();
+    assert_eq!(code(answer.error), DENIED);
+    let answer = site.groups.report_tasks(request).await?.into_inner();
+    assert_eq!(code(answer.error), DENIED);
     Ok(())
 }

@@ -291,7 +291,7 @@ async fn wait_three_voters(cluster: &Cluster, changes: usize) -> Result<()> {
 
 /// Lets all brokers know only this feature level; if it is empty, that of this release.
 #[expect(unsafe_code, reason = "brokers take it from the environment")]
-fn set_feature_level_max(level: &str) {
+pub fn set_feature_level_max(level: &str) {
     // SAFETY: the scenario has the process to itself, and all other threads wait for its end.
     unsafe { std::env::set_var("TEST_QUTE_FEATURE_LEVEL", level) };
 }

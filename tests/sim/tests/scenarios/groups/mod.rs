@@ -13,6 +13,7 @@
 //! | `deposed` | two coordinators believed |
 //! | `topics` | topics made anew, partitions added |
 //! | `workers` | workers of a queue in an outage, beside one that has crashed, and at the memory limit |
+//! | `tasks` | tasks through an upgrade and a new coordinator |
 //! | `offsets` | offsets that expire, are reset and deleted |
 
 mod calls;
@@ -25,6 +26,7 @@ mod members;
 mod moves;
 mod offsets;
 mod sessions;
+mod tasks;
 mod topics;
 mod wire;
 mod workers;
