@@ -4,7 +4,7 @@ use clap::CommandFactory as _;
 use futures::future::{LocalBoxFuture, ready};
 use qute_archive::Archive;
 
-use crate::args::tree::{Command, CommandLine, Partition, Topic};
+use crate::args::tree::{Acl, Command, CommandLine, Partition, Topic};
 use crate::args::{
     ClusterCommand, ClusterOptions, Extended, Global, GroupCommand, GroupOptions, TopicCommand,
     TopicOptions,
@@ -105,7 +105,10 @@ fn start<'a>(command: Command, global: &'a Global, overrides: &'a Overrides) -> 
         }
         Command::Context(command) => Box::pin(ready(commands::context::run(command, global))),
         Command::User(command) => Box::pin(commands::access::user(command, global)),
-        Command::Acl(command) => Box::pin(commands::access::acl(command, global)),
+        Command::Acl(Acl::GrantAgent(args)) => {
+            Box::pin(commands::access::grant_agent(args, global))
+        }
+        Command::Acl(Acl::Released(command)) => Box::pin(commands::access::acl(command, global)),
         Command::Quota(command) => Box::pin(commands::access::quota(command, global)),
         Command::Cert(command) => Box::pin(ready(commands::cert::run(command))),
         Command::PartitionOf(Extended(args, options)) => {

@@ -92,7 +92,7 @@ const KAFKA: Layers = &[
 ];
 
 const OPERATIONS: Layers = &[
-    &["history", "observer", "text"],
+    &["history", "observer", "rights", "text"],
     &["error"],
     &["backup", "mirror", "redrive"],
     &["failover", "restore"],

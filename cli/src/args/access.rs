@@ -84,6 +84,23 @@ pub enum AclCommand {
     },
 }
 
+/// Add the rules that `qute agent` needs, and print them
+#[derive(Debug, Args)]
+pub(crate) struct GrantAgent {
+    /// Principal: the agent's user or certificate name
+    #[arg(value_name = "WHO")]
+    pub principal: String,
+    /// Also for backups with users and rules; the agent may then alter the cluster
+    #[arg(long)]
+    pub with_access: bool,
+    /// Only the rules for writing a mirror's copies to this cluster
+    #[arg(long, conflicts_with = "with_access")]
+    pub mirror_destination: bool,
+    /// Print the rules without adding them
+    #[arg(long)]
+    pub dry_run: bool,
+}
+
 /// Who does what with which resource.
 #[derive(Clone, Debug, Args)]
 pub struct Rule {

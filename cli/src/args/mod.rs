@@ -41,6 +41,7 @@ use qute_client::Bootstrap;
 
 use crate::text::duration;
 
+pub(crate) use access::GrantAgent;
 pub use access::{AclCommand, QuotaCommand, Rule, TokenOptions, UserCommand};
 pub(crate) use archive::ArchiveCommand;
 pub use bench::{BenchCommand, BenchLoad};

@@ -158,7 +158,7 @@ impl From<Command> for tree::Command {
             Command::Bench(command) => Self::Bench(command),
             Command::Context(command) => Self::Context(command),
             Command::User(command) => Self::User(command),
-            Command::Acl(command) => Self::Acl(command),
+            Command::Acl(command) => Self::Acl(tree::Acl::Released(command)),
             Command::Quota(command) => Self::Quota(command),
             Command::Cert(command) => Self::Cert(command),
             Command::PartitionOf(args) => Self::PartitionOf(args.into()),

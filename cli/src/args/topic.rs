@@ -14,6 +14,7 @@ const SETTINGS_HELP: &str = "Settings:\n  \
     segment_bytes     size of a segment file, 64KiB to 1GiB\n  \
     record_bytes_max  the largest record, 1 byte to 1MiB\n  \
     cleanup           delete, or compact: keep the latest value of each key (`qute topic compact`)\n  \
+    auto_compact      true or false: whether `qute agent` compacts it; true in new clusters\n  \
     durability        disk\n  \
     timestamp         create\n  \
     retention_ms      how long records are kept: a duration (7d), or -1 for no limit\n  \

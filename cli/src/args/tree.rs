@@ -12,7 +12,7 @@ use clap_complete::Shell;
 use super::{
     AclCommand, ArchiveCommand, BenchCommand, CertCommand, ClusterCommand, ClusterOptions, Compact,
     Console, Consume, ConsumeOptions, ContextCommand, Dev, DevKafka, Exporter, Extended, Failover,
-    Global, GroupCommand, GroupOptions, Kafka, KeyOptions, Man, Mirror, MirrorOptions,
+    Global, GrantAgent, GroupCommand, GroupOptions, Kafka, KeyOptions, Man, Mirror, MirrorOptions,
     PartitionCommand, PartitionOf, PrintTable, Produce, QueueCommand, QuotaCommand, Recreate,
     Redrive, RedriveOptions, Top, TopicCommand, TopicOptions, UserCommand, Work, WorkOptions,
 };
@@ -92,7 +92,7 @@ pub(crate) enum Command {
     User(UserCommand),
     /// Manage ACL rules
     #[command(subcommand)]
-    Acl(AclCommand),
+    Acl(Acl),
     /// Manage client quotas
     #[command(subcommand)]
     Quota(QuotaCommand),
@@ -138,6 +138,13 @@ pub(crate) enum Partition {
     #[command(flatten)]
     Released(PartitionCommand),
     Recreate(Recreate),
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Acl {
+    #[command(flatten)]
+    Released(AclCommand),
+    GrantAgent(GrantAgent),
 }
 
 #[cfg(test)]

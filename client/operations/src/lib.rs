@@ -7,6 +7,7 @@
 //! | [`redrive`] | writing dead letters back |
 //! | [`backup`] | saving topics, groups, queues and access, without records |
 //! | [`restore`] | creating what a backup has, with the records of an archive |
+//! | [`rights`] | the rules that an agent needs |
 //! | [`text`] | the forms of text that they share with the command line |
 //!
 //! An operation takes clients and options, and runs in its caller's task. It prints nothing: it tells an [`Observer`] of
@@ -35,6 +36,7 @@ pub mod mirror;
 mod observer;
 pub mod redrive;
 pub mod restore;
+pub mod rights;
 pub mod text;
 
 pub use error::{Error, ErrorKind, explain, failure};

@@ -210,7 +210,8 @@ fn caller_without_a_right_to_a_topic_frees_none_of_its_records() -> Result<()> {
         members(&mut site).await?;
         queues(&mut site).await?;
         tables(&mut site).await?;
-        tasks(&mut site).await
+        tasks(&mut site).await?;
+        agent(&site)
     })?;
     cluster.stop()
 }
@@ -435,5 +436,30 @@ async fn tasks(site: &mut Site<'_>) -> Result<()> {
     assert_eq!(code(answer.error), DENIED);
     let answer = site.groups.report_tasks(request).await?.into_inner();
     assert_eq!(code(answer.error), DENIED);
+    Ok(())
+}
+
+fn agent(site: &Site<'_>) -> Result<()> {
+    site.alice("consume orders.snapshot -e")?.expect(1)?;
+    site.admin("acl add bob read topic:secret")?;
+    site.admin("acl test bob read topic:secret.snapshot")?
+        .says("allow bob read topic:secret")?;
+    site.alice("acl grant-agent *")?.expect(2)?;
+    site.admin("acl grant-agent agent --dry-run")?
+        .says("9 rules would be")?;
+    site.admin("acl grant-agent agent")?.says("added 9 rules")?;
+    site.admin("acl grant-agent agent")?.says("added 0 rules")?;
+    site.cluster.cert(&["client", "agent"])?;
+    site.cluster
+        .qute(["produce", "secret", "-K", "="])
+        .run_with(b"a=2\n")?
+        .ok()?;
+    with_certificate(
+        site.cluster,
+        "agent",
+        &["topic", "compact", "secret", "--force", "--yes"],
+    )
+    .run()?
+    .ok()?;
     Ok(())
 }

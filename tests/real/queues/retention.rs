@@ -1,6 +1,8 @@
 //! Retention that waits for groups.
 
 use anyhow::{Result, ensure};
+use qute_client::Client;
+use qute_client::raw::retention::{hold, release};
 use qute_e2e::cluster::Cluster;
 use qute_e2e::command::Output;
 use qute_e2e::wait;
@@ -91,5 +93,28 @@ fn trim_and_its_dry_run_warn_of_unfinished_jobs() -> Result<()> {
             "{before}: {said}"
         );
     }
+    cluster.stop()
+}
+
+#[test]
+fn s25_level_4_refuses_consent_and_takes_holds() -> Result<()> {
+    let mut cluster = Cluster::prepare(&bins(), 1)?;
+    cluster
+        .node(0)?
+        .set_wrap(&["env", "TEST_QUTE_FEATURE_LEVEL=4"]);
+    cluster.start_all()?;
+    cluster.create_topic("t", 1, 1)?;
+    let refused = run(&cluster, "topic alter t --set auto_compact=true")?;
+    ensure!(refused.says("feature level 5")?.code != Some(0));
+    tokio::runtime::Runtime::new()?.block_on(async {
+        let client = Client::connect(&cluster.bootstrap()).await?;
+        let topic = client.describe_topic("t").await?;
+        for group in ["c", "b", "a"] {
+            hold(&client, &topic, group).await?;
+        }
+        release(&client, &topic, "b").await?;
+        ensure!(client.describe_topic("t").await?.config["retention_groups"] == "a,c");
+        anyhow::Ok(())
+    })?;
     cluster.stop()
 }

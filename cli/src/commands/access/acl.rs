@@ -1,14 +1,18 @@
-//! `qute acl add|list|remove|test`.
+//! `qute acl add|list|remove|test|grant-agent`.
 
-use qute_client::AccessRule;
+use qute_client::raw::Snapshots;
+use qute_client::{AccessDescription, AccessRule, Client};
+use qute_operations::rights;
+use qute_proto::topic::SNAPSHOT_SUFFIX;
 use serde::Serialize;
 
 use super::{describe, explained, warn_without_tls};
-use crate::args::{AclCommand, Global, Rule};
+use crate::args::{AclCommand, Global, GrantAgent, Rule};
 use crate::connection::{connect, failure};
 use crate::exit::{CommandError, Exit};
 use crate::output::{self, Report, say};
 use crate::progress::waiting;
+use crate::text::counted;
 
 /// Runs `qute acl`.
 ///
@@ -58,7 +62,7 @@ pub async fn acl(command: AclCommand, global: &Global) -> Result<Exit, CommandEr
             let client = connect(global).await?;
             let access = describe(&client).await?;
             warn_without_tls(global)?;
-            let decided = access.decide(&rule.principal, &rule.operation, &rule.resource);
+            let decided = decide(&client, &access, &rule).await;
             let (is_allowed, decides) = decided.map_err(|error| failure(&error))?;
             let why = match decides {
                 Some(rule) => format!("by the rule '{rule}'"),
@@ -71,6 +75,79 @@ pub async fn acl(command: AclCommand, global: &Global) -> Result<Exit, CommandEr
             Ok(if is_allowed { Exit::Done } else { Exit::Error })
         }
     }
+}
+
+/// Decides as the brokers do, for whom `read` on a table covers its snapshots.
+async fn decide(
+    client: &Client,
+    access: &AccessDescription,
+    asked: &Rule,
+) -> qute_client::Result<(bool, Option<AccessRule>)> {
+    let direct = access.decide(&asked.principal, &asked.operation, &asked.resource)?;
+    let topic = asked.resource.strip_prefix("topic:");
+    let Some(table) = topic.and_then(|it| it.strip_suffix(SNAPSHOT_SUFFIX)) else {
+        return Ok(direct);
+    };
+    let indirect = access.decide_for_snapshots(&asked.principal, &asked.operation, table)?;
+    if indirect.0 == direct.0 {
+        return Ok(direct);
+    }
+    match Snapshots::of(client, table).await? {
+        Snapshots::Linked | Snapshots::Expected => return Ok(indirect),
+        Snapshots::Unknown => say(format_args!(
+            "warning: it is allowed if the topic holds the snapshots of table {table}; to find that out, you need `describe` for both"
+        )),
+        Snapshots::Absent | Snapshots::Orphaned | Snapshots::Unlinked => say(format_args!(
+            "note: `read` for topic {table} covers only a snapshot topic that was created for that table, from feature level 5 on"
+        )),
+    }
+    Ok(direct)
+}
+
+/// Runs `qute acl grant-agent`.
+pub(crate) async fn grant_agent(args: GrantAgent, global: &Global) -> Result<Exit, CommandError> {
+    let principal = args.principal.as_str();
+    if principal.is_empty() || principal == "*" {
+        return Err(CommandError::usage(
+            "these rules allow deleting any topic, so they are for one caller",
+        )
+        .hint("name the agent's user or certificate"));
+    }
+    let agent = rights::Agent {
+        with_access: args.with_access,
+        is_mirror_destination: args.mirror_destination,
+    };
+    let rules = agent.rules(principal).map_err(|error| failure(&error))?;
+    let client = connect(global).await?;
+    let present = describe(&client).await?.rules;
+    let missing = counted(
+        rules.iter().filter(|it| !present.contains(it)).count(),
+        "rule",
+    );
+    if args.dry_run {
+        say(format_args!(
+            "nothing was added; without --dry-run, {missing} would be"
+        ));
+    } else {
+        let changed = client.change_access(&rules, &[]);
+        explained(&client, waiting("adding the rules", changed).await).await?;
+        say(format_args!("added {missing}"));
+    }
+    for rule in &present {
+        if rule.is_denial() && [principal, "*"].contains(&rule.principal()) {
+            say(format_args!(
+                "warning: the rule '{rule}' also applies to the agent, and denials win"
+            ));
+        }
+    }
+    if let Some(rule) = rules.first() {
+        note_unlikely_names(rule);
+    }
+    warn_without_tls(global)?;
+    output::print(
+        &Vec::from_iter(rules.iter().map(ListedRule::from)),
+        global.output,
+    )
 }
 
 /// Names of groups and callers can have any of these characters, so such a rule is valid, but hardly what was meant.

@@ -7,6 +7,7 @@ mod user;
 use qute_client::{AccessDescription, Client};
 
 pub use self::acl::acl;
+pub(crate) use self::acl::grant_agent;
 pub use self::quota::quota;
 pub use self::user::user;
 use crate::args::Global;

@@ -55,6 +55,8 @@ pub(super) enum View {
     },
     /// What a redrive would do.
     DeadLetters { topic: String },
+    /// What archives and mirrors would lack if the topic were deleted.
+    DeletionWarnings { topic: String },
 }
 
 /// The records next to a position.
@@ -196,8 +198,9 @@ impl Protocol for Call {
                 settings,
                 confirm,
             } => {
-                let can_delete =
-                    |name: &String| name.starts_with("retention_") || name == "replicas";
+                let can_delete = |name: &String| {
+                    name.starts_with("retention_") || name == "replicas" || name == "auto_compact"
+                };
                 topic == confirm || !settings.keys().any(can_delete)
             }
         }

@@ -1,5 +1,6 @@
 //! `qute topic create|list|describe|alter|config|add-partitions|trim|delete`. Settings are in `settings`.
 
+pub(crate) mod copies;
 mod growth;
 mod settings;
 mod table_warnings;
@@ -74,7 +75,7 @@ async fn create(spec: TopicSpec, global: &Global) -> Result<Exit, CommandError> 
         .await
         .map_err(|error| failure(&error))?;
     settings::warn_of_groups(&client, &topic).await;
-    table_warnings::after_settings(&client, &topic).await;
+    table_warnings::after_create(&client, &topic).await;
     match global.output {
         Output::Json | Output::Jsonl => {
             output::print(&described(&client, topic).await, global.output)
@@ -108,6 +109,7 @@ async fn describe(name: &str, global: &Global) -> Result<Exit, CommandError> {
     let client = connect(global).await?;
     let topic = described_topic(&client, name).await?;
     growth::tell_pending(&topic.key_ranges);
+    table_warnings::tell_compaction(&client, &topic).await;
     output::print(&described(&client, topic).await, global.output)
 }
 
@@ -129,9 +131,14 @@ pub async fn described_topic(
 async fn delete(name: &str, global: &Global) -> Result<Exit, CommandError> {
     checked(name)?;
     let (target, client) = connect_to(global).await?;
+    // The offsets of groups are deleted with their topic.
+    let warnings = copies::before_delete(&client, name).await;
     let deleting = client.delete_topic(name);
     if let Err(error) = waiting(format!("deleting topic {name}"), deleting).await {
         return Err(explain(&client, &error).await);
+    }
+    for warning in warnings {
+        say(format_args!("warning: {warning}"));
     }
     table_warnings::after_delete(&client, name).await;
     match global.output {

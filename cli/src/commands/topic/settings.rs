@@ -90,7 +90,10 @@ pub(super) async fn alter(
     if touched.contains("retention_groups") || touched.contains("retention_bytes") {
         warn_of_groups(&client, &topic).await;
     }
-    if touched.contains("cleanup") || touched.contains("retention_bytes") {
+    if touched.contains("cleanup")
+        || touched.contains("auto_compact")
+        || touched.contains("retention_bytes")
+    {
         table_warnings::after_settings(&client, &topic).await;
     }
     if touched.contains("cleanup") && qute_proto::topic::is_compacted(&topic.config) {

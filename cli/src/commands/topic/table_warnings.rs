@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use qute_client::raw::{Consent, Snapshots};
 use qute_client::{Client, TopicDescription};
-use qute_proto::topic::{COMPACT_GROUP, SNAPSHOT_SUFFIX, is_compacted};
+use qute_proto::topic::{COMPACT_GROUP, SNAPSHOT_SUFFIX, auto_compact, is_compacted};
 use tokio::time::timeout;
 
 use crate::output::say;
@@ -37,14 +38,49 @@ fn warn_of_lost_snapshots(topics: &[TopicDescription], name: &str) {
     }
 }
 
-pub(super) async fn after_settings(client: &Client, topic: &TopicDescription) {
+/// Says who compacts a table.
+pub(super) async fn tell_compaction(client: &Client, topic: &TopicDescription) {
     if !is_compacted(&topic.config) {
         return;
     }
     let name = &topic.name;
+    let until = match look_up(Consent::of(client)).await {
+        Some(consent) if consent.covers(&topic.config) => {
+            "`qute agent` has them in a snapshot (auto_compact is true); plain consumers then see only those within retention_ms".to_owned()
+        }
+        Some(consent) if consent.can_be_given() => format!(
+            "`qute topic compact {name}` has them in a snapshot (auto_compact is false); with auto_compact=true, `qute agent` does that"
+        ),
+        Some(_) => format!("`qute topic compact {name}` has them in a snapshot"),
+        None => "a compactor has them in a snapshot".to_owned(),
+    };
     say(format_args!(
-        "note: cleanup=compact keeps all records, whatever retention_bytes says, until `qute topic compact {name}` has them in a snapshot"
+        "note: cleanup=compact keeps all records, whatever retention_bytes says, until {until}"
     ));
+}
+
+pub(super) async fn after_create(client: &Client, topic: &TopicDescription) {
+    after_settings(client, topic).await;
+    if is_compacted(&topic.config) {
+        warn_of_foreign_snapshots(client, topic).await;
+    } else if let Some(table) = topic.name.strip_suffix(SNAPSHOT_SUFFIX)
+        && look_up(Snapshots::of(client, table)).await == Some(Snapshots::Linked)
+    {
+        say(format_args!(
+            "warning: this topic is for the snapshots of table {table}: the table's readers may read it, and it can be deleted with the table"
+        ));
+    }
+}
+
+pub(super) async fn after_settings(client: &Client, topic: &TopicDescription) {
+    if !is_compacted(&topic.config) {
+        if auto_compact(&topic.config) == Some(true) {
+            say("note: auto_compact has no effect without cleanup=compact");
+        }
+        return;
+    }
+    let name = &topic.name;
+    tell_compaction(client, topic).await;
     let partitions = look_up(client.describe_topic(name))
         .await
         .map_or_else(Vec::new, |it| it.partitions);
@@ -60,7 +96,10 @@ pub(super) async fn after_settings(client: &Client, topic: &TopicDescription) {
 pub(super) async fn warn_of_foreign_snapshots(client: &Client, topic: &TopicDescription) {
     let snapshots = format!("{}{SNAPSHOT_SUFFIX}", topic.name);
     let topics = visible_topics(client).await;
-    if topics.iter().all(|it| it.name != snapshots) {
+    // An agent can have created it by now.
+    if topics.iter().all(|it| it.name != snapshots)
+        || look_up(Snapshots::of(client, &topic.name)).await == Some(Snapshots::Linked)
+    {
         return;
     }
     let cuts = look_up(client.groups().offsets(COMPACT_GROUP))
@@ -79,7 +118,14 @@ pub(super) async fn after_delete(client: &Client, name: &str) {
         format!("{name}{SNAPSHOT_SUFFIX}"),
     );
     warn_of_lost_snapshots(&topics, name);
-    if topics.iter().any(|it| it.name == snapshots) {
+    if topics.iter().all(|it| it.name != snapshots) {
+        return;
+    }
+    if look_up(Snapshots::of(client, name)).await == Some(Snapshots::Orphaned) {
+        say(format_args!(
+            "note: the brokers delete topic {snapshots} within ten minutes, or when {name} is created again"
+        ));
+    } else {
         say(format_args!(
             "note: topic {snapshots} still has its snapshots; `qute topic delete {snapshots}` deletes them"
         ));

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use qute_client::{Client, Error, OffsetBounds, OffsetSpec};
 use serde::Serialize;
 
-use super::{described_topic, table_warnings};
+use super::{copies, described_topic, table_warnings};
 use crate::args::Global;
 use crate::connection::{connect, explain};
 use crate::exit::{CommandError, Exit};
@@ -66,7 +66,8 @@ pub(crate) async fn run(
     } else {
         partitions
     };
-    let queues = tokio::time::timeout(QUEUES_TIMEOUT, queues_of(&client, name)).await;
+    let queues = tokio::time::timeout(QUEUES_TIMEOUT, queues_of(&client, name));
+    let (queues, copies) = join(queues, copies::of(&client, name)).await;
     let trims = partitions
         .into_iter()
         .map(async |partition| trim(&client, name, partition, before, timestamp, dry_run).await);
@@ -92,6 +93,16 @@ pub(crate) async fn run(
     }
     let shortened = trimmed.iter().filter(|it| it.deleted > 0);
     let starts = Vec::from_iter(shortened.map(|it| (it.partition, it.log_start_offset)));
+    let deleted = trimmed.iter().filter(|it| it.deleted > 0);
+    let deleted = Vec::from_iter(deleted.map(|it| {
+        (
+            it.partition,
+            it.log_start_offset - it.deleted..it.log_start_offset,
+        )
+    }));
+    for warning in copies::warnings(copies.as_deref(), &deleted) {
+        say(format_args!("warning: {warning}"));
+    }
     table_warnings::after_trim(&client, name, &starts).await;
     if let Some(it) = beyond.first() {
         return Err(CommandError::error(format!(

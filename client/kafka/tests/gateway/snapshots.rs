@@ -157,6 +157,26 @@ fn consumer_crosses_each_gap_and_reaches_the_high_watermark() -> Result<()> {
 }
 
 #[test]
+fn read_on_the_table_suffices_and_its_snapshots_are_not_listed() -> Result<()> {
+    let setup = Setup {
+        tls: true,
+        ..Setup::default()
+    };
+    setup.run(async |rig| {
+        let mut writer = Table::create(rig).await?;
+        writer.write(0..3, true).await?;
+        compact(rig, writer.position).await?;
+        let token = rig.add_user("ann", &[("read", "topic:t")]).await?;
+        let mut reader = Table::open(rig).await?;
+        reader.kafka = rig.connect_as(0, &token).await?;
+        reader.ends_like(&writer).await?;
+        let all = messages::MetadataRequest::default().with_topics(None);
+        assert_eq!(writer.kafka.call(9, &all).await?.topics.len(), 1);
+        Ok(())
+    })
+}
+
+#[test]
 fn overtaken_consumers_get_the_deletions_that_they_have_missed() -> Result<()> {
     simulate(async |rig| {
         let mut writer = Table::create(rig).await?;

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use qute_client::raw::retention::{hold, release};
 use qute_client::{
-    ConsumedRecord, HandlerError, Position, ProducerConfig, ReadError, Record, RunPolicy,
-    partition_of,
+    ConsumedRecord, ErrorKind, HandlerError, Position, ProducerConfig, ReadError, Record,
+    RunPolicy, partition_of,
 };
 use tokio::time::timeout;
 
@@ -113,6 +114,83 @@ fn s29_slowest_group_holds_records_through_a_new_leader_a_move_and_a_restart() -
             }))
         })
         .await?;
+        cluster.stop().await
+    })
+}
+
+#[test]
+fn concurrent_holds_all_count_and_deletions_warn_of_what_an_archive_lacks() -> Result<()> {
+    scenario(async |world| {
+        let cluster = Cluster::start(&world, 1).await?;
+        cluster.create_topic("t", 1, 1).await?;
+        let (client, topic) = (cluster.client().await?, cluster.describe_topic("t").await?);
+        let groups = ["1", "2", "3", "4", "5", "6", "7", "qute-archive"];
+        futures::future::try_join_all(groups.map(|it| hold(&client, &topic, it))).await?;
+        let refused = hold(&client, &topic, "9")
+            .await
+            .err()
+            .context("nine groups")?;
+        ensure!(refused.to_string().contains("at most 8"), "{refused}");
+        futures::future::try_join_all(groups[1..7].iter().map(|it| release(&client, &topic, it)))
+            .await?;
+        assert_eq!(
+            client.describe_topic("t").await?.config["retention_groups"],
+            "1,qute-archive"
+        );
+
+        cluster.produce("t", "a\nb\nc\nd\ne\n").await?;
+        reset(&cluster, "qute-archive", 2).await?;
+        // It returns once all coordinators answer.
+        client.groups().list().await?;
+        ensure!(
+            cluster
+                .run("topic trim t --before 2")
+                .await?
+                .says("archive")
+                .is_err()
+        );
+        cluster
+            .run("topic trim t --before 3")
+            .await?
+            .says("qute-archive is not known to have taken 1 record")?;
+        cluster
+            .run("topic delete t")
+            .await?
+            .says("taken 2 records")?;
+
+        cluster.create_topic("t", 1, 1).await?;
+        let late = hold(&client, &topic, "1").await;
+        assert_eq!(late.map_err(|it| it.kind()), Err(ErrorKind::NotFound));
+        release(&client, &topic, "1").await?;
+        cluster.stop().await
+    })
+}
+
+#[test]
+fn snapshots_match_no_pattern_and_do_not_outlive_their_table() -> Result<()> {
+    scenario(async |world| {
+        let cluster = Cluster::start(&world, 1).await?;
+        let client = cluster.client().await?;
+        for partitions in 1..=3 {
+            let line = format!("topic create t --partitions {partitions} --config cleanup=compact");
+            cluster.run(&line).await?.says("auto_compact is true")?;
+            assert_eq!(client.compactor("t").compact().await?.len(), partitions);
+            let listed = qute_client::raw::list_topics(&client).await?;
+            assert_eq!(
+                Vec::from_iter(listed.iter().map(|it| it.is_hidden)),
+                [false, true]
+            );
+            cluster
+                .run("topic delete t")
+                .await?
+                .says("the brokers delete topic t.snapshot")?;
+            // Scripts for earlier releases do this.
+            if partitions == 2 {
+                cluster.run("topic delete t.snapshot").await?;
+            }
+        }
+        sleep(Duration::from_secs(601)).await;
+        ensure!(client.list_topics().await?.is_empty());
         cluster.stop().await
     })
 }

@@ -34,10 +34,7 @@ impl ClusterView {
             let replicas = topic.partitions.iter().flat_map(|it| &it.first);
             replicas.map(|it| it.replica).min()
         };
-        // A restore sets `record_bytes_max` on the ordinary topics that it fills.
-        let fits = topic.settings.retention_ms.is_none()
-            && !is_compacted(&topic.config)
-            && !topic.config.contains_key("record_bytes_max");
+        let fits = topic.settings.retention_ms.is_none() && !is_compacted(&topic.config);
         (fits && first_replica(topic) > first_replica(table.as_ref())).then_some(table.id)
     }
 
