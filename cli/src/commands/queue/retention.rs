@@ -1,11 +1,20 @@
 //! Which queues retention does not wait for, and which groups hold it up. Brokers report neither.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use futures::future::join_all;
 use qute_client::group::GroupLag;
-use qute_client::{Client, OffsetSpec, Result, TopicDescription};
+use qute_client::{
+    Client, ListedOffset, OffsetQuery, OffsetSpec, Result, TopicDescription, TopicId,
+};
 use qute_proto::topic::{COMPACT_GROUP, RETENTION_MS_DEFAULT, is_compacted, retention_groups};
+
+/// A broker takes 10,000 in one call.
+const QUERIES_AT_ONCE: usize = 5000;
+
+/// The offsets of a group, by topic and partition. `None` if the group does not exist.
+type Commits = Option<BTreeMap<(TopicId, u32), u64>>;
 
 /// The retention settings of a topic. `None` is no limit.
 pub struct Retention<'a> {
@@ -45,6 +54,13 @@ impl<'a> Retention<'a> {
         self.age_ms
             .filter(|_| self.groups.iter().all(|it| it != queue))
     }
+
+    /// The groups that it waits for, with the compactor of a table.
+    fn awaited(&self) -> Vec<&str> {
+        let compactor = is_compacted(&self.topic.config).then_some(COMPACT_GROUP);
+        let named = self.groups.iter().map(String::as_str);
+        Vec::from_iter(named.filter(|it| Some(*it) != compactor).chain(compactor))
+    }
 }
 
 /// A group that the `retention_groups` of a topic name, or its compactor.
@@ -63,73 +79,121 @@ pub struct Hold {
     pub others: String,
 }
 
-/// One result for each group that a topic waits for.
+/// One result for each group that a topic waits for. An archive holds every topic, so requests are made for each group and
+/// each leader, and none for each topic.
 pub async fn holds(client: &Client, topics: &[TopicDescription]) -> Vec<Result<Hold>> {
-    let settings = Vec::from_iter(topics.iter().map(Retention::of));
-    let mut calls = Vec::new();
-    for retention in &settings {
-        let compactor = is_compacted(&retention.topic.config).then_some(COMPACT_GROUP);
-        let named = retention.groups.iter().map(String::as_str);
-        for group in named.filter(|it| Some(*it) != compactor).chain(compactor) {
-            calls.push(hold(client, retention, group));
+    let mut settings = Vec::from_iter(topics.iter().map(Retention::of));
+    settings.retain(|it| !it.awaited().is_empty());
+    let groups = BTreeSet::from_iter(settings.iter().flat_map(Retention::awaited));
+    let calls = Vec::from_iter(groups.iter().map(|it| commits(client, it)));
+    let commits = join_all(calls).await;
+    let commits = BTreeMap::from_iter(groups.into_iter().zip(commits));
+    let now_ms = qute_env::time::unix_ms();
+    let wanted = Vec::from_iter(settings.iter().map(|it| {
+        let cutoff_ms = it.age_ms.map(|age_ms| now_ms.saturating_sub(age_ms));
+        (it.topic, cutoff_ms.map(OffsetSpec::TimeMs))
+    }));
+    let cutoffs = offsets_of_led(client, &wanted).await;
+
+    let mut holds: Vec<Result<Hold>> = Vec::new();
+    let (mut oldest, mut counts) = (Vec::new(), Vec::new());
+    for (retention, cutoffs) in settings.iter().zip(&cutoffs) {
+        for group in retention.awaited() {
+            let (hold, backlogs) = match (&commits[group], cutoffs) {
+                (Ok(commits), Ok(cutoffs)) => hold(retention, group, commits, cutoffs),
+                (Err(error), _) | (_, Err(error)) => {
+                    holds.push(Err(error.clone()));
+                    continue;
+                }
+            };
+            for (partition, offsets) in backlogs {
+                oldest.push((
+                    retention.topic.name.as_str(),
+                    partition,
+                    offsets.start,
+                    None,
+                ));
+                counts.push((holds.len(), retention.age_ms, offsets.end - offsets.start));
+            }
+            holds.push(Ok(hold));
         }
     }
-    join_all(calls).await
+    // S39: restored records are younger than their broker times.
+    let ages = client.check_positions(&oldest).await;
+    for (answer, (place, age_ms, count)) in ages.into_iter().zip(counts) {
+        if !answer.is_ok_and(|it| Some(it.age_ms) < age_ms)
+            && let Ok(hold) = &mut holds[place]
+        {
+            hold.expired += count;
+        }
+    }
+    holds
 }
 
-async fn hold(client: &Client, retention: &Retention<'_>, group: &str) -> Result<Hold> {
-    let topic = retention.topic;
-    let commits = match client.groups().describe(group).await {
-        Err(error) if error.code() == "unknown_group" => None,
-        described => Some(described?.offsets),
+async fn commits(client: &Client, group: &str) -> Result<Commits> {
+    let offsets = match client.groups().describe(group).await {
+        Err(error) if error.code() == "unknown_group" => return Ok(None),
+        described => described?.offsets.into_iter(),
     };
-    let (mut expired, mut has_advanced, mut is_overtaken) = (0, false, false);
-    if let Some(age_ms) = retention.age_ms {
-        let cutoff = OffsetSpec::TimeMs(qute_env::time::unix_ms().saturating_sub(age_ms));
-        let queries = Vec::from_iter(
-            topic
-                .partitions
-                .iter()
-                .filter_map(|it| it.leader.map(|_| (it.partition, cutoff))),
-        );
-        let cutoffs = client.list_offsets(&topic.name, &queries).await?;
-        let commits = commits
-            .iter()
-            .flatten()
-            .filter(|it| it.partition.topic_id == topic.id);
-        let commits = BTreeMap::from_iter(commits.map(|it| (it.partition.partition, it.offset)));
-        let (mut oldest, mut counts) = (Vec::new(), Vec::new());
-        for cutoff in cutoffs {
-            let committed = commits.get(&cutoff.partition).copied().unwrap_or(0);
-            has_advanced |= committed > 0;
-            is_overtaken |= committed < cutoff.log_start_offset;
-            let first = committed.max(cutoff.log_start_offset);
-            if first < cutoff.offset {
-                oldest.push((topic.name.as_str(), cutoff.partition, first, None));
-                counts.push(cutoff.offset - first);
-            }
+    let offsets = offsets.map(|it| ((it.partition.topic_id, it.partition.partition), it.offset));
+    Ok(Some(offsets.collect()))
+}
+
+/// For each topic: this offset of its partitions that have a leader, or no offsets for `None`.
+async fn offsets_of_led(
+    client: &Client,
+    topics: &[(&TopicDescription, Option<OffsetSpec>)],
+) -> Vec<Result<Vec<ListedOffset>>> {
+    let (mut queries, mut ranges) = (Vec::new(), Vec::new());
+    for &(topic, spec) in topics {
+        let first = queries.len();
+        for partition in &topic.partitions {
+            queries.extend(partition.leader.and(spec).map(|spec| OffsetQuery {
+                topic: topic.name.clone(),
+                partition: partition.partition,
+                spec,
+            }));
         }
-        // S39: restored records are younger than their broker times.
-        let ages = client.check_positions(&oldest).await;
-        for (answer, count) in ages.into_iter().zip(counts) {
-            if !answer.is_ok_and(|it| it.age_ms < age_ms) {
-                expired += count;
-            }
-        }
+        ranges.push(first..queries.len());
     }
-    let others = retention
-        .groups
-        .iter()
-        .map(String::as_str)
-        .filter(|it| *it != group);
-    Ok(Hold {
+    let mut answers = Vec::new();
+    for some in queries.chunks(QUERIES_AT_ONCE) {
+        answers.extend(client.list_offsets_many(some).await);
+    }
+    let of_topic = |range: Range<usize>| answers[range].iter().cloned().collect();
+    ranges.into_iter().map(of_topic).collect()
+}
+
+/// The hold without its count, and by partition the uncommitted offsets below the cutoff.
+fn hold(
+    retention: &Retention<'_>,
+    group: &str,
+    commits: &Commits,
+    cutoffs: &[ListedOffset],
+) -> (Hold, Vec<(u32, Range<u64>)>) {
+    let topic = retention.topic;
+    let named = retention.groups.iter().map(String::as_str);
+    let mut hold = Hold {
         topic: topic.name.clone(),
         group: group.to_owned(),
         exists: commits.is_some(),
         is_compactor: group == COMPACT_GROUP && is_compacted(&topic.config),
-        has_advanced,
-        is_overtaken,
-        expired,
-        others: Vec::from_iter(others).join(","),
-    })
+        has_advanced: false,
+        is_overtaken: false,
+        expired: 0,
+        others: Vec::from_iter(named.filter(|it| *it != group)).join(","),
+    };
+    let mut backlogs = Vec::new();
+    for cutoff in cutoffs {
+        let key = (topic.id, cutoff.partition);
+        let committed = commits.as_ref().and_then(|it| it.get(&key));
+        let committed = committed.copied().unwrap_or(0);
+        hold.has_advanced |= committed > 0;
+        hold.is_overtaken |= committed < cutoff.log_start_offset;
+        let first = committed.max(cutoff.log_start_offset);
+        if first < cutoff.offset {
+            backlogs.push((cutoff.partition, first..cutoff.offset));
+        }
+    }
+    (hold, backlogs)
 }
