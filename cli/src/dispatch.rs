@@ -34,6 +34,7 @@ pub(crate) fn log_filter(command: &Command) -> Option<&'static str> {
         Command::Dev(_) => "warn,openraft=off,foca=error",
         // A worker goes on after failures, so only the client's warnings tell of them.
         Command::Work(_) => "warn",
+        Command::Agent(_) => "warn",
         Command::Kafka(_) => "warn,qute_kafka=info",
         Command::Table(_) | Command::Topic(Topic::Compact(_)) => "off,qute_client::table=warn",
         Command::Archive(_)
@@ -60,11 +61,9 @@ fn start<'a>(command: Command, global: &'a Global, overrides: &'a Overrides) -> 
             .map_or_else(Interrupt::listen, Ok)
     };
     match command {
-        Command::Dev(Extended(args, kafka)) => {
-            Box::pin(
-                async move { commands::dev::run_with(&args, &kafka, global, &interrupt()?).await },
-            )
-        }
+        Command::Dev(Extended(args, options)) => Box::pin(async move {
+            commands::dev::run_with(&args, &options, global, &interrupt()?).await
+        }),
         Command::Topic(command) => topic(command, global, interrupt),
         Command::Partition(command) => partition(command, global),
         Command::Produce(Extended(args, options)) => Box::pin(async move {
@@ -127,6 +126,9 @@ fn start<'a>(command: Command, global: &'a Global, overrides: &'a Overrides) -> 
             Box::pin(async move { commands::failover::run(&args, global).await })
         }
         Command::Table(args) => Box::pin(commands::table::print(args, global, interrupt)),
+        Command::Agent(args) => {
+            Box::pin(async move { commands::agent::run(&args, global, &interrupt()?).await })
+        }
         Command::Kafka(args) => Box::pin(commands::kafka::run(args, global, interrupt)),
     }
 }

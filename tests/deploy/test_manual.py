@@ -78,6 +78,8 @@ def test_contexts_and_mirrors(boot):
         host.start(f"qute-broker --listen {host.address}:7700 --insecure 2> broker.log")
     commands, file = BLOCKS["CLI#Which cluster"]
     source.sh(f"export QUTE_CONTEXTS=made.toml\n{commands}")
+    source.write("agent.toml", *BLOCKS["AGENT#Settings"])
+    source.sh("qute agent --config agent.toml --check")
     source.write("sample.toml", file)
     show = "QUTE_CONTEXTS={} qute context show --output json"
     made, sample = (json.loads(source.sh(show.format(name))) for name in ("made.toml", "sample.toml"))

@@ -96,6 +96,7 @@ const OPERATIONS: Layers = &[
     &["error"],
     &["backup", "mirror", "redrive"],
     &["failover", "restore"],
+    &["agent"],
 ];
 
 pub(crate) fn rust_files(dir: &Path) -> Vec<PathBuf> {

@@ -13,9 +13,15 @@ pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 pub struct Scrape {
     /// The lines of each metric, by its name.
     metrics: BTreeMap<&'static str, String>,
+    source: Option<(&'static str, String)>,
 }
 
 impl Scrape {
+    /// Gives the following samples a further label, in a process that has the same metrics several times.
+    pub fn set_source(&mut self, label: &'static str, value: &str) {
+        self.source = Some((label, value.to_owned()));
+    }
+
     /// Adds a sample. `value` is a number, and `labels` are new for this metric.
     pub fn add<const N: usize>(
         &mut self,
@@ -27,10 +33,13 @@ impl Scrape {
         let lines = self.metrics.entry(declaration.name);
         let lines = lines.or_insert_with(|| header(declaration));
         lines.push_str(declaration.name);
-        for (number, (name, value)) in declaration.labels.iter().zip(labels).enumerate() {
+        let source = self.source.as_ref().map(|(name, it)| (*name, it.as_str()));
+        let count = N + usize::from(source.is_some());
+        let labels = declaration.labels.iter().copied().zip(labels);
+        for (number, (name, value)) in labels.chain(source).enumerate() {
             lines.extend([if number == 0 { "{" } else { "," }, name, "=\""]);
             push_escaped(lines, value);
-            lines.push_str(if number + 1 == N { "\"}" } else { "\"" });
+            lines.push_str(if number + 1 == count { "\"}" } else { "\"" });
         }
         // A string takes everything.
         let _ = writeln!(lines, " {value}");
@@ -83,6 +92,8 @@ mod tests {
         scrape.add(&A, ["1", "q\"} 9\n\\"], 1);
         scrape.add(&B, [], 0.5);
         scrape.add(&A, ["2", ""], 2);
+        scrape.set_source("z", "s");
+        scrape.add(&B, [], 3);
         let expected = r#"# HELP a Two lines of help.
 # TYPE a gauge
 a{x="1",y="q\"} 9\n\\"} 1
@@ -90,6 +101,7 @@ a{x="2",y=""} 2
 # HELP b_total No labels.
 # TYPE b_total counter
 b_total 0.5
+b_total{z="s"} 3
 "#;
         assert_eq!(scrape.to_string(), expected);
     }

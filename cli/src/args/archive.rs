@@ -106,7 +106,7 @@ fn open(url: &str, instance_role: bool) -> Result<Archive, CommandError> {
     )?)
 }
 
-fn object_bytes(text: &str) -> Result<u64, String> {
+pub(crate) fn object_bytes(text: &str) -> Result<u64, String> {
     let allowed = Some(size::parse(text)?).filter(|it| (1..=16 << 20).contains(it));
     allowed.ok_or_else(|| "it has to be between 1 byte and 16MiB".to_owned())
 }

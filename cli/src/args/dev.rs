@@ -6,7 +6,7 @@ use clap::Args;
 
 /// `qute dev`
 #[derive(Debug, Args)]
-#[command(args = super::extended::flags_of::<super::DevKafka>())]
+#[command(args = super::extended::flags_of::<DevOptions>())]
 pub struct Dev {
     /// Number of brokers; broker i listens on PORT+i, HTTP on PORT+80+i
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=64))]
@@ -23,6 +23,16 @@ pub struct Dev {
     /// Also serve the web console, on a free port
     #[arg(long)]
     pub console: bool,
+}
+
+#[derive(Debug, Default, Args)]
+pub(crate) struct DevOptions {
+    #[command(flatten)]
+    pub kafka: super::DevKafka,
+
+    /// Run no agent, so that tables are compacted only by hand
+    #[arg(long)]
+    pub no_agent: bool,
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@
 //! | `released.rs` | [`Cli`] and [`Command`], which hold a part of the tree |
 
 mod access;
+mod agent;
 pub(crate) mod archive;
 mod bench;
 mod cert;
@@ -43,6 +44,7 @@ use crate::text::duration;
 
 pub(crate) use access::GrantAgent;
 pub use access::{AclCommand, QuotaCommand, Rule, TokenOptions, UserCommand};
+pub(crate) use agent::Agent;
 pub(crate) use archive::ArchiveCommand;
 pub use bench::{BenchCommand, BenchLoad};
 pub use cert::{CertCommand, CertificateFiles, Credentials};
@@ -53,6 +55,7 @@ pub use consume::Consume;
 pub(crate) use consume::ConsumeOptions;
 pub use context::ContextCommand;
 pub use dev::Dev;
+pub(crate) use dev::DevOptions;
 pub use exporter::Exporter;
 pub(crate) use extended::Extended;
 pub(crate) use group::GroupOptions;

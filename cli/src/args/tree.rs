@@ -10,11 +10,12 @@ use clap::{Parser, Subcommand};
 use clap_complete::Shell;
 
 use super::{
-    AclCommand, ArchiveCommand, BenchCommand, CertCommand, ClusterCommand, ClusterOptions, Compact,
-    Console, Consume, ConsumeOptions, ContextCommand, Dev, DevKafka, Exporter, Extended, Failover,
-    Global, GrantAgent, GroupCommand, GroupOptions, Kafka, KeyOptions, Man, Mirror, MirrorOptions,
-    PartitionCommand, PartitionOf, PrintTable, Produce, QueueCommand, QuotaCommand, Recreate,
-    Redrive, RedriveOptions, Top, TopicCommand, TopicOptions, UserCommand, Work, WorkOptions,
+    AclCommand, Agent, ArchiveCommand, BenchCommand, CertCommand, ClusterCommand, ClusterOptions,
+    Compact, Console, Consume, ConsumeOptions, ContextCommand, Dev, DevOptions, Exporter, Extended,
+    Failover, Global, GrantAgent, GroupCommand, GroupOptions, Kafka, KeyOptions, Man, Mirror,
+    MirrorOptions, PartitionCommand, PartitionOf, PrintTable, Produce, QueueCommand, QuotaCommand,
+    Recreate, Redrive, RedriveOptions, Top, TopicCommand, TopicOptions, UserCommand, Work,
+    WorkOptions,
 };
 
 // Places in the help. `clap` numbers the ten global flags and then the variants, and sorts commands of one place by name.
@@ -52,7 +53,7 @@ pub(crate) struct CommandLine {
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Run a local cluster in this process
-    Dev(Extended<Dev, DevKafka>),
+    Dev(Extended<Dev, DevOptions>),
     /// Create, list, describe, alter, grow, trim, compact and delete topics
     #[command(subcommand)]
     Topic(Topic),
@@ -122,6 +123,8 @@ pub(crate) enum Command {
     Table(PrintTable),
     #[command(display_order = BESIDE_MIRROR)]
     Kafka(Kafka),
+    #[command(display_order = BESIDE_MIRROR)]
+    Agent(Agent),
 }
 
 #[derive(Debug, Subcommand)]
@@ -155,6 +158,7 @@ mod tests {
     fn options_of_released_commands_are_read() {
         for (line, read) in [
             ("qute dev --kafka", "kafka: true"),
+            ("qute dev --no-agent", "no_agent: true"),
             ("qute consume t --archive d", r#"archive: Some("d")"#),
             ("qute redrive t --cause x", r#"cause: ["x"]"#),
             ("qute topic add-partitions t 2", "unordered: false"),

@@ -1,4 +1,4 @@
-//! `qute dev`: a cluster on this machine, all brokers in this process.
+//! `qute dev`: a cluster on this machine, all brokers and an agent in this process.
 //!
 //! Broker i keeps its data in `<data dir>/broker-<i>`, so that the same command finds the same
 //! cluster again. Standard output gets one line, `ready <bootstrap list>`, once every broker
@@ -11,7 +11,7 @@ use futures::future::join_all;
 use qute_broker::Config;
 use qute_broker::{Broker, StartError};
 
-use crate::args::{Console, Credentials, Dev, DevKafka, Global, Output};
+use crate::args::{Console, Credentials, Dev, DevOptions, Global, Output};
 use crate::connection::failure;
 use crate::exit::{CommandError, Exit};
 use crate::interrupt::Interrupt;
@@ -29,12 +29,12 @@ const CONSOLE_INTERVAL: Duration = Duration::from_secs(1);
 /// # Errors
 /// A broker does not start, the cluster does not form in time, or a broker fails later.
 pub async fn run(args: &Dev, global: &Global, interrupt: &Interrupt) -> Result<Exit, CommandError> {
-    run_with(args, &DevKafka::default(), global, interrupt).await
+    run_with(args, &DevOptions::default(), global, interrupt).await
 }
 
 pub(crate) async fn run_with(
     args: &Dev,
-    kafka: &DevKafka,
+    options: &DevOptions,
     global: &Global,
     interrupt: &Interrupt,
 ) -> Result<Exit, CommandError> {
@@ -68,12 +68,19 @@ pub(crate) async fn run_with(
             interrupt.wait().await;
             Ok(Exit::Done)
         };
-        if !kafka.kafka {
-            return console.await;
+        let target = target(&brokers)?;
+        let agent = async {
+            match options.no_agent {
+                true => Ok(()),
+                false => super::agent::run_for_dev(&target, global, interrupt).await,
+            }
+        };
+        if !options.kafka.kafka {
+            return Ok(tokio::try_join!(console, agent)?.0);
         }
-        let gateway = super::kafka::bind_for_dev(kafka, &target(&brokers)?, global).await?;
+        let gateway = super::kafka::bind_for_dev(&options.kafka, &target, global).await?;
         let gateway = super::kafka::serve(gateway, global.output, interrupt);
-        Ok(tokio::try_join!(gateway, console)?.1)
+        Ok(tokio::try_join!(gateway, console, agent)?.1)
     };
     let ended = tokio::select! {
         biased;

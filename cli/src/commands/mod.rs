@@ -1,6 +1,7 @@
 //! One module per command.
 
 pub mod access;
+pub(crate) mod agent;
 pub(crate) mod archive;
 pub mod bench;
 pub mod cert;

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, clippy::panic, reason = "test code")]
 
+mod agent;
 mod backup;
 mod bench;
 mod consume;

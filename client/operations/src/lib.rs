@@ -2,6 +2,7 @@
 //!
 //! | module | holds |
 //! | --- | --- |
+//! | [`agent`] | the upkeep of a cluster in one process |
 //! | [`mirror`] | copying topics to another cluster |
 //! | [`failover`] | carrying groups and queues over to a mirror's copies |
 //! | [`redrive`] | writing dead letters back |
@@ -14,7 +15,7 @@
 //! its progress and its warnings, and returns a report or an [`Error`]. Messages name options by the flags of `qute`.
 //!
 //! Entry points are not generic and return boxed futures, because the body of an `async fn` is compiled again in each
-//! crate that awaits it. All futures but those of a mirror are `Send`.
+//! crate that awaits it. All futures but those of mirrors and agents are `Send`.
 //!
 //! This library is internal to Qute. Programs use `qute-client`.
 
@@ -28,6 +29,7 @@
     )
 )]
 
+pub mod agent;
 pub mod backup;
 mod error;
 pub mod failover;

@@ -15,6 +15,7 @@ pub mod retention;
 mod snapshots;
 mod stamped;
 pub mod tasks;
+mod topic_watch;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -45,6 +46,7 @@ pub use metadata::{ListedTopic, list_topics};
 pub use read::Reader;
 pub use snapshots::Snapshots;
 pub use stamped::{AppendFailure, AppendStreams, Pipeline};
+pub use topic_watch::TopicWatch;
 
 /// The metadata of the commits of Kafka's clients begin with this field.
 pub const KAFKA_FIELD: &str = qute_proto::internal::Field::Kafka.prefix();

@@ -34,6 +34,7 @@ pub mod scale;
 pub mod seed;
 mod tables;
 
+pub use archives::Store;
 pub use qute_simkit::cluster::Cluster;
 pub use qute_simkit::scenario::{scenario, scenario_with, until};
 pub use qute_simkit::world;

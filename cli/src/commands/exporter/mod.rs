@@ -4,7 +4,7 @@
 //! and a scrape gets the last one at once, however the cluster fares.
 
 mod queues;
-mod round;
+pub(super) mod round;
 pub(super) mod server;
 
 use std::time::Duration;
@@ -30,7 +30,7 @@ pub async fn run(
 ) -> Result<Exit, CommandError> {
     let client = Client::lazy(config(global)?).map_err(|error| failure(&error))?;
     let listener = server::listen(&args.listen).await?;
-    let (publish, published) = watch::channel(round::before_the_first());
+    let (publish, published) = watch::channel(bytes::Bytes::from(round::before_the_first()));
     tokio::select! {
         () = interrupt.wait() => Ok(Exit::Done),
         never = server::serve(listener, published) => match never {},
@@ -49,7 +49,7 @@ async fn measure(
     loop {
         ticks.tick().await;
         let (text, error) = round::measure(client, &mut groups).await;
-        publish.send_replace(text);
+        publish.send_replace(text.into());
         match &error {
             Some(error) if is_first && error.code() == "denied" => {
                 return failure(error)

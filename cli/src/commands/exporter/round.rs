@@ -1,6 +1,5 @@
 //! One measurement of all groups.
 
-use bytes::Bytes;
 use qute_client::group::GroupLag;
 use qute_client::{Client, Error, ErrorKind};
 use qute_metrics::Scrape;
@@ -9,23 +8,23 @@ use tokio::time::Instant;
 
 use super::queues::{add_queue, add_topics};
 
-pub(super) fn before_the_first() -> Bytes {
+pub(crate) fn before_the_first() -> String {
     let mut scrape = Scrape::default();
     scrape.add(&COMPLETE, [], 0);
-    scrape.to_string().into()
+    scrape.to_string()
 }
 
 /// The text for `/metrics`, and the first reason why it lacks something. What is unknown has no series.
 ///
 /// `names` are the groups of the last round, which are measured if there is no new list.
-pub(super) async fn measure(client: &Client, names: &mut Vec<String>) -> (Bytes, Option<Error>) {
+pub(crate) async fn measure(client: &Client, names: &mut Vec<String>) -> (String, Option<Error>) {
     let (began, mut scrape) = (Instant::now(), Scrape::default());
     let listed = list(client).await.map(|listed| *names = listed);
     let added = add_groups(client, names, &mut scrape).await;
     let error = listed.and(added).err();
     scrape.add(&COMPLETE, [], u8::from(error.is_none()));
     scrape.add(&ROUND_SECONDS, [], began.elapsed().as_secs_f64());
-    (scrape.to_string().into(), error)
+    (scrape.to_string(), error)
 }
 
 async fn list(client: &Client) -> Result<Vec<String>, Error> {

@@ -30,7 +30,7 @@ use crate::jobs::{insist, one_of, up_to};
 use crate::world::net::CallFault;
 use crate::world::{Process, World};
 use crate::{Cluster, until};
-pub(crate) use store::Store;
+pub use store::Store;
 pub(crate) use successor::compare_batches;
 use verdict::{KEYS, Place, check_order, check_records};
 

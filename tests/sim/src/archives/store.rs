@@ -20,22 +20,22 @@ use tokio::time::sleep;
 use crate::jobs::{one_of, up_to};
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Store {
+pub struct Store {
     objects: Arc<InMemory>,
     failing_percent: Arc<AtomicU32>,
 }
 
 impl Store {
-    pub(crate) fn faulty(&self) -> Archive {
+    pub fn faulty(&self) -> Archive {
         Archive::in_store(Arc::new(self.clone()), "store")
     }
 
     /// The same objects, without delays and failures.
-    pub(crate) fn sound(&self) -> Archive {
+    pub fn sound(&self) -> Archive {
         Archive::in_store(self.objects.clone(), "store")
     }
 
-    pub(crate) fn fail(&self, percent: u32) {
+    pub fn fail(&self, percent: u32) {
         self.failing_percent.store(percent, Relaxed);
     }
 

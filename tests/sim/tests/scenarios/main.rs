@@ -22,12 +22,14 @@
 //! | `stale_views` | brokers that have missed a deletion or a recreation (S40) |
 //! | `copies` | first offsets, and restores that keep offsets and times (S39) |
 //! | `lost_records` | mirrors, failovers, redrives and gateways after a loss (S38) |
+//! | `agent` | agents share their work, hold new topics, and outlast outages |
 //! | `moves` | kills at each step of a move |
 //! | `growth` | kills at each step of adding partitions, and the loss of fences and sources (S36) |
 //! | `placement` | the cluster places its replicas by itself |
 //! | `outages` | the deadlines of a client without brokers |
 //! | `groups` | consumer groups on bad days, and their gRPC service |
 
+mod agent;
 mod bootstrap;
 mod check_quorum;
 mod controller;

@@ -1,0 +1,89 @@
+//! `qute agent`: runs the agent of `qute-operations`, and serves its metrics.
+
+mod section;
+mod settings;
+
+use bytes::Bytes;
+use hyper::StatusCode;
+use qute_metrics::Scrape;
+use qute_operations::Notice;
+use qute_operations::agent::{self, Options, Status};
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use super::exporter::{round, server};
+use super::operation::stop_at_signal;
+use crate::args::{Agent, Global};
+use crate::connection::config_for;
+use crate::exit::{CommandError, Exit};
+use crate::interrupt::Interrupt;
+use crate::output::say;
+use crate::target::Target;
+
+/// Runs until a signal comes. It fails only for a wrong setting, or an address that is in use.
+pub(crate) async fn run(
+    args: &Agent,
+    global: &Global,
+    interrupt: &Interrupt,
+) -> Result<Exit, CommandError> {
+    let settings::Settings { listen, options } = settings::read(args, global)?;
+    if args.check {
+        say("the settings are valid");
+        return Ok(Exit::Done);
+    }
+    let listener = server::listen(&listen).await?;
+    let (publish, status) = watch::channel(Status::default());
+    let exports_lag = options.lag.is_some();
+    // A restart would not end an outage, so health does not depend on the cluster.
+    let page = move |path: &str| match path {
+        "/metrics" => (StatusCode::OK, metrics(&status.borrow(), exports_lag)),
+        "/healthz" => (StatusCode::OK, "ok\n".into()),
+        _ => (
+            StatusCode::NOT_FOUND,
+            "served here: /healthz /metrics\n".into(),
+        ),
+    };
+    let (observer, stop) = (|notice: Notice| say(notice), CancellationToken::new());
+    let running = agent::run(&options, &observer, &publish, &stop);
+    tokio::select! {
+        () = stop_at_signal(interrupt, &stop, running) => Ok(Exit::Done),
+        never = server::serve_pages(listener, page) => match never {},
+    }
+}
+
+/// The agent of `qute dev`. It has no port, so it only compacts, and it prints only warnings.
+pub(super) async fn run_for_dev(
+    target: &Target,
+    global: &Global,
+    interrupt: &Interrupt,
+) -> Result<(), CommandError> {
+    let options = Options::new(config_for(target, global)?);
+    let observer = |notice: Notice| {
+        if matches!(notice, Notice::Warning(_)) {
+            say(notice);
+        }
+    };
+    let (status, stop) = (watch::Sender::default(), CancellationToken::new());
+    stop_at_signal(
+        interrupt,
+        &stop,
+        agent::run(&options, &observer, &status, &stop),
+    )
+    .await;
+    Ok(())
+}
+
+fn metrics(status: &Status, exports_lag: bool) -> Bytes {
+    let lag = match &status.lag {
+        Some(series) => series.clone(),
+        // Without the cluster nobody owns the task, and that must not look like a standby.
+        None if exports_lag && !status.has_contact => round::before_the_first(),
+        None => String::new(),
+    };
+    let mut scrape = Scrape::default();
+    for (name, (options, archiving)) in &status.archives {
+        scrape.set_source("archive", name);
+        super::archive::add_metrics(&mut scrape, options, archiving);
+    }
+    format!("{lag}{scrape}").into()
+}
