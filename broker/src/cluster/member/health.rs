@@ -184,10 +184,11 @@ fn describe(
     is_only_one: bool,
 ) -> Vec<String> {
     let replica = key.replica;
+    // The damage can be that its files are missing.
     let advice_if_damaged = if is_only_one {
-        "keep its directory, it has the only copy of these records"
+        "no other replica has these records: delete nothing, and put back any files that were moved"
     } else {
-        "keep its directory, the other replicas have the data"
+        "the other replicas have the data; delete nothing by hand"
     };
     match state {
         ReplicaState::Obstructed { reason } => vec![format!(
@@ -238,6 +239,22 @@ mod tests {
     use qute_proto::ids::ReplicaId;
 
     use super::*;
+
+    #[test]
+    fn advice_for_a_missing_directory_is_not_to_keep_it() {
+        let key = ReplicaKey {
+            partition: PartitionId::CLUSTER,
+            replica: ReplicaId(3),
+        };
+        let state = ReplicaState::Failed {
+            reason: "its directory d is missing".to_owned(),
+            is_damaged: true,
+        };
+        for (is_only_one, advice) in [(true, "put back"), (false, "the other replicas have")] {
+            let text = describe("t/0", key, &state, is_only_one).concat();
+            assert!(text.contains(advice) && !text.contains("keep"), "{text}");
+        }
+    }
 
     #[test]
     fn superseded_replica_does_not_blame_its_disk() {

@@ -275,7 +275,7 @@ fn replicas(status: &BrokerStatus) -> Option<Check> {
             "replicas",
             &name,
             format!("{} are damaged and not served; {told}", counts.damaged),
-            "keep the directories, the other replicas serve; docs/OPERATIONS.md says what else can be done",
+            "delete nothing by hand; other replicas serve where there are any, and docs/OPERATIONS.md says what else can be done",
         )
     } else if counts.open < counts.desired {
         warn(
