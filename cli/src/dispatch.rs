@@ -122,6 +122,9 @@ fn start<'a>(command: Command, global: &'a Global, overrides: &'a Overrides) -> 
         Command::Queue(command) => {
             Box::pin(async move { commands::queue::run(&command, global).await })
         }
+        Command::Task(command) => {
+            Box::pin(async move { commands::task::run(&command, global).await })
+        }
         Command::Failover(args) => {
             Box::pin(async move { commands::failover::run(&args, global).await })
         }

@@ -172,7 +172,9 @@ fn cut(text: &mut String, bytes_max: usize) {
     }
 }
 
-fn grace_ms(interval_ms: u64) -> u64 {
+/// For how long a task can go without success or progress.
+#[must_use]
+pub fn grace_ms(interval_ms: u64) -> u64 {
     interval_ms.saturating_mul(ROUNDS).max(GRACE_MS_MIN)
 }
 

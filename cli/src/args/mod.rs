@@ -30,6 +30,7 @@ mod produce;
 mod queue;
 mod released;
 mod table;
+mod task;
 mod top;
 mod topic;
 pub(crate) mod tree;
@@ -72,6 +73,7 @@ pub use produce::{Compression, Delimiter, InputForm, KeyPartitioner, Produce, Re
 pub(crate) use queue::{JobSelection, QueueCommand};
 pub use released::{Cli, Command};
 pub(crate) use table::{Compact, PrintTable};
+pub(crate) use task::{ForgetTask, TaskCommand};
 pub use top::Top;
 pub use topic::TopicCommand;
 pub(crate) use topic::TopicOptions;

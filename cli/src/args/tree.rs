@@ -14,8 +14,8 @@ use super::{
     Compact, Console, Consume, ConsumeOptions, ContextCommand, Dev, DevOptions, Exporter, Extended,
     Failover, Global, GrantAgent, GroupCommand, GroupOptions, Kafka, KeyOptions, Man, Mirror,
     MirrorOptions, PartitionCommand, PartitionOf, PrintTable, Produce, QueueCommand, QuotaCommand,
-    Recreate, Redrive, RedriveOptions, Top, TopicCommand, TopicOptions, UserCommand, Work,
-    WorkOptions,
+    Recreate, Redrive, RedriveOptions, TaskCommand, Top, TopicCommand, TopicOptions, UserCommand,
+    Work, WorkOptions,
 };
 
 // Places in the help. `clap` numbers the ten global flags and then the variants, and sorts commands of one place by name.
@@ -125,6 +125,9 @@ pub(crate) enum Command {
     Kafka(Kafka),
     #[command(display_order = BESIDE_MIRROR)]
     Agent(Agent),
+    /// List, describe and forget the tasks that the cluster expects
+    #[command(subcommand, display_order = BESIDE_GROUP)]
+    Task(TaskCommand),
 }
 
 #[derive(Debug, Subcommand)]

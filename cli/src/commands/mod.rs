@@ -26,6 +26,7 @@ pub mod produce;
 pub(crate) mod queue;
 pub mod redrive;
 pub(crate) mod table;
+pub(crate) mod task;
 pub mod top;
 pub mod topic;
 pub mod work;

@@ -17,6 +17,7 @@
 //! | [`rate`] | `--rate`: records a second |
 //! | [`record_json`] | a record as JSON |
 //! | [`reset_target`] | `group reset --to` |
+//! | `shell` | a name in a suggested command |
 //! | [`time`] | Unix milliseconds and RFC 3339 |
 //! | `timestamp` | `--from-timestamp` and its like |
 
@@ -37,5 +38,6 @@ pub mod position;
 pub mod rate;
 pub mod record_json;
 pub mod reset_target;
+pub(crate) mod shell;
 pub mod size;
 pub(crate) mod timestamp;

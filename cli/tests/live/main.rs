@@ -18,6 +18,7 @@ mod redrive;
 mod restore;
 mod screen;
 mod shapes;
+mod task;
 mod top;
 mod topic;
 mod work;

@@ -9,6 +9,7 @@
 //! | [`backup`] | saving topics, groups, queues and access, without records |
 //! | [`restore`] | creating what a backup has, with the records of an archive |
 //! | [`rights`] | the rules that an agent needs |
+//! | [`tasks`] | what repeated tasks have left to do, and retiring them |
 //! | [`text`] | the forms of text that they share with the command line |
 //!
 //! An operation takes clients and options, and runs in its caller's task. It prints nothing: it tells an [`Observer`] of
@@ -39,6 +40,7 @@ mod observer;
 pub mod redrive;
 pub mod restore;
 pub mod rights;
+pub mod tasks;
 pub mod text;
 
 pub use error::{Error, ErrorKind, explain, failure};

@@ -12,7 +12,7 @@ use super::{Answers, Backend, json};
 use crate::commands::cluster::unsettled;
 use crate::commands::group::report::Described;
 use crate::commands::top::{Looker, Picture};
-use crate::commands::{doctor, topic};
+use crate::commands::{doctor, task, topic};
 use crate::connection::optional_cluster_info;
 
 impl Backend {
@@ -55,7 +55,7 @@ impl Backend {
             // The findings say why there is none.
             info => info.ok(),
         };
-        let ((diagnosis, brokers), topics) = tokio::join!(
+        let ((diagnosis, brokers, survey), topics) = tokio::join!(
             doctor::diagnose(&self.quick, &self.target),
             self.quick.list_all_topics()
         );
@@ -66,6 +66,7 @@ impl Backend {
         });
         Ok(json!({
             "checks": diagnosis.checks,
+            "tasks": Vec::from_iter(survey.tasks.iter().map(task::report::Described::from)),
             "disks": BTreeMap::from_iter(disks),
             "replicas": topics.ok().map(|it| replica_counts(&it)),
             "unsettled": info.as_ref().map(unsettled).unwrap_or_default(),

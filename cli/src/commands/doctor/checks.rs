@@ -10,9 +10,9 @@ use qute_client::{
 
 use super::access::{certificate, hidden_topics};
 use super::gather::Findings;
-use super::queues;
 use super::reach::{bootstrap, one_broker};
-use super::report::{Check, fail, label, named, ok, warn};
+use super::report::{Check, fail, label, listed, named, ok, warn};
+use super::{holds, queues, restores, tables, tasks};
 use crate::target::Target;
 use crate::text::counted;
 
@@ -22,8 +22,6 @@ const CLOCK_SKEW_MAX_MS: u64 = 5000;
 const CLOCK_SKEW_DOUBTFUL_MS: u64 = 1000;
 /// Of a disk, this part left is little.
 const DISK_LITTLE: u64 = 10;
-/// Partitions that are named, at most.
-const NAMED_MAX: usize = 5;
 
 /// Every check, in the order in which they are read.
 pub(super) fn all(findings: &Findings, target: &Target) -> Vec<Check> {
@@ -55,7 +53,12 @@ pub(super) fn all(findings: &Findings, target: &Target) -> Vec<Check> {
         );
     }
     if let Some(Ok(topics)) = &findings.topics {
-        checks.extend(queues::all(&findings.work, topics));
+        let work = &findings.work;
+        checks.extend(queues::all(work, topics));
+        checks.extend(tasks::all(&work.tasks));
+        checks.extend(holds::all(work, view.feature_level));
+        checks.extend(tables::all(work, topics, view));
+        checks.extend(restores::all(topics, &work.copying));
     }
     checks.extend(placement(&answered));
     let faults = answered.iter().flat_map(|status| {
@@ -432,20 +435,6 @@ fn placement(answered: &[&BrokerStatus]) -> Vec<Check> {
 fn name_of(view: &ClusterInfo, id: BrokerId) -> String {
     let known = view.brokers.iter().find(|broker| broker.id == id);
     known.map_or_else(|| format!("broker {id}"), |broker| label(&broker.name, id))
-}
-
-/// The first few, and how many more.
-fn listed(names: &[String]) -> String {
-    let shown = names
-        .iter()
-        .take(NAMED_MAX)
-        .cloned()
-        .collect::<Vec<_>>()
-        .join(", ");
-    match names.len().saturating_sub(NAMED_MAX) {
-        0 => shown,
-        more => format!("{shown} and {more} more"),
-    }
 }
 
 #[cfg(test)]

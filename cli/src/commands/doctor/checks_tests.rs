@@ -1,5 +1,8 @@
 //! Checks against clusters that are made up.
 
+#[path = "upkeep_tests.rs"]
+mod upkeep;
+
 use std::time::Duration;
 
 use qute_client::{
@@ -7,7 +10,7 @@ use qute_client::{
     ReplicaDescription, ReplicaRole, TopicId,
 };
 
-use super::super::gather::Answer;
+use super::super::gather::{Answer, WorkFindings};
 use super::super::reach::is_loopback;
 use super::super::report::Status;
 use super::*;
@@ -135,7 +138,7 @@ fn healthy() -> Findings {
         advertised: vec![],
         unready: vec![],
         certificates: vec![],
-        work: queues::WorkFindings::default(),
+        work: WorkFindings::default(),
         topics: Some(Ok(vec![topic(&[1, 2], Some(1))])),
     }
 }
@@ -191,7 +194,7 @@ async fn nobody_there_fails_with_what_to_do_and_nothing_else_is_said() {
         advertised: vec![],
         unready: vec![],
         certificates: vec![],
-        work: queues::WorkFindings::default(),
+        work: WorkFindings::default(),
         topics: None,
     };
     assert_eq!(

@@ -4,20 +4,25 @@ use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
 use futures::future::join_all;
-use qute_client::group::GroupListing;
+use qute_client::group::{GroupLag, GroupListing};
 use qute_client::{
     BrokerId, BrokerState, BrokerStatus, Client, ClusterInfo, Error, TopicDescription,
     UnreadyBroker,
 };
+use qute_operations::tasks::{self, Survey};
+use qute_proto::topic::is_compacted;
 use tokio::time::timeout;
 
-use super::queues::WorkFindings;
 use crate::args::REDRIVE_GROUP;
-use crate::commands::queue::{dead_letters, retention};
+use crate::commands::queue::dead_letters;
+use crate::commands::queue::retention::{self, Hold};
 use crate::port::PortOwner;
 
 /// A coordinator that is down must not hold up the report that says so.
 const GROUPS_TIMEOUT: Duration = Duration::from_secs(3);
+/// An agent has this long to find a table. Topics have no time of creation, so the oldest record stands in for it.
+const NEW_TABLE: Duration = Duration::from_secs(120);
+const NO_ANSWER: &str = "a coordinator or a leader has not answered in time";
 
 /// What one address answered.
 pub(super) struct Answer {
@@ -41,11 +46,27 @@ pub(super) struct Findings {
     pub certificates: Vec<(BrokerId, SystemTime)>,
     /// The topics, those of the cluster itself too; `None` while there is no cluster to ask.
     pub topics: Option<Result<Vec<TopicDescription>, Error>>,
-    /// Empty if a coordinator is missing, which the check of partitions tells.
+    /// Empty without the topics.
     pub work: WorkFindings,
 }
 
-/// Looks. Takes about three seconds for each of its four rounds at most, and the call timeout for the
+/// What was found about groups. What the caller may not see is left out.
+#[derive(Default)]
+pub(super) struct WorkFindings {
+    pub queues: Vec<(String, Result<GroupLag, Error>)>,
+    pub holds: Vec<Hold>,
+    /// Topics, each with the number of its dead letters that wait.
+    pub dead_letters: Vec<(String, u64)>,
+    /// The topics that have a partition whose copy has not ended.
+    pub copying: Vec<String>,
+    pub tasks: Survey,
+    /// The tables that have no record older than [`NEW_TABLE`].
+    pub new_tables: BTreeSet<String>,
+    /// Why queues or holds are missing.
+    pub error: Option<String>,
+}
+
+/// Looks. Takes about three seconds for each of its rounds at most, and the call timeout for the
 /// topics.
 pub(super) async fn gather(client: &Client, bootstrap: &[String]) -> Findings {
     let mut findings = Findings {
@@ -87,7 +108,11 @@ pub(super) async fn gather(client: &Client, bootstrap: &[String]) -> Findings {
             client.list_all_topics(),
             timeout(GROUPS_TIMEOUT, groups.list())
         );
-        if let (Ok(topics), Ok(Ok(groups))) = (&topics, &groups) {
+        if let Ok(topics) = &topics {
+            let groups = match groups {
+                Ok(listed) => listed.map_err(|error| error.to_string()),
+                Err(_) => Err(NO_ANSWER.to_owned()),
+            };
             findings.work = gather_work(client, topics, groups).await;
         }
         findings.topics = Some(topics);
@@ -98,8 +123,10 @@ pub(super) async fn gather(client: &Client, bootstrap: &[String]) -> Findings {
 async fn gather_work(
     client: &Client,
     topics: &[TopicDescription],
-    groups: &[GroupListing],
+    groups: Result<Vec<GroupListing>, String>,
 ) -> WorkFindings {
+    let mut error = groups.as_ref().err().cloned();
+    let groups = groups.unwrap_or_default();
     let names = Vec::from_iter(
         groups
             .iter()
@@ -107,7 +134,9 @@ async fn gather_work(
     );
     let has_redriven = groups.iter().any(|it| it.group == REDRIVE_GROUP);
     let admin = client.groups().leader_timeout(GROUPS_TIMEOUT);
-    let (copying, lags, holds, letters) = tokio::join!(
+    let (tasks, new_tables, copying, lags, holds, letters) = tokio::join!(
+        tasks::survey(client, topics, GROUPS_TIMEOUT),
+        timeout(GROUPS_TIMEOUT, new_tables(client, topics)),
         timeout(GROUPS_TIMEOUT, copying(client, topics)),
         admin.lags(&names),
         timeout(GROUPS_TIMEOUT, retention::holds(client, topics)),
@@ -117,12 +146,39 @@ async fn gather_work(
         )
     );
     let lags = lags.unwrap_or_else(|error| vec![Err(error); names.len()]);
+    // Without the list of groups, redriven dead letters would count as waiting.
+    let letters = letters.ok().filter(|_| error.is_none());
+    error = error.or_else(|| match &holds {
+        Ok(holds) => holds
+            .iter()
+            .find_map(|it| it.as_ref().err().map(Error::to_string)),
+        Err(_) => Some(NO_ANSWER.to_owned()),
+    });
     WorkFindings {
+        tasks,
+        new_tables: new_tables.unwrap_or_default(),
+        error,
         queues: names.into_iter().map(str::to_owned).zip(lags).collect(),
         copying: copying.unwrap_or_default(),
         holds: holds.unwrap_or_default().into_iter().flatten().collect(),
         dead_letters: letters.unwrap_or_default().into_iter().flatten().collect(),
     }
+}
+
+async fn new_tables(client: &Client, topics: &[TopicDescription]) -> BTreeSet<String> {
+    let (mut names, mut starts) = (BTreeSet::new(), Vec::new());
+    for topic in topics.iter().filter(|it| is_compacted(&it.config)) {
+        names.insert(topic.name.clone());
+        let led = topic.partitions.iter().filter(|it| it.leader.is_some());
+        starts.extend(led.map(|it| (topic.name.as_str(), it.partition, 0, None)));
+    }
+    let answers = client.check_positions(&starts).await;
+    for ((name, ..), answer) in starts.into_iter().zip(answers) {
+        if answer.is_ok_and(|it| Duration::from_millis(it.age_ms) > NEW_TABLE) {
+            names.remove(name);
+        }
+    }
+    names
 }
 
 /// Settings do not show every copy: they can be altered, and a recovery can take back the end of one.

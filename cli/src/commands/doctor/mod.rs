@@ -6,7 +6,10 @@
 //! | `checks` | what follows from the answers: pure |
 //! | `reach` | of these, who can be reached |
 //! | `queues` | of these, queues, their retention and dead letters |
-//! | `history` | of these, compacted topics and restores |
+//! | `tasks` | of these, archives, mirrors and compactions that are late or fail |
+//! | `holds` | of these, the groups that retention waits for |
+//! | `tables` | of these, compacted topics |
+//! | `restores` | of these, unfinished restores |
 //! | `report` | the result of a check, and how it is printed |
 //!
 //! It only reads. Exit 0 if nothing fails; warnings are allowed and said.
@@ -14,12 +17,16 @@
 mod access;
 mod checks;
 mod gather;
-mod history;
+mod holds;
 mod queues;
 mod reach;
 mod report;
+mod restores;
+mod tables;
+mod tasks;
 
 use qute_client::{BrokerStatus, Client};
+use qute_operations::tasks::Survey;
 
 use crate::args::Global;
 use crate::connection::{config_for, failure};
@@ -38,7 +45,7 @@ use report::Diagnosis;
 pub async fn run(global: &Global) -> Result<Exit, CommandError> {
     let target = Target::resolve(global)?;
     let client = Client::lazy(config_for(&target, global)?).map_err(|error| failure(&error))?;
-    let (diagnosis, _) = waiting("looking at the cluster", diagnose(&client, &target)).await;
+    let (diagnosis, ..) = waiting("looking at the cluster", diagnose(&client, &target)).await;
     diagnosis.print(global.output)?;
     say(format_args!(
         "{}{}",
@@ -51,8 +58,11 @@ pub async fn run(global: &Global) -> Result<Exit, CommandError> {
     })
 }
 
-/// Also returns what each broker has said about itself.
-pub(super) async fn diagnose(client: &Client, target: &Target) -> (Diagnosis, Vec<BrokerStatus>) {
+/// Also returns what each broker has said about itself, and the tasks.
+pub(super) async fn diagnose(
+    client: &Client,
+    target: &Target,
+) -> (Diagnosis, Vec<BrokerStatus>, Survey) {
     let asked = gather::gather(client, target.bootstrap.addresses());
     let (mixed, findings) = futures::future::join(MixedClusters::find(client, target), asked).await;
     let checks = match mixed {
@@ -71,5 +81,6 @@ pub(super) async fn diagnose(client: &Client, target: &Target) -> (Diagnosis, Ve
     (
         Diagnosis::of(checks),
         findings.brokers().into_iter().cloned().collect(),
+        findings.work.tasks,
     )
 }

@@ -1,38 +1,34 @@
 //! The checks of work queues, of their retention, and of dead letters. Pure.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use indicatif::BinaryBytes;
-use qute_client::group::{GroupLag, QueueStatus, QueueSummary};
-use qute_client::{Result, TopicDescription};
+use qute_client::TopicDescription;
+use qute_client::group::{QueueStatus, QueueSummary};
+use qute_proto::topic::{RETENTION_GROUPS_MAX, retention_groups};
 
-use super::history;
+use super::gather::WorkFindings;
 use super::report::{Check, fail, ok, warn};
 use crate::commands::queue::condition::Condition;
-use crate::commands::queue::retention::{Hold, Retention};
+use crate::commands::queue::retention::Retention;
 use crate::text::counted;
 use crate::text::duration::rounded;
-
-/// What was found. What the caller may not see is left out.
-#[derive(Default)]
-pub(super) struct WorkFindings {
-    pub queues: Vec<(String, Result<GroupLag>)>,
-    pub holds: Vec<Hold>,
-    /// Topics, each with the number of its dead letters that wait.
-    pub dead_letters: Vec<(String, u64)>,
-    /// The topics that have a partition whose copy has not ended.
-    pub copying: Vec<String>,
-}
+use crate::text::shell::quoted;
 
 pub(super) fn all(work: &WorkFindings, topics: &[TopicDescription]) -> Vec<Check> {
     let mut checks = Vec::new();
+    let (mut endangered, mut has_level_4) = (BTreeMap::<_, Vec<&str>>::new(), true);
     for (name, lag) in &work.queues {
         match lag {
             Ok(lag) => {
                 if let Some((summary, status)) = lag.queue.zip(lag.jobs.as_ref()) {
                     checks.extend(queue(name, summary, status));
+                    has_level_4 &= status.is_detailed;
                     for retention in Retention::of_queue(lag, topics) {
-                        checks.extend(age_limit(name, &retention, status.is_detailed));
+                        if retention.age_limit_ms(name).is_some() {
+                            endangered.entry(retention.topic.id).or_default().push(name);
+                        }
                         checks.extend(size_limit(name, &retention));
                     }
                 }
@@ -45,11 +41,11 @@ pub(super) fn all(work: &WorkFindings, topics: &[TopicDescription]) -> Vec<Check
             )),
         }
     }
-    checks.extend(work.holds.iter().map(|it| match it.is_compactor {
-        true => history::compaction(it, topics),
-        false => hold(it),
-    }));
-    checks.extend(history::restores(topics, &work.copying));
+    for topic in topics {
+        if let Some(queues) = endangered.get(&topic.id) {
+            checks.extend(age_limit(&Retention::of(topic), queues, has_level_4));
+        }
+    }
     let waiting = work.dead_letters.iter().filter(|(_, letters)| *letters > 0);
     checks.extend(waiting.map(|(topic, letters)| {
         let advice = format!(
@@ -196,29 +192,36 @@ fn condition(name: &str, condition: Condition, status: &QueueStatus) -> Option<C
     Some(warn("queue", name, message, advice))
 }
 
-fn age_limit(queue: &str, retention: &Retention<'_>, has_level_4: bool) -> Option<Check> {
+/// The suggested setting has the groups that are there and every queue of the topic, since it replaces the whole list.
+fn age_limit(retention: &Retention<'_>, queues: &[&str], has_level_4: bool) -> Option<Check> {
     let (topic, age) = (
         &retention.topic.name,
-        Duration::from_millis(retention.age_limit_ms(queue)?),
+        Duration::from_millis(retention.age_ms?),
     );
-    let groups =
-        Vec::from_iter(retention.groups.iter().map(String::as_str).chain([queue])).join(",");
+    let mut groups = Vec::from_iter(retention.groups.iter().map(String::as_str));
+    groups.extend(queues);
+    let setting = groups.join(",");
     let level = if has_level_4 {
         ""
     } else {
         ", from feature level 4 on"
     };
-    Some(warn(
-        "retention",
-        topic,
-        format!(
-            "retention_ms deletes the unfinished jobs of queue {queue} after {}",
-            rounded(age)
+    let fits = groups.len() <= RETENTION_GROUPS_MAX && retention_groups(&setting).eq(groups);
+    let advice = match fits {
+        true => format!(
+            "`qute topic alter {topic} --set retention_groups={}` keeps them{level}",
+            quoted(&setting)
         ),
-        format!(
-            "`qute topic alter {topic} --set retention_groups={groups}` keeps them{level}; name all queues of the topic in that one list"
+        false => format!(
+            "raise retention_ms, since retention_groups takes at most {RETENTION_GROUPS_MAX} names, without commas or outer spaces"
         ),
-    ))
+    };
+    let message = format!(
+        "retention_ms deletes the unfinished jobs of queue {} after {}",
+        queues.join(" and of queue "),
+        rounded(age)
+    );
+    Some(warn("retention", topic, message, advice))
 }
 
 fn size_limit(queue: &str, retention: &Retention<'_>) -> Option<Check> {
@@ -235,38 +238,29 @@ fn size_limit(queue: &str, retention: &Retention<'_>) -> Option<Check> {
     ))
 }
 
-fn hold(hold: &Hold) -> Check {
-    let Hold { topic, group, .. } = hold;
-    let release = match hold.others.as_str() {
-        "" => format!("`qute topic alter {topic} --unset retention_groups`"),
-        others => format!("`qute topic alter {topic} --set retention_groups={others}`"),
-    };
-    let records = counted(hold.expired, "expired record");
-    if !hold.exists {
-        let message = format!(
-            "it waits for group {group}, which does not exist: nothing is deleted by age ({records} so far)"
-        );
-        warn(
-            "retention",
-            topic,
-            message,
-            format!("start that group, or release the records with {release}"),
-        )
-    } else if hold.expired > 0 {
-        let advice = format!(
-            "`qute group describe {group}` shows where it stands; let it finish them, or release them with {release}"
-        );
-        warn(
-            "retention",
-            topic,
-            format!("group {group} holds {records}"),
-            advice,
-        )
-    } else {
-        ok(
-            "retention",
-            topic,
-            format!("it waits for group {group}, which holds no expired record"),
-        )
+#[cfg(test)]
+mod tests {
+    use qute_client::{KeyRanges, TopicId};
+
+    use super::*;
+
+    #[test]
+    fn suggested_retention_groups_keep_those_that_are_there_and_add_all_queues() {
+        let topic = TopicDescription {
+            name: "t".to_owned(),
+            id: TopicId::GROUPS,
+            partitions: Vec::new(),
+            key_ranges: KeyRanges::equal(1),
+            config: [("retention_groups".to_owned(), "qute-archive".to_owned())].into(),
+        };
+        let advice = |queues: &[&str]| {
+            age_limit(&Retention::of(&topic), queues, true)
+                .unwrap()
+                .advice
+                .unwrap()
+        };
+        assert!(advice(&["a", "b c"]).contains("retention_groups='qute-archive,a,b c'`"));
+        assert!(advice(&["a,b"]).starts_with("raise retention_ms"));
+        assert!(advice(&["q"; RETENTION_GROUPS_MAX]).starts_with("raise retention_ms"));
     }
 }

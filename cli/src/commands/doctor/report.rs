@@ -12,6 +12,8 @@ use crate::text::counted;
 
 /// Where the text of a check begins, behind its status.
 const INDENT: usize = 6;
+/// A check names so many partitions, tables or tasks at most.
+pub(super) const NAMED_MAX: usize = 5;
 
 /// How a check went.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -103,6 +105,20 @@ pub(super) fn label(name: &str, id: BrokerId) -> String {
     match name {
         "" => format!("broker {id}"),
         name => name.to_owned(),
+    }
+}
+
+/// The first few, and how many more.
+pub(super) fn listed(names: &[String]) -> String {
+    let shown = names
+        .iter()
+        .take(NAMED_MAX)
+        .cloned()
+        .collect::<Vec<_>>()
+        .join(", ");
+    match names.len().saturating_sub(NAMED_MAX) {
+        0 => shown,
+        more => format!("{shown} and {more} more"),
     }
 }
 

@@ -2,7 +2,10 @@
 
 use std::cmp::Ordering;
 
+use qute_proto::topic::COMPACT_GROUP;
+
 use super::picture::Picture;
+use crate::commands::task::is_archive_group;
 use crate::output::Tone;
 
 /// One value of a row.
@@ -171,8 +174,9 @@ fn groups(picture: &Picture) -> List {
             "rebalancing" => Tone::Doubtful,
             _ => Tone::Plain,
         };
+        let works_in_rounds = group.name == COMPACT_GROUP || is_archive_group(&group.name);
         let lag = match group.lag {
-            Some(1..) => Tone::Doubtful,
+            Some(1..) if !works_in_rounds => Tone::Doubtful,
             _ => Tone::Plain,
         };
         vec![
@@ -294,6 +298,25 @@ mod tests {
         let [_, _, list] = List::all(&picture);
         assert_eq!(names(&list), ["a?[31m?"]);
         assert_eq!(list.rows[0][4].tone, Tone::Doubtful);
+    }
+
+    #[test]
+    fn lag_between_rounds_is_not_marked() {
+        let row = |name: &str| GroupRow {
+            name: name.to_owned(),
+            lag: Some(3),
+            ..GroupRow::default()
+        };
+        let picture = Picture {
+            groups: vec![row("qute-compact"), row("qute-archive-b")],
+            ..Picture::default()
+        };
+        assert!(
+            groups(&picture)
+                .rows
+                .iter()
+                .all(|it| it[4].tone == Tone::Plain)
+        );
     }
 
     #[test]

@@ -1,0 +1,147 @@
+//! The checks of repeated tasks. Pure.
+
+use qute_operations::tasks::{Kind, State, Status, Survey};
+
+use super::report::{Check, NAMED_MAX, listed, ok, warn};
+use crate::commands::task::report::{ago, loss, topic_failure, unnamed_failures};
+use crate::text::counted;
+use crate::text::duration::rounded;
+use crate::text::shell::quoted;
+
+pub(super) fn all(survey: &Survey) -> Vec<Check> {
+    let mut checks = Vec::new();
+    if let Some(error) = &survey.error {
+        let message = format!("not all tasks could be read: {error}");
+        checks.push(warn(
+            "task",
+            "all",
+            message,
+            "see the checks above; `qute task list` waits longer",
+        ));
+    }
+    if survey.is_restricted {
+        checks.push(warn(
+            "task",
+            "hidden",
+            "tasks can be hidden: this caller may not describe every group and topic",
+            "`qute acl add NAME describe 'group:*'` allows it, with the same for 'topic:*'",
+        ));
+    }
+    let (tables, others): (Vec<&Status>, Vec<&Status>) = survey
+        .tasks
+        .iter()
+        .partition(|it| it.task.kind == Kind::Compact);
+    for status in others {
+        checks.extend(rounds(status));
+        checks.extend(failing_topics(status));
+    }
+    checks.extend(compactions(tables));
+    checks
+}
+
+/// `None` if only single topics fail.
+fn rounds(status: &Status) -> Option<Check> {
+    let (task, id) = (&status.task, status.task.id());
+    let mut parts = vec![format!(
+        "last success: {}",
+        ago(status, task.last_success_ms)
+    )];
+    parts.extend(loss(status));
+    let trouble = match status.state() {
+        State::Ok | State::Working => return Some(ok("task", &id, parts.join("; "))),
+        State::Late => format!(
+            "it has missed three rounds or more, of {} each",
+            rounded(task.interval)
+        ),
+        State::Failing if task.is_failing => "its last round has failed".to_owned(),
+        State::Failing => return None,
+    };
+    if let Some(error) = &task.last_error {
+        parts.push(format!(
+            "last error, {}: {error}",
+            ago(status, task.last_error_ms)
+        ));
+    }
+    let remedy = if task.is_failing {
+        "repair the cause, and see the log of"
+    } else {
+        "start"
+    };
+    let mut advice = format!(
+        "{remedy} {}, which last reported {}",
+        task.runner,
+        ago(status, Some(task.last_report_ms))
+    );
+    if task.is_late {
+        advice += &format!(
+            "; if the task is retired, see `qute task forget {} --dry-run`",
+            quoted(&id)
+        );
+    }
+    Some(warn(
+        "task",
+        &id,
+        format!("{trouble}; {}", parts.join("; ")),
+        advice,
+    ))
+}
+
+fn failing_topics(status: &Status) -> Vec<Check> {
+    let task = &status.task;
+    let advice = format!(
+        "repair the cause, and a later round takes it up; the log of {} says more",
+        task.runner
+    );
+    let named = task
+        .failures
+        .iter()
+        .map(|it| format!("topic {}", topic_failure(status, it)));
+    let unnamed = unnamed_failures(status).map(|it| format!("it fails for {it}"));
+    named
+        .chain(unnamed)
+        .map(|message| warn("task", &task.id(), message, &advice))
+        .collect()
+}
+
+/// One agent compacts many tables, so they are late together. A table that fails has a cause of its own.
+fn compactions(mut tables: Vec<&Status>) -> Vec<Check> {
+    tables.retain(|it| matches!(it.state(), State::Late | State::Failing));
+    let (failing, late): (Vec<&Status>, Vec<&Status>) = tables
+        .into_iter()
+        .partition(|it| it.task.is_failing || !it.task.is_late);
+    let (named, further) = failing.split_at(failing.len().min(NAMED_MAX));
+    let mut checks = Vec::new();
+    for status in named {
+        checks.extend(rounds(status));
+        checks.extend(failing_topics(status));
+    }
+    if !further.is_empty() {
+        let message = format!(
+            "the compaction of {} fails",
+            counted(further.len(), "further table")
+        );
+        checks.push(warn(
+            "task",
+            &ids(further),
+            message,
+            "`qute task list` names them, and `qute task describe` has their errors",
+        ));
+    }
+    if let Some(worst) = late.iter().max_by_key(|it| it.task.behind) {
+        let message = format!(
+            "the compaction of {} has missed three rounds or more, and is up to {} behind; nothing is lost, but disk use grows",
+            counted(late.len(), "table"),
+            rounded(worst.task.behind)
+        );
+        let advice = format!(
+            "start {}; `qute task list` names all that are late",
+            worst.task.runner
+        );
+        checks.push(warn("task", &ids(&late), message, advice));
+    }
+    checks
+}
+
+fn ids(tasks: &[&Status]) -> String {
+    listed(&Vec::from_iter(tasks.iter().map(|it| it.task.id())))
+}

@@ -1,0 +1,161 @@
+//! Checks of tasks, tables and holds against a cluster that is made up.
+
+use qute_operations::tasks::{self, Backlog, Kind, Pending, Task, TopicFailure};
+
+use super::*;
+use crate::commands::queue::retention::Hold;
+
+/// Its last round has succeeded a minute ago.
+fn task(kind: Kind, name: &str) -> tasks::Status {
+    let backlog = Backlog {
+        records: 7,
+        age: Duration::from_secs(50),
+    };
+    tasks::Status {
+        task: Task {
+            kind,
+            name: name.to_owned(),
+            group: name.to_owned(),
+            runner: "qute agent".to_owned(),
+            interval: Duration::from_secs(60),
+            now_ms: 60_000,
+            last_success_ms: Some(0),
+            complete_ms: Some(0),
+            behind: Duration::from_secs(60),
+            ..Task::default()
+        },
+        pending: (kind == Kind::Archive).then(|| Pending {
+            topics: [("t".to_owned(), backlog)].into(),
+            is_complete: true,
+        }),
+    }
+}
+
+/// The group holds expired records of topic `t`.
+fn held_by(group: &str, config: &[(&str, &str)]) -> Findings {
+    let (mut findings, mut topic) = (healthy(), topic(&[1, 2], Some(1)));
+    topic.config = config
+        .iter()
+        .map(|&(key, value)| (key.to_owned(), value.to_owned()))
+        .collect();
+    findings.topics = Some(Ok(vec![topic]));
+    edit_view(&mut findings, |view| view.feature_level = 5);
+    findings.work.holds.push(Hold {
+        topic: "t".to_owned(),
+        group: group.to_owned(),
+        exists: true,
+        is_compactor: group == "qute-compact",
+        has_advanced: false,
+        is_overtaken: false,
+        expired: 3,
+        others: String::new(),
+    });
+    findings
+}
+
+#[track_caller]
+fn assert_one_warning(findings: &Findings, parts: &[&str]) {
+    let mut checks = all(findings, &target());
+    checks.retain(|it| it.status != Status::Ok);
+    let text = format!("{checks:?}");
+    assert!(
+        checks.len() == 1 && checks[0].status == Status::Warn,
+        "{text}"
+    );
+    assert!(parts.iter().all(|it| text.contains(it)), "{text}");
+}
+
+#[test]
+fn archive_is_named_with_its_loss_once_it_is_late_and_not_between_rounds() {
+    let mut findings = held_by("a b", &[]);
+    findings.work.tasks.tasks.push(task(Kind::Archive, "a b"));
+    assert!(trouble(&findings).is_empty());
+    let task = &mut findings.work.tasks.tasks[0].task;
+    (task.is_late, task.last_error) = (true, Some("no bucket".to_owned()));
+    assert_one_warning(
+        &findings,
+        &[
+            "1m 0s of writes (7 records)",
+            "no bucket",
+            "\"start qute agent",
+            "forget 'archive/a b' --dry-run",
+        ],
+    );
+}
+
+#[test]
+fn failing_topic_is_named_with_its_error_and_its_records() {
+    let (mut findings, mut status) = (held_by("a", &[]), task(Kind::Archive, "a"));
+    status.task.failures_total = 1;
+    status.task.failures.push(TopicFailure {
+        topic: "t".to_owned(),
+        error: "a gap".to_owned(),
+        ..TopicFailure::default()
+    });
+    findings.work.tasks.tasks.push(status);
+    assert_one_warning(
+        &findings,
+        &["topic t has been failing", "a gap", "7 records"],
+    );
+}
+
+#[test]
+fn held_topic_that_a_healthy_archive_leaves_out_is_named() {
+    let (mut findings, mut status) = (held_by("a", &[]), task(Kind::Archive, "a"));
+    status
+        .pending
+        .as_mut()
+        .unwrap()
+        .topics
+        .get_mut("t")
+        .unwrap()
+        .age = Duration::from_secs(3600);
+    findings.work.tasks.tasks.push(status);
+    assert_one_warning(
+        &findings,
+        &["3 expired records", "\"its archive or mirror lacks"],
+    );
+}
+
+#[test]
+fn fifty_late_tables_are_one_finding() {
+    let mut findings = healthy();
+    for number in 0..50 {
+        let mut status = task(Kind::Compact, &format!("t{number}"));
+        status.task.is_late = true;
+        findings.work.tasks.tasks.push(status);
+    }
+    assert_one_warning(&findings, &["50 tables", "compact/t0", "45 more"]);
+}
+
+#[test]
+fn table_is_offered_consent_and_then_needs_an_agent_unless_it_is_new() {
+    let table = |consent| {
+        held_by(
+            "qute-compact",
+            &[("cleanup", "compact"), ("auto_compact", consent)],
+        )
+    };
+    assert_one_warning(&table("false"), &["alter t --set auto_compact=true"]);
+    let mut findings = table("true");
+    assert_one_warning(&findings, &["start `qute agent`"]);
+    findings.work.new_tables.insert("t".to_owned());
+    assert!(trouble(&findings).is_empty());
+    findings.work.new_tables.clear();
+    findings.work.tasks.tasks.push(task(Kind::Compact, "t"));
+    assert!(trouble(&findings).is_empty());
+}
+
+#[tokio::test]
+async fn tasks_that_are_unread_hidden_or_unrecorded_are_not_ok() {
+    let mut findings = healthy();
+    findings.work.tasks.error = Some(qute_operations::failure(&refused().await));
+    assert_one_warning(&findings, &["not all tasks could be read"]);
+    findings = healthy();
+    findings.work.tasks.is_restricted = true;
+    assert_one_warning(&findings, &["tasks can be hidden"]);
+    findings = held_by("qute-archive", &[]);
+    findings.work.holds[0].expired = 0;
+    edit_view(&mut findings, |view| view.feature_level = 4);
+    assert_one_warning(&findings, &["it is not recorded", "feature level 5"]);
+}

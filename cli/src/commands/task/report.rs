@@ -1,0 +1,272 @@
+//! Tasks as the command line and the console show them. Pure.
+
+use std::time::Duration;
+
+use qute_operations::tasks::{Forgetting, Kind, State, Status, TopicFailure};
+use serde::Serialize;
+
+use crate::output::{Report, Tone, shown};
+use crate::text::counted;
+use crate::text::duration::rounded;
+
+/// Points in time are Unix milliseconds of cluster time.
+#[derive(Serialize)]
+pub(crate) struct Described<'a> {
+    id: String,
+    kind: &'static str,
+    name: &'a str,
+    group: &'a str,
+    state: &'static str,
+    target: &'a str,
+    runner: &'a str,
+    interval_ms: u64,
+    now_ms: u64,
+    last_report_ms: u64,
+    last_success_ms: Option<u64>,
+    last_error: Option<&'a str>,
+    last_error_ms: Option<u64>,
+    behind_ms: u64,
+    pending_records: Option<u64>,
+    /// Otherwise the counts of records are lower bounds.
+    count_complete: bool,
+    failing_topics: Vec<FailingTopic<'a>>,
+    failing_topics_total: u32,
+    #[serde(skip)]
+    status: &'a Status,
+}
+
+#[derive(Serialize)]
+struct FailingTopic<'a> {
+    topic: &'a str,
+    error: &'a str,
+    since_ms: u64,
+    behind_ms: Option<u64>,
+    pending_records: Option<u64>,
+}
+
+impl<'a> From<&'a Status> for Described<'a> {
+    fn from(status: &'a Status) -> Self {
+        let (task, pending) = (&status.task, status.pending.as_ref());
+        let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        let failing = task.failures.iter().map(|it| FailingTopic {
+            topic: &it.topic,
+            error: &it.error,
+            since_ms: it.since_ms,
+            behind_ms: it.complete_ms.map(|ms| millis(task.age(ms))),
+            pending_records: status.backlog(&it.topic).map(|it| it.records),
+        });
+        Self {
+            id: task.id(),
+            kind: task.kind.name(),
+            name: &task.name,
+            group: &task.group,
+            state: status.state().name(),
+            target: &task.target,
+            runner: &task.runner,
+            interval_ms: millis(task.interval),
+            now_ms: task.now_ms,
+            last_report_ms: task.last_report_ms,
+            last_success_ms: task.last_success_ms,
+            last_error: task.last_error.as_deref(),
+            last_error_ms: task.last_error_ms,
+            behind_ms: millis(task.behind),
+            pending_records: pending.map(|it| it.records()),
+            count_complete: pending.is_none_or(|it| it.is_complete),
+            failing_topics: failing.collect(),
+            failing_topics_total: task.failures_total,
+            status,
+        }
+    }
+}
+
+/// `5m 3s ago`, or `never`.
+pub(crate) fn ago(status: &Status, time_ms: Option<u64>) -> String {
+    match time_ms {
+        Some(ms) => format!("{} ago", rounded(status.task.age(ms))),
+        None => "never".to_owned(),
+    }
+}
+
+pub(super) fn at_least(is_complete: bool, count: String) -> String {
+    match is_complete {
+        true => count,
+        false => format!("at least {count}"),
+    }
+}
+
+/// What losing the cluster would cost now. `None` for a task that protects nothing.
+pub(crate) fn loss(status: &Status) -> Option<String> {
+    let task = &status.task;
+    let is_bounded = task.complete_ms.or(task.last_success_ms).is_some()
+        && task.failures.iter().all(|it| it.complete_ms.is_some());
+    let behind = is_bounded.then_some(task.behind);
+    loss_of(
+        status,
+        behind,
+        status.pending.as_ref().map(|it| it.records()),
+    )
+}
+
+fn loss_of(status: &Status, behind: Option<Duration>, records: Option<u64>) -> Option<String> {
+    let (recovery, lost) = match status.task.kind {
+        Kind::Archive => ("restore", "writes"),
+        Kind::Mirror => ("failover", "writes"),
+        Kind::Backup => ("restore", "commits and settings"),
+        _ => return None,
+    };
+    let is_complete = status.pending.as_ref().is_some_and(|it| it.is_complete);
+    let count = match records {
+        None => String::new(),
+        Some(0) if !is_complete => " (not all records could be counted)".to_owned(),
+        Some(records) => format!(" ({})", at_least(is_complete, counted(records, "record"))),
+    };
+    Some(match behind {
+        Some(time) => format!(
+            "a {recovery} would now lose up to {} of {lost}{count}",
+            rounded(time)
+        ),
+        None => format!("a {recovery} could now lose {lost} of any age{count}"),
+    })
+}
+
+/// Since when a topic fails, why, and what that puts at risk.
+pub(crate) fn topic_failure(status: &Status, failure: &TopicFailure) -> String {
+    let TopicFailure { topic, error, .. } = failure;
+    let since = rounded(status.task.age(failure.since_ms));
+    let behind = failure.complete_ms.map(|ms| status.task.age(ms));
+    let mut parts = vec![format!("{topic} has been failing for {since}: {error}")];
+    parts.extend(loss_of(
+        status,
+        behind,
+        status.backlog(topic).map(|it| it.records),
+    ));
+    parts.join("; ")
+}
+
+/// The failing topics that the coordinator has only counted, or that the caller may not describe.
+pub(crate) fn unnamed_failures(status: &Status) -> Option<String> {
+    let unnamed = (status.task.failures_total as usize).saturating_sub(status.task.failures.len());
+    (unnamed > 0).then(|| counted(unnamed, "further topic"))
+}
+
+impl Report for Vec<Described<'_>> {
+    fn headings(&self) -> Vec<&'static str> {
+        vec![
+            "TASK",
+            "STATE",
+            "EVERY",
+            "LAST SUCCESS",
+            "BEHIND",
+            "RECORDS",
+        ]
+    }
+
+    fn rows(&self) -> Vec<Vec<String>> {
+        let row = |it: &Described<'_>| {
+            vec![
+                it.id.clone(),
+                it.state.to_owned(),
+                rounded(it.status.task.interval),
+                ago(it.status, it.last_success_ms),
+                rounded(it.status.task.behind),
+                shown(
+                    it.pending_records
+                        .map(|records| at_least(it.count_complete, records.to_string())),
+                ),
+            ]
+        };
+        self.iter().map(row).collect()
+    }
+
+    fn tone(&self, row: usize, column: usize) -> Tone {
+        match (self.get(row).map(|it| it.status.state()), column) {
+            (Some(State::Late | State::Failing), 1) => Tone::Bad,
+            (Some(State::Ok), 1) => Tone::Good,
+            _ => Tone::Plain,
+        }
+    }
+
+    fn json_lines(&self) -> serde_json::Result<Vec<String>> {
+        self.iter().map(serde_json::to_string).collect()
+    }
+}
+
+impl Report for Described<'_> {
+    fn headings(&self) -> Vec<&'static str> {
+        vec![]
+    }
+
+    fn rows(&self) -> Vec<Vec<String>> {
+        let status = self.status;
+        let error = self
+            .last_error
+            .map(|it| format!("{}: {it}", ago(status, self.last_error_ms)));
+        let mut rows = vec![
+            ("task", self.id.clone()),
+            ("state", self.state.to_owned()),
+            ("group", self.group.to_owned()),
+            ("target", self.target.to_owned()),
+            ("runner", self.runner.to_owned()),
+            ("every", rounded(status.task.interval)),
+            ("last report", ago(status, Some(self.last_report_ms))),
+            ("last success", ago(status, self.last_success_ms)),
+            ("last error", shown(error)),
+        ];
+        rows.extend(loss(status).map(|it| ("at risk", it)));
+        let failures = status
+            .task
+            .failures
+            .iter()
+            .map(|it| topic_failure(status, it));
+        rows.extend(
+            failures
+                .chain(unnamed_failures(status))
+                .map(|it| ("failing", it)),
+        );
+        rows.into_iter()
+            .map(|(name, value)| vec![name.to_owned(), value])
+            .collect()
+    }
+}
+
+#[derive(Serialize)]
+pub(super) struct Forgotten {
+    dry_run: bool,
+    tasks: Vec<String>,
+    released_topics: Vec<String>,
+    kept_topics: Vec<String>,
+    freed_records: u64,
+    count_complete: bool,
+}
+
+impl Forgotten {
+    pub(super) fn new(plan: &Forgetting, dry_run: bool) -> Self {
+        let tasks = std::iter::once(&plan.task).chain(&plan.backup);
+        Self {
+            dry_run,
+            tasks: tasks.map(|it| it.id()).collect(),
+            released_topics: plan.released.iter().map(|it| it.name.clone()).collect(),
+            kept_topics: plan.kept.clone(),
+            freed_records: plan.records,
+            count_complete: plan.is_count_complete,
+        }
+    }
+}
+
+impl Report for Forgotten {
+    fn headings(&self) -> Vec<&'static str> {
+        vec!["ACTION", "NAME"]
+    }
+
+    fn rows(&self) -> Vec<Vec<String>> {
+        let mut rows = Vec::new();
+        for (action, names) in [
+            ("forget", &self.tasks),
+            ("release", &self.released_topics),
+            ("keep", &self.kept_topics),
+        ] {
+            rows.extend(names.iter().map(|it| vec![action.to_owned(), it.clone()]));
+        }
+        rows
+    }
+}

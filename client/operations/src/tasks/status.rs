@@ -1,0 +1,112 @@
+//! A task with what it has left to do. Pure.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use qute_client::raw::tasks::{Kind, Task};
+
+/// How a task is doing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum State {
+    /// It has missed three rounds.
+    Late,
+    /// Its last round has failed, as a whole or for some topics.
+    Failing,
+    /// A long round makes progress, or its first round has not ended.
+    Working,
+    /// Its last round has succeeded.
+    Ok,
+}
+
+impl State {
+    /// As it is shown.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Late => "late",
+            Self::Failing => "failing",
+            Self::Working => "working",
+            Self::Ok => "ok",
+        }
+    }
+}
+
+/// The records of a topic that the cluster has and a task has not committed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Backlog {
+    /// How many there are.
+    pub records: u64,
+    /// The age of the oldest.
+    pub age: Duration,
+}
+
+/// What an archive or a mirror lacks.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Pending {
+    /// Each topic that the task selects or whose retention waits for it, also without a backlog.
+    pub topics: BTreeMap<String, Backlog>,
+    /// Every partition was counted. Otherwise the numbers are lower bounds.
+    pub is_complete: bool,
+}
+
+impl Pending {
+    /// Of all topics.
+    #[must_use]
+    pub fn records(&self) -> u64 {
+        self.topics.values().map(|it| it.records).sum()
+    }
+}
+
+/// A task, and what a client has counted.
+#[derive(Clone, Debug)]
+pub struct Status {
+    /// As its coordinator has it.
+    pub task: Task,
+    /// Only archives and mirrors have it.
+    pub pending: Option<Pending>,
+}
+
+impl Status {
+    /// The worst state that applies.
+    #[must_use]
+    pub fn state(&self) -> State {
+        let task = &self.task;
+        if task.is_late {
+            State::Late
+        } else if task.is_failing || task.failures_total > 0 {
+            State::Failing
+        } else if task.is_working || task.last_success_ms.is_none() {
+            State::Working
+        } else {
+            State::Ok
+        }
+    }
+
+    /// `None` if the topic was not counted.
+    #[must_use]
+    pub fn backlog(&self, topic: &str) -> Option<Backlog> {
+        self.pending.as_ref()?.topics.get(topic).copied()
+    }
+
+    /// Whether the task's own state accounts for what its group holds in this topic. If not, its rounds leave the topic out.
+    #[must_use]
+    pub fn explains_backlog(&self, topic: &str) -> bool {
+        let task = &self.task;
+        let is_recent = |it: Backlog| it.age <= task.behind.saturating_add(grace(task));
+        copies_records(task)
+            && (task.is_failing
+                || matches!(self.state(), State::Late | State::Working)
+                || task.failures.iter().any(|it| it.topic == topic)
+                || self.backlog(topic).is_some_and(is_recent))
+    }
+}
+
+pub(super) fn copies_records(task: &Task) -> bool {
+    matches!(task.kind, Kind::Archive | Kind::Mirror)
+}
+
+/// For how long a running task can be silent.
+pub(super) fn grace(task: &Task) -> Duration {
+    let interval_ms = u64::try_from(task.interval.as_millis()).unwrap_or(u64::MAX);
+    Duration::from_millis(qute_proto::task::grace_ms(interval_ms))
+}
