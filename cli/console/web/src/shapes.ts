@@ -112,7 +112,24 @@ export interface Unsettled {
   copies: { broker: string; copied_bytes: number; total_bytes: number }[];
 }
 
+export interface Task {
+  id: string;
+  group: string;
+  state: "late" | "failing" | "working" | "ok";
+  runner: string;
+  interval_ms: number;
+  now_ms: number;
+  last_success_ms: number | null;
+  last_error: string | null;
+  last_error_ms: number | null;
+  behind_ms: number;
+  pending_records: number | null;
+  count_complete: boolean;
+  failing_topics_total: number;
+}
+
 export interface Cluster {
+  tasks: Task[];
   checks: Check[];
   disks: Record<string, Disk>;
   replicas: Record<string, { leads: number; holds: number }> | null;

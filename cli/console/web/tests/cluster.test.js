@@ -14,6 +14,42 @@ test("broker's card counts replicas as its finding does", async ({ page, address
   }).toPass({ timeout: 30_000 });
 });
 
+test("dead archiver is named with what a restore would lose, until it is forgotten", async ({
+  page,
+  address,
+  cluster,
+}) => {
+  const group = "<img src=x onerror=alert(3)>";
+  await cluster.run(["topic", "create", "kept", "--partitions", "1", "--config", `retention_groups=${group}`]);
+  const archiver = cluster.start([
+    "archive",
+    "kept",
+    "--to",
+    `${cluster.dir}/archive`,
+    "--every",
+    "1s",
+    "--no-backup",
+    "-g",
+    group,
+  ]);
+  await open(page, address);
+  const state = rows(page, "Tasks")
+    .filter({ hasText: `archive/${group}` })
+    .locator(".badge");
+  await expect(state).toHaveText("ok");
+  archiver.kill("SIGKILL");
+  await archiver.ended;
+  await cluster.run("produce kept", "a\nb\n");
+  await expect(state).toHaveText("late");
+  await expect(page.getByRole("region", { name: "Findings" })).toContainText(
+    /missed three rounds.*a restore would now lose.*\(2 records\)/,
+  );
+  await screenshot(page, "tasks");
+  await cluster.run(["task", "forget", `archive/${group}`, "--yes", "--force"]);
+  await expect(state).toHaveCount(0);
+  await cluster.run("topic delete kept");
+});
+
 test("offline partition is named, the others are shown, and it keeps its place", async ({
   page,
   context,

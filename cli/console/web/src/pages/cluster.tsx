@@ -1,4 +1,4 @@
-// Brokers by rack, moves, and the findings of `qute doctor`.
+// Brokers by rack, moves, tasks, and the findings of `qute doctor`.
 
 import { count, counted, rate, size } from "../format";
 import { series } from "../history";
@@ -8,6 +8,7 @@ import { Badge, Figures, Message, Shown } from "../parts/states";
 import { Name, Table } from "../parts/table";
 import type { BrokerRow, Check, Cluster, Overview, Unsettled } from "../shapes";
 import type { VNode } from "../ui";
+import { TaskTable } from "./tasks";
 
 function Broker({ broker, cluster }: { broker: BrokerRow; cluster?: Cluster }): VNode {
   const disk = cluster?.disks[broker.id];
@@ -120,7 +121,7 @@ export function ClusterPage({ overview }: { overview: Overview }): VNode {
         ))}
       </div>
       <Shown watched={cluster}>
-        {({ checks, unsettled }) => (
+        {({ checks, tasks, unsettled }) => (
           <>
             <h2>Findings</h2>
             <Findings checks={checks} />
@@ -135,6 +136,8 @@ export function ClusterPage({ overview }: { overview: Overview }): VNode {
                 { title: "State", cell: (it) => <Lack partition={it} /> },
               ]}
             />
+            <h2>Tasks</h2>
+            <TaskTable tasks={tasks} />
           </>
         )}
       </Shown>

@@ -15,6 +15,8 @@ export function untilGone(group: string, queue?: QueueStatus): string {
   if (queue?.conditions.includes("failing")) return "jobs fail";
   const ms = msUntilGone(group);
   if (ms === 0) return queue && queue.retrying + queue.parked > 0 ? "jobs remain" : "caught up";
+  // These groups work in rounds, and their tasks show whether a round is missed.
+  if (/^qute-(compact$|archive)/.test(group)) return "next round";
   return ms === Infinity ? "not falling" : duration(ms);
 }
 

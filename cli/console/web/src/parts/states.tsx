@@ -83,6 +83,8 @@ const TONES: Record<string, string> = {
   running: "ok",
   retrying: "warn",
   parked: "warn",
+  working: "ok",
+  late: "fail",
   failing: "fail",
   full: "fail",
   stalled: "fail",
@@ -91,7 +93,7 @@ const TONES: Record<string, string> = {
   fail: "fail",
 };
 
-/** The state of a broker, a group, a job, a check or a tail. */
+/** The state of a broker, a group, a job, a task, a check or a tail. */
 export function Badge({ state }: { state: string }): VNode {
   return <span class={`badge ${TONES[state] ?? ""}`}>{state}</span>;
 }
