@@ -34,7 +34,7 @@ groups:
           summary: "Brokers that others cannot reach: {{ $value }}. `qute cluster brokers` names them."
           runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#qutebrokerdead'
       - alert: QuteTargetDown
-        expr: up{job=~"qute|qute-exporter"} == 0
+        expr: up{job=~"qute|qute-agent|qute-exporter"} == 0
         for: 2m
         labels: { severity: warning }
         annotations:
@@ -97,14 +97,14 @@ groups:
           summary: "One batch in a hundred takes over a second on {{ $labels.instance }}."
           runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#quteproduceslow'
       - alert: QuteGroupStopped
-        expr: sum by (cluster, group) (qute_consumer_group_lag_records{group!~"qute-(redrive|compact|archive.*)"}) > 0 and max by (cluster, group) (qute_consumer_group_members) == 0
+        expr: sum by (cluster, group) (max by (cluster, group, topic, partition) (qute_consumer_group_lag_records{group!~"qute-(redrive|compact|archive.*)"})) > 0 and max by (cluster, group) (qute_consumer_group_members) == 0 unless on (cluster, group) qute_task_interval_seconds{kind="archive"}
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: "Group {{ $labels.group }} has no members and {{ $value }} records to read."
           runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#qutegroupstopped'
       - alert: QuteGroupLagging
-        expr: max by (cluster, group, topic) (qute_consumer_group_lag_seconds{group!~"qute-(redrive|compact|archive.*)"}) > 300
+        expr: max by (cluster, group, topic) (qute_consumer_group_lag_seconds{group!~"qute-(redrive|compact|archive.*)"}) > 300 unless on (cluster, group) qute_task_interval_seconds{kind="archive"}
         for: 10m
         labels: { severity: warning }
         annotations:
@@ -167,7 +167,11 @@ groups:
           summary: "{{ $value }} dead letters wait in {{ $labels.topic }}."
           runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#qutedeadletterswaiting'
       - alert: QuteRetentionHeld
-        expr: max by (cluster, group, topic) (qute_retention_held_records) > 0
+        # With a short retention, records expire between the rounds of a task.
+        expr: >-
+          max by (cluster, group, topic) (qute_retention_held_records) > 0
+          unless max by (cluster, group, topic) (qute_consumer_group_lag_seconds) < on (cluster, group) group_left () 3 * max by (cluster, group) (qute_task_interval_seconds)
+          unless min by (cluster, group, topic) (changes(qute_consumer_group_committed_offset{group="qute-compact"}[30m]) and qute_consumer_group_lag_records > 0) > 0
         for: 1h
         labels: { severity: warning }
         annotations:
@@ -180,6 +184,36 @@ groups:
         annotations:
           summary: "Retention of {{ $labels.topic }} waits for group {{ $labels.group }}, which does not exist."
           runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#quteretentiongroupmissing'
+      - alert: QuteTaskLate
+        expr: max by (cluster, kind, task) (qute_task_behind_seconds and qute_task_late{kind!="compact"} == 1)
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: >-
+            Task {{ $labels.task }} has missed three rounds.
+            {{ if eq $labels.kind "mirror" }}A failover would lose{{ else if match "archive|backup" $labels.kind }}A restore would lose{{ else }}It is behind by{{ end }}
+            about {{ $value | humanizeDuration }}. `qute task describe` has its last error.
+          runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#qutetasklate'
+      - alert: QuteTaskTopicFailing
+        expr: >-
+          max by (cluster, kind, task, topic) (qute_task_topic_behind_seconds
+          or label_replace(qute_task_behind_seconds and qute_task_failing{kind="compact"} == 1, "topic", "$1", "task", "compact/(.*)"))
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: >-
+            Task {{ $labels.task }} fails for topic {{ $labels.topic }}.
+            {{ if eq $labels.kind "mirror" }}A failover would lose{{ else if match "archive|backup" $labels.kind }}A restore would lose{{ else }}It is behind by{{ end }}
+            about {{ $value | humanizeDuration }}. `qute task describe` has the error.
+          runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#qutetasktopicfailing'
+      - alert: QuteCompactionLate
+        # One alert for all tables. A table that fails has the alert above.
+        expr: sum by (cluster) (qute_tasks_late{kind="compact"}) > 0 and on (cluster) (qute_task_late{kind="compact"} == 1 unless qute_task_failing == 1)
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "Tables whose compaction has missed three rounds: {{ $value }}. `qute task list` names them."
+          runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#qutecompactionlate'
       - alert: QuteArchiveBehind
         expr: time() - (qute_archive_backup_timestamp_seconds or qute_archive_complete_timestamp_seconds) > 2 * qute_archive_interval_seconds + 60 or up{job="qute-archive"} == 0
         for: 10m
@@ -195,11 +229,11 @@ groups:
           summary: "The Kafka gateway {{ $labels.instance }} is down, or not ready."
           runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#qutekafkagatewaydown'
       - alert: QuteLagUnknown
-        expr: qute_exporter_complete == 0
+        expr: max by (cluster) (qute_exporter_complete) == 0
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} cannot measure all groups."
+          summary: "No agent or exporter can measure all groups."
           runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#qutelagunknown'
       - alert: QuteCertificateExpiring
         expr: qute_certificate_expires_seconds - time() < 14 * 86400

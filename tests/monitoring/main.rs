@@ -285,3 +285,18 @@ fn each_alert_links_to_a_section_that_says_what_to_do() -> Result<()> {
     }
     Ok(())
 }
+
+/// Some series exist only during a fault, so the running cluster cannot show that their names are right.
+#[test]
+fn each_metric_of_the_rules_is_declared() -> Result<()> {
+    let rules = std::fs::read_to_string(repository("deploy/alerts.yml"))?;
+    let page = std::fs::read_to_string(repository("docs/METRICS.md"))?;
+    let words = rules.split(|it: char| !it.is_ascii_lowercase() && it != '_');
+    for name in words.filter(|it| it.starts_with("qute_") && *it != "qute_docs") {
+        ensure!(
+            page.contains(&format!("`{}`", name.trim_end_matches("_bucket"))),
+            "{name}"
+        );
+    }
+    Ok(())
+}
