@@ -37,7 +37,7 @@ u=r.get(c);u?.vnode?.type===l.type?r.delete(c):u=new e(this.mark),this.children.
 [s.node]:s.childNodes())i.remove()}}childNodes(){return[...this.children.values()].flatMap(t=>t.node??t.childNodes())}dispose(){this.state?.dispose(),this.node&&
 this.vnode&&ot(this.node,this.vnode.props);for(let t of this.children.values())t.dispose()}};function Oe(e,t){let n=new Ve(()=>queueMicrotask(r),t),r=()=>{n.update(
 new Q(t.localName,{children:e}),t),Ze()};r()}var Qt=1e3;function zt(){let[e,t]=m(!document.hidden);return F(()=>{let n=()=>t(!document.hidden);return document.addEventListener("visibilitychange",n),()=>document.
-removeEventListener("visibilitychange",n)},[]),e}function E(e,t,{once:n=!1,each:r}={}){let s=JSON.stringify(t),[i,l]=m({}),[c,u]=m(0),p=zt()||n,f=B(r);f.current=
+removeEventListener("visibilitychange",n)},[]),e}function R(e,t,{once:n=!1,each:r}={}){let s=JSON.stringify(t),[i,l]=m({}),[c,u]=m(0),p=zt()||n,f=B(r);f.current=
 r,F(()=>{if(t===null||!p)return;let g=new AbortController,b=S=>l(h=>({...h.key===s&&h,...S,key:s})),T={data(S){f.current?.(S),l({key:s,data:S})},failure:S=>b({failure:S})};
 return(async()=>{for(;!await Qe(e,t,T,g.signal)&&!n&&!g.signal.aborted;)await new Promise(S=>setTimeout(S,Qt));g.signal.aborted||b({hasEnded:!0})})(),()=>g.abort()},
 [e,s,c,p]);let d=()=>{l({}),u(g=>g+1)};return{...i.key===s&&i,retry:d}}function O(e,t){let[n,r]=m({isBusy:!1}),s=B(!1);return{...n,run:l=>{s.current||(s.current=
@@ -99,7 +99,7 @@ class:"card",children:[o(pt,{checks:[...t("fail"),...t("warn")]}),a("details",{c
 re ok"]}),o(pt,{checks:t("ok")})]})]})}function mt({partition:e}){return Number(e.startsWith("__"))}function go({partition:{led:e,behind:t,copies:n}}){return a(
 v,{children:[!e&&o("div",{children:"has no leader"}),t.length>0&&a("div",{children:["not in-sync: ",t.join(", ")]}),n.map(r=>a("div",{class:"bar",children:[o("p\
 rogress",{"aria-label":`Copy to ${r.broker}`,value:r.copied_bytes,max:r.total_bytes||1}),D(r.copied_bytes)," of ",D(r.total_bytes)," copied to ",r.broker]}))]})}
-function ft({overview:e}){let t=E("cluster",{}),n=e.brokers.toSorted((i,l)=>i.name.localeCompare(l.name,"en",{numeric:!0})),r=[...new Set(n.map(i=>i.rack))].sort(),
+function ft({overview:e}){let t=R("cluster",{}),n=e.brokers.toSorted((i,l)=>i.name.localeCompare(l.name,"en",{numeric:!0})),r=[...new Set(n.map(i=>i.rack))].sort(),
 s=n.filter(i=>i.state!=="dead"&&i.state!=="suspect");return a(v,{children:[o("h1",{children:"Cluster"}),o(U,{of:{"Brokers alive":n.length>0?`${s.length} of ${n.
 length}`:y(null),Topics:y(e.topics.length),Groups:y(e.groups.length||(e.trouble.length>0?null:0)),Written:W(e.in_per_s),Committed:W(e.out_per_s)}}),o("h2",{children:"\
 Brokers"}),o("div",{class:"racks",children:r.map(i=>a("section",{"aria-label":`Rack ${i}`,children:[r.some(Boolean)&&o("h3",{children:i?`Rack ${i}`:"No rack"}),
@@ -111,12 +111,13 @@ cords a second",lines:{written:L("in cluster"),committed:L("out cluster")}})]})}
 return d?.showModal(),()=>d?.close()},[]),o("dialog",{ref:p,onClose:()=>i?.isBusy?p.current?.showModal():c(),"aria-label":e,children:a("form",{onSubmit:d=>{d.preventDefault(),
 l()},children:[o("h2",{children:e}),u,o(ae,{failure:i?.failure}),a("div",{class:"bar end",children:[o("button",{type:"button",disabled:i?.isBusy,onClick:c,children:n}),
 o("button",{class:s?"danger":"primary",disabled:!r||i?.isBusy,children:i?.isBusy?"Working\u2026":t})]})]})})}function I({label:e,children:t}){let[n,r]=m(!1);return a(
-v,{children:[o("button",{onClick:()=>r(!0),children:e}),n&&t(()=>r(!1))]})}function R({label:e,onInput:t,rows:n,...r}){return a("label",{children:[o("span",{children:e}),
-o(n?"textarea":"input",{...r,rows:n,autocomplete:"off",spellcheck:!1,onInput:l=>t(l.currentTarget.value)})]})}function Y({name:e,...t}){return o(R,{label:a(v,{children:[
-"Type ",o("code",{children:e})," to confirm"]}),...t})}function ve({kind:e,name:t,warning:n,onClose:r}){let[s,i]=m(""),l=O(`delete_${e}`,()=>location.assign(x([
-`${e}s`])));return a(M,{title:`Delete ${e}`,action:"Delete",isDangerous:!0,isReady:s===t,changing:l,onSubmit:()=>l.run(e==="topic"?{topic:t,confirm:s}:{group:t,
-confirm:s}),onClose:r,children:[a("p",{children:[e==="topic"?"All its records are deleted.":"Its committed offsets are deleted."," This cannot be undone."]}),n&&
-o("p",{class:"note",children:n}),o(Y,{name:t,value:s,onInput:i})]})}var bo=10;function ye({title:e,rows:t,trouble:n,action:r,children:s}){let[i,l]=m(""),c=`Search ${e.toLowerCase()}`;return a(v,{children:[a("div",{class:"bar tit\
+v,{children:[o("button",{onClick:()=>r(!0),children:e}),n&&t(()=>r(!1))]})}function E({label:e,onInput:t,rows:n,...r}){return a("label",{children:[o("span",{children:e}),
+o(n?"textarea":"input",{...r,rows:n,autocomplete:"off",spellcheck:!1,onInput:l=>t(l.currentTarget.value)})]})}function Y({name:e,...t}){return o(E,{label:a(v,{children:[
+"Type ",o("code",{children:e})," to confirm"]}),...t})}function ve({kind:e,name:t,warning:n,onClose:r}){let[s,i]=m(""),l=R("deletion_warnings",e==="topic"?{topic:t}:
+null,{once:!0}),c=O(`delete_${e}`,()=>location.assign(x([`${e}s`])));return a(M,{title:`Delete ${e}`,action:"Delete",isDangerous:!0,isReady:s===t,changing:c,onSubmit:()=>c.
+run(e==="topic"?{topic:t,confirm:s}:{group:t,confirm:s}),onClose:r,children:[a("p",{children:[e==="topic"?"All its records are deleted.":"Its committed offsets \
+are deleted."," This cannot be undone."]}),n&&o("p",{class:"note",children:n}),l.data?.map(u=>a("p",{class:"note",children:["Warning: ",u,"."]})),o(Y,{name:t,value:s,
+onInput:i})]})}var bo=10;function ye({title:e,rows:t,trouble:n,action:r,children:s}){let[i,l]=m(""),c=`Search ${e.toLowerCase()}`;return a(v,{children:[a("div",{class:"bar tit\
 le",children:[o("h1",{class:"grow",children:e}),o("input",{type:"search","aria-label":c,placeholder:"Search",value:i,onInput:u=>l(u.currentTarget.value)}),r]}),
 n.length>0&&a("details",{class:"note",children:[a("summary",{children:["Figures may be missing: ",C(n.length,"problem")]}),n.slice(0,bo).map(u=>o("div",{children:u}))]}),
 s(t.filter(u=>u.name.toLowerCase().includes(i.trim().toLowerCase())))]})}function Ie(e,t){if(t?.conditions.includes("failing"))return"jobs fail";let n=Ee(e);return n===0?t&&t.retrying+t.parked>0?"jobs remain":"caught up":/^qute-(compact$|archive)/.
@@ -134,10 +135,10 @@ queue:t,cancels:n,choice:r,onClose:s}){let[i,l]=m("name"in r?r.name:""),[c,u]=m(
 0&&g===0?"note ok":"note",role:"status",children:[n?`Cancelled ${C(d,"job")}.`:`Made ${C(d,"job")} due now.`,g>0&&` Left ${C(g,"running job")} alone.`,d+g===0&&
 " There is no such unfinished job."]}))),f=n&&("state"in r||/@.*-/.test(i));return a(M,{title:n?"Cancel jobs":"Run jobs now",action:n?"Cancel jobs":"Run now",dismissal:"\
 Back",isDangerous:n,isReady:!f||c===e,changing:p,onSubmit:()=>p.run({group:e,jobs:"state"in r?r:{name:i.trim()},confirm:c}),onClose:()=>s(),children:["state"in r?
-a("p",{children:["This takes all ",r.state," jobs, at present ",y(t[r.state]),"."]}):o(R,{label:"Job, or range of jobs",value:i,onInput:l}),a("p",{children:[n?"\
+a("p",{children:["This takes all ",r.state," jobs, at present ",y(t[r.state]),"."]}):o(E,{label:"Job, or range of jobs",value:i,onInput:l}),a("p",{children:[n?"\
 Cancelled jobs never run, and their records stay in the topic. Running jobs are left alone.":"They are due at once. Parked jobs begin again with their first att\
 empt.",!n&&t.paused&&" None starts until the queue is resumed."]}),f&&o(Y,{name:e,value:c,onInput:u})]})}function yt({group:e,queue:t,isReadOnly:n}){let[r,s]=m(),
-[i,l]=m(),[c,u]=m(),p=E("jobs",{group:e,state:r??null}),f=(b,T,S)=>a(v,{children:[o("button",{onClick:()=>l({cancels:!1,choice:b}),children:T})," ",o("button",{
+[i,l]=m(),[c,u]=m(),p=R("jobs",{group:e,state:r??null}),f=(b,T,S)=>a(v,{children:[o("button",{onClick:()=>l({cancels:!1,choice:b}),children:T})," ",o("button",{
 onClick:()=>l({cancels:!0,choice:b}),children:S})]}),d={title:"",class:"tight",cell:b=>b.topic&&b.state!=="running"&&f({name:we(b)},"Run now","Cancel")},g=b=>{l(
 void 0),u(b)};return a("section",{"aria-label":"Jobs",class:"jobs",children:[a("div",{class:"bar",children:[o("h2",{children:"Jobs"}),a("select",{"aria-label":"\
 State of jobs",value:r??"",onChange:({currentTarget:b})=>s(bt.find(T=>T===b.value)),children:[o("option",{value:"",children:"all unfinished"}),bt.map(b=>o("opti\
@@ -157,10 +158,10 @@ function St({group:e,isPaused:t,onClose:n}){let[r]=m(t),s=O(r?"resume_queue":"pa
 onSubmit:()=>s.run({group:e}),onClose:n,children:o("p",{children:r?"Workers get jobs again.":"Workers get no further jobs. Running jobs and producers go on."})})}function kt(e){let t=r=>e.reduce((s,i)=>s+(i[r]??0),0),n=C(t("dropped_jobs"),"unfinished job");return e.some(r=>r.repeated_jobs!==void 0)?`drops ${n} and repeat\
 s ${C(t("repeated_jobs"),"finished job")}`:`drops up to ${n} and repeats all from there on`}function ko(e){if(e.dropped_jobs!==void 0)return kt([e]);let{from:t,
 to:n,clamped:r}=e,s=t===null||n===null?null:n-t,i=s===null?"":s>0?`skips ${y(s)}`:s<0?`repeats ${y(-s)}`:"same offset";return r?`${i} (nearest offset)`:i}function Tt({
-group:e,topics:t,onClose:n}){let[r,s]=m({to:"start",topic:""}),[i,l]=m(!1),[c,u]=m(""),[p,f]=m(!1),d=E("reset_plan",i?{group:e,to:fe(r.to),topic:r.topic||null}:
+group:e,topics:t,onClose:n}){let[r,s]=m({to:"start",topic:""}),[i,l]=m(!1),[c,u]=m(""),[p,f]=m(!1),d=R("reset_plan",i?{group:e,to:fe(r.to),topic:r.topic||null}:
 null,{once:!0}),g=O("reset",n),b=d.data?.moves,T=b?.some(w=>w.member!==null)??!1,S=w=>{s({...r,...w}),l(!1),u(""),f(!1),d.retry()};return F(()=>g.failure&&S({}),
 [g.failure]),a(M,{title:"Reset offsets",action:b?"Reset":"Show the plan",isDangerous:!!b,isReady:!b||c===e&&(p||!T),changing:g,onSubmit:()=>{if(!b)return l(!0);
-g.run({group:e,moves:b.filter(w=>w.topic!==null),force:p&&T,confirm:c})},onClose:n,children:[o(R,{label:"To: start, end, an offset, +N, -N, @-1h or @2026-01-31",
+g.run({group:e,moves:b.filter(w=>w.topic!==null),force:p&&T,confirm:c})},onClose:n,children:[o(E,{label:"To: start, end, an offset, +N, -N, @-1h or @2026-01-31",
 value:r.to,onInput:w=>S({to:w})}),a("label",{children:[o("span",{children:"Topic"}),a("select",{value:r.topic,onChange:w=>S({topic:w.currentTarget.value}),children:[
 o("option",{value:"",children:"all that it reads"}),t.map(w=>o("option",{value:w,children:w}))]})]}),i&&o(P,{watched:d,children:({moves:w})=>o(_,{name:"Plan",rows:w,
 id:$=>`${$.topic}/${$.partition}`,empty:"There is nothing to reset.",columns:[{title:"Partition",class:"tight",cell:$=>o(V,{text:`${$.topic}/${$.partition}`})},
@@ -176,7 +177,7 @@ return n.topic?o(V,{text:t(n),href:x(["topics",n.topic,"records"],r)}):`${t(n)} 
 n=>n.lag),k("Lag in time",n=>n.lag_ms,j),{title:e.queue?"Watched by":"Member",cell:n=>Nt(n.member)}]})}function _o({topics:e}){let t=e.filter(s=>/dead|dl[qt]|fail/i.
 test(s)),[n,r]=m(t[0]??e[0]??"");return a("div",{class:"bar",children:[o("select",{"aria-label":"Topic of dead letters",value:n,onChange:s=>r(s.currentTarget.value),
 children:[...new Set([...t,...e])].map(s=>o("option",{value:s,children:s}))}),o("a",{class:"button",href:x(["topics",n,"dead-letters"]),children:"Show dead lett\
-ers"})]})}function Ct({name:e,overview:t}){let n=E("group",{group:e}),r=t.groups.find(f=>f.name===e),{state:s,queue:i,jobs:l,partitions:c=[]}=n.data??{},u=e.startsWith(
+ers"})]})}function Ct({name:e,overview:t}){let n=R("group",{group:e}),r=t.groups.find(f=>f.name===e),{state:s,queue:i,jobs:l,partitions:c=[]}=n.data??{},u=e.startsWith(
 "qute-redrive")&&c.length>0,p=[...new Set(c.flatMap(f=>f.topic??[]))];return a(v,{children:[a("div",{class:"bar title",children:[o("h1",{children:e}),i&&o("span",
 {class:"badge",children:"queue"}),s&&o(Ae,{group:{state:s,jobs:l}}),o("span",{class:"grow"}),!t.read_only&&s&&a(v,{children:[l?.detailed&&o(I,{label:l.paused?"R\
 esume queue":"Pause queue",children:f=>o(St,{group:e,isPaused:l.paused,onClose:f})}),o(I,{label:"Reset offsets",children:f=>o(Tt,{group:e,topics:p,onClose:f})}),
@@ -186,10 +187,10 @@ r?.lag_ms),"Gone in":Ie(e,l),[i?"Finished":"Committed"]:W(r?.out_per_s),...i&&{S
 o(re,{title:"Lag in records",lines:{lag:L(`lag group ${e}`)}}),o("h2",{children:"Members"}),o(Co,{group:f}),o("h2",{children:"Partitions"}),o(xo,{group:f}),o("h\
 2",{children:"Dead letters"}),o(_o,{topics:u?p:t.topics.map(d=>d.name)})]})})]})}function ce(e){return C(e.reduce((t,n)=>t+n.records,0),"dead letter")}function ue({topic:e,selection:t,onDone:n,onClose:r,children:s}){let[i,l]=m(""),c=O("redri\
 ve",u=>{r(),n(u)});return a(M,{title:"Redrive",action:"Redrive",changing:c,onSubmit:()=>c.run({topic:e,to:i.trim()||null,selection:t}),onClose:r,children:[o("p",
-{children:s}),o("p",{children:"All groups of a topic see what is written back to it. The redrive goes on if you close this tab."}),o(R,{label:"To topic",placeholder:"\
+{children:s}),o("p",{children:"All groups of a topic see what is written back to it. The redrive goes on if you close this tab."}),o(E,{label:"To topic",placeholder:"\
 where each came from",value:i,onInput:l})]})}function Se({causes:e,kept:t,missing:n}){return a("div",{class:t.length+n.length>0?"note":"note ok",role:"status",children:[
 "Wrote ",ce(e)," back.",n.length>0&&" This record was redriven before, or is deleted.",t.map(r=>a("div",{children:[C(r.records,"dead letter")," (",r.letters.join(
-", ").replaceAll(":"," / "),r.records>r.letters.length&&", \u2026",") cannot go to ",o("bdi",{children:r.topic}),", and will wait:"," ",o(H,{text:r.reason})]}))]})}var Ro="(other errors)";function xt({topic:e,isReadOnly:t}){let n=E("dead_letters",{topic:e},{once:!0}),[r,s]=m(),[i,l]=m(),u={topic:e,onDone:p=>{l(p),n.retry()},
+", ").replaceAll(":"," / "),r.records>r.letters.length&&", \u2026",") cannot go to ",o("bdi",{children:r.topic}),", and will wait:"," ",o(H,{text:r.reason})]}))]})}var Ro="(other errors)";function xt({topic:e,isReadOnly:t}){let n=R("dead_letters",{topic:e},{once:!0}),[r,s]=m(),[i,l]=m(),u={topic:e,onDone:p=>{l(p),n.retry()},
 onClose:()=>s(void 0)};return a(v,{children:[i&&o(Se,{...i}),o(P,{watched:n,children:({causes:p,skipped:f})=>a(v,{children:[a("div",{class:"bar status",children:[
 a("span",{class:"grow faint",children:[ce(p)," to redrive",f>0&&`, beside ${C(f,"other record")}`,"."]}),o("a",{class:"button",href:x(["topics",e,"records"]),children:"\
 Show the records"}),!t&&p.length>0&&o("button",{onClick:()=>s("all"),children:"Redrive all"})]}),r==="all"&&a(ue,{...u,selection:{},children:["This writes ",ce(
@@ -202,8 +203,8 @@ d),children:"Redrive these"})}]})]})})]})}function Eo(e){let t=e.indexOf("=");re
 headers:"",partition:""}),s=O("produce",({partition:l,offset:c})=>{t(),c!==null&&location.assign(z({topic:e,partition:l,offset:c}))}),i={key:n.key||null,value:n.
 value,headers:n.headers.split(`
 `).filter(Boolean).map(Eo),partition:n.partition?Number(n.partition):null};return a(M,{title:"Produce a record",action:"Produce",changing:s,onSubmit:()=>s.run({
-topic:e,record:i}),onClose:t,children:[o(R,{label:"Key",placeholder:"none",value:n.key,onInput:l=>r({...n,key:l})}),o(R,{label:"Value",rows:6,value:n.value,onInput:l=>r(
-{...n,value:l})}),o(R,{label:"Headers",rows:2,placeholder:"name=value, one on each line",value:n.headers,onInput:l=>r({...n,headers:l})}),o(R,{label:"Partition",
+topic:e,record:i}),onClose:t,children:[o(E,{label:"Key",placeholder:"none",value:n.key,onInput:l=>r({...n,key:l})}),o(E,{label:"Value",rows:6,value:n.value,onInput:l=>r(
+{...n,value:l})}),o(E,{label:"Headers",rows:2,placeholder:"name=value, one on each line",value:n.headers,onInput:l=>r({...n,headers:l})}),o(E,{label:"Partition",
 placeholder:"a number; by its key if empty",pattern:"\\d{1,9}",value:n.partition,onInput:l=>r({...n,partition:l})})]})}var Rt=200,$o=4096;function Et(e){return typeof e=="string"&&!/(?![\t\n\r])\p{Cc}|^[\t\n\r]+$/u.test(e)?e:void 0}function Z({bytes:e}){if(e===null||e==="")return o(
 "i",{class:"faint",children:e===null?"none":"empty"});let t=Et(e);return t?o("bdi",{class:"mono",children:t}):o("span",{class:"mono binary",children:Fe(Le(e))})}
 var de=class{constructor(t){this.source=t}source};function Po(e){let t=(n,r,s)=>typeof r=="number"&&s?.source?new de(s.source):r;try{return/^\s*[[{]/.test(e)?JSON.
@@ -219,7 +220,7 @@ s,s+16),l=String.fromCharCode(...i).replace(/[^ -~]/g,".");r.push(`${s.toString(
 {class:"bar",children:[o("h2",{children:e}),o("span",{class:"faint grow",children:r.length>0&&D(r.length)}),r.length>0&&s.map(c=>o("button",{"aria-pressed":c===
 i,onClick:()=>l(c),children:c}))]}),o("div",{class:"card mono bytes",children:r.length===0?o(Z,{bytes:t}):i==="Tree"?o($t,{value:n,depth:0}):i==="Text"&&typeof t==
 "string"?o("pre",{children:t}):o(Vo,{bytes:r})})]})}function Oo({name:e,value:t}){return e==="qute-deliver-at"&&typeof t=="string"&&/^\d{1,15}$/.test(t)?a("span",{children:[K(Number(t))," ",a("span",{class:"faint\
- mono",children:["(",t,")"]})]}):o(Z,{bytes:t})}function Pt({topic:e,partition:t,offset:n,isReadOnly:r}){let s={topic:e,partition:t,offset:n},[i,l]=m(),c=E("rec\
+ mono",children:["(",t,")"]})]}):o(Z,{bytes:t})}function Pt({topic:e,partition:t,offset:n,isReadOnly:r}){let s={topic:e,partition:t,offset:n},[i,l]=m(),c=R("rec\
 ord",s,{once:!0}),u=x(["topics",s.topic,"records"],{partition:`${s.partition}`,from:`${s.offset}`});return o(P,{watched:c,children:({key:p,value:f,headers:d,dead_letter:g,
 timestamp_ms:b,broker_time_ms:T})=>a(v,{children:[o(U,{of:{Partition:s.partition,Offset:o("a",{href:u,children:s.offset}),Stored:o("small",{children:K(T)}),"Pro\
 ducer's timestamp":o("small",{children:K(b)})}}),g&&a("p",{class:"note",children:["Dead letter of"," ",a("a",{href:z(g),children:[g.topic," ",g.partition," / ",
@@ -232,7 +233,7 @@ columns:[{title:"Partition / offset",class:"tight",cell:s=>o("a",{href:z(s),chil
 s.broker_time_ms)})},{title:"Key",class:"tight",cell:s=>o("div",{class:"key",children:o(Z,{bytes:s.key})})},{title:"Value",class:"wide",cell:s=>o(Z,{bytes:s.value})},
 ...e.some(s=>s.dead_letter)?[r]:[],{title:"Size",class:"number",cell:s=>D(s.value_bytes)}]})})}function Mt({reason:e}){return e?a("p",{class:"note",children:["W\
 aiting: ",e]}):null}function Lt({partitions:e=[]}){return e.length===0?null:a("p",{class:"note",children:[e.length===1?`Partition ${e.join()} is offline, so its`:
-`Partitions ${e.join(", ")} are offline, so their`," ","records are not shown."]})}var Vt={rows:[],skipped:0,count:0};function Fo(e){let[t,n]=m(Vt),[r,s]=m(),l=E(
+`Partitions ${e.join(", ")} are offline, so their`," ","records are not shown."]})}var Vt={rows:[],skipped:0,count:0};function Fo(e){let[t,n]=m(Vt),[r,s]=m(),l=R(
 "tail",e,{each:({records:c,skipped:u,is_first:p})=>n(f=>{let d=p?Vt:f,g=[...c.toReversed(),...d.rows].sort((T,S)=>S.broker_time_ms-T.broker_time_ms),b=f.count+u+
 (p?0:c.length);return{rows:g.slice(0,Mo),skipped:d.skipped+u,count:b}})});return o(P,{watched:l,children:({waiting:c,offline:u})=>a(v,{children:[a("div",{class:"\
 bar status",children:[o(G,{state:r?"paused":c||l.failure?"waiting":"live"}),a("span",{class:"grow faint",children:[r?`New since the pause: ${C(t.count-r.count,"\
@@ -240,7 +241,7 @@ record")}.`:"Newest first.",!r&&t.skipped>0&&` Skipped ${C(t.skipped,"record")} 
 "Resume":"Pause"})]}),o(Lt,{partitions:u}),o(Mt,{reason:c}),o(Ot,{rows:(r??t).rows,empty:"No records yet. New ones appear here."})]})})}function Do(e){return Array.
 from(e.matchAll(/(\d+):(\d*)/g),([,t,n])=>[Number(t),n?Number(n):null])}function jo({onTurn:e,...t}){let[n,r]=m(!1),[s,i]=m(),l=h=>i(w=>{let $=[...w?.records??[],
 ...h.records];return $.sort((ee,te)=>ee.broker_time_ms-te.broker_time_ms||ee.partition-te.partition||ee.offset-te.offset),{...h,records:t.backwards?$.slice(-h.limit):
-$.slice(0,h.limit)}}),{failure:c,hasEnded:u}=E("scan",n?null:t,{once:!0,each:l}),{records:p=[],scanned:f=0,total:d=0,previous:g,next:b}=s??{},T=!n&&!u&&!c,S=t.search?
+$.slice(0,h.limit)}}),{failure:c,hasEnded:u}=R("scan",n?null:t,{once:!0,each:l}),{records:p=[],scanned:f=0,total:d=0,previous:g,next:b}=s??{},T=!n&&!u&&!c,S=t.search?
 `Found ${C(p.length,"record")} in ${y(f)} of ${y(d)}${t.next?" further ones":""}`:C(p.length,"record");return a(v,{children:[o(ae,{failure:c}),(s||!c)&&a("div",
 {class:"bar status",children:[T&&o("progress",{"aria-label":"Progress",value:f,max:d||1}),o("span",{class:"grow faint",role:"status",children:n?`Cancelled. ${S}`:
 s?S:"Loading\u2026"}),T&&o("button",{onClick:()=>r(!0),children:"Cancel"}),g&&!t.search&&o("button",{onClick:()=>e(g,!0),children:"Earlier records"}),b&&o("butt\
@@ -250,9 +251,9 @@ onRepeat:r}){let[s,i]=m({partition:"",from:"",in:"key",text:"",...Object.fromEnt
 let[,u=s.partition,p=s.from]=/^\s*(\d+) *\/ *([\d,]+)\s*$/.exec(s.from)??[],f=fe(p)||(s.text?"":"start"),d=x(["topics",e,"records"],{...s,at:"",before:"",partition:u,
 from:f,in:s.text&&s.in});d===location.hash?r():location.assign(d)},children:[a("label",{children:[o("span",{children:"Partition"}),a("select",{value:s.partition,
 onChange:c=>i({...s,partition:c.currentTarget.value}),children:[o("option",{value:"",children:"all"}),Array.from({length:n},(c,u)=>o("option",{value:`${u}`,children:u}))]})]}),
-o(R,{label:"From offset or time",placeholder:"1200, -10, @-1h, @2026-01-31",value:s.from,onInput:c=>i({...s,from:c})}),a("label",{children:[o("span",{children:"\
+o(E,{label:"From offset or time",placeholder:"1200, -10, @-1h, @2026-01-31",value:s.from,onInput:c=>i({...s,from:c})}),a("label",{children:[o("span",{children:"\
 Search by"}),o("select",{value:s.in,onChange:c=>i({...s,in:c.currentTarget.value}),children:Object.entries(Lo).map(([c,u])=>o("option",{value:c,children:u}))})]}),
-o(R,{label:"Search for",placeholder:s.in==="json"?"customer.id = 42":void 0,value:s.text,onInput:c=>i({...s,text:c})}),o("button",{class:"primary",children:"Fin\
+o(E,{label:"Search for",placeholder:s.in==="json"?"customer.id = 42":void 0,value:s.text,onInput:c=>i({...s,text:c})}),o("button",{class:"primary",children:"Fin\
 d"}),o("a",{class:"button",href:x(["topics",e,"records"],{partition:s.partition}),children:"Live tail"})]})}function Ft({topic:e,query:t,partitions:n}){let[r,s]=m(
 0),[i,l,c]=[t.get("partition"),t.get("from"),t.get("text")],[u,p]=[t.get("before")??t.get("at"),t.get("in")],f=(b,T)=>{let S={at:"",before:"",[T?"before":"at"]:b.
 map(h=>h.join(":")).join()};location.assign(x(["topics",e,"records"],{...Object.fromEntries(t),...S}))},d={topic:e,partition:i?Number(i):null},g=c?{in:p==="text"||
@@ -264,18 +265,19 @@ let n=t.trim();return Ge(e).length===0?n:n===Dt?"-1":Me(n)}function Te(e){let t=
 fromEntries(e.split(`
 `).filter(n=>n.trim()).map(t))}function Wo({topic:e,settings:t,onClose:n}){let[r]=m(Object.fromEntries(t.map(h=>[h.name,h.source==="default"?"":ke(h.name,h.value)]))),[s,i]=m(r),[l,c]=m(""),[
 u,p]=m(""),f=O("alter_topic",n),d=Object.entries(s).filter(([h,w])=>w.trim()!==r[h]),g={...Te(l),...Object.fromEntries(d.map(([h,w])=>[h,He(h,w)||null]))},b=Object.
-keys(g),T=b.some(h=>h.startsWith("retention_")||h==="replicas"),S=h=>ke(h,t.find(w=>w.name===h)?.default??"");return a(M,{title:"Edit settings",action:"Save",isDangerous:T,
-isReady:b.length>0&&(!T||u===e),changing:f,onSubmit:()=>f.run({topic:e,settings:g,confirm:u}),onClose:n,children:[o("p",{class:"faint",children:"Write values su\
-ch as 30 days, 10 GiB or no limit. An empty field has the default."}),o("div",{class:"fields",children:Object.entries(s).map(([h,w])=>o(R,{label:h,placeholder:S(
-h),value:w,onInput:$=>i({...s,[h]:$})}))}),t.every(h=>h.default===null)&&o(R,{label:"Other settings, one on each line",rows:2,placeholder:"retention_ms=30d",value:l,
-onInput:c}),T&&a(v,{children:[o("p",{class:"note",children:"A lower limit deletes records or replicas within moments."}),o(Y,{name:e,value:u,onInput:p})]})]})}function jt({
-topic:e,settings:t,isReadOnly:n}){return a("section",{"aria-label":"Settings",children:[a("div",{class:"bar",children:[o("h2",{class:"grow",children:"Settings"}),
-!n&&o(I,{label:"Edit settings",children:r=>o(Wo,{topic:e,settings:t,onClose:r})})]}),o(_,{name:"Settings",rows:t,id:r=>r.name,empty:"The topic has none of its o\
-wn, and you may not see the defaults.",columns:[{title:"Setting",cell:r=>o("code",{children:r.name})},{title:"Value",cell:r=>o("bdi",{class:"mono",title:r.value,
-children:ke(r.name,r.value)})},{title:"Source",cell:r=>o("span",{class:r.source==="default"?"faint":"",children:r.source})}]})]})}var Go={"":"Overview",records:"Records","dead-letters":"Dead letters"};function Ue({log_start_offset:e,high_watermark:t}){return e===null||t===null?null:t-e}function Ho({
+keys(g),T=b.some(h=>h.startsWith("retention_")||h==="replicas"||h==="auto_compact"),S=h=>ke(h,t.find(w=>w.name===h)?.default??"");return a(M,{title:"Edit settin\
+gs",action:"Save",isDangerous:T,isReady:b.length>0&&(!T||u===e),changing:f,onSubmit:()=>f.run({topic:e,settings:g,confirm:u}),onClose:n,children:[o("p",{class:"\
+faint",children:"Write values such as 30 days, 10 GiB or no limit. An empty field has the default."}),o("div",{class:"fields",children:Object.entries(s).map(([h,
+w])=>o(E,{label:h,placeholder:S(h),value:w,onInput:$=>i({...s,[h]:$})}))}),t.every(h=>h.default===null)&&o(E,{label:"Other settings, one on each line",rows:2,placeholder:"\
+retention_ms=30d",value:l,onInput:c}),T&&a(v,{children:[o("p",{class:"note",children:"A lower limit deletes records or replicas within moments. So can compactio\
+n."}),o(Y,{name:e,value:u,onInput:p})]})]})}function jt({topic:e,settings:t,isReadOnly:n}){return a("section",{"aria-label":"Settings",children:[a("div",{class:"\
+bar",children:[o("h2",{class:"grow",children:"Settings"}),!n&&o(I,{label:"Edit settings",children:r=>o(Wo,{topic:e,settings:t,onClose:r})})]}),o(_,{name:"Settin\
+gs",rows:t,id:r=>r.name,empty:"The topic has none of its own, and you may not see the defaults.",columns:[{title:"Setting",cell:r=>o("code",{children:r.name})},
+{title:"Value",cell:r=>o("bdi",{class:"mono",title:r.value,children:ke(r.name,r.value)})},{title:"Source",cell:r=>o("span",{class:r.source==="default"?"faint":"",
+children:r.source})}]})]})}var Go={"":"Overview",records:"Records","dead-letters":"Dead letters"};function Ue({log_start_offset:e,high_watermark:t}){return e===null||t===null?null:t-e}function Ho({
 partition:e}){return a("div",{class:"bar",children:[e.leader===null&&o("span",{class:"badge fail",children:"no leader"}),e.replicas.map(t=>{let n=t.state==="dea\
 d"?"dead":t.role!=="voter"?t.role:t.in_step===!1?"behind":"",r=n||(t.broker===e.leader?"leader":"");return a("span",{class:`badge ${n==="dead"?"fail":n?"warn":r&&
-"ok"}`,children:[t.name||t.address||t.broker,r&&` \xB7 ${r}`]})})]})}function Uo({name:e,overview:t}){let n=E("topic",{topic:e}),r=t.topics.find(s=>s.name===e);
+"ok"}`,children:[t.name||t.address||t.broker,r&&` \xB7 ${r}`]})})]})}function Uo({name:e,overview:t}){let n=R("topic",{topic:e}),r=t.topics.find(s=>s.name===e);
 return o(P,{watched:n,children:({partitions:s,settings:i,sizes:l})=>{let c=s.reduce((d,g)=>d+(l[g.partition]??NaN),0),u=s.map(Ue).filter(d=>d!==null),[p,f]=[Math.
 max(0,...u),u.reduce((d,g)=>d+g,0)];return a(v,{children:[o(U,{of:{Records:y(u.length>0?f:null),Size:D(Number.isNaN(c)?null:c),Partitions:y(s.length),"Skew (max\
  / mean)":f>0?`${(p*u.length/f).toFixed(2)}\xD7`:y(null),Written:W(r?.in_per_s),Committed:W(r?.out_per_s)}}),o(re,{title:"Records a second",lines:{written:L(`in\
@@ -290,20 +292,20 @@ entries(Go).map(([l,c])=>o("a",{href:x(["topics",e,l]),"aria-current":l===r?"pag
 partition:Number(s),offset:Number(i),isReadOnly:n.read_only},t.path.join()):o(Ft,{topic:e,query:t.query,partitions:n.topics.find(l=>l.name===e)?.partitions??0}):
 r==="dead-letters"?o(xt,{topic:e,isReadOnly:n.read_only}):o(Uo,{name:e,overview:n})]})}function At({onClose:e}){let[t,n]=m({name:"",partitions:"",replicas:"",settings:""}),r=t.name.trim(),s=O("create_topic",()=>location.assign(x(["topics",r]))),[i,
 l]=[Number(t.partitions)||null,Number(t.replicas)||null];return a(M,{title:"Create a topic",action:"Create",isReady:r!=="",changing:s,onSubmit:()=>s.run({topic:r,
-partitions:i,replicas:l,settings:Te(t.settings)}),onClose:e,children:[o(R,{label:"Name",value:t.name,onInput:c=>n({...t,name:c})}),o(R,{label:"Partitions",placeholder:"\
+partitions:i,replicas:l,settings:Te(t.settings)}),onClose:e,children:[o(E,{label:"Name",value:t.name,onInput:c=>n({...t,name:c})}),o(E,{label:"Partitions",placeholder:"\
 the cluster's default",pattern:"[1-9]\\d{0,8}",value:t.partitions,onInput:c=>n({...t,partitions:c})}),a("label",{children:[o("span",{children:"Replicas"}),a("se\
 lect",{value:t.replicas,onChange:c=>n({...t,replicas:c.currentTarget.value}),children:[o("option",{value:"",children:"automatic"}),["1","3","5","7"].map(c=>o("o\
-ption",{value:c,children:c}))]})]}),o(R,{label:"Settings, one on each line",rows:3,placeholder:`retention_ms=30d
+ption",{value:c,children:c}))]})]}),o(E,{label:"Settings, one on each line",rows:3,placeholder:`retention_ms=30d
 retention_bytes=10GiB`,value:t.settings,onInput:c=>n({...t,settings:c})})]})}var Jo=[{title:"Topic",sort:e=>e.name,cell:e=>a(v,{children:[o(V,{text:e.name,href:x(["topics",e.name])})," ",e.leaderless>0&&a("span",{class:"badge fail",children:[
 y(e.leaderless)," without a leader"]})]})},k("Partitions",e=>e.partitions),k("Records",e=>e.records),k("Size",e=>e.bytes,D),k("Written",e=>e.in_per_s,W),{title:"",
 class:"tight",cell:e=>o(ie,{values:L(`in topic ${e.name}`)})},k("Committed",e=>e.out_per_s,W),{title:"",class:"tight",cell:e=>o(ie,{values:L(`out topic ${e.name}`)})},
-k("Largest lag",e=>e.lag)];function Bt({overview:{topics:e,trouble:t,read_only:n}}){let r=new Map(E("sizes",{}).data),s=!n&&o(I,{label:"Create a topic",children:l=>o(
+k("Largest lag",e=>e.lag)];function Bt({overview:{topics:e,trouble:t,read_only:n}}){let r=new Map(R("sizes",{}).data),s=!n&&o(I,{label:"Create a topic",children:l=>o(
 At,{onClose:l})}),i=e.length>0?"No topic matches.":"There is no topic that you may see. `qute topic create NAME` makes one.";return o(ye,{title:"Topics",rows:e.
 map(l=>({...l,bytes:r.get(l.name)})),trouble:t,action:s,children:l=>o(_,{name:"Topics",rows:l,columns:Jo,id:c=>c.name,empty:i})})}var Ko={cluster:"Cluster",topics:"Topics",groups:"Groups"};function Xo({route:e,overview:t}){let[n,r]=e.path;return n==="topics"?r?o(It,{name:r,route:e,overview:t},
 r):o(Bt,{overview:t}):n==="groups"?r?o(Ct,{name:r,overview:t},r):o(gt,{overview:t}):n==="cluster"||!n?o(ft,{overview:t}):o(ge,{children:"There is no such page."})}
 function Qo(){let[e,t]=m(localStorage.getItem("theme")??"light dark");return F(()=>{document.documentElement.style.colorScheme=e,localStorage.setItem("theme",e)},
 [e]),a("select",{"aria-label":"Theme",value:e,onChange:n=>t(n.currentTarget.value),children:[o("option",{value:"light dark",children:"System"}),o("option",{value:"\
-light",children:"Light"}),o("option",{value:"dark",children:"Dark"})]})}function zo(){let[e,t]=m(je()),n=B(null),r=E("overview",{},{each:qe});return F(()=>{addEventListener(
+light",children:"Light"}),o("option",{value:"dark",children:"Dark"})]})}function zo(){let[e,t]=m(je()),n=B(null),r=R("overview",{},{each:qe});return F(()=>{addEventListener(
 "hashchange",({oldURL:s})=>_e(s)?location.reload():t(je()))},[]),F(()=>{document.title=`${e.path[1]??(e.path[0]||"cluster")} \xB7 Qute`,document.activeElement===
 document.body&&history.length>1&&n.current?.focus({preventScroll:!0})},[e]),a(v,{children:[a("header",{children:[a("strong",{class:"brand",children:[o("img",{src:"\
 /icon.svg",alt:""})," Qute"]}),o("nav",{"aria-label":"Sections",children:Object.entries(Ko).map(([s,i])=>o("a",{href:x([s]),"aria-current":(e.path[0]||"cluster")===

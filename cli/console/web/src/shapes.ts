@@ -287,6 +287,7 @@ export interface Views {
   record: [{ topic: string; partition: number; offset: number }, StoredRecord];
   reset_plan: [{ group: string; to: string; topic: string | null }, Plan];
   dead_letters: [{ topic: string }, DeadLetters];
+  deletion_warnings: [{ topic: string }, string[]];
 }
 
 /** Each change with its parameters and its answer. */

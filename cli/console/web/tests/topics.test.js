@@ -38,6 +38,15 @@ test("topic is created with its settings, and shows its size @short", async ({ p
   await expect(rows(page, "Topics").filter({ hasText: "made" })).toContainText("3.0 MiB");
 });
 
+test("deleting a topic warns of records that its archive lacks", async ({ page, address, cluster }) => {
+  await cluster.run("topic create unsaved --partitions 1 --config retention_groups=qute-archive");
+  await cluster.run("produce unsaved", "a\nb\n");
+  await open(page, address, "topics/unsaved");
+  await button(page, "Delete topic").click();
+  await expect(page.getByRole("dialog")).toContainText("not known to have taken 2 records");
+  await cluster.run("topic delete unsaved");
+});
+
 test("settings have units, and an edit changes only its own fields", async ({ page, address, cluster }) => {
   const own = async () =>
     (await cluster.json("topic config tuned"))

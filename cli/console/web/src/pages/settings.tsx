@@ -27,7 +27,7 @@ function Edit({ topic, settings, onClose }: Props & { onClose: () => void }): VN
     ...Object.fromEntries(edited.map(([name, text]) => [name, forBroker(name, text) || null])),
   };
   const names = Object.keys(changes);
-  const canDelete = names.some((it) => it.startsWith("retention_") || it === "replicas");
+  const canDelete = names.some((it) => it.startsWith("retention_") || it === "replicas" || it === "auto_compact");
   const defaultOf = (name: string): string => withUnit(name, settings.find((it) => it.name === name)?.default ?? "");
   return (
     <Dialog
@@ -61,7 +61,7 @@ function Edit({ topic, settings, onClose }: Props & { onClose: () => void }): VN
       )}
       {canDelete && (
         <>
-          <p class="note">A lower limit deletes records or replicas within moments.</p>
+          <p class="note">A lower limit deletes records or replicas within moments. So can compaction.</p>
           <Confirmation name={topic} value={confirm} onInput={setConfirm} />
         </>
       )}

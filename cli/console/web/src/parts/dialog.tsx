@@ -1,6 +1,6 @@
 // Forms that change something. They stay open until the outcome is known.
 
-import { useChange } from "../hooks";
+import { useChange, useWatch } from "../hooks";
 import { link } from "../route";
 import type { Failure } from "../shapes";
 import { useEffect, useRef, useState, type Children, type VNode } from "../ui";
@@ -117,6 +117,7 @@ export function Deletion({
   onClose: () => void;
 }): VNode {
   const [confirm, setConfirm] = useState("");
+  const copies = useWatch("deletion_warnings", kind === "topic" ? { topic: name } : null, { once: true });
   const deleting = useChange(`delete_${kind}`, () => location.assign(link([`${kind}s`])));
   return (
     <Dialog
@@ -133,6 +134,9 @@ export function Deletion({
         undone.
       </p>
       {warning && <p class="note">{warning}</p>}
+      {copies.data?.map((it) => (
+        <p class="note">Warning: {it}.</p>
+      ))}
       <Confirmation name={name} value={confirm} onInput={setConfirm} />
     </Dialog>
   );
