@@ -440,6 +440,8 @@ async fn tasks(site: &mut Site<'_>) -> Result<()> {
 }
 
 fn agent(site: &Site<'_>) -> Result<()> {
+    // This topic existed before `orders` became a table.
+    site.admin("acl add alice read topic:orders")?;
     site.alice("consume orders.snapshot -e")?.expect(1)?;
     site.admin("acl add bob read topic:secret")?;
     site.admin("acl test bob read topic:secret.snapshot")?
