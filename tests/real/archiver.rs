@@ -297,6 +297,33 @@ fn metadata_service_is_asked_only_with_instance_role_and_bad_settings_ask_nobody
 }
 
 #[test]
+fn uploads_have_a_checksum_unless_it_is_switched_off() -> Result<()> {
+    let cluster = Cluster::start(&bins(), 1)?;
+    let (listener, (sender, requests)) = (TcpListener::bind("127.0.0.1:0")?, mpsc::channel());
+    let mock = format!("http://{}", listener.local_addr()?);
+    std::thread::spawn(move || listener.incoming().try_for_each(|it| answer(&it?, &sender)));
+    for setting in ["", " AWS_CHECKSUM_ALGORITHM=none"] {
+        let variables = format!(
+            "-i AWS_ENDPOINT_URL={mock} AWS_METADATA_ENDPOINT={mock} AWS_ALLOW_HTTP=true AWS_ACCESS_KEY_ID=k \
+             AWS_SECRET_ACCESS_KEY=s{setting}"
+        );
+        let line = format!("-b {} archive t --end --to s3://b", cluster.bootstrap());
+        Qute::new(Path::new("env"))
+            .args(variables.split(' '))
+            .args([bins().qute])
+            .args(line.split(' '))
+            .run()?
+            .expect(1)?;
+        let seen = String::from_iter(requests.try_iter());
+        ensure!(
+            seen.starts_with("PUT") && seen.contains("x-amz-checksum-sha256") == setting.is_empty(),
+            "{seen}"
+        );
+    }
+    Ok(())
+}
+
+#[test]
 fn unfinished_restore_is_named_and_not_archived() -> Result<()> {
     let cluster = Cluster::start(&bins(), 1)?;
     // The setting with which a restore marks its topics.

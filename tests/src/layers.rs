@@ -95,7 +95,7 @@ const OPERATIONS: Layers = &[
     &["history", "observer", "rights", "text"],
     &["error"],
     &["backup", "mirror", "redrive"],
-    &["failover", "restore", "tasks"],
+    &["archive", "failover", "restore", "tasks"],
     &["agent"],
 ];
 

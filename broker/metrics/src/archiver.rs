@@ -20,5 +20,11 @@ declare! {
         LOST: Sampled Counter = "qute_archive_lost_records_total";
         /// attempts that have failed at the store or the cluster
         FAILURES: Sampled Counter = "qute_archive_failures_total";
+        /// requests to the store, without those that the S3 client repeats by itself
+        REQUESTS: Sampled Counter = "qute_archive_store_requests_total";
+        /// topics that fail, are more than a round behind, or whose retention does not wait
+        FAILING_TOPICS: Sampled Gauge = "qute_archive_failing_topics";
+        /// of each such topic: the Unix time since which that is so
+        TOPIC_FAILING: Sampled Gauge = "qute_archive_topic_failing_timestamp_seconds" [topic];
     }
 }

@@ -2,10 +2,12 @@
 //!
 //! ```text
 //! qute-archive                          marks an archive, so that a wrong path does not pass for an empty one
+//! qute-archive-id                       what the commits of its archivers name
 //! records/TOPIC/ID/PARTITION/OFFSET     batches; OFFSET is the end of the object before
 //! topics/TOPIC/ID/NUMBER                descriptions; the highest number counts
 //! topics/TOPIC/ID/origin                of a restored topic: whose records precede its own
 //! backups/CLUSTER/TIME                  backups of the metadata
+//! backups/CLUSTER/TIME.topics           their manifests
 //! ```
 //!
 //! The kind comes first, because a bucket's lifecycle rules choose objects by prefix.
@@ -199,13 +201,13 @@ impl Archive {
             .ok_or_else(|| self.missing(&path, "there is no archive at this place"))
     }
 
-    pub(crate) async fn numbered_description(
+    pub(crate) async fn numbered_description<T: DeserializeOwned>(
         &self,
         topic: &str,
         id: TopicId,
-    ) -> Result<Option<(u64, Description)>> {
+    ) -> Result<Option<(u64, T)>> {
         let directory = directory(TOPICS, topic, id);
-        let Some(number) = self.numbers(&directory).await?.pop() else {
+        let Some(number) = self.highest_number(&directory).await? else {
             return Ok(None);
         };
         let path = numbered(&directory, number);
@@ -285,6 +287,14 @@ impl Objects {
         Ok(names)
     }
 
+    pub(crate) async fn last_name(&self) -> Result<Option<u64>> {
+        let name = self.archive.highest_number(&self.directory).await?;
+        if name.is_none() {
+            self.archive.check_marker().await?;
+        }
+        Ok(name)
+    }
+
     pub(crate) async fn header(&self, name: u64) -> Result<Option<Header>> {
         let path = self.path(name);
         let start = self.archive.get_start(&path, HEADER_BYTES as u64).await?;
@@ -338,18 +348,18 @@ impl Objects {
     }
 }
 
-mod as_text {
+pub(crate) mod as_text {
     use std::fmt::Display;
     use std::str::FromStr;
 
     use serde::de::Error;
     use serde::{Deserialize, Deserializer, Serializer};
 
-    pub(super) fn serialize<S: Serializer>(value: &impl Display, to: S) -> Result<S::Ok, S::Error> {
+    pub(crate) fn serialize<S: Serializer>(value: &impl Display, to: S) -> Result<S::Ok, S::Error> {
         to.collect_str(value)
     }
 
-    pub(super) fn deserialize<'a, T: FromStr<Err: Display>, D: Deserializer<'a>>(
+    pub(crate) fn deserialize<'a, T: FromStr<Err: Display>, D: Deserializer<'a>>(
         from: D,
     ) -> Result<T, D::Error> {
         String::deserialize(from)?.parse().map_err(D::Error::custom)

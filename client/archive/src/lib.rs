@@ -17,8 +17,8 @@
 //! | module | holds |
 //! | --- | --- |
 //! | `format` | the bytes of objects |
-//! | `store`, `location` | [`Archive`]: requests with deadlines and limits; URLs and credentials |
-//! | `catalog` | the names of objects; descriptions of topics, origins and backups |
+//! | `store`, `location`, `directory` | [`Archive`]: requests with deadlines and limits; URLs and credentials; modes of files |
+//! | `catalog`, `manifest` | the names of objects; descriptions of topics, origins and backups |
 //! | `history` | reading a partition, also for consumers |
 //! | `archiver` | [`Archiver`] |
 //! | `restore` | loading a topic into a cluster, for `qute cluster restore` |
@@ -28,6 +28,8 @@
 
 mod archiver;
 mod catalog;
+#[cfg(unix)]
+mod directory;
 mod error;
 #[deny(clippy::indexing_slicing)]
 mod format;
@@ -36,19 +38,24 @@ mod format;
 pub mod fuzz;
 mod history;
 mod location;
+mod manifest;
 mod restore;
 mod store;
 #[cfg(test)]
 mod tests;
 mod verify;
 
-pub use archiver::{Archiver, GROUP, Status};
+pub use archiver::{Archiver, FailingTopic, GROUP, Status};
+#[doc(hidden)]
+pub use archiver::{Health, candidates};
 #[doc(hidden)]
 pub use catalog::{DescribedPartition, Description, Origin, StoredBackup};
 pub use error::{Error, ErrorKind, Result};
 #[doc(hidden)]
 pub use history::{Chunk, History};
 pub use location::Options;
+#[doc(hidden)]
+pub use manifest::Manifest;
 #[doc(hidden)]
 pub use object_store;
 #[doc(hidden)]

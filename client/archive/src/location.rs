@@ -1,5 +1,6 @@
 //! From a path or a URL to a store.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use object_store::ObjectStore;
@@ -43,7 +44,9 @@ impl Archive {
     /// As [`Archive::open`].
     pub fn open_with(url: &str, options: &Options) -> Result<Self> {
         let store = match url.split_once(":/") {
-            Some(("s3", rest)) if rest.starts_with('/') => bucket(&rest[1..], options),
+            Some(("s3", rest)) if rest.starts_with('/') => {
+                bucket(&rest[1..], options).map(|it| (it, None))
+            }
             Some(("file", rest)) if rest.starts_with("//") => directory(&rest[1..]),
             Some((scheme, _)) if !scheme.contains('/') => {
                 Err(invalid("give a directory, or s3://BUCKET/PREFIX"))
@@ -58,7 +61,8 @@ impl Archive {
                 format!("cannot open the archive `{shown}`: {it}"),
             )
         };
-        Ok(Self::in_store(store.map_err(named)?, url))
+        let (store, root) = store.map_err(named)?;
+        Ok(Self::in_store(store, url).with_root(root))
     }
 }
 
@@ -66,7 +70,7 @@ fn invalid(cause: impl ToString) -> Error {
     Error::new(ErrorKind::Invalid, cause.to_string())
 }
 
-fn directory(path: &str) -> Result<Arc<dyn ObjectStore>> {
+fn directory(path: &str) -> Result<(Arc<dyn ObjectStore>, Option<PathBuf>)> {
     let path = std::path::absolute(path).map_err(invalid)?;
     // The store takes no `..`, and only what exists can be resolved.
     let resolved = path.ancestors().find_map(|existing| {
@@ -77,9 +81,11 @@ fn directory(path: &str) -> Result<Arc<dyn ObjectStore>> {
                 .join(path.strip_prefix(existing).ok()?),
         )
     });
-    let prefix = Path::from_absolute_path(resolved.as_ref().unwrap_or(&path)).map_err(invalid)?;
+    let root = resolved.unwrap_or(path);
+    let prefix = Path::from_absolute_path(&root).map_err(invalid)?;
     let files = LocalFileSystem::new().with_fsync(true);
-    Ok(Arc::new(PrefixStore::new(files, prefix)))
+    let store: Arc<dyn ObjectStore> = Arc::new(PrefixStore::new(files, prefix));
+    Ok((store, Some(root)))
 }
 
 #[cfg(not(feature = "s3"))]
@@ -150,6 +156,12 @@ fn bucket(location: &str, options: &Options) -> Result<Arc<dyn ObjectStore>> {
         max_retries: 3,
         ..RetryConfig::default()
     };
+    // Object Lock refuses an upload without a checksum.
+    let checksum = value(Key::Checksum).unwrap_or_else(|| "sha256".to_owned());
+    let builder = match checksum.as_str() {
+        "none" => without_checksum(),
+        _ => builder.with_config(Key::Checksum, checksum),
+    };
     let store = builder
         .with_bucket_name(bucket)
         .with_retry(retry)
@@ -158,4 +170,22 @@ fn bucket(location: &str, options: &Options) -> Result<Arc<dyn ObjectStore>> {
         .build()
         .map_err(|error| invalid(crate::store::causes(&error)))?;
     Ok(Arc::new(PrefixStore::new(store, prefix)))
+}
+
+/// The settings of the environment, for a server that refuses checksums. A builder cannot unset one.
+#[cfg(feature = "s3")]
+fn without_checksum() -> object_store::aws::AmazonS3Builder {
+    use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
+
+    let mut builder = AmazonS3Builder::new();
+    for (name, value) in std::env::vars_os() {
+        if let (Some(name), Some(value)) = (name.to_str(), value.to_str())
+            && name.starts_with("AWS_")
+            && let Ok(key) = name.to_ascii_lowercase().parse::<Key>()
+            && key != Key::Checksum
+        {
+            builder = builder.with_config(key, value);
+        }
+    }
+    builder
 }

@@ -1,7 +1,9 @@
 //! Requests to the store. Each has a deadline and a limit of bytes, and its error names the object. None overwrites or deletes.
 
 use std::fmt;
+use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,12 +21,17 @@ const BYTES_PER_SECOND_MIN: u64 = 16 << 10;
 const SEARCHES_MAX: usize = 8;
 /// Of an upload whose connection has broken.
 const RETRIES_MAX: usize = 8;
+/// The names that S3 lists in one answer.
+const PAGE: usize = 1000;
 
 /// An archive in a directory or a bucket. Cheap to clone.
 #[derive(Clone)]
 pub struct Archive {
     store: Arc<dyn ObjectStore>,
     name: Arc<str>,
+    /// Of an archive in a directory.
+    root: Option<Arc<PathBuf>>,
+    requests: Arc<AtomicU64>,
     /// Bounds the listings and objects in memory while a consumer looks for its start in all partitions.
     pub(crate) searches: Arc<Semaphore>,
 }
@@ -37,7 +44,45 @@ impl Archive {
         Self {
             store,
             name: name.trim_end_matches('/').into(),
+            root: None,
+            requests: Arc::default(),
             searches: Arc::new(Semaphore::new(SEARCHES_MAX)),
+        }
+    }
+
+    pub(crate) fn with_root(self, root: Option<PathBuf>) -> Self {
+        Self {
+            root: root.map(Arc::new),
+            ..self
+        }
+    }
+
+    /// Counts requests apart from earlier clones.
+    pub(crate) fn with_own_count(self) -> Self {
+        Self {
+            requests: Arc::default(),
+            ..self
+        }
+    }
+
+    pub(crate) fn requests(&self) -> u64 {
+        self.requests.load(Relaxed)
+    }
+
+    /// The store, for one request.
+    fn counted(&self) -> &Arc<dyn ObjectStore> {
+        self.requests.fetch_add(1, Relaxed);
+        &self.store
+    }
+
+    /// Its URL, or the absolute path of its directory.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn place(&self) -> String {
+        match &self.root {
+            // Without a trailing slash.
+            Some(root) => root.components().as_path().display().to_string(),
+            None => self.name.to_string(),
         }
     }
 
@@ -46,10 +91,22 @@ impl Archive {
         let payload = PutPayload::from_iter(parts);
         let bytes = payload.content_length() as u64;
         let created = async {
+            #[cfg(unix)]
+            if let Some(root) = self.root.clone() {
+                self.requests.fetch_add(1, Relaxed);
+                let (name, payload) = (path.to_string(), payload.clone());
+                let create = move || crate::directory::create(&root, &name, &payload);
+                let joined = qute_env::task::spawn_blocking(create).await;
+                let created = joined.unwrap_or_else(|it| Err(it.into()));
+                return created.map_err(|it| object_store::Error::Generic {
+                    store: "LocalFileSystem",
+                    source: it.into(),
+                });
+            }
             let mut retries = 0..RETRIES_MAX;
             loop {
                 let put = self
-                    .store
+                    .counted()
                     .put_opts(path, payload.clone(), PutMode::Create.into());
                 match put.await {
                     Err(object_store::Error::AlreadyExists { .. }) => return Ok(false),
@@ -63,7 +120,10 @@ impl Archive {
     }
 
     pub(crate) async fn get(&self, path: &Path, bytes_max: u64) -> Result<Option<Bytes>> {
-        let Some(found) = optional(self.request("read", path, 0, self.store.get(path)).await)?
+        let Some(found) = optional(
+            self.request("read", path, 0, self.counted().get(path))
+                .await,
+        )?
         else {
             return Ok(None);
         };
@@ -81,14 +141,14 @@ impl Archive {
     pub(crate) async fn get_start(&self, path: &Path, bytes: u64) -> Result<Option<(Bytes, u64)>> {
         let read = async {
             let options = GetOptions::new().with_range(Some(0..bytes));
-            match self.store.get_opts(path, options).await {
+            match self.counted().get_opts(path, options).await {
                 Ok(found) => {
                     let size = found.meta.size;
                     Ok((found.bytes().await?, size))
                 }
                 // An empty object has no such range, which must not pass for an outage.
                 Err(error @ object_store::Error::Generic { .. }) => {
-                    match self.store.head(path).await {
+                    match self.counted().head(path).await {
                         Ok(meta) if meta.size == 0 => Ok((Bytes::new(), 0)),
                         _ => Err(error),
                     }
@@ -101,13 +161,55 @@ impl Archive {
 
     /// The objects in a directory that [`numbered`] has named, in order.
     pub(crate) async fn numbers(&self, directory: &Path) -> Result<Vec<u64>> {
-        let (mut listing, mut numbers) = (self.store.list(Some(directory)), Vec::new());
-        while let Some(object) = self
-            .request("list", directory, 0, listing.try_next())
-            .await?
+        self.some_numbers(directory, None, usize::MAX).await
+    }
+
+    /// The last of [`Self::numbers`]. Stores list forwards only, so it jumps ahead: the requests grow with the logarithm.
+    pub(crate) async fn highest_number(&self, directory: &Path) -> Result<Option<u64>> {
+        let page = self.some_numbers(directory, None, PAGE).await?;
+        let (PAGE, Some(&first), Some(&last)) = (page.len(), page.first(), page.last()) else {
+            return Ok(page.last().copied());
+        };
+        let (mut highest, mut jump, mut has_overshot) = (last, last - first, false);
+        loop {
+            let after = Some(highest.saturating_add(jump));
+            let page = self.some_numbers(directory, after, PAGE).await?;
+            match page.last() {
+                Some(&last) if page.len() < PAGE => return Ok(Some(last)),
+                Some(&last) => highest = last,
+                None if jump == 0 => return Ok(Some(highest)),
+                None => has_overshot = true,
+            }
+            jump = match has_overshot {
+                true => jump / 2,
+                false => jump.saturating_mul(2),
+            };
+        }
+    }
+
+    /// At most `limit` numbers above `after`, in order. They need not be the lowest ones.
+    async fn some_numbers(
+        &self,
+        directory: &Path,
+        after: Option<u64>,
+        limit: usize,
+    ) -> Result<Vec<u64>> {
+        let mut listing = match after {
+            Some(after) => self
+                .counted()
+                .list_with_offset(Some(directory), &numbered(directory, after)),
+            None => self.counted().list(Some(directory)),
+        };
+        let mut numbers = Vec::new();
+        while numbers.len() < limit
+            && let Some(object) = self
+                .request("list", directory, 0, listing.try_next())
+                .await?
         {
             let number = object.location.filename().and_then(|it| it.parse().ok());
-            numbers.extend(number.filter(|it| numbered(directory, *it) == object.location));
+            numbers.extend(number.filter(|it: &u64| {
+                Some(*it) > after && numbered(directory, *it) == object.location
+            }));
         }
         numbers.sort_unstable();
         Ok(numbers)
@@ -118,7 +220,7 @@ impl Archive {
         &self,
         directory: &Path,
     ) -> Result<Vec<T>> {
-        let listing = self.store.list_with_delimiter(Some(directory));
+        let listing = self.counted().list_with_delimiter(Some(directory));
         let paths = self
             .request("list", directory, 0, listing)
             .await?
@@ -187,6 +289,14 @@ impl fmt::Debug for Archive {
 
 pub(crate) fn numbered(directory: &Path, number: u64) -> Path {
     directory.clone().join(format!("{number:020}"))
+}
+
+/// The object exists, in a storage class that cannot be read at once. `object_store` has S3's code only in its text.
+pub(crate) fn is_cold(error: &Error) -> bool {
+    error.kind() == ErrorKind::Denied
+        && error
+            .to_string()
+            .contains("<Code>InvalidObjectState</Code>")
 }
 
 fn optional<T>(result: Result<T>) -> Result<Option<T>> {

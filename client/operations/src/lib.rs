@@ -3,6 +3,7 @@
 //! | module | holds |
 //! | --- | --- |
 //! | [`agent`] | the upkeep of a cluster in one process |
+//! | [`archive`] | archiving topics, with backups and tasks |
 //! | [`mirror`] | copying topics to another cluster |
 //! | [`failover`] | carrying groups and queues over to a mirror's copies |
 //! | [`redrive`] | writing dead letters back |
@@ -31,6 +32,7 @@
 )]
 
 pub mod agent;
+pub mod archive;
 pub mod backup;
 mod error;
 pub mod failover;

@@ -34,6 +34,26 @@ impl Client {
         }
         check_positions(&self.shared, owned, self.shared.config.call_timeout).await
     }
+
+    /// The ends of partitions, each with a fork if its log has lost what was seen.
+    #[cfg(feature = "raw")]
+    pub(crate) async fn check_ends(
+        &self,
+        logs: &[(Arc<Topic>, u32, Option<v1::Fingerprint>)],
+        deadline: tokio::time::Instant,
+    ) -> Vec<Result<v1::OffsetAnswer>> {
+        let mut calls = Vec::new();
+        for some in logs.chunks(QUERIES_AT_ONCE) {
+            let mut queries = Vec::with_capacity(some.len());
+            for (topic, partition, seen) in some {
+                let query = LeaderQuery::new(topic, *partition, Position::End(true));
+                queries.push(query.map(|it| it.with_history(*seen)));
+            }
+            calls.push(list(&self.shared.routing, queries.into_iter(), deadline));
+        }
+        let answers = futures::future::join_all(calls).await;
+        answers.into_iter().flatten().collect()
+    }
 }
 
 /// As [`Client::check_positions`], with a limit for each call.

@@ -4,6 +4,7 @@
 
 mod append;
 mod consent;
+mod ends;
 mod feed;
 mod follow;
 mod group;
@@ -22,7 +23,6 @@ use std::sync::Arc;
 
 use qute_proto::batch::BatchView;
 use qute_proto::ids::{ClusterId, TopicId};
-use qute_proto::internal::CommitMetadata;
 use qute_proto::v1;
 use tokio::time::Instant;
 
@@ -37,6 +37,7 @@ pub use crate::group::kafka::ASSIGNOR as KAFKA_ASSIGNOR;
 pub use crate::table::format::{Header as SnapshotHeader, Marker as SnapshotMarker};
 pub use append::Appender;
 pub use consent::Consent;
+pub use ends::{CheckedLog, check_logs};
 pub use feed::Feeds;
 pub use follow::{Fetched, Follower, ReadTurn, Tail};
 pub use group::{Commit, Group};
@@ -162,27 +163,18 @@ impl Partition {
 
     /// Commits for a group without members. Returns the group's offset, which is higher if it was higher before.
     pub async fn commit(&self, group: &str, offset: u64) -> Result<u64> {
-        self.commit_seen(group, offset, None).await
+        self.commit_with(group, offset, String::new()).await
     }
 
-    /// As [`Self::commit`], with the history to which the offset belongs (S38).
-    pub async fn commit_seen(
-        &self,
-        group: &str,
-        offset: u64,
-        seen: Option<v1::Fingerprint>,
-    ) -> Result<u64> {
-        let mut metadata = CommitMetadata::default();
-        if let Some(seen) = &seen {
-            metadata.push_seen(seen);
-        }
+    /// As [`Self::commit`], with metadata.
+    pub async fn commit_with(&self, group: &str, offset: u64, metadata: String) -> Result<u64> {
         let request = v1::CommitOffsetsRequest {
             group: group.to_owned(),
             offsets: vec![v1::OffsetCommit {
                 topic_id: self.topic.id().to_wire(),
                 partition: self.number,
                 offset,
-                metadata: metadata.into_string(),
+                metadata,
                 ..Default::default()
             }],
             ..Default::default()

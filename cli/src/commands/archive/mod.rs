@@ -1,4 +1,4 @@
-//! `qute archive`: runs an [`Archiver`], and shows its progress and its metrics.
+//! `qute archive`: runs an [`Archiving`], and shows its progress and its metrics.
 
 mod verify;
 
@@ -7,14 +7,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use indicatif::BinaryBytes;
-use qute_archive::{Archive, Archiver, Status};
-use qute_client::Client;
 use qute_metrics::{Scrape, archiver as metrics};
-use qute_operations::backup;
-use regex_lite::Regex;
+use qute_operations::archive::{Archiving, Options, Status};
 use tokio::sync::watch;
 
 use super::exporter::server;
+use super::operation::Terminal;
 use crate::args::{ArchiveCommand, Global};
 use crate::connection::connect;
 use crate::exit::{CommandError, Exit};
@@ -30,16 +28,15 @@ pub(crate) async fn run(
     global: &Global,
     listen: impl Listen,
 ) -> Result<Exit, CommandError> {
-    let (patterns, archive) = (patterns(args)?, args.open()?);
+    let options = options(args);
+    options.selection()?;
+    let archive = args.open()?;
     if args.verify {
         return verify::run(args, &archive, global).await;
     }
     let client = connect(global).await?;
-    if !args.no_backup {
-        backup::hidden_warnings(&client).await.iter().for_each(say);
-    }
-    let archiver = archiver(args, patterns, client, archive.clone());
-    let (publish, published) = watch::channel(scrape(args, Status::default()));
+    let archiver = Archiving::new(&client, archive.clone(), &options)?;
+    let (publish, published) = watch::channel(scrape(&options, &archiver));
     let interrupt = listen()?;
     if let Some(address) = &args.listen {
         tokio::spawn(server::serve(server::listen(address).await?, published));
@@ -51,13 +48,12 @@ pub(crate) async fn run(
         ));
     }
     let ended = tokio::select! {
-        ended = archiver.run_to_end(), if args.end => ended.map_err(CommandError::from),
-        ended = archiver.run(), if !args.end => ended.map_err(CommandError::from),
+        ended = archiver.run(&Terminal) => ended.map_err(CommandError::from),
         () = interrupt.wait() => match args.end {
             true => Err(CommandError::error("interrupted before the end").hint("the next run goes on from here")),
             false => Ok(()),
         },
-        never = report(args, &archiver, &publish) => match never {},
+        never = report(&options, &archiver, &publish) => match never {},
     };
     let status = archiver.status();
     if ended.is_ok() || status.objects > 0 {
@@ -73,71 +69,48 @@ pub(crate) async fn run(
     ended.map(|()| Exit::Done)
 }
 
-/// Checks the topics as names, or reads them as patterns.
-fn patterns(args: &ArchiveCommand) -> Result<Vec<Regex>, CommandError> {
-    let mut patterns = Vec::new();
-    for topic in &args.topics {
-        let wrong =
-            |cause: &dyn std::error::Error| CommandError::usage(format!("`{topic}`: {cause}"));
-        match args.regex {
-            true => patterns.push(Regex::new(topic).map_err(|it| wrong(&it))?),
-            false => qute_proto::topic::check_name(topic).map_err(|it| wrong(&it))?,
-        }
+fn options(args: &ArchiveCommand) -> Options {
+    Options {
+        topics: args.topics.clone(),
+        regex: args.regex,
+        group: args.group.clone(),
+        every: args.every,
+        allow_gaps: args.allow_gaps,
+        object_bytes: args.object_bytes,
+        backup: !args.no_backup,
+        with_access: args.with_access,
+        end: args.end,
+        ..Options::default()
     }
-    Ok(patterns)
-}
-
-fn archiver(
-    args: &ArchiveCommand,
-    patterns: Vec<Regex>,
-    client: Client,
-    archive: Archive,
-) -> Archiver {
-    let names = args.topics.iter().filter(|_| !args.regex);
-    let mut archiver = Archiver::new(&client, archive, names)
-        .group(&args.group)
-        .every(args.every)
-        .allow_gaps(args.allow_gaps)
-        .object_bytes(args.object_bytes)
-        .on_warning(warn);
-    if args.regex {
-        archiver = archiver.matching(move |name| patterns.iter().any(|it| it.is_match(name)));
-    }
-    if !args.no_backup {
-        let with_access = args.with_access;
-        archiver = archiver.backup(move || backup::for_archive(client.clone(), with_access));
-    }
-    archiver
-}
-
-fn warn(warning: &str) {
-    say(format_args!("warning: {warning}"));
 }
 
 async fn report(
-    args: &ArchiveCommand,
-    archiver: &Archiver,
+    options: &Options,
+    archiver: &Archiving,
     publish: &watch::Sender<Bytes>,
 ) -> Infallible {
     let (mut shown, mut progress, mut failures) = (Status::default(), None, 0);
     loop {
         tokio::time::sleep(REPORT_EVERY).await;
         let status = archiver.status();
-        publish.send_replace(scrape(args, status));
+        publish.send_replace(scrape(options, archiver));
         if let total @ 1.. = status.records + status.pending_records {
             let line = progress.get_or_insert_with(|| {
-                RecordProgress::records("archiving", args.end.then_some(total))
+                RecordProgress::records("archiving", options.end.then_some(total))
             });
             line.add(status.records - shown.records, status.bytes - shown.bytes);
         }
         let finished = |it: Status| {
-            if args.no_backup {
-                it.complete_ms
-            } else {
+            if options.backup {
                 it.backup_ms
+            } else {
+                it.complete_ms
             }
         };
-        if finished(status) != finished(shown) && failures < status.failures {
+        if finished(status) != finished(shown)
+            && failures < status.failures
+            && status.failing_topics == 0
+        {
             failures = status.failures;
             say("the archive has caught up");
         }
@@ -145,20 +118,33 @@ async fn report(
     }
 }
 
-fn scrape(args: &ArchiveCommand, status: Status) -> Bytes {
-    let (mut scrape, seconds) = (Scrape::default(), |time_ms: Option<u64>| {
-        time_ms.unwrap_or(0) / 1000
-    });
+fn scrape(options: &Options, archiver: &Archiving) -> Bytes {
+    let mut scrape = Scrape::default();
+    add_metrics(&mut scrape, options, archiver);
+    scrape.to_string().into()
+}
+
+pub(crate) fn add_metrics(scrape: &mut Scrape, options: &Options, archiver: &Archiving) {
+    let status = archiver.status();
+    let seconds = |time_ms: Option<u64>| time_ms.unwrap_or(0) / 1000;
     scrape.add(&metrics::COMPLETE, [], seconds(status.complete_ms));
-    if !args.no_backup {
+    if options.backup {
         scrape.add(&metrics::BACKUP, [], seconds(status.backup_ms));
     }
-    scrape.add(&metrics::INTERVAL, [], args.every.as_secs_f64());
+    scrape.add(&metrics::INTERVAL, [], options.every.as_secs_f64());
     scrape.add(&metrics::PENDING, [], status.pending_records);
     scrape.add(&metrics::RECORDS, [], status.records);
     scrape.add(&metrics::BYTES, [], status.bytes);
     scrape.add(&metrics::OBJECTS, [], status.objects);
     scrape.add(&metrics::LOST, [], status.lost_records);
     scrape.add(&metrics::FAILURES, [], status.failures);
-    scrape.to_string().into()
+    scrape.add(&metrics::REQUESTS, [], status.requests);
+    scrape.add(&metrics::FAILING_TOPICS, [], status.failing_topics);
+    for it in archiver.failing() {
+        scrape.add(
+            &metrics::TOPIC_FAILING,
+            [it.topic.as_str()],
+            it.since_ms / 1000,
+        );
+    }
 }

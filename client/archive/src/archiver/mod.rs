@@ -6,12 +6,26 @@
 //!
 //! - The log is the buffer: batches are read only for an upload that follows at once.
 //! - The archive alone says where to go on. The group only holds retention back, so it commits after the upload.
-//! - A backup is older than the ends that are archived before it is stored, so none of its positions is beyond them.
+//! - A backup is older than the ends that are archived before it is stored, so none of its positions is beyond them. The
+//!   exceptions are topics that fail or are late, which are named beside it.
+//! - Each topic has its own passes, and nothing waits for one that fails.
 //!
-//! `round.rs` schedules the work, `topic.rs` checks and describes a topic, and `partition.rs` creates the objects.
+//! | file | holds |
+//! | --- | --- |
+//! | `round.rs` | the schedule |
+//! | `survey.rs` | the calls to the cluster that all topics share |
+//! | `progress.rs` | how far each topic is, and why it fails |
+//! | `backups.rs` | taking and storing backups |
+//! | `topic.rs`, `partition.rs`, `description.rs` | a pass over one topic, and the objects that it creates |
+//! | `identity.rs` | which archive a commit speaks for |
 
+mod backups;
+mod description;
+mod identity;
 mod partition;
+mod progress;
 mod round;
+mod survey;
 mod topic;
 
 use std::collections::BTreeSet;
@@ -20,17 +34,23 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use qute_client::Client;
+use qute_client::{Client, ClusterId, raw};
 use tokio::sync::Semaphore;
+use tokio::time::Instant;
 
-use crate::error::Result;
+use crate::error::{Error, ErrorKind, Result};
 use crate::store::Archive;
+pub use survey::candidates;
 
 /// The group that an archiver commits as, unless it is given another.
 pub const GROUP: &str = "qute-archive";
 const OBJECT_BYTES_MAX: u64 = 16 << 20;
 const EVERY_MIN: Duration = Duration::from_millis(10);
 const EVERY_MAX: Duration = Duration::from_secs(365 * 86_400);
+/// For one topic, and for all together apart from the reserve. With the size of objects, these bound the memory.
+const UPLOADS_MAX: usize = 8;
+const RESERVED_UPLOADS: usize = 4;
+const DESCRIBING_MAX: usize = 16;
 
 type OfText<T> = Box<dyn Fn(&str) -> T + Send + Sync>;
 type TakeBackup = Box<dyn Fn() -> BoxFuture<'static, Result<Vec<u8>, String>> + Send + Sync>;
@@ -55,6 +75,47 @@ pub struct Status {
     pub complete_ms: Option<u64>,
     /// The time of the last backup that it has stored.
     pub backup_ms: Option<u64>,
+    /// Its requests to the store. Those that the S3 client repeats by itself count once.
+    pub requests: u64,
+    /// The number of [`Archiver::failing`].
+    pub failing_topics: u64,
+}
+
+/// A topic that an [`Archiver`] does not protect at present. It keeps trying.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct FailingTopic {
+    /// Its name.
+    pub topic: String,
+    /// What is wrong.
+    pub error: String,
+    /// Since when, in Unix milliseconds.
+    pub since_ms: u64,
+    /// Its records before this time are archived. `None` if it has completed no round in this run.
+    pub complete_ms: Option<u64>,
+}
+
+/// What the tasks of an archiver record.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Health {
+    /// A topic has completed a round in this run.
+    pub has_worked: bool,
+    /// As [`Status::complete_ms`], apart from the failing topics.
+    pub round_ms: Option<u64>,
+    /// By name.
+    pub failing: Vec<FailingTopic>,
+    /// What keeps all topics from being archived or committed.
+    pub error: Option<String>,
+    /// Why the last backup has failed.
+    pub backup_error: Option<String>,
+}
+
+/// A round archives the ends that are read after its beginning.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Round {
+    number: u64,
+    begun: Instant,
+    time_ms: u64,
 }
 
 /// Archives topics. Any number of archivers can work on the same topics and archive.
@@ -66,11 +127,18 @@ pub struct Archiver {
     group: String,
     every: Duration,
     allow_gaps: bool,
+    is_persistent: bool,
     object_bytes: u64,
     backup: Option<TakeBackup>,
     warn: OfText<()>,
     warned: Mutex<BTreeSet<String>>,
     status: Mutex<Status>,
+    health: Mutex<Health>,
+    /// Bounds the requests for origins and descriptions.
+    describing: Semaphore,
+    uploads: Semaphore,
+    /// A topic takes one of these at most, so that its hung uploads leave some for the others.
+    reserved_uploads: Semaphore,
     /// One partition is read at a time. Concurrent reads end together, and the store would be idle until then.
     reading: Semaphore,
 }
@@ -84,17 +152,22 @@ impl Archiver {
     ) -> Self {
         Self {
             client: client.clone(),
-            archive,
+            archive: archive.with_own_count(),
             topics: topics.into_iter().map(Into::into).collect(),
             matches: None,
             group: GROUP.to_owned(),
             every: Duration::from_secs(300),
             allow_gaps: false,
+            is_persistent: false,
             object_bytes: OBJECT_BYTES_MAX,
             backup: None,
             warn: Box::new(|warning| tracing::warn!("{warning}")),
             warned: Mutex::default(),
             status: Mutex::default(),
+            health: Mutex::default(),
+            describing: Semaphore::new(DESCRIBING_MAX),
+            uploads: Semaphore::new(UPLOADS_MAX),
+            reserved_uploads: Semaphore::new(RESERVED_UPLOADS),
             reading: Semaphore::new(1),
         }
     }
@@ -152,16 +225,40 @@ impl Archiver {
         self
     }
 
+    /// Lets [`Archiver::run`] report and retry all errors, and accept that no topic matches.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn persistent(mut self, is_persistent: bool) -> Self {
+        self.is_persistent = is_persistent;
+        self
+    }
+
     /// What it has done so far. It can be called while the archiver runs.
     #[must_use]
     pub fn status(&self) -> Status {
-        *self.status.lock()
+        Status {
+            requests: self.archive.requests(),
+            ..*self.status.lock()
+        }
+    }
+
+    /// The topics that fail now, by name. It can be called while the archiver runs.
+    #[must_use]
+    pub fn failing(&self) -> Vec<FailingTopic> {
+        self.health.lock().failing.clone()
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn health(&self) -> Health {
+        self.health.lock().clone()
     }
 
     /// Archives until it is dropped. Once it has reached the store, it waits out every outage of the store or the cluster.
+    /// A topic that fails does not stop the others: it gets a warning, and is among [`Archiver::failing`].
     ///
     /// # Errors
-    /// The store fails at the start; a right or a topic is missing; an object is damaged;
+    /// The store fails at the start, or no topic can be archived: a right or a topic is missing; an object is damaged;
     /// [`Refused`](crate::ErrorKind::Refused) if retention does not wait, or a log lacks records or differs from the archive.
     ///
     /// # Cancel safety
@@ -173,9 +270,14 @@ impl Archiver {
     /// As [`Archiver::run`], but returns once the records are archived that the topics have now.
     ///
     /// # Errors
-    /// As [`Archiver::run`].
+    /// As [`Archiver::run`], and the error of a single topic once the others are archived.
     pub async fn run_to_end(&self) -> Result<()> {
         round::run(self, true).await
+    }
+
+    fn cluster_id(&self) -> Result<ClusterId> {
+        raw::cluster_id(&self.client)
+            .ok_or_else(|| Error::new(ErrorKind::Unavailable, "the cluster has not formed"))
     }
 
     fn warn_once(&self, warning: String) {

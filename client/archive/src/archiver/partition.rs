@@ -7,16 +7,40 @@ use std::ops::Range;
 use std::time::Duration;
 
 use qute_client::raw;
+use qute_proto::internal::CommitMetadata;
 use qute_proto::v1::Fingerprint;
 use tokio::time::timeout;
 
-use super::Archiver;
+use super::identity::{Commit, Identity, Owner};
+use super::{Archiver, Round};
 use crate::catalog::Objects;
 use crate::error::{Error, ErrorKind, Result};
 use crate::format::{Header, ObjectBuilder};
+use crate::store::is_cold;
 
 /// How long a slow leader can hold up the read of another partition.
 const READ_WAIT_MAX: Duration = Duration::from_millis(250);
+
+/// What the next object needs to know of the one before.
+#[derive(Clone, Copy)]
+struct Object {
+    name: u64,
+    end: u64,
+    /// Its last record.
+    seen: Option<Fingerprint>,
+}
+
+impl From<Header> for Object {
+    fn from(header: Header) -> Self {
+        let Header {
+            name, end, last, ..
+        } = header;
+        let seen = header
+            .has_records()
+            .then(|| Fingerprint::new(end - 1, last.broker_time_ms, Some(last.crc)));
+        Self { name, end, seen }
+    }
+}
 
 pub(super) struct Partition {
     topic: String,
@@ -25,16 +49,23 @@ pub(super) struct Partition {
     /// The name of the first object: 0, or the end of the topic's origin or of the objects that are gone.
     start: u64,
     /// The last object that is known.
-    last: Option<Header>,
+    last: Option<Object>,
     /// The log has been compared with the archive.
     is_checked: bool,
     /// Those of the log at the start of this pass. `None`: the leader has not answered.
     bounds: Option<Range<u64>>,
     /// The records below it are due.
     target: u64,
-    /// The round is complete once the records below it are archived.
-    pub(super) goal: Option<u64>,
-    pub(super) committed: Option<u64>,
+    /// The round that has set the target.
+    round: Option<Round>,
+    /// An earlier round and its target. It stays until it is reached, so rounds complete also under a steady backlog.
+    goal: Option<(Round, u64)>,
+    /// The newest round whose records are archived.
+    pub(super) complete: Option<Round>,
+    pub(super) commit: Option<Commit>,
+    /// `None` while the group's offsets are unknown, since they may be those of another archive.
+    pub(super) commits_as: Option<Identity>,
+    pub(super) described_end: u64,
     pub(super) is_compacted: bool,
 }
 
@@ -49,25 +80,41 @@ impl Partition {
             is_checked: false,
             bounds: None,
             target: 0,
+            round: None,
             goal: None,
-            committed: None,
+            complete: None,
+            commit: None,
+            commits_as: None,
+            described_end: 0,
             is_compacted: false,
         }
     }
 
-    pub(super) fn plan(&mut self, bounds: Option<Range<u64>>, take_new: bool) {
-        if let Some(bounds) = &bounds {
-            let end = bounds.end;
-            // A forced recovery can shorten the log.
-            self.target = if take_new || self.goal.is_none() {
-                end
-            } else {
-                self.target.min(end)
-            };
-            self.goal = Some(self.goal.unwrap_or(end).min(end));
-            self.is_checked &= self.end() <= end && self.committed <= Some(self.end());
+    pub(super) fn plan(&mut self, log: Option<&raw::CheckedLog>, round: Round) {
+        self.bounds = log.map(|it| it.bounds.clone());
+        let Some(log) = log else { return };
+        let end = log.bounds.end;
+        // A forced recovery can shorten the log.
+        self.target = match self.round.replace(round) == Some(round) {
+            true => self.target.min(end),
+            false => end,
+        };
+        self.goal.get_or_insert((round, self.target));
+        // S38: a log can have lost records and reached the same end again.
+        self.is_checked &= !log.is_forked && self.end() <= end && !self.is_behind_commit();
+    }
+
+    /// Notes the rounds that it has completed.
+    pub(super) fn conclude(&mut self) {
+        let end = self.end();
+        if !self.is_checked {
+            return;
         }
-        self.bounds = bounds;
+        if self.target <= end {
+            (self.complete, self.goal) = (self.round, None);
+        } else if let Some((round, _)) = self.goal.take_if(|it| it.1 <= end) {
+            self.complete = Some(round);
+        }
     }
 
     pub(super) fn end(&self) -> u64 {
@@ -75,47 +122,37 @@ impl Partition {
     }
 
     pub(super) fn has_work(&self) -> bool {
-        let is_behind = self.end() < self.target || self.committed < Some(self.end());
+        let is_behind = self.end() < self.target || self.due_commit().is_some();
         self.bounds.is_some() && (is_behind || !self.is_checked)
     }
 
-    /// The last archived record, unless this pass compares it with the log anyway, or cannot.
-    pub(super) fn idle_at(&self) -> Option<Fingerprint> {
-        let is_idle = self.bounds.is_some() && self.is_checked && self.target <= self.end();
-        self.seen().filter(|_| is_idle)
+    pub(super) fn is_behind_commit(&self) -> bool {
+        self.commit.is_some_and(|it| it.offset > self.end())
     }
 
-    pub(super) fn require_check(&mut self) {
-        self.is_checked = false;
+    /// A commit that does not name the archive is repeated with its name.
+    fn due_commit(&self) -> Option<Identity> {
+        let is_due = |it: Commit| {
+            it.offset < self.end() || (it.offset == self.end() && it.owner != Owner::This)
+        };
+        self.commits_as.filter(|_| self.commit.is_none_or(is_due))
     }
 
-    pub(super) fn has_reached_goal(&self) -> bool {
-        self.is_checked && self.goal.is_some_and(|it| it <= self.end())
-    }
-
-    pub(super) fn pending_records(&self) -> u64 {
-        let archived = self
-            .last
-            .map(|it| it.end)
-            .or(self.committed)
-            .unwrap_or(self.start);
-        self.bounds
-            .as_ref()
-            .map_or(0, |it| it.end.saturating_sub(archived.max(it.start)))
-    }
-
-    /// Creates one object if one is due, and commits.
-    pub(super) async fn advance(&mut self, archiver: &Archiver) -> Result<()> {
-        self.find_last().await?;
-        if self.committed > Some(self.end()) {
+    /// Creates one object if one is due, and commits. Returns by how many records the archive has grown.
+    pub(super) async fn advance(&mut self, archiver: &Archiver) -> Result<u64> {
+        self.find_last(archiver).await?;
+        let first = self
+            .end()
+            .max(self.bounds.as_ref().map_or(0, |it| it.start));
+        if self.is_behind_commit() {
             archiver.warn_once(format!(
                 "group {} is ahead of {} in topic {}, so retention does not wait for this archive: the group was reset, objects \
-                 are gone, or another archive uses the same group",
+                 are gone, or a copy or another archive uses the same group",
                 archiver.group, archiver.archive, self.topic
             ));
         }
         if self.end() < self.target || !self.is_checked {
-            let bounds = self.log_bounds().await?;
+            let bounds = self.log_bounds(archiver).await?;
             self.target = self.target.min(bounds.end);
             let gap = self.check_bounds(archiver, &bounds).await?;
             let object = self.read(archiver, bounds).await?;
@@ -125,42 +162,85 @@ impl Partition {
                 self.upload(archiver, object, gap).await?;
             }
         }
-        if self.committed < Some(self.end()) {
-            let committing = self
-                .log
-                .commit_seen(&archiver.group, self.end(), self.seen());
-            self.committed = Some(committing.await?);
+        if let Some(identity) = self.due_commit() {
+            self.commit_end(archiver, identity).await?;
         }
+        Ok(self.end().saturating_sub(first))
+    }
+
+    async fn commit_end(&mut self, archiver: &Archiver, identity: Identity) -> Result<()> {
+        let (seen, mut metadata) = (self.seen(), CommitMetadata::default());
+        if let Some(seen) = &seen {
+            metadata.push_seen(seen);
+        }
+        metadata.push_fields(&identity.field());
+        let offset = self.end();
+        self.log
+            .commit_with(&archiver.group, offset, metadata.into_string())
+            .await?;
+        self.commit = Some(Commit {
+            offset,
+            seen,
+            owner: Owner::This,
+        });
         Ok(())
     }
 
-    async fn find_last(&mut self) -> Result<()> {
+    pub(super) async fn find_last(&mut self, archiver: &Archiver) -> Result<()> {
         // If it has expired, a new archiver would choose another name for the next one.
         if let Some(last) = self.last {
-            self.last = self.objects.header(last.name).await?;
+            self.last = self.object(archiver, last.name).await?;
         }
         if self.last.is_none()
-            && let Some(name) = self.objects.names().await?.pop()
+            && let Some(name) = self.objects.last_name().await?
         {
-            self.last = self.objects.header(name).await?;
+            self.last = self.object(archiver, name).await?;
         }
-        self.follow().await.map(drop)
+        self.follow(archiver).await.map(drop)
     }
 
     /// Passes the objects that other archivers have created, and returns whether there were any.
-    async fn follow(&mut self) -> Result<bool> {
+    async fn follow(&mut self, archiver: &Archiver) -> Result<bool> {
         let known = self.end();
-        while let Some(header) = self.objects.header(self.end()).await? {
-            self.last = Some(header);
+        while let Some(object) = self.object(archiver, self.end()).await? {
+            self.last = Some(object);
         }
         Ok(known < self.end())
     }
 
+    async fn object(&self, archiver: &Archiver, name: u64) -> Result<Option<Object>> {
+        match self.objects.header(name).await {
+            Err(error) if is_cold(&error) => {
+                self.cold_object(archiver, name).map(Some).ok_or(error)
+            }
+            header => Ok(header?.map(Object::from)),
+        }
+    }
+
+    /// An object in Glacier cannot be read. But descriptions and this archive's commits are at the ends of objects.
+    fn cold_object(&self, archiver: &Archiver, name: u64) -> Option<Object> {
+        if self.last.is_some_and(|it| it.name == name) {
+            return self.last;
+        }
+        let own = self.commit.filter(|it| it.owner == Owner::This);
+        let ends = [self.described_end, own.map_or(0, |it| it.offset)];
+        let end = ends.into_iter().find(|it| *it > name)?;
+        let seen = self
+            .commit
+            .and_then(|it| it.seen)
+            .filter(|it| it.end() == end);
+        if seen.is_none() {
+            let text = "its last object is in cold storage, so the archive goes on without comparing it with the log";
+            archiver.warn_once(self.refusal(text).to_string());
+        }
+        Some(Object { name, end, seen })
+    }
+
     /// Bounds that can be compared with the end of the archive, although another archiver moves that and frees the log.
-    async fn log_bounds(&mut self) -> Result<Range<u64>> {
+    async fn log_bounds(&mut self, archiver: &Archiver) -> Result<Range<u64>> {
         loop {
             let bounds = self.log.bounds().await?;
-            if bounds.start <= self.end() || !self.follow().await? {
+            if bounds.start <= self.end() || !self.follow(archiver).await? {
                 return Ok(bounds);
             }
         }
@@ -209,13 +289,8 @@ impl Partition {
     }
 
     /// The last archived record.
-    fn seen(&self) -> Option<Fingerprint> {
-        let Header { end, last, .. } = self.last.filter(Header::has_records)?;
-        Some(Fingerprint::new(
-            end - 1,
-            last.broker_time_ms,
-            Some(last.crc),
-        ))
+    pub(super) fn seen(&self) -> Option<Fingerprint> {
+        self.last?.seen
     }
 
     /// S38: what was just read continues the archive. Objects are never replaced, so an archiver cannot go back to a fork.
@@ -271,12 +346,12 @@ impl Partition {
             archiver.warn_once(self.refusal(&start).to_string());
         }
         if !archive.create(&path, object.finish()).await? {
-            return match self.follow().await? {
+            return match self.follow(archiver).await? {
                 true => Ok(()),
                 false => Err(archive.being_uploaded(&path)),
             };
         }
-        self.last = Some(header);
+        self.last = Some(header.into());
         let (mut status, records) = (archiver.status.lock(), header.end - header.first);
         status.objects += 1;
         status.records += records;

@@ -1,300 +1,395 @@
 //! When what is archived.
 //!
-//! A round has one pass, or more if something fails or a backlog outlasts the interval. Each pass looks at the cluster again,
-//! and partitions take turns by objects, so neither a backlog nor a failing partition holds up the new records of the others.
+//! ```text
+//! interval -> Taken -> Surveyed -> Measured -+-> Passed (topic a) -+-> Stored
+//!                         ^                  +-> Passed (topic b) -+
+//!                         +---- a backlog, or a retry -------------+
+//! ```
+//!
+//! All that can wait is a future in one set, and ends with an [`Event`]. The loop itself waits for none of them in particular,
+//! so a round begins on time also while a topic is still in the pass of an earlier one.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures::future::{BoxFuture, join_all};
-use futures::stream::{self, FuturesUnordered, StreamExt};
-use qute_client::{ErrorKind as ClusterError, TopicDescription, TopicId, raw};
+use futures::future::{BoxFuture, FutureExt as _};
+use futures::stream::{FuturesUnordered, StreamExt as _};
 use qute_env::time::unix_ms;
-use qute_proto::topic::is_compacted;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
-use super::Archiver;
-use super::partition::Partition;
-use super::topic::{self, Topic};
-use crate::catalog::StoredBackup;
-use crate::error::{Error, ErrorKind, Result};
-use crate::format::CONTENT_BYTES_MAX;
+use super::backups::{self, Backup, State};
+use super::identity::Identity;
+use super::progress::{Progress, Warner};
+use super::survey::{self, Survey};
+use super::topic::{Pass, Topic, is_transient};
+use super::{Archiver, Health, Round};
+use crate::error::{Error, Result};
 
-/// With the size of objects, this bounds the memory.
-const UPLOADS_MAX: usize = 8;
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(15);
-const WARN_EVERY: Duration = Duration::from_secs(60);
+/// How long records wait for a backup to be taken. A slower one gets a round of its own.
+const BACKUP_WAIT_MAX: Duration = Duration::from_secs(2);
+/// A review looks at all topics, so events share one.
+const REVIEW_DELAY: Duration = Duration::from_millis(50);
+/// While a pass hangs, no event says that the patience with its topic is over.
+const REVIEW_EVERY: Duration = Duration::from_secs(1);
+
+enum Event {
+    Taken(Result<Backup>),
+    Surveyed(Round, Box<Result<Survey>>),
+    /// Without a round if the store has not answered.
+    Measured(Option<Round>, Vec<Topic>),
+    Passed(Box<Topic>, Result<()>),
+    Stored(Backup, Round, Result<()>),
+}
 
 struct Rounds<'a> {
     archiver: &'a Archiver,
+    identity: Identity,
     to_end: bool,
-    /// Before the first look has succeeded, a mistake in the set-up is an error. Later, stopping would only lose more.
-    is_starting: bool,
-    topics: BTreeMap<TopicId, Topic>,
-    /// When records that have come since are due.
+    running: FuturesUnordered<BoxFuture<'a, Event>>,
+    topics: Progress,
+    /// The newest one.
+    round: Round,
+    /// The end of the interval.
     due: Instant,
-    warned_at: Option<Instant>,
+    /// When the next survey begins.
+    survey_at: Option<Instant>,
+    last_survey: Instant,
+    is_surveying: bool,
+    /// The last round in which the cluster and the store have answered.
+    surveyed: Option<Round>,
+    /// Whether they have in the last survey, and the store since.
+    is_reachable: bool,
+    is_starting: bool,
+    /// Before the next retry.
+    pause: Duration,
+    /// What has kept the last survey from being whole.
+    outage: Option<Error>,
+    /// What was wrong with the set-up at the start.
+    mistake: Option<Error>,
+    backup: State,
+    backup_error: Option<Error>,
+    /// The last backup has not waited for all topics.
+    is_backup_ahead: bool,
+    /// The newest round has begun without a backup.
+    is_backup_owed: bool,
+    outages: Warner,
+    failed_backups: Warner,
 }
 
 pub(super) fn run(archiver: &Archiver, to_end: bool) -> BoxFuture<'_, Result<()>> {
     Box::pin(async move {
-        archiver.archive.probe().await?;
-        let mut rounds = Rounds {
-            archiver,
-            to_end,
-            is_starting: true,
-            topics: BTreeMap::new(),
-            due: Instant::now(),
-            warned_at: None,
-        };
+        *archiver.health.lock() = Health::default();
+        let (mut warner, mut pause) = (Warner::default(), PAUSE_MIN);
         loop {
-            rounds.round().await?;
-            if to_end {
-                return Ok(());
+            let ended = match Identity::establish(&archiver.archive).await {
+                Ok(identity) => Rounds::new(archiver, identity, to_end).run().await,
+                Err(error) => Err(error),
+            };
+            match ended {
+                Err(error) if archiver.is_persistent && !to_end => {
+                    note(archiver, &mut warner, &error);
+                    archiver.health.lock().error = Some(error.to_string());
+                }
+                ended => return ended,
             }
-            sleep_until(rounds.due).await;
+            sleep(next_pause(&mut pause, archiver.every)).await;
         }
     })
 }
 
-impl Rounds<'_> {
-    async fn round(&mut self) -> Result<()> {
-        let (archiver, time_ms) = (self.archiver, unix_ms());
-        let backup = match &archiver.backup {
-            Some(take) => take().await.and_then(storable).map(Some),
-            None => Ok(None),
-        };
-        self.partitions().for_each(|it| it.goal = None);
-        let mut pause = PAUSE_MIN;
+impl<'a> Rounds<'a> {
+    fn new(archiver: &'a Archiver, identity: Identity, to_end: bool) -> Self {
+        let begun = Instant::now();
+        Self {
+            archiver,
+            identity,
+            to_end,
+            running: FuturesUnordered::new(),
+            topics: Progress::default(),
+            round: Round {
+                number: 0,
+                begun,
+                time_ms: unix_ms(),
+            },
+            due: begun,
+            survey_at: None,
+            last_survey: begun,
+            is_surveying: false,
+            surveyed: None,
+            is_reachable: false,
+            is_starting: true,
+            pause: PAUSE_MIN,
+            outage: None,
+            mistake: None,
+            backup: State::Idle,
+            backup_error: None,
+            is_backup_ahead: false,
+            is_backup_owed: false,
+            outages: Warner::default(),
+            failed_backups: Warner::default(),
+        }
+    }
+
+    async fn run(&mut self) -> Result<()> {
+        self.begin_round();
         loop {
-            let finished = match self.pass().await {
-                Ok(()) if !self.partitions().all(|it| it.has_reached_goal()) => continue,
-                Ok(()) => {
-                    self.finish(time_ms, backup.clone().unwrap_or_default())
-                        .await
+            if let Some(ended) = self.review() {
+                return ended;
+            }
+            let mut wake = self.next_review();
+            loop {
+                let event = tokio::select! {
+                    biased;
+                    Some(event) = self.running.next() => event,
+                    () = sleep_until(wake) => break,
+                };
+                self.handle(event)?;
+                if self.running.is_empty() {
+                    break;
                 }
-                failed => failed,
-            };
-            match finished {
-                Ok(()) => break,
-                Err(error) if is_transient(&error) => self.note(&error),
-                Err(error) => return Err(error),
+                wake = wake.min(Instant::now() + REVIEW_DELAY);
             }
-            sleep_until(Instant::now() + pause.min(archiver.every.max(PAUSE_MIN))).await;
-            pause = (pause * 2).min(PAUSE_MAX);
         }
-        if let Err(cause) = backup {
-            let message = format!(
-                "the records are archived, but the backup of the metadata has failed: {cause}"
-            );
-            let error = Error::new(ErrorKind::Unavailable, message);
-            if self.to_end {
-                return Err(error);
-            }
-            self.note(&error);
-        }
-        Ok(())
     }
 
-    async fn finish(&self, time_ms: u64, backup: Option<Bytes>) -> Result<()> {
-        let archiver = self.archiver;
-        archiver.archive.check_marker().await?;
-        archiver.status.lock().complete_ms = Some(time_ms);
-        if let Some(backup) = backup {
-            let cluster_id = topic::cluster_id(archiver)?;
-            let path = StoredBackup {
-                cluster_id,
-                time_ms,
-            }
-            .path();
-            archiver.archive.create_document(&path, backup).await?;
-            archiver.status.lock().backup_ms = Some(time_ms);
-        }
-        Ok(())
+    fn next_review(&self) -> Instant {
+        let times = [
+            self.survey_at.filter(|_| !self.is_surveying),
+            (!self.to_end).then_some(self.due),
+        ];
+        let limit = match self.running.is_empty() && self.survey_at.is_none() {
+            true => self.archiver.every,
+            false => REVIEW_EVERY,
+        };
+        times
+            .into_iter()
+            .flatten()
+            .fold(Instant::now() + limit, Ord::min)
     }
 
-    /// Does all that it can before it returns the worst error.
-    async fn pass(&mut self) -> Result<()> {
-        let (archiver, is_due) = (self.archiver, Instant::now() >= self.due);
-        self.find_topics().await?;
+    /// Starts what is due. Returns the result of the run once it has one.
+    fn review(&mut self) -> Option<Result<()>> {
+        let is_due = !self.to_end && Instant::now() >= self.due;
         if is_due {
-            self.due = Instant::now() + archiver.every;
+            self.topics.mark_late(self.archiver.every);
         }
-        let mut results = vec![self.read_commits().await];
-        let take_new = is_due && !self.to_end;
-        let prepared = self
-            .topics
-            .values_mut()
-            .map(|it| it.prepare(archiver, take_new));
-        results.extend(limited(Vec::from_iter(prepared)).await);
-        self.count_pending();
-        results.extend(self.upload().await);
-        self.count_pending();
-        let described = self.topics.values_mut().map(|it| it.describe(archiver));
-        results.extend(limited(Vec::from_iter(described)).await);
-        let errors = results.into_iter().filter_map(Result::err);
-        errors.min_by_key(is_transient).map_or(Ok(()), Err)
-    }
-
-    async fn find_topics(&mut self) -> Result<()> {
-        let (archiver, client) = (self.archiver, &self.archiver.client);
-        let mut names = archiver.topics.clone();
-        if let Some(matches) = &archiver.matches {
-            names.extend(candidates(&client.list_topics().await?).filter(|it| matches(it)));
-        }
-        let opening = Vec::from_iter(names.iter().map(|it| raw::Topic::open(client, it)));
-        let opened = join_all(opening).await;
-        // Afterwards, so that it is no older than what the controller has said.
-        let listed = client.list_topics().await?;
-        let mut listed = BTreeMap::from_iter(listed.into_iter().map(|it| (it.id, it)));
-        let mut present = BTreeSet::new();
-        for (name, opened) in names.iter().zip(opened) {
-            let opened = match opened {
-                Err(error) if error.kind() == ClusterError::NotFound => {
-                    self.absent(name, format!("topic {name} does not exist"))?;
-                    continue;
-                }
-                opened => opened?,
-            };
-            let Some(listed) = listed.remove(&opened.id()) else {
-                self.absent(name, format!("topic {name} is deleted or internal"))?;
-                continue;
-            };
-            topic::check_retention(archiver, &listed, self.is_starting)?;
-            present.insert(listed.id);
-            let known = self.topics.remove(&listed.id);
-            self.topics
-                .insert(listed.id, Topic::new(opened, listed, known));
-        }
-        for (id, gone) in self.topics.extract_if(.., |id, _| !present.contains(id)) {
-            (archiver.warn)(&format!(
-                "topic {} ({id}) is gone, with the records that were not archived yet",
-                gone.name()
-            ));
-        }
-        if names.is_empty() {
-            let message = "no topic matches";
-            if self.is_starting {
-                return Err(Error::new(ErrorKind::Refused, message));
-            }
-            archiver.warn_once(message.to_owned());
-        }
-        self.is_starting = false;
-        Ok(())
-    }
-
-    fn absent(&self, name: &str, message: String) -> Result<()> {
-        match (self.is_starting || self.to_end) && self.archiver.topics.contains(name) {
-            true => Err(Error::new(ErrorKind::Refused, message)),
-            false => Ok(()),
-        }
-    }
-
-    /// The group can have been reset or deleted.
-    async fn read_commits(&mut self) -> Result<()> {
-        let commits = match self
-            .archiver
-            .client
-            .groups()
-            .offsets(&self.archiver.group)
-            .await
+        self.topics.publish(self.archiver, self.surveyed);
+        self.store_backup();
+        if matches!(self.backup, State::Idle)
+            && let Some(ended) = self.outcome()
         {
-            Err(error) if error.kind() == ClusterError::NotFound => Vec::new(),
-            commits => commits?,
+            if ended.is_err() || !std::mem::take(&mut self.is_backup_ahead) {
+                return Some(ended);
+            }
+            // A run that succeeds leaves a backup that is not ahead of its records.
+            self.begin_round();
+        }
+        // A backup that has waited for the whole interval does not cost the next one its turn.
+        if is_due || (self.is_backup_owed && matches!(self.backup, State::Idle)) {
+            self.begin_round();
+        }
+        self.survey();
+        None
+    }
+
+    fn outcome(&self) -> Option<Result<()>> {
+        if !self.to_end {
+            let failure = self.topics.total_failure();
+            return failure.filter(|_| !self.archiver.is_persistent).map(Err);
+        }
+        if self.surveyed != Some(self.round) {
+            return None;
+        }
+        let other = self.mistake.clone().or_else(|| self.backup_error.clone());
+        Some(
+            self.topics
+                .outcome(self.round)?
+                .and(other.map_or(Ok(()), Err)),
+        )
+    }
+
+    fn begin_round(&mut self) {
+        let (archiver, begun) = (self.archiver, Instant::now());
+        self.round = Round {
+            number: self.round.number + 1,
+            begun,
+            time_ms: unix_ms(),
         };
-        self.topics.values_mut().for_each(|it| it.commits.clear());
-        for commit in commits {
-            if let Some(topic) = self.topics.get_mut(&commit.partition.topic_id) {
-                topic
-                    .commits
-                    .insert(commit.partition.partition, commit.offset);
+        self.due = begun + archiver.every;
+        self.is_backup_owed = !matches!(self.backup, State::Idle);
+        if let (State::Idle, Some(take)) = (&self.backup, &archiver.backup) {
+            self.backup = State::Busy;
+            self.running
+                .push(backups::take(take).map(Event::Taken).boxed());
+            self.survey_by(begun + BACKUP_WAIT_MAX);
+        } else {
+            self.survey_by(begun);
+        }
+    }
+
+    fn survey_by(&mut self, time: Instant) {
+        self.survey_at = Some(self.survey_at.map_or(time, |it| it.min(time)));
+    }
+
+    fn survey(&mut self) {
+        if self.is_surveying {
+            return;
+        }
+        let (archiver, round, now) = (self.archiver, self.round, Instant::now());
+        let is_sound = self.is_reachable && self.outage.is_none();
+        if is_sound && self.surveyed == Some(round) && self.topics.has_work(round) {
+            self.survey_by(self.last_survey + PAUSE_MIN);
+        } else if self.survey_at.is_none() {
+            if !is_sound || self.topics.needs_retry(round) {
+                self.survey_at = Some(now + next_pause(&mut self.pause, archiver.every));
+            } else if self.running.is_empty() {
+                self.pause = PAUSE_MIN;
+            }
+        }
+        if self.survey_at.take_if(|it| *it <= now).is_some() {
+            (self.is_surveying, self.last_survey) = (true, now);
+            let survey = survey::take(archiver, self.identity, self.topics.names());
+            self.running.push(
+                survey
+                    .map(move |it| Event::Surveyed(round, Box::new(it)))
+                    .boxed(),
+            );
+        }
+    }
+
+    fn store_backup(&mut self) {
+        let State::Waiting(backup, round) = &self.backup else {
+            return;
+        };
+        let (archiver, backup, round) = (self.archiver, backup.clone(), *round);
+        if self.is_reachable && self.surveyed >= Some(round) && self.topics.is_settled(round) {
+            let manifest = self.topics.manifest(round);
+            self.is_backup_ahead = !manifest.behind.is_empty();
+            self.backup = State::Busy;
+            self.running.push(Box::pin(async move {
+                let result = backup.store(archiver, &manifest).await;
+                Event::Stored(backup, round, result)
+            }));
+        }
+    }
+
+    /// An error ends the run.
+    fn handle(&mut self, event: Event) -> Result<()> {
+        match event {
+            Event::Taken(taken) => {
+                self.survey_at = Some(Instant::now());
+                match taken {
+                    Ok(backup) => {
+                        // Ends that were read meanwhile do not count for it.
+                        self.round.number += 1;
+                        self.backup = State::Waiting(backup, self.round);
+                    }
+                    Err(error) => self.end_backup(Some(error), false),
+                }
+            }
+            Event::Surveyed(round, survey) => match *survey {
+                Ok(survey) => self.follow(round, survey)?,
+                Err(error) => {
+                    (self.is_surveying, self.is_reachable) = (false, false);
+                    self.set_outage(Some(error))?;
+                }
+            },
+            Event::Measured(round, topics) => self.start_passes(round, topics),
+            Event::Passed(topic, result) => self.topics.finish(self.archiver, *topic, Some(result)),
+            Event::Stored(backup, round, result) => {
+                let can_retry = result.as_ref().is_err_and(is_transient);
+                self.end_backup(result.err(), can_retry);
+                if can_retry {
+                    (self.backup, self.is_reachable) = (State::Waiting(backup, round), false);
+                }
             }
         }
         Ok(())
     }
 
-    async fn upload(&mut self) -> Vec<Result<()>> {
-        async fn turn<'a>(
-            partition: &'a mut Partition,
-            archiver: &Archiver,
-        ) -> Result<&'a mut Partition> {
-            partition.advance(archiver).await?;
-            Ok(partition)
+    fn follow(&mut self, round: Round, survey: Survey) -> Result<()> {
+        let archiver = self.archiver;
+        self.is_reachable = survey.store.is_ok();
+        if self.is_reachable {
+            self.surveyed = Some(round);
         }
-        let ready = self.topics.values_mut().filter(|it| it.is_ready);
-        let partitions = ready.flat_map(|it| &mut it.partitions);
-        let mut waiting = VecDeque::from_iter(partitions.filter(|it| it.has_work()));
-        let (mut running, mut failures) = (FuturesUnordered::new(), Vec::new());
-        loop {
-            while running.len() < UPLOADS_MAX
-                && let Some(partition) = waiting.pop_front()
-            {
-                running.push(turn(partition, self.archiver));
+        let errors = [survey.store.as_ref().err(), survey.commits.as_ref().err()];
+        let outage = errors
+            .into_iter()
+            .flatten()
+            .cloned()
+            .min_by_key(is_transient);
+        let is_empty = survey.topics.is_empty();
+        let due = self.topics.update(archiver, survey, round);
+        if std::mem::take(&mut self.is_starting) && !archiver.is_persistent {
+            self.topics.check_start()?;
+            self.mistake = self.topics.mistake();
+        } else if is_empty && !archiver.is_persistent {
+            archiver.warn_once("no topic matches".to_owned());
+        }
+        self.set_outage(outage)?;
+        let round = self.is_reachable.then_some(round);
+        let measured = survey::measure(archiver, due);
+        self.running
+            .push(measured.map(move |it| Event::Measured(round, it)).boxed());
+        Ok(())
+    }
+
+    fn start_passes(&mut self, round: Option<Round>, topics: Vec<Topic>) {
+        let archiver = self.archiver;
+        self.is_surveying = false;
+        let Some(round) = round else {
+            // They were measured only for the number of their pending records.
+            for topic in topics {
+                self.topics.finish(archiver, topic, None);
             }
-            match running.next().await {
-                Some(Ok(partition)) if partition.has_work() && Instant::now() < self.due => {
-                    waiting.push_back(partition)
-                }
-                Some(Ok(_)) => {}
-                Some(Err(error)) => failures.push(Err(error)),
-                None => return failures,
+            return;
+        };
+        let pass = Pass {
+            round,
+            until: Instant::now() + archiver.every,
+            identity: self.identity,
+            to_end: self.to_end,
+        };
+        for topic in topics {
+            let mut topic = Box::new(topic);
+            self.running.push(Box::pin(async move {
+                let result = topic.run(archiver, pass).await;
+                Event::Passed(topic, result)
+            }));
+        }
+    }
+
+    fn set_outage(&mut self, outage: Option<Error>) -> Result<()> {
+        if let Some(error) = &outage {
+            if !is_transient(error) {
+                return Err(error.clone());
             }
+            note(self.archiver, &mut self.outages, error);
         }
+        self.archiver.health.lock().error = outage.as_ref().map(Error::to_string);
+        self.outage = outage;
+        Ok(())
     }
 
-    fn partitions(&mut self) -> impl Iterator<Item = &mut Partition> {
-        self.topics.values_mut().flat_map(|it| &mut it.partitions)
-    }
-
-    fn count_pending(&mut self) {
-        let pending = self.partitions().map(|it| it.pending_records()).sum();
-        self.archiver.status.lock().pending_records = pending;
-    }
-
-    fn note(&mut self, error: &Error) {
-        self.archiver.status.lock().failures += 1;
-        if self.warned_at.is_none_or(|it| it.elapsed() >= WARN_EVERY) {
-            self.warned_at = Some(Instant::now());
-            (self.archiver.warn)(&format!("{error}; trying again"));
+    fn end_backup(&mut self, error: Option<Error>, can_retry: bool) {
+        // A run to the end returns the error instead, unless it tries again.
+        if let Some(error) = error.as_ref().filter(|_| !self.to_end || can_retry) {
+            note(self.archiver, &mut self.failed_backups, error);
         }
+        self.archiver.health.lock().backup_error = error.as_ref().map(Error::to_string);
+        (self.backup, self.backup_error) = (State::Idle, error);
     }
 }
 
-fn storable(backup: Vec<u8>) -> Result<Bytes, String> {
-    match backup.len() as u64 {
-        ..=CONTENT_BYTES_MAX => Ok(backup.into()),
-        bytes => Err(format!(
-            "it has {bytes} bytes, and an archive takes at most {CONTENT_BYTES_MAX}"
-        )),
-    }
+fn note(archiver: &Archiver, warner: &mut Warner, error: &Error) {
+    archiver.status.lock().failures += 1;
+    warner.warn(archiver, &format!("{error}; trying again"));
 }
 
-async fn limited<T>(work: Vec<impl Future<Output = T>>) -> Vec<T> {
-    stream::iter(work)
-        .buffer_unordered(UPLOADS_MAX)
-        .collect()
-        .await
-}
-
-/// Compactors and mirrors keep trimming their own topics, which would be gaps.
-fn candidates(topics: &[TopicDescription]) -> impl Iterator<Item = String> {
-    let compacted = topics.iter().filter(|it| is_compacted(&it.config));
-    let snapshots = BTreeSet::from_iter(compacted.map(|it| format!("{}.snapshot", it.name)));
-    topics
-        .iter()
-        .map(|it| it.name.clone())
-        .filter(move |it| !snapshots.contains(it) && !it.starts_with("qute-mirror."))
-}
-
-/// The next pass finds out what has become of a topic or of an offset.
-fn is_transient(error: &Error) -> bool {
-    use ClusterError::{Internal, NotFound, OutOfRange, Recreated, Unavailable};
-    let kind = error.cluster().map(qute_client::Error::kind);
-    error.is_retriable()
-        || matches!(
-            kind,
-            Some(Internal | NotFound | OutOfRange | Recreated | Unavailable)
-        )
+fn next_pause(pause: &mut Duration, every: Duration) -> Duration {
+    let present = (*pause).min(every.max(PAUSE_MIN));
+    *pause = (present * 2).min(PAUSE_MAX);
+    present
 }

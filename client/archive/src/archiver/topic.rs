@@ -1,45 +1,91 @@
-//! One incarnation of a topic: whether it can be archived, its ends, and its description.
+//! A pass over one incarnation of a topic. If nothing has changed, it makes no request.
 
-use std::collections::BTreeMap;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
 
-use qute_client::{Barrier, ClusterId, ReplicaRole, TopicDescription, raw};
-use qute_proto::topic::{is_compacted, retention_groups};
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use qute_client::{TopicDescription, TopicId, raw};
+use qute_proto::ids::PartitionId;
+use qute_proto::topic::is_compacted;
+use qute_proto::v1::Fingerprint;
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::{Instant, sleep};
 
-use super::Archiver;
+use super::description::Descriptions;
+use super::identity::{self, Commit, Identity, Owner, Writer};
 use super::partition::Partition;
-use crate::catalog::{DescribedPartition, Description, TOPICS, directory};
+use super::survey::Commits;
+use super::{Archiver, Round, UPLOADS_MAX};
 use crate::error::{Error, ErrorKind, Result};
+use crate::manifest::ArchivedTopic;
 use crate::restore::Restore;
-use crate::store::numbered;
+
+/// How long a topic waits for the uploads of others before it uses the reserve.
+const RESERVE_AFTER: Duration = Duration::from_millis(500);
+
+type Log = qute_client::Result<raw::CheckedLog>;
+
+/// What a pass has to do.
+#[derive(Clone, Copy)]
+pub(super) struct Pass {
+    pub(super) round: Round,
+    /// From then on, it leaves a backlog to the next pass, which also takes the new records of the other partitions.
+    pub(super) until: Instant,
+    pub(super) identity: Identity,
+    pub(super) to_end: bool,
+}
 
 pub(super) struct Topic {
     opened: raw::Topic,
     listed: TopicDescription,
-    pub(super) partitions: Vec<Partition>,
-    /// The group's offsets, read before this pass has looked at the archive.
-    pub(super) commits: BTreeMap<u32, u64>,
-    /// In this pass, objects may be created.
-    pub(super) is_ready: bool,
-    /// The newest description that is known, and its number.
-    stored: Option<(u64, Description)>,
+    partitions: Vec<Partition>,
+    descriptions: Descriptions,
+    /// By partition, read before this pass looks at the archive. `None`: the coordinator has not answered.
+    commits: Option<Vec<Option<Commit>>>,
+    logs: Vec<Log>,
+    /// A leader has not answered, so the other topics do not wait for its bounds again.
+    pub(super) is_slow: bool,
+    is_restored: bool,
+    has_failed: bool,
+    /// Its records that are not archived. Others read it during a pass.
+    pub(super) pending: Arc<AtomicU64>,
+    /// The newest round whose records are archived.
+    pub(super) complete: Option<Round>,
 }
 
 impl Topic {
-    pub(super) fn new(opened: raw::Topic, listed: TopicDescription, known: Option<Self>) -> Self {
+    pub(super) fn new(
+        opened: raw::Topic,
+        listed: TopicDescription,
+        commits: Option<&Commits>,
+        known: Option<Self>,
+    ) -> Self {
+        let topic = listed.id;
+        let commits = commits.map(|all| {
+            let ids = (0..opened.partitions()).map(|partition| PartitionId { topic, partition });
+            Vec::from_iter(ids.map(|id| all.get(&id).copied()))
+        });
         match known {
             Some(known) => Self {
                 opened,
                 listed,
-                is_ready: false,
+                commits,
                 ..known
             },
             None => Self {
                 opened,
                 listed,
+                commits,
                 partitions: Vec::new(),
-                commits: BTreeMap::new(),
-                is_ready: false,
-                stored: None,
+                descriptions: Descriptions::default(),
+                logs: Vec::new(),
+                is_slow: false,
+                is_restored: false,
+                has_failed: false,
+                pending: Arc::default(),
+                complete: None,
             },
         }
     }
@@ -48,194 +94,280 @@ impl Topic {
         &self.listed.name
     }
 
-    /// Sets what its partitions have to do. A partition without a leader is an error, but does not stop the others.
-    pub(super) async fn prepare(&mut self, archiver: &Archiver, take_new: bool) -> Result<()> {
+    pub(super) fn id(&self) -> TopicId {
+        self.listed.id
+    }
+
+    /// `None` until it is described.
+    pub(super) fn archived(&self) -> Option<ArchivedTopic> {
+        let ends = self
+            .partitions
+            .iter()
+            .map(|it| it.end().max(it.described_end));
+        self.is_described().then(|| ArchivedTopic {
+            topic_id: self.id(),
+            ends: ends.collect(),
+        })
+    }
+
+    fn is_described(&self) -> bool {
+        self.descriptions.newest().is_some()
+    }
+
+    pub(super) fn can_commit(&self) -> bool {
+        self.commits.is_some()
+    }
+
+    /// Each log, with its last archived record.
+    pub(super) fn queries(&self) -> Vec<(raw::Partition, Option<Fingerprint>)> {
+        Vec::from_iter((0..self.opened.partitions()).map(|number| {
+            let known = self.partitions.get(number as usize);
+            (
+                self.opened.partition(number),
+                known.and_then(Partition::seen),
+            )
+        }))
+    }
+
+    /// Takes the answers to [`Self::queries`].
+    pub(super) fn take_logs(&mut self, answers: &mut std::vec::IntoIter<Log>) {
+        self.logs = answers.take(self.opened.partitions() as usize).collect();
+        self.is_slow = self.logs.iter().any(|it| it.is_err());
+        self.count_pending();
+    }
+
+    fn commit(&self, partition: usize) -> Option<Commit> {
+        *self.commits.as_ref()?.get(partition)?
+    }
+
+    fn count_pending(&self) {
+        let mut pending = 0;
+        for (number, log) in self.logs.iter().enumerate() {
+            let Ok(log) = log else { continue };
+            let own = self.commit(number).filter(|it| it.owner != Owner::Other);
+            let end = self.partitions.get(number).map_or(0, Partition::end);
+            let archived = end.max(own.map_or(0, |it| it.offset));
+            pending += log
+                .bounds
+                .end
+                .saturating_sub(archived.max(log.bounds.start));
+        }
+        self.pending.store(pending, Relaxed);
+    }
+
+    /// Does all that it can before it returns the worst error.
+    pub(super) async fn run(&mut self, archiver: &Archiver, pass: Pass) -> Result<()> {
+        let result = self.archive(archiver, pass).await;
+        self.has_failed = result.is_err();
+        self.count_pending();
+        result
+    }
+
+    async fn archive(&mut self, archiver: &Archiver, pass: Pass) -> Result<()> {
         if Restore::is_unfinished(&self.listed.config) {
             // Its log can hold padding, and its origin can be missing.
+            self.partitions.clear();
             let message = format!("the restore of topic {} is unfinished", self.name());
             return Err(Error::new(ErrorKind::Unavailable, message));
         }
-        // A restore can adopt an unused topic. It stores the origin before any record, so the bounds are read first.
-        let bounds = self.opened.bounds().await;
-        let is_unused = self.partitions.iter().all(|it| it.end() == 0);
-        if is_unused || self.partitions.len() < self.opened.partitions() as usize {
-            let origin = archiver.archive.origin(self.name(), self.listed.id).await?;
-            let starts = origin.iter().flat_map(|it| &it.ends);
-            let is_adopted = is_unused && starts.take(self.partitions.len()).any(|it| *it > 0);
-            if is_adopted {
-                self.partitions.clear();
-            }
-            for number in (0..self.opened.partitions()).skip(self.partitions.len()) {
-                let start = origin.as_ref().map_or(0, |it| it.end(number));
-                self.partitions
-                    .push(Partition::new(archiver, &self.opened, number, start));
-            }
-            if is_adopted {
-                // The next pass sees whether the restore has finished.
-                return Ok(());
-            }
+        if self.is_slow {
+            let answers = raw::check_logs(&archiver.client, self.queries(), None).await;
+            self.take_logs(&mut answers.into_iter());
         }
-        for ((number, partition), bounds) in (0..).zip(&mut self.partitions).zip(&bounds) {
-            partition.committed = self.commits.get(&number).copied();
-            partition.is_compacted = is_compacted(&self.listed.config);
-            partition.plan(bounds.clone().ok(), take_new);
+        if !self.prepare(archiver, pass).await? {
+            return Ok(());
         }
-        self.check_idle(archiver).await;
-        self.store_description(archiver).await?;
-        self.is_ready = true;
-        Ok(bounds.into_iter().try_for_each(|it| it.map(drop))?)
-    }
-
-    /// S38: a log can have lost records and reached the same end again. A leader that does not answer is asked in the next pass.
-    async fn check_idle(&mut self, archiver: &Archiver) {
-        let (mut idle, mut positions) = (Vec::new(), Vec::new());
-        for (number, partition) in (0..).zip(&mut self.partitions) {
-            if let Some(seen) = partition.idle_at() {
-                positions.push((self.opened.name(), number, seen.end(), Some(seen)));
-                idle.push(partition);
-            }
-        }
-        let answers = archiver.client.check_positions(&positions).await;
-        for (partition, answer) in idle.into_iter().zip(answers) {
-            if answer.is_ok_and(|it| it.fork.is_some()) {
-                partition.require_check();
-            }
-        }
-    }
-
-    /// Records the ends that this pass has reached.
-    pub(super) async fn describe(&mut self, archiver: &Archiver) -> Result<()> {
-        match self.is_ready {
-            true => self.store_description(archiver).await,
-            false => Ok(()),
-        }
-    }
-
-    async fn store_description(&mut self, archiver: &Archiver) -> Result<()> {
-        let (archive, id) = (&archiver.archive, self.listed.id);
-        if self.stored.is_none() {
-            self.stored = archive.numbered_description(self.name(), id).await?;
-        }
-        self.confirm_settings(archiver).await?;
-        while let Some(description) = self.changed_description(cluster_id(archiver)?) {
-            let number = self
-                .stored
-                .as_ref()
-                .map_or(0, |(number, _)| number.saturating_add(1));
-            let path = numbered(&directory(TOPICS, self.name(), id), number);
-            if archive.create_json(&path, &description).await? {
-                self.stored = Some((number, description));
-            } else {
-                let other = archive.json(&path).await?;
-                self.stored = Some((number, other.ok_or_else(|| archive.being_uploaded(&path))?));
-                self.confirm_settings(archiver).await?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Stored settings that differ can be newer: another archiver may have listed the topic since this pass began.
-    async fn confirm_settings(&mut self, archiver: &Archiver) -> Result<()> {
-        let stored = self.stored.as_ref();
-        if stored.is_some_and(|(_, it)| it.settings != self.listed.config) {
-            // The list is then no older than what the controller has said.
-            raw::Topic::open(&archiver.client, self.name()).await?;
-            let listed = archiver.client.list_topics().await?;
-            if let Some(topic) = listed.into_iter().find(|it| it.id == self.listed.id) {
-                self.listed.config = topic.config;
-            }
-        }
-        Ok(())
-    }
-
-    /// Neither an end nor the number of partitions falls below what is stored.
-    fn changed_description(&self, cluster_id: ClusterId) -> Option<Description> {
-        let (stored, ranges) = (
-            self.stored.as_ref().map(|(_, it)| it),
-            &self.listed.key_ranges,
-        );
-        let describe = |(number, first_key_hash): (u32, u32)| {
-            let source = ranges.source_of(number);
-            let end = self
-                .partitions
-                .get(number as usize)
-                .map_or(0, Partition::end);
-            DescribedPartition {
-                first_key_hash,
-                source: source.map(|it| it.partition),
-                barrier: match source.map(|it| it.barrier) {
-                    Some(Barrier::At(offset)) => Some(offset),
-                    _ => stored.and_then(|it| it.partitions.get(number as usize)?.barrier),
-                },
-                end: end.max(stored.map_or(0, |it| it.end(number))),
-            }
-        };
-        let mut partitions = Vec::from_iter((0..).zip(ranges.first_hashes()).map(describe));
-        let known = partitions.len();
-        partitions.extend(
-            stored
+        let mut errors = self.upload(archiver, pass.until).await;
+        errors.extend(
+            self.logs
                 .iter()
-                .flat_map(|it| &it.partitions)
-                .skip(known)
-                .cloned(),
+                .filter_map(|it| it.clone().err().map(Error::from)),
         );
-        if stored.is_some_and(|it| it.partitions == partitions && it.settings == self.listed.config)
-        {
-            return None;
+        let _request = archiver.describing.acquire().await;
+        match self.describe(archiver, pass).await {
+            Ok(()) => {
+                self.partitions.iter_mut().for_each(Partition::conclude);
+                let complete = self.partitions.iter().map(|it| it.complete).min();
+                self.complete = self.complete.max(complete.flatten());
+            }
+            Err(error) => errors.push(error),
         }
-        let replicas = self
-            .listed
-            .partitions
-            .iter()
-            .take(1)
-            .flat_map(|it| &it.replicas);
-        Some(Description {
-            cluster_id,
-            time_ms: qute_env::time::unix_ms(),
-            settings: self.listed.config.clone(),
-            replicas: replicas
-                .map(|it| u32::from(it.role == ReplicaRole::Voter))
-                .sum(),
-            partitions,
-        })
+        errors
+            .into_iter()
+            .min_by_key(is_transient)
+            .map_or(Ok(()), Err)
+    }
+
+    /// Sets what the partitions have to do, and returns whether objects may be created.
+    async fn prepare(&mut self, archiver: &Archiver, pass: Pass) -> Result<bool> {
+        let _request = archiver.describing.acquire().await;
+        if self.add_partitions(archiver).await? {
+            // The next pass sees whether the restore has finished.
+            return Ok(false);
+        }
+        self.descriptions.load(archiver, &self.listed).await?;
+        for number in 0..self.opened.partitions() {
+            let index = number as usize;
+            let (commit, can_commit) = (self.commit(index), self.can_commit());
+            let partition = &mut self.partitions[index];
+            partition.commit = commit;
+            partition.commits_as = can_commit.then_some(pass.identity);
+            partition.described_end = self.descriptions.newest().map_or(0, |it| it.end(number));
+            partition.is_compacted = is_compacted(&self.listed.config);
+            partition.plan(
+                self.logs.get(index).and_then(|it| it.as_ref().ok()),
+                pass.round,
+            );
+        }
+        self.check_group(archiver, pass.to_end).await?;
+        self.describe(archiver, pass).await?;
+        Ok(true)
+    }
+
+    /// Returns whether a restore has adopted the topic while it was unused. That stores the origin before any record.
+    async fn add_partitions(&mut self, archiver: &Archiver) -> Result<bool> {
+        let is_unused = self.partitions.iter().all(|it| it.end() == 0);
+        let has_records = self.logs.iter().flatten().any(|it| it.bounds.end > 0);
+        let has_grown = self.partitions.len() < self.opened.partitions() as usize;
+        let needs_origin = has_grown || (is_unused && has_records);
+        if !needs_origin {
+            return Ok(false);
+        }
+        let origin = archiver.archive.origin(self.name(), self.id()).await?;
+        self.is_restored = origin.is_some();
+        let starts = origin.iter().flat_map(|it| &it.ends);
+        let is_adopted = is_unused && starts.take(self.partitions.len()).any(|it| *it > 0);
+        if is_adopted {
+            self.partitions.clear();
+        }
+        for number in (0..self.opened.partitions()).skip(self.partitions.len()) {
+            let start = origin.as_ref().map_or(0, |it| it.end(number));
+            self.partitions
+                .push(Partition::new(archiver, &self.opened, number, start));
+        }
+        Ok(is_adopted)
+    }
+
+    /// The rules of `identity.rs`. Nothing is stored before they hold, or a second attempt would pass.
+    async fn check_group(&mut self, archiver: &Archiver, to_end: bool) -> Result<()> {
+        let name = &self.listed.name;
+        let owners = Vec::from_iter(
+            self.partitions
+                .iter()
+                .filter_map(|it| Some(it.commit?.owner)),
+        );
+        if owners.contains(&Owner::Other) {
+            return Err(identity::refusal(archiver, name));
+        }
+        let (writer, writers) = (Writer::of(archiver), self.descriptions.writers());
+        if writers.contains(&writer) {
+            return Ok(());
+        }
+        if !self.can_commit() {
+            let message = format!(
+                "topic {name} waits for the offsets of group {}",
+                writer.group
+            );
+            return Err(Error::new(ErrorKind::Unavailable, message));
+        }
+        // Every release describes a topic before it commits, also offset 0.
+        if to_end && owners.contains(&Owner::Unnamed) && !self.is_described() && !self.is_restored {
+            return Err(identity::refusal(archiver, name));
+        }
+        // An archiver of an earlier release has served this archive, and a one-off run may have moved its group.
+        let is_upgrade = !to_end && self.is_described() && writers.is_empty();
+        for partition in &mut self.partitions {
+            if !is_upgrade
+                && partition
+                    .commit
+                    .is_some_and(|it| it.offset > partition.described_end)
+            {
+                partition.find_last(archiver).await?;
+                if partition.is_behind_commit() {
+                    return Err(identity::refusal(archiver, name));
+                }
+            }
+        }
+        if let Some(earlier) = writers.iter().find(|it| it.group == writer.group) {
+            archiver.warn_once(format!(
+                "{} was at {} before: if it is a copy, retention no longer waits for the original",
+                archiver.archive, earlier.place
+            ));
+        }
+        Ok(())
+    }
+
+    async fn describe(&mut self, archiver: &Archiver, pass: Pass) -> Result<()> {
+        let ends = Vec::from_iter(self.partitions.iter().map(Partition::end));
+        let ends_can_wait = archiver.backup.is_some() && !pass.to_end;
+        self.descriptions
+            .update(archiver, &mut self.listed, &ends, ends_can_wait)
+            .await
+    }
+
+    /// Partitions take turns by objects.
+    async fn upload(&mut self, archiver: &Archiver, until: Instant) -> Vec<Error> {
+        let reserve = Semaphore::new(usize::from(!self.has_failed));
+        let partitions = self.partitions.iter_mut();
+        let mut waiting = VecDeque::from_iter(partitions.filter(|it| it.has_work()));
+        let (mut running, mut errors) = (FuturesUnordered::new(), Vec::new());
+        loop {
+            while running.len() < UPLOADS_MAX
+                && let Some(partition) = waiting.pop_front()
+            {
+                running.push(turn(partition, archiver, &reserve, &self.pending));
+            }
+            match running.next().await {
+                Some(Ok(partition)) if partition.has_work() && Instant::now() < until => {
+                    waiting.push_back(partition)
+                }
+                Some(Ok(_)) => {}
+                Some(Err(error)) => errors.push(error),
+                None => return errors,
+            }
+        }
     }
 }
 
-pub(super) fn cluster_id(archiver: &Archiver) -> Result<ClusterId> {
-    raw::cluster_id(&archiver.client)
-        .ok_or_else(|| Error::new(ErrorKind::Unavailable, "the cluster has not formed"))
-}
-
-pub(super) fn check_retention(
+async fn turn<'a>(
+    partition: &'a mut Partition,
     archiver: &Archiver,
-    topic: &TopicDescription,
-    refuse: bool,
-) -> Result<()> {
-    let (name, group) = (&topic.name, archiver.group.as_str());
-    let setting = |key: &str| topic.config.get(key).map(String::as_str);
-    if archiver.allow_gaps || Restore::is_unfinished(&topic.config) {
-        return Ok(());
+    reserve: &Semaphore,
+    pending: &AtomicU64,
+) -> Result<&'a mut Partition> {
+    let _permits = permits(archiver, reserve).await;
+    // Boxed only now, since thousands of turns can wait.
+    let records = Box::pin(partition.advance(archiver)).await?;
+    pending.store(pending.load(Relaxed).saturating_sub(records), Relaxed);
+    Ok(partition)
+}
+
+/// `reserve` is the topic's share of the reserved uploads.
+async fn permits<'a>(
+    archiver: &'a Archiver,
+    reserve: &'a Semaphore,
+) -> [Option<SemaphorePermit<'a>>; 2] {
+    let reserved = async {
+        sleep(RESERVE_AFTER).await;
+        [
+            reserve.acquire().await.ok(),
+            archiver.reserved_uploads.acquire().await.ok(),
+        ]
+    };
+    tokio::select! {
+        biased;
+        shared = archiver.uploads.acquire() => [shared.ok(), None],
+        reserved = reserved => reserved,
     }
-    if setting("retention_bytes").is_some_and(|it| it != "-1") && !is_compacted(&topic.config) {
-        archiver.warn_once(format!(
-            "topic {name} has retention_bytes, which deletes records also if they are not archived"
-        ));
-    }
-    let mut groups = Vec::from_iter(retention_groups(
-        setting("retention_groups").unwrap_or_default(),
-    ));
-    if groups.contains(&group) || setting("retention_ms") == Some("-1") {
-        return Ok(());
-    }
-    groups.push(group);
-    let message = format!(
-        "retention can delete records of topic {name} before they are archived: run \
-         `qute topic alter {name} --set retention_groups={}` (feature level 4), or pass --allow-gaps",
-        groups.join(",")
-    );
-    if refuse {
-        return Err(Error::new(ErrorKind::Refused, message));
-    }
-    archiver.warn_once(message);
-    Ok(())
+}
+
+/// Whether it can pass without an operator. The next survey finds out what has become of a topic or of an offset.
+pub(super) fn is_transient(error: &Error) -> bool {
+    use qute_client::ErrorKind::{Internal, NotFound, OutOfRange, Recreated, Unavailable};
+    let kind = error.cluster().map(qute_client::Error::kind);
+    error.is_retriable()
+        || matches!(
+            kind,
+            Some(Internal | NotFound | OutOfRange | Recreated | Unavailable)
+        )
 }

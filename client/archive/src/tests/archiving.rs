@@ -44,7 +44,7 @@ async fn first_objects_of_archivers_that_see_other_log_starts_do_not_overlap() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn outage_holds_back_the_commit_and_the_backup_until_it_ends() {
+async fn outage_holds_back_the_commit_and_is_named_beside_the_backup() {
     let world = World::new(1).await;
     world.write(0, 2);
     world.store.script.lock().puts = vec![Put::Fail; 100].into();
@@ -60,7 +60,9 @@ async fn outage_holds_back_the_commit_and_the_backup_until_it_ends() {
             ),
             (4, None, 0)
         );
-        assert_eq!(world.archive.backups().await.unwrap(), []);
+        let backups = world.archive.backups().await.unwrap();
+        let manifest = world.archive.manifest(&backups[0]).await.unwrap();
+        assert_eq!(manifest.behind, [TOPIC]);
         world.assert_warned(world.path(0).as_ref());
         world.fake.set_leader(0, 2, 9);
         world.store.script.lock().puts.clear();
@@ -267,7 +269,7 @@ async fn unsafe_set_ups_are_refused_before_a_commit() {
     )
     .await;
     refused(
-        Archiver::new(&world.client, world.archive.clone(), [TOPIC, "typo"]),
+        Archiver::new(&world.client, world.archive.clone(), ["typo"]),
         "typo does not exist",
     )
     .await;

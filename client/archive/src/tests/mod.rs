@@ -3,6 +3,8 @@
 mod appending;
 mod archiving;
 mod format;
+mod isolation;
+mod places;
 mod reading;
 mod store;
 

@@ -27,6 +27,10 @@ pub(super) struct Script {
     pub puts: VecDeque<Put>,
     pub put_delay: Duration,
     pub denies_reads: bool,
+    /// These are in Glacier.
+    pub cold: Vec<Path>,
+    /// The uploads of backups and manifests.
+    pub backups: usize,
     pub overwrites: bool,
     /// So many uploads of any kind lose their connection.
     pub resets: usize,
@@ -64,6 +68,7 @@ impl ObjectStore for Faulty {
         if self.script.lock().overwrites {
             options.mode = PutMode::Overwrite;
         }
+        self.script.lock().backups += usize::from(path.as_ref().starts_with("backups"));
         let put = self.inner.put_opts(path, payload, options);
         if !path.as_ref().starts_with("records") {
             return put.await;
@@ -94,6 +99,12 @@ impl ObjectStore for Faulty {
             return Err(Error::PermissionDenied {
                 path: path.to_string(),
                 source: "403".into(),
+            });
+        }
+        if self.script.lock().cold.contains(path) {
+            return Err(Error::PermissionDenied {
+                path: path.to_string(),
+                source: "403: <Code>InvalidObjectState</Code>".into(),
             });
         }
         self.inner.get_opts(path, options).await

@@ -109,6 +109,10 @@ pub(crate) async fn run(world: &Arc<World>) -> Result<BTreeMap<String, u64>> {
     drop(client);
     crate::rules::forget_cluster();
     run.cluster.start_all().await?;
+    // A backup does not wait for a topic that keeps failing.
+    let archive = run.sound_archive();
+    let last = archive.backups().await?.pop().context("no backup")?;
+    let is_ahead = is_ahead || !archive.manifest(&last).await?.behind.is_empty();
     Box::pin(run.come_back(&originals, is_ahead)).await?;
     Ok(run.counts.lock().clone())
 }

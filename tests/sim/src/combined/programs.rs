@@ -294,13 +294,26 @@ impl Run {
         .group(group)
         .allow_gaps(true)
         .every(Duration::from_secs(3));
-        match archiver.run().await {
-            Err(error) if error.to_string().contains("archive into another place") => {
-                self.stores.lock().push(Store::default());
-                self.reports_loss(Role::Archiver, Duration::ZERO, &error.to_string())
+        let has_diverged = |error: &str| error.contains("archive into another place");
+        let divergence = async {
+            loop {
+                sleep(Duration::from_millis(250)).await;
+                let mut failing = archiver.failing().into_iter();
+                if let Some(topic) = failing.find(|it| has_diverged(&it.error)) {
+                    return topic.error;
+                }
             }
-            ended => Ok(ended?),
-        }
+        };
+        let error = tokio::select! {
+            biased;
+            error = divergence => error,
+            ended = archiver.run() => match ended {
+                Err(error) if has_diverged(&error.to_string()) => error.to_string(),
+                ended => return Ok(ended?),
+            },
+        };
+        self.stores.lock().push(Store::default());
+        self.reports_loss(Role::Archiver, Duration::ZERO, &error)
     }
 
     fn gateway(&self, id: u8) -> SocketAddr {

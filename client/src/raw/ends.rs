@@ -1,0 +1,47 @@
+//! The bounds of many logs, with one request for each leader.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use qute_proto::v1;
+
+use super::Partition;
+use crate::client::Client;
+use crate::env;
+use crate::error::Result;
+
+/// What a confirmed leader says about its log (S18).
+#[derive(Debug, Clone)]
+pub struct CheckedLog {
+    /// The log start and the high watermark.
+    pub bounds: Range<u64>,
+    /// It has lost the record that was asked about (S38). Brokers of earlier releases never say so.
+    pub is_forked: bool,
+}
+
+/// Takes partitions and what was seen there. One without an answer within `limit`, by default the call timeout, does not hide
+/// the others.
+pub fn check_logs(
+    client: &Client,
+    logs: Vec<(Partition, Option<v1::Fingerprint>)>,
+    limit: Option<Duration>,
+) -> BoxFuture<'_, Vec<Result<CheckedLog>>> {
+    let shared = &client.shared;
+    let deadline = env::deadline(limit.unwrap_or(shared.config.call_timeout));
+    let logs = logs.into_iter();
+    let logs = Vec::from_iter(logs.map(|(it, seen)| (it.topic.known, it.number, seen)));
+    Box::pin(async move {
+        let answers = client.check_ends(&logs, deadline).await.into_iter();
+        answers.map(|it| it.map(checked)).collect()
+    })
+}
+
+fn checked(answer: v1::OffsetAnswer) -> CheckedLog {
+    CheckedLog {
+        bounds: answer.bounds.map_or(answer.offset..answer.offset, |it| {
+            it.log_start_offset..it.high_watermark
+        }),
+        is_forked: answer.fork.is_some(),
+    }
+}
