@@ -32,9 +32,9 @@ pub struct ArchiveArgs {
     copies: Vec<usize>,
 }
 
-struct Cost {
-    seconds: f64,
-    peak_bytes: u64,
+pub(crate) struct Cost {
+    pub(crate) seconds: f64,
+    pub(crate) peak_bytes: u64,
 }
 
 /// Measures each input at each size.
@@ -132,7 +132,7 @@ fn write_objects(dir: &Path, bytes: usize) -> Result<Duration> {
 }
 
 /// Runs `qute` in `dir`, between the files `input` and `output`.
-fn timed(cluster: &Cluster, dir: &Path, line: &str) -> Result<Cost> {
+pub(crate) fn timed(cluster: &Cluster, dir: &Path, line: &str) -> Result<Cost> {
     let mut command = Command::new(std::env::current_exe()?.with_file_name("qute"));
     process::clear_settings(&mut command);
     command

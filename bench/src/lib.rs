@@ -21,6 +21,7 @@
 //! | [`queue`] | how busy the workers of a queue are, and what delayed records cost |
 //! | [`transform`] | exactly once against a plain loop |
 //! | [`archive`] | archiving, reading the archive and restoring, against plain commands |
+//! | [`compaction`] | time and memory of compacting a large partition |
 //! | [`rebalance`] | how long a group takes to share its partitions out |
 //! | [`workload`] | workload files of the OpenMessaging Benchmark |
 //! | [`instructions`] | fixed work on the hot paths, for `bench/instructions` |
@@ -33,6 +34,7 @@
 pub mod abuse;
 pub mod archive;
 pub mod client;
+pub mod compaction;
 pub mod connections;
 pub mod disk;
 pub mod disk_limit;

@@ -8,6 +8,7 @@ use anyhow::Result;
 use clap::{Parser, Subcommand};
 use qute_bench::abuse::AbuseArgs;
 use qute_bench::archive::{self, ArchiveArgs};
+use qute_bench::compaction::{self, CompactionArgs};
 use qute_bench::connections::ConnectionsArgs;
 use qute_bench::failing_key::FailingKeyArgs;
 use qute_bench::frozen::FrozenArgs;
@@ -152,6 +153,8 @@ enum Command {
     },
     /// Archive a topic in a directory, read it there and restore it: rates against the plain commands, and peak memory
     Archive(ArchiveArgs),
+    /// Compact one large partition: time and peak memory of the first round, one after changes, and an idle one
+    Compaction(CompactionArgs),
     /// Join a group at once, then kill members: how long until every partition has an owner
     Rebalance(RebalanceArgs),
     /// Client cost on one core, with a broker that acknowledges at once: the producer's records per second and
@@ -243,6 +246,7 @@ fn main() -> Result<()> {
         Command::Delayed { records } => queue::delayed(&records),
         Command::Transform { pairs, copies } => transform::measure(pairs, copies),
         Command::Archive(args) => archive::measure(&args),
+        Command::Compaction(args) => compaction::measure(&args),
         Command::Rebalance(args) => rebalance::measure(&args),
         Command::Client {
             records,

@@ -14,6 +14,10 @@ pub const NAME_BYTES_MAX: usize = 249;
 /// The `retention_ms` of a topic that does not set it: 7 days.
 pub const RETENTION_MS_DEFAULT: u64 = 7 * 24 * 60 * 60 * 1000;
 
+/// The `retention_ms` that marks a topic whose restore is unfinished: a hundred years and a millisecond.
+#[doc(hidden)]
+pub const RESTORING_RETENTION_MS: u64 = 3_153_600_000_001;
+
 /// The topic setting that says what happens to old records.
 #[doc(hidden)]
 pub const CLEANUP: &str = "cleanup";

@@ -175,9 +175,7 @@ fn commands_name_what_they_refuse_and_need_only_the_rights_of_the_manual() -> Re
     run(&cluster, "topic alter t --set cleanup=compact")?.ok()?;
     produce(b"b=1\na=1\nb=2\n")?;
     allow("read topic:t")?;
-    wait::until("a refusal", wait::LONG, || {
-        ann("table t")?.expect(1)?.says("t.snapshot").map(Some)
-    })?;
+    wait::until("the table", wait::LONG, || ann("table t")?.ok().map(Some))?;
     allow("all topic:t.snapshot")?;
     allow("all group:qute-compact")?;
     run(&cluster, "topic compact t")?.expect(1)?.says("--yes")?;
@@ -187,7 +185,8 @@ fn commands_name_what_they_refuse_and_need_only_the_rights_of_the_manual() -> Re
     let report = json!([{ "partition": 0, "outcome": "not_due", "cut": 3, "keys": 2, "keyless_records": 0 }]);
     ensure!(ann("topic compact t --output json")?.ok()?.json()? == report);
     ensure!(ann("table t b c")?.expect(1)?.says("no key 'c'")?.text() == "b\t2\n");
-    ann("topic compact t --every 1h --bytes-max 400")?
+    ann("topic compact t --bytes-max 400")?.ok()?;
+    ann("table t --bytes-max 400")?
         .expect(1)?
         .says("--bytes-max")?;
     ann("table t --follow --output json")?.expect(2)?;
@@ -208,6 +207,9 @@ fn commands_name_what_they_refuse_and_need_only_the_rights_of_the_manual() -> Re
             .text()
             .is_empty()
     );
+    ann("topic compact t --every 1h")?
+        .expect(1)?
+        .says("--accept-loss")?;
     ann("topic compact t --accept-loss")?
         .ok()?
         .says("records are lost")?;

@@ -94,7 +94,7 @@ const KAFKA: Layers = &[
 const OPERATIONS: Layers = &[
     &["history", "observer", "rights", "text"],
     &["error"],
-    &["backup", "mirror", "redrive"],
+    &["backup", "compact", "mirror", "redrive"],
     &["archive", "failover", "restore", "tasks"],
     &["agent"],
 ];

@@ -52,8 +52,8 @@ pub(crate) struct Compact {
     #[arg(long, conflicts_with = "every")]
     pub accept_loss: bool,
 
-    /// The largest table of one partition to hold in memory
-    #[arg(long, value_name = "SIZE", default_value = "1GiB", value_parser = memory)]
+    /// Memory to work in, 16MiB at least; a larger table is read more often
+    #[arg(long, value_name = "SIZE", default_value = "256MiB", value_parser = memory)]
     pub bytes_max: usize,
 }
 

@@ -7,6 +7,7 @@
 //! | [`mirror`] | copying topics to another cluster |
 //! | [`failover`] | carrying groups and queues over to a mirror's copies |
 //! | [`redrive`] | writing dead letters back |
+//! | [`compact`] | repeating the compaction of tables |
 //! | [`backup`] | saving topics, groups, queues and access, without records |
 //! | [`restore`] | creating what a backup has, with the records of an archive |
 //! | [`rights`] | the rules that an agent needs |
@@ -34,6 +35,7 @@
 pub mod agent;
 pub mod archive;
 pub mod backup;
+pub mod compact;
 mod error;
 pub mod failover;
 mod history;

@@ -43,7 +43,9 @@ use crate::routing::{Destination, RoutedRequest};
 pub use access::{AccessDescription, AccessRule, Quota, UserDescription};
 pub use health::Greeting;
 pub(crate) use history::{check_positions, highest_mark};
-pub(crate) use offsets::{Lookup, list_each_offset, list_offsets, unknown_partition};
+pub(crate) use offsets::{
+    LeaderQuery, Lookup, list as list_answers, list_each_offset, list_offsets, unknown_partition,
+};
 pub(crate) use queue_ends::{check_of, poll_ends};
 pub use readiness::UnreadyBroker;
 

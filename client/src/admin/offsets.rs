@@ -252,7 +252,7 @@ pub(crate) async fn list_each_offset(
     listed.collect()
 }
 
-pub(super) async fn list(
+pub(crate) async fn list(
     routing: &Arc<Routing>,
     queries: impl Iterator<Item = Result<LeaderQuery>>,
     deadline: Instant,
@@ -304,7 +304,7 @@ async fn ask_leaders(
 
 /// An offset that the leader of a partition is asked for.
 #[derive(Clone)]
-pub(super) struct LeaderQuery {
+pub(crate) struct LeaderQuery {
     pub(super) topic: Arc<Topic>,
     pub(super) partition: u32,
     pub(super) position: Position,
@@ -314,7 +314,7 @@ pub(super) struct LeaderQuery {
 }
 
 impl LeaderQuery {
-    pub(super) fn new(topic: &Arc<Topic>, partition: u32, position: Position) -> Result<Self> {
+    pub(crate) fn new(topic: &Arc<Topic>, partition: u32, position: Position) -> Result<Self> {
         if partition >= topic.partitions() {
             return Err(unknown_partition(topic, partition));
         }
@@ -329,12 +329,17 @@ impl LeaderQuery {
     }
 
     /// S38: also asks whether the log has `seen`, and for the fingerprint before the answer.
-    pub(super) fn with_history(self, seen: Option<v1::Fingerprint>) -> Self {
+    pub(crate) fn with_history(self, seen: Option<v1::Fingerprint>) -> Self {
         Self {
             seen,
             with_fingerprint: true,
             ..self
         }
+    }
+
+    /// S38: also asks whether the log has `seen`.
+    pub(crate) fn having_seen(self, seen: Option<v1::Fingerprint>) -> Self {
+        Self { seen, ..self }
     }
 
     /// The final answer, given that of [`ask_leaders`].
@@ -353,7 +358,7 @@ impl LeaderQuery {
         }
     }
 
-    pub(super) async fn ask(
+    pub(crate) async fn ask(
         &self,
         routing: &Arc<Routing>,
         deadline: Instant,

@@ -203,12 +203,12 @@ impl ConditionalBatch {
 
 /// Producer ids that no append uses at present. Each append has an epoch of its own, so none depends on an earlier one.
 #[derive(Default)]
-pub(super) struct SpareStamps(Mutex<Vec<ProducerStamp>>);
+pub(crate) struct SpareStamps(Mutex<Vec<ProducerStamp>>);
 
-struct StampInUse<'a>(&'a SpareStamps, ProducerStamp);
+pub(crate) struct StampInUse<'a>(&'a SpareStamps, pub(crate) ProducerStamp);
 
 impl SpareStamps {
-    fn take(&self) -> StampInUse<'_> {
+    pub(crate) fn take(&self) -> StampInUse<'_> {
         let new = || ProducerStamp {
             producer_id: ProducerId(random::<u64>().max(1)),
             ..ProducerStamp::NONE

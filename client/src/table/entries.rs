@@ -11,7 +11,7 @@ use crate::record::ConsumedRecord;
 
 pub(super) const BYTES_MAX_DEFAULT: usize = 1 << 30;
 /// The memory of a record and its place in a map, beside its payload.
-const RECORD_OVERHEAD_BYTES: usize = 300;
+pub(super) const RECORD_OVERHEAD_BYTES: usize = 300;
 const HEADER_OVERHEAD_BYTES: usize = 100;
 
 pub(super) type Records = BTreeMap<Bytes, Arc<ConsumedRecord>>;

@@ -18,7 +18,7 @@ use tokio::time::{sleep, sleep_until};
 use tracing::warn;
 
 use super::entries::{Entries, detach, too_large};
-use super::load::{Loader, Until};
+use super::load::Loader;
 use super::source::{Source, not_compacted};
 use super::state::{State, is_temporary};
 use crate::consumer::{Batch, Consumer, Event};
@@ -111,9 +111,7 @@ impl Follower {
         let mut loader = Loader {
             source: &self.source,
             snapshot_topic: self.source.snapshot_topic().await?,
-            until: Until::End,
             bytes_max: self.bytes_max,
-            accepts_loss: false,
         };
         for (partition, old) in missing {
             loader.bytes_max = self.bytes_max - (self.state.read().bytes - old.bytes);

@@ -14,6 +14,7 @@
 //! ```
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use bytes::{Buf as _, BufMut as _};
 use qute_proto::batch::{BatchBuilder, Codec, HEADER_BYTES, Push, RecordRef, UnsealedBatch};
@@ -48,6 +49,11 @@ impl Cut {
             self.time_ms,
             None,
         ))
+    }
+
+    /// The same, unless the time is unknown, as it can be after an accepted loss.
+    pub(super) fn known(self) -> Option<Fingerprint> {
+        self.seen().filter(|it| it.broker_time_ms > 0)
     }
 }
 
@@ -139,23 +145,54 @@ pub(super) fn as_stored(record: &ConsumedRecord) -> RecordRef<'_> {
     }
 }
 
-/// Takes the next batch off the records that a snapshot still lacks. A single record may exceed `bytes_max`.
-pub(super) fn next_batch(
-    header: Header,
-    rest: &mut &[&ConsumedRecord],
+fn encoded_bytes_max(record: &ConsumedRecord) -> usize {
+    ORIGIN_BYTES + as_stored(record).size_bytes() + FRAMING_BYTES * (1 + record.headers.len())
+}
+
+/// The records of a snapshot's next batch.
+pub(super) struct OpenBatch {
+    records: Vec<Arc<ConsumedRecord>>,
+    bytes: usize,
     bytes_max: usize,
+}
+
+impl OpenBatch {
+    pub(super) fn new(bytes_max: usize) -> Self {
+        Self {
+            records: Vec::new(),
+            bytes: HEADER_BYTES + FRAMING_BYTES + MARKER_BYTES,
+            bytes_max,
+        }
+    }
+
+    /// A single record may exceed `bytes_max`.
+    pub(super) fn has_room_for(&self, record: &ConsumedRecord) -> bool {
+        self.records.is_empty()
+            || (self.records.len() < BATCH_RECORDS_MAX
+                && self.bytes + encoded_bytes_max(record) <= self.bytes_max)
+    }
+
+    pub(super) fn push(&mut self, record: Arc<ConsumedRecord>) {
+        self.bytes += encoded_bytes_max(&record);
+        self.records.push(record);
+    }
+
+    /// Encodes the records behind their marker, and begins the next batch.
+    pub(super) fn take(&mut self, header: Header, records_before: u64) -> Result<UnsealedBatch> {
+        let batch = encode_batch(header, records_before, &self.records);
+        *self = Self::new(self.bytes_max);
+        batch
+    }
+}
+
+fn encode_batch(
+    header: Header,
+    records_before: u64,
+    records: &[Arc<ConsumedRecord>],
 ) -> Result<UnsealedBatch> {
-    let mut bytes = HEADER_BYTES + FRAMING_BYTES + MARKER_BYTES;
-    let fitting = rest.iter().take(BATCH_RECORDS_MAX).take_while(|record| {
-        bytes += ORIGIN_BYTES
-            + as_stored(record).size_bytes()
-            + FRAMING_BYTES * (1 + record.headers.len());
-        bytes <= bytes_max
-    });
-    let (records, later) = rest.split_at(fitting.count().max(1).min(rest.len()));
     let marker = Marker {
         header,
-        records_before: header.records - rest.len() as u64,
+        records_before,
         origins: records
             .iter()
             .map(|it| (it.offset, it.broker_time_ms))
@@ -181,7 +218,6 @@ pub(super) fn next_batch(
             ));
         }
     }
-    *rest = later;
     builder
         .finish(Codec::Lz4)
         .map_err(|error| Error::batch(&error))

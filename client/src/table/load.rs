@@ -6,33 +6,20 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use tracing::warn;
-
-use super::entries::{Entries, memory_bytes};
+use super::cursor::Cursor;
+use super::entries::Entries;
 use super::format::Cut;
-use super::scan::{Scan, Snapshot};
+use super::scan::Scan;
 use super::source::Source;
 use crate::error::{Code, Error, Result};
-use crate::record::ConsumedRecord;
 use crate::routing::Topic;
-use crate::trace;
 
-const ATTEMPTS_MAX: usize = 10;
-
-/// How far the log is read.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Until {
-    End,
-    /// The cut of an unfinished snapshot, if there is one, and otherwise the end.
-    UnfinishedCut,
-}
+pub(super) const ATTEMPTS_MAX: usize = 10;
 
 pub(super) struct Loader<'a> {
     pub(super) source: &'a Source,
     pub(super) snapshot_topic: Option<Arc<Topic>>,
-    pub(super) until: Until,
     pub(super) bytes_max: usize,
-    pub(super) accepts_loss: bool,
 }
 
 /// A partition as of `cut`.
@@ -41,30 +28,8 @@ pub(super) struct Loaded {
     pub(super) entries: Entries,
     pub(super) cut: Cut,
     pub(super) log_start: u64,
-    /// What has been read of the snapshot topic.
-    pub(super) snapshots: Range<u64>,
-    pub(super) complete: Option<Snapshot>,
-    pub(super) unfinished: Option<Snapshot>,
-    /// The sizes of the complete snapshot and of the log after it, counted like [`Entries::bytes`].
-    pub(super) snapshot_bytes: usize,
-    pub(super) log_bytes: usize,
-    /// The broker time of the first record after the snapshot.
-    pub(super) oldest_ms: Option<u64>,
-    pub(super) has_lost: bool,
-    /// The snapshot topic has records, and none of them belongs to a snapshot.
-    pub(super) has_foreign_records: bool,
-}
-
-impl Loaded {
-    fn apply(&mut self, record: ConsumedRecord, bytes_max: usize) -> Result<()> {
-        self.cut = Cut {
-            offset: record.offset + 1,
-            time_ms: record.broker_time_ms,
-        };
-        self.log_bytes = self.log_bytes.saturating_add(memory_bytes(&record));
-        self.oldest_ms.get_or_insert(record.broker_time_ms);
-        self.entries.apply(record, bytes_max)
-    }
+    /// How far the snapshot topic has been read.
+    snapshots_end: u64,
 }
 
 impl Loader<'_> {
@@ -77,12 +42,11 @@ impl Loader<'_> {
                 loaded => return loaded,
             }
         }
-        let problem = "snapshots are replaced faster than they can be read: compact less often";
-        Err(Error::new(Code::Timeout, problem).at(&self.source.topic.name, partition))
+        Err(always_overtaken(&self.source.topic, partition))
     }
 
     async fn attempt(&mut self, partition: u32) -> Result<Loaded> {
-        let (source, bytes_max) = (self.source, self.bytes_max);
+        let source = self.source;
         let mut loaded = self.read_snapshots(partition).await?;
         let log = source.bounds(&source.topic, partition).await?;
         loaded.log_start = log.start;
@@ -93,102 +57,101 @@ impl Loader<'_> {
         // Retention passes a cut only after a newer snapshot is complete, so that snapshot would show by now.
         self.snapshot_topic = source.snapshot_topic().await?;
         if let Some(topic) = &self.snapshot_topic
-            && source.bounds(topic, partition).await?.end != loaded.snapshots.end
+            && source.bounds(topic, partition).await?.end != loaded.snapshots_end
         {
             return Err(Error::new(
                 Code::OffsetOutOfRange,
                 "there is a newer snapshot",
             ));
         }
-        if !self.accepts_loss {
-            return Err(loss);
-        }
-        warn!(target: trace::TABLE, topic = &*source.topic.name, partition, "records are lost: the table continues with what is left");
-        (loaded.has_lost, loaded.unfinished) = (true, None);
-        loaded.cut = Cut {
-            offset: log.start,
-            time_ms: 0,
-        };
-        source
-            .read(&source.topic, partition, log, |record| {
-                loaded.apply(record, bytes_max)
-            })
-            .await?;
-        Ok(loaded)
+        Err(loss)
     }
 
     async fn read_snapshots(&self, partition: u32) -> Result<Loaded> {
         let (source, Some(topic)) = (self.source, &self.snapshot_topic) else {
             return Ok(Loaded::default());
         };
-        let snapshots = source.bounds(topic, partition).await?;
-        let mut scan = Scan::new(
-            Arc::clone(&source.topic.name),
-            source.topic.id,
-            self.bytes_max,
-        );
-        source
-            .read(topic, partition, snapshots.clone(), |record| {
-                scan.push(record)
-            })
-            .await?;
-        let (complete, entries) = scan.complete.unzip();
-        let entries = entries.unwrap_or_default();
-        Ok(Loaded {
-            cut: complete.map(|it| it.header.cut).unwrap_or_default(),
-            snapshot_bytes: entries.bytes,
-            has_foreign_records: !snapshots.is_empty()
-                && complete.is_none()
-                && scan.unfinished.is_none(),
-            entries,
-            snapshots,
-            complete,
-            unfinished: scan.unfinished.map(|(snapshot, _)| snapshot),
+        let offsets = source.bounds(topic, partition).await?;
+        let mut loaded = Loaded {
+            snapshots_end: offsets.end,
             ..Loaded::default()
-        })
+        };
+        let mut scan = Scan::new(Arc::clone(&source.topic.name), source.topic.id);
+        let mut unfinished = Entries::default();
+        let mut cursor = Cursor::new(source, topic, partition, offsets);
+        while let Some(record) = cursor.next().await? {
+            let step = scan.push(record)?;
+            if step.begins.is_some() {
+                unfinished = Entries::default();
+            }
+            if let Some(record) = step.record {
+                unfinished.apply(record, self.bytes_max)?;
+            }
+            if step.completes {
+                loaded.entries = std::mem::take(&mut unfinished);
+            }
+        }
+        loaded.cut = scan.complete.map(|it| it.header.cut).unwrap_or_default();
+        Ok(loaded)
     }
 
-    /// Fails with [`Code::TableIncomplete`], before it changes anything, if the log does not continue the snapshot.
+    /// Fails with [`Code::TableIncomplete`] if the log does not continue the snapshot.
     async fn read_log(&self, partition: u32, log: &Range<u64>, loaded: &mut Loaded) -> Result<()> {
         let (topic, cut) = (&self.source.topic, loaded.cut);
-        let incomplete = |what: String| {
-            let name = &topic.name;
-            let problem = format!(
-                "{what}: `qute topic compact {name} --accept-loss` continues with what is left"
-            );
-            Error::new(Code::TableIncomplete, problem).at(name, partition)
-        };
-        let truncated = || {
-            incomplete(format!(
-                "the log has lost records below offset {}, which its snapshot covers",
-                cut.offset
-            ))
-        };
-        if cut.offset < log.start {
-            return Err(incomplete(format!(
-                "the offsets {}..{} are deleted, and no snapshot covers them",
-                cut.offset, log.start
-            )));
+        check_bounds(topic, partition, cut, log)?;
+        let start = cut.offset.saturating_sub(1).max(log.start);
+        let mut cursor = Cursor::new(self.source, topic, partition, start..log.end);
+        while let Some(record) = cursor.next().await? {
+            if record.offset >= cut.offset {
+                loaded.cut = Cut {
+                    offset: record.offset + 1,
+                    time_ms: record.broker_time_ms,
+                };
+                loaded.entries.apply(record, self.bytes_max)?;
+            } else if record.broker_time_ms != cut.time_ms {
+                return Err(truncated(topic, partition, cut));
+            }
         }
-        if cut.offset > log.end {
-            return Err(truncated());
-        }
-        let unfinished = loaded
-            .unfinished
-            .filter(|_| self.until == Until::UnfinishedCut);
-        let end = unfinished.map_or(log.end, |it| {
-            it.header.cut.offset.clamp(cut.offset, log.end)
-        });
-        let start = if cut.offset > log.start {
-            cut.offset - 1
-        } else {
-            cut.offset
-        };
-        let take = |record: ConsumedRecord| match record.offset < cut.offset {
-            true if record.broker_time_ms == cut.time_ms => Ok(()),
-            true => Err(truncated()),
-            false => loaded.apply(record, self.bytes_max),
-        };
-        self.source.read(topic, partition, start..end, take).await
+        Ok(())
     }
+}
+
+/// Fails with [`Code::TableIncomplete`] if the cut lies outside of the log.
+pub(super) fn check_bounds(
+    topic: &Topic,
+    partition: u32,
+    cut: Cut,
+    log: &Range<u64>,
+) -> Result<()> {
+    if cut.offset < log.start {
+        let what = format!(
+            "the offsets {}..{} are deleted, and no snapshot covers them",
+            cut.offset, log.start
+        );
+        return Err(incomplete(topic, partition, &what));
+    }
+    if cut.offset > log.end {
+        return Err(truncated(topic, partition, cut));
+    }
+    Ok(())
+}
+
+pub(super) fn truncated(topic: &Topic, partition: u32, cut: Cut) -> Error {
+    let what = format!(
+        "the log has lost records below offset {}, which its snapshot covers",
+        cut.offset
+    );
+    incomplete(topic, partition, &what)
+}
+
+fn incomplete(topic: &Topic, partition: u32, what: &str) -> Error {
+    let name = &topic.name;
+    let problem =
+        format!("{what}: `qute topic compact {name} --accept-loss` continues with what is left");
+    Error::new(Code::TableIncomplete, problem).at(name, partition)
+}
+
+pub(super) fn always_overtaken(topic: &Topic, partition: u32) -> Error {
+    let problem = "snapshots are replaced faster than they can be read: compact less often";
+    Error::new(Code::Timeout, problem).at(&topic.name, partition)
 }

@@ -20,6 +20,7 @@
 
 mod changes;
 mod compactor;
+mod cursor;
 mod entries;
 mod follow;
 #[cfg_attr(not(test), deny(clippy::indexing_slicing))]
@@ -32,4 +33,6 @@ mod state;
 
 pub use changes::Change;
 pub use compactor::{Compaction, Compactor, Outcome};
+#[doc(hidden)]
+pub use compactor::{Pool, Round, Settings};
 pub use handle::{Table, TableBuilder, Watch};

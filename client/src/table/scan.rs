@@ -6,7 +6,7 @@ use std::sync::Arc;
 use qute_proto::ids::TopicId;
 use qute_proto::v1::Fingerprint;
 
-use super::entries::Entries;
+use super::entries::memory_bytes;
 use super::format::{Header, Marker};
 use crate::error::{Code, Error, Result};
 use crate::record::ConsumedRecord;
@@ -18,27 +18,50 @@ pub(super) struct Snapshot {
     /// The offset of its first marker.
     pub(super) start: u64,
     /// How many of its records are stored.
-    pub(super) stored: usize,
-    /// Of its last record in the snapshot topic, once it is complete.
-    pub(super) last: Option<Fingerprint>,
+    pub(super) stored: u64,
+    /// What these take in a table.
+    pub(super) bytes: u64,
+    /// Of its last record or marker in the snapshot topic.
+    pub(super) last: Fingerprint,
+}
+
+impl Snapshot {
+    pub(super) fn empty(header: Header, start: u64) -> Self {
+        Self {
+            header,
+            start,
+            stored: 0,
+            bytes: 0,
+            last: Fingerprint::default(),
+        }
+    }
+}
+
+/// What a record of the snapshot topic means.
+#[derive(Default)]
+pub(super) struct Step {
+    /// It is the first marker of this snapshot.
+    pub(super) begins: Option<Header>,
+    /// It belongs to the snapshot that has begun last, and was this record of the table.
+    pub(super) record: Option<ConsumedRecord>,
+    /// That snapshot is complete with it.
+    pub(super) completes: bool,
 }
 
 pub(super) struct Scan {
     topic: Arc<str>,
     topic_id: TopicId,
-    bytes_max: usize,
     /// Of the records that the last marker has announced.
     origins: VecDeque<(u64, u64)>,
-    pub(super) complete: Option<(Snapshot, Entries)>,
-    pub(super) unfinished: Option<(Snapshot, Entries)>,
+    pub(super) complete: Option<Snapshot>,
+    pub(super) unfinished: Option<Snapshot>,
 }
 
 impl Scan {
-    pub(super) fn new(topic: Arc<str>, topic_id: TopicId, bytes_max: usize) -> Self {
+    pub(super) fn new(topic: Arc<str>, topic_id: TopicId) -> Self {
         Self {
             topic,
             topic_id,
-            bytes_max,
             origins: VecDeque::new(),
             complete: None,
             unfinished: None,
@@ -46,8 +69,9 @@ impl Scan {
     }
 
     /// Batches are atomic, so a record that somebody has produced by mistake is between two of them, and is skipped.
-    pub(super) fn push(&mut self, mut record: ConsumedRecord) -> Result<()> {
-        let last = Some(Fingerprint::new(record.offset, record.broker_time_ms, None));
+    pub(super) fn push(&mut self, mut record: ConsumedRecord) -> Result<Step> {
+        let last = Fingerprint::new(record.offset, record.broker_time_ms, None);
+        let mut step = Step::default();
         if record.key.is_none() {
             let at_record = |error: Error| {
                 error
@@ -55,21 +79,29 @@ impl Scan {
                     .with_offset(record.offset)
             };
             self.begin_batch(&record).map_err(at_record)?;
+            if let Some(begun) = self
+                .unfinished
+                .as_mut()
+                .filter(|it| it.start == record.offset)
+            {
+                begun.last = last;
+                step.begins = Some(begun.header);
+            }
         } else if let Some(origin) = self.origins.pop_front()
-            && let Some((snapshot, entries)) = &mut self.unfinished
+            && let Some(snapshot) = &mut self.unfinished
         {
             (record.offset, record.broker_time_ms) = origin;
             record.topic = Arc::clone(&self.topic);
-            entries.apply(record, self.bytes_max)?;
             snapshot.stored += 1;
+            snapshot.bytes += memory_bytes(&record) as u64;
+            snapshot.last = last;
+            step.record = Some(record);
         }
-        if let Some((snapshot, entries)) = self
-            .unfinished
-            .take_if(|(it, _)| it.stored as u64 == it.header.records)
-        {
-            self.complete = Some((Snapshot { last, ..snapshot }, entries));
+        if let Some(snapshot) = self.unfinished.take_if(|it| it.stored == it.header.records) {
+            self.complete = Some(snapshot);
+            step.completes = true;
         }
-        Ok(())
+        Ok(step)
     }
 
     fn begin_batch(&mut self, record: &ConsumedRecord) -> Result<()> {
@@ -91,19 +123,11 @@ impl Scan {
         }
         self.origins = origins;
         self.unfinished = match records_before {
-            0 => Some((
-                Snapshot {
-                    header,
-                    start: record.offset,
-                    stored: 0,
-                    last: None,
-                },
-                Entries::default(),
-            )),
+            0 => Some(Snapshot::empty(header, record.offset)),
             _ => self
                 .unfinished
                 .take()
-                .filter(|(it, _)| it.header == header && it.stored as u64 == records_before),
+                .filter(|it| it.header == header && it.stored == records_before),
         };
         Ok(())
     }

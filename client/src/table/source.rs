@@ -1,17 +1,16 @@
-//! A compacted topic and its snapshot topic: finding them, and reading their records as they are stored.
+//! A compacted topic and its snapshot topic: finding them, and opening their consumers.
 
 use std::ops::Range;
 use std::sync::Arc;
 
 use qute_proto::topic::{NAME_BYTES_MAX, SNAPSHOT_SUFFIX};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
 use crate::admin::{OffsetSpec, list_offsets};
 use crate::client::Client;
-use crate::consumer::{Consumer, ConsumerBuilder, Event, OutOfRange};
+use crate::consumer::{Consumer, ConsumerBuilder, OutOfRange};
 use crate::env;
 use crate::error::{Code, Error, Result};
-use crate::record::{ConsumedRecord, Position};
 use crate::routing::{Incarnation, Topic, TopicsInUse};
 
 /// One incarnation of a compacted topic.
@@ -115,46 +114,5 @@ impl Source {
             Some(error) if matches!(present, Incarnation::Recreated(_)) => Err(error),
             _ => Ok(consumer),
         }
-    }
-
-    /// Passes on each record of the range, or fails. [`Code::OffsetOutOfRange`] means that some are deleted or lost meanwhile.
-    pub(super) async fn read(
-        &self,
-        topic: &Arc<Topic>,
-        partition: u32,
-        mut offsets: Range<u64>,
-        mut take: impl FnMut(ConsumedRecord) -> Result<()> + Send,
-    ) -> Result<()> {
-        if offsets.is_empty() {
-            return Ok(());
-        }
-        let consumer = self.client.consumer((Arc::clone(&topic.name), partition));
-        let consumer = consumer
-            .proof(Arc::default())
-            .start(Position::Offset(offsets.start))
-            .until(Position::Offset(offsets.end));
-        let mut consumer = self.open(topic, consumer).await?;
-        while !offsets.is_empty() {
-            let Ok(event) = timeout_at(self.deadline(), consumer.next_event()).await else {
-                if self.bounds(topic, partition).await?.end < offsets.end {
-                    return Err(
-                        Error::new(Code::OffsetOutOfRange, "the log has lost its end")
-                            .at(&topic.name, partition),
-                    );
-                }
-                continue;
-            };
-            match event.ok_or_else(|| Error::closed("client"))?? {
-                Event::Batch(batch) => {
-                    for delivery in batch {
-                        offsets.start = delivery.offset + 1;
-                        take(delivery.split().0)?;
-                    }
-                }
-                Event::Failed(_, error) => return Err(error),
-                _ => {}
-            }
-        }
-        Ok(())
     }
 }

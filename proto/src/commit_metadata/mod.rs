@@ -53,10 +53,12 @@ pub enum Field {
     Marks,
     /// What a mirror knows about its copy.
     Receipt,
+    /// Where the snapshot of a table is, and how large.
+    Snapshot,
 }
 
 impl Field {
-    const ALL: [Self; 10] = [
+    const ALL: [Self; 11] = [
         Self::Done,
         Self::Partitions,
         Self::Writer,
@@ -67,6 +69,7 @@ impl Field {
         Self::Seen,
         Self::Marks,
         Self::Receipt,
+        Self::Snapshot,
     ];
 
     /// What precedes the value.
@@ -82,6 +85,7 @@ impl Field {
             Self::Kafka => "kafka=",
             Self::Seen => "seen=",
             Self::Receipt => "receipt=",
+            Self::Snapshot => "snapshot=",
             Self::Marks => "marks=",
         }
     }

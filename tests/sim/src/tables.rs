@@ -158,7 +158,11 @@ impl Run {
         loop {
             let process = Process::new(&host, "compactor");
             let client = process.enter(|| self.new_client())?;
-            let compactor = client.compactor(TOPIC).force(one_of([true, true, false]));
+            // The tiny budgets hold 5 and 12 keys, and also have to finish the snapshots of the large one.
+            let compactor = client
+                .compactor(TOPIC)
+                .force(one_of([true, true, false]))
+                .bytes_max_exactly(one_of([128, 300, 1 << 20]));
             let round = process.spawn(async move { compactor.compact().await });
             let records = one_of([1, 4, 10, 20, u64::MAX]);
             // A fault at a random time would rarely hit a snapshot.

@@ -1,11 +1,15 @@
 //! `qute topic compact`.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use futures::StreamExt as _;
 use qute_client::table::{Compaction, Outcome};
 use qute_client::{Client, ErrorKind};
+use qute_operations::compact::{Options, keep};
 use qute_proto::topic::{SNAPSHOT_SUFFIX, is_compacted};
 use serde::Serialize;
+use tokio::sync::watch;
 
 use super::explain;
 use crate::args::{Compact, Global};
@@ -14,9 +18,6 @@ use crate::exit::{CommandError, Exit};
 use crate::output::{self, Report, say};
 use crate::progress::waiting;
 use crate::text::counted;
-
-/// After an outage, the next round begins this soon at the latest.
-const RETRY_PAUSE: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Serialize)]
 struct Compacted {
@@ -69,28 +70,47 @@ impl Report for Vec<Compacted> {
 pub(super) async fn run(args: &Compact, global: &Global) -> Result<Exit, CommandError> {
     let client = connect(global).await?;
     check(&client, args).await?;
+    if let Some(every) = args.every {
+        return repeat(&client, args, every, global).await;
+    }
     let compactor = client
         .compactor(&args.name)
         .bytes_max(args.bytes_max)
         .force(args.force)
         .accept_loss(args.accept_loss);
-    loop {
-        let round = waiting(
-            format!("compacting topic {}", args.name),
-            compactor.compact(),
-        )
-        .await;
-        let pause = match (round, args.every) {
-            (Ok(partitions), None) => return report(&partitions, global),
-            (Ok(partitions), Some(every)) => report(&partitions, global).map(|_| every)?,
-            (Err(error), Some(every)) if error.is_retriable() => {
-                say(format_args!("warning: {error}; retrying"));
-                every.min(RETRY_PAUSE)
-            }
-            (Err(error), _) => return Err(explain(&client, &error).await),
-        };
-        tokio::time::sleep(pause).await;
+    match waiting(
+        format!("compacting topic {}", args.name),
+        compactor.compact(),
+    )
+    .await
+    {
+        Ok(partitions) => report(&partitions, global),
+        Err(error) => Err(explain(&client, &error).await),
     }
+}
+
+async fn repeat(
+    client: &Client,
+    args: &Compact,
+    every: Duration,
+    global: &Global,
+) -> Result<Exit, CommandError> {
+    let options = Options {
+        bytes_max: Some(args.bytes_max),
+        is_forced: args.force,
+        is_automatic: false,
+        ..Options::new("qute topic compact", every)
+    };
+    let (_sender, tables) = watch::channel(BTreeSet::from([args.name.clone()]));
+    let mut rounds = keep(client, options, tables);
+    while let Some(ended) = rounds.next().await {
+        match ended.result {
+            Ok(partitions) => _ = report(&partitions, global)?,
+            Err(error) if error.is_retriable() => say(format_args!("warning: {error}; retrying")),
+            Err(error) => return Err(explain(client, &error).await),
+        }
+    }
+    Ok(Exit::Done)
 }
 
 /// Until its first compaction, a topic keeps every record, and programs may depend on that.

@@ -1,5 +1,6 @@
 //! Tables and compactors.
 
+mod bounded;
 mod reading;
 mod recovery;
 mod snapshots;

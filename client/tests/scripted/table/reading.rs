@@ -193,10 +193,7 @@ async fn limit_of_memory_counts_the_live_keys_of_all_partitions() {
         "table_too_large"
     );
     let compactor = rig.client.compactor(PRICES).bytes_max(400);
-    assert_eq!(
-        within(compactor.compact()).await.unwrap_err().code(),
-        "table_too_large"
-    );
+    assert_eq!(within(compactor.compact()).await.unwrap()[0].keys, 2);
     assert_eq!(rig.fake.records(SNAPSHOTS, 1).len(), 2);
 }
 

@@ -31,7 +31,7 @@ impl Rig {
     }
 
     /// Partition 0 keeps so many records, and then gets these changes.
-    async fn recover(&mut self, kept: u64, changes: &str) {
+    pub(super) async fn recover(&mut self, kept: u64, changes: &str) {
         self.partition(PRICES, |it| {
             it.batches.retain(|(offset, _)| *offset < kept);
             (it.log_start, it.next_offset) = (it.log_start.min(kept), kept);
