@@ -24,7 +24,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(5);
 /// What one task wants of the listed topics.
 pub(super) struct Wanted {
     pub(super) selected: BTreeSet<TopicId>,
-    /// Selected topics that it will never read.
+    /// Topics that it will never read, even if they are selected.
     pub(super) left_out: BTreeSet<TopicId>,
 }
 
@@ -41,19 +41,20 @@ pub(super) async fn keep(
     loop {
         let topics = Topics::clone(&listed.borrow_and_update());
         let Wanted { selected, left_out } = wanted(&topics);
-        let (mut changes, mut strays) = (Vec::new(), Vec::new());
+        let mut changes: Vec<(&TopicDescription, bool)> = Vec::new();
+        let mut strays: Vec<&TopicDescription> = Vec::new();
         // A restore sets all settings at its end, and keeps the records until then.
         for topic in topics
             .iter()
             .filter(|it| !Restore::is_unfinished(&it.config))
         {
             let is_held = awaited(topic).contains(&group);
-            if left_out.contains(&topic.id) {
+            if !selected.contains(&topic.id) {
+                strays.extend(is_held.then_some(topic));
+            } else if left_out.contains(&topic.id) {
                 changes.extend((is_held && released.insert(topic.id)).then_some((topic, false)));
-            } else if selected.contains(&topic.id) {
+            } else {
                 changes.extend((!is_held).then_some((topic, true)));
-            } else if is_held {
-                strays.push(topic);
             }
         }
         apply(context, subject, group, changes).await;

@@ -222,7 +222,15 @@ fn topics_are_held_while_store_and_destination_are_down_and_copied_afterwards() 
             store.fail(0);
             cluster.start_some(1..2).await?;
             commits(&client, ARCHIVE, "t", 2).await?;
-            commits(&client, "qute-mirror-far", "t", 2).await
+            commits(&client, "qute-mirror-far", "t", 2).await?;
+
+            create(&client, "other", &[("retention_groups", "qute-mirror-far")]).await?;
+            agents[0]
+                .says("mirror far does not select topic other")
+                .await?;
+            sleep(3 * AT_ONCE).await;
+            ensure!(awaited(&client, "other").await?.contains("qute-mirror-far"));
+            Ok(())
         })
         .await
     })
