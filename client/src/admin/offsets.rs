@@ -76,13 +76,25 @@ impl Client {
     /// # Cancel safety
     /// A dropped call may have deleted them; calling it again is safe.
     pub async fn trim(&self, topic: &str, partition: u32, before: u64) -> Result<OffsetBounds> {
+        self.trim_seen(topic, partition, before, None).await
+    }
+
+    /// S38: as [`Client::trim`], but the leader refuses it if the log has lost this record.
+    #[doc(hidden)]
+    pub async fn trim_seen(
+        &self,
+        topic: &str,
+        partition: u32,
+        before: u64,
+        seen: Option<v1::Fingerprint>,
+    ) -> Result<OffsetBounds> {
         let deadline = env::deadline(self.shared.config.call_timeout);
         let topic = self.topic_with(topic, partition, deadline).await?;
         let request = v1::TrimRequest {
             topic_id: topic.id.to_wire(),
             partition,
             before,
-            seen: None,
+            seen,
         };
         let leader = Destination::Leader(Arc::clone(&topic), partition);
         let answer = self.shared.routing.ask(&leader, deadline, request).await;

@@ -207,6 +207,13 @@ impl ConsumerControl {
         self.commit().await
     }
 
+    /// For mirrors: a paused partition frees its records, and later continues at the first open one. It needs no leader.
+    /// Returns false if the partition is gone, or has an [`crate::Event::OffsetReset`] to deliver.
+    #[doc(hidden)]
+    pub fn read_again(&self, place: &TopicPartition) -> bool {
+        self.partitions.read_again(place)
+    }
+
     /// For mirrors: all later commits of the partition have this text, also those of later members.
     #[doc(hidden)]
     pub fn set_receipt(&self, place: &TopicPartition, receipt: &str) {

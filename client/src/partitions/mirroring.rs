@@ -14,6 +14,13 @@ impl Partitions {
         self.change_at(place, Partition::replace_commit);
     }
 
+    /// The partition is paused, and fetches again when it is resumed.
+    pub(crate) fn read_again(&self, place: &TopicPartition) -> bool {
+        let mut has_moved = false;
+        self.change_at(place, |it| has_moved = it.read_again());
+        has_moved
+    }
+
     fn change_at(&self, place: &TopicPartition, change: impl FnOnce(&mut Partition)) {
         self.update(|state| {
             let found = state.partitions.values_mut().find(|it| {

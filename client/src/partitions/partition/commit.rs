@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use qute_proto::internal::{CommitMetadata, Field, OutputMarks};
 
-use super::{AssignmentId, Claim, Partition};
+use super::{AssignmentId, Claim, Partition, Queued};
 use crate::partitions::progress;
 
 /// What a group stores about a partition.
@@ -93,6 +93,18 @@ impl Partition {
     pub(crate) fn replace_commit(&mut self) {
         self.revision += 1;
         self.reset_revision = Some(self.revision);
+    }
+
+    /// Seeks to the first open record, unless that would hide a reset from the program.
+    pub(crate) fn read_again(&mut self) -> bool {
+        let has_reset = self
+            .queue
+            .iter()
+            .any(|it| matches!(it, Queued::Reset { .. }));
+        if !has_reset {
+            self.seek(self.acknowledged());
+        }
+        !has_reset
     }
 
     pub(crate) fn set_receipt(&mut self, receipt: &str) {
