@@ -94,7 +94,8 @@ const KAFKA: Layers = &[
 const OPERATIONS: Layers = &[
     &["history", "observer", "rights", "text"],
     &["error"],
-    &["backup", "compact", "mirror", "redrive"],
+    &["backup", "compact", "redrive"],
+    &["mirror"],
     &["archive", "failover", "restore", "tasks"],
     &["agent"],
 ];

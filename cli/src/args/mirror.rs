@@ -45,7 +45,7 @@ pub struct Mirror {
     #[arg(short, long, value_name = "GROUP")]
     pub group: Option<String>,
 
-    /// Where the first run starts: start, end, -N for the last N, or @TIME
+    /// Where the first run starts: start, end, an offset N, -N for the last N, or @TIME
     #[arg(short, long, value_name = "POSITION", default_value = "start", allow_hyphen_values = true, value_parser = position::parse_likely)]
     pub offset: StartPosition,
 

@@ -454,6 +454,76 @@ async fn compacted_topic_is_copied_whole_or_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn copy_of_a_freed_table_begins_with_its_snapshot_and_has_its_consent() {
+    let cluster = one().await;
+    let mirror = format!(
+        "mirror --regex ^a -e --prefix dr. --to {}",
+        cluster.bootstrap()
+    );
+    ok(&cluster, &mirror)
+        .await
+        .says("no topic that can be copied matches ^a");
+    ok(
+        &cluster,
+        "topic create a --partitions 1 --config cleanup=compact --config auto_compact=false",
+    )
+    .await;
+    write(&cluster, "a").await;
+    let client = cluster.client().await.unwrap();
+    client.compactor("a").force(true).compact().await.unwrap();
+    client.trim("a", 0, 50).await.unwrap();
+    feed(&cluster, "produce a -K =", "7=new").await.expect(0);
+    ok(&cluster, "group reset g --topic a --to 50 --execute").await;
+
+    ok(&cluster, &mirror).await.says("copied 51 records");
+    assert_eq!(export(&cluster, "dr.a").await[50]["value"], "new");
+    assert_eq!(
+        client.describe_topic("dr.a").await.unwrap().config["auto_compact"],
+        "false"
+    );
+    assert_eq!(
+        ok(&cluster, "failover --output json").await.json()[0]["to"],
+        50
+    );
+    ok(&cluster, &mirror).await.says("copied 0 records");
+
+    client.delete_topic("a").await.unwrap();
+    ok(&cluster, &mirror).await.says("a.snapshot is not copied");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn copy_follows_settings_across_runs_and_keeps_those_of_an_operator() {
+    let cluster = one().await;
+    let client = cluster.client().await.unwrap();
+    let mirror = format!("mirror a -e --to {} --prefix", cluster.bootstrap());
+    cluster.create_topic("a", 1).await.unwrap();
+    write(&cluster, "a").await;
+    ok(&cluster, &format!("{mirror} other. -g own")).await;
+    ok(
+        &cluster,
+        "topic alter a --set retention_groups=own,qute-mirror-x",
+    )
+    .await;
+    let said = ok(&cluster, &format!("{mirror} dr.")).await;
+    assert!(!said.err.contains("does not wait"), "{said:?}");
+    line(&cluster, "failover own").await.expect(1);
+
+    ok(&cluster, "topic alter dr.a --set segment_ms=3600000").await;
+    ok(
+        &cluster,
+        "topic alter a --set retention_ms=-1 --set segment_ms=7200000",
+    )
+    .await;
+    ok(&cluster, &format!("{mirror} dr."))
+        .await
+        .says("keeps segment_ms=3600000");
+    assert_eq!(
+        client.describe_topic("dr.a").await.unwrap().config["retention_ms"],
+        "-1"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn mirror_that_cannot_use_its_state_warns_and_copies() {
     let cluster = one().await;
     cluster.create_topic("a", 1).await.unwrap();

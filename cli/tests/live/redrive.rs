@@ -269,3 +269,27 @@ async fn group_that_has_members_on_another_topic_remembers_a_run_too() {
             .says("(0:1)");
     }
 }
+
+/// The commit has ranges for 6 letters and a pass for 600. The gaps among 1,600 exceed a commit of the copy.
+#[tokio::test]
+async fn failover_keeps_what_a_selection_has_redriven_or_counts_it() {
+    for (letters, repeated) in [(6, 0), (600, 0), (1600, 33)] {
+        let cluster = with_topics(b"k:v").await;
+        let causes = [("in", "even"), ("in", "odd")].into_iter().cycle();
+        bury(&cluster, causes.take(letters + 2)).await;
+        ok(&cluster, "topic trim dead --before 2").await;
+        ok(&cluster, "redrive dead --group r --cause odd --execute").await;
+        ok(
+            &cluster,
+            &format!("mirror dead -e --prefix dr. --to {}", cluster.bootstrap()),
+        )
+        .await;
+        let rows = ok(&cluster, "failover r --execute --output json")
+            .await
+            .json();
+        assert_eq!(rows[0]["unfinished"], letters / 2);
+        assert_eq!(rows[0]["repeated"], repeated);
+        let waiting = ok(&cluster, "consume dr.dead -g r -e").await;
+        assert_eq!(waiting.text().lines().count(), letters / 2 + repeated);
+    }
+}

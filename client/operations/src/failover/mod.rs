@@ -12,21 +12,22 @@ mod repeats;
 mod report;
 mod translate;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::BoxFuture;
-use qute_client::group::{GroupDescription, ResetPlan, ResetTo, SavedQueue};
+use qute_client::group::{GroupDescription, OffsetCommit, ResetPlan, ResetTo, SavedQueue};
 use qute_client::{Client, ErrorKind};
+use qute_proto::internal::CommitMetadata;
 
 use crate::error::{Error, failure};
 use crate::mirror::state::links::{self, LinkKey};
-use crate::mirror::state::positions::Kind;
+use crate::mirror::state::positions::{Kind, first_unfinished};
 use crate::mirror::state::{is_state, map::Map};
 use crate::observer::Observer;
 use crate::text::counted;
 use plan::Target;
 pub use report::{Action, Report, Row};
-use translate::{count, first_unfinished};
+use translate::count;
 
 /// Which positions are carried over. The default is a dry run for all that mirrors have saved.
 #[derive(Clone, Debug, Default)]
@@ -97,7 +98,10 @@ fn row(group: &str, target: &Target) -> Row {
         repeated: if target.kind.is_queue() {
             0
         } else {
-            target.log_end - to - unfinished
+            target.log_end
+                - to
+                - unfinished
+                - count(&CommitMetadata::new(&target.metadata).finished(to))
         },
         saved_at_ms: target.saved_at_ms,
         action: Action::Set,
@@ -135,12 +139,23 @@ async fn carry(
             counted(differing, "partition")
         ));
     }
+    let repeats = rows
+        .iter()
+        .filter(|it| it.action == Action::Set)
+        .zip(&wanted);
+    let repeats = repeats.filter(|(_, target)| !target.metadata.is_empty());
+    if let repeated @ 1.. = repeats.map(|(row, _)| row.repeated).sum::<u64>() {
+        observer.warn(format_args!(
+            "group {group} has left more gaps than a commit holds, and repeats {} that it has finished",
+            counted(repeated, "record")
+        ));
+    }
     match present {
         _ if wanted.is_empty() => Ok(()),
         Some(it) if !it.members.is_empty() => Err(Error::failed(
             "it has members here, which have to be stopped first",
         )),
-        _ if options.execute => set(client, group, wanted, observer)
+        _ if options.execute => set(client, group, wanted, options, observer)
             .await
             .map_err(|error| failure(&error)),
         _ => Ok(()),
@@ -163,17 +178,24 @@ async fn set(
     client: &Client,
     group: &str,
     targets: Vec<Target>,
+    options: &Options,
     observer: &dyn Observer,
 ) -> qute_client::Result<()> {
-    let offsets = targets
-        .iter()
-        .map(|it| {
-            (
-                (it.topic.clone(), it.id.partition),
-                first_unfinished(&it.position),
-            )
-        })
-        .collect();
+    let mut offsets = BTreeMap::new();
+    let mut commits = Vec::new();
+    // Only a reset moves back, and only a commit has metadata. A run that ends between the two would leave an offset to be kept.
+    for target in &targets {
+        let offset = first_unfinished(&target.position);
+        if target.metadata.is_empty() || options.replace_offsets {
+            offsets.insert((target.topic.clone(), target.id.partition), offset);
+        }
+        if !target.metadata.is_empty() {
+            commits.push(
+                OffsetCommit::new(&target.topic, target.id.partition, offset)
+                    .metadata(&target.metadata),
+            );
+        }
+    }
     if targets.iter().any(|it| it.kind.is_queue()) {
         let queue = SavedQueue {
             is_paused: targets.iter().any(|it| it.kind == Kind::PausedQueue),
@@ -189,12 +211,11 @@ async fn set(
             restored => return restored,
         }
     }
-    client
-        .groups()
-        .reset(group, ResetPlan::new(ResetTo::Offsets(offsets)))
-        .await?
-        .execute()
-        .await
+    if !offsets.is_empty() {
+        let plan = ResetPlan::new(ResetTo::Offsets(offsets));
+        client.groups().reset(group, plan).await?.execute().await?;
+    }
+    client.groups().commit(group, commits).await
 }
 
 /// The names of the topics that mirrors have filled, as far as the caller may know.

@@ -7,10 +7,11 @@ use qute_client::group::{PartitionId, SavedPartition};
 use qute_client::{Client, OffsetSpec, TopicDescription};
 use qute_proto::topic::retention_groups;
 
-use super::translate::{count, gaps, translate, unfinished};
+use super::translate::{count, finished_ranges, gaps, translate, unfinished};
 use super::{Options, repeats};
 use crate::error::{Error, failure};
 use crate::history;
+use crate::mirror::is_own_group;
 use crate::mirror::state::links::{self, Link, LinkKey};
 use crate::mirror::state::positions::{self, Kind, Place, PositionKey, Positions};
 use crate::mirror::state::runs::{self, Pair, Run, RunKey, Runs};
@@ -24,6 +25,8 @@ pub(super) struct Target {
     pub(super) id: PartitionId,
     pub(super) kind: Kind,
     pub(super) position: SavedPartition,
+    /// For the commit of a group that obeys finished ranges.
+    pub(super) metadata: String,
     pub(super) log_end: u64,
     pub(super) saved_at_ms: Option<u64>,
 }
@@ -61,6 +64,13 @@ impl Original<'_> {
 
     fn runs(&self, partition: u32) -> impl Iterator<Item = Run> {
         self.runs.get(&partition).into_iter().flatten().copied()
+    }
+
+    /// The offset of the original below which a table's snapshot stands for its records, and where the copy has that snapshot.
+    fn seed(&self, partition: u32, log: &Range<u64>) -> Option<(u64, Range<u64>)> {
+        let seed = self.link.seeds.get(&partition)?;
+        let offsets = log.start..seed.end?.min(log.end);
+        (!offsets.is_empty()).then_some((seed.below, offsets))
     }
 
     /// Whether the other one can have been restored from it. If so, the mirror may have copied none of its records yet.
@@ -176,6 +186,14 @@ async fn add_copy(
         }));
     }
     let mut originals = Vec::from_iter(originals.into_values());
+    let is_partial =
+        |link: &Link| link.lacks_keys || link.seeds.values().any(|it| it.end.is_none());
+    if originals.iter().any(|it| is_partial(it.link)) {
+        observer.warn(format_args!(
+            "table {} lacks keys that its original has",
+            copy.name
+        ));
+    }
     let mut groups = BTreeMap::new();
     for (group, kind) in originals
         .iter()
@@ -186,6 +204,8 @@ async fn add_copy(
             .and_modify(|it: &mut Kind| *it = kind.max(*it))
             .or_insert(kind);
     }
+    // A mirror of an earlier release does not know them all.
+    groups.retain(|name, _| !is_own_group(name));
     groups.retain(|name, _| options.groups.is_empty() || options.groups.contains(name));
     if groups.is_empty() {
         return Ok(());
@@ -216,14 +236,13 @@ async fn add_copy(
         let unknown =
             find_unknown(client, (&copy.name, partition), &log, &originals, observer).await?;
         for (group, kind) in &groups {
-            let saved = Vec::from_iter(
-                originals
-                    .iter()
-                    .map(|it| (it, it.position(group, partition))),
+            let (position, metadata) = position_of(
+                (group.as_str(), *kind),
+                partition,
+                &log,
+                &originals,
+                &unknown,
             );
-            let runs = saved
-                .iter()
-                .flat_map(|(it, saved)| it.runs(partition).map(move |run| (run, saved)));
             plan.entry(group.clone()).or_default().push(Target {
                 topic: copy.name.clone(),
                 id: PartitionId {
@@ -231,7 +250,8 @@ async fn add_copy(
                     partition,
                 },
                 kind: *kind,
-                position: translate(runs, &unknown, log.end),
+                position,
+                metadata,
                 log_end: log.end,
                 saved_at_ms,
             });
@@ -241,6 +261,41 @@ async fn add_copy(
         .keys()
         .for_each(|group| warn(group, copy, &originals, observer));
     Ok(())
+}
+
+/// Also returns the metadata of the commit.
+fn position_of(
+    (group, kind): (&str, Kind),
+    partition: u32,
+    log: &Range<u64>,
+    originals: &[Original<'_>],
+    unknown: &[Range<u64>],
+) -> (SavedPartition, String) {
+    let saved = Vec::from_iter(
+        originals
+            .iter()
+            .map(|it| (it, it.position(group, partition))),
+    );
+    let mut unread = unknown.to_vec();
+    for (original, saved) in &saved {
+        let seed = original.seed(partition, log);
+        unread.extend(
+            seed.filter(|(below, _)| positions::first_unfinished(saved) < *below)
+                .map(|(_, offsets)| offsets),
+        );
+    }
+    let runs = saved
+        .iter()
+        .flat_map(|(it, saved)| it.runs(partition).map(move |run| (run, saved)));
+    let position = translate(runs, &unread, log.end);
+    // Other groups can be those of Kafka's clients, or of programs that commit by themselves.
+    let obeys_ranges =
+        group.starts_with("qute-redrive") || saved.iter().any(|(_, it)| !it.jobs.is_empty());
+    let metadata = match obeys_ranges && !kind.is_queue() {
+        true => finished_ranges(&position),
+        false => String::new(),
+    };
+    (position, metadata)
 }
 
 /// S38: behind a fork of the copy, the offsets of runs can have other records.
@@ -278,7 +333,12 @@ async fn find_unknown(
         originals
             .iter()
             .flat_map(|it| it.runs(partition))
-            .map(Run::in_copy),
+            .map(Run::in_copy)
+            .chain(
+                originals
+                    .iter()
+                    .filter_map(|it| Some(it.seed(partition, log)?.1)),
+            ),
     );
     let unknown = repeats::unknown(client, (topic, partition), log, &gaps).await?;
     if let Some(first) = unknown.first() {

@@ -4,9 +4,14 @@
 
 use std::ops::Range;
 
-use qute_client::group::{JobState, SavedJobs, SavedPartition};
+use qute_client::group::{SavedJobs, SavedPartition};
+use qute_proto::internal::CommitMetadata;
 
+use crate::mirror::state::positions::{first_unfinished, never_lent};
 use crate::mirror::state::runs::Run;
+
+/// It leaves room in a commit for the passes of later redrives.
+const FINISHED_BYTES_MAX: usize = 3 << 10;
 
 pub(super) fn count<'a>(ranges: impl IntoIterator<Item = &'a Range<u64>>) -> u64 {
     ranges
@@ -26,17 +31,6 @@ pub(super) fn gaps(all: Range<u64>, covered: impl Iterator<Item = Range<u64>>) -
     gaps.push(next..all.end);
     gaps.retain(|it| !it.is_empty());
     gaps
-}
-
-fn never_lent(offsets: Range<u64>) -> SavedJobs {
-    SavedJobs {
-        offsets,
-        state: JobState::Ready,
-        due_ms: 0,
-        attempts: 0,
-        crashes: 0,
-        since_ms: 0,
-    }
 }
 
 /// The unfinished records among these offsets of the original.
@@ -89,13 +83,22 @@ pub(super) fn translate<'a>(
     SavedPartition { end, jobs }
 }
 
-/// The committed offset.
-pub(super) fn first_unfinished(saved: &SavedPartition) -> u64 {
-    saved.jobs.first().map_or(saved.end, |it| it.offsets.start)
+/// The metadata for a group's commit: as many of the finished ranges above its offset as fit.
+pub(super) fn finished_ranges(position: &SavedPartition) -> String {
+    let offset = first_unfinished(position);
+    let finished = gaps(
+        offset..position.end,
+        position.jobs.iter().map(|it| it.offsets.clone()),
+    );
+    let mut metadata = CommitMetadata::default();
+    metadata.push_finished(offset, finished.into_iter(), FINISHED_BYTES_MAX);
+    metadata.into_string()
 }
 
 #[cfg(test)]
 mod tests {
+    use qute_client::group::JobState;
+
     use super::*;
     use crate::mirror::state::runs::tests::run;
 

@@ -50,31 +50,38 @@ pub(super) async fn run(attempt: &Attempt<'_>, pending: mpsc::UnboundedReceiver<
             bytes += next.bytes;
             all.push(next);
         }
-        let mut by_place = ByPlace::new();
-        for it in &all {
-            by_place.entry(&it.place).or_default().push(it);
+        if !Box::pin(verify::batches(attempt, &by_place(attempt, &all))).await {
+            return attempt.restart();
         }
-        match Box::pin(verify::batches(attempt, &by_place)).await {
-            Ok(true) => {}
-            Ok(false) => return attempt.restart(),
-            Err(error) => return attempt.fail(error),
-        }
-        if let Err(error) = record(attempt, by_place).await {
+        if let Err(error) = record(attempt, by_place(attempt, &all)).await {
             return attempt.fail(error);
         }
         for it in all {
-            attempt
-                .mirroring
-                .copied
-                .update(|copied| copied + it.batch.len() as u64);
-            attempt
-                .in_flight
-                .borrow_mut()
-                .entry(it.place)
-                .and_modify(|it| *it -= 1);
-            it.batch.ack();
+            if counts(attempt, &it) {
+                attempt
+                    .mirroring
+                    .copied
+                    .update(|copied| copied + it.batch.len() as u64);
+                it.batch.ack();
+            } else {
+                drop(it.batch);
+            }
+            attempt.settle(&it.place);
         }
     }
+}
+
+fn counts(attempt: &Attempt<'_>, stored: &Stored) -> bool {
+    let first = stored.batch.first();
+    first.is_some_and(|it| attempt.precedes_failures(&stored.place, it.offset))
+}
+
+fn by_place<'s>(attempt: &Attempt<'_>, all: &'s [Stored]) -> ByPlace<'s> {
+    let mut by_place = ByPlace::new();
+    for stored in all.iter().filter(|it| counts(attempt, it)) {
+        by_place.entry(&stored.place).or_default().push(stored);
+    }
+    by_place
 }
 
 /// The records before the first failure.
@@ -92,7 +99,7 @@ async fn stored(
         let written = match ticket.await {
             Ok(written) => written,
             Err(error) => {
-                attempt.fail(not_copied(record, error.cause()));
+                attempt.fail_record(&place, record.offset, &not_copied(record, error.cause()));
                 break;
             }
         };

@@ -1,31 +1,30 @@
-//! One consumer and one producer. Before they end, what is in flight is stored and committed, so that their successors repeat nothing.
+//! One consumer and its producers. Before they end, what is in flight is stored and committed, so that their successors repeat nothing.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::channel::mpsc;
+use futures::future::join_all;
 use qute_client::group::GroupPartition;
 use qute_client::{
-    Batch, ConsumedRecord, Consumer, ErrorKind, Event, Position, ProducerConfig, Record,
-    TopicPartition, Topics,
+    Batch, ConsumedRecord, Consumer, ErrorKind, Event, Producer, ProducerConfig, TopicPartition,
 };
+use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::acknowledge::{self, Sent};
 use super::attempt::{Attempt, Ended};
 use super::errors::{not_copied, of_destination, of_source};
-use super::originals::{self, Originals};
 use super::recorder::Recorder;
-use super::topics::Copies;
-use super::{Mirroring, groups, resume, upkeep};
+use super::topics::{Copies, copy_of};
+use super::{Mirroring, groups, join, stalls, start, upkeep};
 use crate::error::Error;
-use crate::text::time::from_unix_ms;
 
-/// Records that are read and not yet stored in the destination.
-const BUFFER_BYTES: usize = 16 << 20;
 const LINGER: Duration = Duration::from_millis(5);
+/// Topics that take longer to start are paused, so that the others can begin.
+const START_PATIENCE: Duration = Duration::from_secs(5);
 /// After a stop or a failure: how long the records in flight may take, and then the last commit.
 const STOP_LIMIT: Duration = Duration::from_secs(10);
 /// After the records in flight are given up: how long the runs of the stored ones may take.
@@ -37,23 +36,26 @@ pub(super) async fn run(
     mirroring: &Mirroring<'_>,
     stop: &CancellationToken,
 ) -> Result<Ended, Error> {
-    let config = ProducerConfig::default()
-        .linger(LINGER)
-        .compression(mirroring.options.compression);
-    let producer = mirroring
-        .destination
-        .producer(config.delivery_timeout(mirroring.patience));
-    let (originals, mut consumer) = tokio::select! {
-        opened = patiently(mirroring, open(mirroring)) => opened??,
+    let (originals, subscribed, mut consumer) = tokio::select! {
+        opened = patiently(mirroring, join::open(mirroring)) => opened??,
         () = stop.cancelled() => return Ok(Ended::Done),
     };
+    mirroring.task.set_owner(true);
     let recorder = Recorder::new(mirroring)?;
     let attempt = Attempt {
         mirroring,
         originals: &originals,
         recorder: &recorder,
-        copies: Copies::new(mirroring, &originals, &recorder),
-        producer: producer.map_err(|error| of_destination(&error))?,
+        copies: Copies::new(mirroring, &recorder),
+        latest: RefCell::default(),
+        subscribed,
+        to_start: RefCell::default(),
+        starting: RefCell::default(),
+        assigned: Notify::new(),
+        all_started: Notify::new(),
+        gaps: RefCell::default(),
+        seeded: RefCell::default(),
+        producers: RefCell::default(),
         control: consumer.control(),
         verified: RefCell::default(),
         in_flight: RefCell::default(),
@@ -65,6 +67,7 @@ pub(super) async fn run(
     };
     tokio::select! {
         () = Box::pin(attempt.copy(&mut consumer)) => {}
+        never = Box::pin(stalls::watch(&attempt)) => match never {},
         () = attempt.limit_stop(stop) => {}
     }
     attempt.give_up().await;
@@ -89,39 +92,6 @@ pub(super) async fn run(
     }
 }
 
-async fn open(mirroring: &Mirroring<'_>) -> Result<(Originals, Consumer), Error> {
-    let originals = originals::select(mirroring).await?;
-    let mut first = mirroring.first.get();
-    if first != Position::Start {
-        // Topics that have appeared since the first start are copied whole, whether a mirror ran meanwhile or not.
-        let commits = mirroring.commits().await?;
-        if originals.is_empty() || mirroring.has_begun(&commits) {
-            first = Position::Start;
-            mirroring.first.set(first);
-        }
-    }
-    originals::check_tables(mirroring, &originals, first).await?;
-    let names = BTreeSet::from_iter(originals.keys().cloned());
-    let topics = match mirroring.options.regex {
-        true => Topics::matching(move |name| names.contains(name)),
-        false => Topics::from(mirroring.options.topics.clone()),
-    };
-    let mut builder = mirroring
-        .source
-        .consumer(topics)
-        .group(&mirroring.group)
-        .instance(super::instance(mirroring.options))
-        .start(first)
-        .buffer_bytes(BUFFER_BYTES);
-    if mirroring.options.end {
-        builder = builder.until(Position::End);
-    }
-    Ok((
-        originals,
-        builder.open().await.map_err(|error| of_source(&error))?,
-    ))
-}
-
 impl Attempt<'_> {
     async fn copy(&self, consumer: &mut Consumer) {
         // It is bounded by the consumer's buffer, which counts a batch until it is acknowledged.
@@ -135,7 +105,8 @@ impl Attempt<'_> {
         let upkeep = self
             .stopped
             .run_until_cancelled(Box::pin(upkeep::run(self)));
-        tokio::join!(reading, upkeep, acknowledge::run(self, pending));
+        let starts = self.stopped.run_until_cancelled(Box::pin(start::run(self)));
+        tokio::join!(reading, starts, upkeep, acknowledge::run(self, pending));
     }
 
     /// Returns when a stop has taken too long.
@@ -152,7 +123,8 @@ impl Attempt<'_> {
 
     /// Records without an acknowledgement are read again, so their results do not matter.
     async fn give_up(&self) {
-        let _ = self.producer.close(Duration::ZERO).await;
+        let producers = self.producers.take();
+        join_all(producers.values().map(|it| it.close(Duration::ZERO))).await;
     }
 
     /// Does what the last commit has made due.
@@ -160,8 +132,7 @@ impl Attempt<'_> {
         let is_at_end =
             self.ended.get() == Ended::Done && !self.failed.is_cancelled() && !stop.is_cancelled();
         if is_at_end {
-            self.copies
-                .grow()
+            upkeep::grow(self)
                 .await
                 .unwrap_or_else(|error| self.fail(error));
         }
@@ -170,17 +141,8 @@ impl Attempt<'_> {
         } else {
             STOP_LIMIT
         };
-        let mut transforms = groups::Transforms::default();
-        let saved = timeout(
-            limit,
-            groups::save(
-                self.mirroring,
-                self.originals,
-                self.recorder,
-                &mut transforms,
-            ),
-        )
-        .await;
+        let mut memory = groups::Memory::default();
+        let saved = timeout(limit, groups::save(self, &mut memory)).await;
         if let Err(error) = saved.unwrap_or_else(|_| Err(Error::retriable("it takes too long"))) {
             self.mirroring.observer.warn(format_args!(
                 "the latest positions of groups are not saved: {}",
@@ -202,14 +164,14 @@ impl Attempt<'_> {
                 break;
             };
             let Some(event) = event? else {
-                self.copies.check_same().await?;
+                upkeep::check_copies(self).await?;
                 return check_others(self.mirroring, &ever_held).await;
             };
             match event.map_err(|error| of_source(&error.into()))? {
                 Event::Batch(batch) => self.send(batch, &sent).await?,
                 Event::Assigned(partitions) => {
                     let taking = Box::pin(self.take(&partitions));
-                    self.stopped.run_until_cancelled(taking).await.transpose()?;
+                    self.stopped.run_until_cancelled(taking).await;
                     ever_held.extend(partitions);
                 }
                 Event::Lost(partitions) => self.lose(&partitions).await,
@@ -223,11 +185,18 @@ impl Attempt<'_> {
                         "{partition}: offsets {from} to {} were deleted before they were copied",
                         to - 1
                     ));
-                    self.copies.check_gap(&partition.topic).await?;
+                    if let Err(error) = self.check_gap(&partition).await {
+                        self.fail_topic(&partition.topic, &error);
+                    }
                 }
                 Event::OffsetReset { partition, to, .. } => self.note_fork(&partition, to),
-                Event::Failed(_, error) if error.kind() == ErrorKind::Denied => {
-                    return Err(of_source(&error));
+                Event::Failed(place, error) if error.kind() == ErrorKind::Denied => {
+                    self.mirroring
+                        .denied
+                        .borrow_mut()
+                        .insert(place.topic.to_string());
+                    self.fail_topic(&place.topic, &of_source(&error));
+                    self.restart();
                 }
                 Event::Failed(_, error) => self
                     .mirroring
@@ -239,32 +208,36 @@ impl Attempt<'_> {
         Ok(())
     }
 
-    async fn take(&self, partitions: &[TopicPartition]) -> Result<(), Error> {
+    async fn take(&self, partitions: &[TopicPartition]) {
         if partitions.is_empty() {
-            return Ok(());
+            return;
         }
         self.mirroring.has_had_partitions.set(true);
-        self.recorder.catch_up().await?;
-        self.copies.prepare(partitions).await?;
-        // The links are stored by now. So of two opposed mirrors that start together, one sees those of the other.
-        self.check_originals().await?;
-        resume::run(self, partitions).await?;
-        // An attempt can be shorter than the interval of the upkeep.
-        self.copies.prune_runs().await?;
+        self.mirroring.task.set_owner(true);
         for it in partitions {
             self.in_flight.borrow_mut().entry(it.clone()).or_default();
-            if self.copies.name(it).is_none() {
-                self.control.pause(it.clone());
-                self.paused.borrow_mut().insert(it.clone());
-            }
         }
-        Ok(())
+        let topics = BTreeSet::from_iter(partitions.iter().map(|it| it.topic.to_string()));
+        self.to_start.borrow_mut().extend(topics.iter().cloned());
+        let started = self.all_started.notified();
+        self.assigned.notify_one();
+        match self.mirroring.options.end {
+            // The stream could end before a topic without new records has been checked.
+            true => started.await,
+            false => _ = timeout(START_PATIENCE, started).await,
+        }
+        for topic in topics.iter().filter(|it| !self.is_running(it)) {
+            self.control.pause(topic.as_str());
+        }
     }
 
     /// S38: the records in flight are of the old history, so the next attempt cuts the runs, once theirs are stored too.
     fn note_fork(&self, place: &TopicPartition, offset: u64) {
-        if let Some(pair) = self.copies.pair(place) {
-            self.mirroring.forks.borrow_mut().insert(pair, offset);
+        if let Some(original) = self.originals.get(&*place.topic) {
+            self.mirroring
+                .forks
+                .borrow_mut()
+                .insert((original.topic.id, place.partition), offset);
         }
         self.restart();
     }
@@ -272,7 +245,15 @@ impl Attempt<'_> {
     async fn lose(&self, partitions: &[TopicPartition]) {
         for it in partitions {
             self.verified.borrow_mut().remove(it);
-            let batches = self.in_flight.borrow_mut().remove(it);
+            self.paused.borrow_mut().remove(it);
+            if self.starting.borrow().contains(&*it.topic) {
+                self.restart();
+            }
+            let batches = self
+                .in_flight
+                .borrow_mut()
+                .remove(it)
+                .map(|sent| sent.batches);
             // These records would be stored behind the newer ones of the next holder.
             if batches > Some(0) {
                 self.fail(Error::retriable(format!(
@@ -281,6 +262,28 @@ impl Attempt<'_> {
                 self.give_up().await;
             }
         }
+        // A standby can have taken over. A mirror whose last topic was deleted begins a new attempt.
+        self.mirroring
+            .task
+            .set_owner(!self.in_flight.borrow().is_empty());
+    }
+
+    fn producer(&self, topic: &str) -> Result<Producer, Error> {
+        let mut producers = self.producers.borrow_mut();
+        if let Some(producer) = producers.get(topic) {
+            return Ok(producer.clone());
+        }
+        let config = ProducerConfig::default()
+            .linger(LINGER)
+            .compression(self.mirroring.options.compression)
+            .delivery_timeout(self.mirroring.patience);
+        let producer = self
+            .mirroring
+            .destination
+            .producer(config)
+            .map_err(|error| of_destination(&error))?;
+        producers.insert(topic.to_owned(), producer.clone());
+        Ok(producer)
     }
 
     async fn send(
@@ -296,26 +299,23 @@ impl Attempt<'_> {
             .name(&place)
             .ok_or_else(|| Error::retriable(format!("destination: {place} has no copy yet")))?;
         let leader_epoch = self.leader_epoch(&place);
-        let (mut tickets, mut result) = (Vec::with_capacity(batch.len()), Ok(()));
+        let producer = self.producer(&place.topic)?;
+        self.in_flight
+            .borrow_mut()
+            .entry(place.clone())
+            .or_default()
+            .batches += 1;
+        let mut tickets = Vec::with_capacity(batch.len());
         for record in batch.iter() {
-            match self
-                .producer
-                .enqueue(copy_of(record, Record::to(&topic)))
-                .await
-            {
+            match producer.enqueue(copy_of(record, &topic)).await {
                 Ok(ticket) => tickets.push(ticket),
                 Err(error) => {
-                    result = Err(not_copied(record, error.cause()));
+                    self.fail_record(&place, record.offset, &not_copied(record, error.cause()));
                     break;
                 }
             }
         }
         drop(batch.split_off(tickets.len()));
-        *self
-            .in_flight
-            .borrow_mut()
-            .entry(place.clone())
-            .or_default() += 1;
         // If the other end is gone, the batch is read again.
         let _ = sent.unbounded_send(Sent {
             place,
@@ -323,7 +323,7 @@ impl Attempt<'_> {
             leader_epoch,
             tickets,
         });
-        result
+        Ok(())
     }
 }
 
@@ -350,13 +350,6 @@ async fn check_others(
             mirroring.group, it.partition
         )))
     })
-}
-
-fn copy_of(record: &ConsumedRecord, mut copy: Record) -> Record {
-    copy.partition = Some(record.partition);
-    (copy.key, copy.value) = (record.key.clone(), record.value.clone());
-    (copy.headers, copy.timestamp) = (record.headers.clone(), from_unix_ms(record.timestamp_ms));
-    copy
 }
 
 async fn patiently<T>(

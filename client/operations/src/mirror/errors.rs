@@ -44,3 +44,11 @@ pub(super) fn of_destination(error: &qute_client::Error) -> Error {
     }
     told
 }
+
+/// For an error that ends nothing, and so is not shown by the caller.
+pub(super) fn with_hint(error: &Error) -> String {
+    match error.hint.as_ref().filter(|_| !error.is_retriable()) {
+        Some(hint) => format!("{error}; {hint}"),
+        None => error.to_string(),
+    }
+}

@@ -1,23 +1,25 @@
 //! Saves the positions of the source's groups and queues in the destination.
 
-use std::collections::BTreeSet;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::{ControlFlow, Range};
 
 use futures::{StreamExt as _, stream};
-use qute_client::group::{PartitionId, PartitionLag, SavedPartition};
+use qute_client::group::{CommittedOffset, PartitionId, PartitionLag};
 use qute_client::{Client, ErrorKind};
 use qute_proto::ids::TopicId;
 use qute_proto::internal::{CommitMetadata, Field};
-use qute_proto::topic::COMPACT_GROUP;
 use qute_proto::v1::Fingerprint;
 
 use super::Mirroring;
+use super::attempt::Attempt;
 use super::errors::of_source;
-use super::originals::Originals;
-use super::recorder::Recorder;
-use super::state::map::Changes;
+use super::own_groups::is_own_commit;
+use super::state::map::{Changes, read_range};
 use super::state::positions::{self, Entry, Kind, Place, PositionKey, Positions};
-use crate::error::Error;
+use crate::error::{Error, failure};
 use crate::history;
+use crate::redrive::Finished;
 use crate::text::time::unix_ms;
 
 const GROUPS_AT_ONCE: usize = 8;
@@ -32,14 +34,12 @@ struct Seen {
 /// An input of a transform is finished in the copy only when its results are there. So its positions wait until the mirror has
 /// reached the ends that all topics had after they were read.
 #[derive(Default)]
-pub(super) struct Transforms(Option<(Positions, Vec<(PartitionId, u64)>)>);
+struct Transforms(Option<(Positions, Vec<(PartitionId, u64)>)>);
 
 impl Transforms {
     /// Returns the positions that may be stored now. `logs` has each partition with its copied offset and its end.
     fn advance(&mut self, newest: Positions, logs: &[(PartitionId, u64, u64)]) -> Positions {
-        let copied = std::collections::BTreeMap::from_iter(
-            logs.iter().map(|(id, copied, _)| (*id, *copied)),
-        );
+        let copied = BTreeMap::from_iter(logs.iter().map(|(id, copied, _)| (*id, *copied)));
         let is_reached = |ends: &[(PartitionId, u64)]| {
             ends.iter()
                 .all(|(id, end)| copied.get(id).is_none_or(|it| it >= end))
@@ -55,32 +55,48 @@ impl Transforms {
     }
 }
 
-pub(super) async fn save(
-    mirroring: &Mirroring<'_>,
-    originals: &Originals,
-    recorder: &Recorder<'_>,
-    transforms: &mut Transforms,
-) -> Result<(), Error> {
-    if !recorder.is_usable() {
-        return Ok(());
+/// The finished ranges that were found for the commit of a redrive.
+type Redrives = RefCell<BTreeMap<Place, (CommittedOffset, Vec<Range<u64>>)>>;
+
+/// What one saving leaves to the next.
+#[derive(Default)]
+pub(super) struct Memory {
+    transforms: Transforms,
+    redrives: Redrives,
+}
+
+/// Returns whether nothing but the time has changed.
+pub(super) async fn save(attempt: &Attempt<'_>, memory: &mut Memory) -> Result<bool, Error> {
+    let (mirroring, recorder) = (attempt.mirroring, attempt.recorder);
+    let originals = || attempt.originals.values().map(|it| &it.topic);
+    let ids = BTreeSet::from_iter(originals().map(|it| it.id));
+    let verified = BTreeSet::from_iter(
+        originals()
+            .filter(|it| attempt.is_verified(&it.name))
+            .map(|it| it.id),
+    );
+    if !recorder.is_usable() || verified.is_empty() {
+        return Ok(false);
     }
-    let ids = BTreeSet::from_iter(originals.values().map(|it| it.topic.id));
     let time_ms = unix_ms(qute_env::time::wall_clock());
-    let mut read = read_groups(mirroring, &ids)
+    let mut read = read_groups(mirroring, &verified, &memory.redrives)
         .await
         .map_err(|error| of_source(&error))?;
     let mut lags = mirroring.lags().await?;
     // The groups of a deleted topic keep their last positions.
     lags.retain(|it| it.partition.topic.is_some() && ids.contains(&it.partition.topic_id));
-    let of_transforms = read
-        .iter()
-        .filter(|(_, it)| matches!(it, Entry::Offset(_, Kind::Transform)));
-    let of_transforms = of_transforms
-        .map(|(key, entry)| (key.clone(), entry.clone()))
-        .collect();
     let logs: Option<Vec<_>> = lags.iter().map(progress).collect();
+    // A topic that has not started can lack any result.
+    let logs = logs.filter(|_| verified == ids);
+    if logs
+        .as_ref()
+        .is_none_or(|logs| logs.iter().any(|(_, copied, end)| copied < end))
+    {
+        drop_ranges_of_transforms(&mut read);
+    }
+    let of_transforms = of_transforms(&read);
     let due = logs
-        .map(|logs| transforms.advance(of_transforms, &logs))
+        .map(|logs| memory.transforms.advance(of_transforms, &logs))
         .unwrap_or_default();
     read.insert(PositionKey::Time, Entry::TimeMs(time_ms));
     read.extend(lags.iter().filter_map(|it| {
@@ -92,13 +108,45 @@ pub(super) async fn save(
     }));
     let topics = lags
         .iter()
+        .filter(|it| verified.contains(&it.partition.topic_id))
         .map(|it| it.partition.topic_id.to_string())
         .collect();
+    let is_idle = changes(
+        &recorder.positions.lock().await.entries,
+        &read,
+        &due,
+        &topics,
+    )
+    .len()
+        <= 1;
     recorder
         .update(&recorder.positions, |stored| {
             changes(stored, &read, &due, &topics)
         })
-        .await
+        .await?;
+    Ok(is_idle)
+}
+
+fn of_transforms(read: &Positions) -> Positions {
+    let offsets = read
+        .iter()
+        .filter(|(_, it)| matches!(it, Entry::Offset(_, Kind::Transform)));
+    offsets
+        .map(|(key, entry)| (key.clone(), entry.clone()))
+        .collect()
+}
+
+/// While the mirror lags, the results of the inputs in finished ranges can be missing in the copy.
+fn drop_ranges_of_transforms(read: &mut Positions) {
+    let mut places = BTreeSet::new();
+    for key in of_transforms(read).into_keys() {
+        if let PositionKey::Offset(place) = &key {
+            let offset = positions::first_unfinished(&positions::get(read, place));
+            places.insert(place.clone());
+            read.insert(key, Entry::Offset(offset, Kind::Transform));
+        }
+    }
+    read.retain(|key, _| !matches!(key, PositionKey::Jobs(place, _) if places.contains(place)));
 }
 
 fn progress(lag: &PartitionLag) -> Option<(PartitionId, u64, u64)> {
@@ -116,19 +164,19 @@ fn changes(
     topics: &BTreeSet<String>,
 ) -> Changes<PositionKey, Entry> {
     let is_current = |key: &PositionKey| matches!(key, PositionKey::Jobs(place, _) | PositionKey::Offset(place) if topics.contains(&place.topic));
-    let written = read
-        .iter()
-        .filter(|(key, entry)| stored.get(key) != Some(entry))
-        .map(|(key, entry)| {
-            let entry = match (entry, due.get(key).or(stored.get(key))) {
-                (Entry::Offset(newest, Kind::Transform), Some(Entry::Offset(safe, _))) => {
-                    Entry::Offset(*newest.min(safe), Kind::Transform)
-                }
-                (Entry::Offset(_, Kind::Transform), _) => Entry::Offset(0, Kind::Transform),
-                _ => entry.clone(),
-            };
-            (key.clone(), Some(entry))
-        });
+    let written = read.iter().filter_map(|(key, entry)| {
+        let entry = match (key, entry) {
+            (PositionKey::Offset(place), Entry::Offset(newest, Kind::Transform)) => {
+                let safe = match due.get(key) {
+                    Some(Entry::Offset(safe, _)) => *safe,
+                    _ => positions::first_unfinished(&positions::get(stored, place)),
+                };
+                Entry::Offset(safe.min(*newest), Kind::Transform)
+            }
+            _ => entry.clone(),
+        };
+        (stored.get(key) != Some(&entry)).then(|| (key.clone(), Some(entry)))
+    });
     // Backwards, so that an offset goes before its jobs.
     let removed = stored
         .keys()
@@ -142,6 +190,7 @@ fn changes(
 async fn read_groups(
     mirroring: &Mirroring<'_>,
     topics: &BTreeSet<TopicId>,
+    redrives: &Redrives,
 ) -> qute_client::Result<Positions> {
     let listed = mirroring.source.groups().list().await?;
     let names = listed
@@ -149,7 +198,7 @@ async fn read_groups(
         .map(|it| &it.group)
         .filter(|it| mirroring.carries(it));
     let mut groups = stream::iter(names)
-        .map(|name| read_group(&mirroring.source, name, topics))
+        .map(|name| read_group(mirroring, name, topics, redrives))
         .buffered(GROUPS_AT_ONCE);
     let (mut all, mut all_seen) = (Positions::new(), Vec::new());
     while let Some(group) = groups.next().await {
@@ -187,11 +236,16 @@ async fn cut_at_forks(source: &Client, positions: &mut Positions, seen: &[Seen])
 }
 
 async fn read_group(
-    source: &Client,
+    mirroring: &Mirroring<'_>,
     name: &str,
     topics: &BTreeSet<TopicId>,
+    redrives: &Redrives,
 ) -> qute_client::Result<(Positions, Vec<Seen>)> {
+    let source = &mirroring.source;
     let mut group = source.groups().describe(name).await?;
+    if group.offsets.iter().any(is_own_commit) {
+        return Ok(Default::default());
+    }
     group
         .offsets
         .retain(|it| topics.contains(&it.partition.topic_id));
@@ -219,15 +273,18 @@ async fn read_group(
             }
             false => Kind::Group,
         };
-        let saved = queue.partitions.remove(&PartitionId { topic, partition });
-        let saved = saved.unwrap_or(SavedPartition {
-            end: commit.offset,
-            jobs: Vec::new(),
-        });
         let place = Place {
             topic: topic.to_string(),
             group: name.to_owned(),
             partition,
+        };
+        let saved = match queue.partitions.remove(&PartitionId { topic, partition }) {
+            Some(saved) => saved,
+            None if is_queue => positions::with_finished(commit.offset, &[]),
+            None => positions::with_finished(
+                commit.offset,
+                &finished(mirroring, &place, &commit, redrives).await,
+            ),
         };
         let fingerprint = commit.fingerprint();
         if let Some((topic, fingerprint)) = commit.partition.topic.as_deref().zip(fingerprint) {
@@ -242,22 +299,94 @@ async fn read_group(
     Ok((read, seen))
 }
 
-impl Mirroring<'_> {
-    /// The commits of mirrors, archivers and compactors say nothing about a copy, and could free its log.
-    pub(super) fn carries(&self, group: &str) -> bool {
-        let id = group.len().checked_sub(36).and_then(|at| group.get(at..));
-        let is_mirror = group.starts_with("mirror-")
-            && id.is_some_and(|it| it.parse::<qute_proto::ids::ClusterId>().is_ok());
-        !(is_mirror
-            || group == self.group
-            || group == COMPACT_GROUP
-            || group.starts_with("qute-archive"))
+/// What a commit says is finished above its offset.
+async fn finished(
+    mirroring: &Mirroring<'_>,
+    place: &Place,
+    commit: &CommittedOffset,
+    redrives: &Redrives,
+) -> Vec<Range<u64>> {
+    let metadata = CommitMetadata::new(&commit.metadata);
+    let group = &place.group;
+    let has_text = !metadata.rewrite(|field| field.is_none(), None).is_empty();
+    if metadata
+        .get(Field::Kafka)
+        .map_or(has_text, |it| !it.is_empty())
+    {
+        mirroring.note_once(format!("the commits of group {group} have a text of their program, which a failover does not carry"));
     }
+    if metadata.get(Field::Redrive).is_none() {
+        return metadata.finished(commit.offset);
+    }
+    if let Some((_, ranges)) = redrives
+        .borrow()
+        .get(place)
+        .filter(|(known, _)| known == commit)
+    {
+        return ranges.clone();
+    }
+    match Box::pin(redriven(&mirroring.source, commit)).await {
+        Ok(ranges) => {
+            redrives
+                .borrow_mut()
+                .insert(place.clone(), (commit.clone(), ranges.clone()));
+            ranges
+        }
+        Err(error) => {
+            mirroring.warn_once(format!("after a failover, {group} would repeat letters that it has redriven: source: {error}"));
+            metadata.finished(commit.offset)
+        }
+    }
+}
+
+/// A redrive that leaves many gaps stores its rule, so only the letters show what it has done.
+async fn redriven(source: &Client, commit: &CommittedOffset) -> Result<Vec<Range<u64>>, Error> {
+    let topic = commit.partition.topic.as_deref().unwrap_or_default();
+    let partition = commit.partition.partition;
+    let checked = history::check(source, (topic, partition, None)).await;
+    let log = checked.map_err(|error| failure(&error))?.log;
+    let mut finished = Finished::new(commit);
+    let unread = commit.offset.max(log.start)..finished.passes_end().min(log.end);
+    let _ = read_range(source, (topic, partition), unread, |record| {
+        finished.push(record);
+        ControlFlow::Continue(())
+    })
+    .await?;
+    Ok(finished.into_ranges())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn ranges_of_a_transform_that_lags_pass_no_open_input() {
+        let place = Place {
+            topic: "in".to_owned(),
+            group: "g".to_owned(),
+            partition: 0,
+        };
+        let at = |offset, finished: &[Range<u64>]| {
+            let mut all = Positions::new();
+            positions::insert(
+                &mut all,
+                place.clone(),
+                Kind::Transform,
+                positions::with_finished(offset, finished),
+            );
+            all
+        };
+        let mut read = at(10, &[11..12, 13..14]);
+        drop_ranges_of_transforms(&mut read);
+        assert_eq!(read, at(10, &[]));
+        let changes = changes(
+            &at(5, &[6..7, 8..10]),
+            &read,
+            &Positions::new(),
+            &BTreeSet::new(),
+        );
+        assert_eq!(changes[0].1, Some(Entry::Offset(5, Kind::Transform)));
+    }
 
     #[test]
     fn position_of_a_transform_waits_until_its_results_are_copied() {

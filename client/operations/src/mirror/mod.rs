@@ -11,16 +11,20 @@
 //! | file | holds |
 //! | --- | --- |
 //! | `options.rs` | what is copied, and how |
-//! | `copy.rs`, `attempt.rs` | one consumer and one producer, until the end or a failure |
+//! | `copy.rs`, `attempt.rs` | one consumer, until the end, a change of topics or a failure of all |
+//! | `join.rs`, `start.rs` | what precedes the copying of a topic, also after its failure |
+//! | `failures.rs`, `stalls.rs` | topics that fail singly, and copies that take no records |
 //! | `acknowledge.rs` | the way back from tickets to acknowledgements |
 //! | `resume.rs`, `divergence.rs` | where copying goes on if an original or its copy has lost records |
 //! | `receipt.rs`, `verify.rs` | what commits say about the copies, and its check while the mirror runs |
 //! | `upkeep.rs` | what is done at intervals |
 //! | `originals.rs`, `loops.rs` | which topics of the source are copied |
 //! | `topics.rs`, `growth.rs` | the topics of the destination, and when they grow |
-//! | `groups.rs` | the positions of the source's groups |
+//! | `settings.rs` | how copies follow the settings of their originals |
+//! | `tables.rs` | compacted topics, whose copies need every key |
+//! | `groups.rs`, `own_groups.rs` | the positions of the source's groups, and those that are not carried |
 //! | `state/`, `recorder.rs` | what the destination keeps for `qute failover` and other mirrors, and its writer |
-//! | `status.rs` | progress and lag |
+//! | `status.rs`, `task.rs` | progress and lag, for the caller and for the source |
 //! | `errors.rs` | which cluster an error is from |
 
 mod acknowledge;
@@ -28,16 +32,24 @@ mod attempt;
 mod copy;
 mod divergence;
 mod errors;
+mod failures;
 mod groups;
 mod growth;
+mod join;
 mod loops;
 mod options;
 mod originals;
+mod own_groups;
 mod receipt;
 mod recorder;
 mod resume;
+mod settings;
+mod stalls;
+mod start;
 pub(crate) mod state;
 mod status;
+mod tables;
+mod task;
 mod topics;
 mod upkeep;
 mod verify;
@@ -57,11 +69,18 @@ use tokio_util::sync::CancellationToken;
 use crate::error::{Error, explained, failure};
 use crate::observer::{Notice, Observer};
 use crate::text::counted;
-pub use options::Options;
+pub use options::{Options, Selection};
+pub(crate) use own_groups::is_own_group;
+pub use own_groups::named_group;
 pub use status::Status;
+pub use task::{TASK_INTERVAL, task_name};
 
 /// After a failure that can pass.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// The intervals of an idle mirror grow by their own length for so many partitions.
+const PARTITIONS_PER_SLOWDOWN: u32 = 200;
+const SLOWDOWN_MAX: u32 = 6;
 
 /// One mirror, with what all its attempts share. It stays on one thread.
 pub struct Mirroring<'a> {
@@ -74,12 +93,26 @@ pub struct Mirroring<'a> {
     group: String,
     state_topic: String,
     source_links: tokio::sync::Mutex<originals::SourceLinks>,
+    task: task::Task,
+    failures: RefCell<failures::Failures>,
+    /// The topics that the source has refused to read. They stay out of the subscription, whose commits they would disturb.
+    denied: RefCell<BTreeSet<String>>,
+    /// The topics that are selected, and must not be copied.
+    left_out: RefCell<BTreeSet<String>>,
+    /// The tables whose snapshots are being copied.
+    seeding: RefCell<BTreeSet<String>>,
+    /// Whether topics hold snapshots, as far as only their records show that.
+    snapshot_topics: RefCell<BTreeMap<TopicId, bool>>,
+    /// Whether groups are those of archivers or mirrors, as far as their names do not show that.
+    own_groups: RefCell<BTreeMap<String, bool>>,
+    /// The partitions of all originals.
+    partitions: Cell<u32>,
     /// The topics that were filled from the destination, each with the reason if it is not copied back.
     reversals: RefCell<BTreeMap<TopicId, Option<&'static str>>>,
     /// Where partitions without a commit begin.
     first: Cell<Position>,
     /// The offsets to which a consumer has gone back, until the next attempt has cut the runs there.
-    forks: RefCell<BTreeMap<state::runs::Pair, u64>>,
+    forks: RefCell<BTreeMap<(TopicId, u32), u64>>,
     said: RefCell<BTreeSet<String>>,
     /// Whether a topic of the source is copied.
     selects: Arc<dyn Fn(&str) -> bool + Send + Sync>,
@@ -111,8 +144,8 @@ impl<'a> Mirroring<'a> {
     /// Copies until `stop` is cancelled, or with [`Options::end`] until the end. `on_status` is called every five seconds.
     ///
     /// # Errors
-    /// A cluster refuses something for good. With [`Options::end`] also an outage, a stop, or records that were deleted
-    /// before they were copied.
+    /// A cluster refuses the mirror for good, or without [`Options::keep_running`] all its topics. With [`Options::end`] also
+    /// the failure of any topic, an outage, a stop, or records that were deleted before they were copied.
     ///
     /// # Cancel safety
     /// As after a crash, the records since the last commit are copied again. `stop` avoids that.
@@ -122,10 +155,13 @@ impl<'a> Mirroring<'a> {
         on_status: &'r mut dyn FnMut(Status),
     ) -> LocalBoxFuture<'r, Result<(), Error>> {
         Box::pin(async move {
-            tokio::select! {
-                ended = self.repeat_attempts(stop) => ended?,
+            let ended = tokio::select! {
+                ended = self.repeat_attempts(stop) => ended,
                 never = status::report(self, on_status) => match never {},
-            }
+            };
+            self.task.flush().await;
+            let cause = self.failures.borrow().causes().into_iter().next();
+            cause.filter(|_| self.options.end).map_or(ended, Err)?;
             match self.missed.get() {
                 _ if !self.options.end => Ok(()),
                 _ if stop.is_cancelled() => Err(Error::failed("interrupted before the end")
@@ -151,9 +187,20 @@ impl<'a> Mirroring<'a> {
         self.copied.get()
     }
 
+    /// Whether this topic is not copied, whatever [`Selection`] says. Loops show only while the mirror runs.
+    #[must_use]
+    pub fn leaves_out(&self, topic: &str) -> bool {
+        !(self.selects)(topic) || self.left_out.borrow().contains(topic)
+    }
+
     async fn repeat_attempts(&self, stop: &CancellationToken) -> Result<(), Error> {
         loop {
-            match Box::pin(copy::run(self, stop)).await {
+            let ended = Box::pin(copy::run(self, stop)).await;
+            if let Err(error) = &ended {
+                self.task.fail(error);
+            }
+            self.task.set_owner(false);
+            match ended {
                 Err(error) if error.is_retriable() && !self.options.end && !stop.is_cancelled() => {
                     self.observer.note(format_args!(
                         "{}; going on from the last commit",
@@ -165,6 +212,38 @@ impl<'a> Mirroring<'a> {
                 ended => return ended.map(drop),
             }
         }
+    }
+
+    /// Records and names the failure of one topic.
+    fn suspend(&self, topic: &str, error: &Error) {
+        if self.failures.borrow_mut().suspend(topic, error) {
+            let text = format!("{topic} is held up: {}", errors::with_hint(error));
+            match error.is_retriable() {
+                true => self.observer.note(text),
+                false => self.observer.warn(text),
+            }
+        }
+    }
+
+    fn is_suspended(&self, topic: &str) -> bool {
+        self.failures.borrow().is_suspended(topic)
+    }
+
+    /// Fails if no topic can be copied, and the mirror does not wait for that to change.
+    fn check_any_left(&self, originals: &originals::Originals) -> Result<(), Error> {
+        if self.options.keep_running || !originals.keys().all(|it| self.is_suspended(it)) {
+            return Ok(());
+        }
+        let causes = self.failures.borrow().causes();
+        if !self.options.end && causes.iter().any(Error::is_retriable) {
+            return Ok(());
+        }
+        causes.into_iter().next().map_or(Ok(()), Err)
+    }
+
+    /// The factor of the intervals at which all partitions are looked at, whether anything has happened or not.
+    fn slowdown(&self) -> u32 {
+        (1 + self.partitions.get() / PARTITIONS_PER_SLOWDOWN).min(SLOWDOWN_MAX)
     }
 
     /// Each attempt would say it again.
@@ -211,6 +290,9 @@ impl<'a> Mirroring<'a> {
 /// The same for the same topics, so that a second process waits as a standby: it could overtake records that the first one
 /// has in flight.
 fn instance(options: &Options) -> String {
+    if let Some(instance) = &options.instance {
+        return instance.clone();
+    }
     let mut topics = options.topics.clone();
     topics.sort();
     format!("mirror-{:08x}", hash_of(topics.join("\n").as_bytes()))
@@ -230,7 +312,7 @@ async fn prepare<'a>(
     observer: &'a dyn Observer,
 ) -> Result<Mirroring<'a>, Error> {
     options.check()?;
-    let patterns = options.patterns()?;
+    let selection = options.selection()?;
     let id = async |client: &Client| {
         client
             .greeting(None)
@@ -259,14 +341,17 @@ async fn prepare<'a>(
                 .as_ref()
                 .is_some_and(|prefix| name.starts_with(prefix))
         };
-        Arc::new(move |name| !is_copy(name) && patterns.iter().any(|it| it.is_match(name)))
+        Arc::new(move |name| !is_copy(name) && selection.matches(name))
     } else {
         // A group would wait for a topic that is only misspelled.
-        for topic in &options.topics {
-            explained(&source, source.list_offsets(topic, &[]).await).await?;
+        for topic in options.topics.iter().filter(|_| !options.keep_running) {
+            match source.list_offsets(topic, &[]).await {
+                // It fails singly.
+                Err(error) if error.kind() == ErrorKind::Denied => {}
+                listed => drop(explained(&source, listed).await?),
+            }
         }
-        let names = options.topics.clone();
-        Arc::new(move |name| names.iter().any(|it| it == name))
+        Arc::new(move |name| selection.matches(name))
     };
     let group = options
         .group
@@ -276,6 +361,14 @@ async fn prepare<'a>(
     Ok(Mirroring {
         options,
         observer,
+        task: task::Task::new(&source, &destination, options, &group),
+        failures: RefCell::default(),
+        denied: RefCell::default(),
+        left_out: RefCell::default(),
+        seeding: RefCell::default(),
+        snapshot_topics: RefCell::default(),
+        own_groups: RefCell::default(),
+        partitions: Cell::new(0),
         source,
         destination,
         state_topic: state::topic_name(&format!("{source_id} {group} {}", instance(options))),

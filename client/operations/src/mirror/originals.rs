@@ -2,14 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use qute_client::{Position, TopicDescription};
+use qute_archive::Restore;
+use qute_client::{ErrorKind, TopicDescription};
 use qute_proto::ids::TopicId;
 use qute_proto::topic::is_compacted;
 
 use super::errors::of_source;
 use super::state::links::{self, Ancestor, Link, LinkKey};
 use super::state::{is_state, map::Map};
-use super::{Mirroring, loops};
+use super::{Mirroring, loops, tables};
 use crate::error::Error;
 
 pub(super) struct Original {
@@ -21,8 +22,9 @@ pub(super) struct Original {
 impl PartialEq for Original {
     fn eq(&self, other: &Self) -> bool {
         let (one, two) = (&self.topic, &other.topic);
-        (one.id, &one.key_ranges, &one.config, &self.ancestors)
-            == (two.id, &two.key_ranges, &two.config, &other.ancestors)
+        // Other settings are followed within an attempt.
+        (one.id, &one.key_ranges, &self.ancestors) == (two.id, &two.key_ranges, &other.ancestors)
+            && is_compacted(&one.config) == is_compacted(&two.config)
             && one.key_ranges.sources().eq(two.key_ranges.sources())
     }
 }
@@ -41,10 +43,19 @@ pub(super) async fn select(mirroring: &Mirroring<'_>) -> Result<Originals, Error
     let mut maps = mirroring.source_links.lock().await;
     read_links(mirroring, &topics, &mut maps).await?;
     let mut originals = Originals::new();
+    let mut left_out = BTreeSet::new();
     for topic in topics
         .iter()
         .filter(|it| (mirroring.selects)(&it.name) && !is_state(it))
     {
+        if Restore::is_unfinished(&topic.config) {
+            let text = format!("{} is not copied until its restore is finished", topic.name);
+            match mirroring.options.regex && !mirroring.options.end {
+                true => mirroring.note_once(text),
+                false => mirroring.suspend(&topic.name, &Error::retriable(text)),
+            }
+            continue;
+        }
         let links = maps.values().flatten().flat_map(|it| {
             links::originals(&it.entries, topic).map(|(_, link)| (it.topic.as_str(), link))
         });
@@ -56,20 +67,53 @@ pub(super) async fn select(mirroring: &Mirroring<'_>) -> Result<Originals, Error
                 .collect(),
             topic: topic.clone(),
         };
-        match obstacle(mirroring, topic, &links, &topics).await? {
-            None => drop(originals.insert(topic.name.clone(), original)),
-            Some(why) if mirroring.options.regex => {
-                mirroring.note_once(format!("{} is not copied: {why}", topic.name))
-            }
-            Some(why) => {
-                return Err(Error::failed(format!(
-                    "{} is not copied: {why}",
-                    topic.name
-                )));
-            }
+        let Some(why) = obstacle(mirroring, topic, &links, &topics).await? else {
+            originals.insert(topic.name.clone(), original);
+            continue;
+        };
+        left_out.insert(topic.name.clone());
+        let text = format!("{} is not copied: {why}", topic.name);
+        match mirroring.options.regex {
+            true => mirroring.note_once(text),
+            false => mirroring.suspend(&topic.name, &Error::failed(text)),
         }
     }
+    mirroring.left_out.replace(left_out);
+    mirroring.partitions.set(
+        originals
+            .values()
+            .map(|it| it.topic.key_ranges.partitions())
+            .sum(),
+    );
+    name_missing(mirroring, &originals).await;
     Ok(originals)
+}
+
+/// A list lacks the topics that were deleted, and those that the mirror may not describe.
+async fn name_missing(mirroring: &Mirroring<'_>, originals: &Originals) {
+    let options = mirroring.options;
+    if options.regex {
+        if originals.is_empty() && !options.keep_running {
+            mirroring.warn_once(format!(
+                "no topic that can be copied matches {}",
+                options.topics.join(", ")
+            ));
+        }
+        return;
+    }
+    for name in &options.topics {
+        if !(originals.contains_key(name)
+            || mirroring.leaves_out(name)
+            || mirroring.is_suspended(name))
+        {
+            let error = match mirroring.source.describe_topic(name).await {
+                Err(error) if error.kind() == ErrorKind::Denied => of_source(&error),
+                Err(error) => Error::retriable(of_source(&error).message),
+                Ok(_) => Error::retriable("source: it is not among the topics that can be copied"),
+            };
+            mirroring.suspend(name, &error);
+        }
+    }
 }
 
 async fn read_links(
@@ -107,11 +151,7 @@ async fn obstacle(
 ) -> Result<Option<&'static str>, Error> {
     let (options, name) = (mirroring.options, &topic.name);
     let find = |name: &str| topics.iter().find(|it| it.name == name);
-    if name
-        .strip_suffix(".snapshot")
-        .and_then(find)
-        .is_some_and(|it| is_compacted(&it.config))
-    {
+    if tables::holds_snapshots(mirroring, topic, topics).await? {
         return Ok(Some("snapshots fit only the topic that they were made of"));
     }
     if options.copy_back {
@@ -136,44 +176,6 @@ fn without_repeated_prefix<'a>(name: &'a str, prefix: &str) -> Option<&'a str> {
     splits
         .find(|(round, rest)| rest.starts_with(round))
         .map(|(_, rest)| rest)
-}
-
-/// Refuses to skip records of a compacted topic. It precedes the joining, which commits the start.
-pub(super) async fn check_tables(
-    mirroring: &Mirroring<'_>,
-    originals: &Originals,
-    first: Position,
-) -> Result<(), Error> {
-    let tables = originals
-        .values()
-        .filter(|it| is_compacted(&it.topic.config) && !mirroring.options.allow_gaps);
-    for Original { topic, .. } in tables {
-        let ends = Vec::from_iter(
-            (0..topic.key_ranges.partitions()).map(|it| (it, qute_client::OffsetSpec::End)),
-        );
-        let logs = mirroring
-            .source
-            .list_offsets(&topic.name, &ends)
-            .await
-            .map_err(|error| of_source(&error))?;
-        let commits = mirroring.commits().await?;
-        for log in logs {
-            let commit = commits.iter().find(|it| {
-                (it.partition.topic_id, it.partition.partition) == (topic.id, log.partition)
-            });
-            let skips = commit.is_none() && first != Position::Start && log.high_watermark > 0;
-            if skips || commit.map_or(0, |it| it.offset) < log.log_start_offset {
-                return Err(partial_table(&topic.name));
-            }
-        }
-    }
-    Ok(())
-}
-
-pub(super) fn partial_table(topic: &str) -> Error {
-    Error::failed(format!("{topic} is compacted, and without its beginning a table of the copy would lack keys")).hint(format!(
-        "import `qute table {topic} --output jsonl` into a new copy, and start the mirror once with --allow-gaps"
-    ))
 }
 
 #[cfg(test)]

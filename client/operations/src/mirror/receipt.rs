@@ -12,6 +12,9 @@ use qute_proto::v1::Fingerprint;
 use super::state::runs::Run;
 use crate::history::Checked;
 
+/// In place of a receipt: the copy of a table lacks records that the source has deleted.
+pub(super) const GAP: &str = "gap";
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Receipt {
     pub(super) copy_id: String,

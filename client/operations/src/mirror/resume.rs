@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use qute_client::group::CommittedOffset;
 use qute_client::{Position, TopicPartition};
+use qute_proto::ids::TopicId;
 use qute_proto::v1::Fingerprint;
 
 use super::attempt::Attempt;
@@ -21,9 +22,12 @@ use crate::history::{self, Checked};
 
 const PARTITIONS_AT_ONCE: usize = 4;
 
-/// For partitions that were just assigned.
-pub(super) async fn run(attempt: &Attempt<'_>, partitions: &[TopicPartition]) -> Result<(), Error> {
-    let commits = attempt.mirroring.commits().await?;
+/// For partitions that were just assigned, with the commits of their topic.
+pub(super) async fn run(
+    attempt: &Attempt<'_>,
+    partitions: &[TopicPartition],
+    commits: &[CommittedOffset],
+) -> Result<(), Error> {
     let commits = BTreeMap::from_iter(commits.iter().filter_map(|it| {
         let topic = it.partition.topic.as_deref()?;
         Some((TopicPartition::new(topic, it.partition.partition), it))
@@ -40,6 +44,10 @@ pub(super) async fn run(attempt: &Attempt<'_>, partitions: &[TopicPartition]) ->
             Some(Resuming {
                 attempt,
                 place,
+                id: (
+                    attempt.originals.get(&*place.topic)?.topic.id,
+                    place.partition,
+                ),
                 pair: attempt.copies.pair(place)?,
                 commit: commits.get(place).copied(),
                 original: original.map_err(|error| Error::retriable(of_source(&error).message)),
@@ -55,6 +63,7 @@ pub(super) async fn run(attempt: &Attempt<'_>, partitions: &[TopicPartition]) ->
 struct Resuming<'r, 'a> {
     attempt: &'r Attempt<'a>,
     place: &'r TopicPartition,
+    id: (TopicId, u32),
     pair: Pair,
     commit: Option<&'r CommittedOffset>,
     /// A partition without a leader holds up the others only if it has to go back.
@@ -89,7 +98,10 @@ impl Resuming<'_, '_> {
         if replaced.is_some() || copy.fork.is_some() {
             self.cut(replaced.unwrap_or(u64::MAX), &copy).await?;
         }
-        mirroring.forks.borrow_mut().remove(&self.pair);
+        // The consumer can have met another fork meanwhile, which ends the attempt.
+        if !self.attempt.stopped.is_cancelled() {
+            mirroring.forks.borrow_mut().remove(&self.id);
+        }
         receipt.seen = last_of(&copy);
         self.attempt.set_receipt(place, receipt, copy.leader_epoch);
         Ok(())
@@ -177,7 +189,7 @@ impl Resuming<'_, '_> {
     /// The offset from which the original can have other records than those that were copied.
     async fn check_original(&self, runs: &[Run], copy: &Checked) -> Result<Option<u64>, Error> {
         let (attempt, place) = (self.attempt, self.place);
-        let mut fork = attempt.mirroring.forks.borrow().get(&self.pair).copied();
+        let mut fork = attempt.mirroring.forks.borrow().get(&self.id).copied();
         if let Ok(original) = &self.original {
             let differing =
                 divergence::find(attempt, place, runs, &original.log, &copy.log).await?;
@@ -204,7 +216,7 @@ impl Resuming<'_, '_> {
                 "{place}: offsets {offset} to {} cannot be copied again, because the source has deleted them",
                 log.start - 1
             ));
-            attempt.copies.check_gap(&place.topic).await?;
+            attempt.check_gap(place).await?;
         }
         let offset = offset.max(log.start).min(log.end);
         let rewound = attempt.control.rewind(place, offset).await;

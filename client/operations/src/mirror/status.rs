@@ -3,7 +3,10 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use super::Mirroring;
+use tokio::time::Instant;
+
+use super::errors::of_source;
+use super::{Mirroring, task};
 use crate::observer::Notice;
 
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -26,12 +29,22 @@ pub(super) async fn report(
 ) -> Infallible {
     let mut said_obstacle = None;
     let (mut copied_before, mut was_behind) = (0, false);
+    let mut measured = (None, None);
+    let mut idle_turns = 0;
     loop {
         tokio::time::sleep(INTERVAL).await;
-        let (lag_records, lag_age) = lag(mirroring).await;
+        idle_turns += 1;
+        let is_idle = measured.0 == Some(0) && mirroring.copied.get() == copied_before;
+        if !is_idle || idle_turns >= mirroring.slowdown() {
+            measured = Box::pin(measure(mirroring)).await;
+            idle_turns = 0;
+        }
+        let (lag_records, lag_age) = measured;
         let copied = mirroring.copied.get();
+        // A topic that has failed was named with its cause.
+        let is_unexplained = mirroring.failures.borrow().errors().is_empty();
         let is_behind = lag_records > Some(0);
-        let obstacle = match was_behind && is_behind && copied == copied_before {
+        let obstacle = match is_unexplained && was_behind && is_behind && copied == copied_before {
             true => Some(obstacle(mirroring).await),
             false => None,
         };
@@ -64,16 +77,24 @@ async fn obstacle(mirroring: &Mirroring<'_>) -> Notice {
     }
 }
 
-/// The records that are not committed, and the age of the oldest one, as far as these are known.
-async fn lag(mirroring: &Mirroring<'_>) -> (Option<u64>, Option<Duration>) {
+/// The records that are not committed, and the age of the oldest one, as far as these are known. The task gets them too.
+async fn measure(mirroring: &Mirroring<'_>) -> (Option<u64>, Option<Duration>) {
+    let began = Instant::now();
     let lags = mirroring.source.groups().lags(&[&mirroring.group]).await;
-    let Some(mut lag) = lags.ok().and_then(|mut it| it.pop()?.ok()) else {
-        return (None, None);
+    let mut lags = match lags.and_then(|mut it| it.remove(0)) {
+        Ok(lag) => lag.partitions,
+        Err(error) if error.code() == "unknown_group" && mirroring.partitions.get() == 0 => {
+            Vec::new()
+        }
+        Err(error) => {
+            mirroring.task.fail(&of_source(&error));
+            return (None, None);
+        }
     };
-    lag.partitions.retain(|it| mirroring.copies(&it.partition));
-    let mut ages = lag.partitions.iter().map(|it| it.age);
+    lags.retain(|it| mirroring.copies(&it.partition));
+    task::report(mirroring, &lags, began).await;
     (
-        lag.partitions.iter().map(|it| it.lag).sum(),
-        ages.try_fold(Duration::ZERO, |oldest, age| Some(oldest.max(age?))),
+        lags.iter().map(|it| it.lag).sum(),
+        task::oldest(lags.iter()),
     )
 }

@@ -5,54 +5,56 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use qute_client::group::{CommittedOffset, PartitionLag};
-use qute_client::{Client, ErrorKind, Position, TopicDescription, TopicPartition, TopicSpec};
+use qute_client::{
+    Client, ConsumedRecord, ErrorKind, Position, Record, TopicDescription, TopicPartition,
+    TopicSpec,
+};
 use qute_proto::ids::TopicId;
-use qute_proto::topic::{is_compacted, retention_groups};
 
 use super::errors::of_destination;
-use super::originals::{Original, Originals, partial_table};
+use super::originals::Original;
 use super::receipt::Receipt;
 use super::recorder::Recorder;
-use super::state::links::{self, Ancestor, Link, LinkKey};
+use super::settings::{self, Consents, Settings};
+use super::state::links::{self, Ancestor, Followed, Link, LinkKey};
 use super::state::runs::Pair;
+use super::tables::partial_table;
 use super::{Mirroring, copied_offset, growth};
 use crate::error::Error;
 use crate::history;
 use crate::observer::Observer;
 use crate::text::counted;
+use crate::text::time::from_unix_ms;
 
 #[derive(Clone)]
-struct KnownCopy<'a> {
-    original: &'a Original,
-    name: Arc<str>,
-    id: TopicId,
+pub(super) struct KnownCopy<'a> {
+    pub(super) original: &'a Original,
+    pub(super) name: Arc<str>,
+    pub(super) id: TopicId,
     partitions: u32,
 }
 
 /// The copies that are known to exist.
 pub(super) struct Copies<'a> {
     mirroring: &'a Mirroring<'a>,
-    originals: &'a Originals,
     recorder: &'a Recorder<'a>,
     /// By the name of the original.
     known: RefCell<BTreeMap<&'a str, KnownCopy<'a>>>,
+    /// By the id of the copy. The lock orders the changes of settings.
+    pub(super) following: tokio::sync::Mutex<BTreeMap<TopicId, settings::Following>>,
 }
 
 impl<'a> Copies<'a> {
-    pub(super) fn new(
-        mirroring: &'a Mirroring<'a>,
-        originals: &'a Originals,
-        recorder: &'a Recorder<'a>,
-    ) -> Self {
+    pub(super) fn new(mirroring: &'a Mirroring<'a>, recorder: &'a Recorder<'a>) -> Self {
         Self {
             mirroring,
-            originals,
             recorder,
             known: RefCell::default(),
+            following: Default::default(),
         }
     }
 
-    fn all(&self) -> Vec<KnownCopy<'a>> {
+    pub(super) fn all(&self) -> Vec<KnownCopy<'a>> {
         self.known.borrow().values().cloned().collect()
     }
 
@@ -71,28 +73,14 @@ impl<'a> Copies<'a> {
         })
     }
 
-    /// Creates and checks the copies that these partitions belong to.
-    pub(super) async fn prepare(&self, partitions: &[TopicPartition]) -> Result<(), Error> {
-        let lags = self.mirroring.lags().await?;
-        let commits = self.mirroring.commits().await?;
-        for original in partitions
-            .iter()
-            .filter_map(|it| self.originals.get(&*it.topic))
-        {
-            if !self.known.borrow().contains_key(&*original.topic.name) {
-                let copy = self.open(original, &lags, &commits).await?;
-                self.known.borrow_mut().insert(&original.topic.name, copy);
-            }
-        }
-        Ok(())
-    }
-
-    async fn open(
+    /// Creates or checks a copy. Returns false if another topic has replaced the known one.
+    pub(super) async fn open(
         &self,
         original: &'a Original,
+        consents: Consents,
         lags: &[PartitionLag],
         commits: &[CommittedOffset],
-    ) -> Result<KnownCopy<'a>, Error> {
+    ) -> Result<bool, Error> {
         let (destination, options, topic) = (
             &self.mirroring.destination,
             self.mirroring.options,
@@ -104,36 +92,95 @@ impl<'a> Copies<'a> {
             described => Some(described.map_err(|error| of_destination(&error))?),
         };
         let id = present.as_ref().map(|it| it.id);
+        if self
+            .known
+            .borrow()
+            .get(&*topic.name)
+            .is_some_and(|it| Some(it.id) != id)
+        {
+            return Ok(false);
+        }
         self.check_complete(&topic.name, (&name, id), lags, commits)
             .await?;
-        let copy = match present {
-            Some(copy) => copy,
+        let wanted = consents.wanted(&topic.config);
+        let (applied, copy) = match present {
+            // Unless its link says otherwise, an operator has made all differences.
+            Some(copy) => (wanted, copy),
             None => {
-                self.link(original, None, false).await?;
-                let created = create(destination, &name, topic, self.mirroring.observer).await;
-                created.map_err(|error| of_destination(&error))?
+                self.link(original, None, None).await?;
+                let created =
+                    create(destination, &name, topic, wanted, self.mirroring.observer).await;
+                let copy = created.map_err(|error| of_destination(&error))?;
+                (settings::carried(copy.config.clone()), copy)
             }
         };
         let lacks_keys = links::originals(&self.recorder.links.lock().await.entries, &copy)
             .any(|(_, it)| it.lacks_keys);
         if lacks_keys && !options.allow_gaps {
-            return Err(partial_table(&topic.name));
+            return Err(partial_table(self.mirroring, &topic.name));
         }
-        self.link(original, Some(copy.id), false).await?;
+        let first = Followed {
+            applied,
+            overrides: BTreeMap::new(),
+        };
+        self.link(original, Some(copy.id), Some(first.clone()))
+            .await?;
+        let followed = self.stored_link(topic).await.and_then(|it| it.settings);
+        let following = settings::Following::new(followed.unwrap_or(first));
+        self.following.lock().await.insert(copy.id, following);
         self.note_differences(topic, &copy, lags);
-        Ok(KnownCopy {
+        let copy = KnownCopy {
             original,
             name: name.into(),
             id: copy.id,
             partitions: copy.key_ranges.partitions(),
-        })
+        };
+        self.known.borrow_mut().insert(&topic.name, copy);
+        Ok(true)
+    }
+
+    fn link_key(&self, original: &TopicDescription) -> LinkKey {
+        LinkKey {
+            copy: format!("{}{}", self.mirroring.options.prefix, original.name),
+            original: original.id.to_string(),
+        }
+    }
+
+    pub(super) async fn stored_link(&self, original: &TopicDescription) -> Option<Link> {
+        let links = self.recorder.links.lock().await;
+        links
+            .entries
+            .get(&self.link_key(original))
+            .filter(|_| self.recorder.is_usable())
+            .cloned()
+    }
+
+    pub(super) async fn change_link(
+        &self,
+        topic: &str,
+        change: &dyn Fn(&mut Link),
+    ) -> Result<(), Error> {
+        let key = self
+            .known
+            .borrow()
+            .get(topic)
+            .map(|it| self.link_key(&it.original.topic));
+        let Some(key) = key else { return Ok(()) };
+        let changing = self.recorder.update(&self.recorder.links, |links| {
+            let mut link = links.get(&key).cloned();
+            if let Some(link) = &mut link {
+                change(link);
+            }
+            vec![(key.clone(), link)]
+        });
+        changing.await
     }
 
     async fn link(
         &self,
         original: &Original,
         copy: Option<TopicId>,
-        lacks_keys: bool,
+        settings: Option<Followed>,
     ) -> Result<(), Error> {
         let (topic, mut ancestors) = (&original.topic, original.ancestors.clone());
         ancestors.insert(Ancestor {
@@ -146,22 +193,25 @@ impl<'a> Copies<'a> {
                 false => Vec::new(),
             },
         });
-        let key = LinkKey {
-            copy: format!("{}{}", self.mirroring.options.prefix, topic.name),
-            original: topic.id.to_string(),
-        };
-        let link = Link {
-            copy_id: copy.map(|it| it.to_string()),
-            ancestors,
-            retention_groups: self.awaited_groups(topic),
-            lacks_keys,
-            has_ended: false,
-        };
-        self.recorder
-            .update(&self.recorder.links, |_| {
-                vec![(key.clone(), Some(link.clone()))]
-            })
-            .await
+        let key = self.link_key(topic);
+        let copy_id = copy.map(|it| it.to_string());
+        let linking = self.recorder.update(&self.recorder.links, |links| {
+            let stored = links.get(&key).filter(|it| it.copy_id == copy_id);
+            let link = Link {
+                copy_id: copy_id.clone(),
+                ancestors: ancestors.clone(),
+                retention_groups: self.mirroring.awaited_groups(&topic.config),
+                lacks_keys: false,
+                has_ended: false,
+                settings: stored
+                    .and_then(|it| it.settings.as_ref())
+                    .or(settings.as_ref())
+                    .cloned(),
+                seeds: stored.map(|it| it.seeds.clone()).unwrap_or_default(),
+            };
+            vec![(key.clone(), Some(link))]
+        });
+        linking.await
     }
 
     /// Lets a mirror in the opposite direction start at once.
@@ -177,15 +227,6 @@ impl<'a> Copies<'a> {
                 .collect()
         });
         ending.await
-    }
-
-    fn awaited_groups(&self, topic: &TopicDescription) -> String {
-        let groups = topic
-            .config
-            .get("retention_groups")
-            .into_iter()
-            .flat_map(|it| retention_groups(it));
-        Vec::from_iter(groups.filter(|it| self.mirroring.carries(it))).join(",")
     }
 
     fn note_differences(
@@ -207,14 +248,6 @@ impl<'a> Copies<'a> {
         ) {
             self.warn_of_order(name, why);
         }
-        let awaited = self.awaited_groups(original);
-        let expires = copy.config.get("retention_ms").is_none_or(|it| it != "-1")
-            && !is_compacted(&copy.config);
-        if expires && !awaited.is_empty() && self.awaited_groups(copy).is_empty() {
-            mirroring.warn_once(format!(
-                "the retention of {name} in the destination does not wait for {awaited}: give it a retention_ms that outlasts their unfinished work"
-            ));
-        }
     }
 
     fn warn_of_order(&self, name: &str, why: &str) {
@@ -223,30 +256,22 @@ impl<'a> Copies<'a> {
         ));
     }
 
-    /// Refuses to go on after the source has deleted uncopied records of a compacted topic, also in later runs.
-    pub(super) async fn check_gap(&self, topic: &str) -> Result<(), Error> {
-        let copy = self.known.borrow().get(topic).cloned();
-        let Some(copy) = copy.filter(|it| {
-            is_compacted(&it.original.topic.config) && !self.mirroring.options.allow_gaps
-        }) else {
-            return Ok(());
-        };
-        self.link(copy.original, Some(copy.id), true).await?;
-        Err(partial_table(topic))
+    /// The originals that have more partitions than their copies.
+    pub(super) fn behind(&self) -> Vec<&'a str> {
+        let known = self.known.borrow();
+        let behind = known
+            .iter()
+            .filter(|(_, it)| it.partitions < it.original.topic.key_ranges.partitions());
+        behind.map(|(topic, _)| *topic).collect()
     }
 
     /// Adds the partitions that are due.
-    pub(super) async fn grow(&self) -> Result<(), Error> {
-        let mut behind = self.all();
-        behind.retain(|it| it.partitions < it.original.topic.key_ranges.partitions());
-        if behind.is_empty() {
-            return Ok(());
-        }
-        let lags = self.mirroring.lags().await?;
-        for mut copy in behind {
+    pub(super) async fn grow(&self, topic: &str, lags: &[PartitionLag]) -> Result<(), Error> {
+        let known = self.known.borrow().get(topic).cloned();
+        if let Some(mut copy) = known {
             let topic = &copy.original.topic;
             while let Some(step) =
-                growth::next_step(&topic.key_ranges, copy.partitions, copied(topic, &lags))
+                growth::next_step(&topic.key_ranges, copy.partitions, copied(topic, lags))
             {
                 let grown = self.take_step(&copy.name, &step).await;
                 copy.partitions = grown
@@ -288,15 +313,23 @@ impl<'a> Copies<'a> {
 
     /// Forgets the runs whose records the copies have deleted.
     pub(super) async fn prune_runs(&self) -> Result<(), Error> {
-        let mut starts = BTreeMap::new();
-        for copy in self.all() {
-            if let Ok(copy) = self.mirroring.destination.describe_topic(&copy.name).await {
-                let partitions = copy.partitions.iter();
-                starts.extend(partitions.filter_map(|it| {
-                    Some(((copy.id.to_string(), it.partition), it.log_start_offset?))
-                }));
-            }
-        }
+        let copies = self.all();
+        let places = Vec::from_iter(
+            copies
+                .iter()
+                .flat_map(|copy| (0..copy.partitions).map(move |it| (copy, it))),
+        );
+        let queries = Vec::from_iter(
+            places
+                .iter()
+                .map(|(copy, partition)| (&*copy.name, *partition, None)),
+        );
+        let answers = history::check_all(&self.mirroring.destination, &queries).await;
+        let starts = BTreeMap::from_iter(places.iter().zip(answers).filter_map(
+            |((copy, partition), answer)| {
+                Some(((copy.id.to_string(), *partition), answer.ok()?.log.start))
+            },
+        ));
         let pruning = self.recorder.update(&self.recorder.runs, |runs| {
             let deleted = runs.iter().filter(|((pair, _), entry)| {
                 starts.get(&(pair.copy.clone(), pair.partition)) >= Some(&entry.run().in_copy().end)
@@ -304,26 +337,6 @@ impl<'a> Copies<'a> {
             deleted.map(|(key, _)| (key.clone(), None)).collect()
         });
         pruning.await
-    }
-
-    /// Fails if a topic has been deleted: the producer would go on with the next one of that name.
-    pub(super) async fn check_same(&self) -> Result<(), Error> {
-        let mut known = Vec::from_iter(self.all().into_iter().map(|it| (it.name, it.id)));
-        known.extend(
-            self.recorder
-                .topic_id
-                .get()
-                .map(|id| (self.mirroring.state_topic.as_str().into(), id)),
-        );
-        let Ok(present) = self.mirroring.destination.list_topics().await else {
-            return Ok(());
-        };
-        let gone = known
-            .iter()
-            .find(|(_, id)| present.iter().all(|it| it.id != *id));
-        gone.map_or(Ok(()), |(name, _)| {
-            Err(Error::retriable(format!("destination: {name} was deleted")))
-        })
     }
 
     /// Refuses a copy that was deleted. Unless a receipt names this very topic, it needs the record of the receipt, and an offset
@@ -395,20 +408,25 @@ fn copied(topic: &TopicDescription, lags: &[PartitionLag]) -> impl Fn(u32) -> u6
     move |partition| offsets.get(&partition).copied().unwrap_or(0)
 }
 
+pub(super) fn copy_of(record: &ConsumedRecord, topic: &Arc<str>) -> Record {
+    let mut copy = Record::to(topic);
+    copy.partition = Some(record.partition);
+    (copy.key, copy.value) = (record.key.clone(), record.value.clone());
+    (copy.headers, copy.timestamp) = (record.headers.clone(), from_unix_ms(record.timestamp_ms));
+    copy
+}
+
 async fn create(
     destination: &Client,
     name: &str,
     original: &TopicDescription,
+    settings: Settings,
     observer: &dyn Observer,
 ) -> qute_client::Result<TopicDescription> {
     // It grows as the original has, so that each key belongs to the same partition.
     let mut spec =
         TopicSpec::new(name).partitions(growth::initial_partitions(&original.key_ranges));
-    spec.config = original.config.clone();
-    // The destination has its own number of brokers.
-    spec.config.remove("replicas");
-    // These groups commit in the source, so the copy would keep its records for ever.
-    spec.config.remove("retention_groups");
+    spec.config = settings;
     let mut created = destination.create_topic(spec.clone()).await;
     // A destination below feature level 4 refuses this setting.
     if created

@@ -1,15 +1,16 @@
 //! What an attempt does at intervals, beside the copying.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
 use super::attempt::Attempt;
-use super::{groups, verify};
+use super::{groups, settings, verify};
 use crate::error::Error;
 
 const GROWTH_INTERVAL: Duration = Duration::from_millis(250);
-const TOPICS_INTERVAL: Duration = Duration::from_secs(2);
+pub(super) const TOPICS_INTERVAL: Duration = Duration::from_secs(2);
 const POSITIONS_INTERVAL: Duration = Duration::from_secs(5);
 const POSITIONS_INTERVAL_MAX: Duration = Duration::from_secs(60);
 const VERIFY_INTERVAL: Duration = Duration::from_secs(5);
@@ -18,16 +19,17 @@ const PRUNE_INTERVAL: Duration = Duration::from_mins(5);
 /// Runs until it is dropped.
 pub(super) async fn run(attempt: &Attempt<'_>) {
     let copies = &attempt.copies;
+    let slowdown = attempt.mirroring.slowdown();
+    let topics_interval = TOPICS_INTERVAL * slowdown;
+    let verify_interval = VERIFY_INTERVAL * slowdown;
     tokio::join!(
         every(attempt, GROWTH_INTERVAL, async || grow(attempt).await),
-        every(attempt, TOPICS_INTERVAL, async || attempt
+        every(attempt, topics_interval, async || attempt
             .check_originals()
             .await),
-        every(attempt, TOPICS_INTERVAL, async || copies
-            .check_same()
-            .await
-            .inspect_err(|error| attempt.fail(error.clone()))),
-        every(attempt, VERIFY_INTERVAL, async || verify::all(attempt)
+        every(attempt, topics_interval, async || check_copies(attempt)
+            .await),
+        every(attempt, verify_interval, async || verify::all(attempt)
             .await),
         every(attempt, PRUNE_INTERVAL, async || copies.prune_runs().await),
         save_positions(attempt),
@@ -50,42 +52,72 @@ async fn every(
     }
 }
 
-async fn grow(attempt: &Attempt<'_>) -> Result<(), Error> {
-    // Until the partitions are taken, their commits can be above a barrier that the copy has lost.
-    if attempt.in_flight.borrow().is_empty() {
+/// Looks for deleted topics, since a producer would go on with the next one of that name, and for changed settings.
+pub(super) async fn check_copies(attempt: &Attempt<'_>) -> Result<(), Error> {
+    let known = attempt.copies.all();
+    let state = attempt.recorder.topic_id.get();
+    let Ok(present) = attempt.mirroring.destination.list_topics().await else {
+        return Ok(());
+    };
+    let ids = BTreeSet::from_iter(present.iter().map(|it| it.id));
+    let deleted = |name: &str| Error::retriable(format!("destination: {name} was deleted"));
+    if state.is_some_and(|it| !ids.contains(&it)) {
+        attempt.fail(deleted(&attempt.mirroring.state_topic));
+    }
+    for copy in known.iter().filter(|it| !ids.contains(&it.id)) {
+        attempt.fail_topic(&copy.original.topic.name, &deleted(&copy.name));
+        attempt.restart();
+    }
+    Box::pin(settings::follow(attempt, &present)).await
+}
+
+/// Adds the partitions that are due.
+pub(super) async fn grow(attempt: &Attempt<'_>) -> Result<(), Error> {
+    let mut behind = attempt.copies.behind();
+    // Until a topic runs, its commits can be above a barrier that the copy has lost.
+    behind.retain(|topic| attempt.is_running(topic) && !attempt.held(topic).is_empty());
+    if behind.is_empty() {
         return Ok(());
     }
-    let grown = attempt.copies.grow().await;
+    let lags = attempt.mirroring.lags().await?;
+    let mut result = Ok(());
+    for topic in behind {
+        match attempt.copies.grow(topic, &lags).await {
+            Err(error) if !error.is_retriable() => attempt.fail_topic(topic, &error),
+            grown => result = result.and(grown),
+        }
+    }
     attempt.paused.borrow_mut().retain(|it| {
         let waits = attempt.copies.name(it).is_none();
-        if !waits {
+        if !waits && attempt.is_running(&it.topic) {
             attempt.control.resume(it.clone());
         }
         waits
     });
-    grown
+    result
 }
 
 async fn save_positions(attempt: &Attempt<'_>) {
-    let (mut transforms, mut pause, mut has_failed) =
-        (groups::Transforms::default(), POSITIONS_INTERVAL, false);
+    let mut memory = groups::Memory::default();
+    let mut pause = POSITIONS_INTERVAL;
+    let mut has_failed = false;
     loop {
         sleep(std::mem::replace(&mut pause, POSITIONS_INTERVAL)).await;
         if attempt.in_flight.borrow().is_empty() {
             continue;
         }
         let began = Instant::now();
-        let saved = groups::save(
-            attempt.mirroring,
-            attempt.originals,
-            attempt.recorder,
-            &mut transforms,
-        )
-        .await;
+        let saved = groups::save(attempt, &mut memory).await;
         match &saved {
-            // Listing a large queue is work for its coordinator.
-            Ok(()) => {
-                pause = (4 * began.elapsed()).clamp(POSITIONS_INTERVAL, POSITIONS_INTERVAL_MAX)
+            Ok(is_idle) => {
+                let slowdown = if *is_idle {
+                    attempt.mirroring.slowdown()
+                } else {
+                    1
+                };
+                // Listing a large queue is work for its coordinator.
+                pause = (4 * began.elapsed())
+                    .clamp(POSITIONS_INTERVAL * slowdown, POSITIONS_INTERVAL_MAX);
             }
             Err(_) if has_failed => {}
             Err(error) => attempt.mirroring.observer.warn(format_args!(

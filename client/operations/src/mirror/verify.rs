@@ -41,33 +41,42 @@ pub(super) async fn all(attempt: &Attempt<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Extends the receipts to these batches, or returns false after a loss. It waits through an outage.
-pub(super) async fn batches(attempt: &Attempt<'_>, stored: &ByPlace<'_>) -> Result<bool, Error> {
+/// Extends the receipts to these batches, or returns false after a loss. It waits through an outage, except for a
+/// topic that has failed.
+pub(super) async fn batches(attempt: &Attempt<'_>, stored: &ByPlace<'_>) -> bool {
     let began = Instant::now();
     let mut places = Vec::from_iter(stored.keys().copied().cloned());
     loop {
         for (place, name, copy) in ask(attempt, std::mem::take(&mut places)).await {
             let batches = stored.get(&place).map_or(&[][..], Vec::as_slice);
+            let can_pass = copy.as_ref().err().is_none_or(|it| it.is_retriable());
             let extended = match copy {
                 Ok(copy) => extend(attempt, &place, &name, batches, &copy).await,
-                Err(error) if error.is_retriable() => Err(not_checked(&error)),
-                Err(error) => return Err(not_checked(&error)),
+                Err(error) => Err(not_checked(&error)),
             };
+            let waits = can_pass
+                && began.elapsed() < attempt.mirroring.patience
+                && !attempt.mirroring.is_suspended(&place.topic);
             match extended {
                 Ok(true) => {}
-                Err(_) if began.elapsed() < attempt.mirroring.patience => places.push(place),
-                ended => return ended,
+                Ok(false) => return false,
+                Err(_) if waits => places.push(place),
+                Err(error) => {
+                    for first in batches.iter().filter_map(|it| it.batch.first()) {
+                        attempt.fail_record(&place, first.offset, &error);
+                    }
+                }
             }
         }
         if places.is_empty() {
-            return Ok(true);
+            return true;
         }
         sleep(RETRY_PAUSE).await;
     }
 }
 
 /// Compares the copies of these partitions with their receipts, and also returns their names.
-async fn ask(
+pub(super) async fn ask(
     attempt: &Attempt<'_>,
     places: Vec<TopicPartition>,
 ) -> Vec<(TopicPartition, Arc<str>, qute_client::Result<Checked>)> {

@@ -28,6 +28,7 @@ use tokio_util::sync::CancellationToken;
 use crate::error::{Error, explained, failure};
 use crate::observer::Observer;
 use partitions::Partitions;
+pub(crate) use progress::Finished;
 pub use progress::waiting;
 pub use report::{Cause, Kept, Redriven};
 use selection::Letter;

@@ -15,6 +15,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use qute_client::ConsumedRecord;
 use qute_client::group::CommittedOffset;
 use qute_proto::internal::{CommitMetadata, Field};
 use qute_proto::v1::Fingerprint;
@@ -304,10 +305,52 @@ impl Scan {
     }
 }
 
+/// Turns the passes of a commit into ranges, which can be translated to the offsets of a copy.
+pub(crate) struct Finished {
+    scan: Scan,
+    found: Vec<Range<u64>>,
+}
+
+impl Finished {
+    pub(crate) fn new(commit: &CommittedOffset) -> Self {
+        Self {
+            scan: Scan::new(Progress::of(Some(commit))),
+            found: Vec::new(),
+        }
+    }
+
+    /// The records from the commit up to this offset have to be pushed.
+    pub(crate) fn passes_end(&self) -> u64 {
+        self.scan
+            .before
+            .notes
+            .passes
+            .iter()
+            .map(|it| it.end)
+            .max()
+            .unwrap_or(0)
+    }
+
+    pub(crate) fn push(&mut self, record: &ConsumedRecord) {
+        if self.scan.knows(record.offset, Letter::of(record).as_ref()) {
+            append(&mut self.found, record.offset..record.offset + 1);
+        }
+    }
+
+    /// All that is done from the committed offset on, in order.
+    pub(crate) fn into_ranges(self) -> Vec<Range<u64>> {
+        let committed = self.scan.before.offset;
+        let progress = self.scan.before.with(self.found);
+        std::iter::once(committed..progress.offset)
+            .chain(progress.done)
+            .collect()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use qute_client::testing::received;
-    use qute_client::{ConsumedRecord, DeadLetter, Record};
+    use qute_client::{DeadLetter, Record};
 
     use super::*;
 

@@ -9,8 +9,10 @@ use std::time::Duration;
 use anyhow::{Result, bail, ensure};
 use parking_lot::Mutex;
 use qute_check::Snapshot;
+use qute_client::raw::tasks;
 use qute_client::{
-    Client, ClientConfig, ConsumedRecord, DeadLetter, Position, ProducerConfig, Record, TopicSpec,
+    Client, ClientConfig, ConsumedRecord, DeadLetter, Position, ProducerConfig, Record,
+    TopicChanges, TopicSpec,
 };
 use qute_kafka_testing::{Connection, ResponseError, error_of, requests};
 use qute_operations::mirror::{self, Mirroring};
@@ -224,6 +226,78 @@ fn s38_running_mirror_of_an_idle_source_refills_its_copy() -> Result<()> {
         said.has("copied again from offset 5")?;
         copy.fail_over().await?;
         copy.reads(Some("g"), 7..10).await
+    })
+}
+
+async fn failing_topics(source: &Client) -> Result<Vec<String>> {
+    let all = tasks::list(source).await.complete()?;
+    ensure!(all.len() == 1 && !all[0].is_late, "{all:?}");
+    let mut names = Vec::from_iter(all[0].failures.iter().map(|it| it.topic.clone()));
+    names.sort();
+    Ok(names)
+}
+
+#[test]
+fn mirror_reports_failing_topics_copies_the_others_and_catches_up() -> Result<()> {
+    scenario(async |world| {
+        let (hosts, said) = (two_clusters(&world, 3).await?, Said::default());
+        let [copy, b1, source] = [0, 1, 3].map(|it| Site(&hosts.machines[it]));
+        let (from, to) = (source.client().await?, copy.client().await?);
+        let names = ["deleted", "leaderless", "refused", TOPIC];
+        for name in names {
+            source.create(name).await?;
+        }
+        create_on_b1(&hosts, "leaderless").await?;
+        to.create_topic(
+            TopicSpec::new("refused")
+                .partitions(1)
+                .config("record_bytes_max", "3"),
+        )
+        .await?;
+        let options = mirror::Options::new(names.map(str::to_owned).into());
+        let mirroring = Mirroring::prepare(from.clone(), to.clone(), &options, &said).await?;
+        let values = ["a", "large", "b"];
+        let failing = async {
+            sleep(SETTLED).await;
+            b1.0.kill();
+            for topic in ["leaderless", "refused"] {
+                source
+                    .send(values.map(|it| Record::to(topic).value(it)).into())
+                    .await?;
+            }
+            sleep(SETTLED).await;
+            // The next attempt begins while records of this one are stuck.
+            from.delete_topic("deleted").await?;
+            from.alter_topic(TOPIC, TopicChanges::new().set("retention_ms", "-1"))
+                .await?;
+            sleep(SETTLED).await;
+            source.write(0..5).await?;
+            sleep(5 * SETTLED).await;
+            copy.reads(None, 0..5).await?;
+            ensure!(to.describe_topic(TOPIC).await?.config["retention_ms"] == "-1");
+            ensure!(failing_topics(&from).await? == names[..3]);
+
+            b1.0.start()?;
+            to.alter_topic("refused", TopicChanges::new().unset("record_bytes_max"))
+                .await?;
+            sleep(8 * SETTLED).await;
+            for topic in ["leaderless", "refused"] {
+                let records = copy.records(topic, None).await?;
+                ensure!(
+                    records.iter().flat_map(|it| it.value_str()).eq(values),
+                    "{records:?}"
+                );
+            }
+            ensure!(failing_topics(&from).await? == ["deleted"]);
+            said.has("refused/0 at offset 1 is not copied")
+        };
+        let stop = CancellationToken::new();
+        let mut on_status = |_: mirror::Status| {};
+        tokio::select! {
+            biased;
+            ended = mirroring.run(&stop, &mut on_status) => bail!("{ended:?}"),
+            checked = Box::pin(failing) => checked,
+        }
     })
 }
 

@@ -25,6 +25,30 @@ pub(crate) struct Link {
     pub(crate) lacks_keys: bool,
     /// The mirror has stopped cleanly.
     pub(crate) has_ended: bool,
+    /// Earlier releases write none, and ignore it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) settings: Option<Followed>,
+    /// By partition.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) seeds: BTreeMap<u32, Seed>,
+}
+
+/// Tells the settings that a copy has from its original from those of an operator.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Followed {
+    /// The settings as the mirror has left them.
+    pub(crate) applied: BTreeMap<String, String>,
+    /// Those that somebody else has set or unset.
+    pub(crate) overrides: BTreeMap<String, Option<String>>,
+}
+
+/// A table's snapshot at the beginning of its copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Seed {
+    /// It stands for the original's records below this offset.
+    pub(crate) below: u64,
+    /// The offset after it in the copy. `None` while it is being written.
+    pub(crate) end: Option<u64>,
 }
 
 /// Its cluster and topic are ids.

@@ -23,7 +23,7 @@ const VERSION: u32 = 1;
 const APPEND_BYTES: usize = 512 << 10;
 /// The log is rewritten when it exceeds twice its entries by so much.
 const SLACK_BYTES: usize = 256 << 10;
-const READ_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// In the order in which they are stored; `None` removes an entry.
 pub(crate) type Changes<K, V> = Vec<(K, Option<V>)>;
@@ -127,6 +127,8 @@ impl<K: Key> Map<K> {
 
     async fn rewrite(&mut self, producer: &Producer, observer: &dyn Observer) -> Result<(), Error> {
         let (start, old_bytes) = (self.next, self.log_bytes);
+        let place = (self.topic.as_str(), K::PARTITION, None);
+        let before = history::check(&self.client, place).await;
         let all = self
             .entries
             .iter()
@@ -137,8 +139,18 @@ impl<K: Key> Map<K> {
         }
         self.log_bytes -= old_bytes;
         self.log_bytes_max = 2 * self.log_bytes + SLACK_BYTES;
+        let place = (self.topic.as_str(), K::PARTITION, None);
+        let after = history::check(&self.client, place).await;
+        // S38: every loss is followed by an election. Without one, the last record covers the repeated entries.
+        let seen = match (before, after) {
+            (Ok(before), Ok(after)) if before.leader_epoch == after.leader_epoch => after.last,
+            _ => return Ok(()),
+        };
         // After any other failure, the next rewrite trims these records, too.
-        if let Err(error) = self.client.trim(&self.topic, K::PARTITION, start).await
+        if let Err(error) = self
+            .client
+            .trim_seen(&self.topic, K::PARTITION, start, seen)
+            .await
             && error.kind() == ErrorKind::Denied
         {
             observer.warn(format_args!(
@@ -211,7 +223,7 @@ fn decode<K: Key>(record: &ConsumedRecord) -> Option<(K, Option<K::Value>)> {
     (version == VERSION).then_some((key, value))
 }
 
-fn failed(error: &qute_client::Error) -> Error {
+pub(crate) fn failed(error: &qute_client::Error) -> Error {
     match error.kind() {
         ErrorKind::OutOfRange | ErrorKind::Recreated => Error::retriable(error.to_string()),
         _ => failure(error),

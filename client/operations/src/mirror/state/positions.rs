@@ -3,13 +3,15 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use qute_client::group::{SavedJobs, SavedPartition};
+use qute_client::group::{JobState, SavedJobs, SavedPartition};
 use serde::{Deserialize, Serialize};
 
 use super::map::Changes;
 
 /// The jobs among so many offsets are one entry: it fits into a record, and is written only when it changes.
 const BLOCK_OFFSETS: u64 = 4096;
+/// Bounds the blocks that one commit can cause.
+const FINISHED_DISTANCE_MAX: u64 = 1 << 28;
 
 pub(crate) type Positions = BTreeMap<PositionKey, Entry>;
 
@@ -84,6 +86,40 @@ pub(crate) fn insert(positions: &mut Positions, place: Place, kind: Kind, saved:
             .map(|(block, jobs)| (PositionKey::Jobs(place.clone(), block), Entry::Jobs(jobs))),
     );
     positions.insert(PositionKey::Offset(place), Entry::Offset(saved.end, kind));
+}
+
+pub(crate) fn never_lent(offsets: Range<u64>) -> SavedJobs {
+    SavedJobs {
+        offsets,
+        state: JobState::Ready,
+        due_ms: 0,
+        attempts: 0,
+        crashes: 0,
+        since_ms: 0,
+    }
+}
+
+/// The position of a group that has also finished these ranges, which are in order and above its offset.
+pub(crate) fn with_finished(offset: u64, finished: &[Range<u64>]) -> SavedPartition {
+    let mut saved = SavedPartition {
+        end: offset,
+        jobs: Vec::new(),
+    };
+    for range in finished
+        .iter()
+        .take_while(|it| it.start - offset <= FINISHED_DISTANCE_MAX)
+    {
+        if saved.end < range.start {
+            saved.jobs.push(never_lent(saved.end..range.start));
+        }
+        saved.end = range.end;
+    }
+    saved
+}
+
+/// The committed offset.
+pub(crate) fn first_unfinished(saved: &SavedPartition) -> u64 {
+    saved.jobs.first().map_or(saved.end, |it| it.offsets.start)
 }
 
 /// Without a commit, everything is unfinished.
@@ -171,8 +207,6 @@ pub(crate) fn logs<'a>(
 
 #[cfg(test)]
 mod tests {
-    use qute_client::group::JobState;
-
     use super::*;
 
     #[test]

@@ -1,0 +1,83 @@
+//! Chooses the topics of an attempt, and joins the group. A standby waits here.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+
+use qute_client::{Consumer, ErrorKind, Position, Topics};
+use tokio::time::sleep;
+
+use super::errors::of_source;
+use super::originals::{self, Originals};
+use super::{Mirroring, start, upkeep};
+use crate::error::Error;
+
+/// Records that are read and not yet stored in the destination.
+const BUFFER_BYTES: usize = 16 << 20;
+
+/// Also returns the names of the originals that the consumer reads.
+pub(super) async fn open(
+    mirroring: &Mirroring<'_>,
+) -> Result<(Originals, BTreeSet<String>, Consumer), Error> {
+    mirroring.seeding.borrow_mut().clear();
+    let (originals, subscribed) = Box::pin(await_topics(mirroring)).await?;
+    let names = subscribed.clone();
+    let topics = match mirroring.options.regex || names.is_empty() {
+        true => Topics::matching(move |name| names.contains(name)),
+        false => Topics::from(Vec::from_iter(names)),
+    };
+    let mut builder = mirroring
+        .source
+        .consumer(topics)
+        .group(&mirroring.group)
+        .instance(super::instance(mirroring.options))
+        .start(mirroring.first.get())
+        .buffer_bytes(BUFFER_BYTES);
+    if mirroring.options.end {
+        builder = builder.until(Position::End);
+    }
+    let opened = tokio::select! {
+        biased;
+        opened = builder.open() => opened,
+        never = Box::pin(stand_by(mirroring)), if mirroring.options.keep_running => match never {},
+    };
+    Ok((
+        originals,
+        subscribed,
+        opened.map_err(|error| of_source(&error))?,
+    ))
+}
+
+/// Without topics, a mirror stays out of its group, so that a restore can set that group's offsets.
+async fn await_topics(mirroring: &Mirroring<'_>) -> Result<(Originals, BTreeSet<String>), Error> {
+    loop {
+        if !mirroring.options.end {
+            mirroring.failures.borrow_mut().begin_all_trials();
+        }
+        let originals = originals::select(mirroring).await?;
+        let subscribed = start::admit(mirroring, &Vec::from_iter(originals.values())).await?;
+        mirroring.check_any_left(&originals)?;
+        if mirroring.options.end || !originals.is_empty() {
+            mirroring.task.set_owner(false);
+            return Ok((originals, subscribed));
+        }
+        mirroring.failures.borrow_mut().end_all_trials();
+        let instance = super::instance(mirroring.options);
+        let is_alone = match mirroring.source.groups().describe(&mirroring.group).await {
+            Ok(group) => group
+                .members
+                .iter()
+                .all(|it| it.instance.as_ref() != Some(&instance)),
+            Err(error) => error.kind() == ErrorKind::NotFound,
+        };
+        mirroring.task.set_owner(is_alone);
+        sleep(upkeep::TOPICS_INTERVAL).await;
+    }
+}
+
+/// Keeps [`Mirroring::leaves_out`] up to date while the join waits for the stable name.
+async fn stand_by(mirroring: &Mirroring<'_>) -> Infallible {
+    loop {
+        sleep(upkeep::TOPICS_INTERVAL * mirroring.slowdown()).await;
+        let _ = originals::select(mirroring).await;
+    }
+}

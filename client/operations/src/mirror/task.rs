@@ -1,0 +1,189 @@
+//! Records a running mirror as a task of the source. Only the process that holds the stable name reports, so a standby cannot
+//! hide that the other one is stuck.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use qute_client::Client;
+use qute_client::group::{GroupPartition, PartitionLag};
+use qute_client::raw::tasks::{FailedTopic, Kind, Outcome, Report, Reporter};
+use tokio::time::Instant;
+
+use super::errors::{of_destination, of_source, with_hint};
+use super::{Mirroring, Options, instance};
+use crate::error::Error;
+
+/// The interval that a mirror records. Only a large and idle one reports as rarely.
+pub const TASK_INTERVAL: Duration = Duration::from_secs(30);
+/// A partition that has records and commits none for so long counts as failing, whatever the cause.
+const STUCK_AFTER: Duration = Duration::from_secs(60);
+
+/// The name of a mirror's task. Several commands can share a group, whereas an agent's mirror keeps its task when its topics change.
+#[must_use]
+pub fn task_name(options: &Options, group: &str) -> String {
+    match options.instance.is_some() {
+        true => group.to_owned(),
+        false => format!(
+            "{group}.{}",
+            instance(options).trim_start_matches("mirror-")
+        ),
+    }
+}
+
+pub(super) struct Task {
+    /// A mirror with an end has none.
+    reporter: Option<Reporter>,
+    template: Report,
+    is_owner: Cell<bool>,
+    has_started: Cell<bool>,
+    /// The partitions that lag, with their commits and since when they have these.
+    lagging: RefCell<BTreeMap<GroupPartition, (Option<u64>, Instant)>>,
+}
+
+impl Task {
+    pub(super) fn new(
+        source: &Client,
+        destination: &Client,
+        options: &Options,
+        group: &str,
+    ) -> Self {
+        let runner = if options.keep_running {
+            "qute agent"
+        } else {
+            "qute mirror"
+        };
+        let any_of = |patterns: &[String]| match patterns {
+            [one] => one.clone(),
+            _ => Vec::from_iter(patterns.iter().map(|it| format!("(?:{it})"))).join("|"),
+        };
+        let mut template = Report::new(
+            Kind::Mirror,
+            &task_name(options, group),
+            runner,
+            TASK_INTERVAL,
+        );
+        template.target = destination.config().bootstrap.to_string();
+        if options.regex {
+            template.pattern = any_of(&options.topics);
+            template.exclude = any_of(&options.exclude);
+        }
+        Self {
+            reporter: (!options.end).then(|| Reporter::new(source, group)),
+            template,
+            is_owner: Cell::new(false),
+            has_started: Cell::new(false),
+            lagging: RefCell::default(),
+        }
+    }
+
+    pub(super) fn set_owner(&self, is_owner: bool) {
+        self.is_owner.set(is_owner);
+        if is_owner && !self.has_started.replace(true) {
+            self.send(self.template.with(Outcome::Started));
+        }
+    }
+
+    pub(super) fn fail(&self, error: &Error) {
+        self.send(self.template.with(Outcome::Failed(with_hint(error))));
+    }
+
+    pub(super) async fn flush(&self) {
+        if let Some(reporter) = &self.reporter {
+            reporter.flush().await;
+        }
+    }
+
+    fn send(&self, report: Report) {
+        if let Some(reporter) = self.reporter.as_ref().filter(|_| self.is_owner.get()) {
+            reporter.report(report);
+        }
+    }
+
+    /// The topics that do not advance, each with the cause.
+    fn stuck(&self, lags: &[&PartitionLag]) -> BTreeMap<String, String> {
+        let before = self.lagging.take();
+        let mut stuck = BTreeMap::new();
+        for lag in lags {
+            let mut cause = lag.error.as_ref().map(|it| of_source(it).message);
+            if lag.lag > Some(0) && lag.waits_for.is_none() {
+                let same = before
+                    .get(&lag.partition)
+                    .filter(|(offset, _)| *offset == lag.committed);
+                let since = same.map_or_else(Instant::now, |(_, since)| *since);
+                self.lagging
+                    .borrow_mut()
+                    .insert(lag.partition.clone(), (lag.committed, since));
+                if since.elapsed() >= STUCK_AFTER {
+                    cause = cause.or_else(|| {
+                        Some(format!(
+                            "nothing of {} is copied; see the mirror's log",
+                            lag.partition
+                        ))
+                    });
+                }
+            }
+            stuck.extend(cause.map(|it| (topic_of(lag).to_owned(), it)));
+        }
+        stuck
+    }
+}
+
+fn topic_of(lag: &PartitionLag) -> &str {
+    lag.partition.topic.as_deref().unwrap_or_default()
+}
+
+/// The age of the oldest record that is not copied, if all ages are known.
+pub(super) fn oldest<'l>(mut lags: impl Iterator<Item = &'l PartitionLag>) -> Option<Duration> {
+    lags.try_fold(Duration::ZERO, |oldest, it| Some(oldest.max(it.age?)))
+}
+
+/// Reports one round. `began` precedes the measuring of the lags.
+pub(super) async fn report(mirroring: &Mirroring<'_>, lags: &[PartitionLag], began: Instant) {
+    let task = &mirroring.task;
+    if task.reporter.is_none() || !task.is_owner.get() {
+        return;
+    }
+    let lags = Vec::from_iter(lags.iter().filter(|it| !mirroring.leaves_out(topic_of(it))));
+    let mut failing = task.stuck(&lags);
+    for topic in mirroring.seeding.borrow().iter() {
+        failing.insert(
+            topic.clone(),
+            "the copy lacks keys until it has got the snapshot".to_owned(),
+        );
+    }
+    let errors = mirroring.failures.borrow().errors();
+    failing.extend(
+        errors
+            .into_iter()
+            .map(|(topic, error)| (topic, with_hint(&error))),
+    );
+    let healthy = Vec::from_iter(
+        lags.iter()
+            .copied()
+            .filter(|it| !failing.contains_key(topic_of(it))),
+    );
+    let outcome = match (
+        mirroring.destination.greeting(None).await,
+        failing.values().next(),
+    ) {
+        (Err(error), _) => Outcome::Failed(of_destination(&error).message),
+        (Ok(_), Some(cause)) if healthy.is_empty() => Outcome::Failed(cause.clone()),
+        (Ok(_), _) => Outcome::Succeeded,
+    };
+    let mut report = task.template.with(outcome);
+    if !healthy.is_empty() || failing.is_empty() {
+        report.complete_age = oldest(healthy.into_iter()).map(|it| it + began.elapsed());
+    }
+    for (topic, error) in failing {
+        // A topic that fails without a lag can lack any record.
+        let age = oldest(lags.iter().copied().filter(|it| topic_of(it) == topic))
+            .filter(|it| !it.is_zero());
+        report.failures.push(FailedTopic {
+            topic,
+            error,
+            complete_age: age.map(|it| it + began.elapsed()),
+        });
+    }
+    task.send(report);
+}
