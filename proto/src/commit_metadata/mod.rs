@@ -55,10 +55,12 @@ pub enum Field {
     Receipt,
     /// Where the snapshot of a table is, and how large.
     Snapshot,
+    /// The id of the archive that has the records below the offset.
+    Archive,
 }
 
 impl Field {
-    const ALL: [Self; 11] = [
+    const ALL: [Self; 12] = [
         Self::Done,
         Self::Partitions,
         Self::Writer,
@@ -70,6 +72,7 @@ impl Field {
         Self::Marks,
         Self::Receipt,
         Self::Snapshot,
+        Self::Archive,
     ];
 
     /// What precedes the value.
@@ -86,6 +89,7 @@ impl Field {
             Self::Seen => "seen=",
             Self::Receipt => "receipt=",
             Self::Snapshot => "snapshot=",
+            Self::Archive => "archive=",
             Self::Marks => "marks=",
         }
     }
