@@ -42,6 +42,7 @@ const LOOKUPS_MAX: usize = 4;
 const PIECE_BYTES: usize = 256 * 1024;
 /// A paused partition keeps its object for so long while another one needs the memory. Back-pressure pauses often and briefly.
 const LINGER: Duration = Duration::from_secs(2);
+const DRAIN_POLL: Duration = Duration::from_millis(50);
 /// The first and the longest pause after an error.
 const RETRY_FIRST: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(10);
@@ -211,6 +212,10 @@ impl ArchiveRead {
                     return std::future::pending().await;
                 }
                 Err(error) => {
+                    // The failure would overtake the intact records before it, and a program that stops at it would lack them.
+                    while !self.partitions.is_drained(self.id) {
+                        sleep(DRAIN_POLL).await;
+                    }
                     self.partitions.fail(self.id, error);
                     sleep(backoff.step()).await;
                 }

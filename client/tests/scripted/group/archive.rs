@@ -201,12 +201,19 @@ async fn denial_and_damage_are_reported_and_skip_nothing() {
         let mut reader = builder.open().await.unwrap();
         sleep(SECOND).await;
         assigned(next(&mut reader).await);
+        let mut values = Vec::new();
+        while values.len() < readable as usize {
+            for record in next_batch(&mut reader).await {
+                values.push(value(&record));
+                record.ack();
+            }
+        }
+        assert_eq!(values, Vec::from_iter(0..readable));
         let Event::Failed(_, error) = next(&mut reader).await else {
             panic!("no failure")
         };
         assert_eq!(error.code(), "archive");
         assert!(error.to_string().contains(cause), "{error}");
-        assert_eq!(drain(&mut reader).await, Vec::from_iter(0..readable));
         archive.edit(|it| it[3].1.bytes = intact);
         archive.0.lock().denied_from = None;
         sleep(10 * SECOND).await;
