@@ -133,6 +133,10 @@ pub(crate) struct RestoreOptions {
     /// Trust that copies of the backup's topics have each record at its old offset
     #[arg(long)]
     pub(crate) same_offsets: bool,
+
+    /// From a damaged archive, restore the newest unbroken run of each partition, and say what is lost
+    #[arg(long, requires = "archive")]
+    pub(crate) accept_loss: bool,
 }
 
 fn backup_name(text: &str) -> Result<(String, u64), &'static str> {

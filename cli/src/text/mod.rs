@@ -22,6 +22,7 @@
 //! | `timestamp` | `--from-timestamp` and its like |
 
 pub use qute_operations::backup::document as cluster_backup;
+pub(crate) use qute_operations::text::shell;
 pub use qute_operations::text::{counted, time};
 
 pub(crate) mod context_name;
@@ -38,6 +39,5 @@ pub mod position;
 pub mod rate;
 pub mod record_json;
 pub mod reset_target;
-pub(crate) mod shell;
 pub mod size;
 pub(crate) mod timestamp;

@@ -1,5 +1,7 @@
 //! `qute cluster restore` with an archive, and onto a copy.
 
+mod losses;
+
 use std::ops::Range;
 use std::path::PathBuf;
 
@@ -443,7 +445,7 @@ async fn lost_first_object_and_records_of_a_successor_without_a_backup_are_named
     site.ok(&format!("{RESTORE} --dry-run")).await.says(&flag);
     site.ok(&format!("{RESTORE} {flag}"))
         .await
-        .says("cannot be compared");
+        .says("get their positions from the backup");
     site.assert_reads("t -o start", 2..6).await;
 }
 
@@ -488,12 +490,8 @@ async fn table_without_the_beginning_of_its_log_comes_back_from_its_snapshot() {
             assert_eq!(site.ok(line).await.text(), whole.text());
         }
     }
+    // Brokers delete its old snapshots when the table is created again.
     site.ok("topic delete c").await;
-    assert_has(
-        &site.call(RESTORE, "").await.expect(1),
-        "records of an earlier table",
-    );
-    site.ok("topic delete c.snapshot").await;
     site.ok(RESTORE).await;
     assert_eq!(site.ok("table c").await.text(), whole.text());
 }

@@ -83,9 +83,20 @@ pub struct Origin {
     pub topic_id: TopicId,
     /// By partition: the offsets below this are those of the earlier topic.
     pub ends: Vec<u64>,
+    /// Empty unless the restore has accepted a loss. By partition: later restores leave out the objects below this offset.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub starts: Vec<u64>,
 }
 
 impl Origin {
+    pub(crate) fn has_loss(&self) -> bool {
+        !self.starts.is_empty()
+    }
+
+    pub(crate) fn start(&self, partition: u32) -> u64 {
+        self.starts.get(partition as usize).copied().unwrap_or(0)
+    }
+
     pub(crate) fn end(&self, partition: u32) -> u64 {
         self.ends.get(partition as usize).copied().unwrap_or(0)
     }

@@ -56,6 +56,16 @@ impl Error {
         self.cluster.as_ref()
     }
 
+    /// Whether an object is missing or cannot be decoded, while the store works.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_of_object(&self) -> bool {
+        matches!(
+            self.kind,
+            ErrorKind::Missing | ErrorKind::Damaged | ErrorKind::Newer
+        )
+    }
+
     /// Whether the same call can succeed later.
     #[must_use]
     pub fn is_retriable(&self) -> bool {

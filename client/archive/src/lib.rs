@@ -52,7 +52,7 @@ pub use archiver::{Health, candidates};
 pub use catalog::{DescribedPartition, Description, Origin, StoredBackup};
 pub use error::{Error, ErrorKind, Result};
 #[doc(hidden)]
-pub use history::{Chunk, History};
+pub use history::{Chunk, History, Salvage};
 pub use location::Options;
 #[doc(hidden)]
 pub use manifest::Manifest;

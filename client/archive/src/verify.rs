@@ -1,16 +1,18 @@
 //! Checks an archive without a cluster.
+//!
+//! It reads every object, and then plans the restore of each topic as a restore does. So a topic without a problem can be restored.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
 
 use futures::{StreamExt, stream};
 use qute_client::TopicId;
-use qute_proto::topic::is_compacted;
 
-use crate::catalog::{Objects, RECORDS, TOPICS, directory};
-use crate::error::{Error, ErrorKind, Result};
+use crate::catalog::{Objects, RECORDS, StoredBackup, TOPICS, directory};
+use crate::error::{Error, Result};
 use crate::format::Header;
-use crate::restore::is_whole_table;
+use crate::manifest::Manifest;
+use crate::restore::judge;
 use crate::store::Archive;
 
 const READS_MAX: usize = 4;
@@ -71,9 +73,8 @@ impl VerifiedPartition {
 impl Verification {
     /// Notes the fault of an object. One of the store ends the check.
     fn note<T>(&mut self, result: Result<T>) -> Result<Option<T>> {
-        use ErrorKind::{Damaged, Missing, Newer};
         match result {
-            Err(error) if matches!(error.kind(), Damaged | Missing | Newer) => {
+            Err(error) if error.is_of_object() => {
                 self.problems.push(error);
                 Ok(None)
             }
@@ -93,7 +94,14 @@ impl Archive {
         topics: &[String],
         progress: impl Fn(u64, u64) + Sync,
     ) -> Result<Verification> {
-        let (archived, mut found) = (self.topics().await?, Verification::default());
+        let (backups, mut found) = (self.backups().await?, Verification::default());
+        // Read first, so that the listings have all that they speak of.
+        let manifests = self.last_manifests(&backups, &mut found).await?;
+        let archived = self.topics().await?;
+        if let Some(newest) = manifests.first().filter(|_| topics.is_empty()) {
+            let lost = newest.lost_topics(self, &archived).into_iter();
+            found.problems.extend(lost.map(|(_, _, error)| error));
+        }
         for name in topics {
             if !archived.iter().any(|(it, _)| it == name) {
                 let path = format!("{TOPICS}/{name}").into();
@@ -102,38 +110,65 @@ impl Archive {
                     .push(self.missing(&path, "the topic is not archived"));
             }
         }
+        let (mut faulty, mut refusals) = (BTreeSet::new(), Vec::new());
         for (name, id) in &archived {
-            if topics.is_empty() || topics.contains(name) {
-                for (partition, known) in self.expected(name, *id, &archived, &mut found).await? {
-                    let objects = Objects::new(self, name, *id, partition);
-                    verify_partition(name, &objects, known, &mut found, &progress).await?;
-                }
-                // The faults of objects are noted with their own topics.
-                if Verification::default().note(self.is_partial_table(name, *id).await)?
-                    == Some(true)
-                {
-                    found.partial_tables.push((name.clone(), *id));
-                }
+            if !topics.is_empty() && !topics.contains(name) {
+                continue;
+            }
+            let reached = manifests
+                .iter()
+                .map(|it| it.ends(name, *id))
+                .max()
+                .unwrap_or_default();
+            let problems = found.problems.len();
+            for (partition, mut known) in self.expected(name, *id, &archived, &mut found).await? {
+                known.end = known
+                    .end
+                    .max(reached.get(partition as usize).copied().unwrap_or(0));
+                let objects = Objects::new(self, name, *id, partition);
+                verify_partition(name, &objects, known, &mut found, &progress).await?;
+            }
+            faulty.extend((found.problems.len() > problems).then_some(name));
+            match judge(self, name, *id, reached).await {
+                Ok(lacks_keys) => found
+                    .partial_tables
+                    .extend(lacks_keys.then(|| (name.clone(), *id))),
+                Err(error) if error.is_of_object() => refusals.push((name, error)),
+                Err(error) => return Err(error),
             }
         }
-        for backup in self.backups().await? {
+        // Most refusals are for an object that is named already.
+        for (name, error) in refusals {
+            if !faulty.contains(name)
+                && found
+                    .problems
+                    .iter()
+                    .all(|it| it.to_string() != error.to_string())
+            {
+                found.problems.push(error);
+            }
+        }
+        for backup in backups {
             let intact = found.note(self.backup(&backup).await)?;
             found.backups += u64::from(intact.is_some());
         }
         Ok(found)
     }
 
-    async fn is_partial_table(&self, name: &str, id: TopicId) -> Result<bool> {
-        let table = self
-            .description(name, id)
-            .await?
-            .filter(|it| is_compacted(&it.settings));
-        for partition in (0..u32::MAX).take(table.map_or(0, |it| it.partitions.len())) {
-            if !is_whole_table(self, name, id, partition).await? {
-                return Ok(true);
+    /// Of each cluster that has archived a topic. The newest comes first.
+    async fn last_manifests(
+        &self,
+        backups: &[StoredBackup],
+        found: &mut Verification,
+    ) -> Result<Vec<Manifest>> {
+        let (mut clusters, mut manifests) = (BTreeSet::new(), Vec::new());
+        for backup in backups.iter().rev() {
+            if clusters.insert(backup.cluster_id) {
+                let manifest = found.note(self.manifest(backup).await)?;
+                manifests.extend(manifest.filter(|it| !it.topics.is_empty()));
             }
         }
-        Ok(false)
+        Ok(manifests)
     }
 
     /// The partitions of a topic, with the offsets that its origin and its description say are archived.

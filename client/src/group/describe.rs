@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::try_join_all;
+use futures::future::{join_all, try_join_all};
 use qute_proto::ids::{BrokerId, MemberId, PartitionId, TopicId};
 use qute_proto::internal::CommitMetadata;
 use qute_proto::v1;
@@ -230,6 +230,18 @@ impl GroupAdmin {
         let mut groups = try_join_all(lists).await?.concat();
         groups.sort_by(|a, b| a.group.cmp(&b.group));
         Ok(groups)
+    }
+
+    /// As [`Self::list`], with a result for each partition of `__groups`.
+    #[doc(hidden)]
+    pub async fn list_by_coordinator(&self) -> Result<Vec<Result<Vec<GroupListing>>>> {
+        let deadline = self.deadline();
+        let Some(topic) = self.groups_topic(deadline).await? else {
+            return Ok(Vec::new());
+        };
+        let lists = (0..topic.partitions())
+            .map(|partition| self.list_partition(&topic, partition, deadline));
+        Ok(join_all(lists).await)
     }
 
     /// The groups of one partition of `__groups`, page by page.

@@ -1,6 +1,7 @@
 //! `qute archive --verify`.
 
 use qute_archive::{Archive, VerifiedPartition};
+use qute_operations::restore::backup_problems;
 use serde::Serialize;
 
 use crate::args::{ArchiveCommand, Global};
@@ -82,6 +83,11 @@ pub(super) async fn run(
         .await?;
     drop(progress);
     let mut problems = Vec::from_iter(found.problems.iter().map(ToString::to_string));
+    for problem in backup_problems(archive).await? {
+        if !problems.contains(&problem) {
+            problems.push(problem);
+        }
+    }
     if args.allow_expired {
         for expired in &found.expired {
             super::warn(&expired.to_string());
@@ -129,6 +135,11 @@ pub(super) async fn run(
             "the archive has {}",
             counted(problems, "problem")
         )));
+    }
+    if verified.backups == 0 {
+        say(
+            "note: the archive has no backup, so a restore needs a file from `qute cluster backup`, or --accept-loss",
+        );
     }
     let records = verified
         .partitions

@@ -32,7 +32,9 @@ pub(crate) async fn run_from(
             let client = connect(global).await?;
             let named = options.backup.as_ref();
             let named = named.map(|(cluster, time_ms)| (cluster.as_str(), *time_ms));
-            let backup = restore::read_backup(&client, archive, named, &Terminal).await?;
+            let backup =
+                restore::read_backup(&client, archive, named, options.accept_loss, &Terminal)
+                    .await?;
             (client, backup)
         }
         (_, false) => {
@@ -54,6 +56,7 @@ fn restore_options(args: &Restore, flags: &RestoreOptions) -> restore::Options {
     options.replace_offsets = args.replace_offsets;
     options.with_access = args.with_access;
     options.same_offsets = flags.same_offsets;
+    options.accept_loss = flags.accept_loss;
     options.load = flags.load;
     options.skip_unfinished = flags.skip_unfinished;
     options.topic_ids = flags.topic_id.clone();

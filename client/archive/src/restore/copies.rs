@@ -14,7 +14,7 @@ use crate::error::{Error, ErrorKind, Result};
 const CHEAP_PADDING_MAX: u64 = 1_000_000_000;
 
 impl Restore {
-    /// Whether an empty topic of this name is created again, because only a new topic can have first offsets.
+    /// Whether an empty or unfinished topic of this name is created again, because only a new topic can have first offsets.
     #[must_use]
     pub fn replaces_topic(&self) -> bool {
         self.replaces_topic
@@ -23,22 +23,39 @@ impl Restore {
     /// Whether the records have their broker times, or before [`Self::load`], whether the cluster can keep them.
     #[must_use]
     pub fn keeps_times(&self) -> bool {
-        self.can_copy && self.sources.iter().all(|it| it.is_exact != Some(false))
+        self.can_copy
+            && self
+                .content
+                .sources
+                .iter()
+                .all(|it| it.is_exact != Some(false))
     }
 
     /// S38: whether the loaded log can tell that a fingerprint of the archived topic is from another history.
     #[must_use]
     pub fn can_check(&self, partition: u32, seen: Fingerprint) -> bool {
-        self.sources.get(partition as usize).is_some_and(|source| {
-            // An earlier restore can have given the records of its origin other times than the archive has.
-            let own = source.history.offsets_of(self.original);
-            let is_later = |last: Fingerprint| {
-                seen.offset > last.offset && seen.broker_time_ms >= last.broker_time_ms
-            };
-            source.is_exact == Some(true)
-                && own.is_some_and(|it| it.start <= seen.offset)
-                && !source.last.is_some_and(is_later)
-        })
+        self.content
+            .sources
+            .get(partition as usize)
+            .is_some_and(|source| {
+                // An earlier restore can have given the records of its origin other times than the archive has.
+                let own = source.history.offsets_of(self.original);
+                let is_later = |last: Fingerprint| {
+                    seen.offset > last.offset && seen.broker_time_ms >= last.broker_time_ms
+                };
+                source.is_exact == Some(true)
+                    && own.is_some_and(|it| it.start <= seen.offset)
+                    && !source.last.is_some_and(is_later)
+            })
+    }
+
+    /// An earlier run has stopped at a damaged object, and a log can neither have a hole nor lower the end in its origin.
+    pub(super) fn starts_over(&self) -> bool {
+        self.content.has_lost_records()
+            && self
+                .present
+                .as_ref()
+                .is_some_and(|it| is_unfinished(&it.config))
     }
 
     /// Returns whether the present topic is to be replaced instead of padded.
@@ -52,7 +69,7 @@ impl Restore {
             .as_ref()
             .is_none_or(|it| is_unfinished(&it.config));
         let mut logs = logs.into_iter();
-        for (number, source) in (0..).zip(&self.sources) {
+        for (number, source) in (0..).zip(&self.content.sources) {
             let end = match logs.next() {
                 Some(bounds) => bounds?.end,
                 None if self.can_copy && is_own => continue,
@@ -73,19 +90,27 @@ impl Restore {
             return Ok(());
         };
         let topic = retried(|| self.open(present.id)).await?;
+        match self.starts_over() {
+            true => retried(|| self.check_replaceable(present.id)).await?,
+            false => self.keep_empty(&topic).await?,
+        }
+        retried(|| self.delete(&topic)).await?;
+        (self.present, self.is_linked) = (None, false);
+        for (key, value) in present.config {
+            if key != RETENTION_MS && key != RECORD_BYTES_MAX {
+                self.content.settings.entry(key).or_insert(value);
+            }
+        }
+        Ok(())
+    }
+
+    async fn keep_empty(&self, topic: &Topic) -> Result<()> {
         for number in 0..topic.partitions() {
             if !retried(|| stays_empty(topic.partition(number))).await? {
                 // Otherwise its producer would wait at the partitions before this one.
                 let begun = || Vec::from_iter((0..number).map(|it| (it, 0)));
-                retried(|| self.end_copies(&topic, begun())).await?;
+                retried(|| self.end_copies(topic, begun())).await?;
                 return Err(refused(&self.name, "has been written to"));
-            }
-        }
-        retried(|| self.delete(&topic)).await?;
-        self.present = None;
-        for (key, value) in present.config {
-            if key != RETENTION_MS && key != RECORD_BYTES_MAX {
-                self.description.settings.entry(key).or_insert(value);
             }
         }
         Ok(())
@@ -104,7 +129,7 @@ impl Restore {
             return Ok(Vec::new());
         }
         let mut reads = Vec::new();
-        for source in &self.sources {
+        for source in &self.content.sources {
             reads.push(retried(move || source.first_offset()));
         }
         stream::iter(reads)
@@ -116,10 +141,10 @@ impl Restore {
     /// Checks that copied logs still have what was loaded, and ends their copies. Returns whether each is exact.
     pub(super) async fn check_loaded(&self, topic: &Topic) -> Result<Vec<Option<bool>>> {
         if !self.can_copy {
-            return Ok(vec![None; self.sources.len()]);
+            return Ok(vec![None; self.content.sources.len()]);
         }
         let mut ends = Vec::new();
-        for (number, source) in (0u32..).zip(&self.sources) {
+        for (number, source) in (0u32..).zip(&self.content.sources) {
             let offsets = &source.extent.offsets;
             let last = source.last.filter(|_| !offsets.is_empty());
             ends.push((self.name.as_str(), number, offsets.end, last));
@@ -152,8 +177,9 @@ impl Restore {
             return Ok(());
         }
         let topic = Topic::open(&self.client, &self.name).await?;
-        let ends =
-            Vec::from_iter((0u32..).zip(self.sources.iter().map(|it| it.extent.offsets.end)));
+        let ends = Vec::from_iter(
+            (0u32..).zip(self.content.sources.iter().map(|it| it.extent.offsets.end)),
+        );
         self.end_copies(&topic, ends).await
     }
 

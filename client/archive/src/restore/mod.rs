@@ -10,9 +10,11 @@
 //! All progress is in the cluster and in the origin, so any step can be killed and the whole repeated. The origin fixes the
 //! ends, even if the archive grows meanwhile.
 
+mod content;
 mod copies;
 mod growth;
 mod partition;
+mod present;
 mod snapshot;
 
 use std::collections::BTreeMap;
@@ -20,16 +22,17 @@ use std::ops::Range;
 use std::time::Duration;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use qute_client::raw::Topic;
+use qute_client::raw::{Consent, Topic};
 use qute_client::{Barrier, Client, KeyRanges, TopicChanges, TopicDescription, TopicId, TopicSpec};
-use qute_proto::topic::is_compacted;
+use qute_proto::topic::RESTORING_RETENTION_MS;
 
-use crate::catalog::{Description, Origin};
+use crate::catalog::Origin;
 use crate::error::{Error, ErrorKind, Result};
+use crate::history::Salvage;
 use crate::store::Archive;
-use partition::Source;
+pub(crate) use content::judge;
+use content::{Content, Request};
 use snapshot::Snapshot;
-pub(crate) use snapshot::is_whole_table;
 
 /// Each holds one object in memory.
 const PARTITIONS_AT_ONCE: usize = 6;
@@ -37,8 +40,6 @@ const ATTEMPTS_MAX: u32 = 10;
 /// The feature level from which logs have first offsets, and take copies.
 const COPIES: u32 = 5;
 const RETENTION_MS: &str = "retention_ms";
-/// A hundred years and a millisecond. It keeps the records until their groups are back, and marks the topic.
-const UNFINISHED_RETENTION_MS: &str = "3153600000001";
 /// It may have been lowered since the records were written.
 const RECORD_BYTES_MAX: &str = "record_bytes_max";
 const REPLICAS: &str = "replicas";
@@ -50,6 +51,12 @@ pub struct Selection {
     pub since_ms: Option<u64>,
     /// By partition: also the older ones from this offset on.
     pub keep_from: BTreeMap<u32, u64>,
+    /// By partition: the archive has had the offsets below this, as a [`crate::Manifest`] says.
+    pub reached: Vec<u64>,
+    /// Where objects are missing or damaged, only the newest unbroken run. Planning then reads all records.
+    pub accepts_loss: bool,
+    /// The topic's key ranges and settings in a backup, which take the place of lost descriptions.
+    pub saved: Option<(KeyRanges, BTreeMap<String, String>)>,
 }
 
 /// What a restore loads into a partition.
@@ -73,15 +80,14 @@ pub struct Restore {
     archive: Archive,
     name: String,
     original: TopicId,
-    description: Description,
-    key_ranges: KeyRanges,
+    content: Content,
+    consent: Consent,
     present: Option<TopicDescription>,
     is_linked: bool,
     can_copy: bool,
     replaces_topic: bool,
-    sources: Vec<Source>,
-    /// For each partition of a table whose log lacks its beginning.
-    snapshots: BTreeMap<u32, Option<Snapshot>>,
+    /// It was restored from another copy of this archive, which has its origin.
+    is_from_copy: bool,
 }
 
 impl Restore {
@@ -99,7 +105,6 @@ impl Restore {
         original: TopicId,
         selection: &Selection,
     ) -> Result<Self> {
-        let mut description = retried(|| describe(archive, name, original)).await?;
         let present = retried(|| present(client, name)).await?;
         let origin = match &present {
             Some(topic) => retried(|| archive.origin(name, topic.id)).await?,
@@ -111,106 +116,103 @@ impl Restore {
                 &format!("was restored from the topic {}", origin.topic_id),
             ));
         }
-        description
-            .partitions
-            .truncate(origin.as_ref().map_or(usize::MAX, |it| it.ends.len()));
-        let damaged = || {
-            Error::new(
-                ErrorKind::Damaged,
-                format!("{archive} describes topic {name} with impossible key ranges"),
-            )
-        };
-        let key_ranges = description
-            .key_ranges()
-            .filter(|it| it.partitions() > 0)
-            .ok_or_else(damaged)?;
-        let since_ms = selection
-            .since_ms
-            .filter(|_| !is_compacted(&description.settings));
         let log_starts = match &present {
             Some(it) if origin.is_some() && !is_unfinished(&it.config) => {
                 retried(|| log_starts(client, name)).await?
             }
             _ => Vec::new(),
         };
-        let sources = (0..key_ranges.partitions()).map(|number| {
-            let end = origin.as_ref().map(|it| it.end(number));
-            let keep_from = selection.keep_from.get(&number).copied();
-            let log_start = log_starts.get(number as usize).copied();
-            retried(move || async move {
-                let history = archive.history(name, original, number).await?;
-                match log_start.zip(end) {
-                    Some((start, end)) => Source::finished(history, start, end).await,
-                    None => Source::plan(history, since_ms, keep_from, end).await,
-                }
-            })
-        });
-        let sources = stream::iter(Vec::from_iter(sources))
-            .buffered(PARTITIONS_AT_ONCE)
-            .try_collect()
-            .await?;
+        let request = Request {
+            archive,
+            name,
+            id: original,
+            selection,
+            fixed: origin.as_ref(),
+            log_starts: &log_starts,
+        };
+        let content = request.read().await?;
+        let consent = retried(|| async { Ok(Consent::of(client).await?) }).await?;
         let cluster = retried(|| async { Ok(client.cluster_info().await?) }).await?;
         let mut restore = Self {
             client: client.clone(),
             archive: archive.clone(),
             name: name.to_owned(),
             original,
-            description,
-            key_ranges,
+            content,
+            consent,
             present,
             is_linked: origin.is_some(),
             can_copy: cluster.feature_level >= COPIES,
             replaces_topic: false,
-            sources,
-            snapshots: BTreeMap::new(),
+            is_from_copy: false,
         };
-        retried(|| restore.check_present()).await?;
+        if let Some(id) = restore.present.as_ref().map(|it| it.id)
+            && restore.starts_over()
+        {
+            retried(|| restore.check_replaceable(id)).await?;
+            restore.replaces_topic = true;
+            return Ok(restore);
+        }
+        let is_from_copy = retried(|| restore.check_present()).await?;
         let replaces_topic = retried(|| restore.check_padding()).await?;
-        restore.replaces_topic = replaces_topic;
-        restore.find_snapshots().await?;
+        (restore.is_from_copy, restore.replaces_topic) = (is_from_copy, replaces_topic);
         Ok(restore)
     }
 
-    async fn find_snapshots(&mut self) -> Result<()> {
-        if self.was_finished() || !is_compacted(&self.description.settings) {
-            return Ok(());
-        }
-        for (number, log) in (0..).zip(&self.sources) {
-            if log.extent.offsets.start > 0 {
-                let found =
-                    retried(|| Snapshot::find(&self.archive, &self.name, number, log)).await?;
-                self.snapshots.insert(number, found);
-            }
-        }
-        Ok(())
+    /// By partition: the loss that this run accepts.
+    #[must_use]
+    pub fn salvages(&self) -> Vec<&Salvage> {
+        self.content.sources.iter().map(|it| &it.salvage).collect()
+    }
+
+    /// Whether this run or an earlier one has given up the older records of a partition.
+    #[must_use]
+    pub fn begins_after_loss(&self, partition: u32) -> bool {
+        self.content
+            .sources
+            .get(partition as usize)
+            .is_some_and(|it| it.history.start() > 0)
+    }
+
+    /// The missing or damaged descriptions and origins that it does without.
+    #[must_use]
+    pub fn faults(&self) -> &[Error] {
+        &self.content.faults
     }
 
     /// Whether it is a table with records that neither the archived log nor an archived snapshot accounts for.
     #[must_use]
     pub fn lacks_keys(&self) -> bool {
-        self.snapshots.values().any(Option::is_none)
+        self.content.lacks_keys()
     }
 
     /// Names the first object of each partition where that has expired or is lost.
     pub fn lost_beginnings(&self) -> impl Iterator<Item = &Error> {
-        self.sources.iter().flat_map(|it| &it.lost_beginning)
+        self.content
+            .sources
+            .iter()
+            .flat_map(|it| &it.lost_beginning)
     }
 
     /// The settings that the topic gets: at first, those of the archive.
     pub fn settings(&mut self) -> &mut BTreeMap<String, String> {
-        &mut self.description.settings
+        &mut self.content.settings
     }
 
     /// By partition. After [`Self::load`], and for a finished topic, they begin where the logs do.
     #[must_use]
     pub fn extents(&self) -> Vec<Extent> {
-        self.sources.iter().map(|it| it.extent.clone()).collect()
+        self.content
+            .sources
+            .iter()
+            .map(|it| it.extent.clone())
+            .collect()
     }
 
     /// Whether an earlier run has got through [`Self::finish`].
     #[must_use]
     pub fn was_finished(&self) -> bool {
-        self.is_linked
+        (self.is_linked || self.is_from_copy)
             && self
                 .present
                 .as_ref()
@@ -221,10 +223,10 @@ impl Restore {
     #[must_use]
     pub fn keeps_order(&self, loaded: &TopicDescription) -> bool {
         let mut added = (0..)
-            .zip(&self.description.partitions)
+            .zip(&self.content.partitions)
             .filter(|(_, it)| it.source.is_some());
         added.all(|(number, it)| {
-            let end = it.source.and_then(|source| self.sources.get(source as usize)).map(|it| it.extent.offsets.end);
+            let end = it.source.and_then(|source| self.content.sources.get(source as usize)).map(|it| it.extent.offsets.end);
             match (it.barrier.min(end), loaded.key_ranges.source_of(number)) {
                 (Some(needed), Some(now)) => matches!(now.barrier, Barrier::At(at) if at >= needed || Some(now.partition) != it.source),
                 _ => false,
@@ -235,26 +237,14 @@ impl Restore {
     /// Creates the topic and loads its records. `progress` gets the records and bytes of each append.
     pub async fn load(&mut self, progress: &(dyn Fn(u64, u64) + Sync)) -> Result<TopicDescription> {
         self.delete_replaced().await?;
-        let (first, steps) =
-            growth::steps(&self.description.partitions, self.key_ranges.grown_from());
+        let (first, steps) = growth::steps(
+            &self.content.partitions,
+            self.content.key_ranges.grown_from(),
+        );
         let first_offsets = self.first_offsets().await?;
         let id = retried(|| self.prepare(first, &first_offsets)).await?;
-        let origin = Origin {
-            topic_id: self.original,
-            ends: self
-                .sources
-                .iter()
-                .map(|it| it.extent.offsets.end)
-                .collect(),
-        };
-        if !self.is_linked
-            && retried(|| self.archive.link(&self.name, id, &origin)).await? != origin
-        {
-            return Err(Error::new(
-                ErrorKind::Unavailable,
-                format!("another restore of topic {} is at work", self.name),
-            ));
-        }
+        let origin = self.content.origin(self.original);
+        self.link(id, &origin).await?;
         for step in steps {
             let topic = retried(|| self.open(id)).await?;
             if topic.partitions() < step.partitions {
@@ -270,7 +260,7 @@ impl Restore {
             .await?;
         let exact = retried(|| self.check_loaded(&topic)).await?;
         let loaded = starts.into_values().zip(exact);
-        for (source, (start, is_exact)) in self.sources.iter_mut().zip(loaded) {
+        for (source, (start, is_exact)) in self.content.sources.iter_mut().zip(loaded) {
             source.is_exact = is_exact;
             source.extent.offsets.start = start.min(source.extent.offsets.end);
         }
@@ -282,19 +272,20 @@ impl Restore {
         if self.was_finished() {
             return Ok(());
         }
-        for (&number, snapshot) in &self.snapshots {
+        for (&number, snapshot) in &self.content.snapshots {
             if let Some(snapshot) = snapshot {
                 retried(|| self.copy_snapshot(number, snapshot)).await?;
             }
         }
         retried(|| self.restart_retention()).await?;
-        retried(|| self.configure(&self.description.settings)).await
+        let settings = self.consent.import(&self.content.settings);
+        retried(|| self.configure(&settings)).await
     }
 
     async fn copy_snapshot(&self, partition: u32, snapshot: &Snapshot) -> Result<()> {
         let (client, name) = (&self.client, snapshot::topic_of(&self.name));
         if present(client, &name).await?.is_none() {
-            let spec = TopicSpec::new(&name).partitions(self.key_ranges.partitions());
+            let spec = TopicSpec::new(&name).partitions(self.content.key_ranges.partitions());
             client.create_topic(spec.config(RETENTION_MS, "-1")).await?;
         }
         let table = Topic::open(client, &self.name).await?;
@@ -303,43 +294,28 @@ impl Restore {
             .await
     }
 
-    async fn check_present(&self) -> Result<()> {
-        let Some(present) = self.present.as_ref().filter(|_| !self.is_linked) else {
+    async fn link(&self, id: TopicId, origin: &Origin) -> Result<()> {
+        let (archive, name) = (&self.archive, self.name.as_str());
+        // An archiver that has found no origin has named its objects from offset 0 on.
+        if self.is_linked
+            || (self.is_from_copy && retried(|| archive.description(name, id)).await?.is_some())
+        {
             return Ok(());
-        };
-        let logs = self.open(present.id).await?.bounds().await;
-        for (number, bounds) in logs.into_iter().enumerate() {
-            let bounds = bounds?;
-            // A run can have ended between creating the topic with its first offsets and storing its origin.
-            let source = self
-                .sources
-                .get(number)
-                .filter(|_| is_unfinished(&present.config));
-            if !bounds.is_empty() || bounds.end > source.map_or(0, |it| it.extent.offsets.end) {
-                return Err(refused(
-                    &self.name,
-                    "has records that are not from this archive",
-                ));
-            }
         }
-        let mut grown = present.key_ranges.clone();
-        grown.grow_to(self.key_ranges.partitions());
-        match grown == self.key_ranges && present.id != self.original {
-            true => Ok(()),
-            false => Err(refused(
-                &self.name,
-                "exists with other key ranges, or is the archived topic itself",
-            )),
+        if retried(|| archive.link(name, id, origin)).await? != *origin {
+            let message = format!("another restore of topic {name} is at work");
+            return Err(Error::new(ErrorKind::Unavailable, message));
         }
+        Ok(())
     }
 
     /// Creates or adopts the topic, with the settings for loading.
     async fn prepare(&self, partitions: u32, first_offsets: &[u64]) -> Result<TopicId> {
-        let mut settings = self.description.settings.clone();
-        settings.insert(RETENTION_MS.to_owned(), UNFINISHED_RETENTION_MS.to_owned());
+        let mut settings = self.consent.import(&self.content.settings);
+        settings.insert(RETENTION_MS.to_owned(), RESTORING_RETENTION_MS.to_string());
         settings.remove(RECORD_BYTES_MAX);
         if let Some(present) = &self.present {
-            if !self.is_linked {
+            if !self.is_linked && !self.is_from_copy {
                 self.configure(&settings).await?;
             }
             return Ok(present.id);
@@ -399,7 +375,7 @@ impl Restore {
         progress: &(dyn Fn(u64, u64) + Sync),
     ) -> Result<BTreeMap<u32, u64>> {
         let mut fills = Vec::new();
-        for (number, source) in (0..).zip(&self.sources) {
+        for (number, source) in (0..).zip(&self.content.sources) {
             if let Some(&end) = ends.get(&number) {
                 let filler = partition::Filler {
                     client: &self.client,
@@ -409,7 +385,11 @@ impl Restore {
                     can_copy: self.can_copy,
                     progress,
                 };
-                fills.push(async move { Ok((number, filler.fill(end).await?)) });
+                fills.push(async move {
+                    // Several topics are restored at once.
+                    let _memory = self.archive.searches.acquire().await;
+                    Ok((number, filler.fill(end).await?))
+                });
             }
         }
         stream::iter(fills)
@@ -422,28 +402,7 @@ impl Restore {
 pub(crate) fn is_unfinished(settings: &BTreeMap<String, String>) -> bool {
     settings
         .get(RETENTION_MS)
-        .is_some_and(|it| it == UNFINISHED_RETENTION_MS)
-}
-
-/// A restored topic that was not archived again is as its origin was.
-async fn describe(archive: &Archive, name: &str, mut id: TopicId) -> Result<Description> {
-    // It refuses a cycle of origins.
-    archive.history(name, id, 0).await?;
-    let mut partitions = usize::MAX;
-    loop {
-        if let Some(mut description) = archive.description(name, id).await? {
-            description.partitions.truncate(partitions);
-            return Ok(description);
-        }
-        let missing = || {
-            Error::new(
-                ErrorKind::Missing,
-                format!("{archive}/topics/{name}/{id} has no description of the topic"),
-            )
-        };
-        let origin = archive.origin(name, id).await?.ok_or_else(missing)?;
-        (id, partitions) = (origin.topic_id, partitions.min(origin.ends.len()));
-    }
+        .is_some_and(|it| it.parse::<u64>() == Ok(RESTORING_RETENTION_MS))
 }
 
 async fn present(client: &Client, name: &str) -> Result<Option<TopicDescription>> {

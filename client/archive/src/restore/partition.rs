@@ -18,9 +18,9 @@ use qute_proto::v1::Fingerprint;
 
 use super::{Extent, back_off, refused};
 use crate::error::{Error, ErrorKind, Result};
-use crate::history::History;
+use crate::history::{History, Salvage};
 
-const PADDING: ProducerId = ProducerId(u64::from_be_bytes(*b"qutepadd"));
+pub(super) const PADDING: ProducerId = ProducerId(u64::from_be_bytes(*b"qutepadd"));
 pub(super) const RECORDS: ProducerId = ProducerId(u64::from_be_bytes(*b"quterest"));
 /// So many empty records fit into a batch.
 const PADDING_RECORDS: u64 = 800_000;
@@ -35,6 +35,7 @@ pub(super) struct Source {
     pub(super) history: History,
     pub(super) extent: Extent,
     pub(super) lost_beginning: Option<Error>,
+    pub(super) salvage: Salvage,
     /// Of the last record, as it was archived.
     pub(super) last: Option<Fingerprint>,
     /// The loaded log has that record with its broker time and checksum. `None`: there is nothing to compare.
@@ -47,7 +48,10 @@ impl Source {
         let start = log_start.min(end);
         let extent = Extent {
             offsets: start..end,
-            archived_from: history.range().await?.start.min(end),
+            archived_from: match history.range().await {
+                Err(error) if error.is_of_object() => start,
+                range => range?.start.min(end),
+            },
             recent_from: start,
             gap: None,
             before_gap: Vec::new(),
@@ -58,18 +62,18 @@ impl Source {
             history,
             extent,
             lost_beginning: None,
+            salvage: Salvage::default(),
         })
     }
 
-    /// `end` is the one that an earlier run has fixed.
     pub(super) async fn plan(
         history: History,
         since_ms: Option<u64>,
         keep_from: Option<u64>,
-        end: Option<u64>,
+        salvage: Salvage,
     ) -> Result<Self> {
         let archived = history.range().await?;
-        let end = end.unwrap_or(archived.end);
+        let end = archived.end;
         let archived_from = archived.start.min(end);
         let recent_from = match since_ms {
             Some(time_ms) => history.offset_at(time_ms).await?.unwrap_or(end).min(end),
@@ -87,6 +91,7 @@ impl Source {
         let offsets = gap.as_ref().map_or(start, |it| it.end.min(end))..end;
         Ok(Self {
             lost_beginning: history.lost_beginning().await?,
+            salvage,
             last: history.fingerprint_before(end).await?,
             is_exact: None,
             history,
@@ -349,7 +354,7 @@ pub(super) fn check_padding(topic: &str, partition: u32, offsets: Range<u64>) ->
     Err(Error::new(ErrorKind::Refused, message))
 }
 
-fn is_same(a: &Batch, b: &Batch) -> bool {
+pub(super) fn is_same(a: &Batch, b: &Batch) -> bool {
     let content = |it: &Batch| {
         (
             it.base_offset,

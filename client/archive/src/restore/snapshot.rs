@@ -27,42 +27,28 @@ pub(super) fn topic_of(table: &str) -> String {
     format!("{table}.snapshot")
 }
 
-/// Whether a restore gives all keys of this partition of a compacted topic.
-pub(crate) async fn is_whole_table(
-    archive: &Archive,
-    table: &str,
-    id: TopicId,
-    partition: u32,
-) -> Result<bool> {
-    let log = Source::plan(
-        archive.history(table, id, partition).await?,
-        None,
-        None,
-        None,
-    )
-    .await?;
-    Ok(log.extent.offsets.start == 0
-        || Snapshot::find(archive, table, partition, &log)
-            .await?
-            .is_some())
-}
-
 impl Snapshot {
     /// The first one that the log continues.
+    ///
+    /// # Errors
+    /// There is none, but a missing or damaged object may have had one.
     pub(super) async fn find(
         archive: &Archive,
         table: &str,
         partition: u32,
         log: &Source,
     ) -> Result<Option<Self>> {
-        let name = topic_of(table);
+        let (name, mut fault) = (topic_of(table), None);
         for id in archive
             .directories::<TopicId>(&Path::from(TOPICS).join(name.as_str()))
             .await?
         {
-            let history = archive.history(&name, id, partition).await?;
+            let history = archive.open_history(&name, id, partition, true).await?;
             let (mut start, mut end, mut expected) = (0, 0, None);
-            while let Some(chunk) = history.read(end).await? {
+            while let Some(chunk) = history.read_intact(end, &mut fault).await? {
+                if chunk.first > end {
+                    expected = None;
+                }
                 for batch in chunk.batches {
                     end = batch.end();
                     let Some(SnapshotMarker {
@@ -90,7 +76,7 @@ impl Snapshot {
                 }
             }
         }
-        Ok(None)
+        fault.map_or(Ok(None), Err)
     }
 
     /// Appends it to `snapshots`, as a snapshot of the loaded `table`.

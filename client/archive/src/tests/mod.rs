@@ -6,6 +6,7 @@ mod format;
 mod isolation;
 mod places;
 mod reading;
+mod restoring;
 mod store;
 
 use std::sync::Arc;

@@ -146,6 +146,7 @@ async fn restored_topic_reads_its_origins_only_up_to_their_ends() {
         let origin = Origin {
             topic_id: world.id(),
             ends: vec![end],
+            starts: Vec::new(),
         };
         world.client.delete_topic(TOPIC).await.unwrap();
         let spec = TopicSpec::new(TOPIC)
@@ -175,6 +176,7 @@ async fn running_archiver_notices_that_a_restore_has_adopted_its_unused_topic() 
     let origin = Origin {
         topic_id: world.id(),
         ends: vec![4],
+        starts: Vec::new(),
     };
     world.client.delete_topic(TOPIC).await.unwrap();
     let spec = TopicSpec::new(TOPIC)

@@ -14,10 +14,13 @@
 //! }
 //! ```
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use qute_client::group::SavedJobs;
+use qute_client::raw::tasks::Kind;
+use qute_proto::partition::partition_of;
+use qute_proto::topic::is_compacted;
 use serde::{Deserialize, Serialize};
 use serde_json::error::Category;
 
@@ -52,6 +55,57 @@ pub struct ClusterBackup {
     /// Only on request: release f1082da refuses a document that has it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub access: Option<SavedAccess>,
+    /// From feature level 5.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) tasks: Vec<TaskBackup>,
+    /// Only in an archive. An older `qute` refuses it, and so does not restore a cluster without these groups.
+    #[serde(default, skip_serializing_if = "Unread::is_empty")]
+    pub(crate) unread: Unread,
+    /// The transforms that a restore has taken back to an earlier backup.
+    #[serde(skip)]
+    pub(crate) rewound: BTreeSet<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct TaskBackup {
+    pub group: String,
+    pub kind: String,
+    pub name: String,
+    pub target: String,
+    pub runner: String,
+    pub interval_ms: u64,
+    pub pattern: String,
+    pub exclude: String,
+}
+
+/// What did not answer when the backup was made.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct Unread {
+    pub groups: BTreeSet<String>,
+    /// The partitions of `__groups` that could not be listed, and the number of all.
+    pub coordinators: BTreeSet<u32>,
+    pub partitions: u32,
+}
+
+impl Unread {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.groups.is_empty() && self.coordinators.is_empty()
+    }
+
+    pub(crate) fn coordinator_of(&self, group: &str) -> u32 {
+        partition_of(group.as_bytes(), self.partitions.max(1))
+    }
+
+    pub(crate) fn covers(&self, group: &str) -> bool {
+        self.groups.contains(group) || self.coordinators.contains(&self.coordinator_of(group))
+    }
+
+    /// A partition of `__groups` stands for its groups.
+    pub(crate) fn names(&self) -> Vec<String> {
+        let coordinators = self.coordinators.iter().map(|it| format!("__groups/{it}"));
+        self.groups.iter().cloned().chain(coordinators).collect()
+    }
 }
 
 /// The records that the saved offsets of a topic refer to.
@@ -72,7 +126,7 @@ pub(crate) struct MetadataBackup {
     pub partitions: BTreeMap<u32, String>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct QueueBackup {
     pub paused: bool,
@@ -169,7 +223,37 @@ impl ClusterBackup {
             logs: BTreeMap::new(),
             partial: false,
             access: None,
+            tasks: Vec::new(),
+            unread: Unread::default(),
+            rewound: BTreeSet::new(),
         }
+    }
+
+    /// In Unix milliseconds; 0 if it cannot be read.
+    pub(crate) fn time_ms(&self) -> u64 {
+        let time = self.time.parse::<jiff::Timestamp>().ok();
+        time.and_then(|it| it.as_millisecond().try_into().ok())
+            .unwrap_or(0)
+    }
+
+    /// Snapshots name the id of their table, so its restore copies those that it needs.
+    pub(crate) fn is_snapshot(&self, name: &str) -> bool {
+        let table = name
+            .strip_suffix(".snapshot")
+            .and_then(|it| self.topics.get(it));
+        table.is_some_and(|it| is_compacted(&it.settings))
+    }
+
+    /// Whether the group is that of an archiver or a mirror.
+    pub(crate) fn is_copier(&self, group: &str) -> bool {
+        let copies =
+            |kind: &str| matches!(Kind::from_name(kind), Some(Kind::Archive | Kind::Mirror));
+        group.starts_with(qute_archive::GROUP)
+            || group.starts_with("qute-mirror")
+            || self
+                .tasks
+                .iter()
+                .any(|it| it.group == group && copies(&it.kind))
     }
 
     /// Reads a document.
@@ -251,6 +335,14 @@ mod tests {
         let text = r#"{"format_version":1,"cluster_id":"6a0e","time":"","topics":{},"groups":{},"logs":{"t":{"topic_id":"7b","partitions":{"0":{"start":40,"end":100}}}},"partial":true}"#;
         let backup = ClusterBackup::parse(text).unwrap();
         assert_eq!(backup.logs["t"].partitions[&0], 40..100);
+        assert_eq!(serde_json::to_string(&backup).unwrap(), text);
+    }
+
+    #[test]
+    fn document_with_tasks_and_unread_groups_never_changes() {
+        let text = r#"{"format_version":1,"cluster_id":"6a0e","time":"","topics":{},"groups":{},"tasks":[{"group":"a","kind":"archive","name":"a","target":"/b","runner":"qute agent","interval_ms":5,"pattern":".","exclude":""}],"unread":{"groups":["g"],"coordinators":[3],"partitions":16}}"#;
+        let backup = ClusterBackup::parse(text).unwrap();
+        assert!(backup.is_copier("a") && backup.unread.covers("g"));
         assert_eq!(serde_json::to_string(&backup).unwrap(), text);
     }
 

@@ -1,29 +1,29 @@
 //! Saves what [`crate::restore`] needs to make a cluster's topics and groups anew.
 
 pub mod document;
+mod groups;
+mod merge;
 
 use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::future::BoxFuture;
-use futures::{StreamExt as _, stream};
 use jiff::{Timestamp, Unit};
-use qute_client::group::{GroupDescription, PartitionId, SavedPartition, SavedQueue};
-use qute_client::{Client, TopicDescription};
+use qute_client::raw::{Consent, tasks};
+use qute_client::{Client, OffsetQuery, OffsetSpec, TopicDescription};
 
 use crate::error::{Error, failure};
 use crate::observer::{Notice, Observer};
-use crate::text::counted;
 use crate::text::time::unix_ms;
 use document::{
-    ClusterBackup, LogBackup, PartitionBackup, QueueBackup, SavedAccess, SavedOffsets, SavedQuota,
-    SavedRule, SavedTopic, SavedUser,
+    ClusterBackup, LogBackup, SavedAccess, SavedQuota, SavedRule, SavedTopic, SavedUser, TaskBackup,
 };
 
 /// The largest file that is restored. Nine million offsets or delayed jobs fit.
 pub const FILE_BYTES_MAX: u64 = 256 << 20;
-const TOPICS_AT_ONCE: usize = 32;
+/// Far fewer than a broker takes in one request.
+const PARTITIONS_AT_ONCE: usize = 1000;
 
 /// A backup, and its text for a file.
 ///
@@ -36,7 +36,10 @@ pub fn for_file<'a>(
 ) -> BoxFuture<'a, Result<(ClusterBackup, String), Error>> {
     Box::pin(async move {
         let (mut backup, notes) = observer
-            .during("reading topics and groups", take(client, with_access))
+            .during(
+                "reading topics and groups",
+                take(client, with_access, false),
+            )
             .await?;
         notes.into_iter().for_each(|note| observer.notice(note));
         // S25: the cluster can still go back to a release that refuses these fields.
@@ -61,34 +64,67 @@ pub fn for_file<'a>(
 /// A backup as [`qute_archive::Archiver::backup`] takes it.
 ///
 /// # Errors
-/// It also fails if a restore could not use it, so that it does not supersede a good one.
+/// It also fails if a restore could not use it alone.
 pub fn for_archive(
     client: Client,
     with_access: bool,
 ) -> BoxFuture<'static, Result<Vec<u8>, String>> {
     Box::pin(async move {
-        let (backup, _) = take(&client, with_access)
+        let (backup, _) = take(&client, with_access, false)
             .await
             .map_err(|error| error.message)?;
-        let bytes = serde_json::to_vec(&backup).map_err(|error| error.to_string())?;
-        if bytes.len() as u64 > FILE_BYTES_MAX {
-            return Err(format!(
-                "it exceeds the {} MiB that a restore reads",
-                FILE_BYTES_MAX >> 20
-            ));
-        }
         let mut topics = backup.topics.iter();
         match topics.find(|(_, it)| qute_archive::Restore::is_unfinished(&it.settings)) {
             Some((name, _)) => Err(format!("the restore of topic {name} is unfinished")),
-            None => Ok(bytes),
+            None => encode(&backup),
         }
     })
 }
 
+/// A backup, and a sentence for each group or coordinator that it lacks.
+pub type RoundBackup = (Vec<u8>, Vec<String>);
+
+/// As [`for_archive`], but neither a group that does not answer nor an unfinished restore prevents it. A restore takes what it
+/// lacks from earlier backups.
+///
+/// # Errors
+/// The cluster does not answer, or refuses.
+pub fn for_round(
+    client: Client,
+    with_access: bool,
+) -> BoxFuture<'static, Result<RoundBackup, String>> {
+    Box::pin(async move {
+        let (backup, _) = take(&client, with_access, true)
+            .await
+            .map_err(|error| error.message)?;
+        let lacks = backup
+            .unread
+            .names()
+            .into_iter()
+            .map(|it| format!("the backup lacks the positions of {it}, which did not answer"));
+        Ok((encode(&backup)?, lacks.collect()))
+    })
+}
+
+fn encode(backup: &ClusterBackup) -> Result<Vec<u8>, String> {
+    let bytes = serde_json::to_vec(backup).map_err(|error| error.to_string())?;
+    if bytes.len() as u64 > FILE_BYTES_MAX {
+        return Err(format!(
+            "it exceeds the {} MiB that a restore reads",
+            FILE_BYTES_MAX >> 20
+        ));
+    }
+    Ok(bytes)
+}
+
 /// Also returns notes and warnings.
-async fn take(client: &Client, with_access: bool) -> Result<(ClusterBackup, Vec<Notice>), Error> {
+async fn take(
+    client: &Client,
+    with_access: bool,
+    allows_unread: bool,
+) -> Result<(ClusterBackup, Vec<Notice>), Error> {
     let mut notes = Vec::new();
-    let mut backup = read_cluster(client, &mut notes)
+    let mut backup = read_cluster(client, allows_unread, &mut notes)
         .await
         .map_err(|error| failure(&error))?;
     if with_access {
@@ -173,6 +209,7 @@ async fn find_hidden(client: &Client) -> Vec<Notice> {
 
 async fn read_cluster(
     client: &Client,
+    allows_unread: bool,
     notes: &mut Vec<Notice>,
 ) -> qute_client::Result<ClusterBackup> {
     let info = client.cluster_info().await?;
@@ -181,108 +218,67 @@ async fn read_cluster(
         .map_or_else(String::new, |id| id.to_string());
     let mut backup = ClusterBackup::new(id, now());
     let topics = client.list_topics().await?;
+    let consent = Consent::of(client).await?;
     for topic in &topics {
-        backup.topics.insert(topic.name.clone(), saved_topic(topic));
+        backup
+            .topics
+            .insert(topic.name.clone(), saved_topic(topic, consent));
     }
-    for listed in client.groups().list().await? {
-        match read_group(client, &listed.group, &mut backup, notes).await {
-            // It was deleted meanwhile.
-            Err(error) if error.code() == "unknown_group" => {}
-            read => read?,
-        }
+    let reading = groups::read(client, &mut backup, allows_unread, notes);
+    let (read, listing) = futures::future::join(reading, tasks::list(client)).await;
+    read?;
+    // A restore takes the tasks of unread groups from an earlier backup, too.
+    if let Some(error) = listing.error.filter(|_| !allows_unread) {
+        return Err(error);
     }
-    let logs = Vec::from_iter(topics.iter().map(|topic| read_log(client, topic)));
-    backup.logs = stream::iter(logs)
-        .buffer_unordered(TOPICS_AT_ONCE)
-        .collect()
-        .await;
+    backup.tasks = listing.tasks.into_iter().map(saved_task).collect();
+    backup.logs = read_logs(client, &topics).await?;
     Ok(backup)
 }
 
 /// A partition without a leader does not prevent a backup.
-async fn read_log(client: &Client, topic: &TopicDescription) -> (String, LogBackup) {
-    let described = client.describe_topic(&topic.name).await.ok();
-    let partitions = described
-        .iter()
-        .filter(|it| it.id == topic.id)
-        .flat_map(|it| &it.partitions);
-    let log = LogBackup {
-        topic_id: topic.id.to_string(),
-        partitions: partitions
-            .filter_map(|it| Some((it.partition, it.log_start_offset?..it.high_watermark?)))
-            .collect(),
-    };
-    (topic.name.clone(), log)
-}
-
-async fn read_group(
+async fn read_logs(
     client: &Client,
-    name: &str,
-    backup: &mut ClusterBackup,
-    notes: &mut Vec<Notice>,
-) -> qute_client::Result<()> {
-    let described = client.groups().describe(name).await?;
-    if let Some(summary) = described.listing.queue {
-        if let Some(queue) = client.groups().save_queue(&described).await? {
-            backup
-                .queues
-                .insert(name.to_owned(), saved_queue(queue, &described));
-        } else if summary.unfinished > 0 {
-            notes.push(Notice::Note(format!(
-                "below feature level 4, queue {name} is saved at the first of its {}; after a restore, the records behind it come again",
-                counted(summary.unfinished, "unfinished record")
-            )));
-        }
-    }
-    let mut offsets = SavedOffsets::new();
-    for committed in described.offsets {
-        let metadata = committed.saved_metadata();
-        // Nobody can read the partitions of a topic that is gone.
-        let Some(topic) = committed.partition.topic else {
-            continue;
+    topics: &[TopicDescription],
+) -> qute_client::Result<BTreeMap<String, LogBackup>> {
+    let (mut logs, mut queries) = (BTreeMap::new(), Vec::new());
+    for topic in topics {
+        let log = LogBackup {
+            topic_id: topic.id.to_string(),
+            partitions: BTreeMap::new(),
         };
-        let partition = committed.partition.partition;
-        offsets
-            .entry(topic.to_string())
-            .or_default()
-            .insert(partition, committed.offset);
-        if !metadata.is_empty() {
-            let of_group = backup.metadata.entry(name.to_owned()).or_default();
-            let of_topic = of_group.entry(topic.to_string()).or_default();
-            of_topic.topic_id = committed.partition.topic_id.to_string();
-            of_topic.partitions.insert(partition, metadata);
+        logs.insert(topic.name.clone(), log);
+        let led = topic.partitions.iter().filter(|it| it.leader.is_some());
+        queries.extend(led.map(|it| OffsetQuery::new(&topic.name, it.partition, OffsetSpec::End)));
+    }
+    let mut answers = Vec::new();
+    for queries in queries.chunks(PARTITIONS_AT_ONCE) {
+        answers.extend(client.list_offsets_many(queries).await);
+    }
+    // The queries name no ids, and a topic can have been created again meanwhile.
+    let now = client.list_topics().await?;
+    let ids = BTreeMap::from_iter(now.into_iter().map(|it| (it.name, it.id.to_string())));
+    for (query, answer) in queries.iter().zip(answers) {
+        if let (Some(log), Ok(it)) = (logs.get_mut(&query.topic), answer)
+            && ids.get(&query.topic) == Some(&log.topic_id)
+        {
+            log.partitions
+                .insert(it.partition, it.log_start_offset..it.high_watermark);
         }
     }
-    backup.groups.insert(name.to_owned(), offsets);
-    Ok(())
+    Ok(logs)
 }
 
-fn saved_queue(mut queue: SavedQueue, described: &GroupDescription) -> QueueBackup {
-    let mut topics = BTreeMap::<String, BTreeMap<_, _>>::new();
-    for place in described.offsets.iter().map(|it| &it.partition) {
-        let id = PartitionId {
-            topic: place.topic_id,
-            partition: place.partition,
-        };
-        if let Some((topic, SavedPartition { end, jobs })) =
-            place.topic.as_ref().zip(queue.partitions.remove(&id))
-        {
-            topics
-                .entry(topic.to_string())
-                .or_default()
-                .insert(id.partition, PartitionBackup { end, jobs });
-        }
-    }
-    let ids = described.offsets.iter().filter_map(|it| {
-        Some((
-            it.partition.topic.as_ref()?.to_string(),
-            it.partition.topic_id.to_string(),
-        ))
-    });
-    QueueBackup {
-        topic_ids: ids.collect(),
-        paused: queue.is_paused,
-        topics,
+fn saved_task(task: tasks::Task) -> TaskBackup {
+    TaskBackup {
+        kind: task.kind.name().to_owned(),
+        interval_ms: u64::try_from(task.interval.as_millis()).unwrap_or(u64::MAX),
+        group: task.group,
+        name: task.name,
+        target: task.target,
+        runner: task.runner,
+        pattern: task.pattern,
+        exclude: task.exclude,
     }
 }
 
@@ -293,10 +289,10 @@ fn now() -> String {
 }
 
 /// What is saved of a topic.
-pub(crate) fn saved_topic(topic: &TopicDescription) -> SavedTopic {
+pub(crate) fn saved_topic(topic: &TopicDescription, consent: Consent) -> SavedTopic {
     SavedTopic {
         partitions: topic.key_ranges.partitions(),
         grown_from: topic.key_ranges.grown_from(),
-        settings: topic.config.clone(),
+        settings: consent.export(&topic.config),
     }
 }

@@ -27,7 +27,7 @@ pub(super) async fn restore(
     observer: &dyn Observer,
 ) -> Result<Vec<RestoredItem>, Error> {
     let mut topics = present_topics(client, observer).await?;
-    topics.retain(|name, _| !rules.planned.contains(name));
+    topics.retain(|name, _| !rules.planned.contains_key(name));
     let listed = client.groups().list().await;
     let listed = listed.map_err(|error| failure(&error))?.into_iter();
     let listed = BTreeMap::from_iter(listed.map(|it| (it.group.clone(), it)));
@@ -38,19 +38,26 @@ pub(super) async fn restore(
         let (planned, saved): (SavedOffsets, SavedOffsets) = saved
             .clone()
             .into_iter()
-            .partition(|(topic, _)| rules.planned.contains(topic));
+            .partition(|(topic, _)| rules.planned.contains_key(topic));
         let mut offsets = match rules.dry_run {
             true => SortedOffsets::new(&saved, &topics, &backup.topics),
             false => SortedOffsets::new(&saved, &topics, &BTreeMap::new()),
         };
         offsets.in_archived_topics = planned.values().map(BTreeMap::len).sum();
         let (queue, metadata) = (backup.queues.get(name), backup.metadata.get(name));
-        let metadata = metadata.filter(|_| queue.is_none());
+        // A running mirror has no claim in an unfinished topic. So a reset succeeds, but only its members may commit metadata.
+        let mut present = listed.get(name).cloned();
+        let is_running = backup.is_copier(name)
+            && !rules.replace_offsets
+            && present
+                .as_mut()
+                .is_some_and(|it| std::mem::take(&mut it.members) > 0);
+        let metadata = metadata.filter(|_| queue.is_none() && !is_running);
         let restoring = async {
             match queue.filter(|_| has_level_4) {
                 Some(queue) => queues::restore(client, name, queue, &topics, &offsets, rules).await,
                 None => {
-                    restore_group(client, name, listed.get(name), offsets, metadata, rules).await
+                    restore_group(client, name, present.as_ref(), offsets, metadata, rules).await
                 }
             }
         };
@@ -193,9 +200,10 @@ fn with_metadata(
     commits
 }
 
-/// Whether the metadata have a fingerprint at most.
+/// Whether the metadata have at most a fingerprint and the id of an archive.
 fn is_bare(metadata: &str) -> bool {
-    let others = CommitMetadata::new(metadata).rewrite(|it| it != Some(Field::Seen), None);
+    let others = CommitMetadata::new(metadata)
+        .rewrite(|it| !matches!(it, Some(Field::Seen | Field::Archive)), None);
     others.is_empty()
 }
 

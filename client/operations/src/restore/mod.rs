@@ -4,30 +4,39 @@
 //! not hold up the others, and whatever is restored already stays as it is when the restore is repeated.
 
 mod access;
+mod clusters;
 mod copies;
+mod earlier;
 mod groups;
 mod histories;
+mod loaded;
+mod losses;
 mod offsets;
 mod positions;
 mod queues;
 mod records;
 mod selection;
+mod tasks;
 mod topics;
+mod transforms;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use futures::{FutureExt as _, StreamExt as _, stream};
 use qute_archive::Archive;
 use qute_client::{Client, TopicDescription, TopicId};
-use qute_proto::topic::COMPACT_GROUP;
 use serde::Serialize;
 
 use crate::backup::document::ClusterBackup;
 use crate::error::{Error, failure};
-use crate::observer::Observer;
+use crate::observer::{Notice, Observer};
 use crate::text::counted;
+
+/// Most of the time for a small topic is spent waiting for its leaders.
+const TOPICS_AT_ONCE: usize = 8;
 
 /// How a backup is restored. By default, whatever exists stays as it is.
 #[derive(Clone, Debug, Default)]
@@ -49,6 +58,8 @@ pub struct Options {
     pub skip_unfinished: bool,
     /// Archived topics that are restored although they were deleted, or others have their names.
     pub topic_ids: Vec<String>,
+    /// What is left of a damaged archive is restored: of each partition, the newest unbroken run.
+    pub accept_loss: bool,
 }
 
 /// What a restore does with a topic or a group.
@@ -112,8 +123,8 @@ struct GroupRules {
     replace_offsets: bool,
     /// The topics whose restore from an archive this run completes. An earlier run may have left their groups half done.
     loaded: BTreeSet<TopicId>,
-    /// The topics that a dry run would have loaded.
-    planned: BTreeSet<String>,
+    /// The topics that a dry run would have loaded, with the ends of their partitions.
+    planned: BTreeMap<String, Vec<u64>>,
     /// By group: one of its topics that could not be restored.
     failed_topics: BTreeMap<String, String>,
 }
@@ -132,7 +143,7 @@ impl GroupRules {
 }
 
 /// Reads the archive's backup of the lost cluster. `named` chooses it by the id of a cluster, as its last one up to and
-/// including a time in Unix milliseconds.
+/// including a time in Unix milliseconds. With `accept_loss`, an earlier backup or none takes the place of a damaged one.
 ///
 /// # Errors
 /// There is no such backup, several clusters can be meant, or the backup cannot be read.
@@ -140,10 +151,38 @@ pub fn read_backup<'a>(
     client: &'a Client,
     archive: &'a Archive,
     named: Option<(&'a str, u64)>,
+    accept_loss: bool,
     observer: &'a dyn Observer,
 ) -> BoxFuture<'a, Result<ClusterBackup, Error>> {
-    let reading = selection::backup(client, archive, named, observer);
+    let reading = clusters::backup(client, archive, named, accept_loss, observer);
     Box::pin(observer.during("reading the backup", reading))
+}
+
+/// Why a restore cannot use the newest backup of a cluster. [`Archive::verify`] checks only its bytes.
+///
+/// # Errors
+/// The store has failed.
+pub fn backup_problems(archive: &Archive) -> BoxFuture<'_, Result<Vec<String>, Error>> {
+    Box::pin(async move {
+        let all = archive.backups().await?;
+        let newest = BTreeMap::from_iter(all.iter().map(|it| (it.cluster_id, *it)));
+        let quiet = |_: Notice| {};
+        let (mut earlier, mut problems) = (earlier::Earlier::new(archive, all, &quiet), Vec::new());
+        for (cluster, stored) in newest {
+            match earlier::read(archive, &stored).await? {
+                Ok(mut backup) => {
+                    earlier.add_unread_groups(&mut backup).await?;
+                    positions::forget_upkeep(&mut backup);
+                    let unread = backup.unread.names().into_iter();
+                    problems.extend(unread.map(|it| {
+                        format!("no backup of cluster {cluster} has the positions of {it}")
+                    }));
+                }
+                Err(problem) => problems.push(problem),
+            }
+        }
+        Ok(problems)
+    })
 }
 
 /// Restores a backup, and with an archive the records of its topics. It is complete if no item has [`RestoreAction::Fail`].
@@ -179,13 +218,11 @@ async fn restore(
             "the backup was made without the right to describe all topics and groups, and may lack some",
         );
     }
-    // Its offsets let retention delete records, and only a compactor knows whether snapshots have them.
-    backup.groups.remove(COMPACT_GROUP);
     let mut rules = GroupRules {
         dry_run: options.dry_run,
         replace_offsets: options.replace_offsets,
         loaded: BTreeSet::new(),
-        planned: BTreeSet::new(),
+        planned: BTreeMap::new(),
         failed_topics: BTreeMap::new(),
     };
     let loaded = match archive {
@@ -194,6 +231,7 @@ async fn restore(
         }
         None => Vec::new(),
     };
+    positions::forget_upkeep(&mut backup);
     if !options.same_offsets {
         copies::check(client, &mut backup, observer).await?;
     }
@@ -203,11 +241,17 @@ async fn restore(
         rules.note_failure(&backup, &failed.name);
     }
     let groups = groups::restore(client, &backup, &rules, observer).await?;
-    for topic in loaded {
-        items.push(topic.finish(&backup, &groups).await);
+    if !options.dry_run {
+        tasks::restore(client, &backup, observer).await?;
     }
+    let mut finishing = Vec::new();
+    for topic in loaded {
+        finishing.push(topic.finish(client, &backup, &groups, options));
+    }
+    items.extend(side_by_side(finishing).await);
     items.sort_by(|a, b| a.name.cmp(&b.name));
     items.extend(groups);
+    items.extend(unread_groups(&backup, options, observer));
     match &backup.access {
         Some(saved) if options.with_access => {
             items.extend(access::restore(client, saved, options.dry_run).await?)
@@ -218,6 +262,44 @@ async fn restore(
         None => {}
     }
     Ok(items)
+}
+
+/// The groups that no backup has.
+fn unread_groups(
+    backup: &ClusterBackup,
+    options: &Options,
+    observer: &dyn Observer,
+) -> Vec<RestoredItem> {
+    let mut items = Vec::new();
+    for name in backup.unread.names() {
+        if options.accept_loss {
+            observer.warn(format_args!(
+                "the positions of {name} are lost: no backup has them"
+            ));
+        } else {
+            let note = "it did not answer at the backup, and no earlier one has it; --accept-loss does without its positions";
+            items.push(RestoredItem::new(
+                "group",
+                &name,
+                Ok((RestoreAction::Fail, vec![note.to_owned()])),
+            ));
+        }
+    }
+    items
+}
+
+/// Runs a step for several topics at once. The results are in the order of the steps, but none waits for a slow one to start.
+fn side_by_side<'a, T: Send + 'a>(
+    steps: Vec<impl Future<Output = T> + Send + 'a>,
+) -> BoxFuture<'a, Vec<T>> {
+    let mut numbered = Vec::new();
+    for (number, step) in steps.into_iter().enumerate() {
+        numbered.push(async move { (number, step.await) });
+    }
+    let results = stream::iter(numbered)
+        .buffer_unordered(TOPICS_AT_ONCE)
+        .collect::<BTreeMap<usize, T>>();
+    Box::pin(results.map(|it| Vec::from_iter(it.into_values())))
 }
 
 async fn present_topics(

@@ -1,23 +1,111 @@
 //! Rewrites the positions of a backup for a topic that takes the place of a saved one. Pure.
 //!
-//! Invariant: no offset at or above the restored end counts as finished, since new records get these offsets.
+//! Invariant: no offset at or above the restored end counts as finished, since new records get these offsets. And no work that was
+//! deleted before the backup counts as unfinished, although the archive brings its records back.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use qute_client::TopicId;
 use qute_client::group::SavedPartition;
+use qute_client::raw::tasks::AGENT_GROUP;
 use qute_proto::ids::ProducerId;
 use qute_proto::internal::{CommitMetadata, Field, Plan};
-use qute_proto::topic::retention_groups;
+use qute_proto::topic::{COMPACT_GROUP, is_compacted, retention_groups};
 
 use super::queues::{clip, count};
 use crate::backup::document::{ClusterBackup, PartitionBackup};
-use crate::text::counted;
+use crate::text::{counted, shell};
 
 /// The offsets that a partition had at the time of the backup.
 pub(super) fn saved_log(backup: &ClusterBackup, topic: &str, partition: u32) -> Option<Range<u64>> {
     backup.logs.get(topic)?.partitions.get(&partition).cloned()
+}
+
+/// The records below this offset had been deleted at the backup. Those of a table live on in its snapshot.
+pub(super) fn deleted_below(backup: &ClusterBackup, topic: &str, partition: u32) -> u64 {
+    let is_table = backup
+        .topics
+        .get(topic)
+        .is_some_and(|it| is_compacted(&it.settings));
+    saved_log(backup, topic, partition)
+        .filter(|_| !is_table)
+        .map_or(0, |it| it.start)
+}
+
+/// The lowest offset at which a group resumes. Copies are to be complete, and a rewound transform repeats finished work.
+fn floor(backup: &ClusterBackup, group: &str, topic: &str, partition: u32) -> u64 {
+    match backup.is_copier(group) || backup.rewound.contains(group) {
+        true => 0,
+        false => deleted_below(backup, topic, partition),
+    }
+}
+
+/// The compactors' offsets let retention delete records, and only a compactor knows whether snapshots have them. Agents have none.
+pub(super) fn forget_upkeep(backup: &mut ClusterBackup) {
+    for group in [COMPACT_GROUP, AGENT_GROUP] {
+        backup.groups.remove(group);
+        backup.unread.groups.remove(group);
+    }
+}
+
+/// Moves the positions past the restored records that had been deleted, also where a group has no commit. Returns warnings by group.
+fn pass_deleted(
+    backup: &mut ClusterBackup,
+    topic: &str,
+    restored: &[Range<u64>],
+) -> BTreeMap<String, Vec<String>> {
+    let mut warnings = BTreeMap::<String, Vec<String>>::new();
+    let mut groups = Vec::from_iter(
+        expected_readers(backup, topic)
+            .into_iter()
+            .map(str::to_owned),
+    );
+    groups.retain(|it| !backup.unread.covers(it));
+    for group in groups {
+        for (partition, bounds) in (0..).zip(restored) {
+            let start = floor(backup, &group, topic, partition).min(bounds.end);
+            let saved = backup
+                .groups
+                .get(&group)
+                .and_then(|it| it.get(topic)?.get(&partition).copied());
+            let from = saved.unwrap_or(0).max(bounds.start);
+            if start <= from {
+                continue;
+            }
+            let offsets = backup.groups.entry(group.clone()).or_default();
+            offsets
+                .entry(topic.to_owned())
+                .or_default()
+                .insert(partition, start);
+            let metadata = backup
+                .metadata
+                .get_mut(&group)
+                .and_then(|it| it.get_mut(topic));
+            if let Some(text) = metadata.and_then(|it| it.partitions.get_mut(&partition)) {
+                let stays = |field: Option<Field>| {
+                    field.is_some_and(|it| it == Field::Partitions || it.is_of_plan())
+                };
+                let kept = CommitMetadata::new(text.as_str()).rewrite(stays, None);
+                *text = kept;
+            }
+            if let Some(queue) = backup.queues.get_mut(&group) {
+                let partitions = queue.topics.entry(topic.to_owned()).or_default();
+                partitions.entry(partition).or_insert(PartitionBackup {
+                    end: start,
+                    jobs: Vec::new(),
+                });
+            } else if saved.is_some() {
+                // A group that reads from an archive can have been there on purpose.
+                warnings.entry(group.clone()).or_default().push(format!(
+                    "group {group} passes the offsets {from} to {} of {topic}/{partition}, which were deleted before the backup; \
+                     `qute group reset {} --topic={topic} -p {partition} --to {from} --execute` lets it read them",
+                    start - 1, shell::quoted(&group)
+                ));
+            }
+        }
+    }
+    warnings
 }
 
 /// The groups with an offset in the topic.
@@ -58,9 +146,14 @@ pub(super) fn first_unfinished(
                 .get(&partition)
                 .copied()
         };
-        let positions = groups
-            .iter()
-            .map(|group| (committed(group).unwrap_or(start), *group));
+        let positions = groups.iter().map(|group| {
+            (
+                committed(group)
+                    .unwrap_or(start)
+                    .max(floor(backup, group, topic, partition)),
+                *group,
+            )
+        });
         positions
             .min()
             .map(|(offset, group)| (partition, (offset, group.to_owned())))
@@ -109,7 +202,7 @@ pub(super) fn carry(
     id: TopicId,
     restored: &[Range<u64>],
 ) -> BTreeMap<String, Vec<String>> {
-    let mut warnings = BTreeMap::<String, Vec<String>>::new();
+    let mut warnings = pass_deleted(backup, topic, restored);
     let logs = backup.logs.get(topic).map(|it| &it.partitions);
     let mut note_loss = |group: &str, partition: u32, passed: Range<u64>, skipped: u64| {
         // An archiver goes on at the restored end.
@@ -291,7 +384,7 @@ mod tests {
 
     #[test]
     fn partition_without_a_commit_is_unfinished_from_its_start() {
-        let expected = [(0, (2, "q".to_owned())), (1, (3, "g".to_owned()))];
+        let expected = [(0, (5, "q".to_owned())), (1, (3, "g".to_owned()))];
         assert_eq!(first_unfinished(&backup(), "t"), expected.into());
         let id = TopicId::from_wire(&[1; 16]).unwrap();
         let warnings = carry(&mut backup(), "t", id, &[0..150, 9..9]);
@@ -310,6 +403,31 @@ mod tests {
             assert_eq!(warnings.len(), groups, "{warnings:?}");
             for it in warnings.values().flatten() {
                 assert!(it.contains("loses any unfinished records of t/0"), "{it}");
+            }
+        }
+    }
+
+    #[test]
+    fn deleted_work_stays_deleted_except_in_tables_and_for_copies() {
+        let id = TopicId::from_wire(&[1; 16]).unwrap();
+        for cleanup in ["delete", "compact"] {
+            let mut backup = backup();
+            let settings = &mut backup.topics.get_mut("t").unwrap().settings;
+            settings.insert("cleanup".to_owned(), cleanup.to_owned());
+            for group in ["g", "qute-mirror-a"] {
+                backup
+                    .groups
+                    .insert(group.to_owned(), [("t".to_owned(), [(0, 1)].into())].into());
+            }
+            let warnings = carry(&mut backup, "t", id, &[0..150, 0..9]);
+            let offsets = |group: &str| Vec::from_iter(backup.groups[group]["t"].values().copied());
+            assert_eq!(offsets("qute-mirror-a"), [1]);
+            if cleanup == "compact" {
+                assert_eq!(offsets("g"), [1]);
+            } else {
+                assert_eq!(offsets("g"), [5, 3]);
+                assert!(warnings["g"][0].contains("passes the offsets 1 to 4 of t/0"));
+                assert!(!backup.metadata["g"]["t"].partitions[&0].contains("done"));
             }
         }
     }

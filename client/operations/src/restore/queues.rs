@@ -20,15 +20,13 @@ pub(super) async fn restore(
     rules: &GroupRules,
 ) -> Result<Outcome> {
     let (groups, mut notes, postponed) = (client.groups(), offsets.notes(), offsets.postponed());
-    let planned = saved
-        .topics
-        .iter()
-        .filter(|(name, _)| rules.planned.contains(*name));
-    let planned_jobs = Vec::from_iter(
-        planned
-            .flat_map(|(_, it)| it.values())
-            .map(|it| count(&it.jobs)),
-    );
+    let mut planned_jobs = Vec::new();
+    for (topic, ends) in &rules.planned {
+        for (partition, it) in saved.topics.get(topic).into_iter().flatten() {
+            let end = ends.get(*partition as usize).copied().unwrap_or(0);
+            planned_jobs.push(count(&it.jobs) + end.saturating_sub(it.end));
+        }
+    }
     let described = match groups.describe(name).await {
         Err(error) if error.code() == "unknown_group" => None,
         described => Some(described?),
@@ -47,7 +45,7 @@ pub(super) async fn restore(
         }
         _ => None,
     };
-    let mut wanted = fitted(client, saved, topics, &mut notes).await?;
+    let (mut wanted, unstarted) = fitted(client, saved, topics, &mut notes).await?;
     if let Some(present) = &present {
         leave_out(present, &mut wanted, rules, &mut notes);
         if !replaces && std::mem::take(&mut wanted.is_paused) {
@@ -75,8 +73,8 @@ pub(super) async fn restore(
     }
     let jobs: u64 = wanted
         .partitions
-        .values()
-        .map(|it| count(&it.jobs))
+        .iter()
+        .map(|(id, it)| count(&it.jobs) + unstarted.get(id).copied().unwrap_or(0))
         .chain(planned_jobs)
         .sum();
     let kind = if wanted.is_paused {
@@ -94,12 +92,14 @@ pub(super) async fn restore(
 }
 
 /// The saved state within the offsets that exist. A record that is written later must not count as finished.
+/// Also returns the numbers of jobs above that state, which have never started.
 async fn fitted(
     client: &Client,
     saved: &QueueBackup,
     topics: &BTreeMap<String, TopicDescription>,
     notes: &mut Vec<String>,
-) -> Result<SavedQueue> {
+) -> Result<(SavedQueue, BTreeMap<PartitionId, u64>)> {
+    let mut unstarted = BTreeMap::new();
     let (ids, mut partitions) = (&saved.topic_ids, BTreeMap::new());
     for (name, saved) in &saved.topics {
         let Some(topic) = topics.get(name) else {
@@ -133,19 +133,22 @@ async fn fitted(
                     counted(lost, "unfinished job")
                 ));
             }
-            partitions.insert(
-                PartitionId {
-                    topic: topic.id,
-                    partition,
-                },
-                kept,
-            );
+            let id = PartitionId {
+                topic: topic.id,
+                partition,
+            };
+            unstarted.insert(id, bounds.high_watermark - kept.end);
+            partitions.insert(id, kept);
         }
     }
-    Ok(SavedQueue {
-        is_paused: saved.paused,
-        partitions,
-    })
+    let is_paused = saved.paused;
+    Ok((
+        SavedQueue {
+            is_paused,
+            partitions,
+        },
+        unstarted,
+    ))
 }
 
 pub(super) fn clip(saved: &PartitionBackup, bounds: Range<u64>) -> SavedPartition {

@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use qute_client::raw::Consent;
 use qute_client::{Client, TopicChanges, TopicDescription, TopicSpec};
 
-use super::{Options, Outcome, RestoreAction, RestoredItem, present_topics};
+use super::{Options, Outcome, RestoreAction, RestoredItem, present_topics, side_by_side};
 use crate::backup::document::{ClusterBackup, SavedTopic};
 use crate::backup::saved_topic;
 use crate::error::{Error, failure};
@@ -27,19 +28,29 @@ pub(super) async fn restore(
     // Founding brokers that have not registered yet count, too.
     let registered = u32::try_from(info.brokers.len()).unwrap_or(u32::MAX);
     let brokers = registered.max(info.founding_brokers);
-    let mut items = Vec::new();
+    let consent = Consent::of(client).await.map_err(|error| failure(&error))?;
+    // Brokers link the snapshots to their table only if it exists before them.
+    let (mut first, mut second) = (Vec::new(), Vec::new());
     for (name, saved) in &backup.topics {
-        let restoring = async {
-            match present.get(name) {
-                Some(present) => change_topic(client, present, saved, options).await,
-                None => create_topic(client, name, saved, brokers, options.dry_run).await,
-            }
+        let saved = SavedTopic {
+            settings: consent.import(&saved.settings),
+            ..saved.clone()
         };
-        let outcome = observer
-            .during(format!("restoring topic {name}"), restoring)
-            .await;
-        items.push(RestoredItem::new("topic", name, outcome));
+        let present = present.get(name);
+        let restoring = observer.during(format!("restoring topic {name}"), async move {
+            let outcome = match present {
+                Some(present) => change_topic(client, present, &saved, consent, options).await,
+                None => create_topic(client, name, &saved, brokers, options.dry_run).await,
+            };
+            RestoredItem::new("topic", name, outcome)
+        });
+        match backup.is_snapshot(name) {
+            true => second.push(restoring),
+            false => first.push(restoring),
+        }
     }
+    let mut items = side_by_side(first).await;
+    items.extend(side_by_side(second).await);
     Ok(items)
 }
 
@@ -81,10 +92,13 @@ async fn change_topic(
     client: &Client,
     present: &TopicDescription,
     saved: &SavedTopic,
+    consent: Consent,
     options: &Options,
 ) -> qute_client::Result<Outcome> {
-    let mut notes = differences(&saved_topic(present), saved);
-    if present.config == saved.settings {
+    let mut here = saved_topic(present, consent);
+    here.settings = consent.import(&here.settings);
+    let mut notes = differences(&here, saved);
+    if here.settings == saved.settings {
         return Ok((RestoreAction::Keep, notes));
     }
     if !options.replace_settings {

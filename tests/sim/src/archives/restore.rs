@@ -11,7 +11,7 @@ use qute_operations::restore::{self, Options, RestoreAction, RestoredItem};
 use rand::RngExt as _;
 use tokio::time::sleep;
 
-use super::{Run, table};
+use super::{READERS, Run, table};
 use crate::jobs::up_to;
 use crate::operation::{Notices, connect};
 use crate::world::{Host, Process};
@@ -102,7 +102,7 @@ impl Run {
         let archive = self.faulty_archive();
         let mut restoring = Box::pin(async move {
             let client = connect(&self.cluster.bootstrap()).await?;
-            let backup = restore::read_backup(&client, &archive, None, notices).await?;
+            let backup = restore::read_backup(&client, &archive, None, false, notices).await?;
             restore::run(&client, backup, Some(&archive), options, notices).await
         });
         let (own, counter) = (&process, &mut steps);
@@ -129,9 +129,17 @@ impl Run {
 fn check_warnings(notices: &Notices, is_ahead: bool) -> Result<()> {
     for line in notices.warnings() {
         let is_gap = line.contains(table::TOPIC) && line.contains("were never archived");
-        let is_end =
-            line.contains("lacks the last") || line.contains("which the restored log lacks");
-        ensure!(is_gap || is_ahead && is_end, "the restore warns: {line}");
+        let is_end = line.contains("lacks the last")
+            || line.contains("but its log began at")
+            || line.contains("which the restored log lacks");
+        // That group reads from the archive, so it can be below the log start.
+        let is_deleted = ["passes the offsets", "loses any"]
+            .iter()
+            .any(|it| line.contains(&format!("group {READERS} {it}")));
+        ensure!(
+            is_gap || is_deleted || is_ahead && is_end,
+            "the restore warns: {line}"
+        );
     }
     Ok(())
 }

@@ -102,7 +102,9 @@ impl Run {
         restored: &[Range<u64>],
         is_ahead: bool,
     ) -> Result<()> {
-        let mut groups = self.last_backup().await?.groups;
+        let backup = self.last_backup().await?;
+        let document = serde_json::to_value(&backup)?;
+        let mut groups = backup.groups;
         let saved: BTreeMap<_, _> = groups
             .remove(READERS)
             .and_then(|mut it| it.remove(TOPIC))
@@ -110,14 +112,22 @@ impl Run {
         self.produce(client, 40..42).await?;
         let mut unread = logs(client).await?;
         for ((partition, log), unread) in (0..).zip(restored).zip(&mut unread) {
-            let position = saved.get(&partition).copied().unwrap_or(log.start);
+            // A group that has a commit does not resume below the backup's log start.
+            let start =
+                document["logs"][TOPIC]["partitions"][format!("{partition}")]["start"].as_u64();
+            let start = start.filter(|_| !saved.is_empty()).unwrap_or(0);
+            let position = saved
+                .get(&partition)
+                .copied()
+                .unwrap_or(log.start)
+                .max(start);
             ensure!(
                 log.start <= position && (is_ahead || position <= log.end),
                 "partition {partition} has {log:?} for the position {position}"
             );
             // The first cluster's group has left no holes.
             ensure!(
-                position == 0
+                position == start
                     || self
                         .handled
                         .lock()

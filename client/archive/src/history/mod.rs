@@ -8,10 +8,12 @@
 //! | between an object's name and its first record | the log had lost them before they were archived | the next records |
 //! | after an object, below a later one or the described end | an object is lost | an error that names it |
 
+mod reader;
+mod salvage;
+
 use std::ops::Range;
 
 use qute_client::TopicId;
-use qute_client::archive::{ArchiveFuture, ArchiveReader, ArchivedBatch};
 use qute_client::raw::Batch;
 use qute_proto::v1::Fingerprint;
 
@@ -19,6 +21,7 @@ use crate::catalog::{Objects, TOPICS, directory};
 use crate::error::{Error, Result};
 use crate::format::{Fault, HEADER_BYTES, Header};
 use crate::store::Archive;
+pub use salvage::Salvage;
 
 /// The rest of one object.
 #[derive(Debug)]
@@ -48,18 +51,46 @@ pub struct History {
     own: Span,
     /// The newest comes first.
     origins: Vec<Span>,
+    /// Only the objects with these names count.
+    window: Range<u64>,
+    /// The archive has reached this offset, even if no description says so.
+    reached: u64,
+    /// A restore has accepted the loss of objects below it.
+    accepted_start: u64,
+    /// Damaged descriptions are passed.
+    is_tolerant: bool,
+    /// It ends the origins early, because a loss is accepted.
+    pub(crate) damaged_origin: Option<Error>,
 }
 
 impl Archive {
     /// Follows the topic's origins.
     #[doc(hidden)]
     pub async fn history(&self, topic: &str, id: TopicId, partition: u32) -> Result<History> {
+        self.open_history(topic, id, partition, false).await
+    }
+
+    /// `is_tolerant`: it does without damaged descriptions and origins.
+    pub(crate) async fn open_history(
+        &self,
+        topic: &str,
+        id: TopicId,
+        partition: u32,
+        is_tolerant: bool,
+    ) -> Result<History> {
         let span = |id, end| Span {
             objects: Objects::new(self, topic, id, partition),
             offsets: 0..end,
         };
         let (mut own, mut origins, mut id) = (span(id, u64::MAX), Vec::<Span>::new(), id);
-        while let Some(origin) = self.origin(topic, id).await? {
+        let (mut accepts_loss, mut accepted_start) = (is_tolerant, 0);
+        let damaged_origin = loop {
+            let origin = match self.origin(topic, id).await {
+                Ok(Some(origin)) => origin,
+                Ok(None) => break None,
+                Err(error) if accepts_loss && error.is_of_object() => break Some(error),
+                Err(error) => return Err(error),
+            };
             if origins
                 .iter()
                 .any(|it| it.objects.partition.topic == origin.topic_id)
@@ -71,17 +102,39 @@ impl Archive {
             let end = origin.end(partition).min(later.end);
             (later.start, id) = (end, origin.topic_id);
             origins.push(span(id, end));
-        }
+            accepts_loss |= origin.has_loss();
+            accepted_start = origin.start(partition).min(end).max(accepted_start);
+        };
         let topic = topic.to_owned();
         Ok(History {
             topic,
             own,
             origins,
+            window: 0..u64::MAX,
+            reached: 0,
+            accepted_start,
+            is_tolerant,
+            damaged_origin,
         })
     }
 }
 
 impl History {
+    /// Leaves out what earlier restores have given up, and expects objects up to `reached`.
+    pub(crate) fn begin_restore(&mut self, reached: u64) {
+        (self.window.start, self.reached) = (self.accepted_start, reached);
+    }
+
+    /// Leaves out the objects outside these offsets, and expects those within.
+    pub(crate) fn narrow(&mut self, offsets: Range<u64>) {
+        self.window = offsets.start.max(self.window.start).min(offsets.end)..offsets.end;
+    }
+
+    /// The objects below this offset are left out.
+    pub(crate) fn start(&self) -> u64 {
+        self.window.start
+    }
+
     /// From the first record to the end. If all objects have expired, it is empty at the end that they had reached.
     pub async fn range(&self) -> Result<Range<u64>> {
         // Read first, so that the listing has all that it speaks of.
@@ -127,20 +180,22 @@ impl History {
         // Before the listing, so that an object that is created meanwhile does not count as lost.
         let described = self.described_end().await?;
         let end = self.names().await?.first().copied().unwrap_or(described);
-        Ok((end > 0).then(|| self.span(0).objects.lost_beginning(0, end)))
+        let start = self.start();
+        Ok((end > start).then(|| self.span(start).objects.lost_beginning(start, end)))
     }
 
     async fn has_first_object(&self) -> Result<bool> {
-        let objects = &self.span(0).objects;
+        let objects = &self.span(self.start()).objects;
         let start = objects
             .archive
-            .get_start(&objects.path(0), HEADER_BYTES as u64)
+            .get_start(&objects.path(self.start()), HEADER_BYTES as u64)
             .await?;
         Ok(start.is_some())
     }
 
     async fn read_from(&self, mut offset: u64, below: BelowFirst) -> Result<Option<Chunk>> {
-        loop {
+        offset = offset.max(self.start());
+        while offset < self.window.end {
             let (header, mut batches) = match self.span(offset).objects.read(offset).await? {
                 Some(object) => object,
                 None => {
@@ -162,6 +217,7 @@ impl History {
             }
             offset = first;
         }
+        Ok(None)
     }
 
     /// The first offset whose broker time is at least this.
@@ -193,12 +249,15 @@ impl History {
         Ok(None)
     }
 
-    /// Of the last record of the object that ends at `end`.
+    /// Of the last record of the object that ends at `end`, if that object is intact.
     pub(crate) async fn fingerprint_before(&self, end: u64) -> Result<Option<Fingerprint>> {
         let Some(name) = self.names().await?.into_iter().rfind(|it| *it < end) else {
             return Ok(None);
         };
-        let header = self.span(name).objects.header(name).await?;
+        let header = match self.span(name).objects.header(name).await {
+            Err(error) if error.is_of_object() => None,
+            header => header?,
+        };
         let header = header.filter(|it| it.has_records() && it.end == end);
         Ok(header.map(|it| Fingerprint::new(end - 1, it.last.broker_time_ms, Some(it.last.crc))))
     }
@@ -267,6 +326,7 @@ impl History {
             let listed = span.objects.names().await?;
             names.extend(listed.into_iter().filter(|it| span.offsets.contains(it)));
         }
+        names.retain(|it| self.window.contains(it));
         Ok(names)
     }
 
@@ -274,9 +334,20 @@ impl History {
         let Objects {
             archive, partition, ..
         } = &self.own.objects;
-        let description = archive.description(&self.topic, partition.topic).await?;
+        if self.window.end < u64::MAX {
+            return Ok(self.window.end);
+        }
+        let (topic, id) = (self.topic.as_str(), partition.topic);
+        let description = match self.is_tolerant {
+            true => {
+                archive
+                    .intact_description(topic, id, &mut Vec::new())
+                    .await?
+            }
+            false => archive.description(topic, id).await?,
+        };
         let end = description.map_or(0, |it| it.end(partition.partition));
-        Ok(end.max(self.own.offsets.start))
+        Ok(end.max(self.own.offsets.start).max(self.reached))
     }
 
     async fn header(&self, listed: u64) -> Result<Header> {
@@ -288,6 +359,7 @@ impl History {
     /// The earlier topic can have gone on after the restore, as it does after a drill.
     fn clipped(&self, mut header: Header) -> Header {
         header.end = header.end.min(self.span(header.name).offsets.end);
+        header.end = header.end.min(self.window.end);
         header.first = header.first.min(header.end);
         header
     }
@@ -295,50 +367,5 @@ impl History {
     fn span(&self, offset: u64) -> &Span {
         let earlier = self.origins.iter().find(|it| it.offsets.contains(&offset));
         earlier.unwrap_or(&self.own)
-    }
-}
-
-impl ArchiveReader for Archive {
-    fn read<'a>(
-        &'a self,
-        topic: &'a str,
-        topic_id: TopicId,
-        partition: u32,
-        offset: u64,
-    ) -> ArchiveFuture<'a, Vec<ArchivedBatch>> {
-        Box::pin(async move {
-            let history = self.history(topic, topic_id, partition).await?;
-            let batches = history
-                .read_from(offset, BelowFirst::Fail)
-                .await?
-                .map_or_else(Vec::new, |it| it.batches);
-            let archived = batches.iter().map(|it| ArchivedBatch {
-                base_offset: it.base_offset,
-                broker_time_ms: it.broker_time_ms,
-                bytes: it.batch.as_bytes().clone(),
-            });
-            Ok(archived.collect())
-        })
-    }
-
-    fn offset_at<'a>(
-        &'a self,
-        topic: &'a str,
-        topic_id: TopicId,
-        partition: u32,
-        time_ms: u64,
-    ) -> ArchiveFuture<'a, Option<u64>> {
-        Box::pin(async move {
-            let _permit = self.searches.acquire().await?;
-            let history = self.history(topic, topic_id, partition).await?;
-            let found = history.offset_at(time_ms).await?;
-            // The absent records are all too old only if a present one is.
-            if let Some(lost) = history.lost_beginning().await?
-                && (time_ms == 0 || !history.offset_at(0).await.is_ok_and(|first| first != found))
-            {
-                tracing::warn!("{lost}");
-            }
-            Ok(found)
-        })
     }
 }

@@ -1,7 +1,8 @@
 //! Names in the commands that are suggested to a user.
 
 /// The text as one word of a POSIX shell.
-pub(crate) fn quoted(text: &str) -> String {
+#[must_use]
+pub fn quoted(text: &str) -> String {
     let is_plain = |it: char| it.is_ascii_alphanumeric() || "._-/,:@+".contains(it);
     match !text.is_empty() && text.chars().all(is_plain) {
         true => text.to_owned(),
