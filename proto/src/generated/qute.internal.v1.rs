@@ -1709,6 +1709,13 @@ pub struct AlterTopicCommand {
     /// Back to the default.
     #[prost(string, repeated, tag = "3")]
     pub unset: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Single groups of `retention_groups`. From feature level 5.
+    #[prost(string, repeated, tag = "4")]
+    pub add_retention_groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "5")]
+    pub remove_retention_groups: ::prost::alloc::vec::Vec<
+        ::prost::alloc::string::String,
+    >,
 }
 /// Puts these replicas in front in their placements.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1927,6 +1934,9 @@ pub struct TopicState {
     /// By partition, also for those that are added later. From feature level 5.
     #[prost(uint64, repeated, tag = "5")]
     pub first_offsets: ::prost::alloc::vec::Vec<u64>,
+    /// The table whose snapshots it holds, or empty. From feature level 5.
+    #[prost(bytes = "bytes", tag = "6")]
+    pub table_id: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BrokerEntry {
@@ -1989,6 +1999,9 @@ pub struct ClusterState {
     pub quotas: ::prost::alloc::vec::Vec<super::super::v1::Quota>,
     #[prost(uint64, repeated, tag = "15")]
     pub removed_broker_ids: ::prost::alloc::vec::Vec<u64>,
+    /// The default of `auto_compact`: the cluster was founded at feature level 5 or later.
+    #[prost(bool, tag = "16")]
+    pub auto_compact: bool,
 }
 /// What a broker has stored about the cluster that it belongs to (S21).
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2010,7 +2023,7 @@ pub struct BootstrapRecord {
 pub struct GroupsCommand {
     #[prost(
         oneof = "groups_command::Command",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16"
     )]
     pub command: ::core::option::Option<groups_command::Command>,
 }
@@ -2048,6 +2061,12 @@ pub mod groups_command {
         /// From feature level 4.
         #[prost(message, tag = "14")]
         SelectiveSweep(super::SelectiveSweep),
+        /// From feature level 5.
+        #[prost(message, tag = "15")]
+        RecordTasks(super::RecordTasks),
+        /// From feature level 5.
+        #[prost(message, tag = "16")]
+        ForgetTask(super::super::super::v1::ForgetTaskRequest),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2157,7 +2176,7 @@ pub struct SelectiveSweep {
     #[prost(string, repeated, tag = "3")]
     pub kept_groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-/// Topics that have been deleted: their claims, targets and offsets go.
+/// Topics that have been deleted: their claims, targets, offsets and tasks go.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ForgetTopics {
     #[prost(bytes = "bytes", repeated, tag = "1")]
@@ -2191,6 +2210,17 @@ pub struct ControlJobs {
     pub request: ::core::option::Option<super::super::v1::ControlQueueRequest>,
     /// Cluster time.
     #[prost(uint64, tag = "2")]
+    pub now_ms: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RecordTasks {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    /// The coordinator has cut them to what is stored.
+    #[prost(message, repeated, tag = "2")]
+    pub reports: ::prost::alloc::vec::Vec<super::super::v1::TaskReport>,
+    /// Cluster time.
+    #[prost(uint64, tag = "3")]
     pub now_ms: u64,
 }
 /// A queue in a checkpoint.
@@ -2286,10 +2316,10 @@ pub struct GroupsReply {
     #[prost(string, tag = "2")]
     pub message: ::prost::alloc::string::String,
     /// Of a commit, a release or a leave, in the order of its items: the offset in force (0: none), or
-    /// CLAIM_FENCED, INVALID_ARGUMENT. Empty where the whole was refused.
+    /// CLAIM_FENCED, INVALID_ARGUMENT. Empty where the whole was refused. Of RecordTasks: only the errors are set.
     #[prost(message, repeated, tag = "3")]
     pub offsets: ::prost::alloc::vec::Vec<super::super::v1::OffsetCommitted>,
-    /// Of ControlJobs.
+    /// Of ControlJobs and ForgetTask.
     #[prost(uint64, tag = "4")]
     pub changed: u64,
     #[prost(uint64, tag = "5")]

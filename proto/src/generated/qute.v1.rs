@@ -1297,7 +1297,8 @@ pub struct MetadataResponse {
     /// In an authoritative answer: human-readable reasons for the first of `denied`.
     #[prost(string, repeated, tag = "12")]
     pub denial_reasons: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// If requested: the names of all non-internal topics.
+    /// If requested: the names that patterns are matched against. These are all non-internal topics, except the snapshot topics
+    /// of tables with `auto_compact`, and those that the caller may read only through their tables.
     #[prost(string, repeated, tag = "9")]
     pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// This message of a watch contains only what has changed since the last one:
@@ -1309,6 +1310,12 @@ pub struct MetadataResponse {
     /// * `names`: topics that have been created
     #[prost(bool, tag = "10")]
     pub changes: bool,
+    /// The cluster's feature level; 0 from releases that do not know level 5.
+    #[prost(uint32, tag = "13")]
+    pub feature_level: u32,
+    /// The default of the topic setting `auto_compact`.
+    #[prost(bool, tag = "14")]
+    pub auto_compact: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BrokerInfo {
@@ -1345,6 +1352,9 @@ pub struct TopicInfo {
     /// The partition count, even if `partitions` lists only the changed ones; 0 if not reported.
     #[prost(uint32, tag = "6")]
     pub partition_count: u32,
+    /// The id of the table whose snapshots it holds (16 bytes), or empty. If that table is deleted, this topic will be too.
+    #[prost(bytes = "bytes", tag = "7")]
+    pub table_id: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PartitionInfo {
@@ -1599,6 +1609,14 @@ pub struct AlterTopicRequest {
     /// Only this incarnation of the topic (16 bytes); empty: any.
     #[prost(bytes = "bytes", tag = "4")]
     pub topic_id: ::prost::bytes::Bytes,
+    /// Groups to add to `retention_groups`, and to remove from it, after `set` and `unset`. Its other groups stay, also those of
+    /// concurrent requests. Both need feature level 5. Check the level first, because older releases ignore them.
+    #[prost(string, repeated, tag = "5")]
+    pub add_retention_groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "6")]
+    pub remove_retention_groups: ::prost::alloc::vec::Vec<
+        ::prost::alloc::string::String,
+    >,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AlterTopicResponse {
@@ -4322,6 +4340,191 @@ pub struct ControlQueueResponse {
     #[prost(uint64, tag = "3")]
     pub running: u64,
 }
+/// What a runner says about a task. Texts that are too long are cut, and none may contain a secret.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TaskReport {
+    /// `archive/GROUP`, `backup/GROUP` or `mirror/NAME`; `lag/NAME` in the group `qute-agent`; `compact/TABLE` in `qute-compact`.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// Of the table; empty for the other kinds.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub topic_id: ::prost::bytes::Bytes,
+    /// The archive's URL, or the mirror's destination.
+    #[prost(string, tag = "3")]
+    pub target: ::prost::alloc::string::String,
+    /// The regular expressions that select its topics and leave some out. If one exceeds 4 KiB, neither is stored.
+    #[prost(string, tag = "4")]
+    pub pattern: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub exclude: ::prost::alloc::string::String,
+    /// The program. The coordinator adds the caller's address.
+    #[prost(string, tag = "6")]
+    pub runner: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "7")]
+    pub interval_ms: u64,
+    #[prost(enumeration = "TaskOutcome", tag = "8")]
+    pub outcome: i32,
+    /// With FAILED.
+    #[prost(string, tag = "9")]
+    pub error: ::prost::alloc::string::String,
+    /// How long ago the outcome was. The other ages count back from then.
+    #[prost(uint64, tag = "10")]
+    pub age_ms: u64,
+    /// Apart from the failing topics, the work is complete up to this age. Absent: the stored time stays.
+    #[prost(uint64, optional, tag = "11")]
+    pub complete_age_ms: ::core::option::Option<u64>,
+    /// The topics that fail now. An empty list replaces the stored one only with SUCCEEDED.
+    #[prost(message, repeated, tag = "12")]
+    pub failures: ::prost::alloc::vec::Vec<FailedTopic>,
+    /// Their number, if the list leaves some out.
+    #[prost(uint32, tag = "13")]
+    pub failures_total: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FailedTopic {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub error: ::prost::alloc::string::String,
+    #[prost(uint64, optional, tag = "3")]
+    pub complete_age_ms: ::core::option::Option<u64>,
+}
+/// Work that a program repeats. Fields 1 to 7 are those of the last report. Times are cluster time, in Unix milliseconds.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Task {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub topic_id: ::prost::bytes::Bytes,
+    #[prost(string, tag = "3")]
+    pub target: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub pattern: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub exclude: ::prost::alloc::string::String,
+    #[prost(string, tag = "6")]
+    pub runner: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "7")]
+    pub interval_ms: u64,
+    #[prost(uint64, tag = "8")]
+    pub first_report_ms: u64,
+    #[prost(uint64, tag = "9")]
+    pub last_report_ms: u64,
+    /// The last success or progress that counts, or else the first report.
+    #[prost(uint64, tag = "10")]
+    pub last_progress_ms: u64,
+    #[prost(uint64, optional, tag = "11")]
+    pub last_success_ms: ::core::option::Option<u64>,
+    /// After this time, it has missed three rounds.
+    #[prost(uint64, tag = "12")]
+    pub deadline_ms: u64,
+    /// Up to when its work is complete, apart from the failing topics.
+    #[prost(uint64, optional, tag = "13")]
+    pub complete_ms: ::core::option::Option<u64>,
+    /// It stays after a success.
+    #[prost(string, tag = "14")]
+    pub last_error: ::prost::alloc::string::String,
+    #[prost(uint64, optional, tag = "15")]
+    pub last_error_ms: ::core::option::Option<u64>,
+    /// Starts and failed rounds since the last success. With more than three, progress does not count.
+    #[prost(uint64, tag = "16")]
+    pub attempts: u64,
+    /// The last round has failed as a whole.
+    #[prost(bool, tag = "17")]
+    pub is_failing: bool,
+    /// The last report was WORKING.
+    #[prost(bool, tag = "18")]
+    pub is_working: bool,
+    /// Of the 32 failing topics that are furthest behind, those that the runner and the caller may describe.
+    #[prost(message, repeated, tag = "19")]
+    pub failures: ::prost::alloc::vec::Vec<TopicFailure>,
+    #[prost(uint32, tag = "20")]
+    pub failures_total: u32,
+}
+/// A topic that fails while its task goes on.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TopicFailure {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub error: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub since_ms: u64,
+    /// Up to when the work is complete in this topic, if that is known.
+    #[prost(uint64, optional, tag = "4")]
+    pub complete_ms: ::core::option::Option<u64>,
+}
+/// 256 KiB at most.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReportTasksRequest {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    /// 1,000 at most. They are applied in order, and each one is accepted or refused by itself.
+    #[prost(message, repeated, tag = "2")]
+    pub reports: ::prost::alloc::vec::Vec<TaskReport>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReportTasksResponse {
+    /// In the order of the reports; empty with `error`.
+    #[prost(message, repeated, tag = "1")]
+    pub results: ::prost::alloc::vec::Vec<TaskResult>,
+    #[prost(message, optional, tag = "2")]
+    pub error: ::core::option::Option<Error>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TaskResult {
+    #[prost(message, optional, tag = "1")]
+    pub error: ::core::option::Option<Error>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListTasksRequest {
+    #[prost(uint32, tag = "1")]
+    pub partition: u32,
+    /// The last task of the page before; empty for the first page.
+    #[prost(string, tag = "2")]
+    pub after_group: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub after_id: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListTasksResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub tasks: ::prost::alloc::vec::Vec<ListedTask>,
+    #[prost(bool, tag = "2")]
+    pub more: bool,
+    /// Cluster time.
+    #[prost(uint64, tag = "3")]
+    pub now_ms: u64,
+    #[prost(message, optional, tag = "4")]
+    pub error: ::core::option::Option<Error>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListedTask {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub task: ::core::option::Option<Task>,
+    /// It has missed three rounds.
+    #[prost(bool, tag = "3")]
+    pub is_late: bool,
+    /// How far its work is behind in any topic. For an archive, a restore would lose so much.
+    #[prost(uint64, tag = "4")]
+    pub behind_ms: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForgetTaskRequest {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub id: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForgetTaskResponse {
+    #[prost(bool, tag = "1")]
+    pub existed: bool,
+    #[prost(message, optional, tag = "2")]
+    pub error: ::core::option::Option<Error>,
+}
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum GroupState {
@@ -4438,6 +4641,49 @@ impl QueueAction {
             "QUEUE_ACTION_RUN_NOW" => Some(Self::RunNow),
             "QUEUE_ACTION_CANCEL" => Some(Self::Cancel),
             "QUEUE_ACTION_RESTORE" => Some(Self::Restore),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum TaskOutcome {
+    Unspecified = 0,
+    /// The task should be running, as a restore knows from its backup. An existing task stays as it is.
+    Expected = 1,
+    /// A runner has taken the task on. It says so once, not for each round.
+    Started = 2,
+    /// A long round has made progress.
+    Working = 3,
+    /// A round has ended, in which at most single topics have failed.
+    Succeeded = 4,
+    /// A round has failed as a whole.
+    Failed = 5,
+}
+impl TaskOutcome {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "TASK_OUTCOME_UNSPECIFIED",
+            Self::Expected => "TASK_OUTCOME_EXPECTED",
+            Self::Started => "TASK_OUTCOME_STARTED",
+            Self::Working => "TASK_OUTCOME_WORKING",
+            Self::Succeeded => "TASK_OUTCOME_SUCCEEDED",
+            Self::Failed => "TASK_OUTCOME_FAILED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "TASK_OUTCOME_UNSPECIFIED" => Some(Self::Unspecified),
+            "TASK_OUTCOME_EXPECTED" => Some(Self::Expected),
+            "TASK_OUTCOME_STARTED" => Some(Self::Started),
+            "TASK_OUTCOME_WORKING" => Some(Self::Working),
+            "TASK_OUTCOME_SUCCEEDED" => Some(Self::Succeeded),
+            "TASK_OUTCOME_FAILED" => Some(Self::Failed),
             _ => None,
         }
     }
@@ -4708,7 +4954,7 @@ pub mod groups_client {
                 .insert(GrpcMethod::new("qute.v1.Groups", "ResetOffsets"));
             crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
         }
-        /// Deletes a group without members, and its offsets.
+        /// Deletes a group without members, with its offsets and tasks.
         pub async fn delete_group(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteGroupRequest>,
@@ -4830,6 +5076,77 @@ pub mod groups_client {
                 .insert(GrpcMethod::new("qute.v1.Groups", "ControlQueue"));
             crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
         }
+        /// Records reports about the tasks of one group. Any call may be repeated. Needs feature level 5.
+        pub async fn report_tasks(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReportTasksRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReportTasksResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::unary::Codec;
+            let path = http::uri::PathAndQuery::from_static(
+                "/qute.v1.Groups/ReportTasks",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("qute.v1.Groups", "ReportTasks"));
+            crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
+        }
+        /// The tasks of one `__groups` partition that the caller may describe, by group and id.
+        pub async fn list_tasks(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListTasksRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListTasksResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::unary::Codec;
+            let path = http::uri::PathAndQuery::from_static("/qute.v1.Groups/ListTasks");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("qute.v1.Groups", "ListTasks"));
+            crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
+        }
+        /// Removes a task, and leaves its group's offsets. Needs feature level 5.
+        pub async fn forget_task(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ForgetTaskRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ForgetTaskResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::unary::Codec;
+            let path = http::uri::PathAndQuery::from_static(
+                "/qute.v1.Groups/ForgetTask",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("qute.v1.Groups", "ForgetTask"));
+            crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
+        }
     }
 }
 /// Generated server implementations.
@@ -4905,7 +5222,7 @@ pub mod groups_server {
             tonic::Response<super::ResetOffsetsResponse>,
             tonic::Status,
         >;
-        /// Deletes a group without members, and its offsets.
+        /// Deletes a group without members, with its offsets and tasks.
         async fn delete_group(
             &self,
             request: tonic::Request<super::DeleteGroupRequest>,
@@ -4958,6 +5275,30 @@ pub mod groups_server {
             let _ = request;
             Err(tonic::Status::unimplemented(""))
         }
+        /// Records reports about the tasks of one group. Any call may be repeated. Needs feature level 5.
+        async fn report_tasks(
+            &self,
+            request: tonic::Request<super::ReportTasksRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReportTasksResponse>,
+            tonic::Status,
+        >;
+        /// The tasks of one `__groups` partition that the caller may describe, by group and id.
+        async fn list_tasks(
+            &self,
+            request: tonic::Request<super::ListTasksRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListTasksResponse>,
+            tonic::Status,
+        >;
+        /// Removes a task, and leaves its group's offsets. Needs feature level 5.
+        async fn forget_task(
+            &self,
+            request: tonic::Request<super::ForgetTaskRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ForgetTaskResponse>,
+            tonic::Status,
+        >;
     }
     /// Consumer groups. A group lives in one partition of `__groups`, chosen with its name as the key
     /// (`__groups` never grows, so its ranges are equal); the leader of that partition is its coordinator. Every call but
@@ -5560,6 +5901,137 @@ pub mod groups_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ControlQueueSvc(inner);
+                        let codec = crate::unary::Codec;
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/qute.v1.Groups/ReportTasks" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReportTasksSvc<T: Groups>(pub Arc<T>);
+                    impl<
+                        T: Groups,
+                    > tonic::server::UnaryService<super::ReportTasksRequest>
+                    for ReportTasksSvc<T> {
+                        type Response = super::ReportTasksResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReportTasksRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Groups>::report_tasks(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReportTasksSvc(inner);
+                        let codec = crate::unary::Codec;
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/qute.v1.Groups/ListTasks" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListTasksSvc<T: Groups>(pub Arc<T>);
+                    impl<T: Groups> tonic::server::UnaryService<super::ListTasksRequest>
+                    for ListTasksSvc<T> {
+                        type Response = super::ListTasksResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListTasksRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Groups>::list_tasks(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListTasksSvc(inner);
+                        let codec = crate::unary::Codec;
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/qute.v1.Groups/ForgetTask" => {
+                    #[allow(non_camel_case_types)]
+                    struct ForgetTaskSvc<T: Groups>(pub Arc<T>);
+                    impl<T: Groups> tonic::server::UnaryService<super::ForgetTaskRequest>
+                    for ForgetTaskSvc<T> {
+                        type Response = super::ForgetTaskResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ForgetTaskRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Groups>::forget_task(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ForgetTaskSvc(inner);
                         let codec = crate::unary::Codec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
