@@ -1,4 +1,4 @@
-# Three brokers, a Kafka gateway, the exporter, Prometheus and Grafana on one machine, without TLS: docs/DEPLOY.md.
+# Three brokers, an agent, a Kafka gateway, the exporter, Prometheus and Grafana on one machine, without TLS: docs/DEPLOY.md.
 #
 # Clients connect to the address that each broker advertises. All services share one network namespace, so that
 # 127.0.0.1:7700 to 7702 are right both in the containers and on the host.
@@ -54,6 +54,15 @@ services:
     command: [--name=b2, "--listen=0.0.0.0:7702", "--advertise=127.0.0.1:7702", "--http=127.0.0.1:7782"]
     volumes: ["b2:/var/lib/qute"]
 
+  agent:
+    <<: *qute
+    entrypoint: [qute, agent]
+    # To archive all topics and store backups in its volume:
+    # command: [--archive=/var/lib/qute/archive]
+    environment:
+      QUTE_BOOTSTRAP: 127.0.0.1:7700,127.0.0.1:7701,127.0.0.1:7702
+    volumes: ["agent:/var/lib/qute"]
+
   kafka:
     <<: *qute
     stop_grace_period: 20s
@@ -61,6 +70,7 @@ services:
     environment:
       QUTE_BOOTSTRAP: 127.0.0.1:7700,127.0.0.1:7701,127.0.0.1:7702
 
+  # The agent exports the same lag. This one serves queries that name the job qute-exporter.
   exporter:
     <<: *qute
     entrypoint: [qute, exporter]
@@ -87,6 +97,7 @@ services:
       - ./dashboard.json:/etc/grafana/dashboards/qute.json:ro
 
 volumes:
+  agent:
   b0:
   b1:
   b2:

@@ -1,4 +1,4 @@
-# Three brokers with TLS, one in each zone. docs/DEPLOY.md has the steps, and makes the secret `qute-tls`.
+# Three brokers with TLS, one in each zone, and two agents. docs/DEPLOY.md has the steps, and makes the secrets `qute-tls` and `qute-agent`.
 apiVersion: v1
 kind: Service
 metadata:
@@ -127,3 +127,116 @@ spec:
         accessModes: [ReadWriteOnce]
         resources:
           requests: { storage: 100Gi }
+---
+# The agents' settings: docs/AGENT.md. After a change, run `kubectl rollout restart deployment qute-agent`.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: qute-agent
+data:
+  agent.toml: |
+    # Without an archive, there are no backups. Its AWS_ variables come from the secret `qute-agent-s3`.
+    #[archive.default]
+    #to = "s3://backups/prod"
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: qute-agent
+  labels: { app.kubernetes.io/name: qute-agent }
+spec:
+  # Prometheus has to scrape each agent, because only the owner of a task has its series.
+  clusterIP: None
+  selector: { app.kubernetes.io/name: qute-agent }
+  ports:
+    - { name: metrics, port: 7793 }
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: qute-agent
+spec:
+  maxUnavailable: 1
+  # Agents that cannot start must not block the drain of a node.
+  unhealthyPodEvictionPolicy: AlwaysAllow
+  selector:
+    matchLabels: { app.kubernetes.io/name: qute-agent }
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: qute-agent
+spec:
+  replicas: 2
+  # A pod with a wrong setting never becomes ready, so the old ones go on.
+  strategy:
+    rollingUpdate: { maxUnavailable: 0, maxSurge: 1 }
+  selector:
+    matchLabels: { app.kubernetes.io/name: qute-agent }
+  template:
+    metadata:
+      labels: { app.kubernetes.io/name: qute-agent }
+    spec:
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        fsGroup: 10001
+        seccompProfile: { type: RuntimeDefault }
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: { app.kubernetes.io/name: qute-agent }
+      containers:
+        - name: agent
+          image: registry.example/qute:0.1.1
+          command: [qute, agent]
+          args:
+            - --config=/etc/qute-agent/settings/agent.toml
+            - --listen=0.0.0.0:7793
+          env:
+            - name: NAMESPACE
+              valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
+            - { name: QUTE_BOOTSTRAP, value: "qutes://qute.$(NAMESPACE).svc" }
+            - { name: QUTE_CLIENT_CA, value: /etc/qute-agent/tls/ca.crt }
+            - { name: QUTE_CLIENT_CERTIFICATE, value: /etc/qute-agent/tls/tls.crt }
+            - { name: QUTE_CLIENT_KEY, value: /etc/qute-agent/tls/tls.key }
+          envFrom:
+            - secretRef: { name: qute-agent-s3, optional: true }
+          ports:
+            - { name: metrics, containerPort: 7793 }
+          # /healthz also answers during an outage of the cluster or the store, which a restart would not end.
+          startupProbe:
+            httpGet: { port: metrics, path: /healthz }
+            periodSeconds: 2
+            failureThreshold: 30
+          livenessProbe:
+            httpGet: { port: metrics, path: /healthz }
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: { port: metrics, path: /healthz }
+            periodSeconds: 10
+            timeoutSeconds: 5
+          # Raise the memory with `compact.memory`, and for mirrors and further archives.
+          resources:
+            requests: { cpu: 250m, memory: 512Mi }
+            limits: { memory: 1Gi }
+          terminationMessagePolicy: FallbackToLogsOnError
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
+          volumeMounts:
+            - { name: settings, mountPath: /etc/qute-agent/settings, readOnly: true }
+            - { name: tls, mountPath: /etc/qute-agent/tls, readOnly: true }
+      volumes:
+        - name: settings
+          configMap: { name: qute-agent }
+        - name: tls
+          secret: { secretName: qute-agent, defaultMode: 0440 }

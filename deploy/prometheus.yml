@@ -14,6 +14,12 @@ scrape_configs:
     static_configs:
       - targets: ["127.0.0.1:7780", "127.0.0.1:7781", "127.0.0.1:7782"]
         labels: { cluster: prod }
+  # List every agent: only the owner of a task has its series.
+  - job_name: qute-agent
+    static_configs:
+      - targets: ["127.0.0.1:7793"]
+        labels: { cluster: prod }
+  # Agents export the same lag. Delete this job if you run no `qute exporter`.
   - job_name: qute-exporter
     static_configs:
       - targets: ["127.0.0.1:7790"]

@@ -5,6 +5,7 @@ import itertools
 import json
 import lzma
 import os
+import re
 
 from hosts import ROOT, until
 
@@ -27,6 +28,23 @@ def put_flights(host):
 
 def wait_until_ready(client, prefix=""):
     client.until(f"{prefix}qute cluster info")
+
+
+def uncommented(sample):
+    """With the settings that the sample only shows."""
+    return re.sub(r"^#([\w\[])", r"\1", sample, flags=re.MULTILINE)
+
+
+def wait_for_task(client, kind, prefix=""):
+    """Until an agent has recorded a successful round."""
+
+    def has_succeeded():
+        if not client.succeeds(f"{prefix}qute task list --output json > tasks.json"):
+            return False
+        tasks = json.loads(client.path("tasks.json").read_text())
+        return any(task["kind"] == kind and task["last_success_ms"] for task in tasks)
+
+    until(f"a round of {kind}", has_succeeded)
 
 
 def racks(client, prefix=""):

@@ -1,4 +1,4 @@
-"""The files for Docker and Kubernetes: their validators, and brokers that are started as the files say."""
+"""The files for Docker and Kubernetes: their validators, and programs that are started as the files say."""
 
 import base64
 import json
@@ -11,7 +11,7 @@ from pathlib import Path
 
 import yaml
 
-from checks import carry_flights, check_flights, racks, wait_until_ready
+from checks import carry_flights, check_flights, racks, uncommented, wait_for_task, wait_until_ready
 from hosts import ROOT, until
 from manual import BLOCKS
 
@@ -38,7 +38,7 @@ def start_container(host, name, environment, words):
 
 
 def prepare_image(host):
-    host.sh(f"userdel qute; rm -rf /var/lib/qute /etc/qute; {IMAGE['RUN']}")
+    host.sh(f"userdel qute; rm -rf /var/lib/qute /etc/qute /etc/qute-agent; {IMAGE['RUN']}")
 
 
 def test_compose(boot):
@@ -58,6 +58,10 @@ def test_compose(boot):
     for name in "b0", "b1", "b2":
         assert [volume["target"] for volume in services[name]["volumes"]] == [IMAGE["VOLUME"]]
         start(name)
+    (archive,) = re.findall(r"# command: (.*)", (ROOT / "deploy/compose.yml").read_text())
+    services["agent"]["command"] = yaml.safe_load(archive)
+    assert [volume["target"] for volume in services["agent"]["volumes"]] == [IMAGE["VOLUME"]]
+    start("agent")
     start("exporter")
     wait_until_ready(host)
     published = {f"{port['host_ip']}:{port['published']}" for port in services["network"]["ports"]}
@@ -69,6 +73,8 @@ def test_compose(boot):
     for job in yaml.safe_load((ROOT / "deploy/prometheus.yml").read_text())["scrape_configs"]:
         for target in job["static_configs"][0]["targets"]:
             host.until(f"curl --fail --silent http://{target}/metrics | grep qute_")
+    wait_for_task(host, "backup")
+    host.sh("kill $(cat agent.pid)")
     carry_flights(host, lambda: host.sh("kill -9 $(cat b1.pid)"))
     start("b1")
     wait_until_ready(host)
@@ -90,24 +96,47 @@ def start_api_server(host):
     host.until("kubectl get --raw /readyz")
 
 
-def apply_manifests(host, steps, file, name):
-    """Returns the pods' template and the secret, as the API server has accepted them."""
+def apply_manifests(host, steps, file):
     host.sh(steps)
     host.sh("kubectl label --overwrite namespace queue pod-security.kubernetes.io/warn=restricted")
     host.sh(f"kubectl -n queue replace --validate=strict --warnings-as-errors --dry-run=server -f deploy/{file}")
 
+
+def accepted(host, kind, name):
+    """Returns the pods' template, and the files and the mode of each volume, as the API server has accepted them."""
+
     def get(what):
         return json.loads(host.sh(f"kubectl -n queue get -o json {what}"))
 
-    template = get(f"statefulset {name}")["spec"]["template"]
+    template = get(f"{kind} {name}")["spec"]["template"]
     assert get(f"service {name}")["spec"]["selector"] == template["metadata"]["labels"]
     assert get(f"poddisruptionbudget {name}")["spec"]["selector"]["matchLabels"] == template["metadata"]["labels"]
-    (secret,) = [volume["secret"] for volume in template["spec"]["volumes"]]
-    return template["spec"], get(f"secret {secret['secretName']}")["data"], secret["defaultMode"]
+    volumes = {}
+    for volume in template["spec"]["volumes"]:
+        if source := volume.get("secret"):
+            encoded = get(f"secret {source['secretName']}")["data"]
+            files = {file: base64.b64decode(content).decode() for file, content in encoded.items()}
+        else:
+            source = volume["configMap"]
+            files = get(f"configmap {source['name']}")["data"]
+        volumes[volume["name"]] = files, source["defaultMode"]
+    return template["spec"], volumes
+
+
+def check_agent_backups(admin, steps, spec, volumes):
+    """`--check` connects to nothing."""
+    admin.write("s3.env", "AWS_ACCESS_KEY_ID=key\nAWS_SECRET_ACCESS_KEY=secret\nAWS_ENDPOINT_URL=https://127.0.0.1:1\n")
+    admin.sh(steps)
+    (source,) = spec["containers"][0]["envFrom"]
+    assert source["secretRef"]["optional"]
+    admin.sh(f"kubectl -n queue get secret {source['secretRef']['name']}")
+    files, _ = volumes["settings"]
+    admin.write("agent.toml", uncommented(files["agent.toml"]))
+    admin.sh("env $(cat s3.env) qute agent --config agent.toml --check")
 
 
 class Pod:
-    def __init__(self, host, zone, spec, secret, mode):
+    def __init__(self, host, zone, spec, volumes):
         self.host, (self.container,) = host, spec["containers"]
         self.name = f"{host.name}.qute.queue.svc"
         fields = {"metadata.name": host.name, "metadata.namespace": "queue"}
@@ -125,10 +154,11 @@ class Pod:
             assert mounts["data"] == IMAGE["VOLUME"]
             prepare_image(host)
             host.sh(f"chown 0:{context['fsGroup']} {mounts['data']}; chmod 2775 {mounts['data']}")
-        for file, content in secret.items():
-            path = Path(mounts["tls"], file)
-            host.write(path, base64.b64decode(content).decode())
-            host.sh(f"chown 0:{context['fsGroup']} {path}; chmod {mode:o} {path}")
+        for name, (files, mode) in volumes.items():
+            for file, content in files.items():
+                path = Path(mounts[name], file)
+                host.write(path, content)
+                host.sh(f"chown 0:{context['fsGroup']} {path}; chmod {mode:o} {path}")
 
     def expand(self, text):
         return re.sub(r"\$\((\w+)\)", lambda name: self.environment[name[1]], text)
@@ -165,15 +195,25 @@ def check_gateway(admin, pod):
 def test_kubernetes(boot):
     admin, *hosts = boot("admin", "qute-0", "qute-1", "qute-2")
     start_api_server(admin)
-    accepted = apply_manifests(admin, BLOCKS["DEPLOY#Kubernetes"][1], "kubernetes.yml", "qute")
+    _, install, agents_rule, backups = BLOCKS["DEPLOY#Kubernetes"]
+    apply_manifests(admin, install, "kubernetes.yml")
+    broker = accepted(admin, "statefulset", "qute")
+    agent = accepted(admin, "deployment", "qute-agent")
+    check_agent_backups(admin, backups, *agent)
     gateways_rule, steps = BLOCKS["KAFKA#Containers"][0].split("\n", 1)
-    gateway = apply_manifests(admin, steps, "kubernetes-kafka.yml", "qute-kafka")
+    apply_manifests(admin, steps, "kubernetes-kafka.yml")
+    gateway = accepted(admin, "statefulset", "qute-kafka")
     admin.sh("kill -9 $(cat api.pid etcd.pid)")
-    pods = [Pod(host, zone, *accepted) for host, zone in zip(hosts, "abc", strict=True)]
+    pods = [Pod(host, zone, *broker) for host, zone in zip(hosts, "abc", strict=True)]
 
     def publish_names():
         for host in admin, *hosts:
             host.know({pod.name: pod.host.address for pod in pods} | {"qute.queue.svc": hosts[0].address})
+
+    # It has to wait for the brokers, their names and its rights.
+    agent_pod = Pod(hosts[0], "a", *agent)
+    agent_pod.start()
+    assert agent_pod.probe("livenessProbe") and agent_pod.probe("readinessProbe")
 
     # DNS records follow their pods.
     for pod in pods:
@@ -192,6 +232,8 @@ def test_kubernetes(boot):
         "export QUTE_BOOTSTRAP=qutes://qute.queue.svc QUTE_CLIENT_CA=certs/ca.pem QUTE_CLIENT_TOKEN_FILE=shop.token; "
     )
     assert racks(admin, shop) == ["a", "b", "c"]
+    execute(agents_rule.split(" -- ")[1])
+    execute("qute acl add shop describe 'group:*'")
     execute(gateways_rule.split(" -- ")[1])
     check_gateway(admin, Pod(hosts[1], "b", *gateway))
     carry_flights(admin, lambda: hosts[2].sh("kill -9 $(cat broker.pid)"), shop)
@@ -205,7 +247,8 @@ def test_kubernetes(boot):
     wait_until_ready(admin, shop)
     assert racks(admin, shop) == ["a", "b", "c"]
     check_flights(admin, shop)
+    wait_for_task(admin, "lag", shop)
 
-    for pod in pods:
-        pod.host.sh("kill $(cat broker.pid)")
+    for pod in agent_pod, *pods:
+        pod.host.sh(f"kill $(cat {pod.container['name']}.pid)")
         assert pod.process.wait(60) == 0

@@ -31,7 +31,8 @@ def test_three_brokers_by_hand(boot):
     put_flights(host)
     output = host.sh("".join(BLOCKS["README#Three brokers by hand"]).replace("-n 100000", f"-n {LINES // 3}"))
     assert f"\n{LINES}\n" in output and "planners" in output
-    host.start("exec 2> monitoring.log\n" + BLOCKS["MONITORING#Prometheus and Grafana"][0])
+    monitoring = BLOCKS["MONITORING#Prometheus and Grafana"][0].replace("agent &", "agent & echo $! > agent.pid")
+    host.start(f"exec 2> monitoring.log\n{monitoring}")
 
     host.sh("qute topic create orders --partitions 3; qute topic create orders-copy")
     host.sh(*BLOCKS["CLI#Settings of topics"])
@@ -48,7 +49,8 @@ def test_three_brokers_by_hand(boot):
     copies = json.loads(host.sh("qute consume orders-copy -o start -e --output json"))
     assert len(copies) == 2 and any(copy | json.loads(record) == copy for copy in copies)
     assert '"flights"' in host.sh(BLOCKS["PROTOCOL#TLS and tokens"][0].splitlines()[0])
-    host.until("promtool query instant http://127.0.0.1:9090 'sum(up)' | grep '=> 4'")
+    host.until("promtool query instant http://127.0.0.1:9090 'sum(up)' | grep '=> 5'")
+    host.sh("kill $(cat agent.pid)")
 
     host.sh(STOP_BROKERS)
     host.sh("rm -rf /var/lib/qute; mv data/b0 /var/lib/qute")

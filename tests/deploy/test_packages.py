@@ -14,6 +14,7 @@ def test_contents(boot, package, prefix):
         assert "--help" in host.sh(f"MANWIDTH=200 man {program}")
         host.sh(f". {prefix}/share/bash-completion/completions/{program}; complete -p {program}")
         assert "jemalloc" in host.sh(f"cat {prefix}/share/doc/qute/notices/{program}.txt")
+    assert host.sh("stat -c %a /etc/qute-agent/agent.{env,toml}") == "600\n644\n"
     host.sh(f"sudo -u qute cat {prefix}/share/doc/qute/docs/DEPLOY.md")
 
 
@@ -23,16 +24,19 @@ def test_upgrade_and_removal_keep_settings_and_records(boot):
         "systemctl is-enabled qute-broker"
     )
     host.sh("echo 'rack = \"mine\"' >> /etc/qute/broker.toml")
+    host.sh("echo '# mine' | tee -a /etc/qute-agent/agent.{env,toml}")
     host.sh(*BLOCKS["DEPLOY#One broker"])
-    pid = host.sh("systemctl show qute-broker --property MainPID")
+    host.until("systemctl is-active qute-agent")
+    pid = host.sh("systemctl show qute-broker qute-agent --property MainPID")
 
     host.sh("dpkg-deb --raw-extract qute_*.deb next; sed -i '/^Version/s/$/.1/' next/DEBIAN/control")
     assert "previous version" in host.sh("dpkg-deb -Z none --build next next.deb; dpkg --install next.deb")
-    assert host.sh("systemctl show qute-broker --property MainPID") == pid
+    assert host.sh("systemctl show qute-broker qute-agent --property MainPID") == pid
     host.sh("systemctl is-enabled qute-broker; systemctl restart qute-broker")
     assert "mine" in host.sh("qute cluster brokers")
+    assert host.sh("tail -q -n 1 /etc/qute-agent/agent.{env,toml}") == "# mine\n" * 2
 
     host.sh("dpkg --remove qute")
-    assert not host.succeeds("pgrep -x qute-broker")
+    assert not host.succeeds("pgrep -x 'qute|qute-broker'")
     host.sh("dpkg --purge qute; dpkg --install qute_*.deb; systemctl start qute-broker")
     assert host.sh("qute consume greetings -o start -e") == "hello\n"

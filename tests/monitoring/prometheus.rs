@@ -26,6 +26,8 @@ impl Prometheus {
         let dir = cluster.dir();
         let mut config =
             std::fs::read_to_string(repository("deploy/prometheus.yml"))?.replace("# - {", "- {");
+        // No agent runs here.
+        config = config.replace("\"127.0.0.1:7793\"", "");
         let targets = cluster.nodes.iter().chain(tools).map(Node::http);
         for (sample, target) in ["7780", "7781", "7782", "7790", "7791", "7792"]
             .into_iter()
