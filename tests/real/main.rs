@@ -15,6 +15,7 @@
 //! | `archiver` | `qute archive`, in a directory or in the bucket of `tests/s3/run` |
 //! | `backup` | topics and committed offsets are saved and restored |
 //! | `archive_restore` | a lost cluster comes back from its archive |
+//! | `agent` | agents through a death, a failing topic and the loss of all disks; their rights |
 //! | `placement` | the cluster places its replicas by itself |
 //! | `upgrades` | two releases in one cluster, feature levels (S25) |
 //! | `recorded` | data directories of earlier releases (S25) |
@@ -44,6 +45,7 @@
 
 mod access;
 mod administration;
+mod agent;
 mod archive_restore;
 mod archiver;
 mod backup;
