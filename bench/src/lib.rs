@@ -22,6 +22,7 @@
 //! | [`transform`] | exactly once against a plain loop |
 //! | [`archive`] | archiving, reading the archive and restoring, against plain commands |
 //! | [`compaction`] | time and memory of compacting a large partition |
+//! | [`agent`] | what an agent costs while many topics are idle |
 //! | [`rebalance`] | how long a group takes to share its partitions out |
 //! | [`workload`] | workload files of the OpenMessaging Benchmark |
 //! | [`instructions`] | fixed work on the hot paths, for `bench/instructions` |
@@ -32,6 +33,7 @@
 //! error. Brokers of its own are real `qute-broker` processes, found beside this program.
 
 pub mod abuse;
+pub mod agent;
 pub mod archive;
 pub mod client;
 pub mod compaction;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::{Parser, Subcommand};
 use qute_bench::abuse::AbuseArgs;
+use qute_bench::agent::{self, AgentArgs};
 use qute_bench::archive::{self, ArchiveArgs};
 use qute_bench::compaction::{self, CompactionArgs};
 use qute_bench::connections::ConnectionsArgs;
@@ -155,6 +156,8 @@ enum Command {
     Archive(ArchiveArgs),
     /// Compact one large partition: time and peak memory of the first round, one after changes, and an idle one
     Compaction(CompactionArgs),
+    /// CPU, memory and requests to the store of an agent with many idle topics
+    Agent(AgentArgs),
     /// Join a group at once, then kill members: how long until every partition has an owner
     Rebalance(RebalanceArgs),
     /// Client cost on one core, with a broker that acknowledges at once: the producer's records per second and
@@ -247,6 +250,7 @@ fn main() -> Result<()> {
         Command::Transform { pairs, copies } => transform::measure(pairs, copies),
         Command::Archive(args) => archive::measure(&args),
         Command::Compaction(args) => compaction::measure(&args),
+        Command::Agent(args) => agent::measure(&args),
         Command::Rebalance(args) => rebalance::measure(&args),
         Command::Client {
             records,
