@@ -29,7 +29,7 @@ pub struct Options {
     /// The name under which tasks are recorded, such as `qute agent`.
     pub program: &'static str,
     pub every: Duration,
-    /// The memory of all partitions together.
+    /// The memory of all partitions together. It has no minimum here, so that the small tables of tests take many passes.
     pub bytes_max: Option<usize>,
     pub is_forced: bool,
     /// Nobody has named the tables. Unused ones and unfinished restores are skipped, and a short retention shortens the interval.
@@ -65,10 +65,7 @@ pub fn keep(
     mut wanted: watch::Receiver<BTreeSet<String>>,
 ) -> BoxStream<'static, Ended> {
     let settings = Settings {
-        bytes_max: options
-            .bytes_max
-            .unwrap_or(Settings::BYTES_DEFAULT)
-            .max(Settings::BYTES_MIN),
+        bytes_max: options.bytes_max.unwrap_or(Settings::BYTES_DEFAULT),
         is_forced: options.is_forced,
         accepts_loss: false,
         is_automatic: options.is_automatic,

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::StreamExt as _;
-use qute_client::table::{Compaction, Outcome};
+use qute_client::table::{Compaction, Outcome, Settings};
 use qute_client::{Client, ErrorKind};
 use qute_operations::compact::{Options, keep};
 use qute_proto::topic::{SNAPSHOT_SUFFIX, is_compacted};
@@ -96,7 +96,7 @@ async fn repeat(
     global: &Global,
 ) -> Result<Exit, CommandError> {
     let options = Options {
-        bytes_max: Some(args.bytes_max),
+        bytes_max: Some(args.bytes_max.max(Settings::BYTES_MIN)),
         is_forced: args.force,
         is_automatic: false,
         ..Options::new("qute topic compact", every)
