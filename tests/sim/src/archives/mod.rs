@@ -24,12 +24,13 @@ use qute_client::{
 use qute_env::random::rng;
 use qute_operations::backup::{self, document::ClusterBackup};
 use rand::RngExt as _;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::jobs::{insist, one_of, up_to};
 use crate::world::net::CallFault;
 use crate::world::{Process, World};
 use crate::{Cluster, until};
+pub(crate) use store::Refusal;
 pub use store::Store;
 pub(crate) use successor::compare_batches;
 use verdict::{KEYS, Place, check_order, check_records};
@@ -37,6 +38,9 @@ use verdict::{KEYS, Place, check_order, check_records};
 const TOPIC: &str = "events";
 const READERS: &str = "readers";
 const WITHIN: Duration = Duration::from_mins(3);
+/// Parts of the errors of a topic that differs from its archive, and of one whose records are in neither.
+pub(crate) const ADVICE_AT_FORK: &str = "archive into another place";
+pub(crate) const ADVICE_AT_GAP: &str = "--allow-gaps goes on";
 
 struct Run {
     cluster: Arc<Cluster>,
@@ -173,11 +177,26 @@ impl Run {
         );
         let archiver = archiver
             .every(Duration::from_secs(one_of([2, 5])))
-            .object_bytes(one_of([200, 1 << 20]));
-        Ok(archiver
-            .backup(move || backup::for_archive(client.clone(), false))
-            .run()
-            .await?)
+            .object_bytes(one_of([200, 1 << 20]))
+            .backup(move || backup::for_archive(client.clone(), false));
+        let mut running = Box::pin(archiver.run());
+        loop {
+            if let Ok(ended) = timeout(Duration::from_secs(1), &mut running).await {
+                return Ok(ended?);
+            }
+            // The refusal of a single topic does not end the run.
+            for it in archiver.failing() {
+                let refusals = [
+                    ADVICE_AT_FORK,
+                    ADVICE_AT_GAP,
+                    "are not those of the archive",
+                ];
+                ensure!(
+                    !refusals.into_iter().any(|text| it.error.contains(text)),
+                    "{it:?}"
+                );
+            }
+        }
     }
 
     async fn worker(self: Arc<Self>) -> Result<()> {
@@ -253,11 +272,10 @@ impl Run {
         insist(async || client.alter_topic(TOPIC, changes()).await).await;
         let changed_ms = qute_env::time::unix_ms();
         let is_saved = async || {
-            let backups = self.sound_archive().backups().await?;
-            Ok(backups
-                .iter()
-                .any(|it| it.time_ms > changed_ms)
-                .then_some(()))
+            let archive = self.sound_archive();
+            let last = archive.backups().await?.pop().context("no backup")?;
+            let is_whole = archive.manifest(&last).await?.behind.is_empty();
+            Ok((is_whole && last.time_ms > changed_ms).then_some(()))
         };
         until("a backup has the new setting", WITHIN, is_saved).await
     }

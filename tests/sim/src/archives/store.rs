@@ -19,10 +19,20 @@ use tokio::time::sleep;
 
 use crate::jobs::{one_of, up_to};
 
+/// How a store fails the uploads of one topic.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Refusal {
+    Denial,
+    Reset,
+    Hang,
+}
+
 #[derive(Clone, Debug, Default)]
 pub struct Store {
     objects: Arc<InMemory>,
     failing_percent: Arc<AtomicU32>,
+    /// For the objects below this path.
+    refusal: Option<(Path, Refusal)>,
 }
 
 impl Store {
@@ -35,6 +45,28 @@ impl Store {
         Archive::in_store(self.objects.clone(), "store")
     }
 
+    /// The same store, which takes no records of this topic.
+    pub(crate) fn refusing(self, topic: &str, how: Refusal) -> Self {
+        let refusal = Some((Path::from_iter(["records", topic]), how));
+        Self { refusal, ..self }
+    }
+
+    async fn admit(&self, path: &Path) -> Result<()> {
+        match self
+            .refusal
+            .as_ref()
+            .filter(|it| path.prefix_matches(&it.0))
+        {
+            None => Ok(()),
+            Some((_, Refusal::Denial)) => Err(Error::PermissionDenied {
+                path: path.to_string(),
+                source: "403".into(),
+            }),
+            Some((_, Refusal::Reset)) => Err(reset()),
+            Some((_, Refusal::Hang)) => std::future::pending().await,
+        }
+    }
+
     pub fn fail(&self, percent: u32) {
         self.failing_percent.store(percent, Relaxed);
     }
@@ -42,12 +74,16 @@ impl Store {
     async fn travel(&self) -> Result<()> {
         sleep(up_to(one_of([5, 5, 5, 100]))).await;
         match rng().random_ratio(self.failing_percent.load(Relaxed), 100) {
-            true => Err(Error::Generic {
-                store: "simulated",
-                source: "the connection was reset".into(),
-            }),
+            true => Err(reset()),
             false => Ok(()),
         }
+    }
+}
+
+fn reset() -> Error {
+    Error::Generic {
+        store: "simulated",
+        source: "the connection was reset".into(),
     }
 }
 
@@ -67,6 +103,7 @@ impl ObjectStore for Store {
     ) -> Result<PutResult> {
         assert_eq!(options.mode, PutMode::Create, "{path} can be overwritten");
         self.travel().await?;
+        self.admit(path).await?;
         let answer = self.objects.put_opts(path, payload, options).await;
         self.travel().await?;
         answer

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 
+use super::EVENTS;
 use super::programs::Role;
 
 /// The number of the record at each partition and offset.
@@ -16,6 +17,7 @@ pub(super) type Log = BTreeMap<(u32, u64), usize>;
 #[derive(Debug)]
 struct Write {
     writer: Role,
+    topic: &'static str,
     sent: Duration,
     acknowledged: Option<Duration>,
     /// The partition and the offset, if the acknowledgement has named both.
@@ -33,9 +35,10 @@ pub(super) struct Ledger {
 }
 
 impl Ledger {
-    pub(super) fn send(&mut self, writer: Role, now: Duration) -> usize {
+    pub(super) fn send(&mut self, writer: Role, topic: &'static str, now: Duration) -> usize {
         self.writes.push(Write {
             writer,
+            topic,
             sent: now,
             acknowledged: None,
             place: None,
@@ -73,22 +76,44 @@ impl Ledger {
         Vec::from_iter((0..self.writes.len()).filter(|it| is_meant(&self.writes[*it])))
     }
 
+    /// It is acknowledged, and no loss can have taken it.
+    fn must_survive(&self, write: &Write) -> bool {
+        write.acknowledged.is_some_and(|at| {
+            self.losses
+                .iter()
+                .all(|it| at < it.start || it.end < write.sent)
+        })
+    }
+
+    /// The acknowledged records of a topic that no loss can have taken.
+    pub(super) fn surviving(&self, topic: &str) -> Vec<usize> {
+        let is_meant = |it: &Write| it.topic == topic && self.must_survive(it);
+        Vec::from_iter((0..self.writes.len()).filter(|it| is_meant(&self.writes[*it])))
+    }
+
+    /// The acknowledged records of a topic that were sent after the last loss.
+    pub(super) fn since_last_loss(&self, topic: &str) -> Vec<usize> {
+        let mut numbers = self.surviving(topic);
+        numbers.retain(|it| !self.has_loss_after(self.writes[*it].sent));
+        numbers
+    }
+
+    pub(super) fn offset(&self, number: usize) -> Option<u64> {
+        self.writes[number].place.map(|it| it.1)
+    }
+
     /// Each event that was acknowledged before the log was `asked` for is at its offset, unless a loss can have taken it.
     pub(super) fn check_stored(&self, events: &Log, asked: Duration) -> Result<()> {
         for (number, write) in self.writes.iter().enumerate() {
-            let Some(at) = write.acknowledged.filter(|at| *at < asked) else {
+            if write.topic != EVENTS || write.acknowledged.is_none_or(|at| at >= asked) {
                 continue;
-            };
-            let may_be_lost = self
-                .losses
-                .iter()
-                .any(|it| it.start <= at && write.sent <= it.end);
+            }
             let is_stored = match write.place {
                 Some(place) => events.get(&place) == Some(&number),
                 None => events.values().any(|it| *it == number),
             };
             ensure!(
-                is_stored || may_be_lost || write.writer == Role::TableWriter,
+                is_stored || !self.must_survive(write),
                 "record {number} is not at its offset: {write:?}"
             );
         }
@@ -135,12 +160,22 @@ impl Ledger {
     }
 
     pub(super) fn check_received(&self, reader: Role, owed: &[usize]) -> Result<()> {
-        let received = self.received.get(&reader);
+        let nothing = BTreeSet::new();
+        let received = self.received.get(&reader).unwrap_or(&nothing);
+        self.check_among(&format!("{reader:?}"), owed, received)
+    }
+
+    pub(super) fn check_among(
+        &self,
+        who: &str,
+        owed: &[usize],
+        found: &BTreeSet<usize>,
+    ) -> Result<()> {
         let mut missed = owed.to_vec();
-        missed.retain(|number| received.is_none_or(|it| !it.contains(number)));
+        missed.retain(|number| !found.contains(number));
         match missed.first() {
             Some(&first) => bail!(
-                "{reader:?} has missed the records {missed:?}; the first is {:?}",
+                "{who} has missed the records {missed:?}; the first is {:?}",
                 self.writes[first]
             ),
             None => Ok(()),
@@ -158,7 +193,7 @@ mod tests {
     fn forked() -> Ledger {
         let (mut ledger, at) = (Ledger::default(), Duration::from_secs);
         for (second, offset) in [(1, 0), (3, 1), (5, 1)] {
-            let number = ledger.send(Role::Writer, at(second));
+            let number = ledger.send(Role::Writer, EVENTS, at(second));
             ledger.acknowledge(number, Some((0, offset)), at(second));
         }
         ledger.begin_loss(at(2));
@@ -182,6 +217,15 @@ mod tests {
                 "{numbers:?}"
             );
         }
+    }
+
+    #[test]
+    fn archive_is_owed_the_acknowledged_records_on_both_sides_of_a_loss() {
+        let mut ledger = forked();
+        ledger.send(Role::Writer, EVENTS, END);
+        assert_eq!(ledger.surviving(EVENTS), [0, 2]);
+        assert_eq!(ledger.since_last_loss(EVENTS), [2]);
+        assert!(ledger.surviving("other").is_empty());
     }
 
     #[test]

@@ -1,26 +1,35 @@
 //! All features at once under the whole fault model, and then recovery commands in a random sequence.
 //!
 //! ```text
-//! the programs start -> a general plan with all its checkers runs beside them, and their topic grows -> verdict
+//! the programs start -> a general plan with all its checkers runs beside them, their topic grows, and others are created -> verdict
 //! for each recovery:    the loss and the command, with some programs frozen -> faults -> new records -> mostly a verdict
+//! the ending:           two agents, one or none are left
 //! ```
 //!
 //! | module | holds |
 //! | --- | --- |
+//! | `setup` | which programs a seed has |
 //! | `programs` | the writers and readers, and which of their failures a loss explains |
-//! | `supervisor` | starts, kills and freezes them |
+//! | `agents`, `new_topics` | the agents and their operator; the topics that they have to find |
+//! | `supervisor` | starts, kills and freezes the programs |
 //! | `recoveries` | the accidents, and the operator's commands |
 //! | `ledger` | what was written, read and lost, and what each reader is owed (pure) |
 //! | `verdict` | waits until each reader has that |
+//! | `upkeep`, `tasks` | the verdicts on the agents' work, and on what the cluster says about it |
 
+mod agents;
 mod ledger;
+mod new_topics;
 mod programs;
 mod recoveries;
+mod setup;
 mod supervisor;
+mod tasks;
+mod upkeep;
 mod verdict;
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,9 +46,11 @@ use crate::cluster::{Deployed, Machine};
 use crate::jobs::{one_of, up_to};
 use crate::operation::Notices;
 use crate::world::{Host, Process, World};
+use agents::Settings;
 use ledger::Ledger;
 use programs::Role;
 use recoveries::Recovery;
+use setup::Setup;
 
 /// It keeps everything, so only a loss excuses a record.
 const EVENTS: &str = "feature.events";
@@ -50,26 +61,38 @@ const COPY_PREFIX: &str = "feature.copy.";
 const COPY: &str = "feature.copy.feature.events";
 /// Each record has a key of its own, so no later one hides that it was missed.
 const TABLE: &str = "feature.table";
+/// A new topic with a short retention.
+const ORDERS: &str = "feature.orders";
+/// A new table with few keys, which only agents compact.
+const PRICES: &str = "feature.prices";
+/// A new topic whose records the store refuses.
+const BROKEN: &str = "feature.broken";
 
 /// For anything that a healed cluster owes.
 const WITHIN: Duration = Duration::from_mins(4);
+/// An outage can last as long as the plan's checks of liveness allow.
+const OUTAGE_MAX: Duration = Duration::from_mins(30);
 
 struct Run {
     cluster: Arc<Deployed>,
     driver: Driver,
-    /// Whether retention deletes the table's log behind its snapshots.
-    frees_table: bool,
+    setup: Setup,
+    settings: Cell<Settings>,
     ledger: Mutex<Ledger>,
-    /// The archiver needs a new one after each fork.
+    /// The places of the archive.
     stores: Mutex<Vec<Store>>,
+    /// By running agent.
+    owns_archive: Mutex<BTreeMap<Role, bool>>,
+    /// Those whose loss the operator has accepted.
+    incomplete_tables: Mutex<BTreeSet<String>>,
     mirror_notices: Notices,
     hosts: BTreeMap<Role, Arc<Host>>,
     processes: Mutex<BTreeMap<Role, Arc<Process>>>,
     /// Each ends the pause of one writer.
     hurries: BTreeMap<Role, Notify>,
-    /// No program is started.
-    is_suspended: Cell<bool>,
-    /// The recoveries, forks and ends of programs so far. Each violation shows them.
+    /// The programs that are started whenever they do not run.
+    kept: Mutex<Vec<Role>>,
+    /// The recoveries, forks, ends of programs and notices of agents so far. Each violation shows them.
     timeline: Mutex<String>,
 }
 
@@ -83,27 +106,41 @@ pub(crate) async fn run(world: &Arc<World>, seed: u64) -> Result<Report> {
     };
     let plan = Plan::beside_features(seed, brokers);
     let cluster = Deployed::for_plan(world, &plan);
-    let needs_log = |it: &Recovery| matches!(it, Recovery::Truncation | Recovery::Archive);
+    let setup = Setup::choose(&recoveries);
+    let settings = Settings {
+        mirror: (!setup.roles.contains(&Role::Mirror)).then_some(0),
+        ..Settings::default()
+    };
     let run = Run {
         driver: Driver::new(cluster.clone(), plan)?,
-        frees_table: !recoveries.iter().any(needs_log),
+        setup,
+        settings: Cell::new(settings),
         ledger: Mutex::default(),
         stores: Mutex::new(vec![Store::default()]),
+        owns_archive: Mutex::default(),
+        incomplete_tables: Mutex::default(),
         mirror_notices: Notices::default(),
         hosts: Role::ALL.map(|it| (it, cluster.new_program_host())).into(),
         processes: Mutex::default(),
         hurries: Role::WRITERS.map(|it| (it, Notify::new())).into(),
-        is_suspended: Cell::new(true),
+        kept: Mutex::default(),
         timeline: Mutex::default(),
         cluster,
     };
-    run.note(&format!("the seed has the recoveries {recoveries:?}"));
+    run.note(&format!(
+        "the seed has the recoveries {recoveries:?}, and {:?}",
+        run.setup
+    ));
     let main = async {
-        tokio::select! {
+        let ended = tokio::select! {
             biased;
             Err(error) = run.keep_programs() => Err(error),
             ended = run.phases(&recoveries).boxed_local() => ended,
+        };
+        if ended.is_err() {
+            run.note_tasks().await;
         }
+        ended
     };
     let mut report = run.driver.supervise(main.boxed_local()).await;
     if let Some(first) = report.violations.first_mut() {
@@ -116,13 +153,15 @@ impl Run {
     async fn phases(&self, recoveries: &[Recovery]) -> Result<Vec<Violation>> {
         self.driver.settle().await?;
         self.create_topics().await?;
-        self.is_suspended.set(false);
+        self.start_programs().await?;
         self.await_writes(1).await?;
         let length = self.driver.plan().duration;
         let (violations, ..) = tokio::try_join!(
             self.driver.run_plan(),
             self.grow().boxed_local(),
+            self.create_new_topics().boxed_local(),
             self.disturb(length).map(anyhow::Ok),
+            self.disturb_agent().map(anyhow::Ok),
         )?;
         if !violations.is_empty() {
             return Ok(violations);
@@ -140,7 +179,21 @@ impl Run {
                 self.judge().await?;
             }
         }
+        self.judge_ending().boxed_local().await?;
         Ok(Vec::new())
+    }
+
+    /// The agents come first, so that a compactor frees nothing that the archive lacks.
+    async fn start_programs(&self) -> Result<()> {
+        self.run_only(&Role::AGENTS);
+        let client = self.client()?;
+        eventually("an agent holds the table", async || {
+            let is_held = new_topics::are_held(&client, &[TABLE]).await;
+            is_held.then_some(()).context("it has no retention_groups")
+        })
+        .await?;
+        self.run_only(&self.setup.roles);
+        Ok(())
     }
 
     async fn create_topics(&self) -> Result<()> {
@@ -152,7 +205,7 @@ impl Run {
         let mut table = topic(TABLE)
             .config("cleanup", "compact")
             .config("batch_bytes", "1024");
-        if self.frees_table {
+        if self.setup.frees_table {
             table = table
                 .config("retention_ms", "2000")
                 .config("segment_ms", "5000");
@@ -168,13 +221,7 @@ impl Run {
         sleep(up_to(8000)).await;
         let client = self.client()?;
         let grow = async || Ok(Some(client.grow_topic(EVENTS, 2).await?));
-        // An outage can last as long as the plan's checks of liveness allow.
-        crate::until(
-            "the events get a second partition",
-            Duration::from_mins(30),
-            grow,
-        )
-        .await?;
+        crate::until("the events get a second partition", OUTAGE_MAX, grow).await?;
         Ok(())
     }
 

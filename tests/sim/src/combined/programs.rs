@@ -7,10 +7,9 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
-use qute_archive::Archiver;
 use qute_client::{
     Client, Compression, ConsumedRecord, ConsumerBuilder, ErrorKind, Event, HandlerError,
-    OutOfRange, Position, ProducerConfig, Record, RunPolicy, Table,
+    OutOfRange, Position, Producer, ProducerConfig, Record, RunPolicy, Table,
 };
 use qute_kafka_testing::{self as kafka, Bootstrap, ResponseError, error_of};
 use qute_operations::mirror::{self, Mirroring};
@@ -18,7 +17,6 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::{COPY_PREFIX, EVENTS, RESULTS, Run, TABLE};
-use crate::archives::Store;
 use crate::jobs::{one_of, up_to};
 
 /// With the threshold `records.producer_table`, brokers may forget a producer after 40 s.
@@ -32,6 +30,8 @@ pub(super) enum Role {
     Writer,
     KafkaWriter,
     TableWriter,
+    /// It writes to the topics that are created during the run.
+    NewWriter,
     Reader,
     /// It has [`OutOfRange::Fail`].
     StrictReader,
@@ -44,15 +44,18 @@ pub(super) enum Role {
     Mirror,
     Compactor,
     Archiver,
+    Agent(u8),
     Gateway(u8),
 }
 
 impl Role {
     pub(super) const WRITERS: [Self; 3] = [Self::Writer, Self::KafkaWriter, Self::TableWriter];
-    pub(super) const ALL: [Self; 15] = [
+    pub(super) const AGENTS: [Self; 2] = [Self::Agent(1), Self::Agent(2)];
+    pub(super) const ALL: [Self; 18] = [
         Self::Writer,
         Self::KafkaWriter,
         Self::TableWriter,
+        Self::NewWriter,
         Self::Reader,
         Self::StrictReader,
         Self::KafkaReader,
@@ -63,6 +66,8 @@ impl Role {
         Self::Mirror,
         Self::Compactor,
         Self::Archiver,
+        Self::AGENTS[0],
+        Self::AGENTS[1],
         Self::Gateway(GATEWAYS[0]),
         Self::Gateway(GATEWAYS[1]),
     ];
@@ -90,6 +95,19 @@ pub(super) fn numbers_in(table: &Table) -> Result<BTreeSet<usize>> {
     table.iter()?.map(|it| number_of(it.value_str()?)).collect()
 }
 
+pub(super) fn producer_config() -> ProducerConfig {
+    ProducerConfig::default()
+        .compression(Compression::None)
+        .delivery_timeout(DELIVERY_TIMEOUT)
+}
+
+pub(super) fn mirror_options() -> mirror::Options {
+    let mut options = mirror::Options::new(vec![EVENTS.to_owned()]);
+    options.prefix = COPY_PREFIX.to_owned();
+    options.compression = Compression::None;
+    options
+}
+
 fn consumer(client: &Client, role: Role) -> ConsumerBuilder {
     let builder = client.consumer(EVENTS).start(Position::Start);
     let member = match role {
@@ -111,6 +129,7 @@ impl Run {
             Role::Reader | Role::StrictReader | Role::Member | Role::Worker => {
                 self.consume(role).boxed_local()
             }
+            Role::NewWriter => self.write_new_topics().boxed_local(),
             Role::KafkaWriter => self.write_by_kafka().boxed_local(),
             Role::KafkaReader => self.read_by_kafka().boxed_local(),
             Role::Transform => self.transform().boxed_local(),
@@ -118,12 +137,13 @@ impl Run {
             Role::Mirror => self.mirror().boxed_local(),
             Role::Compactor => self.compact().boxed_local(),
             Role::Archiver => self.archive().boxed_local(),
+            Role::Agent(_) => self.run_agent(role).boxed_local(),
             Role::Gateway(id) => self.serve_kafka(id).boxed_local(),
         }
     }
 
     /// A program says that records are lost. What it knows of the log is no older than `since`.
-    fn reports_loss(&self, role: Role, since: Duration, text: &str) -> Result<()> {
+    pub(super) fn reports_loss(&self, role: Role, since: Duration, text: &str) -> Result<()> {
         ensure!(
             self.ledger.lock().has_loss_after(since),
             "no recovery explains its report of a loss: {text}"
@@ -134,13 +154,13 @@ impl Run {
     }
 
     /// Waits for the writer's next turn, and returns the number of its record.
-    async fn next_record(&self, writer: Role) -> usize {
+    async fn next_record(&self, writer: Role, topic: &'static str) -> usize {
         tokio::select! {
             biased;
             () = self.hurries[&writer].notified() => {}
             _ = self.driver.load().rest(up_to(WRITE_PAUSE_MAX_MS)) => {}
         }
-        self.ledger.lock().send(writer, self.now())
+        self.ledger.lock().send(writer, topic, self.now())
     }
 
     fn acknowledge(&self, number: usize, place: Option<(u32, u64)>) {
@@ -151,18 +171,25 @@ impl Run {
 
     async fn write(&self, role: Role) -> Result<()> {
         let topic = if role == Role::Writer { EVENTS } else { TABLE };
-        let config = ProducerConfig::default()
-            .compression(Compression::None)
-            .delivery_timeout(DELIVERY_TIMEOUT);
         let client = self.client()?;
-        let producer = client.producer(config)?;
+        let producer = client.producer(producer_config())?;
         loop {
-            let number = self.next_record(role).await;
-            let record = Record::to(topic).key(number.to_string());
-            match producer.send(record.value(value_of(number))).await {
-                Ok(it) => self.acknowledge(number, Some(it.partition).zip(it.offset)),
-                Err(error) => tracing::info!(number, %error, "a record has failed"),
-            }
+            let number = self.next_record(role, topic).await;
+            self.send(&producer, topic, number, number).await;
+        }
+    }
+
+    pub(super) async fn send(
+        &self,
+        producer: &Producer,
+        topic: &'static str,
+        key: usize,
+        number: usize,
+    ) {
+        let record = Record::to(topic).key(key.to_string());
+        match producer.send(record.value(value_of(number))).await {
+            Ok(it) => self.acknowledge(number, Some(it.partition).zip(it.offset)),
+            Err(error) => tracing::info!(number, %error, "a record has failed"),
         }
     }
 
@@ -267,9 +294,7 @@ impl Run {
     }
 
     async fn mirror(&self) -> Result<()> {
-        let mut options = mirror::Options::new(vec![EVENTS.to_owned()]);
-        options.prefix = COPY_PREFIX.to_owned();
-        options.compression = Compression::None;
+        let options = mirror_options();
         let (source, destination) = (self.client()?, self.client()?);
         let prepared =
             Mirroring::prepare(source, destination, &options, &self.mirror_notices).await;
@@ -282,38 +307,6 @@ impl Run {
             Err(error) => self.note(&format!("Mirror cannot begin: {error}")),
         }
         Ok(())
-    }
-
-    async fn archive(&self) -> Result<()> {
-        let group = format!("archive-{}", self.stores.lock().len());
-        let archiver = Archiver::new(
-            &self.client()?,
-            self.store().faulty(),
-            [EVENTS, RESULTS, TABLE],
-        )
-        .group(group)
-        .allow_gaps(true)
-        .every(Duration::from_secs(3));
-        let has_diverged = |error: &str| error.contains("archive into another place");
-        let divergence = async {
-            loop {
-                sleep(Duration::from_millis(250)).await;
-                let mut failing = archiver.failing().into_iter();
-                if let Some(topic) = failing.find(|it| has_diverged(&it.error)) {
-                    return topic.error;
-                }
-            }
-        };
-        let error = tokio::select! {
-            biased;
-            error = divergence => error,
-            ended = archiver.run() => match ended {
-                Err(error) if has_diverged(&error.to_string()) => error.to_string(),
-                ended => return Ok(ended?),
-            },
-        };
-        self.stores.lock().push(Store::default());
-        self.reports_loss(Role::Archiver, Duration::ZERO, &error)
     }
 
     fn gateway(&self, id: u8) -> SocketAddr {
@@ -346,8 +339,11 @@ impl Run {
         let mut producer = kafka::Producer::new(&self.bootstrap(), EVENTS, 0).await?;
         loop {
             // A producer that brokers may have forgotten is replaced.
-            let Ok(number) =
-                timeout(DELIVERY_TIMEOUT / 2, self.next_record(Role::KafkaWriter)).await
+            let Ok(number) = timeout(
+                DELIVERY_TIMEOUT / 2,
+                self.next_record(Role::KafkaWriter, EVENTS),
+            )
+            .await
             else {
                 return Ok(());
             };

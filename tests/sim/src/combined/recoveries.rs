@@ -15,6 +15,7 @@ use qute_operations::restore::{self, RestoreAction};
 use qute_proto::ids::PartitionId;
 use tokio::time::sleep;
 
+use super::agents::Settings;
 use super::programs::{Role, value_of};
 use super::{COPY, EVENTS, RESULTS, Run, TABLE, eventually};
 use crate::cluster::{DATA_DIR, Machine};
@@ -231,8 +232,10 @@ impl Run {
     async fn restore_archive(&self) -> Result<()> {
         let (since, mut saved) = (self.now(), self.take_backup().await?);
         let archive = self.judge().await?;
-        self.is_suspended.set(true);
-        self.kill(Role::Archiver);
+        self.kept.lock().clear();
+        for role in Role::AGENTS.into_iter().chain([Role::Archiver]) {
+            self.kill(role);
+        }
         // Not `await_writes`, since a writer that ends is not started again.
         self.driver.load().burst();
         sleep(up_to(4000)).await;
@@ -241,11 +244,22 @@ impl Run {
             saved = self.take_backup().await?;
         }
         // Clients pin the id of their cluster.
-        self.processes.lock().values().for_each(|it| it.kill());
+        self.run_only(&[]);
         self.begin_loss(since);
         self.driver.replace_all_disks().await?;
         rules::forget_cluster();
         self.driver.settle().await?;
+        let lost = self.settings.get();
+        if one_of([false, true]) {
+            // The mirror would create the copy, which the restore also does.
+            self.change_settings(Settings {
+                mirror: None,
+                ..lost
+            });
+            self.count("restores_beside_agents");
+            self.run_only(&Role::AGENTS);
+            sleep(up_to(2000)).await;
+        }
         let restoring = eventually("the archive is restored", async || {
             let (client, backup) = (self.client()?, serde_json::from_slice(&saved)?);
             let (options, notices) = (restore::Options::default(), Notices::default());
@@ -257,7 +271,11 @@ impl Run {
         tokio::try_join!(restoring, self.maybe_storm())?;
         self.end_loss();
         self.driver.settle().await?;
-        self.is_suspended.set(false);
+        self.change_settings(Settings {
+            mirror: lost.mirror.map(|it| it + 1),
+            ..self.settings.get()
+        });
+        self.run_only(&self.setup.roles);
         // The mirror and the compactor create topics, which the next loss must not undo.
         self.judge().await.map(drop)
     }

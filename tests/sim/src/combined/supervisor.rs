@@ -25,7 +25,7 @@ impl Run {
     async fn keep(&self, role: Role) -> Result<()> {
         loop {
             sleep(Duration::from_millis(200) + up_to(1000)).await;
-            if self.is_suspended.get() {
+            if !self.kept.lock().contains(&role) {
                 continue;
             }
             let process = Process::new(&self.hosts[&role], &format!("{role:?}"));
@@ -36,6 +36,7 @@ impl Run {
                 ended = process.enter(|| qute_env::task::bind(self.program(role))) => ended,
             };
             process.kill();
+            self.owns_archive.lock().remove(&role);
             if role.begins_anew() {
                 self.ledger.lock().received.remove(&role);
             }
@@ -45,6 +46,17 @@ impl Run {
                     return Err(Violation::new("combined", text).into());
                 }
                 self.note(&text);
+            }
+        }
+    }
+
+    /// Kills all other programs for good.
+    pub(super) fn run_only(&self, roles: &[Role]) {
+        self.note(&format!("only {roles:?} run"));
+        *self.kept.lock() = roles.to_vec();
+        for (role, process) in self.processes.lock().iter() {
+            if !roles.contains(role) {
+                process.kill();
             }
         }
     }
@@ -66,7 +78,7 @@ impl Run {
 
     /// Freezes some readers, so that they come back to a log that has passed their positions.
     pub(super) fn freeze_readers(&self) -> Vec<Role> {
-        let mut roles = Role::ALL.to_vec();
+        let mut roles = self.setup.roles.clone();
         roles.retain(|it| !Role::WRITERS.contains(it) && !matches!(it, Role::Gateway(_)));
         roles.retain(|_| one_of([false, true]));
         self.note(&format!("{roles:?} are frozen"));
@@ -84,14 +96,34 @@ impl Run {
         }
     }
 
+    /// So that each seed hits one. The pause can outlast its lease.
+    pub(super) async fn disturb_agent(&self) {
+        sleep(up_to(6000)).await;
+        let (role, pause) = (one_of(Role::AGENTS), up_to(one_of([1000, 16_000])));
+        self.note(&format!("for {pause:?}, {role:?} is frozen"));
+        self.set_frozen(role, true);
+        sleep(pause).await;
+        self.thaw_or_replace(role);
+    }
+
     /// Hits the programs and the archive's store.
     pub(super) async fn disturb(&self, length: Duration) {
         let end = self.now() + length;
         while self.now() < end {
-            let (role, store) = (one_of(Role::ALL), self.store());
-            store.fail(one_of([0, 0, 30, 100]));
+            let any = one_of(Role::ALL);
+            // The agents take the hits of the programs that they replace.
+            let role = match self.setup.roles.contains(&any) {
+                true => any,
+                false => one_of(Role::AGENTS),
+            };
+            let pause = up_to(one_of([1000, 6000]));
+            let (store, percent) = (self.store(), one_of([0, 0, 30, 100]));
+            self.note(&format!(
+                "for {pause:?}, {role:?} is frozen and the store fails {percent}% of its requests"
+            ));
+            store.fail(percent);
             self.set_frozen(role, true);
-            sleep(up_to(one_of([1000, 6000]))).await;
+            sleep(pause).await;
             self.thaw_or_replace(role);
             store.fail(0);
         }

@@ -1,5 +1,6 @@
 //! On a healed cluster, all writers write, and each reader gets what it is owed. The programs keep running meanwhile.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
@@ -24,7 +25,7 @@ const READERS: [Role; 8] = [
     Role::Mirror,
 ];
 
-async fn read(client: &Client, topic: &str) -> Result<Log> {
+pub(super) async fn read(client: &Client, topic: &str) -> Result<Log> {
     let mut log = Log::new();
     for record in crate::copies::read(client.consumer(topic)).await? {
         log.insert(
@@ -33,6 +34,15 @@ async fn read(client: &Client, topic: &str) -> Result<Log> {
         );
     }
     Ok(log)
+}
+
+async fn ends_of_events(client: &Client) -> Result<(raw::Topic, Vec<Range<u64>>)> {
+    eventually("the events have ends", async || {
+        let topic = raw::Topic::open(client, EVENTS).await?;
+        let logs: qute_client::Result<Vec<_>> = topic.bounds().await.into_iter().collect();
+        Ok((topic, logs?))
+    })
+    .await
 }
 
 impl Run {
@@ -70,7 +80,16 @@ impl Run {
                 }
                 anyhow::Ok(())
             };
-            let ((), archive) = tokio::try_join!(readers, self.await_archive(&client))?;
+            let upkeep = async {
+                let (topic, logs) = ends_of_events(&client).await?;
+                self.judge_upkeep(&client).await?;
+                self.await_archive(&topic, &logs).await
+            };
+            let ((), archive) = tokio::select! {
+                biased;
+                judged = async { tokio::try_join!(readers, upkeep) } => judged?,
+                never = Box::pin(self.operate(&client)) => match never {},
+            };
             self.check_mirror_warnings()?;
             self.note("all readers have caught up");
             self.count("verdicts");
@@ -108,23 +127,17 @@ impl Run {
         // Without the whole log, a lost snapshot takes keys from new tables only.
         let kept = running.iter().flatten().find(|it| !new.contains(*it));
         ensure!(
-            kept.is_none() || self.frees_table,
+            kept.is_none() || self.setup.frees_table,
             "the running table keeps the lost record {kept:?}"
         );
         Ok(())
     }
 
     /// S38: the archive has this history and no other. S39: after a restore, the log equals the archive that it came from.
-    async fn await_archive(&self, client: &Client) -> Result<Archive> {
-        let (topic, logs) = eventually("the events have ends", async || {
-            let topic = raw::Topic::open(client, EVENTS).await?;
-            let logs: qute_client::Result<Vec<_>> = topic.bounds().await.into_iter().collect();
-            Ok((topic, logs?))
-        })
-        .await?;
+    async fn await_archive(&self, topic: &raw::Topic, logs: &[Range<u64>]) -> Result<Archive> {
         eventually("the archive equals the log", async || {
             let archive = self.store().sound();
-            compare_batches(&topic, &logs, &archive, topic.id()).await?;
+            compare_batches(topic, logs, &archive, topic.id()).await?;
             Ok(archive)
         })
         .await
