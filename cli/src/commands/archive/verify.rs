@@ -90,7 +90,7 @@ pub(super) async fn run(
     }
     if args.allow_expired {
         for expired in &found.expired {
-            super::warn(&expired.to_string());
+            warn(&expired.to_string());
         }
     } else {
         problems.extend(
@@ -118,13 +118,13 @@ pub(super) async fn run(
     {
         for gap in gaps {
             let offsets = format!("the offsets {} to {}", gap.start, gap.end - 1);
-            super::warn(&format!(
+            warn(&format!(
                 "topic {topic} partition {partition}: {offsets} were deleted before they were archived"
             ));
         }
     }
     for (name, id) in &found.partial_tables {
-        super::warn(&format!(
+        warn(&format!(
             "a restore cannot give the whole table {name} ({id}), because no archived snapshot covers what its log lacks: run \
              `qute topic compact {name} --force`, and archive {name} and {name}.snapshot once with --allow-gaps"
         ));
@@ -152,4 +152,8 @@ pub(super) async fn run(
         counted(verified.backups, "backup")
     ));
     Ok(Exit::Done)
+}
+
+fn warn(warning: &str) {
+    say(format_args!("warning: {warning}"));
 }

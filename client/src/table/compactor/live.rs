@@ -23,10 +23,6 @@ struct Window {
     bits: Vec<u64>,
 }
 
-#[expect(
-    clippy::cast_possible_truncation,
-    reason = "a window has at most 2^30 bits"
-)]
 fn word_of(bit: u64) -> usize {
     (bit / 64) as usize
 }
