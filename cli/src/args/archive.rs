@@ -59,12 +59,16 @@ pub(crate) struct ArchiveCommand {
     #[arg(long, value_name = "SIZE", default_value = "16MiB", value_parser = object_bytes)]
     pub object_bytes: u64,
 
+    /// The age at which the store deletes objects; snapshots of tables are renewed before that
+    #[arg(long, value_name = "DURATION", value_parser = object_lifetime)]
+    pub object_lifetime: Option<Duration>,
+
     /// Serve /metrics at this address
     #[arg(long, value_name = "HOST:PORT")]
     pub listen: Option<String>,
 
     /// Check all objects of the archive instead; this needs no cluster
-    #[arg(long, conflicts_with_all = ["regex", "every", "end", "group", "allow_gaps", "no_backup", "with_access", "object_bytes", "listen"])]
+    #[arg(long, conflicts_with_all = ["regex", "every", "end", "group", "allow_gaps", "no_backup", "with_access", "object_bytes", "object_lifetime", "listen"])]
     pub verify: bool,
 
     /// With --verify: accept that the oldest objects of partitions are gone
@@ -104,6 +108,11 @@ fn open(url: &str, instance_role: bool) -> Result<Archive, CommandError> {
         url,
         &Options::default().instance_role(instance_role),
     )?)
+}
+
+pub(crate) fn object_lifetime(text: &str) -> Result<Duration, String> {
+    let allowed = Some(duration::parse(text)?).filter(|it| it.as_secs() >= 86_400);
+    allowed.ok_or_else(|| "it has to be at least 1d".to_owned())
 }
 
 pub(crate) fn object_bytes(text: &str) -> Result<u64, String> {

@@ -467,9 +467,12 @@ async fn table_without_the_beginning_of_its_log_comes_back_from_its_snapshot() {
         site.ok("table c").await,
         "archive --verify --to DIR/archive",
     );
-    site.archive("c d --allow-gaps").await;
-    site.ok(verify)
+    site.archive("c d").await;
+    let snapshots = format!("archive/records/c/{}/snapshots", site.id("c").await);
+    std::fs::remove_dir_all(site.dir.path().join(snapshots)).unwrap();
+    site.call(&format!("{verify} --allow-expired"), "")
         .await
+        .expect(1)
         .says("offsets 0 to 6 were deleted")
         .says("cannot give the whole table c");
     let spare = one().await;
@@ -479,8 +482,8 @@ async fn table_without_the_beginning_of_its_log_comes_back_from_its_snapshot() {
         .says("cannot give the whole table c");
     std::mem::replace(&mut site.cluster, original).stop().await;
 
-    for topics in ["c d c.snapshot d.snapshot", "c d"] {
-        site.archive(topics).await;
+    for _ in 0..2 {
+        site.archive("c d").await;
         assert!(!site.ok(verify).await.err.contains("whole table"));
         site.lose().await;
         let restored = site.ok(RESTORE).await;
@@ -494,6 +497,15 @@ async fn table_without_the_beginning_of_its_log_comes_back_from_its_snapshot() {
     site.ok("topic delete c").await;
     site.ok(RESTORE).await;
     assert_eq!(site.ok("table c").await.text(), whole.text());
+
+    // Nothing renews a deleted table.
+    site.archive("c d").await;
+    site.ok("topic delete c").await;
+    site.archive("d").await;
+    std::fs::remove_dir_all(site.dir.path().join("archive/records/c")).unwrap();
+    site.ok(&format!("{verify} --allow-expired"))
+        .await
+        .says("deleted or replaced");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -4,6 +4,7 @@
 //! qute-archive                          marks an archive, so that a wrong path does not pass for an empty one
 //! qute-archive-id                       what the commits of its archivers name
 //! records/TOPIC/ID/PARTITION/OFFSET     batches; OFFSET is the end of the object before
+//! records/TOPIC/ID/snapshot*/           copies of a table's snapshots
 //! topics/TOPIC/ID/NUMBER                descriptions; the highest number counts
 //! topics/TOPIC/ID/origin                of a restored topic: whose records precede its own
 //! backups/CLUSTER/TIME                  backups of the metadata
@@ -142,6 +143,11 @@ impl Archive {
         Ok(Vec::from_iter(topics))
     }
 
+    /// The ids under which a topic is described.
+    pub async fn topic_ids(&self, topic: &str) -> Result<Vec<TopicId>> {
+        self.directories(&Path::from(TOPICS).join(topic)).await
+    }
+
     /// The newest description. A restored topic has none until it is archived.
     pub async fn description(&self, topic: &str, id: TopicId) -> Result<Option<Description>> {
         Ok(self
@@ -274,7 +280,7 @@ impl Archive {
 pub(crate) struct Objects {
     pub(crate) archive: Archive,
     pub(crate) partition: PartitionId,
-    directory: Path,
+    pub(crate) directory: Path,
 }
 
 impl Objects {

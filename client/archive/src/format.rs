@@ -67,6 +67,10 @@ impl Header {
         self.first < self.end
     }
 
+    pub(crate) fn object_bytes(&self) -> u64 {
+        self.body_bytes + HEADER_BYTES as u64
+    }
+
     /// Reads the beginning of an object of this size.
     pub(crate) fn decode(bytes: &[u8], size: u64) -> Result<Self, Fault> {
         check_version(bytes, MAGIC, VERSION)?;

@@ -19,6 +19,7 @@
 //! | `format` | the bytes of objects |
 //! | `store`, `location`, `directory` | [`Archive`]: requests with deadlines and limits; URLs and credentials; modes of files |
 //! | `catalog`, `manifest` | the names of objects; descriptions of topics, origins and backups |
+//! | `snapshots` | the snapshots of tables, and their copies |
 //! | `history` | reading a partition, also for consumers |
 //! | `archiver` | [`Archiver`] |
 //! | `restore` | loading a topic into a cluster, for `qute cluster restore` |
@@ -40,6 +41,7 @@ mod history;
 mod location;
 mod manifest;
 mod restore;
+mod snapshots;
 mod store;
 #[cfg(test)]
 mod tests;

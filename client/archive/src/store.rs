@@ -22,7 +22,7 @@ const SEARCHES_MAX: usize = 8;
 /// Of an upload whose connection has broken.
 const RETRIES_MAX: usize = 8;
 /// The names that S3 lists in one answer.
-const PAGE: usize = 1000;
+pub(crate) const PAGE: usize = 1000;
 
 /// An archive in a directory or a bucket. Cheap to clone.
 #[derive(Clone)]
@@ -194,25 +194,51 @@ impl Archive {
         after: Option<u64>,
         limit: usize,
     ) -> Result<Vec<u64>> {
+        let (own, mut numbers): (&str, _) = (directory.as_ref(), Vec::new());
+        let mut visit = |parent: &str, number: u64, _: u64| {
+            if parent == own && Some(number) > after {
+                numbers.push(number);
+            }
+            numbers.len() < limit
+        };
+        self.visit(directory, after, &mut visit).await?;
+        numbers.sort_unstable();
+        Ok(numbers)
+    }
+
+    /// Gives `visit` the directory, number and size of each numbered object below `directory`, in any order, until it returns false.
+    pub(crate) async fn visit(
+        &self,
+        directory: &Path,
+        after: Option<u64>,
+        visit: &mut (dyn FnMut(&str, u64, u64) -> bool + Send),
+    ) -> Result<()> {
         let mut listing = match after {
             Some(after) => self
                 .counted()
                 .list_with_offset(Some(directory), &numbered(directory, after)),
             None => self.counted().list(Some(directory)),
         };
-        let mut numbers = Vec::new();
-        while numbers.len() < limit
-            && let Some(object) = self
-                .request("list", directory, 0, listing.try_next())
-                .await?
+        let mut listed = 0;
+        while let Some(object) = self
+            .request("list", directory, 0, listing.try_next())
+            .await?
         {
-            let number = object.location.filename().and_then(|it| it.parse().ok());
-            numbers.extend(number.filter(|it: &u64| {
-                Some(*it) > after && numbered(directory, *it) == object.location
-            }));
+            if listed == PAGE {
+                self.requests.fetch_add(1, Relaxed);
+                listed = 0;
+            }
+            listed += 1;
+            let path: &str = object.location.as_ref();
+            if let Some((parent, name)) = path.rsplit_once('/')
+                && let Ok(number) = name.parse::<u64>()
+                && name == format!("{number:020}")
+                && !visit(parent, number, object.size)
+            {
+                break;
+            }
         }
-        numbers.sort_unstable();
-        Ok(numbers)
+        Ok(())
     }
 
     /// The names of the directories in a directory that are values of `T`, in order.

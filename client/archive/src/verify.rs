@@ -218,6 +218,15 @@ async fn verify_partition(
     found: &mut Verification,
     progress: &(dyn Fn(u64, u64) + Sync),
 ) -> Result<()> {
+    let place = objects.partition;
+    let expires_below = match objects
+        .archive
+        .open_history(topic, place.topic, place.partition, true)
+        .await
+    {
+        Err(error) if error.is_of_object() => 0,
+        history => history?.expires_below().await?,
+    };
     let names = objects.names().await?;
     let start = names.first().copied().unwrap_or(known.end);
     if known.start < start {
@@ -252,7 +261,10 @@ async fn verify_partition(
         partition.add(&header);
         // A listing can lack an object that was created meanwhile.
         if header.end < next && found.note(objects.header(header.end).await)? == Some(None) {
-            found.problems.push(objects.hole(header.end, next));
+            match next <= expires_below {
+                true => found.expired.push(objects.lost_beginning(header.end, next)),
+                false => found.problems.push(objects.hole(header.end, next)),
+            }
         }
     }
     found.partitions.push(partition);

@@ -37,6 +37,8 @@ pub struct Options {
     pub allow_gaps: bool,
     /// See [`Archiver::object_bytes`].
     pub object_bytes: u64,
+    /// See [`Archiver::object_lifetime`].
+    pub object_lifetime: Option<Duration>,
     /// Stores a backup with each round.
     pub backup: bool,
     /// Backups have users, rules and quotas.
@@ -59,6 +61,7 @@ impl Default for Options {
             every: Duration::from_secs(300),
             allow_gaps: false,
             object_bytes: 16 << 20,
+            object_lifetime: None,
             backup: true,
             with_access: false,
             end: false,
@@ -141,6 +144,7 @@ impl Archiving {
             .every(options.every)
             .allow_gaps(options.allow_gaps)
             .object_bytes(options.object_bytes)
+            .object_lifetime(options.object_lifetime)
             .persistent(options.persistent)
             .on_warning(move |it| drop(warn.try_send(it.to_owned())));
         if options.regex {

@@ -11,7 +11,7 @@ use qute_input::{file, tls};
 use qute_operations::agent::{ArchiveTask, CompactTask, LagTask, MirrorTask, Options};
 
 use super::section::Section;
-use crate::args::archive::object_bytes;
+use crate::args::archive::{object_bytes, object_lifetime};
 use crate::args::{Agent, Compression, Credentials, Global};
 use crate::commands::exporter::round;
 use crate::connection::config_for;
@@ -123,6 +123,7 @@ fn archive(mut task: ArchiveTask, mut section: Section) -> Result<ArchiveTask, C
     section.set("every", &mut options.every, interval)?;
     section.set("group", &mut options.group, text)?;
     section.set("object_bytes", &mut options.object_bytes, object_bytes)?;
+    options.object_lifetime = section.get("object_lifetime", object_lifetime)?;
     options.allow_gaps = section.flag("allow_gaps", false)?;
     options.backup = section.flag("backup", true)?;
     options.with_access = section.flag("with_access", false)?;

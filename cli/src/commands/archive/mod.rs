@@ -77,6 +77,7 @@ fn options(args: &ArchiveCommand) -> Options {
         every: args.every,
         allow_gaps: args.allow_gaps,
         object_bytes: args.object_bytes,
+        object_lifetime: args.object_lifetime,
         backup: !args.no_backup,
         with_access: args.with_access,
         end: args.end,

@@ -1,7 +1,7 @@
 //! `qute archive --verify`.
 
 use qute_archive::{Archive, VerifiedPartition};
-use qute_operations::restore::backup_problems;
+use qute_operations::restore::{backup_problems, is_retired};
 use serde::Serialize;
 
 use crate::args::{ArchiveCommand, Global};
@@ -100,6 +100,17 @@ pub(super) async fn run(
                 .map(|it| format!("{it}; if that is expiry, pass --allow-expired")),
         );
     }
+    for (name, id) in &found.partial_tables {
+        let problem = format!(
+            "a restore cannot give the whole table {name} ({id}), because no archived snapshot covers what its log lacks"
+        );
+        match is_retired(archive, name, *id).await? {
+            true => warn(&format!("{problem}; it has been deleted or replaced")),
+            false => problems.push(format!(
+                "{problem}; an archiver stores one if the cluster has it"
+            )),
+        }
+    }
     if found.partitions.is_empty() && problems.is_empty() {
         problems.push(format!("{archive} has no topic"));
     }
@@ -122,12 +133,6 @@ pub(super) async fn run(
                 "topic {topic} partition {partition}: {offsets} were deleted before they were archived"
             ));
         }
-    }
-    for (name, id) in &found.partial_tables {
-        warn(&format!(
-            "a restore cannot give the whole table {name} ({id}), because no archived snapshot covers what its log lacks: run \
-             `qute topic compact {name} --force`, and archive {name} and {name}.snapshot once with --allow-gaps"
-        ));
     }
     verified.problems.iter().for_each(say);
     if let problems @ 1.. = verified.problems.len() {

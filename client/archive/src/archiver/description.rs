@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::Archiver;
+use super::audit::Findings;
 use super::identity::Writer;
 use crate::catalog::{DescribedPartition, Description, TOPICS, directory};
 use crate::error::Result;
@@ -25,6 +26,9 @@ struct Document {
     /// The newest comes first. Earlier releases name none.
     #[serde(default)]
     writers: Vec<Writer>,
+    /// By partition. Restores read `expires_below`.
+    #[serde(default)]
+    audits: Vec<Findings>,
 }
 
 /// The descriptions of one topic.
@@ -62,12 +66,21 @@ impl Descriptions {
         }
     }
 
+    pub(super) fn findings(&self, partition: usize) -> Findings {
+        let stored = self
+            .stored
+            .as_ref()
+            .and_then(|(_, it)| it.audits.get(partition));
+        stored.copied().unwrap_or_default()
+    }
+
     /// Stores a description if something has changed. `ends_can_wait`: see [`ENDS_EVERY`].
     pub(super) async fn update(
         &mut self,
         archiver: &Archiver,
         listed: &mut TopicDescription,
         ends: &[u64],
+        mut audits: Vec<Findings>,
         ends_can_wait: bool,
     ) -> Result<()> {
         let (archive, writer) = (&archiver.archive, Writer::of(archiver));
@@ -83,7 +96,14 @@ impl Descriptions {
             let change = self
                 .newest()
                 .map_or(Change::Other, |it| change(it, &description));
+            let mut has_expired = false;
+            for (number, own) in audits.iter_mut().enumerate() {
+                let stored = self.findings(number).expires_below;
+                has_expired |= own.expires_below > stored;
+                own.expires_below = own.expires_below.max(stored);
+            }
             if self.writers().contains(&writer)
+                && !has_expired
                 && (change == Change::None || (change == Change::Ends && ends_wait))
             {
                 return Ok(());
@@ -97,6 +117,7 @@ impl Descriptions {
             let document = Document {
                 description,
                 writers,
+                audits: audits.clone(),
             };
             if archive.create_json(&path, &document).await? {
                 self.stored = Some((number, document));

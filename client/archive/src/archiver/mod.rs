@@ -17,14 +17,17 @@
 //! | `progress.rs` | how far each topic is, and why it fails |
 //! | `backups.rs` | taking and storing backups |
 //! | `topic.rs`, `partition.rs`, `description.rs` | a pass over one topic, and the objects that it creates |
+//! | `audit/`, `snapshot.rs` | storing again what has expired, and the snapshots that tables need |
 //! | `identity.rs` | which archive a commit speaks for |
 
+mod audit;
 mod backups;
 mod description;
 mod identity;
 mod partition;
 mod progress;
 mod round;
+mod snapshot;
 mod survey;
 mod topic;
 
@@ -51,6 +54,7 @@ const EVERY_MAX: Duration = Duration::from_secs(365 * 86_400);
 const UPLOADS_MAX: usize = 8;
 const RESERVED_UPLOADS: usize = 4;
 const DESCRIBING_MAX: usize = 16;
+const AUDITING_MAX: usize = 16;
 
 type OfText<T> = Box<dyn Fn(&str) -> T + Send + Sync>;
 type TakeBackup = Box<dyn Fn() -> BoxFuture<'static, Result<Vec<u8>, String>> + Send + Sync>;
@@ -59,7 +63,8 @@ type TakeBackup = Box<dyn Fn() -> BoxFuture<'static, Result<Vec<u8>, String>> + 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Status {
-    /// The records that it has uploaded. Those of another archiver do not count, nor does an upload whose answer was lost.
+    /// The records that it has uploaded, also in snapshots or for a second time. Those of another archiver do not count, nor
+    /// does an upload whose answer was lost.
     pub records: u64,
     /// Their size as batches.
     pub bytes: u64,
@@ -91,7 +96,7 @@ pub struct FailingTopic {
     pub error: String,
     /// Since when, in Unix milliseconds.
     pub since_ms: u64,
-    /// Its records before this time are archived. `None` if it has completed no round in this run.
+    /// Its records before this time are archived. `None` if it has completed no round in this run, or lacks older ones.
     pub complete_ms: Option<u64>,
 }
 
@@ -129,6 +134,7 @@ pub struct Archiver {
     allow_gaps: bool,
     is_persistent: bool,
     object_bytes: u64,
+    object_lifetime: Option<Duration>,
     backup: Option<TakeBackup>,
     warn: OfText<()>,
     warned: Mutex<BTreeSet<String>>,
@@ -136,6 +142,10 @@ pub struct Archiver {
     health: Mutex<Health>,
     /// Bounds the requests for origins and descriptions.
     describing: Semaphore,
+    /// Bounds the listings and reads of audits.
+    auditing: Semaphore,
+    /// The last one.
+    sweep: Mutex<audit::Sweep>,
     uploads: Semaphore,
     /// A topic takes one of these at most, so that its hung uploads leave some for the others.
     reserved_uploads: Semaphore,
@@ -160,12 +170,15 @@ impl Archiver {
             allow_gaps: false,
             is_persistent: false,
             object_bytes: OBJECT_BYTES_MAX,
+            object_lifetime: None,
             backup: None,
             warn: Box::new(|warning| tracing::warn!("{warning}")),
             warned: Mutex::default(),
             status: Mutex::default(),
             health: Mutex::default(),
             describing: Semaphore::new(DESCRIBING_MAX),
+            auditing: Semaphore::new(AUDITING_MAX),
+            sweep: Mutex::default(),
             uploads: Semaphore::new(UPLOADS_MAX),
             reserved_uploads: Semaphore::new(RESERVED_UPLOADS),
             reading: Semaphore::new(1),
@@ -204,6 +217,13 @@ impl Archiver {
     #[must_use]
     pub fn object_bytes(mut self, bytes: u64) -> Self {
         self.object_bytes = bytes.clamp(1, OBJECT_BYTES_MAX);
+        self
+    }
+
+    /// The age at which the store deletes objects, if it does. Each table's snapshot is then stored again after half of it.
+    #[must_use]
+    pub fn object_lifetime(mut self, lifetime: Option<Duration>) -> Self {
+        self.object_lifetime = lifetime;
         self
     }
 

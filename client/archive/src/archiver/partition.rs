@@ -3,6 +3,8 @@
 //! All archivers give it the same name: the end of the last one, or the offset at which this topic id begins. So one of them
 //! creates it, and the others go on from the end in its header. That is also all that a lost answer or a restart needs.
 
+mod bounds;
+
 use std::ops::Range;
 use std::time::Duration;
 
@@ -16,6 +18,7 @@ use super::{Archiver, Round};
 use crate::catalog::Objects;
 use crate::error::{Error, ErrorKind, Result};
 use crate::format::{Header, ObjectBuilder};
+use crate::snapshots::Copies;
 use crate::store::is_cold;
 
 /// How long a slow leader can hold up the read of another partition.
@@ -26,6 +29,7 @@ const READ_WAIT_MAX: Duration = Duration::from_millis(250);
 struct Object {
     name: u64,
     end: u64,
+    has_gap: bool,
     /// Its last record.
     seen: Option<Fingerprint>,
 }
@@ -38,20 +42,25 @@ impl From<Header> for Object {
         let seen = header
             .has_records()
             .then(|| Fingerprint::new(end - 1, last.broker_time_ms, Some(last.crc)));
-        Self { name, end, seen }
+        Self {
+            name,
+            end,
+            has_gap: name < header.first,
+            seen,
+        }
     }
 }
 
 pub(super) struct Partition {
-    topic: String,
-    log: raw::Partition,
-    objects: Objects,
+    pub(super) topic: String,
+    pub(super) log: raw::Partition,
+    pub(super) objects: Objects,
     /// The name of the first object: 0, or the end of the topic's origin or of the objects that are gone.
     start: u64,
     /// The last object that is known.
     last: Option<Object>,
     /// The log has been compared with the archive.
-    is_checked: bool,
+    pub(super) is_checked: bool,
     /// Those of the log at the start of this pass. `None`: the leader has not answered.
     bounds: Option<Range<u64>>,
     /// The records below it are due.
@@ -67,6 +76,9 @@ pub(super) struct Partition {
     pub(super) commits_as: Option<Identity>,
     pub(super) described_end: u64,
     pub(super) is_compacted: bool,
+    pub(super) needs_audit: bool,
+    /// Objects were stored again, and can outlive their successors.
+    pub(super) has_expired: bool,
 }
 
 impl Partition {
@@ -87,6 +99,8 @@ impl Partition {
             commits_as: None,
             described_end: 0,
             is_compacted: false,
+            needs_audit: true,
+            has_expired: false,
         }
     }
 
@@ -107,7 +121,7 @@ impl Partition {
     /// Notes the rounds that it has completed.
     pub(super) fn conclude(&mut self) {
         let end = self.end();
-        if !self.is_checked {
+        if !self.is_checked || self.needs_audit {
             return;
         }
         if self.target <= end {
@@ -119,6 +133,35 @@ impl Partition {
 
     pub(super) fn end(&self) -> u64 {
         self.last.map_or(self.start, |it| it.end)
+    }
+
+    pub(super) fn last_name(&self) -> Option<u64> {
+        self.last.map(|it| it.name)
+    }
+
+    /// At the start of this pass.
+    pub(super) fn log_start(&self) -> u64 {
+        self.bounds.as_ref().map_or(0, |it| it.start)
+    }
+
+    pub(super) fn copies(&self) -> Copies {
+        let place = self.objects.partition;
+        Copies::new(
+            &self.objects.archive,
+            &self.topic,
+            place.topic,
+            place.partition,
+        )
+    }
+
+    /// Makes the records below this offset due, and returns whether they are archived.
+    pub(super) fn reach(&mut self, offset: u64) -> bool {
+        self.target = self.target.max(offset);
+        self.end() >= offset
+    }
+
+    pub(super) fn can_be_audited(&self) -> bool {
+        self.needs_audit && self.is_checked && self.bounds.is_some()
     }
 
     pub(super) fn has_work(&self) -> bool {
@@ -141,10 +184,12 @@ impl Partition {
     /// Creates one object if one is due, and commits. Returns by how many records the archive has grown.
     pub(super) async fn advance(&mut self, archiver: &Archiver) -> Result<u64> {
         self.find_last(archiver).await?;
-        let first = self
-            .end()
-            .max(self.bounds.as_ref().map_or(0, |it| it.start));
-        if self.is_behind_commit() {
+        let first = self.end().max(self.log_start());
+        // Up to the described end, objects have expired, which is no fault of the group.
+        if self
+            .commit
+            .is_some_and(|it| it.offset > self.end().max(self.described_end))
+        {
             archiver.warn_once(format!(
                 "group {} is ahead of {} in topic {}, so retention does not wait for this archive: the group was reset, objects \
                  are gone, or a copy or another archive uses the same group",
@@ -190,11 +235,14 @@ impl Partition {
         // If it has expired, a new archiver would choose another name for the next one.
         if let Some(last) = self.last {
             self.last = self.object(archiver, last.name).await?;
+            self.needs_audit |= self.last.is_none();
         }
         if self.last.is_none()
             && let Some(name) = self.objects.last_name().await?
+            && name >= self.start
         {
             self.last = self.object(archiver, name).await?;
+            self.needs_audit |= self.is_compacted;
         }
         self.follow(archiver).await.map(drop)
     }
@@ -204,6 +252,7 @@ impl Partition {
         let known = self.end();
         while let Some(object) = self.object(archiver, self.end()).await? {
             self.last = Some(object);
+            self.needs_audit |= object.has_gap;
         }
         Ok(known < self.end())
     }
@@ -233,59 +282,12 @@ impl Partition {
             let text = "its last object is in cold storage, so the archive goes on without comparing it with the log";
             archiver.warn_once(self.refusal(text).to_string());
         }
-        Some(Object { name, end, seen })
-    }
-
-    /// Bounds that can be compared with the end of the archive, although another archiver moves that and frees the log.
-    async fn log_bounds(&mut self, archiver: &Archiver) -> Result<Range<u64>> {
-        loop {
-            let bounds = self.log.bounds().await?;
-            if bounds.start <= self.end() || !self.follow(archiver).await? {
-                return Ok(bounds);
-            }
-        }
-    }
-
-    /// Returns the offsets that the archive loses by going on.
-    async fn check_bounds(
-        &mut self,
-        archiver: &Archiver,
-        bounds: &Range<u64>,
-    ) -> Result<Range<u64>> {
-        let mut archived = self.end();
-        if bounds.end < archived {
-            return Err(self.diverged(
-                archiver,
-                &format!(
-                    "the log ends at {}, but the archive at {archived}",
-                    bounds.end
-                ),
-            ));
-        }
-        if self.last.is_none() && archived < bounds.start {
-            let place = self.objects.partition;
-            let description = archiver
-                .archive
-                .description(&self.topic, place.topic)
-                .await?;
-            archived = archived.max(description.map_or(0, |it| it.end(place.partition)));
-            // Objects that cannot be written again keep their names, so that readers see the loss.
-            if archived <= bounds.start {
-                self.start = archived;
-            }
-        }
-        // An archive can begin anywhere, but a table needs all records.
-        if archived >= bounds.start || (archived == 0 && !self.is_compacted) {
-            return Ok(0..0);
-        }
-        let gap = archived..bounds.start;
-        match archiver.allow_gaps {
-            true => Ok(gap),
-            false => Err(self.refusal(&format!(
-                "{}; --allow-gaps goes on without them",
-                self.loss(&gap)
-            ))),
-        }
+        Some(Object {
+            name,
+            end,
+            has_gap: false,
+            seen,
+        })
     }
 
     /// The last archived record.
@@ -294,7 +296,7 @@ impl Partition {
     }
 
     /// S38: what was just read continues the archive. Objects are never replaced, so an archiver cannot go back to a fork.
-    async fn check_history(&self, archiver: &Archiver) -> Result<()> {
+    pub(super) async fn check_history(&self, archiver: &Archiver) -> Result<()> {
         if let Some(seen) = self.seen()
             && self.log.has_lost(seen).await?
         {
@@ -311,20 +313,30 @@ impl Partition {
     async fn read(&self, archiver: &Archiver, bounds: Range<u64>) -> Result<ObjectBuilder> {
         let (name, first) = (self.end(), self.end().max(bounds.start));
         let mut object = ObjectBuilder::new(self.objects.partition, name, first);
-        if name >= self.target || first >= bounds.end {
-            return Ok(object);
+        if name < self.target && first < bounds.end {
+            self.fill(archiver, &mut object, bounds.end).await?;
         }
+        Ok(object)
+    }
+
+    /// Adds batches until the object is full or reaches `end`.
+    pub(super) async fn fill(
+        &self,
+        archiver: &Archiver,
+        object: &mut ObjectBuilder,
+        end: u64,
+    ) -> Result<()> {
         let _reading = timeout(READ_WAIT_MAX, archiver.reading.acquire()).await;
         let mut reader = self
             .log
-            .read(first..bounds.end, archiver.object_bytes)
+            .read(object.header.end..end, archiver.object_bytes)
             .await?;
         while let Some(batches) = reader.next().await? {
             if object.fill(&batches, archiver.object_bytes) {
                 break;
             }
         }
-        Ok(object)
+        Ok(())
     }
 
     async fn upload(
@@ -338,7 +350,7 @@ impl Partition {
         // Before the upload, whose answer can be lost.
         if !gap.is_empty() {
             archiver.warn_once(self.refusal(&self.loss(&gap)).to_string());
-        } else if header.name < header.first {
+        } else if header.name < header.first && !self.is_compacted {
             let start = format!(
                 "the archive begins at offset {}, since the log has no earlier records",
                 header.first
@@ -352,6 +364,7 @@ impl Partition {
             };
         }
         self.last = Some(header.into());
+        self.needs_audit |= header.name < header.first;
         let (mut status, records) = (archiver.status.lock(), header.end - header.first);
         status.objects += 1;
         status.records += records;
@@ -362,19 +375,22 @@ impl Partition {
     }
 
     fn loss(&self, gap: &Range<u64>) -> String {
-        let table = if self.is_compacted {
-            format!(
-                ", so a restore can give the whole table only if {}.snapshot is archived too",
-                self.topic
-            )
-        } else {
-            String::new()
+        let table = match self.is_compacted {
+            true => ", so the whole table needs a snapshot that covers them",
+            false => "",
         };
         format!(
             "the offsets {} to {} are neither in the log nor in the archive{table}",
             gap.start,
             gap.end - 1
         )
+    }
+
+    pub(super) fn incomplete(&self, cause: &str) -> Error {
+        self.refusal(&format!(
+            "a restore cannot give the whole table, because {cause}; `qute topic compact {} --accept-loss` continues with what is left",
+            self.topic
+        ))
     }
 
     fn diverged(&self, archiver: &Archiver, finding: &str) -> Error {

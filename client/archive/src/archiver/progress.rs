@@ -9,6 +9,7 @@ use qute_client::TopicId;
 use qute_env::time::unix_ms;
 use tokio::time::Instant;
 
+use super::audit::Watched;
 use super::survey::{Survey, check_retention};
 use super::topic::{Topic, is_transient};
 use super::{Archiver, FailingTopic, Round};
@@ -51,6 +52,8 @@ struct Entry {
     failure: Option<(Error, Instant)>,
     /// Its retention does not wait, or it is named and absent. No records are missing for that.
     mistake: Option<Error>,
+    /// What its audits cannot repair. Its new records are archived all the same.
+    flaw: Option<Error>,
     reported_ms: Option<u64>,
     warner: Warner,
 }
@@ -99,7 +102,7 @@ impl Entry {
     }
 
     fn problem(&self, name: &str) -> Option<String> {
-        let text = match (&self.failure, &self.mistake) {
+        let text = match (&self.failure, self.flaw.as_ref().or(self.mistake.as_ref())) {
             (Some((error, _)), _) | (None, Some(error)) => error.to_string(),
             (None, None) if self.is_late => format!(
                 "topic {name} is more than a round behind: it has a backlog, or a request hangs"
@@ -120,6 +123,12 @@ pub(super) struct Progress(BTreeMap<String, Entry>);
 impl Progress {
     pub(super) fn names(&self) -> BTreeSet<String> {
         self.0.keys().cloned().collect()
+    }
+
+    /// Of the topics that are not in a pass.
+    pub(super) fn watched(&self) -> Vec<Watched> {
+        let resting = self.0.values().filter_map(|it| it.topic.as_ref());
+        resting.flat_map(Topic::watched).collect()
     }
 
     /// Follows the survey, and lends out the topics that need a pass.
@@ -187,6 +196,7 @@ impl Progress {
             None => entry.tried = None,
         }
         (entry.complete, entry.archived) = (topic.complete, topic.archived());
+        entry.flaw = topic.flaw();
         (entry.topic, entry.is_running) = (Some(topic), false);
     }
 
@@ -249,11 +259,16 @@ impl Progress {
     }
 
     /// The result of a run to the end, once it has one. It waits out outages, unless it fails anyway.
-    pub(super) fn outcome(&self, round: Round) -> Option<Result<()>> {
+    pub(super) fn outcome(&self, round: Round, allows_gaps: bool) -> Option<Result<()>> {
         let error = self.0.values().find_map(|it| {
             it.lasting_error()
                 .or(it.mistake.as_ref().filter(|_| it.is_absent()))
         });
+        let flaw = self
+            .0
+            .values()
+            .find_map(|it| it.flaw.as_ref())
+            .filter(|_| !allows_gaps);
         let has_ended = |it: &Entry| match it.failure {
             Some(_) => error.is_some() && it.is_left_behind(),
             None => !it.is_running && !it.needs_pass(round),
@@ -261,7 +276,7 @@ impl Progress {
         self.0
             .values()
             .all(has_ended)
-            .then(|| error.cloned().map_or(Ok(()), Err))
+            .then(|| error.or(flaw).cloned().map_or(Ok(()), Err))
     }
 
     pub(super) fn manifest(&self, round: Round) -> Manifest {
@@ -291,12 +306,17 @@ impl Progress {
             if let Some(problem) = &problem {
                 entry.warner.warn(archiver, problem);
             }
-            match problem.filter(|_| entry.is_left_behind() || entry.mistake.is_some()) {
+            match problem.filter(|_| {
+                entry.is_left_behind() || entry.mistake.is_some() || entry.flaw.is_some()
+            }) {
                 Some(error) => failing.push(FailingTopic {
                     topic: name.clone(),
                     error,
                     since_ms: *entry.reported_ms.get_or_insert_with(unix_ms),
-                    complete_ms: entry.complete.map(|it| it.time_ms),
+                    complete_ms: entry
+                        .complete
+                        .filter(|_| entry.flaw.is_none())
+                        .map(|it| it.time_ms),
                 }),
                 None => entry.reported_ms = None,
             }

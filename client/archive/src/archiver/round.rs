@@ -16,6 +16,7 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 use qute_env::time::unix_ms;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::audit::Sweep;
 use super::backups::{self, Backup, State};
 use super::identity::Identity;
 use super::progress::{Progress, Warner};
@@ -32,8 +33,13 @@ const BACKUP_WAIT_MAX: Duration = Duration::from_secs(2);
 const REVIEW_DELAY: Duration = Duration::from_millis(50);
 /// While a pass hangs, no event says that the patience with its topic is over.
 const REVIEW_EVERY: Duration = Duration::from_secs(1);
+/// Sweeps are so many intervals apart, but within these limits.
+const SWEEP_ROUNDS: u32 = 12;
+const SWEEP_EVERY_MIN: Duration = Duration::from_secs(10);
+const SWEEP_EVERY_MAX: Duration = Duration::from_secs(3600);
 
 enum Event {
+    Swept(Sweep),
     Taken(Result<Backup>),
     Surveyed(Round, Box<Result<Survey>>),
     /// Without a round if the store has not answered.
@@ -55,6 +61,9 @@ struct Rounds<'a> {
     /// When the next survey begins.
     survey_at: Option<Instant>,
     last_survey: Instant,
+    /// When the last sweep began.
+    last_sweep: Instant,
+    is_sweeping: bool,
     is_surveying: bool,
     /// The last round in which the cluster and the store have answered.
     surveyed: Option<Round>,
@@ -115,6 +124,8 @@ impl<'a> Rounds<'a> {
             due: begun,
             survey_at: None,
             last_survey: begun,
+            last_sweep: begun,
+            is_sweeping: false,
             is_surveying: false,
             surveyed: None,
             is_reachable: false,
@@ -204,7 +215,7 @@ impl<'a> Rounds<'a> {
         let other = self.mistake.clone().or_else(|| self.backup_error.clone());
         Some(
             self.topics
-                .outcome(self.round)?
+                .outcome(self.round, self.archiver.allow_gaps)?
                 .and(other.map_or(Ok(()), Err)),
         )
     }
@@ -217,6 +228,7 @@ impl<'a> Rounds<'a> {
             time_ms: unix_ms(),
         };
         self.due = begun + archiver.every;
+        self.sweep();
         self.is_backup_owed = !matches!(self.backup, State::Idle);
         if let (State::Idle, Some(take)) = (&self.backup, &archiver.backup) {
             self.backup = State::Busy;
@@ -225,6 +237,16 @@ impl<'a> Rounds<'a> {
             self.survey_by(begun + BACKUP_WAIT_MAX);
         } else {
             self.survey_by(begun);
+        }
+    }
+
+    fn sweep(&mut self) {
+        let archiver = self.archiver;
+        let every = (archiver.every * SWEEP_ROUNDS).clamp(SWEEP_EVERY_MIN, SWEEP_EVERY_MAX);
+        if !self.to_end && !self.is_sweeping && self.last_sweep.elapsed() >= every {
+            (self.is_sweeping, self.last_sweep) = (true, self.round.begun);
+            let sweep = Sweep::take(&archiver.archive, self.round.number, self.topics.watched());
+            self.running.push(sweep.map(Event::Swept).boxed());
         }
     }
 
@@ -277,6 +299,13 @@ impl<'a> Rounds<'a> {
     /// An error ends the run.
     fn handle(&mut self, event: Event) -> Result<()> {
         match event {
+            Event::Swept(sweep) => {
+                *self.archiver.sweep.lock() = sweep;
+                self.is_sweeping = false;
+                // The audits do not wait for the next interval.
+                self.round.number += 1;
+                self.survey_by(Instant::now());
+            }
             Event::Taken(taken) => {
                 self.survey_at = Some(Instant::now());
                 match taken {

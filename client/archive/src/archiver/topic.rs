@@ -13,6 +13,7 @@ use qute_proto::v1::Fingerprint;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep};
 
+use super::audit::{Audit, Watched};
 use super::description::Descriptions;
 use super::identity::{self, Commit, Identity, Owner, Writer};
 use super::partition::Partition;
@@ -24,6 +25,8 @@ use crate::restore::Restore;
 
 /// How long a topic waits for the uploads of others before it uses the reserve.
 const RESERVE_AFTER: Duration = Duration::from_millis(500);
+/// Audits get half an interval in a pass, and at least this.
+const AUDIT_TIME_MIN: Duration = Duration::from_secs(1);
 
 type Log = qute_client::Result<raw::CheckedLog>;
 
@@ -41,6 +44,8 @@ pub(super) struct Topic {
     opened: raw::Topic,
     listed: TopicDescription,
     partitions: Vec<Partition>,
+    /// By partition.
+    audits: Vec<Audit>,
     descriptions: Descriptions,
     /// By partition, read before this pass looks at the archive. `None`: the coordinator has not answered.
     commits: Option<Vec<Option<Commit>>>,
@@ -79,6 +84,7 @@ impl Topic {
                 listed,
                 commits,
                 partitions: Vec::new(),
+                audits: Vec::new(),
                 descriptions: Descriptions::default(),
                 logs: Vec::new(),
                 is_slow: false,
@@ -108,6 +114,17 @@ impl Topic {
             topic_id: self.id(),
             ends: ends.collect(),
         })
+    }
+
+    pub(super) fn flaw(&self) -> Option<Error> {
+        self.audits.iter().find_map(|it| it.flaw.clone())
+    }
+
+    pub(super) fn watched(&self) -> Vec<Watched> {
+        self.audits
+            .iter()
+            .flat_map(|it| it.watched.clone())
+            .collect()
     }
 
     fn is_described(&self) -> bool {
@@ -178,6 +195,7 @@ impl Topic {
             return Ok(());
         }
         let mut errors = self.upload(archiver, pass.until).await;
+        errors.extend(self.audit(archiver).await);
         errors.extend(
             self.logs
                 .iter()
@@ -213,11 +231,18 @@ impl Topic {
             partition.commit = commit;
             partition.commits_as = can_commit.then_some(pass.identity);
             partition.described_end = self.descriptions.newest().map_or(0, |it| it.end(number));
+            partition.needs_audit |= partition.is_compacted != is_compacted(&self.listed.config);
             partition.is_compacted = is_compacted(&self.listed.config);
             partition.plan(
                 self.logs.get(index).and_then(|it| it.as_ref().ok()),
                 pass.round,
             );
+            let findings = self.descriptions.findings(index);
+            partition.has_expired = findings.expires_below.is_some();
+            if self.audits.len() == index {
+                self.audits.push(Audit::new(findings));
+            }
+            self.audits[index].plan(archiver, partition, pass.round);
         }
         self.check_group(archiver, pass.to_end).await?;
         self.describe(archiver, pass).await?;
@@ -299,10 +324,28 @@ impl Topic {
 
     async fn describe(&mut self, archiver: &Archiver, pass: Pass) -> Result<()> {
         let ends = Vec::from_iter(self.partitions.iter().map(Partition::end));
+        let audits = Vec::from_iter(self.audits.iter().map(|it| it.findings));
         let ends_can_wait = archiver.backup.is_some() && !pass.to_end;
         self.descriptions
-            .update(archiver, &mut self.listed, &ends, ends_can_wait)
+            .update(archiver, &mut self.listed, &ends, audits, ends_can_wait)
             .await
+    }
+
+    async fn audit(&mut self, archiver: &Archiver) -> Vec<Error> {
+        let until = Instant::now() + (archiver.every / 2).max(AUDIT_TIME_MIN);
+        let (mut running, mut results) = (FuturesUnordered::new(), Vec::new());
+        for (audit, partition) in self.audits.iter_mut().zip(&mut self.partitions) {
+            if partition.can_be_audited() {
+                running.push(audit.run(archiver, partition, until));
+            }
+            if running.len() == UPLOADS_MAX {
+                results.extend(running.next().await);
+            }
+        }
+        while let Some(result) = running.next().await {
+            results.push(result);
+        }
+        results.into_iter().filter_map(Result::err).collect()
     }
 
     /// Partitions take turns by objects.

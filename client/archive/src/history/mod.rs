@@ -8,6 +8,7 @@
 //! | between an object's name and its first record | the log had lost them before they were archived | the next records |
 //! | after an object, below a later one or the described end | an object is lost | an error that names it |
 
+mod expiry;
 mod reader;
 mod salvage;
 
@@ -33,9 +34,9 @@ pub struct Chunk {
 }
 
 /// The offsets that are stored under one topic id.
-struct Span {
-    objects: Objects,
-    offsets: Range<u64>,
+pub(crate) struct Span {
+    pub(crate) objects: Objects,
+    pub(crate) offsets: Range<u64>,
 }
 
 /// What a read does at an offset below the first object.
@@ -322,7 +323,7 @@ impl History {
 
     async fn names(&self) -> Result<Vec<u64>> {
         let mut names = Vec::new();
-        for span in self.origins.iter().rev().chain([&self.own]) {
+        for span in self.spans() {
             let listed = span.objects.names().await?;
             names.extend(listed.into_iter().filter(|it| span.offsets.contains(it)));
         }
@@ -364,7 +365,12 @@ impl History {
         header
     }
 
-    fn span(&self, offset: u64) -> &Span {
+    /// The oldest comes first.
+    pub(crate) fn spans(&self) -> Vec<&Span> {
+        self.origins.iter().rev().chain([&self.own]).collect()
+    }
+
+    pub(crate) fn span(&self, offset: u64) -> &Span {
         let earlier = self.origins.iter().find(|it| it.offsets.contains(&offset));
         earlier.unwrap_or(&self.own)
     }

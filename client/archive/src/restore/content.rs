@@ -147,18 +147,21 @@ impl<'a> Request<'a> {
                 return Source::finished(history, start, fixed.end(number)).await;
             }
         }
+        let expired = history.skip_expired().await?;
         let salvage = match selection.accepts_loss {
             true => history.salvage().await?,
             false => Salvage::default(),
         };
         let since_ms = selection.since_ms.filter(|_| !is_table);
-        Source::plan(
+        let mut source = Source::plan(
             history,
             since_ms,
             selection.keep_from.get(&number).copied(),
             salvage,
         )
-        .await
+        .await?;
+        source.lost_beginning = expired.or(source.lost_beginning);
+        Ok(source)
     }
 
     /// All but the sources and the snapshots.

@@ -5,30 +5,33 @@
 
 use std::ops::Range;
 
-use object_store::path::Path;
+use qute_client::Append;
 use qute_client::raw::{Appender, Batch, Partition, SnapshotHeader, SnapshotMarker, Topic};
-use qute_client::{Append, TopicId};
-use qute_proto::batch::{BatchBuilder, BatchError, BatchView, Codec, ProducerStamp, RecordRef};
 
 use super::partition::{RECORDS, Source};
-use crate::catalog::TOPICS;
+use crate::catalog::Objects;
 use crate::error::{Error, ErrorKind, Result};
 use crate::history::History;
+pub(super) use crate::snapshots::topic_of;
+use crate::snapshots::{Copies, Scan, marker, with_marker};
 use crate::store::Archive;
 
 /// A complete snapshot of one partition in the archive.
 pub(super) struct Snapshot {
-    history: History,
-    offsets: Range<u64>,
+    place: Place,
     cut: u64,
+    records: u64,
 }
 
-pub(super) fn topic_of(table: &str) -> String {
-    format!("{table}.snapshot")
+enum Place {
+    /// A copy that an archiver has made, with the names and sizes of its parts.
+    Parts(Objects, Vec<(u64, u64)>),
+    /// These offsets of a snapshot topic that was archived like any other topic.
+    Topic(Box<History>, Range<u64>),
 }
 
 impl Snapshot {
-    /// The first one that the log continues.
+    /// One that the log continues. It reads all of its objects.
     ///
     /// # Errors
     /// There is none, but a missing or damaged object may have had one.
@@ -38,45 +41,90 @@ impl Snapshot {
         partition: u32,
         log: &Source,
     ) -> Result<Option<Self>> {
-        let (name, mut fault) = (topic_of(table), None);
-        for id in archive
-            .directories::<TopicId>(&Path::from(TOPICS).join(name.as_str()))
-            .await?
-        {
-            let history = archive.open_history(&name, id, partition, true).await?;
-            let (mut start, mut end, mut expected) = (0, 0, None);
-            while let Some(chunk) = history.read_intact(end, &mut fault).await? {
-                if chunk.first > end {
-                    expected = None;
-                }
-                for batch in chunk.batches {
-                    end = batch.end();
-                    let Some(SnapshotMarker {
-                        header,
-                        records_before: before,
-                        ..
-                    }) = marker(&batch)
-                    else {
-                        continue;
-                    };
-                    if before == 0 {
-                        start = batch.base_offset;
-                    } else if expected.take() != Some((header, before)) {
-                        continue;
-                    }
-                    let stored = before + (end - batch.base_offset - 1);
-                    expected = Some((header, stored));
-                    if stored == header.records && continues(log, header).await? {
-                        return Ok(Some(Self {
-                            history,
-                            offsets: start..end,
-                            cut: header.cut.offset,
-                        }));
-                    }
+        let mut fault = None;
+        for span in log.history.spans().into_iter().rev() {
+            let copies = Copies::new(archive, table, span.objects.partition.topic, partition);
+            let offsets = log.extent.offsets.start..log.extent.offsets.end.min(span.offsets.end);
+            for number in archive.numbers(&copies.indexes).await?.into_iter().rev() {
+                match Self::in_copy(&copies, number, &offsets).await {
+                    Err(error) if error.is_of_object() => fault = fault.or(Some(error)),
+                    Ok(None) => {}
+                    found => return found,
                 }
             }
         }
+        let name = topic_of(table);
+        for id in archive.topic_ids(&name).await? {
+            let history = archive.open_history(&name, id, partition, true).await?;
+            if let Some(found) = Self::in_topic(history, log, &mut fault).await? {
+                return Ok(Some(found));
+            }
+        }
         fault.map_or(Ok(None), Err)
+    }
+
+    async fn in_copy(copies: &Copies, number: u64, log: &Range<u64>) -> Result<Option<Self>> {
+        let index = copies.index(number).await?;
+        let Some(index) = index.filter(|it| log.start <= it.cut && it.log_end <= log.end) else {
+            return Ok(None);
+        };
+        let parts = copies.parts(&index);
+        for (name, _) in &index.parts {
+            read_part(&parts, *name).await?;
+        }
+        Ok(Some(Self {
+            place: Place::Parts(parts, index.parts),
+            cut: index.cut,
+            records: index.records,
+        }))
+    }
+
+    async fn in_topic(
+        history: History,
+        log: &Source,
+        fault: &mut Option<Error>,
+    ) -> Result<Option<Self>> {
+        let (mut scan, mut end) = (Scan::default(), 0);
+        while let Some(chunk) = history.read_intact(end, fault).await? {
+            if chunk.first > end {
+                scan = Scan::default();
+            }
+            for batch in chunk.batches {
+                end = batch.end();
+                if let Some(marker) = marker(&batch)
+                    && let Some(offsets) = scan.push(&batch, &marker)
+                    && continues(log, marker.header).await?
+                {
+                    return Ok(Some(Self {
+                        place: Place::Topic(Box::new(history), offsets),
+                        cut: marker.header.cut.offset,
+                        records: marker.header.records,
+                    }));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// The batches of its next object from this offset on, or none at its end.
+    async fn read(&self, offset: u64) -> Result<Vec<Batch>> {
+        match &self.place {
+            Place::Parts(parts, names) => {
+                let next = names.partition_point(|it| it.0 < offset);
+                match names.get(next) {
+                    Some((name, _)) => read_part(parts, *name).await,
+                    None => Ok(Vec::new()),
+                }
+            }
+            Place::Topic(history, offsets) => {
+                let offset = offset.max(offsets.start);
+                let chunk = history.read(offset).await?;
+                let chunk = chunk.filter(|it| it.batches[0].base_offset == offset);
+                let mut batches = chunk.map_or_else(Vec::new, |it| it.batches);
+                batches.retain(|it| it.end() <= offsets.end);
+                Ok(batches)
+            }
+        }
     }
 
     /// Appends it to `snapshots`, as a snapshot of the loaded `table`.
@@ -89,6 +137,13 @@ impl Snapshot {
         let failed = |kind, cause: &str| {
             Error::new(kind, format!("{}/{partition}: {cause}", snapshots.name()))
         };
+        let check = |appended: Append| match appended {
+            Append::Conflict { .. } => Err(failed(
+                ErrorKind::Unavailable,
+                "another program writes to it",
+            )),
+            _ => Ok(()),
+        };
         let time_ms = time_before(table.partition(partition), self.cut).await?;
         let mut appender = Appender::open(snapshots.partition(partition), RECORDS).await?;
         // They make tables fail, but can have keys that the archive lacks.
@@ -99,35 +154,53 @@ impl Snapshot {
             let cause = "it has records of an earlier table: delete it, and repeat the restore";
             return Err(failed(ErrorKind::Refused, cause));
         }
-        let (mut offset, end) = (self.offsets.start, self.offsets.end);
-        while offset < end {
-            let chunk = self
-                .history
-                .read(offset)
-                .await?
-                .filter(|it| it.batches[0].base_offset == offset);
-            let chunk = chunk.ok_or_else(|| {
-                failed(ErrorKind::Missing, "the archive no longer has the snapshot")
-            })?;
-            for batch in chunk.batches {
-                offset = batch.end();
-                if offset <= end
-                    && let Some(mut marker) = marker(&batch)
-                {
-                    (marker.header.topic_id, marker.header.cut.time_ms) = (table.id(), time_ms);
-                    let copy = with_marker(&batch, &marker)
-                        .map_err(|it| failed(ErrorKind::Damaged, &it.to_string()))?;
-                    if let Append::Conflict { .. } = appender.append(&[copy]).await? {
-                        return Err(failed(
-                            ErrorKind::Unavailable,
-                            "another program writes to it",
-                        ));
-                    }
+        let mut next = SnapshotMarker {
+            header: SnapshotHeader {
+                topic_id: table.id(),
+                cut: Default::default(),
+                records: self.records,
+            },
+            records_before: 0,
+            origins: Default::default(),
+        };
+        (next.header.cut.offset, next.header.cut.time_ms) = (self.cut, time_ms);
+        if self.records == 0 {
+            check(appender.append(&[with_marker(&next, None, 0)?]).await?)?;
+        }
+        let mut offset = 0;
+        while next.records_before < self.records {
+            let batches = self.read(offset).await?;
+            let Some(last) = batches.last() else {
+                return Err(failed(
+                    ErrorKind::Missing,
+                    "the archive no longer has the snapshot",
+                ));
+            };
+            offset = last.end();
+            for batch in &batches {
+                if let Some(marker) = marker(batch) {
+                    next.origins = marker.origins;
+                    check(
+                        appender
+                            .append(&[with_marker(&next, Some(batch), 0)?])
+                            .await?,
+                    )?;
+                    next.records_before += next.origins.len() as u64;
                 }
             }
         }
         Ok(())
     }
+}
+
+async fn read_part(parts: &Objects, name: u64) -> Result<Vec<Batch>> {
+    let part = parts.read(name).await?;
+    let missing = || {
+        parts
+            .archive
+            .missing(&parts.path(name), "it is a part of a table's snapshot")
+    };
+    part.map(|it| it.1).ok_or_else(missing)
 }
 
 async fn continues(log: &Source, header: SnapshotHeader) -> Result<bool> {
@@ -155,29 +228,4 @@ async fn time_before(log: Partition, cut: u64) -> Result<u64> {
         .unwrap_or_default()
         .first()
         .map_or(0, |it| it.broker_time_ms))
-}
-
-/// A marker that tables refuse counts as none, so its snapshot is never complete.
-fn marker(batch: &Batch) -> Option<SnapshotMarker> {
-    let first = batch.batch.records().ok()?.next()?.ok()?;
-    let value = first.value.as_deref().filter(|_| first.key.is_none())?;
-    SnapshotMarker::decode(value).ok()?
-}
-
-/// The batch has to begin with a marker.
-fn with_marker(batch: &Batch, marker: &SnapshotMarker) -> Result<BatchView, BatchError> {
-    let mut builder = BatchBuilder::new(usize::MAX);
-    for (index, record) in batch.batch.records()?.enumerate() {
-        let mut record = record?;
-        if index == 0 {
-            record.value = Some(marker.encode().into());
-        }
-        builder.push(&RecordRef {
-            timestamp_ms: record.timestamp_ms,
-            key: record.key.as_deref(),
-            value: record.value.as_deref(),
-            headers: &record.headers,
-        })?;
-    }
-    BatchView::parse(builder.finish(Codec::Lz4)?.seal(ProducerStamp::NONE))
 }

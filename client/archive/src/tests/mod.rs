@@ -2,6 +2,7 @@
 
 mod appending;
 mod archiving;
+mod expiry;
 mod format;
 mod isolation;
 mod places;

@@ -15,6 +15,7 @@ mod offsets;
 mod positions;
 mod queues;
 mod records;
+mod retired;
 mod selection;
 mod tasks;
 mod topics;
@@ -34,6 +35,7 @@ use crate::backup::document::ClusterBackup;
 use crate::error::{Error, failure};
 use crate::observer::{Notice, Observer};
 use crate::text::counted;
+pub use retired::is_retired;
 
 /// Most of the time for a small topic is spent waiting for its leaders.
 const TOPICS_AT_ONCE: usize = 8;
