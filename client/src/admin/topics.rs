@@ -54,7 +54,23 @@ impl Client {
         first_offsets: &[u64],
     ) -> Result<TopicDescription> {
         let deadline = env::deadline(self.shared.config.call_timeout);
-        let (id, cluster_index) = self.ask_for_topic(&spec, first_offsets, deadline).await?;
+        let (id, cluster_index) = self
+            .ask_for_topic(&spec, first_offsets, None, deadline)
+            .await?;
+        self.until_usable(&spec.name, id, cluster_index, deadline)
+            .await
+    }
+
+    /// As [`Client::create_topic`], unless this table is deleted by then.
+    pub(crate) async fn create_snapshot_topic(
+        &self,
+        spec: TopicSpec,
+        table: TopicId,
+    ) -> Result<TopicDescription> {
+        let deadline = env::deadline(self.shared.config.call_timeout);
+        let (id, cluster_index) = self
+            .ask_for_topic(&spec, &[], Some(table), deadline)
+            .await?;
         self.until_usable(&spec.name, id, cluster_index, deadline)
             .await
     }
@@ -65,6 +81,7 @@ impl Client {
         &'a self,
         spec: &'a TopicSpec,
         first_offsets: &'a [u64],
+        table: Option<TopicId>,
         deadline: Instant,
     ) -> BoxFuture<'a, Result<(Option<TopicId>, u64)>> {
         Box::pin(async move {
@@ -75,6 +92,7 @@ impl Client {
                 replicas: spec.replicas.unwrap_or(0),
                 config: spec.config.clone().into_iter().collect(),
                 first_offsets: first_offsets.to_vec(),
+                table_id: table.map(TopicId::to_wire).unwrap_or_default(),
             };
             let routing = &self.shared.routing;
             routing.first_view(deadline).await?;

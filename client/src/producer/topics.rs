@@ -400,7 +400,10 @@ async fn create(
     let mut backoff = Backoff::new(&client.shared.config);
     loop {
         let limit = deadline.min(env::deadline(client.shared.config.call_timeout));
-        let error = match client.ask_for_topic(&template.spec(name), &[], limit).await {
+        let error = match client
+            .ask_for_topic(&template.spec(name), &[], None, limit)
+            .await
+        {
             Ok(_) => break,
             Err(error) if error.exact() == Code::TopicExists => break,
             Err(error) => error,

@@ -1646,6 +1646,9 @@ pub struct CreateTopicCommand {
     /// By partition, also for those that are added later. From feature level 5.
     #[prost(uint64, repeated, tag = "5")]
     pub first_offsets: ::prost::alloc::vec::Vec<u64>,
+    /// If set, the command is refused unless the table of this snapshot topic still has that id. From feature level 5.
+    #[prost(bytes = "bytes", tag = "6")]
+    pub table_id: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BrokerList {

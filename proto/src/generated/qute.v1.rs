@@ -1551,6 +1551,9 @@ pub struct CreateTopicRequest {
     /// Needs the right to copy, and feature level 5. Check the level first, because older releases ignore the field.
     #[prost(uint64, repeated, tag = "5")]
     pub first_offsets: ::prost::alloc::vec::Vec<u64>,
+    /// For `NAME.snapshot`: UNKNOWN_TOPIC unless `NAME` still has this id (16 bytes); empty: no condition. Older releases ignore it.
+    #[prost(bytes = "bytes", tag = "6")]
+    pub table_id: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CreateTopicResponse {

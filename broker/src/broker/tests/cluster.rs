@@ -123,7 +123,7 @@ impl TestCluster {
                 partitions,
                 replicas: 3,
                 config: HashMap::from([("segment_bytes".to_owned(), "65536".to_owned())]),
-                first_offsets: Vec::new(),
+                ..Default::default()
             };
             let answer = self.admin(leader).await.create_topic(request).await;
             let answer = answer.unwrap().into_inner();

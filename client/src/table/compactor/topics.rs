@@ -84,7 +84,7 @@ async fn prepare(context: &Context, source: &Source) -> Result<Option<Arc<Topic>
     let Some(error) = table.error(&source.topic) else {
         return Ok(Some(snapshots));
     };
-    // A later table may have snapshots in it already, but a missing one cannot.
+    // Below feature level 5, it can have been created after the deletion. A later table may have snapshots in it already.
     if is_created && error.exact() == Code::UnknownTopic {
         let request = v1::DeleteTopicRequest {
             name: snapshots.name.to_string(),
@@ -125,7 +125,11 @@ async fn create(source: &Source) -> Result<bool> {
             .into_iter()
             .filter(|(key, _)| INHERITED.contains(&key.as_str())),
     );
-    match source.client.create_topic(spec).await {
+    match source
+        .client
+        .create_snapshot_topic(spec, source.topic.id)
+        .await
+    {
         Err(error) if error.exact() == Code::TopicExists => Ok(false),
         created => created.map(|_| true),
     }

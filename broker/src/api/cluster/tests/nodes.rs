@@ -296,6 +296,6 @@ pub(super) fn topic(name: &str, partitions: u32, replicas: u32) -> CreateTopicRe
         partitions,
         replicas,
         config: HashMap::new(),
-        first_offsets: Vec::new(),
+        ..Default::default()
     }
 }

@@ -162,7 +162,7 @@ impl Admin {
             topic_id: TopicId::GROUPS.to_wire(),
             config,
             placement: placement::lists(placed),
-            first_offsets: Vec::new(),
+            ..Default::default()
         }));
         let decided = self
             .metadata

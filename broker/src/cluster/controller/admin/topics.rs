@@ -51,6 +51,8 @@ impl Admin {
             ));
         }
         check_level(&now, &config)?;
+        now.check_table_id(&request.name, &request.table_id)
+            .map_err(unknown)?;
         if !request.first_offsets.is_empty() {
             features::check_level(
                 &now,
@@ -68,6 +70,10 @@ impl Admin {
             config,
             placement: placement::lists(placed),
             first_offsets: request.first_offsets,
+            table_id: match now.feature_level >= features::AUTO_COMPACT {
+                true => request.table_id,
+                false => bytes::Bytes::new(),
+            },
         }));
         let decided = self.decide(command).await?;
         let topic = self.metadata.view().topics_by_id.get(&id).cloned();

@@ -69,7 +69,7 @@ fn create(name: &str, id: u8, placement: &[&[u64]]) -> Command {
         topic_id: topic_id(id),
         config: BTreeMap::from([("segment_bytes".to_owned(), "65536".to_owned())]),
         placement: lists(placement),
-        first_offsets: Vec::new(),
+        ..Default::default()
     })
 }
 
@@ -108,7 +108,7 @@ fn create_groups(partitions: usize) -> Command {
         topic_id: TopicId::GROUPS.to_wire(),
         config: BTreeMap::new(),
         placement: lists(&vec![&[1][..]; partitions]),
-        first_offsets: Vec::new(),
+        ..Default::default()
     })
 }
 

@@ -49,6 +49,9 @@ impl ClusterState {
             );
         }
         check_first_offsets(&create.first_offsets)?;
+        if let Err(problem) = self.view.check_table_id(&create.name, &create.table_id) {
+            return refuse(ErrorCode::UnknownTopic, problem);
+        }
         let (partitions, next) = self.place(&create.placement)?;
         self.next_replica = next;
         if let Some(orphaned) = self.view.linked_snapshots(&create.name).cloned() {

@@ -17,6 +17,22 @@ use super::{ClusterView, Topic};
 use crate::cluster::metadata::features;
 
 impl ClusterView {
+    /// Checks that a snapshot topic of this name would be created for the wanted table. An empty id is no condition.
+    ///
+    /// # Errors
+    /// That table is deleted. The topic would stay unlinked, or be linked to a table with other partitions.
+    pub fn check_table_id(&self, name: &str, wanted: &[u8]) -> Result<(), String> {
+        let table = name
+            .strip_suffix(SNAPSHOT_SUFFIX)
+            .and_then(|it| self.topic(it));
+        if wanted.is_empty() || table.is_some_and(|it| Some(it.id) == TopicId::from_wire(wanted)) {
+            return Ok(());
+        }
+        Err(format!(
+            "the table for which `{name}` was to be created does not exist any more"
+        ))
+    }
+
     /// The table that a topic of this name can be linked to.
     #[must_use]
     pub fn table_named_by(&self, name: &str) -> Option<&Arc<Topic>> {

@@ -99,3 +99,22 @@ fn snapshots_of_a_deleted_table_go_when_its_name_is_used_again() {
     assert!(view.topic("t.snapshot").is_none());
     assert_eq!(view.tombstones.size(), 2);
 }
+
+#[test]
+fn snapshot_topic_is_not_created_for_a_deleted_table() {
+    let snapshots_of = |table: u8| {
+        let mut command = create_with("t.snapshot", 20, FOR_EVER);
+        if let Command::CreateTopic(it) = &mut command {
+            it.table_id = topic_id(table);
+        }
+        command
+    };
+    let mut machine = founded_at(5);
+    machine.accepted(create_with("t", 10, COMPACT));
+    machine.accepted(delete("t", 10));
+    machine.refused(snapshots_of(10));
+    machine.accepted(create_with("t", 11, COMPACT));
+    machine.refused(snapshots_of(10));
+    machine.accepted(snapshots_of(11));
+    assert!(restored(&machine).linked_snapshots("t").is_some());
+}
