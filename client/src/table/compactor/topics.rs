@@ -16,6 +16,8 @@ use crate::routing::{Destination, Topic, TopicsInUse};
 use crate::table::source::Source;
 use crate::trace;
 
+/// From this feature level on, the brokers link snapshot topics to their tables.
+const LINKS_LEVEL: u32 = 5;
 /// A trim frees only closed segments. Large snapshots close them by their size, and small ones by their age.
 const SEGMENT_BYTES: usize = 16 << 20;
 const SEGMENT_MS: &str = "10000";
@@ -75,7 +77,7 @@ async fn prepare(context: &Context, source: &Source) -> Result<Option<Arc<Topic>
         let _permit = context.creations.acquire().await;
         is_created = create(source).await?;
     }
-    let snapshots = check(source).await?;
+    let snapshots = check(source, is_automatic).await?;
     let routing = &source.client.shared.routing;
     // The snapshot topic was found by its name, so it can be that of a later table.
     let Some(table) = routing.confirm(&source.topic).await? else {
@@ -136,7 +138,7 @@ async fn create(source: &Source) -> Result<bool> {
 }
 
 /// Refuses a topic that could lose snapshots.
-async fn check(source: &Source) -> Result<Arc<Topic>> {
+async fn check(source: &Source, is_automatic: bool) -> Result<Arc<Topic>> {
     let (client, name) = (&source.client, &source.snapshots_name);
     let partitions = source.topic.partitions();
     let settings = client.describe_topic(name).await?.config;
@@ -149,6 +151,10 @@ async fn check(source: &Source) -> Result<Arc<Topic>> {
         );
         return Err(Error::new(Code::InvalidSnapshot, problem).with_topic(name));
     }
+    if is_automatic && is_unlinked(source).await? {
+        check_adopted(source, &topic).await?;
+        return Ok(topic);
+    }
     // Restores and earlier releases create it without this setting.
     if !settings.contains_key("segment_ms") {
         let changes = TopicChanges::new().set("segment_ms", SEGMENT_MS);
@@ -157,4 +163,29 @@ async fn check(source: &Source) -> Result<Arc<Topic>> {
         }
     }
     Ok(topic)
+}
+
+/// Whether the brokers say that the snapshot topic was not created for a table.
+async fn is_unlinked(source: &Source) -> Result<bool> {
+    let names = vec![source.snapshots_name.to_string()];
+    let answer = source.client.metadata(names, source.deadline()).await?;
+    Ok(
+        answer.feature_level >= LINKS_LEVEL
+            && answer.topics.iter().any(|it| it.table_id.is_empty()),
+    )
+}
+
+/// An unlinked topic can be somebody else's, whose later records a trim would delete. So only a compactor that was asked for
+/// writes its first snapshots. A partition that has records and no snapshot is refused by its round.
+async fn check_adopted(source: &Source, snapshots: &Arc<Topic>) -> Result<()> {
+    for partition in 0..source.topic.partitions() {
+        if source.bounds(snapshots, partition).await?.is_empty() {
+            let table = &source.topic.name;
+            let problem = format!(
+                "it was not created for the table {table}: delete it if it is unused, or run `qute topic compact {table}` once to keep the snapshots in it"
+            );
+            return Err(Error::new(Code::InvalidSnapshot, problem).with_topic(&snapshots.name));
+        }
+    }
+    Ok(())
 }

@@ -324,3 +324,27 @@ fn agent_follows_finalizing_and_consent_beside_a_task_that_panics() -> Result<()
         .await
     })
 }
+
+#[test]
+fn unrelated_topic_with_the_name_of_snapshots_is_left_alone_until_somebody_compacts() -> Result<()>
+{
+    scenario(async |world| {
+        let cluster = Cluster::start(&world, 1).await?;
+        let client = cluster.client().await?;
+        create(&client, "t.snapshot", &[("retention_ms", "-1")]).await?;
+        create(&client, "t", &TABLE).await?;
+        cluster.produce("t", "a\n").await?;
+        let agents = [Agent::new(&cluster, None)?];
+        beside(&agents, async {
+            agents[0].says("was not created for the table t").await?;
+            let unrelated = client.describe_topic("t.snapshot").await?;
+            ensure!(unrelated.partitions[0].high_watermark == Some(0));
+            ensure!(!unrelated.config.contains_key("segment_ms"));
+            cluster.run("topic compact t").await?;
+            cluster.produce("t", "b\n").await?;
+            commits(&client, COMPACT, "t", 2).await
+        })
+        .await?;
+        cluster.stop().await
+    })
+}
