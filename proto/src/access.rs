@@ -62,7 +62,7 @@ pub fn decide<'a>(
 }
 
 /// As [`decide`], for the topic that holds the snapshots of `table`. Where no rule for that topic decides, `read` on the table
-/// allows reading and describing it.
+/// allows reading and describing it. An [`inherited_denial`] forbids reading it.
 #[doc(hidden)]
 #[must_use]
 pub fn decide_for_snapshots<'a>(
@@ -71,6 +71,11 @@ pub fn decide_for_snapshots<'a>(
     operation: Operation,
     table: &str,
 ) -> (bool, Option<&'a AccessRule>) {
+    if operation == Operation::Read
+        && let Some(denial) = inherited_denial(rules, principal, table)
+    {
+        return (false, Some(denial));
+    }
     let name = format!("{table}{}", topic::SNAPSHOT_SUFFIX);
     match decide(rules, principal, operation, Resource::Topic(&name)) {
         (_, None) if matches!(operation, Operation::Read | Operation::Describe) => {
@@ -78,6 +83,25 @@ pub fn decide_for_snapshots<'a>(
         }
         decided => decided,
     }
+}
+
+/// The rule that forbids reading `table`, and so its snapshots, unless another one allows those by their whole name. Agents create
+/// snapshots unasked, so a rule for `topic:*` must not open them.
+#[doc(hidden)]
+#[must_use]
+pub fn inherited_denial<'a>(
+    rules: &'a [AccessRule],
+    principal: &str,
+    table: &str,
+) -> Option<&'a AccessRule> {
+    let (_, rule) = decide(rules, principal, Operation::Read, Resource::Topic(table));
+    let denial = rule.filter(|it| it.deny)?;
+    let name = format!("{table}{}", topic::SNAPSHOT_SUFFIX);
+    let is_excepted = rules.iter().filter(|it| !it.is_prefix).any(|it| {
+        let alone = std::slice::from_ref(it);
+        decide(alone, principal, Operation::Read, Resource::Topic(&name)).0
+    });
+    (!is_excepted).then_some(denial)
 }
 
 /// Checks that a new rule can match a request. Stored rules are not checked.

@@ -193,6 +193,9 @@ impl Rights {
 
     /// Whether the caller may do this.
     pub(super) fn allow(&self, operation: Operation, resource: Resource<'_>) -> bool {
+        if self.denial_through_table(operation, resource).is_some() {
+            return false;
+        }
         self.allow_directly(operation, resource)
             || matches!(resource, Resource::Topic(name) if self.allow_through_table(operation, name))
     }
@@ -582,6 +585,18 @@ mod tests {
             Arc::make_mut(&mut Arc::make_mut(view).access).rules[1].deny = true
         });
         assert_eq!(may(), [true, false, false], "a denial wins");
+        for is_prefix in [true, false] {
+            allow(&views, &[(Read, "t"), (Read, NAME)]);
+            views.send_modify(|view| {
+                let rules = &mut Arc::make_mut(&mut Arc::make_mut(view).access).rules;
+                rules[0].deny = true;
+                rules[1].is_prefix = is_prefix;
+            });
+            assert_eq!(may(), [true, !is_prefix, false], "the table is denied");
+            assert_eq!(rights.shows_to_patterns(NAME), !is_prefix);
+            let reason = rights.denial(Read, Resource::Topic(NAME));
+            assert_eq!(reason.contains("forbids"), is_prefix);
+        }
         allow(&views, &[(Read, "t")]);
         views.send_modify(|view| Arc::make_mut(view).remove_topic(table));
         put_topic(&views, "t", TopicId::random(), "compact");

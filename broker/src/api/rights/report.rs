@@ -44,7 +44,12 @@ impl Rights {
         } else {
             text_of_operation(operation)
         };
-        let reason = match decide(&table.rules, name, operation, resource) {
+        let inherited = self.denial_through_table(operation, resource);
+        let decided = match &inherited {
+            Some(rule) => (false, Some(rule)),
+            None => decide(&table.rules, name, operation, resource),
+        };
+        let reason = match decided {
             _ if !self.is_known() => {
                 "the user was removed, or the token or certificate has expired".to_owned()
             }

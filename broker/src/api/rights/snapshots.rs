@@ -1,13 +1,30 @@
 //! `read` on a table covers the snapshot topic that is linked to it. That right counts only where the caller names the topic, so
-//! it adds nothing to listings and patterns.
+//! it adds nothing to listings and patterns. A denial of `read` covers that topic too.
 
-use qute_proto::access::{Resource, decide_for_snapshots};
+use qute_proto::access::{Resource, decide_for_snapshots, inherited_denial};
 use qute_proto::topic::SNAPSHOT_SUFFIX;
-use qute_proto::v1::Operation;
+use qute_proto::v1::{AccessRule, Operation};
 
 use super::Rights;
 
 impl Rights {
+    /// The rule for a table that forbids this use of its snapshots. It lasts while they outlive the table.
+    pub(super) fn denial_through_table(
+        &self,
+        operation: Operation,
+        resource: Resource<'_>,
+    ) -> Option<AccessRule> {
+        let (Operation::Read, Resource::Topic(name)) = (operation, resource) else {
+            return None;
+        };
+        let table = name.strip_suffix(SNAPSHOT_SUFFIX)?;
+        let view = self.control.current();
+        if self.allow_everything() || view.topic(name)?.table_id.is_none() {
+            return None;
+        }
+        inherited_denial(&view.access.rules, self.name(), table).cloned()
+    }
+
     pub(super) fn allow_through_table(&self, operation: Operation, name: &str) -> bool {
         if !name.ends_with(SNAPSHOT_SUFFIX) {
             return false;
@@ -36,6 +53,7 @@ impl Rights {
     pub(in crate::api) fn shows_to_patterns(&self, name: &str) -> bool {
         let is_indirect = self.allow_through_table(Operation::Read, name)
             && !self.allow_directly(Operation::Read, Resource::Topic(name));
-        !is_indirect && self.shows(name, false)
+        let denial = self.denial_through_table(Operation::Read, Resource::Topic(name));
+        !is_indirect && denial.is_none() && self.shows(name, false)
     }
 }
