@@ -387,3 +387,51 @@ fn s33_workers_of_two_releases_share_a_queue() -> Result<()> {
     ensure!(offsets.into_iter().eq(0..20), "{done}");
     Ok(())
 }
+
+#[test]
+fn s37_compactors_of_two_releases_share_a_table() -> Result<()> {
+    let releases = [older().programs, bins()];
+    for brokers in previous_programs().into_iter().chain([bins()]) {
+        let cluster = Cluster::start(&brokers, 1)?;
+        let qute = |release: usize, line: &str| {
+            let program = Qute::new(&releases[release].qute);
+            program
+                .args(["-b", &cluster.bootstrap()])
+                .args(line.split(' '))
+        };
+        let create =
+            "topic create t --partitions 1 --config cleanup=compact --config batch_bytes=1KiB";
+        qute(0, create).run()?.ok()?;
+        // Each builds on the snapshot of the other, and then they race. A record fills a batch, so a late one can take over half-way.
+        let rounds: [&[usize]; 5] = [&[0], &[1], &[0], &[0, 1], &[1, 0]];
+        let mut oracle = BTreeMap::new();
+        for (round, compactors) in rounds.into_iter().enumerate() {
+            let mut input = Vec::new();
+            for key in (100_usize..130).rev().step_by(round + 1) {
+                let value = ((key + round) % 7 > 0).then(|| format!("{round:0600}"));
+                input.push(
+                    serde_json::json!({ "key": key.to_string(), "value": value }).to_string(),
+                );
+                oracle.insert(key, value.map(|it| format!("{key}\t{it}\n")));
+            }
+            qute(1, "produce t --input jsonl")
+                .run_with(input.join("\n").as_bytes())?
+                .ok()?;
+            let mut running = Vec::new();
+            for &release in compactors {
+                running.push(qute(release, "topic compact t --yes --force").spawn()?);
+            }
+            for compactor in &mut running {
+                compactor.finish()?.ok()?;
+            }
+            qute(1, "topic trim t --before end").run()?.ok()?;
+            let expected = String::from_iter(oracle.values().flatten().map(String::as_str));
+            for reader in 0..2 {
+                let printed = qute(reader, "table t").run()?.ok()?.text();
+                ensure!(printed == expected, "round {round}, reader {reader}");
+            }
+        }
+        cluster.stop()?;
+    }
+    Ok(())
+}
