@@ -40,7 +40,7 @@ pub(crate) struct Compact {
     #[arg(long, value_name = "DURATION", value_parser = duration::parse_limit)]
     pub every: Option<Duration>,
 
-    /// Confirm, at the first run, that plain consumers and mirrors will see only the retained log
+    /// Confirm, at the first run, that plain consumers will see only the retained log
     #[arg(long)]
     pub yes: bool,
 

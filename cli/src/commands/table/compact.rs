@@ -133,7 +133,7 @@ async fn check(client: &Client, args: &Compact) -> Result<(), CommandError> {
     }
     match client.describe_topic(&format!("{name}{SNAPSHOT_SUFFIX}")).await {
         Err(error) if error.kind() == ErrorKind::NotFound => Err(CommandError::error(format!(
-            "once {name} has snapshots, retention deletes its old records: tables keep every key, but plain consumers and mirrors do not"
+            "once {name} has snapshots, retention deletes its old records: tables keep every key, but plain consumers do not"
         ))
         .hint("confirm this with --yes")),
         described => explained(client, described).await.map(drop),
