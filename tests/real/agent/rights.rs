@@ -1,7 +1,10 @@
 //! The rules of `qute acl grant-agent` are enough for all kinds of tasks.
 
 use anyhow::{Result, ensure};
+use qute_client::group::OffsetCommit;
+use qute_client::{Client, ClientConfig, Tls};
 use qute_e2e::cluster::Cluster;
+use tokio::runtime::Runtime;
 
 use super::{Agent, Offsets, eventually, run, sample, wait_for_commits, wait_for_healthy_tasks};
 use crate::access::with_certificate;
@@ -117,6 +120,45 @@ fn agent_needs_only_the_granted_rules_and_a_reader_only_its_table() -> Result<()
     run(cluster, "topic delete orders")?;
     run(cluster, &format!("cluster restore --archive {archive}"))?;
     ensure!(run(cluster, "consume orders -g billing -e")?.text() == "b\n");
+    source.cluster.stop()?;
+    standby.cluster.stop()
+}
+
+#[test]
+fn failover_of_a_group_with_finished_ranges_needs_only_the_right_to_reset() -> Result<()> {
+    let source = Site::start("acl grant-agent agent")?;
+    let standby = Site::start("acl grant-agent agent --mirror-destination")?;
+    let (from, to) = (&source.cluster, &standby.cluster);
+    for (cluster, right) in [(from, "read"), (to, "reset")] {
+        cluster.cert(&["client", "alice"])?;
+        run(cluster, "acl add alice read topic:*")?;
+        run(cluster, &format!("acl add alice {right} group:g"))?;
+    }
+    run(from, "topic create t --partitions 1")?;
+    from.qute(["produce", "t"]).run_with(b"a\nb\nc\n")?.ok()?;
+    let file = |name: &str| from.certificates().join(name);
+    let tls = Tls::new(file("ca.pem")).certificate(file("alice.pem"), file("alice-key.pem"));
+    let config = ClientConfig::new(&from.bootstrap())?.tls(tls);
+    Runtime::new()?.block_on(async {
+        let groups = Client::connect_with(config).await?.groups();
+        groups
+            .commit("g", [OffsetCommit::new("t", 0, 1).metadata("done=1+1")])
+            .await
+    })?;
+    let archive = from.dir().join("archive").display().to_string();
+    let agent = source.start_agent(&archive, &standby)?;
+    wait_for_commits(
+        from,
+        "qute-mirror-standby",
+        &Offsets::from([("t".to_owned(), 3)]),
+    )?;
+    agent.stop()?;
+
+    let failover = with_certificate(to, "alice", &["failover", "--execute"])
+        .run()?
+        .ok()?;
+    failover.says("repeats what it has finished")?;
+    ensure!(run(to, "consume t -g g -e")?.text() == "b\nc\n");
     source.cluster.stop()?;
     standby.cluster.stop()
 }

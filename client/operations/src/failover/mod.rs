@@ -29,6 +29,9 @@ use plan::Target;
 pub use report::{Action, Report, Row};
 use translate::count;
 
+/// With the longest metadata, so many commits take half a MiB.
+const COMMITS_AT_ONCE: usize = 128;
+
 /// Which positions are carried over. The default is a dry run for all that mirrors have saved.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
@@ -215,7 +218,36 @@ async fn set(
         let plan = ResetPlan::new(ResetTo::Offsets(offsets));
         client.groups().reset(group, plan).await?.execute().await?;
     }
-    client.groups().commit(group, commits).await
+    commit(client, group, &commits, observer).await
+}
+
+/// A commit needs `read` for the group, whereas `reset` has to be enough for a failover.
+async fn commit(
+    client: &Client,
+    group: &str,
+    commits: &[OffsetCommit],
+    observer: &dyn Observer,
+) -> qute_client::Result<()> {
+    let mut offsets = BTreeMap::new();
+    for some in commits.chunks(COMMITS_AT_ONCE) {
+        match client.groups().commit(group, some.to_vec()).await {
+            Err(error) if error.kind() == ErrorKind::Denied => {
+                offsets.extend(
+                    some.iter()
+                        .map(|it| ((it.topic.clone(), it.partition), it.offset)),
+                );
+            }
+            committed => committed?,
+        }
+    }
+    if !offsets.is_empty() {
+        let plan = ResetPlan::new(ResetTo::Offsets(offsets));
+        client.groups().reset(group, plan).await?.execute().await?;
+        observer.warn(format_args!(
+            "group {group} repeats what it has finished above its offsets; with `read` for the group, --replace-offsets carries that too"
+        ));
+    }
+    Ok(())
 }
 
 /// The names of the topics that mirrors have filled, as far as the caller may know.
