@@ -3,10 +3,12 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
+use std::time::Duration;
 
 use qute_client::{ConsumerControl, Producer, TopicPartition};
 use qute_proto::topic::is_compacted;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::Mirroring;
@@ -16,6 +18,9 @@ use super::recorder::Recorder;
 use super::tables::partial_table;
 use super::topics::Copies;
 use crate::error::Error;
+
+/// Up to this age of an attempt, new topics wait for the start of its own ones. Frequent new topics would keep all from starting.
+const START_GRACE: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Ended {
@@ -44,6 +49,7 @@ pub(super) struct InFlight {
 /// What the parts of one attempt share.
 pub(super) struct Attempt<'a> {
     pub(super) mirroring: &'a Mirroring<'a>,
+    pub(super) began: Instant,
     pub(super) originals: &'a Originals,
     /// The originals with their present settings.
     pub(super) latest: RefCell<Rc<Originals>>,
@@ -159,6 +165,15 @@ impl Attempt<'_> {
             || self.starting.borrow().contains(topic))
     }
 
+    /// Whether a topic is being started that has not failed before.
+    pub(super) fn starts_healthy_topics(&self) -> bool {
+        let failures = self.mirroring.failures.borrow();
+        self.starting
+            .borrow()
+            .iter()
+            .any(|it| !failures.has_failed(it))
+    }
+
     /// Until then, its commits and runs can be those of a lost history.
     pub(super) fn is_verified(&self, topic: &str) -> bool {
         let verified = self.verified.borrow();
@@ -220,7 +235,13 @@ impl Attempt<'_> {
         let options = self.mirroring.options;
         present
             .retain(|name, _| !(options.end && options.regex) || self.originals.contains_key(name));
-        if present != *self.originals {
+        let is_changed = self
+            .originals
+            .iter()
+            .any(|(name, it)| present.get(name) != Some(it));
+        let new_ones_wait =
+            !options.end && self.began.elapsed() < START_GRACE && self.starts_healthy_topics();
+        if is_changed || (present.len() > self.originals.len() && !new_ones_wait) {
             self.restart();
         }
         self.latest.replace(Rc::new(present));

@@ -11,7 +11,7 @@ use qute_client::{
     Batch, ConsumedRecord, Consumer, ErrorKind, Event, Producer, ProducerConfig, TopicPartition,
 };
 use tokio::sync::Notify;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::acknowledge::{self, Sent};
@@ -44,6 +44,7 @@ pub(super) async fn run(
     let recorder = Recorder::new(mirroring)?;
     let attempt = Attempt {
         mirroring,
+        began: Instant::now(),
         originals: &originals,
         recorder: &recorder,
         copies: Copies::new(mirroring, &recorder),

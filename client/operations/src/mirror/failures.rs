@@ -54,6 +54,11 @@ impl Failures {
         self.0.get(topic).is_some_and(|it| it.is_suspended)
     }
 
+    /// It is suspended or on trial.
+    pub(super) fn has_failed(&self, topic: &str) -> bool {
+        self.0.contains_key(topic)
+    }
+
     pub(super) fn has_failed_again(&self, topic: &str) -> bool {
         self.0.get(topic).is_some_and(|it| it.count > 1)
     }

@@ -87,7 +87,7 @@ pub(super) async fn save(attempt: &Attempt<'_>, memory: &mut Memory) -> Result<b
     lags.retain(|it| it.partition.topic.is_some() && ids.contains(&it.partition.topic_id));
     let logs: Option<Vec<_>> = lags.iter().map(progress).collect();
     // A topic that has not started can lack any result.
-    let logs = logs.filter(|_| verified == ids);
+    let logs = logs.filter(|_| verified == ids && attempt.latest.borrow().len() <= ids.len());
     if logs
         .as_ref()
         .is_none_or(|logs| logs.iter().any(|(_, copied, end)| copied < end))

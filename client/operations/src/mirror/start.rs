@@ -64,11 +64,20 @@ pub(super) async fn run(attempt: &Attempt<'_>) {
         if !attempt.mirroring.options.end {
             review_failures(attempt);
         }
-        let due = take_due(attempt);
-        if !due.is_empty() {
+        // Topics that have failed can wait for timeouts again, so the others do not wait for them.
+        let (failed, healthy): (Vec<&Original>, Vec<&Original>) =
+            take_due(attempt).into_iter().partition(|it| {
+                attempt
+                    .mirroring
+                    .failures
+                    .borrow()
+                    .has_failed(&it.topic.name)
+            });
+        for due in [healthy, failed].into_iter().filter(|it| !it.is_empty()) {
             running.push(start_all(attempt, due));
         }
-        if running.is_empty() {
+        if running.is_empty() || !(attempt.mirroring.options.end || attempt.starts_healthy_topics())
+        {
             attempt.all_started.notify_waiters();
         }
     }

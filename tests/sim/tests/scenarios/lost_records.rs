@@ -301,6 +301,42 @@ fn mirror_reports_failing_topics_copies_the_others_and_catches_up() -> Result<()
     })
 }
 
+#[test]
+fn mirror_copies_beside_a_leaderless_copy_while_new_topics_keep_coming() -> Result<()> {
+    scenario(async |world| {
+        let (hosts, said) = (two_clusters(&world, 3).await?, Said::default());
+        let [copy, b1, source] = [0, 1, 3].map(|it| Site(&hosts.machines[it]));
+        for name in ["leaderless", TOPIC] {
+            source.create(name).await?;
+        }
+        create_on_b1(&hosts, "leaderless").await?;
+        let mut options = mirror::Options::new(vec![".".to_owned()]);
+        options.regex = true;
+        let (from, to) = (source.client().await?, copy.client().await?);
+        let mirroring = Mirroring::prepare(from, to, &options, &said).await?;
+        let creating = async {
+            sleep(SETTLED).await;
+            b1.0.kill();
+            sleep(SETTLED).await;
+            // Each one comes sooner than the question to the dead leader times out.
+            for number in 0..7 {
+                source.create(&format!("new-{number}")).await?;
+                sleep(Duration::from_secs(3)).await;
+                source.write(number..number + 1).await?;
+                sleep(Duration::from_secs(4)).await;
+            }
+            copy.reads(None, 0..7).await
+        };
+        let stop = CancellationToken::new();
+        let mut on_status = |_: mirror::Status| {};
+        tokio::select! {
+            biased;
+            ended = mirroring.run(&stop, &mut on_status) => bail!("{ended:?}"),
+            checked = Box::pin(creating) => checked,
+        }
+    })
+}
+
 /// Group `early` has read records that the mirror never saw, and `late` only those of the last history.
 #[test]
 fn s38_positions_in_a_source_that_forks_pass_no_unread_record_of_the_copy() -> Result<()> {
