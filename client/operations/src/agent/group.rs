@@ -3,7 +3,7 @@
 //! | stable name | role |
 //! | --- | --- |
 //! | `compact/ID` | shares the tables with all others of this form |
-//! | `lag`, `archive/GROUP` | owns that task, since only one member has a name (S27) |
+//! | `lag`, `archive/GROUP`, `mirror/GROUP` | owns that task, since only one member has a name (S27) |
 
 use std::time::Duration;
 
@@ -47,8 +47,7 @@ pub(super) async fn members(client: &Client, group: &str) -> Result<Vec<String>,
 /// Waits for the role, and does the work until the stop or the end of the lease. Work that fails gives the role up, since
 /// another agent may fare better.
 pub(super) async fn own(context: &Context<'_>, role: &str, work: Attempt<'_>) -> Result<(), Error> {
-    let name = role.get(..NAME_BYTES_MAX).unwrap_or(role);
-    let acquiring = acquire(&context.client, name);
+    let acquiring = acquire(&context.client, role);
     let Some(acquired) = context.stop.run_until_cancelled(acquiring).await else {
         return Ok(());
     };
@@ -64,7 +63,8 @@ pub(super) async fn own(context: &Context<'_>, role: &str, work: Attempt<'_>) ->
 }
 
 /// A coordinator lets one join wait for a name. Several standbys would displace each other without a pause, so they poll.
-async fn acquire(client: &Client, name: &str) -> Result<(Membership, u64), Error> {
+pub(super) async fn acquire(client: &Client, role: &str) -> Result<(Membership, u64), Error> {
+    let name = role.get(..NAME_BYTES_MAX).unwrap_or(role);
     loop {
         if members(client, AGENT_GROUP)
             .await?

@@ -1,17 +1,19 @@
-//! One mirror and its holds. Every agent runs it, and the stable name in the mirror's own group makes all but one standbys.
+//! One mirror and its holds. The agents that reach its destination compete for a role, and only the owner joins the mirror's group.
+//!
+//! Standbys that waited in that group would displace each other, and take over whenever the topics change.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 
 use futures::future::{LocalBoxFuture, join_all};
-use qute_client::raw::tasks::{Kind, Report};
 use qute_client::{TopicDescription, TopicId};
 
 use super::connection::{connect, replaced};
 use super::context::{Context, Named};
-use super::group::members;
+use super::group::{acquire, members};
 use super::holds::{self, Wanted};
-use super::options::{MirrorTask, PROGRAM};
+use super::options::MirrorTask;
 use super::problems::caught;
 use crate::error::Error;
 use crate::mirror::{self, Mirroring};
@@ -78,11 +80,7 @@ impl Mirror<'_> {
     async fn record(&self, error: &Error) {
         let owners = members(&self.context.client, &self.group).await;
         if owners.is_ok_and(|it| it.is_empty()) {
-            let name = mirror::task_name(&self.options, &self.group);
-            let mut report = Report::new(Kind::Mirror, &name, PROGRAM, mirror::TASK_INTERVAL);
-            report.target = self.task.destination.bootstrap.to_string();
-            report.pattern = self.options.topics.join("|");
-            report.exclude = self.options.exclude.join("|");
+            let report = mirror::task_template(&self.options, &self.group, &self.task.destination);
             self.context.record(&self.group, &report, error).await;
         }
     }
@@ -101,18 +99,50 @@ impl Mirror<'_> {
             return Ok(());
         };
         let (mirroring, destination) = prepared?;
-        let mut on_status = |_: mirror::Status| {
-            context.problems.solved(&self.subject);
-            let topics = context.topics.borrow();
-            let left_out = topics.iter().filter(|it| mirroring.leaves_out(&it.name));
-            *self.left_out.borrow_mut() = left_out.map(|it| it.id).collect();
-        };
         // The mirror tells of outages itself.
         let on_contact = |_: bool| {};
         tokio::select! {
             biased;
-            ended = mirroring.run(&context.stop, &mut on_status) => ended,
+            ended = self.own(&mirroring) => ended,
             () = replaced(&destination, &on_contact) => Err(Error::retriable("the destination is another cluster now")),
         }
+    }
+
+    /// Without its role, the mirror stops in order, since dropping it would repeat records.
+    async fn own(&self, mirroring: &Mirroring<'_>) -> Result<(), Error> {
+        let role = format!("mirror/{}", self.group);
+        let stop = self.context.stop.child_token();
+        let (membership, tenure) = tokio::select! {
+            biased;
+            () = stop.cancelled() => return Ok(()),
+            acquired = acquire(&self.context.client, &role) => acquired?,
+            never = self.stand_by(mirroring) => match never {},
+        };
+        let mut on_status = |_: mirror::Status| self.note_working(mirroring);
+        let mut running = mirroring.run(&stop, &mut on_status);
+        let ended = tokio::select! {
+            biased;
+            ended = &mut running => ended,
+            () = membership.changed_from(Some(tenure)) => {
+                stop.cancel();
+                running.await
+            }
+        };
+        membership.leave().await;
+        ended
+    }
+
+    async fn stand_by(&self, mirroring: &Mirroring<'_>) -> Infallible {
+        loop {
+            mirroring.stand_by().await;
+            self.note_working(mirroring);
+        }
+    }
+
+    fn note_working(&self, mirroring: &Mirroring<'_>) {
+        self.context.problems.solved(&self.subject);
+        let topics = self.context.topics.borrow();
+        let left_out = topics.iter().filter(|it| mirroring.leaves_out(&it.name));
+        *self.left_out.borrow_mut() = left_out.map(|it| it.id).collect();
     }
 }

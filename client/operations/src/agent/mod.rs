@@ -3,7 +3,7 @@
 //! ```text
 //!  metadata watch --> topics --+--> holds: every agent adds the groups of its archives and mirrors to retention_groups
 //!                              '--> tables: those that hash to this agent
-//!  group qute-agent --> one owner for the lag, and one for each archive
+//!  group qute-agent --> one owner for the lag, and one for each archive and mirror
 //! ```
 //!
 //! An agent keeps nothing that it could not lose. Ownership only saves work: each task is safe if two processes run it.

@@ -1,10 +1,10 @@
 //! Chooses the topics of an attempt, and joins the group. A standby waits here.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
+use std::time::Duration;
 
 use qute_client::{Consumer, ErrorKind, Position, Topics};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::errors::of_source;
 use super::originals::{self, Originals};
@@ -13,6 +13,8 @@ use crate::error::Error;
 
 /// Records that are read and not yet stored in the destination.
 const BUFFER_BYTES: usize = 16 << 20;
+/// A join that takes longer has probably waited for another process.
+const JOIN_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// Also returns the names of the originals that the consumer reads.
 pub(super) async fn open(
@@ -35,11 +37,12 @@ pub(super) async fn open(
     if mirroring.options.end {
         builder = builder.until(Position::End);
     }
-    let opened = tokio::select! {
-        biased;
-        opened = builder.open() => opened,
-        never = Box::pin(stand_by(mirroring)), if mirroring.options.keep_running => match never {},
-    };
+    let began = Instant::now();
+    let opened = builder.open().await;
+    // That process has dealt with the forks, as after a crash. Going back to one would repeat all that it has copied.
+    if began.elapsed() > JOIN_TIME_MAX {
+        mirroring.forks.borrow_mut().clear();
+    }
     Ok((
         originals,
         subscribed,
@@ -71,13 +74,5 @@ async fn await_topics(mirroring: &Mirroring<'_>) -> Result<(Originals, BTreeSet<
         };
         mirroring.task.set_owner(is_alone);
         sleep(upkeep::TOPICS_INTERVAL).await;
-    }
-}
-
-/// Keeps [`Mirroring::leaves_out`] up to date while the join waits for the stable name.
-async fn stand_by(mirroring: &Mirroring<'_>) -> Infallible {
-    loop {
-        sleep(upkeep::TOPICS_INTERVAL * mirroring.slowdown()).await;
-        let _ = originals::select(mirroring).await;
     }
 }

@@ -73,7 +73,8 @@ pub use options::{Options, Selection};
 pub(crate) use own_groups::is_own_group;
 pub use own_groups::named_group;
 pub use status::Status;
-pub use task::{TASK_INTERVAL, task_name};
+pub use task::TASK_INTERVAL;
+pub(crate) use task::task_template;
 
 /// After a failure that can pass.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -191,6 +192,12 @@ impl<'a> Mirroring<'a> {
     #[must_use]
     pub fn leaves_out(&self, topic: &str) -> bool {
         !(self.selects)(topic) || self.left_out.borrow().contains(topic)
+    }
+
+    /// For a mirror that does not run yet: pauses, and then brings [`Self::leaves_out`] up to date.
+    pub(crate) async fn stand_by(&self) {
+        tokio::time::sleep(upkeep::TOPICS_INTERVAL * self.slowdown()).await;
+        let _ = Box::pin(originals::select(self)).await;
     }
 
     async fn repeat_attempts(&self, stop: &CancellationToken) -> Result<(), Error> {

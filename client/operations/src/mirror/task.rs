@@ -5,9 +5,9 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use qute_client::Client;
 use qute_client::group::{GroupPartition, PartitionLag};
 use qute_client::raw::tasks::{FailedTopic, Kind, Outcome, Report, Reporter};
+use qute_client::{Client, ClientConfig};
 use tokio::time::Instant;
 
 use super::errors::{of_destination, of_source, with_hint};
@@ -20,8 +20,7 @@ pub const TASK_INTERVAL: Duration = Duration::from_secs(30);
 const STUCK_AFTER: Duration = Duration::from_secs(60);
 
 /// The name of a mirror's task. Several commands can share a group, whereas an agent's mirror keeps its task when its topics change.
-#[must_use]
-pub fn task_name(options: &Options, group: &str) -> String {
+fn task_name(options: &Options, group: &str) -> String {
     match options.instance.is_some() {
         true => group.to_owned(),
         false => format!(
@@ -29,6 +28,31 @@ pub fn task_name(options: &Options, group: &str) -> String {
             instance(options).trim_start_matches("mirror-")
         ),
     }
+}
+
+/// What all reports of a mirror have.
+pub(crate) fn task_template(options: &Options, group: &str, destination: &ClientConfig) -> Report {
+    let runner = if options.keep_running {
+        "qute agent"
+    } else {
+        "qute mirror"
+    };
+    let any_of = |patterns: &[String]| match patterns {
+        [one] => one.clone(),
+        _ => Vec::from_iter(patterns.iter().map(|it| format!("(?:{it})"))).join("|"),
+    };
+    let mut template = Report::new(
+        Kind::Mirror,
+        &task_name(options, group),
+        runner,
+        TASK_INTERVAL,
+    );
+    template.target = destination.bootstrap.to_string();
+    if options.regex {
+        template.pattern = any_of(&options.topics);
+        template.exclude = any_of(&options.exclude);
+    }
+    template
 }
 
 pub(super) struct Task {
@@ -48,29 +72,9 @@ impl Task {
         options: &Options,
         group: &str,
     ) -> Self {
-        let runner = if options.keep_running {
-            "qute agent"
-        } else {
-            "qute mirror"
-        };
-        let any_of = |patterns: &[String]| match patterns {
-            [one] => one.clone(),
-            _ => Vec::from_iter(patterns.iter().map(|it| format!("(?:{it})"))).join("|"),
-        };
-        let mut template = Report::new(
-            Kind::Mirror,
-            &task_name(options, group),
-            runner,
-            TASK_INTERVAL,
-        );
-        template.target = destination.config().bootstrap.to_string();
-        if options.regex {
-            template.pattern = any_of(&options.topics);
-            template.exclude = any_of(&options.exclude);
-        }
         Self {
             reporter: (!options.end).then(|| Reporter::new(source, group)),
-            template,
+            template: task_template(options, group, destination.config()),
             is_owner: Cell::new(false),
             has_started: Cell::new(false),
             lagging: RefCell::default(),

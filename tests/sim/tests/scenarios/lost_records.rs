@@ -337,6 +337,41 @@ fn mirror_copies_beside_a_leaderless_copy_while_new_topics_keep_coming() -> Resu
     })
 }
 
+#[test]
+fn s38_mirror_that_takes_over_again_does_not_go_back_to_an_old_fork() -> Result<()> {
+    scenario(async |world| {
+        let (hosts, said) = (two_clusters(&world, 3).await?, Said::default());
+        let [source, b1, copy] = [0, 1, 3].map(|it| Site(&hosts.machines[it]));
+        create_on_b1(&hosts, TOPIC).await?;
+        source.write(0..3).await?;
+        let steps = async {
+            let snapshot = b1.snapshot().await?;
+            // The fork ends the first mirror's attempt, and so the standby takes over.
+            let losing = async {
+                source.write(3..5).await?;
+                sleep(SETTLED).await;
+                b1.restore(&snapshot).await?;
+                source.write(5..8).await?;
+                sleep(3 * SETTLED).await;
+                copy.reads(None, 0..8).await
+            };
+            tokio::select! {
+                biased;
+                ended = Box::pin(run_mirror(source, copy, false, &said)) => bail!("{ended:?}"),
+                lost = Box::pin(losing) => lost?,
+            }
+            source.write(8..9).await?;
+            sleep(2 * SETTLED).await;
+            copy.reads(None, 0..9).await
+        };
+        tokio::select! {
+            biased;
+            ended = run_mirror(source, copy, false, &said) => bail!("{ended:?}"),
+            checked = Box::pin(steps) => checked,
+        }
+    })
+}
+
 /// Group `early` has read records that the mirror never saw, and `late` only those of the last history.
 #[test]
 fn s38_positions_in_a_source_that_forks_pass_no_unread_record_of_the_copy() -> Result<()> {
