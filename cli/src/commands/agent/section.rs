@@ -75,7 +75,14 @@ impl Section {
     }
 
     pub(super) fn flag(&mut self, key: &'static str, default: bool) -> Result<bool, CommandError> {
-        let value = self.take(key).map_or(Some(default), |it| it.as_bool());
+        Ok(self.given_flag(key)?.unwrap_or(default))
+    }
+
+    pub(super) fn given_flag(&mut self, key: &'static str) -> Result<Option<bool>, CommandError> {
+        let Some(value) = self.take(key) else {
+            return Ok(None);
+        };
+        let value = value.as_bool().map(Some);
         value.ok_or_else(|| self.wrong(key, "it has to be true or false, without quotes"))
     }
 

@@ -148,10 +148,29 @@ fn mirror(name: &str, section: &mut Section, global: &Global) -> Result<MirrorTa
     options.group = section.get("group", text)?;
     options.allow_gaps = section.flag("allow_gaps", false)?;
     options.copy_back = section.flag("copy_back", false)?;
+    let regex = section.given_flag("regex")?;
+    options.regex = regex.unwrap_or(true);
     task.holds_retention = section.flag("hold_retention", true)?;
     section.finish()?;
     if options.topics.is_empty() {
         return Err(section.wrong("topics", "without any, nothing is copied"));
+    }
+    let are_names = options
+        .topics
+        .iter()
+        .all(|it| qute_proto::topic::check_name(it).is_ok());
+    // A given group continues a `qute mirror`. As patterns, its names would select further topics.
+    if regex.is_none() && options.group.is_some() && are_names {
+        return Err(section.wrong(
+            "regex",
+            "with a group, say whether the topics are names (false) or unanchored patterns (true)",
+        ));
+    }
+    if !options.regex && !are_names {
+        return Err(section.wrong(
+            "topics",
+            "with regex = false, it has to list names of topics",
+        ));
     }
     Ok(task)
 }
@@ -316,6 +335,24 @@ mod tests {
     }
 
     #[test]
+    fn mirror_that_continues_a_command_keeps_its_names() {
+        for (settings, regex) in [
+            ("group = 'g', topics = ['log'], regex = false", false),
+            ("group = 'g', topics = ['log'], regex = true", true),
+            ("group = 'g', topics = ['^log']", true),
+            ("group = 'g'", true),
+            ("topics = ['log']", true),
+        ] {
+            let text = format!("mirror.m = {{ to = '127.0.0.1:2', {settings} }}");
+            assert_eq!(
+                of(&text, None).unwrap().mirrors[0].options.regex,
+                regex,
+                "{text}"
+            );
+        }
+    }
+
+    #[test]
     fn wrong_setting_is_refused_with_its_name() {
         for (text, name) in [
             ("listen = 7793", "listen:"),
@@ -348,6 +385,14 @@ mod tests {
             (
                 "archive.a.to = 'd'\narchive.b = { to = 'e', group = 'qute-archive-a' }",
                 "archive.b.group:",
+            ),
+            (
+                "mirror.m = { to = '127.0.0.1:2', regex = false }",
+                "mirror.m.topics:",
+            ),
+            (
+                "mirror.m = { to = '127.0.0.1:2', group = 'g', topics = ['log'] }",
+                "mirror.m.regex:",
             ),
             ("mirror.m.to = '127.0.0.1:1'", "mirror.m.to:"),
             (
