@@ -21,6 +21,7 @@
 //! | `originals.rs`, `loops.rs` | which topics of the source are copied |
 //! | `topics.rs`, `growth.rs` | the topics of the destination, and when they grow |
 //! | `settings.rs` | how copies follow the settings of their originals |
+//! | `sources.rs` | copies that another cluster has filled before |
 //! | `tables.rs` | compacted topics, whose copies need every key |
 //! | `groups.rs`, `own_groups.rs` | the positions of the source's groups, and those that are not carried |
 //! | `state/`, `recorder.rs` | what the destination keeps for `qute failover` and other mirrors, and its writer |
@@ -44,6 +45,7 @@ mod receipt;
 mod recorder;
 mod resume;
 mod settings;
+mod sources;
 mod stalls;
 mod start;
 pub(crate) mod state;
