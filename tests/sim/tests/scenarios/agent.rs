@@ -1,5 +1,7 @@
 //! Agents that die, stop and differ, while stores, destinations and whole clusters are away.
 
+mod mirrors;
+
 use std::future::{pending, poll_fn};
 use std::sync::Arc;
 use std::time::Duration;
