@@ -11,6 +11,7 @@ use qute_client::TopicId;
 use crate::catalog::{Objects, RECORDS, StoredBackup, TOPICS, directory};
 use crate::error::{Error, Result};
 use crate::format::Header;
+use crate::history::Expiry;
 use crate::manifest::Manifest;
 use crate::restore::judge;
 use crate::store::Archive;
@@ -219,13 +220,13 @@ async fn verify_partition(
     progress: &(dyn Fn(u64, u64) + Sync),
 ) -> Result<()> {
     let place = objects.partition;
-    let expires_below = match objects
+    let expiry = match objects
         .archive
         .open_history(topic, place.topic, place.partition, true)
         .await
     {
-        Err(error) if error.is_of_object() => 0,
-        history => history?.expires_below().await?,
+        Err(error) if error.is_of_object() => Expiry::default(),
+        history => history?.expiry().await?,
     };
     let names = objects.names().await?;
     let start = names.first().copied().unwrap_or(known.end);
@@ -261,7 +262,7 @@ async fn verify_partition(
         partition.add(&header);
         // A listing can lack an object that was created meanwhile.
         if header.end < next && found.note(objects.header(header.end).await)? == Some(None) {
-            match next <= expires_below {
+            match expiry.explains(header.end..next) {
                 true => found.expired.push(objects.lost_beginning(header.end, next)),
                 false => found.problems.push(objects.hole(header.end, next)),
             }

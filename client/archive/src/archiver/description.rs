@@ -26,7 +26,7 @@ struct Document {
     /// The newest comes first. Earlier releases name none.
     #[serde(default)]
     writers: Vec<Writer>,
-    /// By partition. Restores read `expires_below`.
+    /// By partition. Restores read where holes are to be expected.
     #[serde(default)]
     audits: Vec<Findings>,
 }
@@ -98,9 +98,11 @@ impl Descriptions {
                 .map_or(Change::Other, |it| change(it, &description));
             let mut has_expired = false;
             for (number, own) in audits.iter_mut().enumerate() {
-                let stored = self.findings(number).expires_below;
-                has_expired |= own.expires_below > stored;
-                own.expires_below = own.expires_below.max(stored);
+                let stored = self.findings(number);
+                has_expired |= own.expires_below > stored.expires_below
+                    || own.stored_again_below > stored.stored_again_below;
+                own.expires_below = own.expires_below.max(stored.expires_below);
+                own.stored_again_below = own.stored_again_below.max(stored.stored_again_below);
             }
             if self.writers().contains(&writer)
                 && !has_expired

@@ -22,6 +22,7 @@ use crate::catalog::{Objects, TOPICS, directory};
 use crate::error::{Error, Result};
 use crate::format::{Fault, HEADER_BYTES, Header};
 use crate::store::Archive;
+pub(crate) use expiry::Expiry;
 pub use salvage::Salvage;
 
 /// The rest of one object.

@@ -138,6 +138,26 @@ async fn object_that_outlives_its_successor_stops_neither_the_archiver_nor_a_res
 }
 
 #[tokio::test(start_paused = true)]
+async fn hole_after_an_original_object_is_damage_also_where_others_have_expired() {
+    let world = World::archived(4).await;
+    world.take(&world.path(0)).await;
+    to_end(&world.archiver()).await.unwrap();
+    world.trim(6).await;
+    to_end(&world.archiver()).await.unwrap();
+    world.take(&world.path(4)).await;
+    let found = world.archive.verify(&[], |_, _| ()).await.unwrap();
+    assert_eq!((found.problems.len(), found.expired.len()), (1, 0));
+    let (id, all) = (world.id(), Selection::default());
+    world.client.delete_topic(TOPIC).await.unwrap();
+    let planned = Restore::plan(&world.client, &world.archive, TOPIC, id, &all).await;
+    assert_error(
+        &planned.err().unwrap(),
+        ErrorKind::Missing,
+        "offsets 4 to 5",
+    );
+}
+
+#[tokio::test(start_paused = true)]
 async fn audit_of_idle_topics_is_one_listing() {
     let world = World::new(20).await;
     (0..20).for_each(|it| world.write(it, 2));

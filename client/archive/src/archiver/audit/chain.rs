@@ -56,8 +56,10 @@ pub(super) struct Chain<'a> {
     cursor: u64,
     /// It has stored the oldest objects again.
     pub(super) has_expired: bool,
-    /// The last hole between objects that the log cannot fill.
-    pub(super) hole: Option<Error>,
+    /// The end of the last hole that it has begun to fill.
+    pub(super) stored_again_below: u64,
+    /// The last hole between objects that the log cannot fill, and its first offset.
+    pub(super) hole: Option<(u64, Error)>,
     pub(super) damage: Option<Error>,
 }
 
@@ -100,6 +102,7 @@ impl<'a> Chain<'a> {
             run: Run::empty(start),
             cursor: start,
             has_expired: false,
+            stored_again_below: 0,
             hole: None,
             damage: None,
         })
@@ -147,15 +150,12 @@ impl<'a> Chain<'a> {
             if reached < log_start {
                 self.run = Run::empty(name.min(log_start));
                 if !is_beginning {
-                    self.hole = Some(
-                        self.history
-                            .span(reached)
-                            .objects
-                            .hole(reached, self.run.end),
-                    );
+                    let objects = &self.history.span(reached).objects;
+                    self.hole = Some((reached, objects.hole(reached, self.run.end)));
                 }
             } else {
                 self.has_expired |= is_beginning;
+                self.stored_again_below = name;
                 self.store_again(reached..name).await?;
             }
         }

@@ -39,6 +39,8 @@ pub(super) struct Findings {
     /// The log start, once holes below it are to be expected: see `history/expiry.rs`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) expires_below: Option<u64>,
+    /// Such holes begin at or below this offset.
+    pub(super) stored_again_below: u64,
 }
 
 /// The audits of one partition.
@@ -187,16 +189,20 @@ impl Audit {
         self.findings.run = chain.run();
         // A snapshot takes the place of all that a table has before a hole.
         let replaced = chain.hole.as_ref().filter(|_| partition.is_compacted);
-        if let Some(hole) = replaced {
+        if let Some((start, hole)) = replaced {
+            self.findings.stored_again_below = self.findings.stored_again_below.max(*start);
             archiver.warn_once(hole.to_string());
         }
         self.note_expiry(partition, chain.has_expired || replaced.is_some());
+        let stored_again = self.findings.stored_again_below;
+        let lost = chain.hole.take().filter(|it| it.0 > stored_again);
+        if self.findings.expires_below.is_some() && lost.is_none() {
+            self.findings.stored_again_below = stored_again.max(chain.stored_again_below);
+        }
         followed?;
         self.watched.extend(chain.watched());
-        let Findings { run, expires_below } = self.findings;
-        let flaw = chain
-            .damage
-            .or(chain.hole.filter(|_| expires_below.is_none()));
+        let run = self.findings.run;
+        let flaw = chain.damage.or(lost.map(|it| it.1));
         Ok((run.end >= end).then_some((run.first, flaw)))
     }
 
