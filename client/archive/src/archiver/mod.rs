@@ -17,6 +17,7 @@
 //! | `progress.rs` | how far each topic is, and why it fails |
 //! | `backups.rs` | taking and storing backups |
 //! | `topic.rs`, `partition.rs`, `description.rs` | a pass over one topic, and the objects that it creates |
+//! | `slots.rs` | which partitions may upload |
 //! | `audit/`, `snapshot.rs` | storing again what has expired, and the snapshots that tables need |
 //! | `identity.rs` | which archive a commit speaks for |
 
@@ -27,6 +28,7 @@ mod identity;
 mod partition;
 mod progress;
 mod round;
+mod slots;
 mod snapshot;
 mod survey;
 mod topic;
@@ -149,6 +151,8 @@ pub struct Archiver {
     uploads: Semaphore,
     /// A topic takes one of these at most, so that its hung uploads leave some for the others.
     reserved_uploads: Semaphore,
+    /// The share of `uploads` that partitions get after a hung one.
+    retried_uploads: Semaphore,
     /// One partition is read at a time. Concurrent reads end together, and the store would be idle until then.
     reading: Semaphore,
 }
@@ -181,6 +185,7 @@ impl Archiver {
             sweep: Mutex::default(),
             uploads: Semaphore::new(UPLOADS_MAX),
             reserved_uploads: Semaphore::new(RESERVED_UPLOADS),
+            retried_uploads: Semaphore::new(UPLOADS_MAX / 2),
             reading: Semaphore::new(1),
         }
     }

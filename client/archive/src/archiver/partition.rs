@@ -14,6 +14,7 @@ use qute_proto::v1::Fingerprint;
 use tokio::time::timeout;
 
 use super::identity::{Commit, Identity, Owner};
+use super::slots::Pace;
 use super::{Archiver, Round};
 use crate::catalog::Objects;
 use crate::error::{Error, ErrorKind, Result};
@@ -79,6 +80,7 @@ pub(super) struct Partition {
     pub(super) needs_audit: bool,
     /// Objects were stored again, and can outlive their successors.
     pub(super) has_expired: bool,
+    pub(super) pace: Pace,
 }
 
 impl Partition {
@@ -101,6 +103,7 @@ impl Partition {
             is_compacted: false,
             needs_audit: true,
             has_expired: false,
+            pace: Pace::Quick,
         }
     }
 

@@ -10,21 +10,19 @@ use qute_client::{TopicDescription, TopicId, raw};
 use qute_proto::ids::PartitionId;
 use qute_proto::topic::is_compacted;
 use qute_proto::v1::Fingerprint;
-use tokio::sync::{Semaphore, SemaphorePermit};
-use tokio::time::{Instant, sleep};
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
 
 use super::audit::{Audit, Watched};
 use super::description::Descriptions;
 use super::identity::{self, Commit, Identity, Owner, Writer};
 use super::partition::Partition;
 use super::survey::Commits;
-use super::{Archiver, Round, UPLOADS_MAX};
+use super::{Archiver, Round, UPLOADS_MAX, slots};
 use crate::error::{Error, ErrorKind, Result};
 use crate::manifest::ArchivedTopic;
 use crate::restore::Restore;
 
-/// How long a topic waits for the uploads of others before it uses the reserve.
-const RESERVE_AFTER: Duration = Duration::from_millis(500);
 /// Audits get half an interval in a pass, and at least this.
 const AUDIT_TIME_MIN: Duration = Duration::from_secs(1);
 
@@ -53,7 +51,6 @@ pub(super) struct Topic {
     /// A leader has not answered, so the other topics do not wait for its bounds again.
     pub(super) is_slow: bool,
     is_restored: bool,
-    has_failed: bool,
     /// Its records that are not archived. Others read it during a pass.
     pub(super) pending: Arc<AtomicU64>,
     /// The newest round whose records are archived.
@@ -89,7 +86,6 @@ impl Topic {
                 logs: Vec::new(),
                 is_slow: false,
                 is_restored: false,
-                has_failed: false,
                 pending: Arc::default(),
                 complete: None,
             },
@@ -175,7 +171,6 @@ impl Topic {
     /// Does all that it can before it returns the worst error.
     pub(super) async fn run(&mut self, archiver: &Archiver, pass: Pass) -> Result<()> {
         let result = self.archive(archiver, pass).await;
-        self.has_failed = result.is_err();
         self.count_pending();
         result
     }
@@ -350,7 +345,7 @@ impl Topic {
 
     /// Partitions take turns by objects.
     async fn upload(&mut self, archiver: &Archiver, until: Instant) -> Vec<Error> {
-        let reserve = Semaphore::new(usize::from(!self.has_failed));
+        let reserve = Semaphore::new(1);
         let partitions = self.partitions.iter_mut();
         let mut waiting = VecDeque::from_iter(partitions.filter(|it| it.has_work()));
         let (mut running, mut errors) = (FuturesUnordered::new(), Vec::new());
@@ -378,30 +373,9 @@ async fn turn<'a>(
     reserve: &Semaphore,
     pending: &AtomicU64,
 ) -> Result<&'a mut Partition> {
-    let _permits = permits(archiver, reserve).await;
-    // Boxed only now, since thousands of turns can wait.
-    let records = Box::pin(partition.advance(archiver)).await?;
+    let records = slots::advance(partition, archiver, reserve).await?;
     pending.store(pending.load(Relaxed).saturating_sub(records), Relaxed);
     Ok(partition)
-}
-
-/// `reserve` is the topic's share of the reserved uploads.
-async fn permits<'a>(
-    archiver: &'a Archiver,
-    reserve: &'a Semaphore,
-) -> [Option<SemaphorePermit<'a>>; 2] {
-    let reserved = async {
-        sleep(RESERVE_AFTER).await;
-        [
-            reserve.acquire().await.ok(),
-            archiver.reserved_uploads.acquire().await.ok(),
-        ]
-    };
-    tokio::select! {
-        biased;
-        shared = archiver.uploads.acquire() => [shared.ok(), None],
-        reserved = reserved => reserved,
-    }
 }
 
 /// Whether it can pass without an operator. The next survey finds out what has become of a topic or of an offset.

@@ -133,6 +133,64 @@ async fn hung_uploads_of_one_topic_leave_room_for_the_others_and_are_retried() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn more_hung_topics_than_slots_delay_the_others_only_at_first() {
+    let world = World::new(1).await;
+    for name in (0..16).map(|it| format!("hung-{it}")) {
+        world.add_held(&name).await;
+        world.write_one(&name);
+    }
+    world.store.script.lock().hangs = Some("hung-");
+    let archiver = world.archiver_of_all();
+    beside(&archiver, async {
+        sleep(EVERY / 2).await;
+        world.write(0, 1);
+        // No upload has reached its deadline by then.
+        sleep(EVERY * 5).await;
+        assert_eq!(world.archived_end(TOPIC).await, 2);
+        sleep(EVERY * 2).await;
+        world.store.script.lock().puts = [Put::Fail].into();
+        world.write(0, 40);
+        sleep(EVERY * 3).await;
+        assert_eq!(world.archived_end(TOPIC).await, 82);
+        assert_eq!(archiver.failing().len(), 16);
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn denied_topic_fails_alone_until_its_right_is_back() {
+    let world = World::archived(1).await;
+    world.add_held(SOUND).await;
+    let deny = |topics: Vec<String>| {
+        world.fake.change(|state| {
+            state.denied = topics;
+            state.cluster_index += 1;
+        });
+    };
+    let archiver = world.archiver_of_all();
+    beside(&archiver, async {
+        sleep(EVERY / 2).await;
+        deny(vec![TOPIC.to_owned()]);
+        world.write(0, 1);
+        world.write_one(SOUND);
+        let backups = world.store.script.lock().backups;
+        sleep(EVERY * 2).await;
+        assert_eq!(world.archived_end(SOUND).await, 1);
+        assert!(world.store.script.lock().backups > backups);
+        let failing = archiver.failing();
+        assert!(
+            failing.len() == 1 && failing[0].topic == TOPIC,
+            "{failing:?}"
+        );
+        deny(Vec::new());
+        sleep(EVERY * 2).await;
+    })
+    .await;
+    assert_eq!(archiver.failing(), []);
+    world.assert_has(0..4).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn backup_that_hangs_does_not_stop_the_records() {
     let world = World::new(1).await;
     world.write(0, 1);

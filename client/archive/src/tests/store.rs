@@ -26,6 +26,8 @@ pub(super) enum Put {
 pub(super) struct Script {
     pub puts: VecDeque<Put>,
     pub put_delay: Duration,
+    /// The uploads of records hang whose paths have this text.
+    pub hangs: Option<&'static str>,
     pub denies_reads: bool,
     /// These are in Glacier.
     pub cold: Vec<Path>,
@@ -77,7 +79,9 @@ impl ObjectStore for Faulty {
             let mut script = self.script.lock();
             script.uploads += 1;
             script.uploads_max = script.uploads_max.max(script.uploads);
-            (script.puts.pop_front(), script.put_delay)
+            let hangs = script.hangs.is_some_and(|it| path.to_string().contains(it));
+            let fault = script.puts.pop_front().or(hangs.then_some(Put::Hang));
+            (fault, script.put_delay)
         };
         tokio::time::sleep(delay).await;
         self.script.lock().uploads -= 1;
