@@ -58,7 +58,7 @@ pub struct ClusterBackup {
     /// From feature level 5.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) tasks: Vec<TaskBackup>,
-    /// Only in an archive. An older `qute` refuses it, and so does not restore a cluster without these groups.
+    /// Only in an archive, from feature level 5. An older `qute` refuses it, and so does not restore a cluster without these groups.
     #[serde(default, skip_serializing_if = "Unread::is_empty")]
     pub(crate) unread: Unread,
     /// The transforms that a restore has taken back to an earlier backup.

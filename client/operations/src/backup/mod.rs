@@ -84,8 +84,8 @@ pub fn for_archive(
 /// A backup, and a sentence for each group or coordinator that it lacks.
 pub type RoundBackup = (Vec<u8>, Vec<String>);
 
-/// As [`for_archive`], but neither a group that does not answer nor an unfinished restore prevents it. A restore takes what it
-/// lacks from earlier backups.
+/// As [`for_archive`], but from feature level 5 neither a group that does not answer nor an unfinished restore prevents it. A
+/// restore takes what it lacks from earlier backups.
 ///
 /// # Errors
 /// The cluster does not answer, or refuses.
@@ -94,6 +94,11 @@ pub fn for_round(
     with_access: bool,
 ) -> BoxFuture<'static, Result<RoundBackup, String>> {
     Box::pin(async move {
+        // S25: the cluster can still go back to a release that reads only the newest backup.
+        let info = client.cluster_info().await;
+        if info.map_err(|error| failure(&error).message)?.feature_level < 5 {
+            return Ok((for_archive(client, with_access).await?, Vec::new()));
+        }
         let (backup, _) = take(&client, with_access, true)
             .await
             .map_err(|error| error.message)?;
@@ -294,5 +299,36 @@ pub(crate) fn saved_topic(topic: &TopicDescription, consent: Consent) -> SavedTo
         partitions: topic.key_ranges.partitions(),
         grown_from: topic.key_ranges.grown_from(),
         settings: consent.export(&topic.config),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use qute_client::group::OffsetCommit;
+    use qute_client::testing::fake::{Fake, TOPIC};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn dead_coordinator_costs_only_its_groups_but_below_level_5_the_backup() {
+        let fake = Fake::start(1, 1).await;
+        let client = fake.client().await;
+        let groups = ["a", "b", "c", "d", "e", "f"];
+        for group in groups {
+            let commits = [OffsetCommit::new(TOPIC, 0, 0)];
+            client.groups().commit(group, commits).await.unwrap();
+        }
+        for_round(client.clone(), false).await.unwrap();
+        fake.set_coordinator("a", 0, 9);
+        let (backup, _) = take(&client, false, true).await.unwrap();
+        assert!(backup.unread.covers("a") && !backup.groups.is_empty());
+        for group in groups {
+            assert_ne!(
+                backup.unread.covers(group),
+                backup.groups.contains_key(group),
+                "{group}"
+            );
+        }
+        for_round(client, false).await.unwrap_err();
     }
 }
