@@ -150,6 +150,44 @@ async fn earlier_backup_gives_an_unread_group_and_a_transform_whose_output_is_be
 }
 
 #[tokio::test]
+async fn failing_topic_is_named_and_its_transform_goes_back_also_without_saved_bounds() {
+    let mut site = Site::with_topics(&["t", "out"]).await;
+    let transform = "work t -g x -e --to out -- cat";
+    site.produce("t", 0..2).await;
+    site.ok(transform).await;
+    site.archive("t out").await;
+    site.produce("t", 2..4).await;
+    site.ok(transform).await;
+    let client = site.cluster.client().await.unwrap();
+    client.trim("out", 0, 3).await.unwrap();
+    site.call("archive t out --to DIR/archive --end", "")
+        .await
+        .expect(1);
+    let mut backup = site.backup().await;
+    // As while it has no leader.
+    backup["logs"]["out"]["partitions"] = json!({});
+    std::fs::write(site.path("backup"), backup.to_string()).unwrap();
+    site.lose().await;
+    site.ok(RESTORE_FILE)
+        .await
+        .says("topic out was failing")
+        .says("transform x goes back");
+}
+
+#[tokio::test]
+async fn backup_of_the_new_cluster_does_not_pass_for_the_missing_one() {
+    let mut site = Site::with_topics(&["t"]).await;
+    site.produce("t", 0..2).await;
+    site.archive("t --no-backup").await;
+    site.lose().await;
+    site.create("early").await;
+    site.archive("early").await;
+    site.call(RESTORE, "").await.expect(1).says("has no backup");
+    site.ok(&format!("{RESTORE} --accept-loss")).await;
+    site.assert_reads("t -o start", 0..2).await;
+}
+
+#[tokio::test]
 async fn restore_goes_on_from_a_copy_of_its_archive_and_registers_the_tasks() {
     let mut site = Site::with_topics(&["done", "t"]).await;
     let every = std::time::Duration::from_secs(60);

@@ -86,21 +86,27 @@ pub(super) async fn backup(
         let chosen = *chosen.ok_or_else(|| no_choice(archive, &all))?;
         return read(archive, &all, chosen, accepts_loss, observer).await;
     }
-    if let Some(&last) = all.last()
-        && all.iter().all(|it| it.cluster_id == last.cluster_id)
-    {
+    let present = qute_client::raw::cluster_id(client);
+    let last = all.last().copied();
+    let only = last.filter(|last| all.iter().all(|it| it.cluster_id == last.cluster_id));
+    if let Some(last) = only.filter(|it| Some(it.cluster_id) != present) {
         return read(archive, &all, last, accepts_loss, observer).await;
     }
     let topics = Archived::all(archive).await?;
-    let described = topics
-        .iter()
-        .filter_map(|it| it.description.as_ref())
-        .max_by_key(|it| it.time_ms);
-    if let Some(last) = described.filter(|_| accepts_loss && all.is_empty()) {
-        return Ok(without_backup(last.cluster_id, observer));
+    let described = Vec::from_iter(topics.iter().filter_map(|it| it.description.as_ref()));
+    // Otherwise the lost cluster may have left no backup, and these are from the agents of the new one.
+    if let Some(last) =
+        only.filter(|last| described.iter().all(|it| it.cluster_id == last.cluster_id))
+    {
+        return read(archive, &all, last, accepts_loss, observer).await;
     }
-    let present = qute_client::raw::cluster_id(client);
     pass_unused(archive, &mut all, &topics, present).await?;
+    let lost = described
+        .iter()
+        .max_by_key(|it| (it.partitions.iter().any(|it| it.end > 0), it.time_ms));
+    if let Some(lost) = lost.filter(|_| accepts_loss && all.is_empty()) {
+        return Ok(without_backup(lost.cluster_id, observer));
+    }
     let is_restored = |cluster: ClusterId| {
         topics
             .iter()

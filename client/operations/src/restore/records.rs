@@ -114,6 +114,16 @@ impl Loading<'_> {
                 ));
                 self.warn_of_writers(name);
             }
+            // In a manifest of this cluster, such a topic is behind because of its restore.
+            let is_begun = self
+                .present
+                .get(name)
+                .is_some_and(|it| Restore::is_unfinished(&it.config));
+            if self.manifest.behind.contains(name) && !has_survived && !is_begun {
+                self.observer.warn(format_args!(
+                    "the archiving of topic {name} was failing or late at the last backup, so it can lack records that the cluster had"
+                ));
+            }
         }
         let (mut chosen, mut survivors) = (BTreeMap::new(), Vec::new());
         for (name, id) in archived {
@@ -282,6 +292,7 @@ impl Loading<'_> {
                     self.backup,
                     name,
                     &ends,
+                    self.manifest.behind.contains(name),
                     &loading,
                     self.observer,
                 )

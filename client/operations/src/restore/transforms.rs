@@ -12,16 +12,19 @@ use crate::observer::Observer;
 
 /// Takes the writers of `output` back to the last backup whose results all lie below `ends`, or else warns of them. Only positions
 /// in the topics of `loading` are replaced. Returns the topics in which positions have changed.
+/// `is_behind`: the archiver had not caught up with `output`, so a partition without saved bounds can lack results.
 pub(super) async fn rewind(
     earlier: &mut Earlier<'_>,
     backup: &mut ClusterBackup,
     output: &str,
     ends: &[u64],
+    is_behind: bool,
     loading: &BTreeSet<String>,
     observer: &dyn Observer,
 ) -> Result<Vec<String>, Error> {
     let mut changed = Vec::new();
-    if !is_beyond(backup, output, ends) {
+    let is_in_doubt = is_behind && !has_all_bounds(backup, output);
+    if !is_in_doubt && !is_beyond(backup, output, ends) {
         return Ok(changed);
     }
     for group in positions::writers(backup, output) {

@@ -131,6 +131,7 @@ fn check_warnings(notices: &Notices, is_ahead: bool) -> Result<()> {
         let is_gap = line.contains(table::TOPIC) && line.contains("were never archived");
         let is_end = line.contains("lacks the last")
             || line.contains("but its log began at")
+            || line.contains("was failing or late")
             || line.contains("which the restored log lacks");
         // That group reads from the archive, so it can be below the log start.
         let is_deleted = ["passes the offsets", "loses any"]
