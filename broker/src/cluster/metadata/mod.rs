@@ -24,6 +24,7 @@ pub mod proposer;
 mod replica;
 pub mod settings;
 pub mod state;
+mod tables;
 pub mod view;
 
 pub use handle::Metadata;

@@ -4,7 +4,6 @@
 //! other code reads without locks. The `index` of the views only rises within a process.
 
 mod hosted;
-mod tables;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -13,8 +13,8 @@ use std::sync::Arc;
 use qute_proto::ids::TopicId;
 use qute_proto::topic::{SNAPSHOT_SUFFIX, auto_compact, is_compacted};
 
-use super::{ClusterView, Topic};
-use crate::cluster::metadata::features;
+use super::features;
+use super::view::{ClusterView, Topic};
 
 impl ClusterView {
     /// Checks that a snapshot topic of this name would be created for the wanted table. An empty id is no condition.
