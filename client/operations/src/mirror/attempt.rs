@@ -12,10 +12,10 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::Mirroring;
+use super::errors::partial_table;
 use super::originals::{self, Originals};
 use super::receipt::{GAP, Receipt};
 use super::recorder::Recorder;
-use super::tables::partial_table;
 use super::topics::Copies;
 use crate::error::Error;
 

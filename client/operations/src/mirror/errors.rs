@@ -2,6 +2,7 @@
 
 use qute_client::{ConsumedRecord, ErrorKind};
 
+use super::Mirroring;
 use crate::error::{Error, failure};
 
 pub(super) fn not_copied(record: &ConsumedRecord, error: &qute_client::Error) -> Error {
@@ -43,6 +44,13 @@ pub(super) fn of_destination(error: &qute_client::Error) -> Error {
         told.kind = crate::ErrorKind::Retriable;
     }
     told
+}
+
+pub(super) fn partial_table(mirroring: &Mirroring<'_>, topic: &str) -> Error {
+    Error::failed(format!("{topic} is compacted, and without its beginning a table of the copy would lack keys")).hint(format!(
+        "to begin a new copy from its snapshot, stop the mirror, delete the copy, and run `qute group reset {} --topic {topic} --to start --execute`; --allow-gaps goes on without the keys",
+        mirroring.group
+    ))
 }
 
 /// For an error that ends nothing, and so is not shown by the caller.

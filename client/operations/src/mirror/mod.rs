@@ -18,9 +18,9 @@
 //! | `resume.rs`, `divergence.rs` | where copying goes on if an original or its copy has lost records |
 //! | `receipt.rs`, `verify.rs` | what commits say about the copies, and its check while the mirror runs |
 //! | `upkeep.rs` | what is done at intervals |
-//! | `originals.rs`, `loops.rs` | which topics of the source are copied |
+//! | `originals.rs`, `loops.rs`, `snapshots.rs` | which topics of the source are copied |
 //! | `topics.rs`, `growth.rs` | the topics of the destination, and when they grow |
-//! | `settings.rs` | how copies follow the settings of their originals |
+//! | `settings.rs`, `follow.rs` | how copies follow the settings of their originals |
 //! | `sources.rs` | copies that another cluster has filled before |
 //! | `tables.rs` | compacted topics, whose copies need every key |
 //! | `groups.rs`, `own_groups.rs` | the positions of the source's groups, and those that are not carried |
@@ -34,6 +34,7 @@ mod copy;
 mod divergence;
 mod errors;
 mod failures;
+mod follow;
 mod groups;
 mod growth;
 mod join;
@@ -45,6 +46,7 @@ mod receipt;
 mod recorder;
 mod resume;
 mod settings;
+mod snapshots;
 mod sources;
 mod stalls;
 mod start;

@@ -10,7 +10,7 @@ use qute_proto::topic::is_compacted;
 use super::errors::of_source;
 use super::state::links::{self, Ancestor, Link, LinkKey};
 use super::state::{is_state, map::Map};
-use super::{Mirroring, loops, tables};
+use super::{Mirroring, loops, snapshots};
 use crate::error::Error;
 
 pub(super) struct Original {
@@ -151,7 +151,7 @@ async fn obstacle(
 ) -> Result<Option<&'static str>, Error> {
     let (options, name) = (mirroring.options, &topic.name);
     let find = |name: &str| topics.iter().find(|it| it.name == name);
-    if tables::holds_snapshots(mirroring, topic, topics).await? {
+    if snapshots::holds_snapshots(mirroring, topic, topics).await? {
         return Ok(Some("snapshots fit only the topic that they were made of"));
     }
     if options.copy_back {

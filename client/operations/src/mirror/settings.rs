@@ -1,24 +1,17 @@
-//! Lets copies follow the settings of their originals.
+//! Which settings a copy should have.
 //!
 //! A setting of a copy that is not as the mirror has left it is an override. It stays until somebody gives it the original's value.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::rc::Rc;
-use std::time::Duration;
 
-use qute_client::raw::{self, Consent};
-use qute_client::{Client, ErrorKind, TopicChanges, TopicDescription};
-use qute_proto::ids::TopicId;
-use qute_proto::topic::is_compacted;
+use qute_client::TopicChanges;
+use qute_client::raw::Consent;
 use tokio::time::Instant;
 
 use super::Mirroring;
-use super::attempt::Attempt;
 use super::errors::{of_destination, of_source};
 use super::state::links::Followed;
-use crate::error::{Error, failure};
-
-const REFUSAL_PAUSE: Duration = Duration::from_secs(60);
+use crate::error::Error;
 
 pub(super) type Settings = BTreeMap<String, String>;
 
@@ -57,10 +50,10 @@ pub(super) fn carried(mut settings: Settings) -> Settings {
 
 /// What is known of the settings of one copy.
 pub(super) struct Following {
-    followed: Followed,
+    pub(super) followed: Followed,
     /// Those of the original and of the copy when nothing was left to do.
-    settled: Option<(Settings, Settings)>,
-    refused_at: Option<Instant>,
+    pub(super) settled: Option<(Settings, Settings)>,
+    pub(super) refused_at: Option<Instant>,
 }
 
 impl Following {
@@ -74,7 +67,11 @@ impl Following {
 }
 
 /// What has to change in a copy, and what is to be remembered afterwards.
-fn plan(before: &Followed, wanted: &Settings, copy: &Settings) -> (TopicChanges, Followed) {
+pub(super) fn plan(
+    before: &Followed,
+    wanted: &Settings,
+    copy: &Settings,
+) -> (TopicChanges, Followed) {
     let mut changes = TopicChanges::new();
     let mut after = Followed::default();
     let keys = wanted
@@ -107,184 +104,6 @@ fn plan(before: &Followed, wanted: &Settings, copy: &Settings) -> (TopicChanges,
         };
     }
     (changes, after)
-}
-
-/// `listed` are the topics of the destination. A refusal is a warning, and the records are copied all the same.
-pub(super) async fn follow(
-    attempt: &Attempt<'_>,
-    listed: &[TopicDescription],
-) -> Result<(), Error> {
-    let originals = Rc::clone(&attempt.latest.borrow());
-    let listed = BTreeMap::from_iter(listed.iter().map(|it| (it.id, it)));
-    let mut all = attempt.copies.following.lock().await;
-    let mut known_consents = None;
-    for known in attempt.copies.all() {
-        let topic = &known.original.topic;
-        let original = originals
-            .get(&topic.name)
-            .map(|it| &it.topic)
-            .filter(|it| it.id == topic.id);
-        let (Some(original), Some(copy), Some(following)) =
-            (original, listed.get(&known.id), all.get_mut(&known.id))
-        else {
-            continue;
-        };
-        let settled = following.settled.as_ref();
-        if settled.is_some_and(|(there, here)| *there == original.config && *here == copy.config)
-            || following
-                .refused_at
-                .is_some_and(|it| it.elapsed() < REFUSAL_PAUSE)
-            || attempt.held(&topic.name).is_empty()
-        {
-            continue;
-        }
-        let consents = match known_consents {
-            Some(consents) => consents,
-            None => *known_consents.insert(Consents::of(attempt.mirroring).await?),
-        };
-        if let Err(error) = follow_one(attempt, consents, original, copy, following).await {
-            attempt.mirroring.warn_once(format!(
-                "{} has not got the changed settings of its original: {error}",
-                copy.name
-            ));
-            // Without a controller, each further topic would wait as long.
-            if error.is_retriable() {
-                break;
-            }
-            following.refused_at = Some(Instant::now());
-        }
-    }
-    Ok(())
-}
-
-async fn follow_one(
-    attempt: &Attempt<'_>,
-    consents: Consents,
-    original: &TopicDescription,
-    copy: &TopicDescription,
-    following: &mut Following,
-) -> Result<(), Error> {
-    let mirroring = attempt.mirroring;
-    let mut of_original = original.config.clone();
-    let mut of_copy = copy.config.clone();
-    let (_, expected) = plan(
-        &following.followed,
-        &consents.wanted(&of_original),
-        &carried(of_copy.clone()),
-    );
-    if expected != following.followed {
-        // S29: a list can be old, and an old retention would delete records.
-        of_original = confirmed(&mirroring.source, &original.name, original.id)
-            .await
-            .map_err(|it| it.at("source"))?;
-        of_copy = confirmed(&mirroring.destination, &copy.name, copy.id)
-            .await
-            .map_err(|it| it.at("destination"))?;
-        let (changes, followed) = plan(
-            &following.followed,
-            &consents.wanted(&of_original),
-            &carried(of_copy.clone()),
-        );
-        if let Some(altered) = alter(mirroring, &copy.name, changes).await? {
-            of_copy = altered;
-        }
-        following.followed = followed;
-    }
-    mirroring.find_own_groups(&of_original).await;
-    let awaited = mirroring.awaited_groups(&of_original);
-    warn(
-        mirroring,
-        &copy.name,
-        &consents.wanted(&of_original),
-        &of_copy,
-        &awaited,
-    );
-    attempt
-        .copies
-        .change_link(&original.name, &|link| {
-            link.settings = Some(following.followed.clone());
-            link.retention_groups.clone_from(&awaited);
-        })
-        .await?;
-    following.settled = Some((of_original, of_copy));
-    Ok(())
-}
-
-async fn confirmed(client: &Client, name: &str, id: TopicId) -> Result<Settings, Error> {
-    let topic = raw::Topic::open(client, name)
-        .await
-        .map_err(|error| failure(&error))?;
-    if topic.id() != id {
-        return Err(Error::retriable(format!("{name} was deleted")));
-    }
-    topic
-        .settings(client)
-        .await
-        .map_err(|error| failure(&error))
-}
-
-/// Returns the new settings. They change together, because a short retention is safe only with `cleanup=compact`.
-async fn alter(
-    mirroring: &Mirroring<'_>,
-    name: &str,
-    mut changes: TopicChanges,
-) -> Result<Option<Settings>, Error> {
-    while !(changes.set.is_empty() && changes.unset.is_empty()) {
-        match mirroring
-            .destination
-            .alter_topic(name, changes.clone())
-            .await
-        {
-            Ok(copy) => {
-                for key in changes.set.keys().chain(&changes.unset) {
-                    let setting = shown(&copy.config, key);
-                    mirroring.observer.inform(format_args!(
-                        "topic {name} has {setting} in the destination"
-                    ));
-                }
-                return Ok(Some(copy.config));
-            }
-            Err(error) => {
-                // A destination below feature level 4 refuses this setting.
-                if error.kind() != ErrorKind::Invalid || changes.set.remove("batch_bytes").is_none()
-                {
-                    return Err(of_destination(&error));
-                }
-            }
-        }
-    }
-    Ok(None)
-}
-
-fn shown(settings: &Settings, key: &str) -> String {
-    settings
-        .get(key)
-        .map_or_else(|| format!("the default {key}"), |it| format!("{key}={it}"))
-}
-
-fn warn(mirroring: &Mirroring<'_>, name: &str, wanted: &Settings, copy: &Settings, awaited: &str) {
-    let present = carried(copy.clone());
-    for key in wanted
-        .keys()
-        .chain(present.keys())
-        .filter(|key| wanted.get(*key) != present.get(*key))
-    {
-        let flag = wanted.get(key).map_or_else(
-            || format!("--unset {key}"),
-            |it| format!("--set {key}={it}"),
-        );
-        mirroring.warn_once(format!(
-            "{name} keeps {} in the destination, unlike its original; after `qute topic alter {name} {flag}` there, it follows again",
-            shown(copy, key)
-        ));
-    }
-    let expires = copy.get("retention_ms").is_none_or(|it| it != "-1") && !is_compacted(copy);
-    if expires && !awaited.is_empty() && mirroring.awaited_groups(copy).is_empty() {
-        mirroring.warn_once(format!(
-            "the retention of {name} in the destination does not wait for {awaited}: it has {}, and needs one that outlasts their unfinished work",
-            shown(copy, "retention_ms")
-        ));
-    }
 }
 
 #[cfg(test)]

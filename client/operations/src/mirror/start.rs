@@ -11,8 +11,8 @@ use tokio::time::sleep;
 use super::attempt::Attempt;
 use super::errors::{not_checked, of_destination, of_source};
 use super::originals::Original;
-use super::settings::{self, Consents};
-use super::{Mirroring, RETRY_PAUSE, resume, tables};
+use super::settings::Consents;
+use super::{Mirroring, RETRY_PAUSE, follow, resume, tables};
 use crate::error::Error;
 use crate::history;
 
@@ -190,7 +190,7 @@ async fn prepare<'a>(
     // The links are stored by now. So of two opposed mirrors that start together, one sees those of the other.
     attempt.check_originals().await?;
     let copies = mirroring.destination.list_topics().await;
-    settings::follow(attempt, &copies.map_err(|error| of_destination(&error))?).await?;
+    follow::settings(attempt, &copies.map_err(|error| of_destination(&error))?).await?;
     check_leaders(attempt, &held).await;
     mirroring.commits().await
 }

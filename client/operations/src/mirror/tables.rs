@@ -4,11 +4,10 @@
 //! whole retained log follows, with all later deletions, so an interrupted seed can be repeated from a newer snapshot.
 //! A snapshot has no deletions, and so cannot fill a later gap (S37).
 
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use qute_client::group::CommittedOffset;
-use qute_client::raw::{SnapshotHeader, SnapshotMarker};
+use qute_client::raw::SnapshotHeader;
 use qute_client::{
     ConsumedRecord, ErrorKind, Event, OutOfRange, Position, ProducerConfig, TopicDescription,
     TopicPartition,
@@ -19,75 +18,17 @@ use tokio::time::timeout;
 
 use super::Mirroring;
 use super::attempt::Attempt;
-use super::errors::{not_checked, not_copied, of_destination, of_source};
-use super::options::is_snapshot;
+use super::errors::{not_checked, not_copied, of_destination, of_source, partial_table};
 use super::originals::Original;
 use super::receipt::{GAP, Receipt};
+use super::snapshots::marker_of;
 use super::state::links::Seed;
-use super::state::map::{READ_TIMEOUT, failed, read_range};
+use super::state::map::{READ_TIMEOUT, failed};
 use super::topics::copy_of;
 use crate::error::Error;
 use crate::history::{self, Checked};
 
 const SEED_BUFFER_BYTES: usize = 2 << 20;
-
-pub(super) fn partial_table(mirroring: &Mirroring<'_>, topic: &str) -> Error {
-    Error::failed(format!("{topic} is compacted, and without its beginning a table of the copy would lack keys")).hint(format!(
-        "to begin a new copy from its snapshot, stop the mirror, delete the copy, and run `qute group reset {} --topic {topic} --to start --execute`; --allow-gaps goes on without the keys",
-        mirroring.group
-    ))
-}
-
-fn marker_of(record: &ConsumedRecord) -> qute_client::Result<Option<SnapshotMarker>> {
-    let value = record.value.as_deref().filter(|_| record.key.is_none());
-    SnapshotMarker::decode(value.unwrap_or_default())
-}
-
-/// Snapshots outlast the deletion of their table, and would spoil those that are made of its copy.
-pub(super) async fn holds_snapshots(
-    mirroring: &Mirroring<'_>,
-    topic: &TopicDescription,
-    all: &[TopicDescription],
-) -> Result<bool, Error> {
-    if !topic.name.ends_with(SNAPSHOT_SUFFIX) {
-        return Ok(false);
-    }
-    if is_snapshot(&topic.name, all) {
-        mirroring
-            .snapshot_topics
-            .borrow_mut()
-            .insert(topic.id, true);
-    }
-    let mut verdict = mirroring.snapshot_topics.borrow().get(&topic.id).copied();
-    if verdict.is_none()
-        && let Ok(described) = mirroring.source.describe_topic(&topic.name).await
-        && let Some(filled) = described
-            .partitions
-            .iter()
-            .find(|it| it.log_start_offset < it.high_watermark)
-    {
-        let first = filled.log_start_offset.unwrap_or(0);
-        let place = (topic.name.as_str(), filled.partition);
-        let read = Box::pin(read_range(
-            &mirroring.source,
-            place,
-            first..first + 1,
-            |record| {
-                verdict = Some(!matches!(marker_of(record), Ok(None)));
-                ControlFlow::Break(())
-            },
-        ))
-        .await;
-        if let Some(error) = read.err().filter(Error::is_retriable) {
-            return Err(error.at("source"));
-        }
-        mirroring
-            .snapshot_topics
-            .borrow_mut()
-            .extend(verdict.map(|it| (topic.id, it)));
-    }
-    Ok(verdict == Some(true))
-}
 
 /// Suspends the tables of which the consumer would skip records that no seed can replace.
 pub(super) async fn check_all(

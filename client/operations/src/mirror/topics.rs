@@ -11,14 +11,13 @@ use qute_client::{
 };
 use qute_proto::ids::TopicId;
 
-use super::errors::of_destination;
+use super::errors::{of_destination, partial_table};
 use super::originals::Original;
 use super::receipt::Receipt;
 use super::recorder::Recorder;
 use super::settings::{self, Consents, Settings};
 use super::state::links::{self, Ancestor, Followed, Link, LinkKey};
 use super::state::runs::Pair;
-use super::tables::partial_table;
 use super::{Mirroring, copied_offset, growth};
 use crate::error::Error;
 use crate::history;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::attempt::Attempt;
-use super::{groups, settings, sources, verify};
+use super::{follow, groups, sources, verify};
 use crate::error::Error;
 
 const GROWTH_INTERVAL: Duration = Duration::from_millis(250);
@@ -69,7 +69,7 @@ pub(super) async fn check_copies(attempt: &Attempt<'_>) -> Result<(), Error> {
         attempt.fail_topic(&copy.original.topic.name, &deleted(&copy.name));
         attempt.restart();
     }
-    Box::pin(settings::follow(attempt, &present)).await
+    Box::pin(follow::settings(attempt, &present)).await
 }
 
 /// Adds the partitions that are due.
