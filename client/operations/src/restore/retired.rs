@@ -9,6 +9,7 @@ use crate::backup::document::ClusterBackup;
 use crate::error::Error;
 
 /// Whether the archive shows that the topic was deleted, or that a later one has its name.
+/// A restored topic that was never archived has only the records of its origin, and is judged as that.
 ///
 /// # Errors
 /// The store has failed.
@@ -19,8 +20,18 @@ pub fn is_retired<'a>(
 ) -> BoxFuture<'a, Result<bool, Error>> {
     Box::pin(async move {
         let mut faults = Vec::new();
-        let Some(own) = archive.intact_description(name, id, &mut faults).await? else {
-            return Ok(false);
+        let (mut id, mut visited) = (id, Vec::new());
+        let own = loop {
+            if let Some(own) = archive.intact_description(name, id, &mut faults).await? {
+                break own;
+            }
+            visited.push(id);
+            match archive.origin(name, id).await {
+                Ok(Some(it)) if faults.is_empty() && !visited.contains(&it.topic_id) => {
+                    id = it.topic_id
+                }
+                _ => return Ok(false),
+            }
         };
         let (backups, mut seen_ms) = (archive.backups().await?, own.time_ms);
         let last = backups.iter().rfind(|it| it.cluster_id == own.cluster_id);
