@@ -258,6 +258,7 @@ impl Cluster for Endpoint {
                     "record_bytes_max",
                     "retention_groups",
                     "retention_ms",
+                    "segment_ms",
                 ]
                 .contains(&&**key)
             };

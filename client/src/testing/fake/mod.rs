@@ -563,6 +563,12 @@ impl Partition {
             .unwrap_or(self.next_offset)
     }
 
+    /// As if each batch were a segment, since retention deletes whole ones.
+    fn size_bytes(&self) -> u64 {
+        let retained = self.batches_from(self.log_start);
+        retained.iter().map(|it| it.1.len() as u64).sum()
+    }
+
     /// The batch that holds this offset, if there is one, and those after it.
     fn batches_from(&self, offset: u64) -> &[(u64, Bytes)] {
         let after = self.batches.partition_point(|(base, _)| *base <= offset);
@@ -720,7 +726,7 @@ impl Log for Endpoint {
                     .fingerprint_before(offset)
                     .filter(|_| query.with_fingerprint && !ignores_history),
                 leader_epoch: partition.leader.1,
-                size_bytes: Some(partition.batches.iter().map(|it| it.1.len() as u64).sum()),
+                size_bytes: Some(partition.size_bytes()),
                 age_ms: 0,
                 is_copying: false,
                 mark: query
