@@ -24,10 +24,11 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, ErrorKind, Result};
-use crate::format::{self, DOCUMENT_BYTES_MAX, Fault, HEADER_BYTES, Header, OBJECT_BYTES_MAX};
+use crate::format::{
+    self, DOCUMENT_BYTES_MAX, Fault, HEADER_BYTES, Header, MARKER, OBJECT_BYTES_MAX,
+};
 use crate::store::{Archive, numbered};
 
-const MARKER: &str = "qute-archive";
 pub(crate) const RECORDS: &str = "records";
 pub(crate) const TOPICS: &str = "topics";
 const BACKUPS: &str = "backups";

@@ -9,8 +9,14 @@ use std::path::Path;
 
 use object_store::PutPayload;
 
+use crate::format::MARKER;
+
 /// Creates the file whole and durably. Returns false if it exists.
 pub(crate) fn create(root: &Path, name: &str, content: &PutPayload) -> io::Result<bool> {
+    // A disk can be unmounted in the middle of a round, whose commits would then free what the archive lacks.
+    if name != MARKER && !root.join(MARKER).try_exists()? {
+        return Err(io::Error::other("there is no archive at this place"));
+    }
     let (path, mode) = (root.join(name), mode_of_directories(root));
     let parent = path.parent().unwrap_or(root);
     create_directories(root, parent, mode)?;
@@ -68,6 +74,13 @@ mod tests {
     use super::*;
     use crate::Archive;
 
+    #[test]
+    fn empty_mount_point_gets_no_object() {
+        let root = tempfile::tempdir().unwrap();
+        create(root.path(), "records/t/0", &PutPayload::new()).unwrap_err();
+        assert!(!root.path().join("records").exists());
+    }
+
     #[tokio::test]
     async fn new_archive_is_private_until_its_owner_shares_it() {
         let root = tempfile::tempdir().unwrap();
@@ -75,6 +88,7 @@ mod tests {
         let share = |path: &Path| fs::set_permissions(path, fs::Permissions::from_mode(0o755));
         share(root).unwrap();
         let archive = Archive::open(root.to_str().unwrap()).unwrap();
+        archive.probe().await.unwrap();
         let path = "topics/t/0".into();
         for (content, is_first) in [("a", true), ("b", false)] {
             let created = archive.create(&path, vec![content.into()]).await;

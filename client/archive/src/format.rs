@@ -6,6 +6,8 @@ use qute_client::raw::Batch;
 use qute_proto::batch::{BatchHeader, BatchView};
 use qute_proto::ids::PartitionId;
 
+/// The name of the first object of every archive.
+pub(crate) const MARKER: &str = "qute-archive";
 const MAGIC: &[u8; 3] = b"QAR";
 const VERSION: u8 = 1;
 const DOCUMENT_MAGIC: &[u8; 3] = b"QAD";

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -32,6 +32,8 @@ pub struct Archive {
     /// Of an archive in a directory.
     root: Option<Arc<PathBuf>>,
     requests: Arc<AtomicU64>,
+    /// An archiver has found or created it. Clones share this, since an agent makes a new archiver for each attempt.
+    pub(crate) has_existed: Arc<AtomicBool>,
     /// Bounds the listings and objects in memory while a consumer looks for its start in all partitions.
     pub(crate) searches: Arc<Semaphore>,
 }
@@ -46,6 +48,7 @@ impl Archive {
             name: name.trim_end_matches('/').into(),
             root: None,
             requests: Arc::default(),
+            has_existed: Arc::default(),
             searches: Arc::new(Semaphore::new(SEARCHES_MAX)),
         }
     }

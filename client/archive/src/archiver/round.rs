@@ -91,12 +91,17 @@ pub(super) fn run(archiver: &Archiver, to_end: bool) -> BoxFuture<'_, Result<()>
         *archiver.health.lock() = Health::default();
         let (mut warner, mut pause) = (Warner::default(), PAUSE_MIN);
         loop {
-            let ended = match Identity::establish(&archiver.archive).await {
+            let may_create = survey::may_create(archiver).await;
+            let identity = Identity::establish(&archiver.archive, may_create).await;
+            let awaits_cluster = identity
+                .as_ref()
+                .is_err_and(|it| it.cluster().is_some() && is_transient(it));
+            let ended = match identity {
                 Ok(identity) => Rounds::new(archiver, identity, to_end).run().await,
                 Err(error) => Err(error),
             };
             match ended {
-                Err(error) if archiver.is_persistent && !to_end => {
+                Err(error) if awaits_cluster || (archiver.is_persistent && !to_end) => {
                     note(archiver, &mut warner, &error);
                     archiver.health.lock().error = Some(error.to_string());
                 }

@@ -9,7 +9,7 @@ use qute_proto::ids::PartitionId;
 use qute_proto::topic::{SNAPSHOT_SUFFIX, is_compacted, retention_groups};
 
 use super::Archiver;
-use super::identity::{Commit, Identity, Owner};
+use super::identity::{self, Commit, Identity, Owner};
 use super::topic::{Topic, is_transient};
 use crate::error::{Error, ErrorKind, Result};
 use crate::restore::Restore;
@@ -36,7 +36,7 @@ pub(super) async fn take(
 ) -> Result<Survey> {
     let client = &archiver.client;
     let store = identity.confirm(&archiver.archive).await;
-    let commits = read_commits(archiver, identity).await;
+    let commits = read_commits(archiver, Some(identity)).await;
     if let Some(matches) = &archiver.matches {
         let all = client.list_topics().await?;
         for topic in &all {
@@ -54,6 +54,9 @@ pub(super) async fn take(
     let opened = join_all(opening).await;
     // Afterwards, so that it is no older than what the controller has said.
     let listed = list(archiver).await?;
+    if let Ok(commits) = &commits {
+        check_owners(archiver, commits, &listed)?;
+    }
     let mut listed = BTreeMap::from_iter(listed.into_iter().map(|it| (it.id, it)));
     let mut topics = BTreeMap::new();
     for (name, opened) in names.into_iter().zip(opened) {
@@ -97,13 +100,33 @@ async fn list(archiver: &Archiver) -> Result<Vec<TopicDescription>> {
     Ok(topics)
 }
 
-async fn read_commits(archiver: &Archiver, identity: Identity) -> Result<Commits> {
+async fn read_commits(archiver: &Archiver, identity: Option<Identity>) -> Result<Commits> {
     let group = raw::Group::new(&archiver.client, &archiver.group);
     let stored = match group.offsets().await {
         Err(error) if error.kind() == ClusterError::NotFound => BTreeMap::new(),
         stored => stored?,
     };
-    let commits = Commits::from_iter(stored.iter().map(|(id, it)| (*id, identity.read(it))));
+    Ok(Commits::from_iter(
+        stored
+            .iter()
+            .map(|(id, it)| (*id, Commit::read(it, identity))),
+    ))
+}
+
+/// Fails if the group belongs to an archive already, or if the cluster does not tell.
+pub(super) async fn may_create(archiver: &Archiver) -> Result<()> {
+    let commits = read_commits(archiver, None).await?;
+    let all = archiver.client.list_topics().await?;
+    match is_foreign(archiver, &commits, &all) {
+        true => Err(identity::total_refusal(archiver)),
+        false => Ok(()),
+    }
+}
+
+fn check_owners(archiver: &Archiver, commits: &Commits, all: &[TopicDescription]) -> Result<()> {
+    if is_foreign(archiver, commits, all) {
+        return Err(identity::total_refusal(archiver));
+    }
     if commits.values().any(|it| it.owner == Owner::Other) {
         archiver.warn_once(format!(
             "group {} serves another archive than {}, and each topic goes only to the one that takes it first: give each \
@@ -111,7 +134,24 @@ async fn read_commits(archiver: &Archiver, identity: Identity) -> Result<Commits
             archiver.group, archiver.archive
         ));
     }
-    Ok(commits)
+    Ok(())
+}
+
+/// Whether the commits name only other archives. Commands that have no topic in common may share a group, as in earlier releases.
+fn is_foreign(archiver: &Archiver, commits: &Commits, all: &[TopicDescription]) -> bool {
+    if commits.values().any(|it| it.owner == Owner::This) {
+        return false;
+    }
+    let others = commits.iter().filter(|(_, it)| it.owner == Owner::Other);
+    let taken = BTreeSet::from_iter(others.map(|(id, _)| id.topic));
+    all.iter().filter(|it| taken.contains(&it.id)).any(|it| {
+        archiver.is_persistent
+            || archiver.topics.contains(&it.name)
+            || archiver
+                .matches
+                .as_ref()
+                .is_some_and(|matches| matches(&it.name))
+    })
 }
 
 /// Gives the topics the bounds of their logs.

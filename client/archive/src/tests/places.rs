@@ -52,6 +52,73 @@ async fn other_archive_or_outdated_copy_is_refused_until_the_group_is_given_up()
     }
 }
 
+async fn paths(store: &dyn object_store::ObjectStore) -> Vec<Path> {
+    let paths = store.list(None).map_ok(|it| it.location);
+    paths.try_collect().await.unwrap()
+}
+
+/// As that of an agent.
+fn persistent(archiver: Archiver) -> Archiver {
+    let archiver = archiver.every(EVERY).persistent(true);
+    archiver.backup(|| async { Ok(b"{}".to_vec()) })
+}
+
+#[tokio::test(start_paused = true)]
+async fn unmounted_archive_is_awaited_and_not_created_again() {
+    let world = World::new(1).await;
+    // Without topics, no commit names the archive.
+    let start = || persistent(Archiver::new(&world.client, world.archive.clone(), [""; 0]));
+    let mut objects = Vec::new();
+    beside(&start(), async {
+        sleep(EVERY / 2).await;
+        for path in paths(&*world.store).await {
+            objects.push((world.take(&path).await, path));
+        }
+        sleep(EVERY * 2).await;
+    })
+    .await;
+    let archiver = start();
+    beside(&archiver, async {
+        sleep(EVERY).await;
+        assert!(paths(&*world.store).await.is_empty());
+        assert!(archiver.health().error.unwrap().contains("Mount its disk"));
+        for (bytes, path) in objects {
+            world.store.put(&path, bytes.into()).await.unwrap();
+        }
+        sleep(EVERY * 2).await;
+    })
+    .await;
+    assert!(archiver.health().error.is_none() && archiver.status().backup_ms.is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn wrong_place_gets_neither_new_topics_nor_backups() {
+    for is_empty in [true, false] {
+        let (world, store) = (World::archived(1).await, Arc::new(InMemory::new()));
+        world.fake.add_topic("new", 1);
+        let start = || {
+            let archive = Archive::in_store(store.clone(), "memory");
+            Archiver::new(&world.client, archive, ["new"]).allow_gaps(true)
+        };
+        if !is_empty {
+            to_end(&start().group("second")).await.unwrap();
+        }
+        let before = paths(&*store).await;
+        let refused = to_end(&start().matching(|_| true)).await.unwrap_err();
+        assert_error(
+            &refused,
+            ErrorKind::Refused,
+            "reset qute-archive --to forget",
+        );
+        let archiver = persistent(start());
+        beside(&archiver, sleep(EVERY * 2)).await;
+        assert_eq!(archiver.health().error, Some(refused.to_string()));
+        assert_eq!(paths(&*store).await, before);
+        // This command has no topic of the other archive.
+        to_end(&start()).await.unwrap();
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn moved_archive_goes_on_with_a_warning() {
     let mut world = World::archived(1).await;
