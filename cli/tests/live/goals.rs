@@ -196,6 +196,26 @@ async fn trim_deletes_nothing_in_a_dry_run_or_for_an_unlikely_time() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn trim_warns_only_of_records_that_are_not_archived() {
+    let (cluster, dir) = (one().await, tempfile::tempdir().unwrap());
+    let call = async |line: &str| {
+        let words = Vec::from_iter(line.split(' '));
+        run_with(&cluster, &words, b"a\nb\nc\n").await.expect(0)
+    };
+    let lacking = "the archive with the group qute-archive is not known to have taken 2 records";
+    call("topic create t --partitions 1 --config retention_groups=qute-archive").await;
+    call("produce t").await;
+    call("topic trim t --before 2 --dry-run")
+        .await
+        .says(lacking);
+    call(&format!("archive t --end --to {}", dir.path().display())).await;
+    call("produce t").await;
+    let archived = call("topic trim t --before 2").await;
+    assert!(!archived.err.contains("is not known"), "{archived:?}");
+    call("topic trim t --before 5").await.says(lacking);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn captured_commands_without_an_end_stop_at_their_signal() {
     let cluster = crate::one().await;
     let create = ["topic", "create", "t", "--config", "cleanup=compact"];
