@@ -91,3 +91,29 @@ async fn dead_archiver_is_missed_with_its_loss_until_it_is_forgotten() {
         .says("KIND/NAME");
     cluster.stop().await;
 }
+
+#[tokio::test]
+async fn records_that_a_mirror_has_missed_are_named_by_the_doctor() {
+    let cluster = one().await;
+    let mirror = format!("mirror t --prefix dr. --to {}", cluster.bootstrap());
+    let once = format!("{mirror} -e");
+    for line in [
+        "topic create t --partitions 1",
+        "produce t",
+        once.as_str(),
+        "produce t",
+        "topic trim t --before 3",
+    ] {
+        call(&cluster, line, 0).await;
+    }
+    let mut mirror = qute(&cluster, &Vec::from_iter(mirror.split(' ')))
+        .spawn()
+        .unwrap();
+    until(&cluster, &["doctor"], |it| {
+        let checks = it.to_string();
+        checks.contains("topic t has been failing") && checks.contains("lacks the offsets 2 to 2")
+    })
+    .await;
+    mirror.kill().await.unwrap();
+    cluster.stop().await;
+}

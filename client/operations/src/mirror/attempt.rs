@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -179,6 +180,17 @@ impl Attempt<'_> {
         let verified = self.verified.borrow();
         self.subscribed.contains(topic)
             && self.held(topic).iter().all(|it| verified.contains_key(it))
+    }
+
+    /// The source has deleted these records, and the copy lacks them.
+    pub(super) fn note_loss(&self, place: &TopicPartition, offsets: &Range<u64>) {
+        let mirroring = self.mirroring;
+        mirroring
+            .missed
+            .update(|it| it + offsets.end - offsets.start);
+        if !mirroring.options.allow_gaps {
+            mirroring.task.note_loss(place, offsets);
+        }
     }
 
     /// Refuses to go on after the source has deleted uncopied records of a table, also in later runs. The commit says so,

@@ -181,7 +181,7 @@ impl Attempt<'_> {
                     from,
                     to,
                 } if from < to => {
-                    self.mirroring.missed.update(|it| it + to - from);
+                    self.note_loss(&partition, &(from..to));
                     self.mirroring.observer.warn(format_args!(
                         "{partition}: offsets {from} to {} were deleted before they were copied",
                         to - 1

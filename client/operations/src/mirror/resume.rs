@@ -208,10 +208,7 @@ impl Resuming<'_, '_> {
         let (attempt, place) = (self.attempt, self.place);
         let log = self.original.clone()?.log;
         if offset < log.start {
-            attempt
-                .mirroring
-                .missed
-                .update(|it| it + log.start - offset);
+            attempt.note_loss(place, &(offset..log.start));
             attempt.mirroring.observer.warn(format_args!(
                 "{place}: offsets {offset} to {} cannot be copied again, because the source has deleted them",
                 log.start - 1

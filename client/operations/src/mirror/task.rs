@@ -3,11 +3,12 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 use qute_client::group::{GroupPartition, PartitionLag};
 use qute_client::raw::tasks::{FailedTopic, Kind, Outcome, Report, Reporter};
-use qute_client::{Client, ClientConfig};
+use qute_client::{Client, ClientConfig, TopicPartition};
 use tokio::time::Instant;
 
 use super::errors::{of_destination, of_source, with_hint};
@@ -18,6 +19,8 @@ use crate::error::Error;
 pub const TASK_INTERVAL: Duration = Duration::from_secs(30);
 /// A partition that has records and commits none for so long counts as failing, whatever the cause.
 const STUCK_AFTER: Duration = Duration::from_secs(60);
+/// A loss cannot be repaired, so its report has to end by itself. A daily check still sees it.
+const LOSS_REPORTED_FOR: Duration = Duration::from_hours(24);
 
 /// The name of a mirror's task. Several commands can share a group, whereas an agent's mirror keeps its task when its topics change.
 fn task_name(options: &Options, group: &str) -> String {
@@ -63,6 +66,8 @@ pub(super) struct Task {
     has_started: Cell<bool>,
     /// The partitions that lag, with their commits and since when they have these.
     lagging: RefCell<BTreeMap<GroupPartition, (Option<u64>, Instant)>>,
+    /// The newest loss of each topic, and when it was found.
+    losses: RefCell<BTreeMap<String, (String, Instant)>>,
 }
 
 impl Task {
@@ -78,6 +83,7 @@ impl Task {
             is_owner: Cell::new(false),
             has_started: Cell::new(false),
             lagging: RefCell::default(),
+            losses: RefCell::default(),
         }
     }
 
@@ -90,6 +96,34 @@ impl Task {
 
     pub(super) fn fail(&self, error: &Error) {
         self.send(self.template.with(Outcome::Failed(with_hint(error))));
+    }
+
+    pub(super) fn note_loss(&self, place: &TopicPartition, offsets: &Range<u64>) {
+        let text = format!(
+            "the copy of {place} lacks the offsets {} to {}, which the source has deleted",
+            offsets.start,
+            offsets.end - 1
+        );
+        let loss = (text.clone(), Instant::now());
+        let earlier = self
+            .losses
+            .borrow_mut()
+            .insert(place.topic.to_string(), loss);
+        if earlier.is_none() {
+            // The task's last error outlasts this process.
+            self.send(self.template.with(Outcome::Failed(text)));
+        }
+    }
+
+    /// By topic.
+    fn recent_losses(&self) -> BTreeMap<String, String> {
+        let mut losses = self.losses.borrow_mut();
+        losses.retain(|_, (_, found)| found.elapsed() < LOSS_REPORTED_FOR);
+        BTreeMap::from_iter(
+            losses
+                .iter()
+                .map(|(topic, (text, _))| (topic.clone(), text.clone())),
+        )
     }
 
     pub(super) async fn flush(&self) {
@@ -179,6 +213,12 @@ pub(super) async fn report(mirroring: &Mirroring<'_>, lags: &[PartitionLag], beg
     if !healthy.is_empty() || failing.is_empty() {
         report.complete_age = oldest(healthy.into_iter()).map(|it| it + began.elapsed());
     }
+    // These topics are still copied, so they do not fail the round.
+    for (topic, loss) in task.recent_losses() {
+        if lags.iter().any(|it| topic_of(it) == topic) {
+            failing.entry(topic).or_insert(loss);
+        }
+    }
     for (topic, error) in failing {
         // A topic that fails without a lag can lack any record.
         let age = oldest(lags.iter().copied().filter(|it| topic_of(it) == topic))
@@ -190,4 +230,23 @@ pub(super) async fn report(mirroring: &Mirroring<'_>, lags: &[PartitionLag], beg
         });
     }
     task.send(report);
+}
+
+#[cfg(test)]
+mod tests {
+    use qute_client::testing::Cluster;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn loss_is_reported_for_a_day() {
+        let cluster = Cluster::new();
+        let (client, options) = (cluster.client(), Options::new(Vec::new()));
+        let task = Task::new(&client, &client, &options, "g");
+        task.note_loss(&TopicPartition::new("t", 0), &(3..5));
+        for is_reported in [true, false] {
+            tokio::time::advance(Duration::from_hours(13)).await;
+            assert_eq!(task.recent_losses().contains_key("t"), is_reported);
+        }
+    }
 }
