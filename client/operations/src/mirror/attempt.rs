@@ -63,8 +63,6 @@ pub(super) struct Attempt<'a> {
     pub(super) all_started: Notify,
     /// The partitions of tables that have skipped records.
     pub(super) gaps: RefCell<BTreeSet<TopicPartition>>,
-    /// How far snapshot topics are copied, by the table's partition and the leader epoch of its copy.
-    pub(super) seeded: RefCell<BTreeMap<(TopicPartition, u64), u64>>,
     pub(super) recorder: &'a Recorder<'a>,
     pub(super) copies: Copies<'a>,
     /// One for each original with records, so that these can be given up without the others.

@@ -55,7 +55,6 @@ pub(super) async fn run(
         assigned: Notify::new(),
         all_started: Notify::new(),
         gaps: RefCell::default(),
-        seeded: RefCell::default(),
         producers: RefCell::default(),
         control: consumer.control(),
         verified: RefCell::default(),

@@ -22,7 +22,7 @@
 //! | `topics.rs`, `growth.rs` | the topics of the destination, and when they grow |
 //! | `settings.rs`, `follow.rs` | how copies follow the settings of their originals |
 //! | `sources.rs` | copies that another cluster has filled before |
-//! | `tables.rs` | compacted topics, whose copies need every key |
+//! | `tables.rs`, `seed.rs` | compacted topics, whose copies need every key |
 //! | `groups.rs`, `own_groups.rs` | the positions of the source's groups, and those that are not carried |
 //! | `state/`, `recorder.rs` | what the destination keeps for `qute failover` and other mirrors, and its writer |
 //! | `status.rs`, `task.rs` | progress and lag, for the caller and for the source |
@@ -45,6 +45,7 @@ mod own_groups;
 mod receipt;
 mod recorder;
 mod resume;
+mod seed;
 mod settings;
 mod snapshots;
 mod sources;
@@ -60,6 +61,7 @@ mod verify;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -106,6 +108,8 @@ pub struct Mirroring<'a> {
     left_out: RefCell<BTreeSet<String>>,
     /// The tables whose snapshots are being copied.
     seeding: RefCell<BTreeSet<String>>,
+    /// How far snapshots are copied.
+    seeds: RefCell<BTreeMap<seed::Target, Rc<Cell<seed::Progress>>>>,
     /// Whether topics hold snapshots, as far as only their records show that.
     snapshot_topics: RefCell<BTreeMap<TopicId, bool>>,
     /// Whether groups are those of archivers or mirrors, as far as their names do not show that.
@@ -377,6 +381,7 @@ async fn prepare<'a>(
         denied: RefCell::default(),
         left_out: RefCell::default(),
         seeding: RefCell::default(),
+        seeds: RefCell::default(),
         snapshot_topics: RefCell::default(),
         own_groups: RefCell::default(),
         partitions: Cell::new(0),

@@ -4,31 +4,22 @@
 //! whole retained log follows, with all later deletions, so an interrupted seed can be repeated from a newer snapshot.
 //! A snapshot has no deletions, and so cannot fill a later gap (S37).
 
-use std::sync::Arc;
+use std::rc::Rc;
 
 use qute_client::group::CommittedOffset;
-use qute_client::raw::SnapshotHeader;
-use qute_client::{
-    ConsumedRecord, ErrorKind, Event, OutOfRange, Position, ProducerConfig, TopicDescription,
-    TopicPartition,
-};
+use qute_client::{ErrorKind, Position, TopicDescription, TopicPartition};
 use qute_proto::internal::CommitMetadata;
-use qute_proto::topic::{SNAPSHOT_SUFFIX, is_compacted};
-use tokio::time::timeout;
+use qute_proto::topic::is_compacted;
 
 use super::Mirroring;
 use super::attempt::Attempt;
-use super::errors::{not_checked, not_copied, of_destination, of_source, partial_table};
+use super::errors::{not_checked, of_destination, of_source, partial_table};
 use super::originals::Original;
 use super::receipt::{GAP, Receipt};
-use super::snapshots::marker_of;
+use super::seed::{Target, copy_snapshot};
 use super::state::links::Seed;
-use super::state::map::{READ_TIMEOUT, failed};
-use super::topics::copy_of;
 use crate::error::Error;
 use crate::history::{self, Checked};
-
-const SEED_BUFFER_BYTES: usize = 2 << 20;
 
 /// Suspends the tables of which the consumer would skip records that no seed can replace.
 pub(super) async fn check_all(
@@ -163,20 +154,13 @@ async fn seed_partition(
     if !attempt.recorder.is_usable() {
         return Err(partial());
     }
-    // Otherwise each try of a refused record would repeat all earlier ones.
-    let key = (place.clone(), before.leader_epoch);
-    let mut stored_end = attempt.seeded.borrow().get(&key).copied().unwrap_or(0);
-    let copied = copy_snapshot(
-        mirroring,
-        table,
-        place.partition,
-        &name,
-        below,
-        &mut stored_end,
-    )
-    .await;
-    attempt.seeded.borrow_mut().insert(key, stored_end);
-    if !copied? {
+    let target = Target {
+        pair: attempt.copies.pair(place).ok_or_else(partial)?,
+        leader_epoch: before.leader_epoch,
+        cut_min: below,
+    };
+    let progress = Rc::clone(mirroring.seeds.borrow_mut().entry(target).or_default());
+    if !copy_snapshot(mirroring, table, place.partition, &name, below, &progress).await? {
         return Err(partial());
     }
     let after = history::check(&mirroring.destination, query)
@@ -209,117 +193,4 @@ async fn save_seed(attempt: &Attempt<'_>, place: &TopicPartition, seed: Seed) ->
             _ = link.seeds.insert(place.partition, seed)
         })
         .await
-}
-
-/// Copies the snapshots whose cuts are `cut_min` or higher, until one is complete. Returns false if none is.
-/// The copy has the records below `stored_end` already.
-async fn copy_snapshot(
-    mirroring: &Mirroring<'_>,
-    table: &TopicDescription,
-    partition: u32,
-    copy: &Arc<str>,
-    cut_min: u64,
-    stored_end: &mut u64,
-) -> Result<bool, Error> {
-    let unread = |error: &qute_client::Error| failed(error).at("source");
-    let snapshots = format!("{}{SNAPSHOT_SUFFIX}", table.name);
-    let silent = |_| {
-        Error::retriable(format!(
-            "source: {snapshots}/{partition} cannot be read at present"
-        ))
-    };
-    let reader = mirroring
-        .source
-        .consumer((snapshots.as_str(), partition))
-        .out_of_range(OutOfRange::Fail)
-        .buffer_bytes(SEED_BUFFER_BYTES)
-        .start(Position::Start)
-        .until(Position::End);
-    let mut reader = match timeout(READ_TIMEOUT, reader.open()).await.map_err(silent)? {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
-        opened => opened.map_err(|error| unread(&error))?,
-    };
-    let config = ProducerConfig::default()
-        .compression(mirroring.options.compression)
-        .delivery_timeout(mirroring.options.timeout);
-    let producer = mirroring
-        .destination
-        .producer(config)
-        .map_err(|error| of_destination(&error))?;
-    let mut scan = Scan::default();
-    while let Some(event) = timeout(READ_TIMEOUT, reader.next_event())
-        .await
-        .map_err(silent)?
-    {
-        let batch = match event.map_err(|error| unread(&error.into()))? {
-            Event::Batch(batch) => batch,
-            Event::Failed(_, error) => return Err(unread(&error)),
-            _ => continue,
-        };
-        let mut tickets = Vec::new();
-        for record in batch.iter() {
-            if scan
-                .takes(record, table, cut_min)
-                .map_err(|error| unread(&error))?
-                && *stored_end <= record.offset
-            {
-                let ticket = producer.enqueue(copy_of(record, copy)).await;
-                tickets.push((
-                    record,
-                    ticket.map_err(|error| not_copied(record, error.cause()))?,
-                ));
-            }
-        }
-        for (record, ticket) in tickets {
-            ticket
-                .await
-                .map_err(|error| not_copied(record, error.cause()))?;
-            *stored_end = record.offset + 1;
-            mirroring.copied.update(|it| it + 1);
-        }
-        if scan.is_complete() {
-            return Ok(true);
-        }
-    }
-    Ok(false)
-}
-
-/// The way through a partition of snapshots.
-#[derive(Default)]
-struct Scan {
-    /// Of the snapshot that has been taken from its first record on.
-    header: Option<SnapshotHeader>,
-    taken: u64,
-    /// The records that the last marker has announced end here. Others were produced by mistake.
-    announced: u64,
-}
-
-impl Scan {
-    fn takes(
-        &mut self,
-        record: &ConsumedRecord,
-        table: &TopicDescription,
-        cut_min: u64,
-    ) -> qute_client::Result<bool> {
-        if self.is_complete() {
-            return Ok(false);
-        }
-        if let Some(marker) = marker_of(record)? {
-            let header = marker.header;
-            let fits = match marker.records_before {
-                0 => header.topic_id == table.id && header.cut.offset >= cut_min,
-                before => self.header == Some(header) && self.taken == before,
-            };
-            self.header = fits.then_some(header);
-            self.taken = marker.records_before;
-            self.announced = self.taken + marker.origins.len() as u64;
-        }
-        let takes = record.key.is_some() && self.header.is_some() && self.taken < self.announced;
-        self.taken += u64::from(takes);
-        Ok(takes)
-    }
-
-    fn is_complete(&self) -> bool {
-        self.header.is_some_and(|it| it.records == self.taken)
-    }
 }
