@@ -5285,7 +5285,10 @@ pub mod groups_server {
         ) -> std::result::Result<
             tonic::Response<super::ReportTasksResponse>,
             tonic::Status,
-        >;
+        > {
+            let _ = request;
+            Err(tonic::Status::unimplemented(""))
+        }
         /// The tasks of one `__groups` partition that the caller may describe, by group and id.
         async fn list_tasks(
             &self,
@@ -5293,7 +5296,10 @@ pub mod groups_server {
         ) -> std::result::Result<
             tonic::Response<super::ListTasksResponse>,
             tonic::Status,
-        >;
+        > {
+            let _ = request;
+            Err(tonic::Status::unimplemented(""))
+        }
         /// Removes a task, and leaves its group's offsets. Needs feature level 5.
         async fn forget_task(
             &self,
@@ -5301,7 +5307,10 @@ pub mod groups_server {
         ) -> std::result::Result<
             tonic::Response<super::ForgetTaskResponse>,
             tonic::Status,
-        >;
+        > {
+            let _ = request;
+            Err(tonic::Status::unimplemented(""))
+        }
     }
     /// Consumer groups. A group lives in one partition of `__groups`, chosen with its name as the key
     /// (`__groups` never grows, so its ranges are equal); the leader of that partition is its coordinator. Every call but
