@@ -342,7 +342,7 @@ fn unrelated_topic_with_the_name_of_snapshots_is_left_alone_until_somebody_compa
             let unrelated = client.describe_topic("t.snapshot").await?;
             ensure!(unrelated.partitions[0].high_watermark == Some(0));
             ensure!(!unrelated.config.contains_key("segment_ms"));
-            cluster.run("topic compact t").await?;
+            client.compactor("t").compact().await?;
             cluster.produce("t", "b\n").await?;
             commits(&client, COMPACT, "t", 2).await
         })
