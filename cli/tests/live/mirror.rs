@@ -171,7 +171,7 @@ async fn mirror_says_what_a_copy_lacks_and_skips_records_only_in_its_first_run()
     run("topic trim a --before 60").await.expect(0);
     run(&whole).await.expect(1).says("had deleted 10 records");
     run("topic delete dr.a").await.expect(0);
-    run(&whole).await.expect(1).says("dr.a lacks records");
+    run(&whole).await.expect(1).says("a new prefix");
     run("topic create dr.a --partitions 1").await.expect(0);
     run(&whole).await.expect(1).says("dr.a lacks records");
 

@@ -30,7 +30,7 @@ pub struct Archive {
     store: Arc<dyn ObjectStore>,
     name: Arc<str>,
     /// Of an archive in a directory.
-    root: Option<Arc<PathBuf>>,
+    pub(crate) root: Option<Arc<PathBuf>>,
     requests: Arc<AtomicU64>,
     /// An archiver has found or created it. Clones share this, since an agent makes a new archiver for each attempt.
     pub(crate) has_existed: Arc<AtomicBool>,

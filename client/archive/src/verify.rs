@@ -9,7 +9,7 @@ use futures::{StreamExt, stream};
 use qute_client::TopicId;
 
 use crate::catalog::{Objects, RECORDS, StoredBackup, TOPICS, directory};
-use crate::error::{Error, Result};
+use crate::error::{Error, ErrorKind, Result};
 use crate::format::Header;
 use crate::history::Expiry;
 use crate::manifest::Manifest;
@@ -26,7 +26,7 @@ pub struct Verification {
     pub partitions: Vec<VerifiedPartition>,
     /// The number of intact backups of the metadata.
     pub backups: u64,
-    /// The objects that are missing, damaged, too large or of a newer format.
+    /// The objects that are missing, damaged, too large or of a newer format, and the topics that cannot be read.
     pub problems: Vec<Error>,
     /// The missing objects at the start of partitions. They are a loss unless you let old objects expire.
     pub expired: Vec<Error>,
@@ -72,7 +72,7 @@ impl VerifiedPartition {
 }
 
 impl Verification {
-    /// Notes the fault of an object. One of the store ends the check.
+    /// Notes the fault of an object. One of the store is returned.
     fn note<T>(&mut self, result: Result<T>) -> Result<Option<T>> {
         match result {
             Err(error) if error.is_of_object() => {
@@ -122,19 +122,26 @@ impl Archive {
                 .max()
                 .unwrap_or_default();
             let problems = found.problems.len();
-            for (partition, mut known) in self.expected(name, *id, &archived, &mut found).await? {
-                known.end = known
-                    .end
-                    .max(reached.get(partition as usize).copied().unwrap_or(0));
-                let objects = Objects::new(self, name, *id, partition);
-                verify_partition(name, &objects, known, &mut found, &progress).await?;
-            }
+            let judged = self
+                .verify_topic(
+                    (name.as_str(), *id),
+                    reached,
+                    &archived,
+                    &mut found,
+                    &progress,
+                )
+                .await;
             faulty.extend((found.problems.len() > problems).then_some(name));
-            match judge(self, name, *id, reached).await {
+            match judged {
                 Ok(lacks_keys) => found
                     .partial_tables
                     .extend(lacks_keys.then(|| (name.clone(), *id))),
                 Err(error) if error.is_of_object() => refusals.push((name, error)),
+                // Rights and faults of files can concern one topic, whereas a server's outage would delay each.
+                Err(error) if error.kind() == ErrorKind::Denied || self.root.is_some() => {
+                    let message = format!("topic {name} is not verified: {error}");
+                    found.problems.push(Error::new(error.kind(), message));
+                }
                 Err(error) => return Err(error),
             }
         }
@@ -154,6 +161,25 @@ impl Archive {
             found.backups += u64::from(intact.is_some());
         }
         Ok(found)
+    }
+
+    /// Reads its objects, and returns what [`judge`] says.
+    async fn verify_topic(
+        &self,
+        (name, id): (&str, TopicId),
+        reached: Vec<u64>,
+        archived: &[(String, TopicId)],
+        found: &mut Verification,
+        progress: &(dyn Fn(u64, u64) + Sync),
+    ) -> Result<bool> {
+        for (partition, mut known) in self.expected(name, id, archived, found).await? {
+            known.end = known
+                .end
+                .max(reached.get(partition as usize).copied().unwrap_or(0));
+            let objects = Objects::new(self, name, id, partition);
+            verify_partition(name, &objects, known, found, progress).await?;
+        }
+        judge(self, name, id, reached).await
     }
 
     /// Of each cluster that has archived a topic. The newest comes first.

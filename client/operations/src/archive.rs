@@ -15,6 +15,7 @@ use tokio::sync::{Mutex, mpsc, watch};
 use crate::backup;
 use crate::error::Error;
 use crate::observer::Observer;
+use crate::text::settings::reword;
 
 const REPORT_EVERY: Duration = Duration::from_millis(500);
 /// Further warnings are dropped until the observer has had these.
@@ -253,11 +254,14 @@ impl Archiving {
                 has_failed,
                 status.objects > old.objects,
             ) {
-                tasks.report(Report {
-                    complete_age: health.round_ms.map(age),
-                    failures: health.failing.iter().map(failed_topic).collect(),
-                    ..self.report(Kind::Archive, outcome)
-                });
+                self.send(
+                    tasks,
+                    Report {
+                        complete_age: health.round_ms.map(age),
+                        failures: health.failing.iter().map(failed_topic).collect(),
+                        ..self.report(Kind::Archive, outcome)
+                    },
+                );
             }
             let error = health.backup_error.as_ref().or(health.error.as_ref());
             if status.backup_ms != old.backup_ms {
@@ -265,19 +269,32 @@ impl Archiving {
                 if let Some(omission) = omission.as_ref().filter(|_| omission != old_omission) {
                     observer.warn(omission);
                 }
-                tasks.report(Report {
-                    complete_age: status.backup_ms.filter(|_| omission.is_none()).map(age),
-                    ..self.report(
-                        Kind::Backup,
-                        omission.clone().map_or(Outcome::Succeeded, Outcome::Failed),
-                    )
-                });
+                self.send(
+                    tasks,
+                    Report {
+                        complete_age: status.backup_ms.filter(|_| omission.is_none()).map(age),
+                        ..self.report(
+                            Kind::Backup,
+                            omission.clone().map_or(Outcome::Succeeded, Outcome::Failed),
+                        )
+                    },
+                );
                 old_omission = omission;
             } else if let Some(error) = error.filter(|_| self.options.backup && has_failed) {
-                tasks.report(self.report(Kind::Backup, Outcome::Failed(error.clone())));
+                self.send(
+                    tasks,
+                    self.report(Kind::Backup, Outcome::Failed(error.clone())),
+                );
             }
             (old, old_health) = (status, health);
         }
+    }
+
+    fn send(&self, tasks: &Reporter, mut report: Report) {
+        if self.options.persistent {
+            reword(&mut report);
+        }
+        tasks.report(report);
     }
 
     fn register(&self) -> Reporter {

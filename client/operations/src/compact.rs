@@ -27,7 +27,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 #[derive(Debug, Clone)]
 pub struct Options {
     /// The name under which tasks are recorded, such as `qute agent`.
-    pub program: &'static str,
+    pub program: String,
     pub every: Duration,
     /// The memory of all partitions together. It has no minimum here, so that the small tables of tests take many passes.
     pub bytes_max: Option<usize>,
@@ -39,9 +39,9 @@ pub struct Options {
 impl Options {
     /// Those of an agent.
     #[must_use]
-    pub fn new(program: &'static str, every: Duration) -> Self {
+    pub fn new(program: &str, every: Duration) -> Self {
         Self {
-            program,
+            program: program.to_owned(),
             every,
             bytes_max: None,
             is_forced: false,
@@ -282,7 +282,7 @@ impl Scheduler {
             target: format!("{name}{SNAPSHOT_SUFFIX}"),
             complete_age: has_succeeded.then(|| table.began_at.elapsed()),
             outcome,
-            ..Report::new(Kind::Compact, name, self.options.program, every)
+            ..Report::new(Kind::Compact, name, &self.options.program, every)
         });
     }
 }

@@ -115,7 +115,7 @@ export interface Unsettled {
 export interface Task {
   id: string;
   group: string;
-  state: "late" | "failing" | "working" | "ok";
+  state: "late" | "failing" | "waiting" | "working" | "ok";
   runner: string;
   interval_ms: number;
   now_ms: number;

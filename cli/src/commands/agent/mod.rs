@@ -8,6 +8,7 @@ use hyper::StatusCode;
 use qute_metrics::Scrape;
 use qute_operations::Notice;
 use qute_operations::agent::{self, Options, Status};
+use qute_operations::text::settings::reworded;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -43,7 +44,8 @@ pub(crate) async fn run(
             "served here: /healthz /metrics\n".into(),
         ),
     };
-    let (observer, stop) = (|notice: Notice| say(notice), CancellationToken::new());
+    let observer = |notice: Notice| say(reworded(&notice.to_string()));
+    let stop = CancellationToken::new();
     let running = agent::run(&options, &observer, &publish, &stop);
     tokio::select! {
         () = stop_at_signal(interrupt, &stop, running) => Ok(Exit::Done),

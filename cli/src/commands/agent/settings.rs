@@ -9,6 +9,7 @@ use qute_archive::Archive;
 use qute_client::{Bootstrap, ClientConfig};
 use qute_input::{file, tls};
 use qute_operations::agent::{ArchiveTask, CompactTask, LagTask, MirrorTask, Options};
+use qute_operations::text::settings::reworded;
 
 use super::section::Section;
 use crate::args::archive::{object_bytes, object_lifetime};
@@ -50,6 +51,7 @@ pub(super) fn read(args: &Agent, global: &Global) -> Result<Settings, CommandErr
     }
     top.finish()?;
     options.check()?;
+    options.set_process(std::process::id());
     let listen = listen.unwrap_or_else(|| LISTEN.to_owned());
     Ok(Settings { listen, options })
 }
@@ -96,13 +98,14 @@ fn archives(mut all: Section, flag: Option<&str>) -> Result<Vec<ArchiveTask>, Co
                 "it is missing: give a directory, or s3://BUCKET/PREFIX",
             )
         })?;
+        if url.starts_with('~') {
+            return Err(section.wrong("to", "only a shell expands `~`: give the whole path"));
+        }
         let role = section.flag("instance_role", false)?;
         let opened =
             Archive::open_with(&url, &qute_archive::Options::default().instance_role(role));
         let opened = opened.map_err(|error| {
-            let cause = error
-                .to_string()
-                .replace("pass --instance-role", "set instance_role = true");
+            let cause = reworded(&error.to_string());
             match flag {
                 Some(_) => CommandError::usage(format!("--archive: {cause}")),
                 None => section.wrong("to", cause),
@@ -363,6 +366,7 @@ mod tests {
             ("[lag]\nevery = 15s", "line 2, every:"),
             ("lag.enabled = 'no'", "lag.enabled:"),
             ("[archive]\nto = 'd'", "[archive.NAME]"),
+            ("archive.a.to = '~/x'", "archive.a.to: only a shell"),
             ("[archive.a]", "archive.a.to:"),
             ("archive.a = { to = 'ftp://d' }", "archive.a.to:"),
             (

@@ -10,6 +10,9 @@ use crate::output::{Report, print, say};
 use crate::progress::RecordProgress;
 use crate::text::counted;
 
+const REPAIR: &str = "put the named objects back from a copy, or let a running archiver replace those whose records the cluster still has; \
+                      `qute cluster restore --archive URL --accept-loss --dry-run` shows what a new cluster would lack";
+
 #[derive(Serialize)]
 struct Verified {
     partitions: Vec<Partition>,
@@ -139,7 +142,8 @@ pub(super) async fn run(
         return Err(CommandError::error(format!(
             "the archive has {}",
             counted(problems, "problem")
-        )));
+        ))
+        .hint(REPAIR));
     }
     if verified.backups == 0 {
         say(

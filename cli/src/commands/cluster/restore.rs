@@ -7,7 +7,7 @@ use qute_operations::backup::{FILE_BYTES_MAX, document::ClusterBackup};
 use qute_operations::restore::{self, RestoreAction, RestoredItem};
 
 use crate::args::{Global, Restore, RestoreOptions};
-use crate::commands::operation::Terminal;
+use crate::commands::operation::ProgressLog;
 use crate::connection::connect;
 use crate::exit::{CommandError, Exit};
 use crate::output::{self, Report, say};
@@ -26,15 +26,15 @@ pub(crate) async fn run_from(
     options: &RestoreOptions,
     global: &Global,
 ) -> Result<Exit, CommandError> {
+    let log = ProgressLog::default();
     let (client, backup) = match (&archive, args.file.as_os_str().is_empty()) {
         (None, true) => return Err(CommandError::usage("the name of the file is empty")),
         (Some(archive), true) => {
             let client = connect(global).await?;
             let named = options.backup.as_ref();
             let named = named.map(|(cluster, time_ms)| (cluster.as_str(), *time_ms));
-            let backup =
-                restore::read_backup(&client, archive, named, options.accept_loss, &Terminal)
-                    .await?;
+            let reading = restore::read_backup(&client, archive, named, options.accept_loss, &log);
+            let backup = log.follow(reading).await?;
             (client, backup)
         }
         (_, false) => {
@@ -44,7 +44,8 @@ pub(crate) async fn run_from(
         }
     };
     let options = restore_options(args, options);
-    let items = restore::run(&client, backup, archive.as_ref(), &options, &Terminal).await?;
+    let restoring = restore::run(&client, backup, archive.as_ref(), &options, &log);
+    let items = log.follow(restoring).await?;
     output::print(&items, global.output)?;
     conclude(&items, args.dry_run)
 }

@@ -181,9 +181,13 @@ fn condition(name: &str, condition: Condition, status: &QueueStatus) -> Option<C
         ),
         Condition::Dropped => (
             format!(
-                "{} dropped, because the records were deleted; the last {} ago",
+                "{} dropped, because the records were deleted{}",
                 counted(status.dropped, "job"),
-                time(status.since_dropped)
+                // The age stays zero until a worker has reported the log start.
+                match status.since_dropped.filter(|it| !it.is_zero()) {
+                    None => String::new(),
+                    age => format!("; the last {} ago", time(age)),
+                }
             ),
             "write them again if they matter, and look for a trim or a limit of retention"
                 .to_owned(),

@@ -27,6 +27,7 @@ pub(super) fn all(survey: &Survey) -> Vec<Check> {
             "`qute acl add NAME describe 'group:*'` allows it, with the same for 'topic:*'",
         ));
     }
+    checks.extend(silent_agents(survey));
     let (tables, others): (Vec<&Status>, Vec<&Status>) = survey
         .tasks
         .iter()
@@ -39,6 +40,32 @@ pub(super) fn all(survey: &Survey) -> Vec<Check> {
     checks
 }
 
+/// The common cause of late tasks: no agent has reported anything for three rounds of one of them.
+fn silent_agents(survey: &Survey) -> Option<Check> {
+    let tasks = || survey.tasks.iter().filter(|it| it.is_of_agent());
+    let grace = tasks()
+        .filter(|it| it.task.is_late)
+        .map(Status::grace)
+        .min()?;
+    let silence = tasks()
+        .filter_map(|it| Some(it.task.age(it.last_report_ms()?)))
+        .min();
+    if survey.error.is_some() || survey.is_restricted || silence.is_some_and(|it| it < grace) {
+        return None;
+    }
+    let time = silence.map_or_else(
+        || "since the restore".to_owned(),
+        |it| format!("for {}", rounded(it)),
+    );
+    let message = format!("no agent seems to run: none has reported {time}");
+    Some(warn(
+        "task",
+        "all",
+        message,
+        "start `qute agent`, or see its log if it runs",
+    ))
+}
+
 /// `None` if only single topics fail.
 fn rounds(status: &Status) -> Option<Check> {
     let (task, id) = (&status.task, status.task.id());
@@ -49,6 +76,10 @@ fn rounds(status: &Status) -> Option<Check> {
     parts.extend(loss(status));
     let trouble = match status.state() {
         State::Ok | State::Working => return Some(ok("task", &id, parts.join("; "))),
+        State::Waiting => {
+            let message = format!("it waits for its runner, {}", task.runner);
+            return Some(ok("task", &id, message));
+        }
         State::Late => format!(
             "it has missed three rounds or more, of {} each",
             rounded(task.interval)
@@ -67,11 +98,11 @@ fn rounds(status: &Status) -> Option<Check> {
     } else {
         "start"
     };
-    let mut advice = format!(
-        "{remedy} {}, which last reported {}",
-        task.runner,
-        ago(status, Some(task.last_report_ms))
-    );
+    let reported = match status.last_report_ms() {
+        None => "has not reported to this cluster".to_owned(),
+        time_ms => format!("last reported {}", ago(status, time_ms)),
+    };
+    let mut advice = format!("{remedy} {}, which {reported}", task.runner);
     if task.is_late {
         advice += &format!(
             "; if the task is retired, see `qute task forget {} --dry-run`",

@@ -159,3 +159,25 @@ async fn tasks_that_are_unread_hidden_or_unrecorded_are_not_ok() {
     edit_view(&mut findings, |view| view.feature_level = 4);
     assert_one_warning(&findings, &["it is not recorded", "feature level 5"]);
 }
+
+#[test]
+fn agents_that_are_silent_or_have_never_reported_are_named() {
+    for (suffix, state, text) in [
+        ("", "ok", "none has reported for 1m"),
+        (
+            " (before the restore)",
+            "waiting",
+            "none has reported since the restore",
+        ),
+    ] {
+        let (mut findings, mut status) = (healthy(), task(Kind::Lag, "all"));
+        status.task.runner += suffix;
+        assert_eq!(status.state().name(), state);
+        status.task.is_late = true;
+        status.task.interval = Duration::from_secs(15);
+        findings.work.tasks.tasks.push(status);
+        let checks = format!("{:?}", all(&findings, &target()));
+        assert!(checks.contains(text), "{checks}");
+        assert_eq!(checks.contains("last reported"), suffix.is_empty());
+    }
+}

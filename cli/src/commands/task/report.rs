@@ -94,15 +94,19 @@ pub(super) fn at_least(is_complete: bool, count: String) -> String {
     }
 }
 
-/// What losing the cluster would cost now. `None` for a task that protects nothing.
-pub(crate) fn loss(status: &Status) -> Option<String> {
+/// `None` if the task protects data, and what it lacks can be of any age.
+fn behind(status: &Status) -> Option<Duration> {
     let task = &status.task;
     let is_bounded = task.complete_ms.or(task.last_success_ms).is_some()
         && task.failures.iter().all(|it| it.complete_ms.is_some());
-    let behind = is_bounded.then_some(task.behind);
+    (is_bounded || matches!(task.kind, Kind::Compact | Kind::Lag)).then_some(task.behind)
+}
+
+/// What losing the cluster would cost now. `None` for a task that protects nothing.
+pub(crate) fn loss(status: &Status) -> Option<String> {
     loss_of(
         status,
-        behind,
+        behind(status),
         status.pending.as_ref().map(|it| it.records()),
     )
 }
@@ -168,7 +172,7 @@ impl Report for Vec<Described<'_>> {
                 it.state.to_owned(),
                 rounded(it.status.task.interval),
                 ago(it.status, it.last_success_ms),
-                rounded(it.status.task.behind),
+                behind(it.status).map_or_else(|| "unknown".to_owned(), rounded),
                 shown(
                     it.pending_records
                         .map(|records| at_least(it.count_complete, records.to_string())),
@@ -208,7 +212,7 @@ impl Report for Described<'_> {
             ("target", self.target.to_owned()),
             ("runner", self.runner.to_owned()),
             ("every", rounded(status.task.interval)),
-            ("last report", ago(status, Some(self.last_report_ms))),
+            ("last report", ago(status, status.last_report_ms())),
             ("last success", ago(status, self.last_success_ms)),
             ("last error", shown(error)),
         ];

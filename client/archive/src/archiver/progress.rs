@@ -18,6 +18,8 @@ use crate::manifest::{ArchivedTopic, Manifest};
 
 /// A round waits so long for a failure that can pass, as an election does, and at least so long for a slow topic.
 const PATIENCE: Duration = Duration::from_secs(10);
+/// An agent makes retention wait by itself, and gets so long for that.
+const HOLD_PATIENCE: Duration = Duration::from_secs(30);
 const WARN_EVERY: Duration = Duration::from_secs(60);
 
 /// Lets a warning through once a minute.
@@ -52,6 +54,8 @@ struct Entry {
     failure: Option<(Error, Instant)>,
     /// Its retention does not wait, or it is named and absent. No records are missing for that.
     mistake: Option<Error>,
+    /// Since when its retention has not waited.
+    unheld_since: Option<Instant>,
     /// What its audits cannot repair. Its new records are archived all the same.
     flaw: Option<Error>,
     reported_ms: Option<u64>,
@@ -66,6 +70,18 @@ impl Entry {
         }
         let since = self.failure.take().map_or_else(Instant::now, |it| it.1);
         self.failure = Some((error, since));
+    }
+
+    fn note_retention(&mut self, archiver: &Archiver, mistake: Option<Error>) {
+        let since = self.unheld_since.unwrap_or_else(Instant::now);
+        self.unheld_since = mistake.is_some().then_some(since);
+        self.mistake =
+            mistake.filter(|_| !archiver.is_persistent || since.elapsed() >= HOLD_PATIENCE);
+    }
+
+    /// It is late, and nothing else is wrong with it.
+    fn is_only_late(&self) -> bool {
+        self.is_late && self.failure.is_none() && self.flaw.is_none() && self.mistake.is_none()
     }
 
     fn lasting_error(&self) -> Option<&Error> {
@@ -155,7 +171,7 @@ impl Progress {
                     if entry.id.replace(listed.id).is_none() {
                         (entry.tried, entry.failure) = (None, None);
                     }
-                    entry.mistake = check_retention(archiver, &listed).err();
+                    entry.note_retention(archiver, check_retention(archiver, &listed).err());
                     if entry.needs_pass(round) {
                         let commits = survey.commits.as_ref().ok();
                         let topic = Topic::new(opened, listed, commits, entry.topic.take());
@@ -200,13 +216,26 @@ impl Progress {
         (entry.topic, entry.is_running) = (Some(topic), false);
     }
 
-    /// Stops waiting for the topics that have been busy for a whole interval.
+    /// Stops waiting for the topics that have been busy for a whole interval, or for two if no record is known to wait.
     pub(super) fn mark_late(&mut self, every: Duration) {
         for entry in self.0.values_mut() {
+            let is_idle = !entry.is_late && entry.pending.load(Relaxed) == 0;
+            let limit = if is_idle { every * 2 } else { every };
             entry.is_late = entry
                 .busy_since
-                .is_some_and(|it| it.elapsed() >= every.max(PATIENCE));
+                .is_some_and(|it| it.elapsed() >= limit.max(PATIENCE));
         }
+    }
+
+    /// One warning for all late topics, since load makes many late together.
+    pub(super) fn lateness(&self) -> Option<String> {
+        let mut late = self.0.iter().filter(|(_, it)| it.is_only_late());
+        let (name, entry) = late.next()?;
+        let problem = entry.problem(name)?;
+        Some(match late.count() {
+            0 => problem,
+            others => format!("{problem}; {} topics are behind in all", others + 1),
+        })
     }
 
     /// Whether a topic that does not fail waits for a pass.
@@ -220,7 +249,7 @@ impl Progress {
     pub(super) fn needs_retry(&self, round: Round) -> bool {
         self.0
             .values()
-            .any(|it| it.mistake.is_some() || it.needs_pass(round))
+            .any(|it| it.mistake.is_some() || it.unheld_since.is_some() || it.needs_pass(round))
     }
 
     /// Whether each topic has completed the round or is left behind.
@@ -303,7 +332,7 @@ impl Progress {
                 }
             }
             let problem = entry.problem(name);
-            if let Some(problem) = &problem {
+            if let Some(problem) = problem.as_ref().filter(|_| !entry.is_only_late()) {
                 entry.warner.warn(archiver, problem);
             }
             match problem.filter(|_| {

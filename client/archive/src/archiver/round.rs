@@ -83,6 +83,7 @@ struct Rounds<'a> {
     /// The newest round has begun without a backup.
     is_backup_owed: bool,
     outages: Warner,
+    late_topics: Warner,
     failed_backups: Warner,
 }
 
@@ -143,6 +144,7 @@ impl<'a> Rounds<'a> {
             is_backup_ahead: false,
             is_backup_owed: false,
             outages: Warner::default(),
+            late_topics: Warner::default(),
             failed_backups: Warner::default(),
         }
     }
@@ -189,6 +191,9 @@ impl<'a> Rounds<'a> {
         let is_due = !self.to_end && Instant::now() >= self.due;
         if is_due {
             self.topics.mark_late(self.archiver.every);
+            if let Some(warning) = self.topics.lateness() {
+                self.late_topics.warn(self.archiver, &warning);
+            }
         }
         self.topics.publish(self.archiver, self.surveyed);
         self.store_backup();

@@ -24,7 +24,7 @@ use std::time::Duration;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use qute_client::raw::{Consent, Topic};
 use qute_client::{Barrier, Client, KeyRanges, TopicChanges, TopicDescription, TopicId, TopicSpec};
-use qute_proto::topic::RESTORING_RETENTION_MS;
+use qute_proto::topic::{RESTORING_RETENTION_MS, is_compacted};
 
 use crate::catalog::Origin;
 use crate::error::{Error, ErrorKind, Result};
@@ -180,6 +180,13 @@ impl Restore {
         &self.content.faults
     }
 
+    /// Whether the topic is compacted.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_table(&self) -> bool {
+        is_compacted(&self.content.settings)
+    }
+
     /// Whether it is a table with records that neither the archived log nor an archived snapshot accounts for.
     #[must_use]
     pub fn lacks_keys(&self) -> bool {
@@ -321,11 +328,13 @@ impl Restore {
             return Ok(present.id);
         }
         // Only an existing topic can wait for more brokers.
-        let info = self.client.cluster_info().await?;
-        let brokers = info.brokers.len().max(info.founding_brokers as usize);
-        settings.retain(|key, value| {
-            key != REPLICAS || !value.parse().is_ok_and(|it: usize| it > brokers)
-        });
+        if settings.contains_key(REPLICAS) {
+            let info = self.client.cluster_info().await?;
+            let brokers = info.brokers.len().max(info.founding_brokers as usize);
+            settings.retain(|key, value| {
+                key != REPLICAS || !value.parse().is_ok_and(|it: usize| it > brokers)
+            });
+        }
         let mut spec = TopicSpec::new(&self.name).partitions(partitions);
         spec.config = settings;
         match self.client.create_topic_at(spec, first_offsets).await {

@@ -153,6 +153,7 @@ async fn more_hung_topics_than_slots_delay_the_others_only_at_first() {
         sleep(EVERY * 3).await;
         assert_eq!(world.archived_end(TOPIC).await, 82);
         assert_eq!(archiver.failing().len(), 16);
+        assert!(world.warnings.lock().matches("a round behind").count() <= 2);
     })
     .await;
 }
@@ -229,4 +230,37 @@ async fn persistent_archiver_waits_for_its_store_and_needs_no_topic() {
     .await;
     assert_eq!(archiver.health().error, None);
     assert!(archiver.status().backup_ms.is_some());
+}
+
+#[tokio::test]
+async fn verification_goes_on_after_a_topic_that_cannot_be_listed() {
+    let world = World::new(1).await;
+    world.add_held("bad").await;
+    world.write_one("bad");
+    world.write(0, 1);
+    let root = tempfile::tempdir().unwrap();
+    let archive = Archive::open(root.path().to_str().unwrap()).unwrap();
+    let archiver = Archiver::new(&world.client, archive.clone(), ["bad", TOPIC]);
+    to_end(&archiver).await.unwrap();
+    let records = root.path().join("records/bad");
+    std::fs::remove_dir_all(&records).unwrap();
+    std::fs::write(&records, "").unwrap();
+    let found = archive.verify(&[], |_, _| ()).await.unwrap();
+    assert!(found.problems[0].to_string().contains("topic bad"));
+    assert!(found.partitions.iter().any(|it| it.topic == TOPIC));
+}
+
+#[tokio::test(start_paused = true)]
+async fn persistent_archiver_gives_its_agent_time_to_hold_a_topic() {
+    let world = World::new(1).await;
+    world.cause("retention can delete").await;
+    let archiver = world.archiver().persistent(true);
+    beside(&archiver, async {
+        sleep(EVERY * 2).await;
+        assert_eq!(archiver.failing(), []);
+        assert!(!world.warnings.lock().contains("retention can delete"));
+        sleep(EVERY * 6).await;
+    })
+    .await;
+    world.assert_warned("retention can delete");
 }

@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 use super::context::{Context, Named};
 use super::group::own;
 use super::holds::{self, Wanted, awaited};
-use super::options::{ArchiveTask, PROGRAM};
+use super::options::ArchiveTask;
 use super::problems::caught;
 use crate::archive::Archiving;
 use crate::error::Error;
@@ -49,7 +49,12 @@ async fn attempt(context: &Context<'_>, task: &ArchiveTask) -> Result<(), Error>
     let work = async {
         let ended = caught(Box::pin(archive(context, task))).await;
         if let Err(error) = &ended {
-            let mut report = Report::new(Kind::Archive, &options.group, PROGRAM, options.every);
+            let mut report = Report::new(
+                Kind::Archive,
+                &options.group,
+                &options.runner,
+                options.every,
+            );
             report.target = task.archive.place();
             report.pattern = options.topics.join("|");
             report.exclude = options.exclude.join("|");

@@ -6,7 +6,7 @@ use tokio::time::{Instant, sleep};
 
 use super::context::Context;
 use super::group::own;
-use super::options::{LagTask, PROGRAM};
+use super::options::LagTask;
 use super::problems::{caught, described, of_cluster};
 use crate::error::Error;
 
@@ -25,7 +25,7 @@ pub(super) fn keep<'a>(context: &'a Context<'a>, task: &'a LagTask) -> LocalBoxF
 
 async fn measure(context: &Context<'_>, task: &LagTask) -> Result<(), Error> {
     let reporter = Reporter::new(&context.client, AGENT_GROUP);
-    let report = Report::new(Kind::Lag, TASK_NAME, PROGRAM, task.every);
+    let report = Report::new(Kind::Lag, TASK_NAME, &context.options.runner, task.every);
     reporter.report(report.clone());
     context.observer.inform("exporting the lag of all groups");
     let mut groups = Vec::new();

@@ -12,8 +12,8 @@ use qute_proto::topic::{COMPACT_GROUP, retention_groups};
 use crate::error::Error;
 use crate::{archive, mirror};
 
-/// The runner in the records of tasks.
-pub(super) const PROGRAM: &str = "qute agent";
+/// How the runner begins in the records of tasks.
+pub(crate) const PROGRAM: &str = "qute agent";
 const ALL_TOPICS: &str = ".";
 
 /// The settings of one agent.
@@ -30,6 +30,7 @@ pub struct Options {
     pub archives: Vec<ArchiveTask>,
     /// Each has a group of its own.
     pub mirrors: Vec<MirrorTask>,
+    pub(super) runner: String,
 }
 
 impl Options {
@@ -42,6 +43,18 @@ impl Options {
             lag: None,
             archives: Vec::new(),
             mirrors: Vec::new(),
+            runner: PROGRAM.to_owned(),
+        }
+    }
+
+    /// Names the process in the tasks that it has by now, which tells the agents of one host apart.
+    pub fn set_process(&mut self, pid: u32) {
+        self.runner = format!("{PROGRAM} (pid {pid})");
+        for task in &mut self.archives {
+            task.options.runner.clone_from(&self.runner);
+        }
+        for task in &mut self.mirrors {
+            task.options.runner.clone_from(&self.runner);
         }
     }
 
@@ -179,6 +192,7 @@ impl MirrorTask {
         let mut options = mirror::Options::new(vec![ALL_TOPICS.to_owned()]);
         options.regex = true;
         options.keep_running = true;
+        PROGRAM.clone_into(&mut options.runner);
         Self {
             name: name.to_owned(),
             destination,

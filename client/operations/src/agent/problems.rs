@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use crate::error::{Error, failure};
 use crate::observer::Observer;
+use crate::text::settings::reworded;
 
 /// The pause between two warnings about one subject, if their texts differ and if they do not.
 const CHANGE_AFTER: Duration = Duration::from_secs(60);
@@ -62,8 +63,8 @@ impl<'a> Problems<'a> {
 /// The message with its hint.
 pub(super) fn described(error: &Error) -> String {
     match &error.hint {
-        Some(hint) => format!("{error}; {hint}"),
-        None => error.to_string(),
+        Some(hint) => reworded(&format!("{error}; {hint}")),
+        None => reworded(&error.message),
     }
 }
 

@@ -116,7 +116,7 @@ async fn run_rounds(
     task: &CompactTask,
     owned: watch::Receiver<BTreeSet<String>>,
 ) -> Error {
-    let mut options = compact::Options::new(PROGRAM, task.every);
+    let mut options = compact::Options::new(&context.options.runner, task.every);
     let shares_memory = !context.options.groups().is_empty();
     options.bytes_max = task
         .memory_bytes

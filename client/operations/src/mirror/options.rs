@@ -32,6 +32,8 @@ pub struct Options {
     pub end: bool,
     /// For an agent: the mirror also goes on while no topic can be copied, or a named one does not exist.
     pub keep_running: bool,
+    /// The program, as its task shows it.
+    pub runner: String,
     /// With `end`: how long a record may take, and how long nothing may happen.
     pub timeout: Duration,
     /// The mirror goes on if a copy lacks committed records, or the beginning of a compacted topic.
@@ -56,6 +58,7 @@ impl Options {
             start: Position::Start,
             end: false,
             keep_running: false,
+            runner: "qute mirror".to_owned(),
             timeout: Duration::from_secs(120),
             allow_gaps: false,
             copy_back: false,

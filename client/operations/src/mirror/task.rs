@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use super::errors::{of_destination, of_source, with_hint};
 use super::{Mirroring, Options, instance};
 use crate::error::Error;
+use crate::text::settings::reword;
 
 /// The interval that a mirror records. Only a large and idle one reports as rarely.
 pub const TASK_INTERVAL: Duration = Duration::from_secs(30);
@@ -35,11 +36,6 @@ fn task_name(options: &Options, group: &str) -> String {
 
 /// What all reports of a mirror have.
 pub(crate) fn task_template(options: &Options, group: &str, destination: &ClientConfig) -> Report {
-    let runner = if options.keep_running {
-        "qute agent"
-    } else {
-        "qute mirror"
-    };
     let any_of = |patterns: &[String]| match patterns {
         [one] => one.clone(),
         _ => Vec::from_iter(patterns.iter().map(|it| format!("(?:{it})"))).join("|"),
@@ -47,7 +43,7 @@ pub(crate) fn task_template(options: &Options, group: &str, destination: &Client
     let mut template = Report::new(
         Kind::Mirror,
         &task_name(options, group),
-        runner,
+        &options.runner,
         TASK_INTERVAL,
     );
     template.target = destination.bootstrap.to_string();
@@ -62,6 +58,7 @@ pub(super) struct Task {
     /// A mirror with an end has none.
     reporter: Option<Reporter>,
     template: Report,
+    is_of_agent: bool,
     is_owner: Cell<bool>,
     has_started: Cell<bool>,
     /// The partitions that lag, with their commits and since when they have these.
@@ -80,6 +77,7 @@ impl Task {
         Self {
             reporter: (!options.end).then(|| Reporter::new(source, group)),
             template: task_template(options, group, destination.config()),
+            is_of_agent: options.keep_running,
             is_owner: Cell::new(false),
             has_started: Cell::new(false),
             lagging: RefCell::default(),
@@ -132,7 +130,10 @@ impl Task {
         }
     }
 
-    fn send(&self, report: Report) {
+    fn send(&self, mut report: Report) {
+        if self.is_of_agent {
+            reword(&mut report);
+        }
         if let Some(reporter) = self.reporter.as_ref().filter(|_| self.is_owner.get()) {
             reporter.report(report);
         }

@@ -393,10 +393,18 @@ impl<'a> Copies<'a> {
         if is_complete {
             return Ok(());
         }
-        let error =
+        let mut error =
             format!("destination: {name} lacks records that group {group} has committed as copied");
+        if id.is_none() {
+            error += ", because it does not exist";
+        }
+        let runner = if options.keep_running {
+            "all agents with this mirror"
+        } else {
+            "the mirror"
+        };
         Err(Error::failed(error).hint(format!(
-            "`qute group reset {group} --topic {topic} --to start --execute` lets the mirror copy them again, and --allow-gaps goes on without them"
+            "a new prefix or destination needs a new group; or stop {runner} and run `qute group reset {group} --topic {topic} --to start --execute` to copy them again; --allow-gaps goes on without them"
         )))
     }
 }

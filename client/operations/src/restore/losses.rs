@@ -24,6 +24,12 @@ pub(super) fn accepted(
         }
         false => "can have other settings and key ranges than it had",
     };
+    // JSON also tells a deleted key from an empty value.
+    let output = if restore.is_table() {
+        " --output json"
+    } else {
+        ""
+    };
     let faults = restore.faults().iter().filter(|_| !restore.was_finished());
     let mut losses = Vec::from_iter(faults.map(|it| format!("{it}; so topic {name} {instead}")));
     for (partition, (salvage, extent)) in restore
@@ -46,7 +52,7 @@ pub(super) fn accepted(
             };
             losses.push(format!(
                 "the offsets {start} to {} of {name}/{partition} stay in the archive; after the restore, \
-                 `qute consume --archive={} -p {partition} -o {start} -n {} {topic}` reads them",
+                 `qute consume --archive={} -p {partition} -o {start} -n {}{output} {topic}` reads them",
                 end - 1, shell::quoted(&archive.to_string()), end - start
             ));
         }

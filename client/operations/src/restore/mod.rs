@@ -248,7 +248,8 @@ async fn restore(
     }
     let mut finishing = Vec::new();
     for topic in loaded {
-        finishing.push(topic.finish(client, &backup, &groups, options));
+        let step = format!("finishing topic {}", topic.item.name);
+        finishing.push(observer.during(step, topic.finish(client, &backup, &groups, options)));
     }
     items.extend(side_by_side(finishing).await);
     items.sort_by(|a, b| a.name.cmp(&b.name));

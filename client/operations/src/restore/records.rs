@@ -84,7 +84,11 @@ pub(super) async fn load(
         }
     }
     for (name, id, restore) in loaded {
-        if let Err(error) = loading.conclude(&name, id, restore).await {
+        let step = format!("checking the positions in topic {name}");
+        if let Err(error) = observer
+            .during(step, loading.conclude(&name, id, restore))
+            .await
+        {
             loading.fail(&name, error);
         }
     }

@@ -10,6 +10,7 @@ use super::present_topics;
 use crate::backup::document::ClusterBackup;
 use crate::error::Error;
 use crate::observer::Observer;
+use crate::tasks::RESTORED;
 
 pub(super) async fn restore(
     client: &Client,
@@ -44,7 +45,7 @@ pub(super) async fn restore(
             ..Report::new(
                 kind,
                 &saved.name,
-                &saved.runner,
+                &format!("{}{RESTORED}", saved.runner.trim_end_matches(RESTORED)),
                 Duration::from_millis(saved.interval_ms),
             )
         });

@@ -5,6 +5,9 @@ use std::time::Duration;
 
 use qute_client::raw::tasks::{Kind, Task};
 
+/// Ends the runner of a task that a restore has registered. The first report replaces that runner.
+pub(crate) const RESTORED: &str = " (before the restore)";
+
 /// How a task is doing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
@@ -12,6 +15,8 @@ pub enum State {
     Late,
     /// Its last round has failed, as a whole or for some topics.
     Failing,
+    /// A restore has registered it, and no runner has reported since.
+    Waiting,
     /// A long round makes progress, or its first round has not ended.
     Working,
     /// Its last round has succeeded.
@@ -25,6 +30,7 @@ impl State {
         match self {
             Self::Late => "late",
             Self::Failing => "failing",
+            Self::Waiting => "waiting",
             Self::Working => "working",
             Self::Ok => "ok",
         }
@@ -75,11 +81,31 @@ impl Status {
             State::Late
         } else if task.is_failing || task.failures_total > 0 {
             State::Failing
+        } else if self.last_report_ms().is_none() {
+            State::Waiting
         } else if task.is_working || task.last_success_ms.is_none() {
             State::Working
         } else {
             State::Ok
         }
+    }
+
+    /// `None` if no runner has reported to this cluster.
+    #[must_use]
+    pub fn last_report_ms(&self) -> Option<u64> {
+        (!self.task.runner.ends_with(RESTORED)).then_some(self.task.last_report_ms)
+    }
+
+    /// Whether its last runner was an agent.
+    #[must_use]
+    pub fn is_of_agent(&self) -> bool {
+        self.task.runner.starts_with(crate::agent::PROGRAM)
+    }
+
+    /// For how long it can be silent while it runs.
+    #[must_use]
+    pub fn grace(&self) -> Duration {
+        grace(&self.task)
     }
 
     /// `None` if the topic was not counted.
@@ -95,7 +121,7 @@ impl Status {
         let is_recent = |it: Backlog| it.age <= task.behind.saturating_add(grace(task));
         copies_records(task)
             && (task.is_failing
-                || matches!(self.state(), State::Late | State::Working)
+                || matches!(self.state(), State::Late | State::Waiting | State::Working)
                 || task.failures.iter().any(|it| it.topic == topic)
                 || self.backlog(topic).is_some_and(is_recent))
     }

@@ -1,6 +1,7 @@
 //! Counts, times, names, patterns and jobs as text, alike in operations and on the command line. Pure.
 
 pub(crate) mod saved_jobs;
+pub mod settings;
 pub mod shell;
 pub mod suggest;
 pub mod time;
