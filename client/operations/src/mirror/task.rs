@@ -9,6 +9,7 @@ use std::time::Duration;
 use qute_client::group::{GroupPartition, PartitionLag};
 use qute_client::raw::tasks::{FailedTopic, Kind, Outcome, Report, Reporter};
 use qute_client::{Client, ClientConfig, TopicPartition};
+use qute_proto::partition::OFFSETS_PER_RECREATION;
 use tokio::time::Instant;
 
 use super::errors::{of_destination, of_source, with_hint};
@@ -97,11 +98,15 @@ impl Task {
     }
 
     pub(super) fn note_loss(&self, place: &TopicPartition, offsets: &Range<u64>) {
-        let text = format!(
-            "the copy of {place} lacks the offsets {} to {}, which the source has deleted",
-            offsets.start,
-            offsets.end - 1
-        );
+        let (first, last) = (offsets.start, offsets.end - 1);
+        let text = match first / OFFSETS_PER_RECREATION < offsets.end / OFFSETS_PER_RECREATION {
+            true => format!(
+                "{place} was recreated, and its copy lacks any records that it had from offset {first} on"
+            ),
+            false => format!(
+                "the copy of {place} lacks the offsets {first} to {last}, which the source has deleted"
+            ),
+        };
         let loss = (text.clone(), Instant::now());
         let earlier = self
             .losses

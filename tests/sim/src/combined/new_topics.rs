@@ -30,11 +30,9 @@ impl Run {
         let client = self.client()?;
         for name in TOPICS {
             sleep(up_to(1500)).await;
-            let keeps_all = name == PRICES && !self.setup.frees_prices;
-            let retention = if keeps_all { "-1" } else { RETENTION_MS };
             let mut spec = TopicSpec::new(name)
                 .partitions(1)
-                .config("retention_ms", retention);
+                .config("retention_ms", RETENTION_MS);
             if name == PRICES {
                 spec = spec.config("cleanup", "compact");
             }

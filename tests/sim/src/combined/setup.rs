@@ -11,8 +11,7 @@ pub(super) struct Setup {
     pub(super) roles: Vec<Role>,
     /// Whether retention deletes the table's log behind its snapshots.
     pub(super) frees_table: bool,
-    /// The same for the new table. A restore needs its whole log, which a place that follows a fork would lack.
-    pub(super) frees_prices: bool,
+    pub(super) has_recreation: bool,
     /// The agents need several passes over a table.
     pub(super) has_tiny_memory: bool,
     /// What becomes of the uploads of the failing topic.
@@ -32,10 +31,9 @@ impl Setup {
         Self {
             roles,
             frees_table: !recoveries.iter().any(needs_log),
-            frees_prices: !recoveries
+            has_recreation: recoveries
                 .iter()
-                .skip(1)
-                .any(|it| matches!(it, Recovery::Archive)),
+                .any(|it| matches!(it, Recovery::Recreation)),
             has_tiny_memory: one_of([true, false, false, false]),
             refusal: one_of([slow, Refusal::Denial, Refusal::Denial, Refusal::Denial]),
         }

@@ -13,6 +13,7 @@ use tokio::time::sleep;
 
 use super::agents::EVERY;
 use super::programs::Role;
+use super::setup::Setup;
 use super::{BROKEN, PRICES, Run, TABLE, eventually};
 use crate::jobs::one_of;
 
@@ -25,8 +26,13 @@ enum Ending {
 }
 
 /// It is in time, and names exactly the topics that the store refuses.
-fn check_healthy(task: &Task) -> Result<()> {
-    let failing = Vec::from_iter(task.failures.iter().map(|it| it.topic.as_str()));
+fn check_healthy(task: &Task, setup: &Setup) -> Result<()> {
+    // A mirror names a loss in its source for a day.
+    let is_excused = |error: &str| {
+        task.kind == Kind::Mirror && setup.has_recreation && error.contains("was recreated")
+    };
+    let failures = task.failures.iter().filter(|it| !is_excused(&it.error));
+    let failing = Vec::from_iter(failures.map(|it| it.topic.as_str()));
     let expected = Vec::from_iter((task.kind == Kind::Archive).then_some(BROKEN));
     ensure!(!task.is_late, "a task is late: {task:?}");
     ensure!(!task.is_failing, "a task fails: {task:?}");
@@ -68,7 +74,9 @@ impl Run {
         eventually("the tasks are healthy", async || {
             let mut tasks = self.tasks(client).await?;
             tasks.retain(|it| it.kind != Kind::Mirror);
-            tasks.iter().try_for_each(check_healthy)?;
+            tasks
+                .iter()
+                .try_for_each(|it| check_healthy(it, &self.setup))?;
             self.archive_owner().map(drop)
         })
         .await
@@ -81,7 +89,7 @@ impl Run {
         eventually("each task has a new round", async || {
             let waited = self.now() - began;
             for task in self.tasks(client).await? {
-                check_healthy(&task)?;
+                check_healthy(&task, &self.setup)?;
                 let is_new = task.last_success_ms.is_some_and(|it| task.age(it) < waited);
                 ensure!(is_new, "a task has had no success for {waited:?}: {task:?}");
             }

@@ -79,10 +79,7 @@ impl Run {
 
     /// Snapshots have to cover the records that were stored before this time.
     pub(super) async fn await_tables(&self, client: &Client, before_ms: u64) -> Result<()> {
-        for (table, has_retention) in [
-            (TABLE, self.setup.frees_table),
-            (PRICES, self.setup.frees_prices),
-        ] {
+        for (table, has_retention) in [(TABLE, self.setup.frees_table), (PRICES, true)] {
             let check = async || check_compacted(client, table, has_retention, before_ms).await;
             eventually(&format!("{table} is compacted"), check).await?;
         }
