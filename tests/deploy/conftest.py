@@ -52,6 +52,6 @@ def boot(tmp_path):
 
     with cleanup:
         yield boot
-        logs = "journalctl --no-pager --lines 50 -u 'qute-*'; tail -n 30 ./*.log 2> /dev/null || true"
+        logs = "journalctl --no-pager --lines 50 -u 'qute-*' || true; tail -n 30 ./*.log 2> /dev/null || true"
         for host in hosts:
             print(f"==== {host.name}\n{host.sh(logs)}")
