@@ -229,11 +229,11 @@ groups:
           summary: "The Kafka gateway {{ $labels.instance }} is down, or not ready."
           runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#qutekafkagatewaydown'
       - alert: QuteLagUnknown
-        expr: max by (cluster) (qute_exporter_complete) == 0
+        expr: qute_exporter_complete == 0
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "No agent or exporter can measure all groups."
+          summary: "{{ $labels.instance }} cannot measure all groups."
           runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#qutelagunknown'
       - alert: QuteCertificateExpiring
         expr: qute_certificate_expires_seconds - time() < 14 * 86400

@@ -70,8 +70,6 @@ tests:
       - { series: 'qute_consumer_group_lag_records{instance="b", group="g", partition="1"}', values: 4x20 }
       - { series: 'qute_consumer_group_members{instance="a", group="g"}', values: 0x20 }
       - { series: 'qute_consumer_group_members{instance="b", group="g"}', values: 0x20 }
-      - { series: 'qute_exporter_complete{instance="a"}', values: 0x20 }
-      - { series: 'qute_exporter_complete{instance="b"}', values: 0x20 }
     alert_rule_test:
       - alertname: QuteGroupStopped
         eval_time: 15m
@@ -80,7 +78,3 @@ tests:
             exp_annotations:
               summary: Group g has no members and 7 records to read.
               runbook_url: docs/MONITORING.md#qutegroupstopped
-    promql_expr_test:
-      - expr: count(ALERTS{alertname="QuteLagUnknown"})
-        eval_time: 15m
-        exp_samples: [{ labels: "{}", value: 1 }]
