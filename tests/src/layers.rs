@@ -96,7 +96,8 @@ const OPERATIONS: Layers = &[
     &["error"],
     &["backup", "compact", "redrive"],
     &["mirror"],
-    &["archive", "failover", "restore", "tasks"],
+    &["tasks"],
+    &["archive", "failover", "restore"],
     &["agent"],
 ];
 

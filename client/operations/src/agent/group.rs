@@ -13,9 +13,9 @@ use qute_client::{Client, ErrorKind};
 use tokio::time::{sleep, timeout};
 
 use super::context::Context;
-use super::options::PROGRAM;
 use super::problems::{Attempt, caught, of_cluster};
 use crate::error::Error;
+use crate::tasks::AGENT;
 
 /// The work of a dead agent waits for this time.
 const LEASE: Duration = Duration::from_secs(10);
@@ -29,7 +29,7 @@ pub(super) fn join(client: &Client, name: &str) -> Membership {
     let config = MembershipConfig {
         group: AGENT_GROUP.to_owned(),
         instance: name.to_owned(),
-        client: PROGRAM.to_owned(),
+        client: AGENT.to_owned(),
         assignor: "agent".to_owned(),
         session_timeout: LEASE,
     };

@@ -43,7 +43,6 @@ use tokio_util::sync::CancellationToken;
 
 use crate::observer::Observer;
 use context::Context;
-pub(crate) use options::PROGRAM;
 pub use options::{ArchiveTask, CompactTask, LagTask, MeasureLag, MirrorTask, Options};
 use problems::Problems;
 pub use status::Status;

@@ -10,10 +10,9 @@ use qute_client::{Client, ClientConfig};
 use qute_proto::topic::{COMPACT_GROUP, retention_groups};
 
 use crate::error::Error;
+use crate::tasks::AGENT;
 use crate::{archive, mirror};
 
-/// How the runner begins in the records of tasks.
-pub(crate) const PROGRAM: &str = "qute agent";
 const ALL_TOPICS: &str = ".";
 
 /// The settings of one agent.
@@ -43,13 +42,13 @@ impl Options {
             lag: None,
             archives: Vec::new(),
             mirrors: Vec::new(),
-            runner: PROGRAM.to_owned(),
+            runner: AGENT.to_owned(),
         }
     }
 
     /// Names the process in the tasks that it has by now, which tells the agents of one host apart.
     pub fn set_process(&mut self, pid: u32) {
-        self.runner = format!("{PROGRAM} (pid {pid})");
+        self.runner = format!("{AGENT} (pid {pid})");
         for task in &mut self.archives {
             task.options.runner.clone_from(&self.runner);
         }
@@ -159,7 +158,7 @@ impl ArchiveTask {
                 _ => format!("{}-{name}", qute_archive::GROUP),
             },
             persistent: true,
-            runner: PROGRAM.to_owned(),
+            runner: AGENT.to_owned(),
             ..Default::default()
         };
         Self {
@@ -192,7 +191,7 @@ impl MirrorTask {
         let mut options = mirror::Options::new(vec![ALL_TOPICS.to_owned()]);
         options.regex = true;
         options.keep_running = true;
-        PROGRAM.clone_into(&mut options.runner);
+        AGENT.clone_into(&mut options.runner);
         Self {
             name: name.to_owned(),
             destination,

@@ -16,10 +16,11 @@ use tokio::time::{sleep, timeout};
 
 use super::context::{Context, Topics};
 use super::group::{POLL_INTERVAL, join, members};
-use super::options::{CompactTask, PROGRAM};
+use super::options::CompactTask;
 use super::problems::of_cluster;
 use crate::compact;
 use crate::error::Error;
+use crate::tasks::AGENT;
 use crate::text::counted;
 
 const SUBJECT: &str = "compaction";
@@ -168,7 +169,7 @@ async fn forget_withdrawn(context: &Context<'_>, consent: Consent) -> Infallible
         let refusing = BTreeSet::from_iter(refusing.map(|it| Some(it.id)));
         for task in recorded {
             if task.kind == Kind::Compact
-                && task.runner.starts_with(PROGRAM)
+                && task.runner.starts_with(AGENT)
                 && refusing.contains(&task.topic_id)
             {
                 let _ = tasks::forget(client, COMPACT_GROUP, task.kind, &task.name).await;

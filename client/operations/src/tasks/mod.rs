@@ -23,7 +23,7 @@ use crate::text::suggest::did_you_mean;
 
 pub use forget::Forgetting;
 pub use qute_client::raw::tasks::{Kind, Task, TopicFailure};
-pub(crate) use status::RESTORED;
+pub(crate) use status::{AGENT, RESTORED};
 pub use status::{Backlog, Pending, State, Status};
 
 /// All tasks that could be read.

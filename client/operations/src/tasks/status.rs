@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use qute_client::raw::tasks::{Kind, Task};
 
+/// Begins the runner of a task that an agent runs.
+pub(crate) const AGENT: &str = "qute agent";
 /// Ends the runner of a task that a restore has registered. The first report replaces that runner.
 pub(crate) const RESTORED: &str = " (before the restore)";
 
@@ -99,7 +101,7 @@ impl Status {
     /// Whether its last runner was an agent.
     #[must_use]
     pub fn is_of_agent(&self) -> bool {
-        self.task.runner.starts_with(crate::agent::PROGRAM)
+        self.task.runner.starts_with(AGENT)
     }
 
     /// For how long it can be silent while it runs.
