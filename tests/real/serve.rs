@@ -173,11 +173,13 @@ fn offsets_are_listed_by_position_and_by_time() -> Result<()> {
         ensure!(answer.error.is_none(), "{answer:?}");
         Ok(answer.offset)
     };
-    let before = now()?;
+    // Broker time adds two numbers that are rounded down, so it can be a millisecond behind.
+    let before = now()? - 1;
     raw.produce(&topic, vec![wire::batch(&[b"a", b"b"])?])?;
+    let stored = now()?;
     let between = wait::until("the clock to go on", SOON, || {
         let now = now()?;
-        Ok((now > before + 50).then_some(now))
+        Ok((now > stored + 50).then_some(now - 1))
     })?;
     raw.produce(&topic, vec![wire::batch(&[b"c"])?])?;
     ensure!(list(Position::Start(true))? == 0);

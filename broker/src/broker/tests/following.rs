@@ -120,9 +120,13 @@ async fn follower_serves_a_subscription_that_asks_for_it_until_it_is_isolated() 
     produce(&cluster, leader, &topic, batch(7, 5, 2)).await;
     produce(&cluster, leader, &topic, batch(7, 7, 1)).await;
     assert_eq!(ahead.batches().await.batches[0].base_offset, 7);
-    for offset in [5, 7] {
-        assert_eq!(fetch.batches().await.batches[0].base_offset, offset);
+    // One answer can carry both batches.
+    let mut offsets = Vec::new();
+    while offsets.len() < 2 {
+        let batches = fetch.batches().await.batches;
+        offsets.extend(batches.iter().map(|it| it.base_offset));
     }
+    assert_eq!(offsets, [5, 7]);
 
     cluster.broker(follower).peers.disconnect();
     for fetch in [&mut fetch, &mut ahead] {
