@@ -138,9 +138,12 @@ async fn buffer_counts_batches_as_they_will_be_once_decompressed() {
 
 /// However many topics there are, one stream for each broker serves them all.
 #[tokio::test(start_paused = true)]
-async fn memory_holds_for_500_topics_on_3_brokers() {
+async fn memory_holds_for_many_topics_on_3_brokers() {
     const BUFFER: usize = 1024 * 1024;
     const STREAM: usize = 256 * 1024;
+    // At either size, one batch of each topic is more than twice the limit.
+    let is_full = std::env::var_os("TEST_QUTE_FULL").is_some_and(|value| value == "1");
+    let topics: usize = if is_full { 500 } else { 150 };
     let fake = Fake::start(3, 1).await;
     let client = fake.client().await;
     let producer = client.producer(ProducerConfig::default()).unwrap();
@@ -149,7 +152,7 @@ async fn memory_holds_for_500_topics_on_3_brokers() {
     let batch = fake.state.lock().partition(0).batches[0].1.clone();
     fake.change(|state| {
         state.cluster_index += 1;
-        for number in 0..500_u64 {
+        for number in 0..topics as u64 {
             let mut partition = Partition {
                 leader: (number % 3 + 1, 5),
                 ..Partition::default()
@@ -175,7 +178,7 @@ async fn memory_holds_for_500_topics_on_3_brokers() {
         let held = state.fetched_bytes.saturating_sub(read * batch.len());
         most = held.max(most);
     }
-    assert_eq!(read, 500 * 2);
+    assert_eq!(read, topics * 2);
     let limit = BUFFER + 3 * (STREAM + batch.len()) + batch.len();
     assert!(most <= limit, "{most} of {limit}");
 }
