@@ -115,9 +115,10 @@ fn journal_goes_on_after(fault: &Fault) {
         });
     }
     fs.clear_faults();
+    let written = content(&log);
     let restarted = journaled(&fs.crash());
     let reopened = restarted.open_log(key(1), one_segment()).unwrap();
-    assert_eq!(content(&reopened), content(&log), "{fault:?}");
+    assert_eq!(content(&reopened), written, "{fault:?}");
 }
 
 #[test]
