@@ -122,7 +122,7 @@ impl Connection {
 
     /// Fails with the first error of a partition.
     pub async fn commit(&mut self, request: &OffsetCommitRequest) -> Result<()> {
-        let topic = only(self.call(8, request).await?.topics)?;
+        let topic = only(self.call(9, request).await?.topics)?;
         Ok(topic
             .partitions
             .iter()

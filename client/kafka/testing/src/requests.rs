@@ -1,6 +1,7 @@
 //! The usual requests. Their `with_` methods change the rest.
 
 use bytes::Bytes;
+use kafka_protocol::messages::consumer_group_heartbeat_request::TopicPartitions;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
@@ -12,10 +13,12 @@ use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestTopic;
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka_protocol::messages::sync_group_request::SyncGroupRequestAssignment;
 use kafka_protocol::messages::{
-    FetchRequest, HeartbeatRequest, JoinGroupRequest, ListOffsetsRequest, MetadataRequest,
-    OffsetCommitRequest, OffsetFetchRequest, ProduceRequest, SyncGroupRequest,
+    ConsumerGroupHeartbeatRequest, FetchRequest, HeartbeatRequest, JoinGroupRequest,
+    ListOffsetsRequest, MetadataRequest, OffsetCommitRequest, OffsetFetchRequest, ProduceRequest,
+    SyncGroupRequest,
 };
 use kafka_protocol::protocol::StrBytes;
+use qute_proto::ids::TopicId;
 
 /// The time that stands for the log start in [`list_offsets`].
 pub const EARLIEST: i64 = -2;
@@ -132,6 +135,30 @@ pub fn heartbeat(group: &str, member: &str, generation: i32) -> HeartbeatRequest
         .with_group_id(text(group))
         .with_member_id(text(member))
         .with_generation_id(generation)
+}
+
+/// A heartbeat of `group.protocol=consumer` with all fields, and 10 s for a rebalance. The member chooses its id. It joins with the
+/// epoch 0 and no partitions, and leaves with -1.
+#[must_use]
+pub fn consumer_heartbeat(
+    group: &str,
+    member: &str,
+    epoch: i32,
+    topics: &[&str],
+    owned: &[(TopicId, Vec<i32>)],
+) -> ConsumerGroupHeartbeatRequest {
+    let owned = owned.iter().map(|(topic, partitions)| {
+        TopicPartitions::default()
+            .with_topic_id(topic.0)
+            .with_partitions(partitions.clone())
+    });
+    ConsumerGroupHeartbeatRequest::default()
+        .with_group_id(text(group))
+        .with_member_id(text(member))
+        .with_member_epoch(epoch)
+        .with_rebalance_timeout_ms(10_000)
+        .with_subscribed_topic_names(Some(topics.iter().map(|it| text(it)).collect()))
+        .with_topic_partitions(Some(owned.collect()))
 }
 
 /// A commit without a member has the member "" and the generation -1.
