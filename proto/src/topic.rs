@@ -38,6 +38,10 @@ pub const SNAPSHOT_SUFFIX: &str = ".snapshot";
 #[doc(hidden)]
 pub const AUTO_COMPACT: &str = "auto_compact";
 
+/// Topic settings that begin so hold the configs that Kafka's clients have declared. Brokers only keep them.
+#[doc(hidden)]
+pub const KAFKA_PREFIX: &str = "kafka.";
+
 /// The topic setting that names the groups for which retention waits.
 #[doc(hidden)]
 pub const RETENTION_GROUPS: &str = "retention_groups";

@@ -353,16 +353,28 @@ impl ClusterApi {
         };
         let allowed = allowed.and_then(|()| check(v1::Operation::Create));
         let outcome = match allowed {
+            Ok(()) if request.mode() == v1::CreationMode::Refused => {
+                rights.add_to_object(|| " refused".to_owned());
+                let noted = self.cluster.admin().refuse_topic(request.name).await;
+                noted.map(|index| (None, index))
+            }
             Ok(()) => {
+                let is_trial = request.mode() == v1::CreationMode::ValidateOnly;
                 let count = request.partitions;
                 let created = self.cluster.admin().create_topic(request);
-                rights.make_partitions(count, created).await
+                let created = if is_trial {
+                    rights.forget_change();
+                    created.await
+                } else {
+                    rights.make_partitions(count, created).await
+                };
+                created.map(|(topic, index)| (Some(topic), index))
             }
             Err(denied) => Err(denied),
         };
         Ok(respond(match outcome {
             Ok((topic, cluster_index)) => CreateTopicResponse {
-                topic: Some(topic_info(self.cluster.directory(), &topic)),
+                topic: topic.map(|it| topic_info(self.cluster.directory(), &it)),
                 cluster_index,
                 error: None,
             },
@@ -392,6 +404,10 @@ impl ClusterApi {
         let allowed = rights.check(v1::Operation::Alter, Resource::Topic(&request.name));
         rights.name_object(|| format!("topic:{} partitions={}", request.name, request.partitions));
         let outcome = match allowed {
+            Ok(()) if request.validate_only => {
+                rights.forget_change();
+                self.cluster.admin().add_partitions(request).await
+            }
             Ok(()) => {
                 let made = self.cluster.admin().add_partitions(request);
                 rights.make_partitions(added, made).await
@@ -419,6 +435,9 @@ impl ClusterApi {
         let request = request.into_inner();
         let allowed = rights.check(v1::Operation::Alter, Resource::Topic(&request.name));
         rights.name_object(|| objects::settings(&request));
+        if request.validate_only {
+            rights.forget_change();
+        }
         let outcome = match allowed {
             Ok(()) => self.cluster.admin().alter_topic(request).await,
             Err(denied) => Err(denied),

@@ -28,6 +28,19 @@ const OFFSETS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a broker that does not answer may hold up `create`.
 const SILENT_BROKER: Duration = Duration::from_secs(2);
 
+impl TopicSpec {
+    pub(crate) fn request(&self, mode: v1::CreationMode) -> v1::CreateTopicRequest {
+        v1::CreateTopicRequest {
+            name: self.name.clone(),
+            partitions: self.partitions.unwrap_or(0),
+            replicas: self.replicas.unwrap_or(0),
+            config: self.config.clone().into_iter().collect(),
+            mode: mode.into(),
+            ..Default::default()
+        }
+    }
+}
+
 impl Client {
     /// Creates a topic. Returns once every partition has a leader and every broker that answers
     /// knows about it, so that writing to it works through any of them.
@@ -87,12 +100,9 @@ impl Client {
         Box::pin(async move {
             check_name(&spec.name).map_err(|error| Error::topic_name(&error))?;
             let request = v1::CreateTopicRequest {
-                name: spec.name.clone(),
-                partitions: spec.partitions.unwrap_or(0),
-                replicas: spec.replicas.unwrap_or(0),
-                config: spec.config.clone().into_iter().collect(),
                 first_offsets: first_offsets.to_vec(),
                 table_id: table.map(TopicId::to_wire).unwrap_or_default(),
+                ..spec.request(v1::CreationMode::Unspecified)
             };
             let routing = &self.shared.routing;
             routing.first_view(deadline).await?;
@@ -159,6 +169,7 @@ impl Client {
             partitions: if keep_order { 0 } else { partitions },
             partitions_in_order: if keep_order { partitions } else { 0 },
             topic_id: topic.id.to_wire(),
+            validate_only: false,
         };
         let routing = &self.shared.routing;
         let index = match routing
@@ -384,7 +395,7 @@ impl Client {
     }
 
     /// Waits until the topic can be used through every broker that answers, and from this client.
-    fn until_usable<'a>(
+    pub(crate) fn until_usable<'a>(
         &'a self,
         name: &'a str,
         id: Option<TopicId>,

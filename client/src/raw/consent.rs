@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use qute_proto::topic::{AUTO_COMPACT, auto_compact, is_compacted};
+use qute_proto::topic::{AUTO_COMPACT, KAFKA_PREFIX, auto_compact, is_compacted};
 
 use super::metadata::{self, AGENTS_LEVEL};
 use crate::client::Client;
@@ -53,6 +53,7 @@ impl Consent {
     pub fn import(self, exported: &BTreeMap<String, String>) -> BTreeMap<String, String> {
         let wanted = auto_compact(exported).or(is_compacted(exported).then_some(false));
         let mut config = exported.clone();
+        config.retain(|key, _| self.can_be_given() || !key.starts_with(KAFKA_PREFIX));
         match wanted.zip(self.default) {
             Some((wanted, default)) if wanted != default => {
                 config.insert(AUTO_COMPACT.to_owned(), wanted.to_string())
@@ -66,6 +67,14 @@ impl Consent {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn copy_has_the_declared_configs_wherever_they_can_be_kept() {
+        let declared = BTreeMap::from([("kafka.flush.ms".to_owned(), "5".to_owned())]);
+        let [old, new] = [None, Some(true)].map(|default| Consent { default });
+        assert_eq!(new.import(&new.export(&declared)), declared);
+        assert!(old.import(&new.export(&declared)).is_empty());
+    }
 
     #[test]
     fn copy_has_the_consent_of_its_original_wherever_the_setting_exists() {

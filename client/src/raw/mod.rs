@@ -16,6 +16,7 @@ pub mod retention;
 mod snapshots;
 mod stamped;
 pub mod tasks;
+mod topic_admin;
 mod topic_watch;
 
 use std::ops::Range;
@@ -47,6 +48,7 @@ pub use metadata::{ListedTopic, list_topics};
 pub use read::Reader;
 pub use snapshots::Snapshots;
 pub use stamped::{AppendFailure, AppendStreams, Pipeline};
+pub use topic_admin::TopicAdmin;
 pub use topic_watch::TopicWatch;
 
 /// The metadata of the commits of Kafka's clients begin with this field.

@@ -518,6 +518,7 @@ async fn thousand_watches_share_the_metadata_and_all_see_every_change() {
         partitions: 12,
         topic_id: bytes::Bytes::new(),
         partitions_in_order: 0,
+        validate_only: false,
     };
     let added = client.add_partitions(add).await.unwrap();
     assert!(added.into_inner().error.is_none());

@@ -82,6 +82,11 @@ impl Rights {
         }
     }
 
+    /// Keeps a call that only validates out of the audit log.
+    pub(in crate::api) fn forget_change(&self) {
+        *self.change.lock() = None;
+    }
+
     /// Says more exactly than the resource what the allowed change is about.
     pub(in crate::api) fn name_object(&self, object: impl FnOnce() -> String) {
         if let Some(change) = &mut *self.change.lock() {

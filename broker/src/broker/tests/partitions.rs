@@ -19,6 +19,7 @@ fn request(name: &str, partitions: u32) -> AddPartitionsRequest {
         partitions,
         topic_id: bytes::Bytes::new(),
         partitions_in_order: 0,
+        validate_only: false,
     }
 }
 

@@ -43,6 +43,7 @@ pub(super) fn view_to_wire(view: &ClusterView) -> internal::ClusterState {
         applied_index: view.index,
         feature_level: view.feature_level,
         auto_compact: view.auto_compact,
+        refused_topics: view.refused_topics.to_vec(),
         gossip_keys: view.gossip_keys.iter().map(key_to_wire).collect(),
         users: view.access.users.iter().map(user_to_wire).collect(),
         access_rules: view.access.rules.clone(),
@@ -65,6 +66,7 @@ pub(super) fn view_from_wire(
         groups_partitions: state.groups_partitions,
         feature_level: state.feature_level,
         auto_compact: state.auto_compact,
+        refused_topics: Arc::new(state.refused_topics.clone()),
         removed_brokers: state
             .removed_broker_ids
             .iter()

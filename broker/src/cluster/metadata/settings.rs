@@ -16,13 +16,14 @@
 //! | `batch_bytes` | 1 KiB to 4 MiB, -1 for no limit | in producers; brokers take larger batches |
 //! | `segment_ms` | a duration | yes |
 //! | `replicas` | `auto` or an odd number | yes: the controller adds and removes replicas |
+//! | `kafka.NAME` | printable ASCII | no: the gateway returns it to Kafka's clients |
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use qute_env::Threshold;
 use qute_proto::topic::{
-    AUTO_COMPACT, CLEANUP_COMPACT, COMPACT_GROUP, RETENTION_GROUPS, RETENTION_GROUPS_MAX,
-    is_compacted,
+    AUTO_COMPACT, CLEANUP_COMPACT, COMPACT_GROUP, KAFKA_PREFIX, RETENTION_GROUPS,
+    RETENTION_GROUPS_MAX, is_compacted,
 };
 
 use super::limits;
@@ -40,6 +41,9 @@ pub const SEGMENT_BYTES_MIN: Threshold<u64> =
 pub const REPLICAS: &str = "replicas";
 
 const BATCH_BYTES: &str = "batch_bytes";
+
+/// The keys and values of all settings `kafka.*` of a topic. Part of the format.
+const KAFKA_BYTES_MAX: usize = 4096;
 
 /// S25: older releases would ignore these, and could not unset them.
 pub const OF_LEVEL_4: [&str; 2] = [BATCH_BYTES, RETENTION_GROUPS];
@@ -219,13 +223,37 @@ pub fn normalize<'a>(
 /// # Errors
 /// [`SettingsError::UnknownKey`].
 pub fn check_key(key: &str) -> Result<(), SettingsError> {
-    if KEYS.contains(&key) {
+    if KEYS.contains(&key) || is_kafka_key(key) {
         return Ok(());
     }
     Err(SettingsError::UnknownKey {
         key: shortened(key),
         nearest: nearest(key),
     })
+}
+
+fn is_kafka_key(key: &str) -> bool {
+    key.strip_prefix(KAFKA_PREFIX).is_some_and(|name| {
+        (1..=64).contains(&name.len())
+            && name
+                .bytes()
+                .all(|it| it.is_ascii_alphanumeric() || it == b'.')
+    })
+}
+
+/// Bounds the settings `kafka.*`, which every broker and every client of the topic holds.
+///
+/// # Errors
+/// They are too large together.
+pub fn check_kafka_bytes(config: &BTreeMap<String, String>) -> Result<(), String> {
+    let kept = config.iter().filter(|(key, _)| is_kafka_key(key));
+    let bytes: usize = kept.map(|(key, value)| key.len() + value.len()).sum();
+    if bytes > KAFKA_BYTES_MAX {
+        return Err(format!(
+            "a topic keeps at most {KAFKA_BYTES_MAX} bytes of Kafka's configs, and these have {bytes}"
+        ));
+    }
+    Ok(())
 }
 
 fn normal_value(key: &str, value: &str) -> Result<String, SettingsError> {
@@ -286,6 +314,10 @@ fn normal_value(key: &str, value: &str) -> Result<String, SettingsError> {
         "cleanup" => Err(bad("`delete` or `compact`")),
         AUTO_COMPACT if value == "true" || value == "false" => Ok(value.to_owned()),
         AUTO_COMPACT => Err(bad("`true` or `false`")),
+        _ if is_kafka_key(key) => match value.bytes().all(|it| matches!(it, b' '..=b'~')) {
+            true => Ok(value.to_owned()),
+            false => Err(bad("printable ASCII")),
+        },
         _ => check_key(key).and(Err(bad("this version does not know what to do with it"))),
     }
 }
@@ -413,6 +445,7 @@ mod tests {
             ("cleanup", "compact,delete"),
             ("timestamp", "append"),
             ("auto_compact", "yes"),
+            ("kafka.flush.ms", "1\n"),
             ("segment_ms", "1"),
             ("batch_bytes", "1023"),
             ("batch_bytes", "5MiB"),

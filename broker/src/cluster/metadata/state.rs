@@ -74,6 +74,20 @@ impl ClusterState {
         }
     }
 
+    /// The view that a command would make of this one. The ids of its new replicas mean nothing.
+    ///
+    /// # Errors
+    /// The command would be refused.
+    pub fn preview(
+        view: Arc<ClusterView>,
+        command: Command,
+    ) -> Result<Arc<ClusterView>, v1::Error> {
+        let mut state = Self::new(&watch::Sender::default());
+        state.view = view;
+        state.execute(command)?;
+        Ok(state.view)
+    }
+
     /// The present view.
     #[cfg(test)]
     #[must_use]
@@ -138,6 +152,7 @@ impl ClusterState {
                 .map(|()| None),
             Command::AdmitBroker(admit) => self.admit(admit.broker.unwrap_or_default()).map(Some),
             Command::CreateTopic(create) => self.create_topic(create).map(|()| None),
+            Command::RefuseTopic(refused) => self.refuse_topic(refused.name).map(|()| None),
             Command::AddPartitions(add) => self.add_partitions(&add).map(|()| None),
             Command::SetBarrier(set) => self.set_barrier(&set).map(|()| None),
             Command::AlterTopic(alter) => self.alter_topic(alter).map(|()| None),

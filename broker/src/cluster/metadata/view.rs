@@ -154,6 +154,8 @@ pub struct ClusterView {
     pub brokers: BTreeMap<BrokerId, Arc<RegisteredBroker>>,
     /// Former members, which cannot return.
     pub removed_brokers: BTreeSet<BrokerId>,
+    /// Absent topics that are not created automatically, the newest last.
+    pub refused_topics: Arc<Vec<String>>,
     /// All topics, by name. Only `hosted.rs` changes this field and those below it.
     pub topics: RedBlackTreeMapSync<String, Arc<Topic>>,
     /// The same topics, by id.

@@ -87,6 +87,14 @@ pub(super) async fn alter(
             "note: disk space is freed by whole segments, and those written until now can be larger than the limit; `qute topic trim --before end` frees all",
         );
     }
+    if touched
+        .iter()
+        .any(|it| it.starts_with(qute_proto::topic::KAFKA_PREFIX))
+    {
+        say(
+            "note: the settings kafka.* have no effect: they only keep what Kafka's clients have declared",
+        );
+    }
     if touched.contains("retention_groups") || touched.contains("retention_bytes") {
         warn_of_groups(&client, &topic).await;
     }

@@ -10,14 +10,16 @@ use qute_proto::ids::TopicId;
 use qute_proto::internal::cluster_command::Command;
 use qute_proto::internal::{
     AddPartitionsCommand, AlterTopicCommand, CreateTopicCommand, DeleteTopicCommand,
+    RefuseTopicCommand,
 };
 use qute_proto::topic;
-use qute_proto::v1::{self, ErrorCode};
+use qute_proto::v1::{self, CreationMode, ErrorCode};
 
 use super::Admin;
 use crate::cluster::controller::placement;
 use crate::cluster::metadata::proposer::encode;
 use crate::cluster::metadata::settings::{self, SettingsError, TopicSettings};
+use crate::cluster::metadata::state::ClusterState;
 use crate::cluster::metadata::view::{ClusterView, Topic};
 use crate::cluster::metadata::{features, limits};
 
@@ -42,6 +44,15 @@ impl Admin {
             n => n,
         };
         limits::check(partitions, wanted.unwrap_or(1))?;
+        let mode = request.mode();
+        if mode == CreationMode::Automatic
+            && self.confirm().await?.refused_topics.contains(&request.name)
+        {
+            return Err(unknown(format!(
+                "topic `{}` is not created automatically, because it could not be created as it was declared: create it explicitly",
+                request.name
+            )));
+        }
         let admission = self.admission.admit().await?;
         let now = Arc::clone(&admission.view);
         if now.topics.contains_key(&request.name) {
@@ -64,7 +75,7 @@ impl Admin {
         let replicas = wanted.unwrap_or(automatic);
         let placed = admission.place(&request.name, partitions, replicas, self.alive())?;
         let id = TopicId::random();
-        let command = encode(Command::CreateTopic(CreateTopicCommand {
+        let command = Command::CreateTopic(CreateTopicCommand {
             name: request.name.clone(),
             topic_id: id.to_wire(),
             config,
@@ -74,8 +85,11 @@ impl Admin {
                 true => request.table_id,
                 false => bytes::Bytes::new(),
             },
-        }));
-        let decided = self.decide(command).await?;
+        });
+        if mode == CreationMode::ValidateOnly {
+            return preview(&now, command, id);
+        }
+        let decided = self.decide(encode(command)).await?;
         let topic = self.metadata.view().topics_by_id.get(&id).cloned();
         match topic {
             Some(topic) => {
@@ -90,6 +104,18 @@ impl Admin {
                 ),
             )),
         }
+    }
+
+    /// Keeps an absent topic from being created automatically.
+    pub async fn refuse_topic(&self, name: String) -> Result<u64, v1::Error> {
+        check_name(&name)?;
+        let now = self.confirm().await?;
+        features::check_level(&now, features::KAFKA_CONFIGS, "a refusal can be noted")?;
+        if now.refused_topics.contains(&name) {
+            return Ok(now.index);
+        }
+        let command = encode(Command::RefuseTopic(RefuseTopicCommand { name }));
+        Ok(self.decide(command).await?.index)
     }
 
     /// Raises the number of a topic's partitions. On return, this broker's view contains them. Does nothing if the
@@ -126,14 +152,17 @@ impl Admin {
             })?;
         let added = request.partitions - present;
         let placed = admission.place(&topic.name, added, replicas, self.alive())?;
-        let command = encode(Command::AddPartitions(AddPartitionsCommand {
+        let command = Command::AddPartitions(AddPartitionsCommand {
             topic_id: topic.id.to_wire(),
             partitions: request.partitions,
             placement: placement::lists(placed),
             halve_key_ranges: true,
             keep_order,
-        }));
-        let decided = self.decide(command).await?;
+        });
+        if request.validate_only {
+            return preview(&now, command, topic.id);
+        }
+        let decided = self.decide(encode(command)).await?;
         let grown = self.metadata.view().topics_by_id.get(&topic.id).cloned();
         let Some(grown) = grown else {
             let text = format!(
@@ -200,14 +229,17 @@ impl Admin {
         if !changes_groups && set.iter().all(has) && request.unset.iter().all(lacks) {
             return Ok((topic, now.index));
         }
-        let command = encode(Command::AlterTopic(AlterTopicCommand {
+        let command = Command::AlterTopic(AlterTopicCommand {
             topic_id: topic.id.to_wire(),
             set,
             unset: request.unset,
             add_retention_groups: request.add_retention_groups,
             remove_retention_groups: request.remove_retention_groups,
-        }));
-        let decided = self.decide(command).await?;
+        });
+        if request.validate_only {
+            return preview(&now, command, topic.id);
+        }
+        let decided = self.decide(encode(command)).await?;
         let altered = self.metadata.view().topics_by_id.get(&topic.id).cloned();
         let Some(altered) = altered else {
             let text = format!(
@@ -238,7 +270,24 @@ impl Admin {
     }
 }
 
+/// What a command would make of a topic. The state machine judges it, so a trial checks as much as the change.
+fn preview(
+    now: &Arc<ClusterView>,
+    command: Command,
+    id: TopicId,
+) -> Result<(Arc<Topic>, u64), v1::Error> {
+    let after = ClusterState::preview(Arc::clone(now), command)?;
+    match after.topics_by_id.get(&id) {
+        Some(topic) => Ok((Arc::clone(topic), now.index)),
+        None => Err(unknown(format!("no topic has the id {id}"))),
+    }
+}
+
 fn check_level(view: &ClusterView, config: &BTreeMap<String, String>) -> Result<(), v1::Error> {
+    if config.keys().any(|it| it.starts_with(topic::KAFKA_PREFIX)) {
+        let what = "the settings `kafka.*` need feature level 5: they can be set";
+        features::check_level(view, features::KAFKA_CONFIGS, what)?;
+    }
     if config.contains_key(topic::AUTO_COMPACT) {
         let what = "`auto_compact` needs feature level 5: it can be set";
         features::check_level(view, features::AUTO_COMPACT, what)?;

@@ -9,9 +9,12 @@ use qute_proto::{internal, topic};
 
 use super::{ClusterState, invalid, refuse};
 use crate::cluster::metadata::placement::{PlacedReplica, Placement};
-use crate::cluster::metadata::settings::{REPLICAS, TopicSettings};
+use crate::cluster::metadata::settings::{REPLICAS, TopicSettings, check_kafka_bytes};
 use crate::cluster::metadata::view::Topic;
 use crate::cluster::metadata::{features, limits};
+
+/// Beyond this, the oldest refusal is forgotten. Part of the format.
+const REFUSED_TOPICS_MAX: usize = 4096;
 
 impl ClusterState {
     pub(super) fn create_topic(
@@ -49,11 +52,15 @@ impl ClusterState {
             );
         }
         check_first_offsets(&create.first_offsets)?;
+        check_kafka_bytes(&create.config).map_err(|it| invalid(&it))?;
         if let Err(problem) = self.view.check_table_id(&create.name, &create.table_id) {
             return refuse(ErrorCode::UnknownTopic, problem);
         }
         let (partitions, next) = self.place(&create.placement)?;
         self.next_replica = next;
+        if self.view.refused_topics.contains(&create.name) {
+            Arc::make_mut(&mut self.edit().refused_topics).retain(|it| *it != create.name);
+        }
         if let Some(orphaned) = self.view.linked_snapshots(&create.name).cloned() {
             self.remove_topic(&orphaned);
         }
@@ -69,6 +76,19 @@ impl ClusterState {
         };
         topic.table_id = self.view.table_to_link(&topic);
         self.edit().put_topic(topic);
+        Ok(())
+    }
+
+    pub(super) fn refuse_topic(&mut self, name: String) -> Result<(), v1::Error> {
+        if self.view.topics.contains_key(&name) {
+            return refuse(ErrorCode::TopicExists, format!("topic `{name}` exists"));
+        }
+        let names = Arc::make_mut(&mut self.edit().refused_topics);
+        names.retain(|it| *it != name);
+        if names.len() >= REFUSED_TOPICS_MAX {
+            names.remove(0);
+        }
+        names.push(name);
         Ok(())
     }
 
@@ -158,6 +178,7 @@ impl ClusterState {
         }
         let (add, remove) = (&alter.add_retention_groups, &alter.remove_retention_groups);
         topic::change_retention_groups(&mut config, add, remove).map_err(|it| invalid(&it))?;
+        check_kafka_bytes(&config).map_err(|it| invalid(&it))?;
         if config != topic.config {
             self.edit().put_topic(Topic {
                 settings: TopicSettings::from_config(&config),

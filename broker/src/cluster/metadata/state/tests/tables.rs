@@ -1,4 +1,4 @@
-//! The default of `auto_compact`, and the links of snapshot topics.
+//! The default of `auto_compact`, the links of snapshot topics, and what is kept for Kafka's clients.
 
 use super::*;
 
@@ -40,6 +40,27 @@ fn restored(machine: &TestedState) -> Arc<ClusterView> {
     let mut restored = ClusterState::new(&watch::Sender::default());
     restored.restore(&machine.state.checkpoint()).unwrap();
     Arc::clone(restored.view())
+}
+
+#[test]
+fn refusal_is_in_the_checkpoint_until_its_topic_is_created() {
+    let mut machine = founded_at(5);
+    for name in ["a", "b", "a"].map(str::to_owned) {
+        machine.accepted(Command::RefuseTopic(internal::RefuseTopicCommand { name }));
+    }
+    assert_eq!(*restored(&machine).refused_topics, ["b", "a"]);
+    machine.accepted(create_with("b", 10, COMPACT));
+    assert_eq!(*restored(&machine).refused_topics, ["a"]);
+}
+
+#[test]
+fn kafkas_configs_of_a_topic_are_bounded_together() {
+    let (mut machine, long) = (founded_at(5), "1".repeat(3000));
+    machine.accepted(create_with("t", 10, ("kafka.a", long.as_str())));
+    let more = [("kafka.b", long.as_str())];
+    let preview = |command| ClusterState::preview(restored(&machine), command);
+    assert!(preview(alter(10, &more, &[])).is_err());
+    assert!(preview(alter(10, &more, &["kafka.a"])).is_ok());
 }
 
 #[test]
