@@ -2,6 +2,9 @@
 //!
 //! There is no deadlock because the budgets of [`Memory`] have an order: a task waits for a budget only while it holds nothing of that
 //! one or of a later one, except for what is released without its help. Waiters are served in turn, so large ones do not starve.
+//!
+//! A login reserves from its share of a budget first, and then from the whole. So whatever one login holds or waits for, the others
+//! find a quarter of each budget free, and do not queue behind it.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -14,7 +17,8 @@ use tokio::time::{sleep, timeout};
 const STARVED_AFTER: Duration = Duration::from_secs(8);
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The shares of `Limits::memory_bytes`.
+/// The parts of `Limits::memory_bytes`, or one login's share of them.
+#[derive(Clone)]
 pub(crate) struct Memory {
     /// The bytes of large requests.
     pub(crate) requests: Budget,
@@ -22,12 +26,14 @@ pub(crate) struct Memory {
     pub(crate) decoded: Budget,
     /// Batches while they are decompressed, converted and appended.
     pub(crate) produce: Budget,
-    /// The state of each partition that a connection reads. Like that of connections, it comes on top of the shares.
+    /// The state of each partition that a connection reads. Like that of connections, it comes on top of the parts.
     pub(crate) cursors: Budget,
     /// Fetched batches, until a request takes them.
     pub(crate) fetch_buffers: Budget,
     /// The part of `fetch_buffers` that stalled reads may keep while others wait.
     pub(crate) stalled_reads: Budget,
+    /// Large stored batches while they are decompressed and split. No peer can hold that up. It comes on top of the parts.
+    pub(crate) splitting: Budget,
     /// The keys that consumers have got while they load compacted topics. Nobody waits for this budget.
     pub(crate) table_keys: Budget,
     /// The answers of fetches, until they are written to the client.
@@ -37,18 +43,40 @@ pub(crate) struct Memory {
 }
 
 impl Memory {
-    pub(crate) fn new(bytes: usize) -> Self {
-        let sixteenths = |share: usize| Budget::new(bytes / 16 * share);
+    pub(crate) fn new(bytes: usize, has_logins: bool) -> Self {
+        let sixteenths = |part: usize| Budget::new(bytes / 16 * part);
+        // Where a full budget refuses instead of delaying, one login gets the whole part, and the room for the others comes on top.
+        let refusing = |part: usize| match has_logins {
+            true => Budget::new(part.saturating_add(part / 3)),
+            false => Budget::new(part),
+        };
         Self {
             requests: sixteenths(3),
             decoded: sixteenths(2),
             produce: sixteenths(5),
-            cursors: Budget::new(bytes.max(16 << 20)),
+            cursors: refusing(bytes.max(16 << 20)),
             fetch_buffers: sixteenths(2),
             stalled_reads: Budget::new(bytes / 32),
-            table_keys: sixteenths(1),
+            splitting: sixteenths(1),
+            table_keys: refusing(bytes / 16),
             fetch: sixteenths(2),
-            groups: sixteenths(1),
+            groups: refusing(bytes / 16),
+        }
+    }
+
+    /// The share of a new login in the gateway's memory.
+    pub(crate) fn share(&self) -> Self {
+        Self {
+            requests: self.requests.share(),
+            decoded: self.decoded.share(),
+            produce: self.produce.share(),
+            cursors: self.cursors.share(),
+            fetch_buffers: self.fetch_buffers.share(),
+            stalled_reads: self.stalled_reads.clone(),
+            splitting: self.splitting.share(),
+            table_keys: self.table_keys.share(),
+            fetch: self.fetch.share(),
+            groups: self.groups.share(),
         }
     }
 
@@ -104,62 +132,143 @@ impl Memory {
 /// A number of bytes that tasks reserve. Clones share it.
 #[derive(Debug, Clone)]
 pub(crate) struct Budget {
-    free: Arc<Semaphore>,
-    capacity: usize,
-    waiters: watch::Sender<usize>,
-    /// Those that have waited for `STARVED_AFTER`.
+    own: Arc<Pool>,
+    /// The budget of which this one is a share.
+    whole: Option<Arc<Pool>>,
+    /// The waiters of the whole and of all its shares that have waited for `STARVED_AFTER`.
     starving: watch::Sender<usize>,
 }
 
 impl Budget {
     pub(crate) fn new(capacity: usize) -> Self {
-        let capacity = capacity.clamp(1, Semaphore::MAX_PERMITS);
         Self {
-            free: Arc::new(Semaphore::new(capacity)),
-            capacity,
-            waiters: watch::Sender::new(0),
+            own: Pool::new(capacity),
+            whole: None,
             starving: watch::Sender::new(0),
         }
     }
 
-    pub(crate) fn capacity(&self) -> usize {
-        self.capacity
+    fn share(&self) -> Self {
+        Self {
+            own: Pool::new(share_of(self.capacity())),
+            whole: Some(Arc::clone(&self.own)),
+            starving: self.starving.clone(),
+        }
     }
 
+    pub(crate) fn capacity(&self) -> usize {
+        self.own.capacity
+    }
+
+    /// A share counts as at least as full as the whole.
     pub(crate) fn used(&self) -> usize {
-        self.capacity - self.free.available_permits()
+        let of_whole = self.whole.as_ref().map_or(0, |it| share_of(it.used()));
+        self.own.used().max(of_whole)
     }
 
     /// Waits for so many bytes. Whoever asks for more than the capacity gets the whole budget, and so runs alone. It is cancel-safe.
     pub(crate) async fn reserve(&self, bytes: usize) -> Reservation {
-        let bytes = bytes.min(self.capacity);
+        let bytes = bytes.min(self.capacity());
         if let Some(reservation) = self.try_reserve(bytes) {
             return reservation;
         }
-        let _waiter = Waiter::new(&self.waiters);
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
-        // The semaphore is never closed.
-        let mut permit = pin!(Arc::clone(&self.free).acquire_many_owned(bytes));
-        if let Ok(permit) = timeout(STARVED_AFTER, &mut permit).await {
-            return Reservation(permit.ok());
+        let mut both = pin!(async {
+            let own = self.own.acquire(bytes).await;
+            let whole = match &self.whole {
+                Some(whole) => whole.acquire(bytes).await,
+                None => None,
+            };
+            Reservation([whole, own])
+        });
+        if let Ok(reservation) = timeout(STARVED_AFTER, &mut both).await {
+            return reservation;
         }
         let _starving = Waiter::new(&self.starving);
-        Reservation(permit.await.ok())
+        both.await
     }
 
     /// Takes so many bytes if they are free and nobody waits.
     pub(crate) fn try_reserve(&self, bytes: usize) -> Option<Reservation> {
-        let permit = Arc::clone(&self.free).try_acquire_many_owned(u32::try_from(bytes).ok()?);
-        Some(Reservation(Some(permit.ok()?)))
+        if bytes == 0 {
+            return Some(Reservation::default());
+        }
+        let bytes = u32::try_from(bytes).ok()?;
+        let own = self.own.try_acquire(bytes)?;
+        let whole = match &self.whole {
+            Some(whole) => Some(whole.try_acquire(bytes)?),
+            None => None,
+        };
+        Some(Reservation([whole, Some(own)]))
     }
 
-    /// Returns once somebody waits for this budget, so that holders can give up what they only keep in case it is needed.
+    /// Makes a reservation of this budget as large as [`Self::reserve`] would, unless that has to wait.
+    pub(crate) fn try_resize(&self, held: &mut Reservation, bytes: usize) -> bool {
+        let bytes = bytes.min(self.capacity());
+        let Some(more) = self.try_reserve(bytes.saturating_sub(held.bytes())) else {
+            return false;
+        };
+        held.merge(more);
+        held.shrink_to(bytes);
+        true
+    }
+
+    /// Returns once somebody waits for what this budget's holders have, so that they can give up what they only keep in case it is
+    /// needed. A login that waits for its own share disturbs no other.
     pub(crate) async fn contended(&self) {
-        let _ = self.waiters.subscribe().wait_for(|it| *it > 0).await;
+        let whole = self.whole.as_ref().unwrap_or(&self.own);
+        tokio::select! {
+            biased;
+            () = until_any(&self.own.waiters) => {}
+            () = until_any(&whole.waiters) => {}
+        }
     }
 
     async fn starved(&self) {
-        let _ = self.starving.subscribe().wait_for(|it| *it > 0).await;
+        until_any(&self.starving).await;
+    }
+}
+
+fn share_of(bytes: usize) -> usize {
+    bytes - bytes / 4
+}
+
+async fn until_any(waiters: &watch::Sender<usize>) {
+    let _ = waiters.subscribe().wait_for(|it| *it > 0).await;
+}
+
+/// A semaphore that counts its waiters. It is never closed.
+#[derive(Debug)]
+struct Pool {
+    free: Arc<Semaphore>,
+    capacity: usize,
+    waiters: watch::Sender<usize>,
+}
+
+impl Pool {
+    fn new(capacity: usize) -> Arc<Self> {
+        let capacity = capacity.clamp(1, Semaphore::MAX_PERMITS);
+        Arc::new(Self {
+            free: Arc::new(Semaphore::new(capacity)),
+            capacity,
+            waiters: watch::Sender::new(0),
+        })
+    }
+
+    fn used(&self) -> usize {
+        self.capacity - self.free.available_permits()
+    }
+
+    fn try_acquire(&self, bytes: u32) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.free).try_acquire_many_owned(bytes).ok()
+    }
+
+    async fn acquire(&self, bytes: u32) -> Option<OwnedSemaphorePermit> {
+        if let Some(permit) = self.try_acquire(bytes) {
+            return Some(permit);
+        }
+        let _waiter = Waiter::new(&self.waiters);
+        Arc::clone(&self.free).acquire_many_owned(bytes).await.ok()
     }
 }
 
@@ -179,18 +288,25 @@ impl Drop for Waiter<'_> {
 }
 
 /// Bytes of a [`Budget`], which return to it when this is dropped. The default holds nothing.
+///
+/// The permit of the whole is released before that of the share, so that the share's next waiter finds the whole free.
 #[derive(Debug, Default)]
-pub(crate) struct Reservation(Option<OwnedSemaphorePermit>);
+pub(crate) struct Reservation([Option<OwnedSemaphorePermit>; 2]);
 
 impl Reservation {
     pub(crate) fn bytes(&self) -> usize {
-        self.0.as_ref().map_or(0, OwnedSemaphorePermit::num_permits)
+        let [_, own] = &self.0;
+        own.as_ref().map_or(0, OwnedSemaphorePermit::num_permits)
     }
 
     /// Moves up to so many bytes into a reservation of their own.
     pub(crate) fn split(&mut self, bytes: usize) -> Self {
         let bytes = bytes.min(self.bytes());
-        Self(self.0.as_mut().and_then(|permit| permit.split(bytes)))
+        Self(
+            self.0
+                .each_mut()
+                .map(|permit| permit.as_mut()?.split(bytes)),
+        )
     }
 
     /// Releases what it holds beyond so many bytes.
@@ -198,12 +314,14 @@ impl Reservation {
         *self = self.split(bytes);
     }
 
-    /// Adds a reservation of the same budget.
+    /// Adds a reservation of the same budget, and so of the same login.
     pub(crate) fn merge(&mut self, other: Self) {
-        match (&mut self.0, other.0) {
-            (Some(held), Some(more)) => held.merge(more),
-            (held @ None, more) => *held = more,
-            (Some(_), None) => {}
+        for permits in self.0.iter_mut().zip(other.0) {
+            match permits {
+                (Some(held), Some(more)) => held.merge(more),
+                (held @ None, more) => *held = more,
+                (Some(_), None) => {}
+            }
         }
     }
 }
@@ -213,6 +331,30 @@ mod tests {
     use futures::{FutureExt, poll};
 
     use super::*;
+
+    #[tokio::test]
+    async fn login_that_wants_everything_neither_delays_nor_disturbs_another() {
+        let whole = Budget::new(100);
+        let (greedy, other) = (whole.share(), whole.share());
+        let mut held = greedy.reserve(1000).await;
+        let mut more = Box::pin(greedy.reserve(50));
+        assert!(poll!(&mut more).is_pending());
+        assert!(greedy.contended().now_or_never().is_some());
+        assert!(other.contended().now_or_never().is_none());
+        let mut rest = other.try_reserve(20).unwrap();
+        assert!(!other.try_resize(&mut rest, 26));
+        assert!(other.try_resize(&mut rest, 25));
+        assert_eq!((whole.used(), other.used()), (100, other.capacity()));
+
+        drop(more);
+        let mut beyond = Box::pin(other.reserve(5));
+        assert!(poll!(&mut beyond).is_pending());
+        assert!(greedy.contended().now_or_never().is_some());
+        held.shrink_to(70);
+        rest.merge(beyond.now_or_never().unwrap());
+        drop((held, rest));
+        assert_eq!((whole.used(), greedy.used(), other.used()), (0, 0, 0));
+    }
 
     #[tokio::test]
     async fn reservation_beyond_the_capacity_runs_alone_and_is_not_overtaken() {

@@ -12,8 +12,8 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use crate::config::Config;
-use crate::context::Caller;
+use crate::budget::Memory;
+use crate::context::{Caller, Shared};
 use crate::error::{Close, Reason};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -27,6 +27,7 @@ type TokenHash = Vec<u8>;
 
 pub(crate) struct Callers {
     cluster: ClientConfig,
+    memory: Memory,
     tokens_max: usize,
     known: Mutex<HashMap<TokenHash, Arc<Caller>>>,
     attempts: Semaphore,
@@ -34,10 +35,11 @@ pub(crate) struct Callers {
 }
 
 impl Callers {
-    pub(crate) fn new(config: &Config, stopped: CancellationToken) -> Arc<Self> {
+    pub(crate) fn new(shared: &Shared, stopped: CancellationToken) -> Arc<Self> {
         Arc::new(Self {
-            cluster: config.client.clone(),
-            tokens_max: config.limits.tokens_max,
+            cluster: shared.config.client.clone(),
+            memory: shared.memory.clone(),
+            tokens_max: shared.config.limits.tokens_max,
             known: Mutex::default(),
             attempts: Semaphore::new(ATTEMPTS_MAX),
             stopped,
@@ -87,7 +89,7 @@ impl Callers {
             unused.ended.cancel();
         }
         let ended = self.stopped.child_token();
-        let caller = Caller::new(client.clone(), ended.clone());
+        let caller = Caller::new(client.clone(), self.memory.share(), ended.clone());
         known.insert(hash.clone(), Arc::clone(&caller));
         let watch = Arc::clone(self).watch(hash, client, ended.clone());
         qute_env::task::spawn(ended.run_until_cancelled_owned(watch));

@@ -5,6 +5,7 @@ mod origin;
 use std::any::Any;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use parking_lot::Mutex;
 use qute_client::{Client, TopicDescription, TopicSpec, raw};
@@ -58,7 +59,10 @@ impl Context {
 pub(crate) struct Shared {
     /// Its list of gateways always has this gateway.
     pub(crate) config: Config,
+    /// That of all callers together. Handlers reserve from [`Caller::memory`].
     pub(crate) memory: Memory,
+    /// Rises when this gateway has deleted records, so that its consumers check what was read ahead for them.
+    pub(crate) trims: AtomicU64,
     pub(crate) metrics: Metrics,
     /// Cancelled when the gateway begins to stop. Requests that have begun are still answered.
     pub(crate) stopping: CancellationToken,
@@ -69,7 +73,8 @@ pub(crate) struct Shared {
 impl Shared {
     pub(crate) fn new(config: Config) -> Arc<Self> {
         Arc::new(Self {
-            memory: Memory::new(config.limits.memory_bytes),
+            memory: Memory::new(config.limits.memory_bytes, config.has_logins()),
+            trims: AtomicU64::new(0),
             config,
             metrics: Metrics::default(),
             stopping: CancellationToken::new(),
@@ -81,16 +86,19 @@ impl Shared {
 /// All connections with one token. Without logins, a gateway has one caller.
 pub(crate) struct Caller {
     pub(crate) client: Client,
+    /// Its share of the gateway's memory. Without logins, that is all of it.
+    pub(crate) memory: Memory,
     /// Cancelled when the brokers refuse the token, when the caller has been unused for a while, and after the gateway has stopped.
     pub(crate) ended: CancellationToken,
     states: Mutex<Vec<Arc<dyn Any + Send + Sync>>>,
 }
 
 impl Caller {
-    pub(crate) fn new(client: Client, ended: CancellationToken) -> Arc<Self> {
+    pub(crate) fn new(client: Client, memory: Memory, ended: CancellationToken) -> Arc<Self> {
         let states = Mutex::default();
         Arc::new(Self {
             client,
+            memory,
             ended,
             states,
         })

@@ -67,13 +67,17 @@ impl Gateway {
         let connect = || Client::connect_with(shared.config.client.clone());
         let anonymous = match shared.config.has_logins() {
             true => None,
-            false => Some(Caller::new(connect().await?, stopped.child_token())),
+            false => Some(Caller::new(
+                connect().await?,
+                shared.memory.clone(),
+                stopped.child_token(),
+            )),
         };
         let gateways = Gateways::start(&shared, &connect().await?).await?;
         let groups = Groups::new(&shared, gateways.clone());
         let service = Arc::new(Service {
             handlers: Arc::new(Handlers { gateways, groups }),
-            callers: Callers::new(&shared.config, stopped),
+            callers: Callers::new(&shared, stopped),
             anonymous,
             warned_at: Default::default(),
             shared,
