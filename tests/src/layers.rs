@@ -79,11 +79,11 @@ const CLIENT: Layers = &[
 ];
 
 const KAFKA: Layers = &[
-    &["budget", "error"],
+    &["budget", "declared", "error"],
     &["config", "wire"],
     &["metrics", "records", "tls"],
     &["context"],
-    &["callers", "gateways"],
+    &["callers", "gateways", "rights"],
     &["admin", "fetch", "groups", "produce"],
     &["metadata"],
     &["dispatch"],

@@ -41,6 +41,7 @@ use crate::cluster::{Cluster, Overview};
 use crate::net::{ConnectionInfo, Tls, Usage};
 
 const DENIAL_REASONS_MAX: usize = 100;
+const RIGHTS_OF_MAX: usize = 1000;
 /// Within this time, a client asks three more brokers.
 const CUT_OFF_DELAY: Duration = Duration::from_secs(1);
 
@@ -102,6 +103,9 @@ impl ClusterApi {
         } else {
             self.delay_if_cut_off(selection.as_ref()).await;
         }
+        if !request.check_write.is_empty() {
+            rights.check(v1::Operation::Write, Resource::Topic(&request.check_write))?;
+        }
         let whole = metadata(&self.cluster, selection.as_ref(), request.names);
         let mut response = visible(whole, selection.as_ref(), rights);
         // Clients report a refusal only by this answer, so it is the one that counts as such.
@@ -111,6 +115,7 @@ impl ClusterApi {
                 |name: &String| rights.refuse(v1::Operation::Describe, Resource::Topic(name));
             response.denial_reasons = denied.map(refuse).collect();
         }
+        response.rights = allowed_operations(rights, &request.rights_of)?;
         response.authoritative = request.authoritative;
         Ok(response)
     }
@@ -170,6 +175,31 @@ impl ClusterApi {
             ..MetadataResponse::default()
         }
     }
+}
+
+/// For each resource, one bit for each operation that the caller is allowed.
+fn allowed_operations(rights: &Rights, resources: &[String]) -> Result<Vec<u32>, v1::Error> {
+    use v1::Operation::{Alter, Create, Delete, Describe, Read, Reset, Write};
+    let invalid = || {
+        let text = "rights_of takes 1,000 resources at most: topic:NAME, group:NAME or cluster";
+        v1::Error::new(ErrorCode::InvalidArgument, text)
+    };
+    if resources.len() > RIGHTS_OF_MAX {
+        return Err(invalid());
+    }
+    let mut all = Vec::with_capacity(resources.len());
+    for text in resources {
+        let resource = match text.split_once(':') {
+            Some(("topic", name)) => Resource::Topic(name),
+            Some(("group", name)) => Resource::Group(name),
+            None if text == "cluster" => Resource::Cluster,
+            _ => return Err(invalid()),
+        };
+        let operations = [Create, Delete, Alter, Describe, Read, Write, Reset].into_iter();
+        let allowed = operations.filter(|it| rights.allow(*it, resource));
+        all.push(allowed.map(|it| 1_u32 << (it as u32)).sum());
+    }
+    Ok(all)
 }
 
 /// Refuses to show the cluster before this broker knows it, and while it may run on a copy of a data

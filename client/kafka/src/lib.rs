@@ -14,6 +14,7 @@
 //! | `records` | Kafka's record batches, to and from Qute's |
 //! | `wire` | the offered requests, and the check of their counts and lengths |
 //! | `tls`, `callers` | the listener's certificate; one client for each token |
+//! | `declared`, `rights` | the topic configs that the gateway acts on; authorized operations |
 //! | `context` | what a handler gets with a request |
 //! | `config`, `budget`, `error`, `metrics` | settings, memory limits, Kafka's error codes, counters |
 //!
@@ -35,6 +36,7 @@ mod callers;
 mod config;
 mod connection;
 mod context;
+mod declared;
 mod dispatch;
 mod error;
 mod fetch;
@@ -48,6 +50,7 @@ mod metadata;
 mod metrics;
 mod produce;
 mod records;
+mod rights;
 mod tls;
 mod wire;
 

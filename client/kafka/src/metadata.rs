@@ -195,12 +195,7 @@ async fn look_up(cx: &Context, name: &str, creates: bool, deadline: Instant) -> 
         }
     };
     match timeout_at(deadline, lookup).await {
-        Ok(Ok(topic)) => Ok(ListedTopic {
-            name: name.to_owned(),
-            id: topic.id(),
-            partitions: topic.partitions(),
-            is_hidden: false,
-        }),
+        Ok(Ok(topic)) => Ok(topic.listed()),
         Ok(Err(error)) if !error.is_retriable() => Err(kafka_error(&error, Resource::Topic)),
         // On this code, clients keep their records and assignments, and ask again.
         _ => Err(ResponseError::LeaderNotAvailable),

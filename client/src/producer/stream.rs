@@ -235,7 +235,7 @@ impl ProduceStream {
 
     /// Takes back the batches of one writer, which get no event, and says whether they may have left. Those that are still queued
     /// never do. The others would take the broker's room for this stream, so it retires.
-    pub(super) fn withdraw(
+    pub(crate) fn withdraw(
         &self,
         events: &mpsc::UnboundedSender<ProduceEvent>,
     ) -> (Vec<Key>, bool) {

@@ -17,7 +17,7 @@ use crate::admin::unknown_partition;
 use crate::client::Client;
 use crate::env;
 use crate::error::{Code, Error, Result};
-use crate::routing::Destination;
+use crate::routing::{Destination, read_voters};
 
 /// How long the controller is waited for where another broker's word will do. Partitions serve without it.
 const CONTROLLER_PATIENCE: Duration = Duration::from_secs(1);
@@ -36,10 +36,14 @@ pub struct ListedTopic {
     pub partitions: u32,
     /// It holds snapshots, and patterns must not match it.
     pub is_hidden: bool,
+    /// The voting replicas of the partition that has the fewest.
+    pub voters: usize,
+    /// The settings that it has set.
+    pub settings: Arc<BTreeMap<String, String>>,
 }
 
 /// Asks the controller, or any broker while that is silent.
-fn ask(
+pub(super) fn ask(
     client: &Client,
     mut request: v1::MetadataRequest,
 ) -> BoxFuture<'_, Result<v1::MetadataResponse>> {
@@ -86,6 +90,13 @@ pub async fn list_topics(client: &Client) -> Result<Vec<ListedTopic>> {
             id: TopicId::from_wire(&it.topic_id)?,
             partitions: u32::try_from(it.partitions.len()).ok()?,
             is_hidden: !it.table_id.is_empty() && !names.contains(&it.name),
+            voters: it
+                .partitions
+                .iter()
+                .map(|it| read_voters(it).len())
+                .min()
+                .unwrap_or(0),
+            settings: Arc::new(it.config.into_iter().collect()),
             name: it.name,
         })
     }));
@@ -164,6 +175,25 @@ impl Topic {
     #[must_use]
     pub fn record_bytes_max(&self) -> usize {
         self.known.record_bytes_max
+    }
+
+    /// The value that it had set when it was looked up.
+    #[must_use]
+    pub fn setting(&self, name: &str) -> Option<&str> {
+        self.known.settings.get(name).map(String::as_str)
+    }
+
+    /// As in [`list_topics`], but never hidden.
+    #[must_use]
+    pub fn listed(&self) -> ListedTopic {
+        ListedTopic {
+            name: self.name().to_owned(),
+            id: self.id(),
+            partitions: self.partitions(),
+            is_hidden: false,
+            voters: self.known.voters.iter().map(Vec::len).min().unwrap_or(0),
+            settings: Arc::clone(&self.known.settings),
+        }
     }
 
     /// The settings that it has set, no older than the lookup.

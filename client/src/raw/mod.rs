@@ -13,6 +13,7 @@ mod membership;
 mod metadata;
 mod read;
 pub mod retention;
+mod rights;
 mod snapshots;
 mod stamped;
 pub mod tasks;
@@ -46,6 +47,7 @@ pub use login::{check_login, with_token};
 pub use membership::{Membership, MembershipConfig};
 pub use metadata::{ListedTopic, list_topics};
 pub use read::Reader;
+pub use rights::{allowed_operations, check_write};
 pub use snapshots::Snapshots;
 pub use stamped::{AppendFailure, AppendStreams, Pipeline};
 pub use topic_admin::TopicAdmin;
@@ -90,6 +92,12 @@ pub fn code(error: &Error) -> Code {
 #[must_use]
 pub fn cluster_id(client: &Client) -> Option<ClusterId> {
     client.shared.routing.view().cluster_id
+}
+
+/// The cluster's feature level as it was last heard; 0 from releases that do not know level 5.
+#[must_use]
+pub fn feature_level(client: &Client) -> u32 {
+    client.shared.routing.view().feature_level
 }
 
 /// One incarnation of a topic, with the partitions that it had when it was opened.
@@ -161,6 +169,15 @@ impl Partition {
             list_offsets(&topic.shared, &topic.known, &query, topic.deadline()).await?;
         let unanswered = || self.error(Code::Protocol, "the broker left the query unanswered");
         listed.pop().map(bounds).ok_or_else(unanswered)
+    }
+
+    /// Whether the brokers know no leader, or believe it dead. It is only a hint, and needs no request.
+    #[must_use]
+    pub fn seems_leaderless(&self) -> bool {
+        let view = self.topic.shared.routing.view();
+        let leader = view.leader_of(&self.topic.known, self.number);
+        let broker = leader.and_then(|(it, _)| view.brokers.get(&it.broker));
+        broker.is_none_or(|it| it.state == v1::BrokerState::Dead)
     }
 
     /// Commits for a group without members. Returns the group's offset, which is higher if it was higher before.

@@ -140,6 +140,15 @@ impl Pipeline {
         self.check = None;
     }
 
+    /// As [`Self::clear`], and batches that still wait for the connection never leave. The next ones wait for no back-off.
+    pub fn withdraw(&mut self) {
+        if let Some(stream) = self.route.leave() {
+            stream.withdraw(&self.sender);
+        }
+        self.last_refusal = None;
+        self.clear();
+    }
+
     /// Sends the next batches to a leader that has all that was acknowledged before this call (S18). A deposed one can refuse
     /// a sequence that its successor expects.
     pub fn confirm_leader(&mut self) {

@@ -325,6 +325,7 @@ mod tests {
             retention_groups: Vec::new(),
             is_compacted: false,
             batch_bytes: usize::MAX,
+            settings: Default::default(),
             key_ranges: KeyRanges::equal(1),
             leaders: vec![None],
             voters: vec![Vec::new()],

@@ -72,6 +72,8 @@ pub(crate) struct Topic {
     pub(crate) is_compacted: bool,
     /// Producers make no larger batches of several records.
     pub(crate) batch_bytes: usize,
+    /// All that it has set.
+    pub(crate) settings: Arc<BTreeMap<String, String>>,
     /// By partition. Their number never depends on the health of brokers.
     pub(crate) leaders: Vec<Option<Leader>>,
     /// By partition: the brokers with a voting replica.
@@ -91,6 +93,7 @@ impl Topic {
             retention_groups: Vec::new(),
             is_compacted: false,
             batch_bytes: usize::MAX,
+            settings: Default::default(),
             leaders: vec![None],
             voters: vec![Vec::new()],
         }
@@ -130,6 +133,8 @@ pub(crate) struct View {
     pub(crate) cluster_id: Option<ClusterId>,
     /// The highest index of `__cluster` that any answer had.
     pub(crate) cluster_index: u64,
+    /// The highest one that any answer had.
+    pub(crate) feature_level: u32,
     pub(crate) brokers: BTreeMap<BrokerId, Broker>,
     /// The topics in use that exist.
     pub(crate) topics: BTreeMap<Arc<str>, Arc<Topic>>,
@@ -239,6 +244,7 @@ impl View {
         let mut next = self.clone();
         next.cluster_id = Some(cluster_id);
         next.cluster_index = index.max(self.cluster_index);
+        next.feature_level = answer.feature_level.max(self.feature_level);
         if index >= self.known_at.brokers && !(answer.changes && answer.brokers.is_empty()) {
             next.brokers = read_brokers(answer);
             next.known_at.brokers = index;
@@ -593,6 +599,7 @@ fn read_topic(info: &v1::TopicInfo, base: Option<&Topic>) -> Result<Topic> {
             .get("batch_bytes")
             .and_then(|bytes| bytes.parse().ok())
             .unwrap_or(usize::MAX),
+        settings: Arc::new(info.config.clone().into_iter().collect()),
         key_ranges: KeyRanges::from_first_hashes(first_hashes)
             .ok_or_else(|| bad("has ranges of keys that overlap"))?
             .with_sources(base.iter().flat_map(|it| it.key_ranges.sources()))
@@ -603,7 +610,7 @@ fn read_topic(info: &v1::TopicInfo, base: Option<&Topic>) -> Result<Topic> {
     })
 }
 
-fn read_voters(partition: &v1::PartitionInfo) -> Vec<BrokerId> {
+pub(crate) fn read_voters(partition: &v1::PartitionInfo) -> Vec<BrokerId> {
     let voters = partition
         .replicas
         .iter()

@@ -3,6 +3,7 @@
 //! The client may have sent later batches already, and nothing tells them from a retry. So that lane takes no further batch of the
 //! connection, and the connection ends. On the next one, the client begins with its oldest open batch.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -20,9 +21,19 @@ pub(crate) type LaneKey = (TopicId, u32, Option<ProducerId>);
 pub(crate) struct Origin {
     barred: Mutex<HashSet<LaneKey>>,
     ending: Notify,
+    is_abandoned: AtomicBool,
 }
 
 impl Origin {
+    /// Notes that the client has closed the connection. It will send its unanswered batches again, perhaps with other sequences.
+    pub(crate) fn abandon(&self) {
+        self.is_abandoned.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_abandoned(&self) -> bool {
+        self.is_abandoned.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn bar(&self, lane: LaneKey) {
         self.barred.lock().insert(lane);
         self.ending.notify_one();

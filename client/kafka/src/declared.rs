@@ -1,0 +1,35 @@
+//! What a Kafka client has declared about a topic, and only the gateway acts on: timestamps and the replication factor.
+
+use std::collections::BTreeMap;
+
+use qute_client::{Client, raw};
+
+/// The topic setting with the replication factor that CreateTopics has asked for.
+pub(crate) const REPLICATION_FACTOR: &str = "kafka.replication.factor";
+const AFTER_MAX_MS_DEFAULT: i64 = 3_600_000;
+/// From this feature level on, topics keep what is declared.
+const DECLARED_LEVEL: u32 = 5;
+
+/// The declared factor while the setting `replicas` still stands for it, and otherwise the number of `voters`.
+pub(crate) fn replication_factor(settings: &BTreeMap<String, String>, voters: usize) -> usize {
+    let number = |name: &str| settings.get(name)?.parse::<usize>().ok();
+    match (number(REPLICATION_FACTOR), number("replicas")) {
+        (Some(factor @ 1..=3), None)
+        | (Some(factor @ 4), Some(5))
+        | (Some(factor @ 6), Some(7)) => factor,
+        _ => voters.max(1),
+    }
+}
+
+pub(crate) fn has_log_append_time(topic: &raw::Topic) -> bool {
+    topic.setting("kafka.message.timestamp.type") == Some("LogAppendTime")
+}
+
+/// How far a timestamp may lie before and after the present, in milliseconds. There is no default bound while it could not be raised.
+pub(crate) fn timestamp_bounds_ms(client: &Client, topic: &raw::Topic) -> (i64, i64) {
+    let number = |name| topic.setting(name)?.trim().parse::<i64>().ok();
+    let default = || (raw::feature_level(client) >= DECLARED_LEVEL).then_some(AFTER_MAX_MS_DEFAULT);
+    let before = number("kafka.message.timestamp.before.max.ms");
+    let after = number("kafka.message.timestamp.after.max.ms").or_else(default);
+    (before.unwrap_or(i64::MAX), after.unwrap_or(i64::MAX))
+}
