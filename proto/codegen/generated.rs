@@ -21,7 +21,7 @@ const FILES: [&str; 8] = [
 
 /// Calls that released services have gained. They get a default, so that implementations of the server's trait keep
 /// compiling. tonic's own defaults would remove the associated types of streams.
-const ADDED_CALLS: [&str; 12] = [
+const ADDED_CALLS: [&str; 14] = [
     "copy",
     "rotate_token",
     "import_user",
@@ -34,6 +34,8 @@ const ADDED_CALLS: [&str; 12] = [
     "report_tasks",
     "list_tasks",
     "forget_task",
+    "read_entries",
+    "write_entries",
 ];
 
 /// Internal messages that were released with `Eq` and `Hash`. prost derives them for no message that holds a list of messages.

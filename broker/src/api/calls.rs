@@ -179,6 +179,12 @@ const CALLS: &[(&str, Needs, MessageLimits)] = &[
     ),
     ("/qute.v1.Groups/ListTasks", Needs::Caller, SMALL),
     ("/qute.v1.Groups/ForgetTask", Needs::Caller, SMALL),
+    ("/qute.v1.Groups/ReadEntries", Needs::Caller, SMALL),
+    (
+        "/qute.v1.Groups/WriteEntries",
+        Needs::Caller,
+        MessageLimits::bytes(qute_proto::group_state::entry_list::BYTES_MAX + (64 << 10)),
+    ),
     // The first message only says who the other broker is. Snapshots can follow it.
     (
         "/qute.internal.v1.Peer/Stream",

@@ -4,6 +4,7 @@
 //! committed state, the coordinator confirms by a ReadIndex round that it still leads (S18).
 
 mod check;
+mod entries;
 mod member_rights;
 mod misplaced;
 mod queue;
@@ -361,6 +362,8 @@ service! {
         fn report_tasks(v1::ReportTasksRequest) -> v1::ReportTasksResponse;
         fn list_tasks(v1::ListTasksRequest) -> v1::ListTasksResponse;
         fn forget_task(v1::ForgetTaskRequest) -> v1::ForgetTaskResponse;
+        fn read_entries(v1::ReadEntriesRequest) -> v1::ReadEntriesResponse;
+        fn write_entries(v1::WriteEntriesRequest) -> v1::WriteEntriesResponse;
     }
 }
 

@@ -40,6 +40,8 @@ answers!(
     v1::ReportTasksResponse,
     v1::ListTasksResponse,
     v1::ForgetTaskResponse,
+    v1::ReadEntriesResponse,
+    v1::WriteEntriesResponse,
     v1::FetchOffsetsResponse,
     v1::FinalizeResponse,
     v1::FindCoordinatorResponse,

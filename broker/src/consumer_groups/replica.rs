@@ -55,7 +55,10 @@ fn state_bytes_max(command: &Command) -> Option<usize> {
                 STATE_BYTES_NEW_MAX
             })
         }
-        Command::Subscribe(_) | Command::Publish(_) | Command::Reset(_) => Some(STATE_BYTES_MAX),
+        Command::Subscribe(_)
+        | Command::Publish(_)
+        | Command::Reset(_)
+        | Command::WriteEntries(_) => Some(STATE_BYTES_MAX),
         // An exchange has a limit of its own for new records.
         Command::Exchange(_)
         | Command::Leave(_)

@@ -221,6 +221,10 @@ impl GroupAdmin {
     /// # Cancel safety
     /// Safe: the call is read-only.
     pub async fn list(&self) -> Result<Vec<GroupListing>> {
+        self.listings().await.map(listings_from_wire)
+    }
+
+    pub(crate) async fn listings(&self) -> Result<Vec<v1::GroupListing>> {
         let deadline = self.deadline();
         let Some(topic) = self.groups_topic(deadline).await? else {
             return Ok(Vec::new());
@@ -241,7 +245,8 @@ impl GroupAdmin {
         };
         let lists = (0..topic.partitions())
             .map(|partition| self.list_partition(&topic, partition, deadline));
-        Ok(join_all(lists).await)
+        let lists = join_all(lists).await.into_iter();
+        Ok(lists.map(|it| it.map(listings_from_wire)).collect())
     }
 
     /// The groups of one partition of `__groups`, page by page.
@@ -250,8 +255,8 @@ impl GroupAdmin {
         topic: &Arc<Topic>,
         partition: u32,
         deadline: Instant,
-    ) -> Result<Vec<GroupListing>> {
-        let mut groups = Vec::<GroupListing>::new();
+    ) -> Result<Vec<v1::GroupListing>> {
+        let mut groups = Vec::<v1::GroupListing>::new();
         loop {
             let request = v1::ListGroupsRequest {
                 partition,
@@ -269,7 +274,7 @@ impl GroupAdmin {
                 let message = "the coordinator lists the same groups repeatedly";
                 return Err(Error::new(Code::Protocol, message));
             }
-            groups.extend(page.groups.into_iter().map(GroupListing::told));
+            groups.extend(page.groups);
             if !page.more {
                 return Ok(groups);
             }
@@ -335,6 +340,10 @@ impl GroupAdmin {
             .map(|it| CommittedOffset::told(it, &topics))
             .collect()
     }
+}
+
+fn listings_from_wire(listings: Vec<v1::GroupListing>) -> Vec<GroupListing> {
+    listings.into_iter().map(GroupListing::told).collect()
 }
 
 impl GroupListing {

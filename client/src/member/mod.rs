@@ -333,6 +333,7 @@ impl Member {
             session_timeout_ms: u32::try_from(timeout_ms).unwrap_or(u32::MAX),
             queue: self.partitions.only_watches(),
             keeps_loans: self.partitions.only_watches(),
+            keeps_entries: false,
         }
     }
 

@@ -36,6 +36,11 @@ impl Commit {
     }
 }
 
+/// All groups that the client may describe, by name.
+pub async fn list_groups(client: &Client) -> Result<Vec<v1::GroupListing>> {
+    client.groups().listings().await
+}
+
 /// A group, which need not exist, as one client may use it.
 pub struct Group {
     shared: Arc<Shared>,
@@ -172,7 +177,16 @@ impl Group {
         self.ask(request).await.map(drop)
     }
 
-    async fn ask<R: RoutedRequest>(&self, request: R) -> Result<R::Answer> {
+    pub(super) async fn read_entries(&self) -> Result<Option<v1::GroupEntries>> {
+        let group = self.name.clone();
+        match self.ask(v1::ReadEntriesRequest { group }).await {
+            // The broker is older than that call.
+            Err(error) if error.exact() == Code::Protocol => Ok(None),
+            answer => Ok(answer?.entries),
+        }
+    }
+
+    pub(super) async fn ask<R: RoutedRequest>(&self, request: R) -> Result<R::Answer> {
         let coordinator = Destination::Coordinator(self.name.as_str().into());
         self.ask_at(coordinator, request).await
     }

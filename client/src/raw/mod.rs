@@ -5,6 +5,7 @@
 mod append;
 mod consent;
 mod ends;
+mod entries;
 mod feed;
 mod follow;
 mod group;
@@ -40,9 +41,10 @@ pub use crate::table::format::{Header as SnapshotHeader, Marker as SnapshotMarke
 pub use append::Appender;
 pub use consent::Consent;
 pub use ends::{CheckedLog, check_logs};
+pub use entries::{Entries, StoredEntries};
 pub use feed::Feeds;
 pub use follow::{Fetched, Follower, ReadTurn, Tail};
-pub use group::{Commit, Group};
+pub use group::{Commit, Group, list_groups};
 pub use login::{check_login, with_token};
 pub use membership::{Membership, MembershipConfig};
 pub use metadata::{ListedTopic, list_topics};

@@ -91,6 +91,8 @@ requests! {
     groups_client.control_queue: ControlQueueRequest -> ControlQueueResponse, |it| it.error.as_ref();
     groups_client.list_tasks: ListTasksRequest -> ListTasksResponse, |it| it.error.as_ref();
     groups_client.forget_task: ForgetTaskRequest -> ForgetTaskResponse, |it| it.error.as_ref();
+    groups_client.read_entries: ReadEntriesRequest -> ReadEntriesResponse, |it| it.error.as_ref();
+    groups_client.write_entries: WriteEntriesRequest -> WriteEntriesResponse, |it| it.error.as_ref();
     groups_client.exchange: ExchangeRequest -> ExchangeResponse, |it| it.error.as_ref();
 }
 

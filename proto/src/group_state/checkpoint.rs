@@ -19,6 +19,7 @@
 //! Version 2 is written only while there is a queue. It appends `queues n, (name text, length n, QueueState)...`, the last
 //! in protobuf. Version 3 is written only while there is a tombstone. It appends `tombstones n, id...` to version 2.
 //! Version 4 is written only while there is a task. It appends `tasks n, (group text, length n, Task)...` to version 3.
+//! Version 5 is written only while a group has entries. It appends `groups n, (name text, length n, EntriesState, length n, list)...`.
 //!
 //! The flags say which parts are present: 1 holder, 2 target, 4 claim epoch, 8 offset, 16 metadata, 32 resets. A topic
 //! is its number in the table. A holder or target is the number of the member in the order of joining,
@@ -30,14 +31,15 @@ use std::sync::Arc;
 use bytes::{Buf, BufMut, Bytes};
 use prost::Message as _;
 
+use super::entries::Entries;
 use super::group::Group;
 use super::members::{Member, MemberIndex, SubscribedTopic};
 use super::partitions::{Committed, PartitionState, RestoredClaim};
-use super::{GroupTotals, Groups, Totals};
+use super::{GroupTotals, Groups, Totals, entry_list};
 use crate::batch::varint;
 use crate::group::check_name;
 use crate::ids::{MemberId, TopicId};
-use crate::internal::QueueState;
+use crate::internal::{EntriesState, QueueState};
 use crate::queue::Queue;
 use crate::v1::{AssignorVersion, Task};
 
@@ -45,6 +47,7 @@ const VERSION: u8 = 1;
 const VERSION_QUEUES: u8 = 2;
 const VERSION_TOMBSTONES: u8 = 3;
 const VERSION_TASKS: u8 = 4;
+const VERSION_ENTRIES: u8 = 5;
 const HAS_HOLDER: u8 = 1;
 const HAS_TARGET: u8 = 2;
 const HAS_CLAIM_EPOCH: u8 = 4;
@@ -72,7 +75,11 @@ impl Groups {
             .filter_map(|(name, group)| Some((name, group.queue()?)))
             .collect();
         let tasks = Vec::from_iter(self.tasks());
+        let groups = self.groups.iter();
+        let entries =
+            Vec::from_iter(groups.filter_map(|(name, it)| Some((name, it.entries.as_deref()?))));
         let version = match (self.tombstones.is_empty(), queues.is_empty()) {
+            _ if !entries.is_empty() => VERSION_ENTRIES,
             _ if !tasks.is_empty() => VERSION_TASKS,
             (true, true) => VERSION,
             (true, false) => VERSION_QUEUES,
@@ -111,6 +118,13 @@ impl Groups {
             writer.text(group);
             writer.out.put_slice(&task.encode_length_delimited_to_vec());
         }
+        if version >= VERSION_ENTRIES {
+            writer.count(entries.len());
+        }
+        for (group, entries) in entries {
+            writer.text(group);
+            writer.entries(entries);
+        }
         writer.out.into()
     }
 
@@ -132,9 +146,9 @@ impl Groups {
     pub fn decode(input: &[u8]) -> Result<Self, CheckpointError> {
         let mut reader = CheckpointReader { input };
         let version = reader.byte()?;
-        if !(VERSION..=VERSION_TASKS).contains(&version) {
+        if !(VERSION..=VERSION_ENTRIES).contains(&version) {
             return Err(CheckpointError(format!(
-                "version {version}, this broker reads up to {VERSION_TASKS}"
+                "version {version}, this broker reads up to {VERSION_ENTRIES}"
             )));
         }
         let time_ms = reader.number()?;
@@ -173,6 +187,13 @@ impl Groups {
                 let group = groups.groups.get_mut(reader.text()?);
                 let group = group.ok_or_else(|| malformed("group of a task"))?;
                 group.tasks.insert(reader.task()?);
+            }
+        }
+        if version >= VERSION_ENTRIES {
+            for _ in 0..reader.number()? {
+                let group = groups.groups.get_mut(reader.text()?);
+                let group = group.ok_or_else(|| malformed("group of entries"))?;
+                group.entries = Some(Box::new(reader.entries()?));
             }
         }
         if !reader.input.is_empty() {
@@ -214,6 +235,14 @@ impl CheckpointWriter<'_> {
 
     fn age(&mut self, time_ms: u64) {
         self.number(self.time_ms.saturating_sub(time_ms));
+    }
+
+    fn entries(&mut self, entries: &Entries) {
+        self.out
+            .put_slice(&entries.state.encode_length_delimited_to_vec());
+        let list = entry_list::encode(&entries.values);
+        self.count(list.len());
+        self.out.put_slice(&list);
     }
 
     fn group(&mut self, group: &Group) {
@@ -347,6 +376,14 @@ impl<'a> CheckpointReader<'a> {
         let task = Task::decode_length_delimited(&mut self.input).ok();
         task.filter(|it| !it.id.is_empty())
             .ok_or_else(|| malformed("task"))
+    }
+
+    fn entries(&mut self) -> Result<Entries, CheckpointError> {
+        let state = EntriesState::decode_length_delimited(&mut self.input)
+            .map_err(|_| malformed("entries"))?;
+        let length = usize::try_from(self.number()?).map_err(|_| malformed("length"))?;
+        let values = entry_list::decode(self.bytes(length)?).ok_or_else(|| malformed("entries"))?;
+        Ok(Entries::new(state, values))
     }
 
     fn topic_id(&mut self) -> Result<TopicId, CheckpointError> {

@@ -40,6 +40,7 @@ impl Group {
             assign: None,
             metadata_omitted: false,
             transformed: self.is_transformed_for(member),
+            entries_epoch: self.entries_epoch(),
         })
     }
 
@@ -94,6 +95,8 @@ impl Group {
             generation: self.generation,
             assignor: self.assignor().cloned(),
             queue: self.queue().map(|it| it.summary(now_ms, unfinished_max)),
+            entries_header: self.entries_header(),
+            is_reserved: self.reserved_for_ms(now_ms) > 0,
         }
     }
 

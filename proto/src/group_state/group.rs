@@ -13,6 +13,7 @@
 //! pauses.
 
 use super::AppliedAt;
+use super::entries::Entries;
 use super::members::{Member, MemberIndex, Members, member_id, subscribed_topics, topic_id};
 use super::partitions::PartitionTable;
 use super::refusal::{refuse, refused_item};
@@ -35,6 +36,7 @@ pub struct Group {
     pub(super) partitions: PartitionTable,
     pub(super) queue: Option<Box<Queue>>,
     pub(super) tasks: Tasks,
+    pub(super) entries: Option<Box<Entries>>,
 }
 
 impl Group {
@@ -105,9 +107,12 @@ impl Group {
         common_assignor(&self.members.iter().collect::<Vec<_>>())
     }
 
-    /// Whether the group has no members, offsets or tasks, and can be removed.
+    /// Whether the group has no members, offsets, tasks or entries, and can be removed.
     pub(super) fn is_unused(&self) -> bool {
-        self.members.is_empty() && self.partitions.committed() == 0 && self.tasks.is_empty()
+        self.members.is_empty()
+            && self.partitions.committed() == 0
+            && self.tasks.is_empty()
+            && self.entries.is_none()
     }
 
     /// The approximate size in memory.
@@ -118,6 +123,7 @@ impl Group {
             + self.partitions.bytes()
             + queue
             + self.tasks.bytes()
+            + self.entries.as_ref().map_or(0, |it| it.bytes())
     }
 
     // Commands.

@@ -28,6 +28,7 @@
 //! | `queue` | how a group becomes a queue, and its exchanges |
 //! | `history` | the fingerprints of a queue, and which reported ends count |
 //! | `tasks` | the repeated work that commits in a group |
+//! | `entries`, `entry_list` | what a member stores for its successors, and its encoding |
 //! | `refusal` | why a command was refused |
 //! | `checkpoint` | the format of checkpoints |
 //! | `describe` | the messages that members and tools get |
@@ -35,6 +36,8 @@
 mod assignment;
 mod checkpoint;
 mod describe;
+mod entries;
+pub mod entry_list;
 mod group;
 mod history;
 mod members;
@@ -95,6 +98,8 @@ pub struct Totals {
     pub unfinished: usize,
     /// The approximate size in memory.
     pub bytes: usize,
+    /// The part of it that the values of entries take.
+    pub value_bytes: usize,
 }
 
 /// All groups of a partition, by name.
@@ -181,7 +186,15 @@ impl Groups {
             ..at
         };
         let mut changed = Vec::new();
+        let conflict = self.conflict(&command).map(|it| Arc::clone(it.name));
         let result = self.execute(at, command, &mut changed);
+        if let Some(name) = conflict.filter(|_| result.is_ok()) {
+            // This fails only if the command has removed the group.
+            let _ = self.edit(&name, &mut changed, |group| {
+                group.void_entries(at);
+                Ok(GroupsReply::default())
+            });
+        }
         AppliedChange {
             reply: result.unwrap_or_else(refused_reply),
             changed,
@@ -245,6 +258,13 @@ impl Groups {
                 let reply = self.edit(&it.group, changed, |group| Ok(group.tasks.forget(&it.id)));
                 // If the group does not exist, neither does the task.
                 Ok(reply.unwrap_or_default())
+            }
+            Command::WriteEntries(it) => {
+                let room = self.room_for(&it);
+                let write = it.request.unwrap_or_default();
+                self.edit(&write.group, changed, |group| {
+                    group.write_entries(&write, &it.user, room)
+                })
             }
             Command::Remove(it) => self.remove(&it.group, changed),
             Command::Sweep(it) => {
@@ -416,6 +436,7 @@ struct GroupTotals {
     offsets: usize,
     unfinished: usize,
     bytes: usize,
+    value_bytes: usize,
 }
 
 impl GroupTotals {
@@ -428,6 +449,7 @@ impl GroupTotals {
                 usize::try_from(it.unfinished()).unwrap_or(usize::MAX)
             }),
             bytes: group.bytes(),
+            value_bytes: group.value_bytes(),
         }
     }
 }
@@ -441,6 +463,7 @@ impl Totals {
         put(&mut self.offsets, before.offsets, after.offsets);
         put(&mut self.unfinished, before.unfinished, after.unfinished);
         put(&mut self.bytes, before.bytes, after.bytes);
+        put(&mut self.value_bytes, before.value_bytes, after.value_bytes);
     }
 }
 

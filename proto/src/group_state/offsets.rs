@@ -211,7 +211,7 @@ impl Group {
             || self.partitions.committed() > 0 && (sweep.keeps_work && is_work() || is_named())
     }
 
-    /// Removes expired offsets of a group that has had no members for the retention time.
+    /// Removes the expired offsets and entries of a group that has had no members for the retention time.
     pub(super) fn remove_expired_offsets(&mut self, retention_ms: u64, at: AppliedAt) {
         let is_expired = |since_ms: u64| at.time_ms.saturating_sub(since_ms) >= retention_ms;
         if !self.members.is_empty() || !is_expired(self.empty_since_ms) {
@@ -232,6 +232,10 @@ impl Group {
         if !expired.is_empty() {
             self.forget_lanes(|id| expired.contains(&id), at);
             self.partitions.retain(|_, one| is_kept(one));
+        }
+        self.void_entries(at);
+        if self.partitions.committed() == 0 {
+            self.entries = None;
         }
     }
 }

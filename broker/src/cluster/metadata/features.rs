@@ -11,7 +11,7 @@
 //! | 2 | moving replicas |
 //! | 3 | replacing a failed replica of `__cluster`; after a forced recovery, ending renewals, skipping replica ids, and even targets; judging copies by the leader's report; tokens that overlap; queues, conditional appends and marks |
 //! | 4 | recreating a lost partition; the setting `replicas` of `__groups`; comparing replaced replicas; the lending policies, parked jobs and control of queues; retention that waits for groups; `cleanup=compact`; sources, fences and barriers of added partitions |
-//! | 5 | first offsets and copies; `auto_compact`, links of snapshot topics, and changes of single `retention_groups`; fingerprints of queues, and grants that follow the time; the settings `kafka.*` and refused topics; tasks |
+//! | 5 | first offsets and copies; `auto_compact`, links of snapshot topics, and changes of single `retention_groups`; fingerprints of queues, and grants that follow the time; the settings `kafka.*` and refused topics; tasks; entries of groups; topic names that begin with `__` |
 
 use qute_proto::ids::BrokerId;
 use qute_proto::v1::{Error, ErrorCode};
@@ -55,6 +55,10 @@ pub const RETENTION_HOLDS: u32 = 5;
 pub const QUEUE_HISTORIES: u32 = 5;
 /// From this level on, groups store tasks.
 pub const TASKS: u32 = 5;
+/// From this level on, groups store entries.
+pub const GROUP_ENTRIES: u32 = 5;
+/// From this level on, the name of an ordinary topic can begin with two underscores.
+pub const UNDERSCORE_NAMES: u32 = 5;
 /// From this level on, topics keep the configs of Kafka's clients, and refused creations are noted.
 pub const KAFKA_CONFIGS: u32 = 5;
 

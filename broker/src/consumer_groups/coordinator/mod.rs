@@ -25,6 +25,7 @@
 //! | `waiting_calls` | the members of queues that wait for work |
 //! | `offsets` | calls that need no session |
 //! | `tasks` | recording and forgetting tasks |
+//! | `entries` | writing the entries of groups |
 //! | `misplaced` | the steps of a migration |
 //! | `cleanup` | the periodic removal of expired offsets and deleted topics |
 //! | `deleted_topics` | takes deleted topics out of groups and assignments |
@@ -34,6 +35,7 @@ mod cleanup;
 mod context;
 mod deleted_topics;
 mod driver;
+mod entries;
 mod lending;
 mod limits;
 pub mod member_session;

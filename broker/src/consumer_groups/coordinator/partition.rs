@@ -195,6 +195,8 @@ impl Coordinator {
     /// The command may be applied although the call was dropped.
     pub async fn command(&self, command: Command) -> Result<GroupsReply, v1::Error> {
         let _shared = self.proposals.read().await;
+        let now_ms = self.now_ms();
+        self.read(|groups| groups.check_reservation(&command, now_ms))?;
         self.propose(command).await
     }
 

@@ -1,22 +1,24 @@
 //! A member of a group that reads nothing: it holds a stable name, claims whole topics, and commits for others.
 //!
-//! A *tenure* is a time in which nobody else has changed the offsets of its claims. It ends with the lease (S26), and when a
-//! forced reset gives a claim a new epoch. Each commit names its tenure, so that a position from before cannot replace the
-//! change. The member then goes on in the next tenure.
+//! A *tenure* is a time in which nobody else has changed the offsets of its claims. It ends with the lease (S26), when a
+//! forced reset gives a claim a new epoch, and when the group's entries are voided. Each commit names its tenure, so that a
+//! position from before cannot replace the change. The member then goes on in the next tenure.
 //!
 //! | file | owns |
 //! | --- | --- |
 //! | `mod.rs` | the handle, and what it shares with its task |
 //! | `session.rs` | the task: heartbeats, subscriptions, assignments and releases |
+//! | `store.rs` | loading and storing the entries of the group |
 
 mod session;
+mod store;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use qute_proto::ids::{MemberId, PartitionId, TopicId};
 use qute_proto::v1;
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
@@ -25,6 +27,7 @@ use crate::client::Client;
 use crate::env;
 use crate::error::{Code, Error, Result};
 use session::Session;
+use store::Store;
 
 /// The number of partitions of each topic.
 type Topics = BTreeMap<TopicId, u32>;
@@ -48,6 +51,8 @@ pub struct MembershipConfig {
 struct Standing {
     tenure: u64,
     member_epoch: u64,
+    /// As of the last update.
+    entries_epoch: u64,
     lease: Option<Instant>,
     /// The topics to claim.
     wanted: Topics,
@@ -110,6 +115,8 @@ pub struct Membership {
     standing: watch::Sender<Standing>,
     client: watch::Sender<Client>,
     leave: CancellationToken,
+    /// Held during a call, so that calls take effect in their order.
+    store: Mutex<Store>,
 }
 
 impl Membership {
@@ -122,6 +129,7 @@ impl Membership {
             standing: watch::Sender::default(),
             client: watch::Sender::new(client.clone()),
             leave: CancellationToken::new(),
+            store: Mutex::default(),
         };
         let session = Session::new(&membership, config);
         client.shared.runtime.spawn(session.run());
@@ -153,6 +161,12 @@ impl Membership {
     pub async fn changed_from(&self, tenure: Option<u64>) {
         self.wait(|it| (it.tenure() != tenure || it.failure.is_some()).then_some(()))
             .await;
+    }
+
+    /// The client that the session uses.
+    #[must_use]
+    pub fn client(&self) -> Client {
+        self.client.borrow().clone()
     }
 
     /// Continues the session with another client's connections and rights.

@@ -184,6 +184,7 @@ impl Session {
             topics: subscriptions(&subscribed),
             session_timeout_ms: u32::try_from(config.session_timeout.as_millis())
                 .unwrap_or(u32::MAX),
+            keeps_entries: true,
             ..Default::default()
         });
         self.has_sent_join = true;
@@ -270,6 +271,8 @@ impl Session {
                 claims.insert(id, same.unwrap_or(Claim { epoch, sent: None }));
             }
             standing.claims = claims;
+            standing.tenure += u64::from(standing.entries_epoch != update.entries_epoch);
+            standing.entries_epoch = update.entries_epoch;
             standing.is_releasing = !self.given_up.is_empty();
         });
         self.send_releases();

@@ -234,6 +234,7 @@ pub fn named(group: &str, command: Command) -> Command {
         Command::Reset(it) => &mut it.request.get_or_insert_default().group,
         Command::Exchange(it) => &mut it.request.get_or_insert_default().group,
         Command::ControlJobs(it) => &mut it.request.get_or_insert_default().group,
+        Command::WriteEntries(it) => &mut it.request.get_or_insert_default().group,
         Command::RecordTasks(it) => &mut it.group,
         Command::ForgetTask(it) => &mut it.group,
         Command::Remove(it) => &mut it.group,

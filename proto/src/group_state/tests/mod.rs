@@ -2,6 +2,7 @@
 
 mod checkpoint;
 mod claims;
+mod entries;
 mod fixture;
 mod history;
 mod measures;

@@ -14,12 +14,14 @@
 //! | `topics` | topics made anew, partitions added |
 //! | `workers` | workers of a queue in an outage, beside one that has crashed, and at the memory limit |
 //! | `tasks` | tasks through an upgrade and a new coordinator |
+//! | `entries` | what a member stores for its successors |
 //! | `offsets` | offsets that expire, are reset and deleted |
 
 mod calls;
 mod coordinator;
 mod crew;
 mod deposed;
+mod entries;
 mod failover;
 mod freeze;
 mod members;
