@@ -115,7 +115,7 @@ pub struct Limits {
     pub request_elements_max: usize,
     /// The largest batch after decompression.
     pub batch_bytes_max: usize,
-    /// The most bytes that one member of a group has the gateway keep.
+    /// The most bytes of the subscription of one member of a group.
     pub member_bytes_max: usize,
     /// The most tokens in use at once.
     pub tokens_max: usize,
@@ -134,7 +134,7 @@ impl Default for Limits {
             request_bytes_max: 16 << 20,
             request_elements_max: 100_000,
             batch_bytes_max: 64 << 20,
-            member_bytes_max: 64 << 10,
+            member_bytes_max: 1 << 20,
             tokens_max: 256,
             connections_max: 10_000,
             login_timeout: Duration::from_secs(10),

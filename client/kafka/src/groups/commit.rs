@@ -14,7 +14,7 @@ use qute_client::raw::{self, Code};
 use qute_proto::internal::CommitMetadata;
 use tracing::warn;
 
-use super::classic::Sender;
+use super::protocol::Sender;
 use super::{
     Groups, Outcome, all_offsets, each, group_error, partition_of, refusal, refuse_transform,
     topic_error,
@@ -94,14 +94,16 @@ impl Groups {
             if entered.is_none() && commit_forward(cx, name, &commits).await? {
                 return Ok(());
             }
-            let visit = self.open(cx, name).await?;
+            let visit = self.lock(cx, name).await?;
             // The lock can take seconds.
             if self.unread_reset(cx, name, &commits).await? > reset {
                 return Err(undoes_reset(cx, name));
             }
             visit
+        } else if let Some(visit) = entered {
+            visit
         } else {
-            entered.ok_or(ResponseError::UnknownMemberId)?
+            self.enter_as_member(cx, name).await?
         };
         let committed = visit.commit(cx, sender, &topics, &commits).await;
         visit.finish().await;
@@ -146,7 +148,7 @@ fn undoes_reset(cx: &Context, group: &str) -> ResponseError {
     ResponseError::UnknownMemberId
 }
 
-/// False if the commit needs a member: it goes back, or another gateway may still hold the group.
+/// False if the commit needs a member: it goes back, or the group may still have members.
 async fn commit_forward(cx: &Context, name: &str, commits: &[raw::Commit]) -> Outcome<bool> {
     match raw::Group::new(cx.client(), name).commit(commits).await {
         Ok(stored) => Ok(commits.iter().map(|it| it.offset).eq(stored)),
@@ -180,6 +182,8 @@ async fn convert(
         .map(CommitMetadata::into_string);
     let metadata = metadata.ok_or(ResponseError::OffsetMetadataTooLarge)?;
     let offset = match (offset, topic) {
+        // Its snapshot has the records before the log start.
+        (EARLIEST, Ok(topic)) if topic.is_compacted() => 0,
         (UNSET | EARLIEST, Ok(topic)) => {
             let log = topic.partition(partition.partition);
             let bounds = Box::pin(log.bounds()).await.map_err(topic_error)?;

@@ -10,16 +10,21 @@ use kafka_protocol::messages::{
     GroupId, ListGroupsRequest, ListGroupsResponse,
 };
 use kafka_protocol::protocol::StrBytes;
-use qute_client::group::{GroupListing, GroupMember, GroupState};
-use qute_client::raw::KAFKA_ASSIGNOR;
+use qute_client::group::GroupMember;
+use qute_client::raw;
+use qute_proto::access::Resource;
+use qute_proto::v1::{GroupListing, GroupState};
 
 use super::classic::Classic;
+use super::entries::{EMPTY, Header};
+use super::protocol::Protocol;
 use super::subscription::{self, CONSUMER};
-use super::{Groups, Outcome, check_name, code, each, group_error, text};
+use super::{
+    Groups, Outcome, check_name, code, each, group_error, is_native, listing, stored_header, text,
+};
 use crate::context::Context;
 use crate::error::ResponseError;
-
-const GROUP_TYPE: &str = "classic";
+use crate::rights::authorized_operations;
 
 impl Groups {
     pub(crate) async fn describe_groups(
@@ -29,37 +34,49 @@ impl Groups {
     ) -> DescribeGroupsResponse {
         let (mut names, mut seen) = (request.groups, BTreeSet::new());
         names.retain(|it| seen.insert(it.clone()));
-        let described = each(&names, |name| self.describe(cx, name)).await;
-        let groups = names.into_iter().zip(described).map(|(name, described)| {
-            let group = match described {
-                Ok(group) => group,
-                Err(ResponseError::GroupIdNotFound) => {
-                    DescribedGroup::default().with_group_state(text("Dead"))
+        let mut groups = each(&names, |name| self.described(cx, name)).await;
+        if request.include_authorized_operations {
+            let resources = Vec::from_iter(names.iter().map(|it| Resource::Group(it.as_str())));
+            let operations = authorized_operations(cx, &resources).await;
+            for (group, operations) in groups.iter_mut().zip(operations) {
+                if group.error_code == 0 {
+                    group.authorized_operations = operations;
                 }
-                Err(error) => DescribedGroup::default().with_error_code(error.code()),
-            };
-            group.with_group_id(name)
-        });
-        DescribeGroupsResponse::default().with_groups(groups.collect())
+            }
+        }
+        DescribeGroupsResponse::default().with_groups(groups)
+    }
+
+    async fn described(&self, cx: &Context, name: &GroupId) -> DescribedGroup {
+        let group = match self.describe(cx, name).await {
+            Ok(group) => group,
+            Err(ResponseError::GroupIdNotFound) => {
+                DescribedGroup::default().with_group_state(text("Dead"))
+            }
+            Err(error) => DescribedGroup::default().with_error_code(error.code()),
+        };
+        group.with_group_id(name.clone())
     }
 
     async fn describe(&self, cx: &Context, name: &str) -> Outcome<DescribedGroup> {
-        check_name(name)?;
+        let inspected = self.inspect(cx, name, |it| it.as_classic().map(describe_classic));
+        if let Some(classic) = inspected.await? {
+            return classic.ok_or(ResponseError::GroupIdNotFound);
+        }
+        let listing = listing(cx, name).await?;
+        let summary = summary(&listing);
+        let answer = DescribedGroup::default()
+            .with_protocol_type(text(summary.protocol_type))
+            .with_group_state(text(summary.state));
+        if !is_native(&listing) {
+            return Ok(answer);
+        }
         let group = cx
             .client()
             .groups()
             .describe(name)
             .await
             .map_err(group_error)?;
-        let answer = DescribedGroup::default()
-            .with_protocol_type(text(CONSUMER))
-            .with_group_state(text(state(&group.listing)));
-        if is_held(&group.listing) {
-            return match self.find(name) {
-                Some(held) => Ok(held.read(describe_classic)),
-                None => self.check_coordinator(name).map(|()| answer),
-            };
-        }
         let assignor = group.listing.assignor.map(|it| it.name);
         Ok(answer
             .with_protocol_data(text(assignor.unwrap_or_default()))
@@ -72,7 +89,7 @@ impl Groups {
         cx: &Context,
         request: ListGroupsRequest,
     ) -> ListGroupsResponse {
-        let listed = cx.client().groups().list().await.map_err(group_error);
+        let listed = raw::list_groups(cx.client()).await.map_err(group_error);
         let passes = |filter: &[StrBytes], value: &str| {
             filter.is_empty() || filter.iter().any(|it| it.eq_ignore_ascii_case(value))
         };
@@ -80,17 +97,19 @@ impl Groups {
         let own =
             own.filter(|it| check_name(&it.group).is_ok() && self.gateways.coordinates(&it.group));
         let groups = own.filter_map(|group| {
-            let (state, protocol_type) = match self.find(&group.group).filter(|_| is_held(group)) {
-                Some(held) => held.read(|it| (it.state(), text(it.protocol_type()))),
-                None => (state(group), text(CONSUMER)),
+            let list = |header: Header<'_>| {
+                ListedGroup::default()
+                    .with_group_id(text(&group.group).into())
+                    .with_protocol_type(text(header.protocol_type))
+                    .with_group_state(text(header.state))
+                    .with_group_type(text(header.group_type))
             };
-            let listed = ListedGroup::default()
-                .with_group_id(text(&group.group).into())
-                .with_protocol_type(protocol_type)
-                .with_group_state(text(state))
-                .with_group_type(text(GROUP_TYPE));
-            (passes(&request.states_filter, state) && passes(&request.types_filter, GROUP_TYPE))
-                .then_some(listed)
+            let held = self.find(&group.group);
+            let loaded = held.and_then(|it| it.read_loaded(|it| list(Header::of(it))).ok());
+            let listed = loaded.unwrap_or_else(|| list(summary(group)));
+            (passes(&request.states_filter, &listed.group_state)
+                && passes(&request.types_filter, &listed.group_type))
+            .then_some(listed)
         });
         ListGroupsResponse::default()
             .with_error_code(code(&listed))
@@ -121,20 +140,21 @@ impl Groups {
     }
 }
 
-/// Whether a gateway is its member.
-fn is_held(group: &GroupListing) -> bool {
-    group
-        .assignor
-        .as_ref()
-        .is_some_and(|it| it.name == KAFKA_ASSIGNOR)
-}
-
-/// The state of a group that this gateway does not hold. If another one does, its members are about to come here.
-fn state(group: &GroupListing) -> &'static str {
-    match group.state {
-        GroupState::Empty => "Empty",
-        GroupState::Stable if !is_held(group) => "Stable",
+/// What a listing shows of a group that this gateway has not loaded.
+fn summary(group: &GroupListing) -> Header<'_> {
+    let state = match group.state() {
+        _ if group.members == 0 => EMPTY,
+        GroupState::Stable if is_native(group) => "Stable",
         _ => "PreparingRebalance",
+    };
+    match stored_header(group) {
+        Some(header) if group.is_reserved => header,
+        Some(header) => Header { state, ..header },
+        None => Header {
+            state,
+            protocol_type: if group.generation > 0 { CONSUMER } else { "" },
+            ..Header::NEW
+        },
     }
 }
 

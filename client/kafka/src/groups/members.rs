@@ -1,6 +1,5 @@
 //! The requests by which members find, join and leave their group.
 
-use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,17 +17,14 @@ use qute_client::raw;
 use qute_proto::ids::MemberId;
 use tracing::warn;
 
-use super::classic::{Answer, Joined, Profile, Sender};
-use super::{Groups, Outcome, check_name, code, each, group_error, subscription, text};
-use crate::budget::Reservation;
+use super::entries::PROTOCOL_TYPE_BYTES_MAX;
+use super::profile::{PROTOCOLS_MAX, SESSION_TIMEOUTS};
+use super::protocol::{Joined, Profile, Sender};
+use super::{Groups, Outcome, check_name, code, each, existing_topics, group_error, reserve, text};
 use crate::context::Context;
 use crate::error::{ResponseError, message};
 use crate::gateways::Node;
 
-const SESSION_TIMEOUTS_MS: RangeInclusive<i32> = 1000..=30 * 60 * 1000;
-/// The memory of a member, and of each of its protocols, besides their texts and metadata.
-const MEMBER_BYTES: usize = 1024;
-const PROTOCOL_BYTES: usize = 256;
 /// So much of the client id begins a member's id.
 const ID_PREFIX_BYTES_MAX: usize = 200;
 const KEY_OF_GROUP: i8 = 0;
@@ -119,13 +115,13 @@ impl Groups {
             sent_id.clone()
         };
         let response = JoinGroupResponse::default();
-        let joined = match answered(self.join(cx, request, &id).await).await {
+        let joined = match self.join(cx, request, &id).await {
             Ok(joined) => joined,
             Err(error) => {
-                let is_promised = error == ResponseError::MemberIdRequired;
+                let is_pending = error == ResponseError::MemberIdRequired;
                 return response
                     .with_error_code(error.code())
-                    .with_member_id(if is_promised { id } else { sent_id });
+                    .with_member_id(if is_pending { id } else { sent_id });
             }
         };
         let members = joined.members.into_iter().map(|(id, instance, metadata)| {
@@ -143,32 +139,31 @@ impl Groups {
             .with_members(members.collect())
     }
 
-    async fn join(
-        &self,
-        cx: &Context,
-        request: JoinGroupRequest,
-        id: &str,
-    ) -> Outcome<Answer<Joined>> {
+    async fn join(&self, cx: &Context, request: JoinGroupRequest, id: &str) -> Outcome<Joined> {
         let (name, is_new) = (request.group_id.as_str(), request.member_id.is_empty());
         let entered = self.enter(cx, name).await?;
-        let mut profile = profile(cx, &request)?;
-        let visit = match is_new {
-            true => self.open(cx, name).await?,
-            false => entered.ok_or(ResponseError::UnknownMemberId)?,
+        let profile = profile(cx, &request)?;
+        let visit = match entered {
+            Some(visit) => visit,
+            None if is_new => self.lock(cx, name).await?,
+            None => self.enter_as_member(cx, name).await?,
         };
         if is_new && profile.instance.is_none() && cx.version >= 4 {
-            visit.serve(|group, now| group.promise(id, profile, now))?;
+            visit
+                .serve(|group, now| group.add_pending(id, profile, now))
+                .await?;
             return Err(ResponseError::MemberIdRequired);
         }
-        let topics = subscribed(cx, &profile).await;
-        profile.topics = topics.iter().map(raw::Topic::id).collect();
-        let answer = visit.serve(|group, now| match is_new {
+        drop(request);
+        let topics = existing_topics(cx.client(), profile.topics()).await?;
+        let delayed = visit.begin(|group, now| match is_new {
             true => group.join_new(id, profile, now),
             false => group.join(id, profile, now),
-        })?;
+        });
+        let delayed = delayed.await?;
         // Without the claims, a reset before the first commit would go unnoticed.
         visit.claim(&topics);
-        Ok(answer)
+        visit.answered(delayed).await
     }
 
     pub(crate) async fn sync_group(
@@ -177,7 +172,7 @@ impl Groups {
         request: SyncGroupRequest,
     ) -> SyncGroupResponse {
         let mut response = SyncGroupResponse::default();
-        let assignment = answered(self.sync(cx, request, &mut response).await).await;
+        let assignment = self.sync(cx, request, &mut response).await;
         response
             .with_error_code(code(&assignment))
             .with_assignment(assignment.unwrap_or_default())
@@ -188,41 +183,48 @@ impl Groups {
         cx: &Context,
         request: SyncGroupRequest,
         response: &mut SyncGroupResponse,
-    ) -> Outcome<Answer<Bytes>> {
+    ) -> Outcome<Bytes> {
         let visit = self.enter_as_member(cx, &request.group_id).await?;
         let sender = Sender {
             id: &request.member_id,
             instance: request.group_instance_id.as_deref(),
             generation: request.generation_id,
         };
-        let listed = request.assignments.iter();
-        let memory = reserve(
-            cx,
-            &request.group_id,
-            listed.clone().map(|it| it.assignment.len()).sum(),
-        )?;
-        let assignments = listed.map(|it| {
-            (
-                it.member_id.as_str(),
-                Bytes::copy_from_slice(&it.assignment),
-            )
-        });
-        let answer = visit.serve(|group, now| {
+        visit.note_member(sender.id);
+        let bytes = request
+            .assignments
+            .iter()
+            .map(|it| it.assignment.len())
+            .sum();
+        let memory = reserve(cx, &request.group_id, bytes)?;
+        let delayed = visit.begin(|group, now| {
             group.heartbeat(sender, now)?;
             let differs = |sent: Option<&str>, own: &str| sent.is_some_and(|it| it != own);
             if differs(request.protocol_type.as_deref(), group.protocol_type())
-                || differs(request.protocol_name.as_deref(), group.protocol())
+                || differs(
+                    request.protocol_name.as_deref(),
+                    group.protocol_name(sender.id),
+                )
             {
                 return Err(ResponseError::InconsistentGroupProtocol);
             }
             response.protocol_type = Some(text(group.protocol_type()));
-            response.protocol_name = Some(text(group.protocol()));
+            response.protocol_name = Some(text(group.protocol_name(sender.id)));
+            let assignments = request.assignments.iter();
+            let assignments = assignments.map(|it| {
+                (
+                    it.member_id.as_str(),
+                    Bytes::copy_from_slice(&it.assignment),
+                )
+            });
             group.sync(sender, assignments.collect(), memory, now)
-        })?;
+        });
+        let delayed = delayed.await?;
         if !request.assignments.is_empty() {
             visit.release_unsubscribed();
         }
-        Ok(answer)
+        drop(request);
+        visit.answered(delayed).await
     }
 
     pub(crate) async fn heartbeat(
@@ -235,8 +237,13 @@ impl Groups {
             instance: request.group_instance_id.as_deref(),
             generation: request.generation_id,
         };
-        let visit = self.enter_as_member(cx, &request.group_id).await;
-        let outcome = visit.and_then(|it| it.serve(|group, now| group.heartbeat(sender, now)));
+        let outcome = match self.enter_as_member(cx, &request.group_id).await {
+            Ok(visit) => {
+                visit.note_member(sender.id);
+                visit.serve(|group, now| group.heartbeat(sender, now)).await
+            }
+            Err(error) => Err(error),
+        };
         HeartbeatResponse::default().with_error_code(code(&outcome))
     }
 
@@ -245,37 +252,48 @@ impl Groups {
         cx: &Context,
         mut request: LeaveGroupRequest,
     ) -> LeaveGroupResponse {
-        let mut response = LeaveGroupResponse::default();
-        let visit = match self.enter(cx, &request.group_id).await {
-            Ok(visit) => visit,
-            Err(error) => return response.with_error_code(error.code()),
-        };
         if cx.version < 3 {
             request.members = vec![MemberIdentity::default().with_member_id(request.member_id)];
         }
-        for member in request.members {
-            let (id, instance) = (member.member_id, member.group_instance_id);
-            let held = visit.as_ref().ok_or(ResponseError::UnknownMemberId);
-            let left = held
-                .and_then(|it| it.serve(|group, now| group.leave(&id, instance.as_deref(), now)));
-            if cx.version < 3 || left == Err(ResponseError::NotCoordinator) {
-                response.error_code = code(&left);
-                break;
-            }
-            let answer = MemberResponse::default()
-                .with_member_id(id)
-                .with_group_instance_id(instance);
-            response.members.push(answer.with_error_code(code(&left)));
+        let response = LeaveGroupResponse::default();
+        let outcomes = match self.leave(cx, &request.group_id, &request.members).await {
+            Ok(outcomes) => outcomes,
+            Err(error @ ResponseError::UnknownMemberId) => vec![Err(error); request.members.len()],
+            Err(error) => return response.with_error_code(error.code()),
+        };
+        if cx.version < 3 {
+            return response.with_error_code(outcomes.first().map_or(0, code));
         }
-        if let Some(visit) = visit {
-            visit.finish().await;
-        }
-        response
+        let members = request
+            .members
+            .into_iter()
+            .zip(outcomes)
+            .map(|(member, left)| {
+                MemberResponse::default()
+                    .with_member_id(member.member_id)
+                    .with_group_instance_id(member.group_instance_id)
+                    .with_error_code(code(&left))
+            });
+        response.with_members(members.collect())
     }
-}
 
-async fn answered<T>(answer: Outcome<Answer<T>>) -> Outcome<T> {
-    answer?.await.unwrap_or(Err(ResponseError::NotCoordinator))
+    async fn leave(
+        &self,
+        cx: &Context,
+        name: &str,
+        members: &[MemberIdentity],
+    ) -> Outcome<Vec<Outcome<()>>> {
+        let visit = self.enter_as_member(cx, name).await?;
+        let outcomes = visit.serve(|group, now| {
+            let leave = |it: &MemberIdentity| {
+                group.leave(&it.member_id, it.group_instance_id.as_deref(), now)
+            };
+            Ok(Vec::from_iter(members.iter().map(leave)))
+        });
+        let outcomes = outcomes.await;
+        visit.finish().await;
+        outcomes
+    }
 }
 
 /// Assignors sort members by their ids, so each begins with a name that outlasts a restart.
@@ -290,67 +308,45 @@ fn new_id(cx: &Context, request: &JoinGroupRequest) -> StrBytes {
 
 /// Copies what is kept, so that it does not pin the request's frame.
 fn profile(cx: &Context, request: &JoinGroupRequest) -> Outcome<Profile> {
-    if !SESSION_TIMEOUTS_MS.contains(&request.session_timeout_ms) {
+    let duration = |ms: i32| Duration::from_millis(ms.max(0).unsigned_abs().into());
+    let session_timeout = duration(request.session_timeout_ms);
+    if !SESSION_TIMEOUTS.contains(&session_timeout) {
         return Err(ResponseError::InvalidSessionTimeout);
     }
-    let (group, instance) = (
-        request.group_id.as_str(),
-        request.group_instance_id.as_deref(),
-    );
-    let protocols = request.protocols.iter();
-    let sizes = protocols
-        .clone()
-        .map(|it| PROTOCOL_BYTES + it.name.len() + it.metadata.len());
-    let texts = cx.client_id.len() + request.protocol_type.len() + instance.map_or(0, str::len);
-    let (bytes, limit) = (
-        sizes.sum::<usize>() + texts,
-        cx.config().limits.member_bytes_max,
-    );
-    if bytes > limit {
+    let group = request.group_id.as_str();
+    if request.protocols.len() > PROTOCOLS_MAX
+        || request.protocol_type.len() > PROTOCOL_TYPE_BYTES_MAX
+    {
         warn!(
             group,
-            bytes, limit, "a member is refused, because its subscriptions are too large"
+            "a member is refused: it may have {PROTOCOLS_MAX} protocols, and a protocol type of {PROTOCOL_TYPE_BYTES_MAX} bytes"
         );
-        return Err(ResponseError::MessageTooLarge);
+        return Err(ResponseError::InconsistentGroupProtocol);
     }
-    let duration = |ms: i32| Duration::from_millis(ms.unsigned_abs().into());
     let rebalance_ms = Some(request.rebalance_timeout_ms).filter(|it| *it > 0);
-    Ok(Profile {
-        _memory: reserve(cx, group, MEMBER_BYTES + bytes)?,
-        instance: instance.map(str::to_owned),
+    let protocols = request.protocols.iter();
+    let mut profile = Profile {
+        instance: request.group_instance_id.as_deref().map(str::to_owned),
         client_id: cx.client_id.to_string(),
         host: format!("/{}", cx.peer.ip().to_canonical()),
-        session_timeout: duration(request.session_timeout_ms),
-        rebalance_timeout: duration(rebalance_ms.unwrap_or(request.session_timeout_ms)),
+        session_timeout,
+        rebalance_timeout: rebalance_ms.map_or(session_timeout, duration),
         protocol_type: request.protocol_type.to_string(),
         protocols: protocols
             .map(|it| (it.name.to_string(), Bytes::copy_from_slice(&it.metadata)))
             .collect(),
         ..Profile::default()
-    })
-}
-
-fn reserve(cx: &Context, group: &str, bytes: usize) -> Outcome<Reservation> {
-    cx.shared.memory.groups.try_reserve(bytes).ok_or_else(|| {
+    };
+    // Kafka's limit counts the subscription of one protocol. Each assignor has a copy.
+    let largest = profile.protocols.iter().map(|it| it.1.len()).max();
+    let (bytes, limit) = (largest.unwrap_or(0), cx.config().limits.member_bytes_max);
+    if bytes > limit {
         warn!(
             group,
-            bytes, "a member is refused, because the gateway's memory for groups is used up"
+            bytes, limit, "a member is refused, because its subscription is too large"
         );
-        ResponseError::GroupMaxSizeReached
-    })
-}
-
-/// The topics of a consumer that can be found now. A commit claims the others.
-async fn subscribed(cx: &Context, profile: &Profile) -> Vec<raw::Topic> {
-    let first = profile
-        .protocols
-        .first()
-        .filter(|_| profile.protocol_type == subscription::CONSUMER);
-    let names = Vec::from_iter(
-        first
-            .and_then(|it| subscription::topics(&it.1))
-            .unwrap_or_default(),
-    );
-    let found = each(&names, |name| raw::Topic::cached(cx.client(), name)).await;
-    found.into_iter().flatten().collect()
+        return Err(ResponseError::MessageTooLarge);
+    }
+    profile._memory = reserve(cx, group, profile.bytes())?;
+    Ok(profile)
 }

@@ -1,13 +1,14 @@
-//! Kafka's classic groups and their offsets.
+//! Kafka's groups and their offsets.
 //!
-//! Members, generations and assignments live in the memory of the coordinating gateway. Offsets are those of the Qute group with
-//! the same name.
+//! Offsets are those of the Qute group with the same name, and its entries keep the members, the generation and the assignments.
 //!
 //! | file | owns |
 //! | --- | --- |
 //! | `mod.rs` | which groups this gateway holds, and who may enter them |
-//! | `held.rs` | one such group: its Qute member, its timers, and its move to another gateway |
-//! | `classic/` | the rebalance protocol (pure) |
+//! | `held/` | one such group: its Qute member, its storage, its timers, and its move to another gateway |
+//! | `protocol.rs` | the interface of the rebalance protocols |
+//! | `classic/`, `profile.rs` | the classic protocol, and what its members say about themselves (pure) |
+//! | `entries.rs`, `codec.rs` | the stored form of a group (pure) |
 //! | `members.rs` | FindCoordinator, JoinGroup, SyncGroup, Heartbeat, LeaveGroup |
 //! | `commit.rs` | OffsetCommit |
 //! | `resets.rs` | which commits without a member would undo a reset |
@@ -16,35 +17,49 @@
 //! | `subscription.rs` | the bytes of subscriptions and assignments (pure) |
 
 mod classic;
+mod codec;
 mod commit;
 mod describe;
+mod entries;
 mod held;
 mod members;
 mod offsets;
+mod profile;
+mod protocol;
 mod resets;
 mod subscription;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::join_all;
 use kafka_protocol::protocol::StrBytes;
 use parking_lot::Mutex;
+use qute_client::Client;
 use qute_client::raw::{self, Code};
 use qute_proto::group_state::has_plan;
 use qute_proto::ids::PartitionId;
-use qute_proto::v1::CommittedOffset;
+use qute_proto::v1::{CommittedOffset, GroupListing};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
+use crate::budget::Reservation;
 use crate::context::{Context, Shared};
 use crate::error::{Resource, ResponseError, kafka_error};
 use crate::gateways::{self, Gateways};
+use entries::{EMPTY, Header};
 use held::{Held, Visit};
+use protocol::Group;
 use resets::ResetReaders;
 
 /// So many groups or topics of one request are asked for at a time.
 const CALLS_AT_ONCE: usize = 32;
+/// The memory of a member, besides its texts and metadata.
+const MEMBER_BYTES: usize = 1024;
+/// How long a member's request waits for the lock or the brokers. That outlasts the lease of a dead gateway.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(8);
 
 type Outcome<T> = Result<T, ResponseError>;
 type Offsets = BTreeMap<PartitionId, CommittedOffset>;
@@ -70,7 +85,7 @@ impl Groups {
         }
     }
 
-    /// Has the members of all groups commit and go, within a few seconds. Their connections have to be served meanwhile.
+    /// Releases all groups, within a few seconds. Connections have to be served meanwhile.
     pub(crate) async fn hand_over(&self) {
         self.handing_over.cancel();
         let all = Vec::from_iter(self.held.lock().values().cloned());
@@ -88,38 +103,88 @@ impl Groups {
         is_mine.then_some(()).ok_or(ResponseError::NotCoordinator)
     }
 
-    /// Checks that the caller may read the group and has come to its coordinator. `None`: the group has no members here.
+    /// Checks that the caller may read the group and has come to its coordinator. `None`: the gateway does not hold the group.
     async fn enter(&self, cx: &Context, name: &str) -> Outcome<Option<Visit>> {
         check_name(name)?;
         if cx.config().has_logins() && !self.find(name).is_some_and(|it| it.vouches_for(&cx.caller))
         {
             let group = raw::Group::new(cx.client(), name);
-            group.check_read().await.map_err(group_error)?;
+            let checked = timeout(WAIT_TIMEOUT, group.check_read()).await;
+            checked
+                .map_err(|_| ResponseError::NotCoordinator)?
+                .map_err(group_error)?;
         }
-        let visit = self.find(name).and_then(|it| it.visit());
-        match &visit {
-            Some(visit) => visit.note(&cx.caller),
-            None => self.check_coordinator(name)?,
-        }
-        Ok(visit)
+        let Some(visit) = self.find(name).and_then(|it| it.visit()) else {
+            return self.check_coordinator(name).map(|()| None);
+        };
+        visit.note(&cx.caller);
+        visit.loaded().await?;
+        Ok(Some(visit))
     }
 
-    /// As [`Self::enter`], for a request that only a member can make.
+    /// As [`Self::enter`], for a request that only a member can make. It takes the lock only if members are stored.
     async fn enter_as_member(&self, cx: &Context, name: &str) -> Outcome<Visit> {
-        self.enter(cx, name)
-            .await?
-            .ok_or(ResponseError::UnknownMemberId)
+        if let Some(visit) = self.enter(cx, name).await? {
+            return Ok(visit);
+        }
+        let has_members = match listing(cx, name).await {
+            Ok(listing) => stored_header(&listing).is_some_and(|it| it.state != EMPTY),
+            Err(ResponseError::GroupIdNotFound) => false,
+            Err(error) => return Err(error),
+        };
+        if !has_members {
+            return Err(ResponseError::UnknownMemberId);
+        }
+        self.lock(cx, name).await
+    }
+
+    /// As [`Self::enter`], but it takes the lock in any case, and so creates the group.
+    async fn open(&self, cx: &Context, name: &str) -> Outcome<Visit> {
+        match self.enter(cx, name).await? {
+            Some(visit) => Ok(visit),
+            None => self.lock(cx, name).await,
+        }
     }
 
     /// Takes the lock of a group that the caller has entered.
-    async fn open(&self, cx: &Context, name: &str) -> Outcome<Visit> {
+    async fn lock(&self, cx: &Context, name: &str) -> Outcome<Visit> {
         loop {
             self.check_coordinator(name)?;
             match self.visit_or_start(cx, name) {
-                Ok(visit) => return visit.acquire(cx).await.map(|()| visit),
+                Ok(visit) => return visit.loaded().await.map(|()| visit),
                 Err(leaving) => leaving.ended.cancelled().await,
             }
         }
+    }
+
+    /// Shows the group to a caller that may describe it. `None`: nothing is known of Kafka's members.
+    async fn inspect<T>(
+        &self,
+        cx: &Context,
+        name: &str,
+        read: impl FnOnce(&Group) -> T,
+    ) -> Outcome<Option<T>> {
+        check_name(name)?;
+        let listing = listing(cx, name).await?;
+        if is_native(&listing) {
+            return Ok(None);
+        }
+        let visit = match self.find(name).and_then(|it| it.visit()) {
+            Some(visit) => visit,
+            None if listing.is_reserved => {
+                self.check_coordinator(name)?;
+                // A caller without `read` has to wait until a member returns, or until all have timed out.
+                let opened = self.open(cx, name).await;
+                opened.map_err(|_| ResponseError::CoordinatorLoadInProgress)?
+            }
+            None if listing.members > 0 => return self.check_coordinator(name).map(|()| None),
+            None => {
+                let group = stored_header(&listing).map(|it| it.empty_group(Duration::ZERO));
+                return Ok(group.as_ref().map(read));
+            }
+        };
+        let _ = visit.loaded().await;
+        visit.read_loaded(read).map(Some)
     }
 
     fn visit_or_start(&self, cx: &Context, name: &str) -> Result<Visit, Arc<Held>> {
@@ -144,6 +209,48 @@ impl Groups {
 fn check_name(name: &str) -> Outcome<()> {
     let is_valid = qute_proto::group::check_name(name).is_ok() && name != gateways::GROUP;
     is_valid.then_some(()).ok_or(ResponseError::InvalidGroupId)
+}
+
+async fn listing(cx: &Context, name: &str) -> Outcome<GroupListing> {
+    let group = raw::Group::new(cx.client(), name);
+    let described = timeout(WAIT_TIMEOUT, group.describe()).await;
+    let described = described.map_err(|_| ResponseError::NotCoordinator)?;
+    Ok(described.map_err(group_error)?.group.unwrap_or_default())
+}
+
+/// Whether it is a queue, or has Qute's own clients as members.
+fn is_native(listing: &GroupListing) -> bool {
+    let assignor = listing.assignor.as_ref();
+    listing.queue.is_some() || assignor.is_some_and(|it| it.name != raw::KAFKA_ASSIGNOR)
+}
+
+fn stored_header(listing: &GroupListing) -> Option<Header<'_>> {
+    Header::decode(&listing.entries_header).filter(|_| !is_native(listing))
+}
+
+/// Leaves out those that the caller may not describe, too.
+async fn existing_topics(client: &Client, names: BTreeSet<&str>) -> Outcome<Vec<raw::Topic>> {
+    let names = Vec::from_iter(names);
+    let mut topics = Vec::new();
+    for found in each(&names, |name| raw::Topic::cached(client, name)).await {
+        match found.map_err(topic_error) {
+            Err(error @ ResponseError::CoordinatorNotAvailable) => return Err(error),
+            found => topics.extend(found),
+        }
+    }
+    Ok(topics)
+}
+
+/// Takes memory from the share of the caller's login.
+fn reserve(cx: &Context, group: &str, bytes: usize) -> Outcome<Reservation> {
+    cx.caller.memory.groups.try_reserve(bytes).ok_or_else(|| {
+        warn!(
+            group,
+            bytes,
+            "a member is refused, because its login's share of --memory for groups is used up"
+        );
+        ResponseError::GroupMaxSizeReached
+    })
 }
 
 async fn all_offsets(cx: &Context, name: &str) -> Outcome<Offsets> {

@@ -1,4 +1,4 @@
-//! OffsetFetch and OffsetDelete. Every gateway serves them for every group.
+//! OffsetFetch, which every gateway serves for every group, and OffsetDelete.
 //!
 //! A consumer that is told of no offset resets its position. So the failure of a fetch is set for the group and also for each
 //! partition, because aiokafka reads only the latter. A passing one is NOT_COORDINATOR, on which all clients ask again.
@@ -23,7 +23,6 @@ use qute_proto::internal::CommitMetadata;
 use qute_proto::v1::CommittedOffset;
 use tokio::time::timeout;
 
-use super::classic::Classic;
 use super::{
     Groups, Offsets, Outcome, check_name, code, each, group_error, partition_of, subscription,
     text, topic_error,
@@ -128,19 +127,26 @@ impl Groups {
         check_name(&request.group_id)?;
         let group = raw::Group::new(cx.client(), &request.group_id);
         // This checks the right, and that the group exists.
-        group.delete_offsets(&[]).await.map_err(group_error)?;
+        match group.delete_offsets(&[]).await.map_err(group_error) {
+            Ok(()) | Err(ResponseError::NonEmptyGroup) => {}
+            Err(error) => return Err(error),
+        }
         let described = group.describe().await.map_err(group_error)?;
         if described.group.is_some_and(|it| it.queue.is_some()) {
             return Err(ResponseError::InconsistentGroupProtocol);
         }
         let offsets = group.offsets().await.map_err(group_error)?;
         super::refuse_transform(&request.group_id, &offsets)?;
-        let mut subscribed = BTreeSet::new();
-        if let Some(held) = self.find(&request.group_id) {
-            if held.read(|it| it.protocol_type() != subscription::CONSUMER) {
+        let subscribed = self.inspect(cx, &request.group_id, |it| {
+            if it.member_count() > 0 && it.protocol_type() != subscription::CONSUMER {
                 return Err(ResponseError::NonEmptyGroup);
             }
-            subscribed = held.read(Classic::topics);
+            Ok(BTreeSet::from_iter(
+                it.subscribed_topics().into_iter().map(str::to_owned),
+            ))
+        });
+        let subscribed = subscribed.await?.transpose()?.unwrap_or_default();
+        if let Some(held) = self.find(&request.group_id) {
             held.release_unsubscribed();
             // The broker refuses what is still claimed.
             let _ = timeout(RELEASE_TIMEOUT, held.membership.released()).await;
@@ -150,7 +156,7 @@ impl Groups {
         for (asked, topic) in request.topics.into_iter().zip(found) {
             let partitions = asked.partitions.iter().map(|it| {
                 let outcome = match partition_of(&topic, it.partition_index) {
-                    Ok(id) if subscribed.contains(&id.topic) => {
+                    Ok(_) if subscribed.contains(asked.name.as_str()) => {
                         Err(ResponseError::GroupSubscribedToTopic)
                     }
                     found => found.map(|id| doomed.insert(id)),

@@ -14,7 +14,7 @@ use qute_proto::internal::{CommitMetadata, Field};
 use qute_proto::v1::CommittedOffset;
 
 use super::Offsets;
-use super::classic::FENCE_MAX;
+use super::held::FENCE_MAX;
 use crate::context::Context;
 
 /// The time in which a member learns of its eviction, and that in which it finishes its records.

@@ -4,6 +4,9 @@ use ResponseError::*;
 use proptest::prelude::*;
 
 use super::*;
+use crate::budget::Budget;
+use crate::groups::MEMBER_BYTES;
+use crate::groups::protocol::{Answer, Encoded, Protocol, Restore};
 
 /// Sessions last 10 s, and rebalances 30 s.
 fn profile(protocols: &[&str]) -> Profile {
@@ -42,12 +45,16 @@ fn got<T>(mut answer: Answer<T>) -> Outcome<T> {
 struct Rig {
     group: Classic,
     now: Instant,
+    /// The generation and the entries at the last reported change.
+    stored: (i32, Encoded),
 }
 
 impl Rig {
     fn new() -> Self {
+        let group = Classic::empty(Duration::from_secs(3), 0, "");
         Self {
-            group: Classic::new(Duration::from_secs(3)),
+            stored: (0, group.encode()),
+            group,
             now: Instant::now(),
         }
     }
@@ -58,13 +65,39 @@ impl Rig {
         let _joins = [rig.join("a", dynamic()), rig.join("b", leader)];
         rig.pass(3);
         assert_eq!(got(rig.sync("b").unwrap()).unwrap(), "b");
+        rig.sync("a").unwrap();
         rig
     }
 
     fn run<T>(&mut self, change: impl FnOnce(&mut Classic, Instant) -> T) -> T {
         let result = change(&mut self.group, self.now);
         self.group.advance(self.now);
+        self.store();
         result
+    }
+
+    fn store(&mut self) {
+        let state = (self.group.generation, self.group.encode());
+        assert!(
+            self.group.take_changed() || state == self.stored,
+            "a change was not reported"
+        );
+        assert!(state.0 >= self.stored.0);
+        self.stored = state;
+    }
+
+    /// Another coordinator goes on after an hour.
+    fn reload(&mut self) {
+        self.now += Duration::from_secs(3600);
+        let restore = Restore {
+            generation: self.stored.0,
+            protocol_type: "consumer",
+            initial_delay: self.group.initial_delay,
+            now: self.now,
+            reserve: &|_| Some(Reservation::default()),
+        };
+        self.group = Classic::decode(&self.stored.1, &restore).unwrap();
+        assert_eq!(self.group.encode(), self.stored.1);
     }
 
     /// Advances only when the group asks for it.
@@ -72,6 +105,7 @@ impl Rig {
         self.now += Duration::from_secs(seconds);
         while let Some(due) = self.group.next_due().filter(|it| *it <= self.now) {
             self.group.advance(due);
+            self.store();
             assert!(self.group.next_due().is_none_or(|it| it > due));
         }
     }
@@ -187,7 +221,9 @@ fn waiting_join_is_answered_when_the_last_other_member_leaves_expires_or_overrun
     ];
     for go in ways {
         let mut rig = Rig::stable(dynamic());
-        rig.group.promise("vanishes", dynamic(), rig.now).unwrap();
+        rig.group
+            .add_pending("vanishes", dynamic(), rig.now)
+            .unwrap();
         drop(rig.join("hangs up", dynamic()));
         let waiting = rig.join("b", dynamic());
         go(&mut rig);
@@ -227,13 +263,73 @@ fn static_member_restarts_without_a_rebalance_unless_it_has_other_topics() {
     let changed = rig.join(
         "d",
         Profile {
-            topics: [TopicId::GROUPS].into(),
+            protocols: vec![("range".into(), Bytes::from_static(b"\0\0\0\0\0\x01\0\x01t"))],
             ..fixed()
         },
     );
     assert_eq!(rig.beat("a"), Err(RebalanceInProgress));
     rig.run(|it, now| it.leave("", Some("host"), now)).unwrap();
     assert_eq!(got(changed), Err(UnknownMemberId));
+}
+
+#[test]
+fn follower_that_never_syncs_is_removed_although_the_leader_has_synced() {
+    let mut rig = Rig::stable(dynamic());
+    let _joins = ["b", "a"].map(|it| rig.join(it, dynamic()));
+    rig.sync("b").unwrap();
+    for _ in 0..6 {
+        assert_eq!(["a", "b"].map(|it| rig.beat(it)), [Ok(()); 2]);
+        rig.pass(5);
+    }
+    assert_eq!(
+        ["a", "b"].map(|it| rig.beat(it)),
+        [Err(UnknownMemberId), Err(RebalanceInProgress)]
+    );
+}
+
+#[test]
+fn reloaded_member_has_one_whole_session_timeout_to_return() {
+    let mut rig = Rig::stable(dynamic());
+    rig.pass(9);
+    rig.reload();
+    rig.pass(9);
+    assert_eq!(got(rig.sync("b").unwrap()).unwrap(), "b");
+    let [new, _leader] = ["c", "b"].map(|it| rig.join(it, dynamic()));
+    assert!(new.is_empty());
+    rig.pass(1);
+    assert_eq!(
+        (got(new).unwrap().generation, rig.beat("a")),
+        (2, Err(UnknownMemberId))
+    );
+}
+
+#[test]
+fn next_coordinator_knows_the_new_id_of_a_static_member() {
+    let mut rig = Rig::stable(fixed());
+    got(rig.join("c", fixed())).unwrap();
+    rig.reload();
+    let senders = ["b", "c"].map(|it| Sender {
+        instance: Some("host"),
+        ..sender(it, 1)
+    });
+    assert_eq!(
+        senders.map(|it| rig.group.heartbeat(it, rig.now)),
+        [Err(FencedInstanceId), Ok(())]
+    );
+}
+
+#[test]
+fn pending_member_id_keeps_little_memory_and_not_for_long() {
+    let (mut rig, memory) = (Rig::new(), Budget::new(1 << 20));
+    let large = Profile {
+        session_timeout: Duration::from_mins(30),
+        _memory: memory.try_reserve(60_000).unwrap(),
+        ..dynamic()
+    };
+    rig.group.add_pending("a", large, rig.now).unwrap();
+    assert_eq!(memory.used(), MEMBER_BYTES);
+    rig.pass(30);
+    assert_eq!(memory.used(), 0);
 }
 
 proptest! {
@@ -250,15 +346,20 @@ proptest! {
                 0..4 => joins.push(rig.join(id, profile)),
                 4..7 => syncs.extend(rig.sync(id)),
                 7 => _ = rig.run(|it, now| it.leave(id, None, now)),
-                8 if who == 0 => rig.run(Classic::evict),
-                8 => rig.group.promise("promised", dynamic(), rig.now).unwrap(),
+                8 if who < 3 && !rig.stored.1.members.is_empty() => {
+                    joins.retain(|it: &Answer<Joined>| !it.is_empty());
+                    syncs.retain(|it: &Answer<Bytes>| !it.is_empty());
+                    rig.reload();
+                }
+                8 => rig.group.add_pending("pending", dynamic(), rig.now).unwrap(),
                 9 => prop_assert!(rig.commit(id, rig.group.generation + 1).is_err()),
                 _ => rig.pass(3 * who as u64),
             }
             prop_assert!(!rig.group.is_stable() || rig.group.members.contains_key(&rig.group.leader));
         }
         rig.pass(100);
-        prop_assert!(rig.group.is_unused() && syncs.iter().all(|it| !it.is_empty()));
+        prop_assert!(rig.group.members.is_empty() && rig.group.next_due().is_none());
+        prop_assert!(syncs.iter().all(|it| !it.is_empty()));
         let mut leaders = BTreeMap::new();
         for joined in joins.into_iter().flat_map(got) {
             // These two are one static member.
