@@ -42,6 +42,14 @@ pub const AUTO_COMPACT: &str = "auto_compact";
 #[doc(hidden)]
 pub const KAFKA_PREFIX: &str = "kafka.";
 
+/// The topic setting that says how long a table keeps every record: a duration, or `off`.
+#[doc(hidden)]
+pub const HISTORY_MS: &str = "history_ms";
+
+/// The topic setting with which the Kafka gateway refuses records without a key: `true` or `false`.
+#[doc(hidden)]
+pub const REQUIRE_KEYS: &str = "require_keys";
+
 /// The topic setting that names the groups for which retention waits.
 #[doc(hidden)]
 pub const RETENTION_GROUPS: &str = "retention_groups";
@@ -72,6 +80,32 @@ pub fn auto_compact(config: &BTreeMap<String, String>) -> Option<bool> {
 pub fn is_compacted<'a>(config: impl IntoIterator<Item = (&'a String, &'a String)>) -> bool {
     let mut config = config.into_iter();
     config.any(|(key, value)| key == CLEANUP && value == CLEANUP_COMPACT)
+}
+
+/// The [`HISTORY_MS`] of a table, unless it is off.
+#[doc(hidden)]
+#[must_use]
+pub fn history_ms(config: &BTreeMap<String, String>) -> Option<u64> {
+    let history_ms = config.get(HISTORY_MS)?.parse().ok()?;
+    is_compacted(config).then_some(history_ms)
+}
+
+/// The age below which the log keeps its records, by `retention_ms` and [`HISTORY_MS`]. `None` is no limit.
+#[doc(hidden)]
+#[must_use]
+pub fn log_retention_ms(config: &BTreeMap<String, String>) -> Option<u64> {
+    let retention_ms: u64 = match config.get("retention_ms") {
+        Some(ms) => ms.parse().ok()?,
+        None => RETENTION_MS_DEFAULT,
+    };
+    Some(retention_ms.max(history_ms(config).unwrap_or(0)))
+}
+
+/// Whether a topic is a table, or has [`REQUIRE_KEYS`].
+#[doc(hidden)]
+#[must_use]
+pub fn requires_keys(config: &BTreeMap<String, String>) -> bool {
+    is_compacted(config) || config.get(REQUIRE_KEYS).is_some_and(|it| it == "true")
 }
 
 /// The names in a value of the topic setting `retention_groups`.

@@ -15,6 +15,8 @@ const SETTINGS_HELP: &str = "Settings:\n  \
     record_bytes_max  the largest record, 1 byte to 1MiB\n  \
     cleanup           delete, or compact: keep the latest value of each key (`qute topic compact`)\n  \
     auto_compact      true or false: whether `qute agent` compacts it; true in new clusters\n  \
+    history_ms        how long a table keeps every record, also for Kafka's consumers; or off\n  \
+    require_keys      true or false: whether the Kafka gateway refuses records without a key\n  \
     durability        disk\n  \
     timestamp         create\n  \
     retention_ms      how long records are kept: a duration (7d), or -1 for no limit\n  \

@@ -323,14 +323,20 @@ impl Client {
         check_name(name).map_err(|error| Error::topic_name(&error))?;
         let deadline = env::deadline(self.shared.config.call_timeout);
         let topic = self.incarnation(name, deadline).await?;
-        self.delete_incarnation(&topic, deadline).await
+        self.delete_incarnation(&topic, false, deadline).await
     }
 
-    pub(crate) async fn delete_incarnation(&self, topic: &Topic, deadline: Instant) -> Result<()> {
+    pub(crate) async fn delete_incarnation(
+        &self,
+        topic: &Topic,
+        with_snapshots: bool,
+        deadline: Instant,
+    ) -> Result<()> {
         let name = &*topic.name;
         let request = v1::DeleteTopicRequest {
             name: name.to_owned(),
             topic_id: topic.id.to_wire(),
+            with_snapshots,
         };
         let routing = &self.shared.routing;
         match routing

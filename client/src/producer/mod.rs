@@ -226,6 +226,7 @@ mod tests {
             retention_ms: None,
             retention_groups: Vec::new(),
             is_compacted: false,
+            is_linked: false,
             batch_bytes: usize::MAX,
             settings: Default::default(),
             key_ranges: KeyRanges::equal(1),

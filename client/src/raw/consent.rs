@@ -5,7 +5,10 @@
 
 use std::collections::BTreeMap;
 
-use qute_proto::topic::{AUTO_COMPACT, KAFKA_PREFIX, auto_compact, is_compacted};
+use qute_proto::topic::{
+    AUTO_COMPACT, HISTORY_MS, KAFKA_PREFIX, REQUIRE_KEYS, auto_compact, is_compacted,
+    log_retention_ms,
+};
 
 use super::metadata::{self, AGENTS_LEVEL};
 use crate::client::Client;
@@ -54,6 +57,13 @@ impl Consent {
         let wanted = auto_compact(exported).or(is_compacted(exported).then_some(false));
         let mut config = exported.clone();
         config.retain(|key, _| self.can_be_given() || !key.starts_with(KAFKA_PREFIX));
+        if !self.can_be_given() {
+            config.retain(|key, _| key != HISTORY_MS && key != REQUIRE_KEYS);
+            let kept_ms = log_retention_ms(exported);
+            if kept_ms != log_retention_ms(&config) {
+                config.extend(kept_ms.map(|it| ("retention_ms".to_owned(), it.to_string())));
+            }
+        }
         match wanted.zip(self.default) {
             Some((wanted, default)) if wanted != default => {
                 config.insert(AUTO_COMPACT.to_owned(), wanted.to_string())
@@ -67,6 +77,19 @@ impl Consent {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn copy_below_level_5_keeps_the_history_by_its_retention() {
+        let settings = [
+            ("cleanup", "compact"),
+            ("retention_ms", "5"),
+            (HISTORY_MS, "9"),
+            (REQUIRE_KEYS, "true"),
+        ];
+        let table = BTreeMap::from(settings.map(|(key, value)| (key.to_owned(), value.to_owned())));
+        let copy = Consent::default().import(&table);
+        assert_eq!(Vec::from_iter(copy.into_values()), ["compact", "9"]);
+    }
 
     #[test]
     fn copy_has_the_declared_configs_wherever_they_can_be_kept() {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use qute_proto::ids::TopicId;
-use qute_proto::topic::check_name;
+use qute_proto::topic::{SNAPSHOT_SUFFIX, check_name, is_compacted};
 use qute_proto::v1;
 
 use super::Topic;
@@ -34,7 +34,7 @@ pub struct ListedTopic {
     pub id: TopicId,
     /// The number of its partitions.
     pub partitions: u32,
-    /// It holds snapshots, and patterns must not match it.
+    /// It holds snapshots, which Kafka's clients must not see.
     pub is_hidden: bool,
     /// The voting replicas of the partition that has the fewest.
     pub voters: usize,
@@ -78,18 +78,22 @@ pub(super) async fn head(client: &Client) -> Result<v1::MetadataResponse> {
 
 /// All topics that the client may describe, by name: from the controller, or from any broker while that is silent.
 pub async fn list_topics(client: &Client) -> Result<Vec<ListedTopic>> {
-    let request = v1::MetadataRequest {
-        names: true,
-        ..Default::default()
-    };
-    let answer = ask(client, request).await?;
-    let names = BTreeSet::from_iter(answer.names);
+    let answer = ask(client, v1::MetadataRequest::default()).await?;
+    // Without links, only the name and the retention show what a topic holds.
+    let lacks_links = answer.feature_level < AGENTS_LEVEL;
+    let tables = answer
+        .topics
+        .iter()
+        .filter(|it| lacks_links && is_compacted(&it.config));
+    let unlinked = BTreeSet::from_iter(tables.map(|it| format!("{}{SNAPSHOT_SUFFIX}", it.name)));
     let topics = answer.topics.into_iter().filter(|it| !it.internal);
     let mut topics = Vec::from_iter(topics.filter_map(|it| {
         Some(ListedTopic {
             id: TopicId::from_wire(&it.topic_id)?,
             partitions: u32::try_from(it.partitions.len()).ok()?,
-            is_hidden: !it.table_id.is_empty() && !names.contains(&it.name),
+            is_hidden: !it.table_id.is_empty()
+                || (unlinked.contains(&it.name)
+                    && it.config.get("retention_ms").is_some_and(|ms| ms == "-1")),
             voters: it
                 .partitions
                 .iter()
@@ -209,7 +213,7 @@ impl Topic {
     /// Deletes it with its records.
     pub async fn delete(&self, client: &Client) -> Result<()> {
         client
-            .delete_incarnation(&self.known, self.deadline())
+            .delete_incarnation(&self.known, false, self.deadline())
             .await
     }
 }

@@ -1,11 +1,13 @@
-//! Whether the brokers have linked the topic `NAME.snapshot` to the table `NAME`.
+//! What the topic `NAME.snapshot` is to the table `NAME`, and what a change of `cleanup` has to do with it.
 
-use qute_proto::topic::{SNAPSHOT_SUFFIX, is_compacted};
+use qute_proto::topic::{SNAPSHOT_SUFFIX, is_compacted, requires_keys};
 
+use super::Topic;
 use super::metadata::AGENTS_LEVEL;
 use crate::client::Client;
 use crate::env;
 use crate::error::Result;
+use crate::table::{Conversion, convert};
 
 /// What the topic `NAME.snapshot` is to `NAME`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,5 +44,56 @@ impl Snapshots {
             (Some(_), Some(_)) => Self::Linked,
             (None, Some(_)) => Self::Orphaned,
         })
+    }
+}
+
+impl Topic {
+    /// Whether it is linked to a present or deleted table.
+    #[must_use]
+    pub fn holds_snapshots(&self) -> bool {
+        self.known.is_linked
+    }
+
+    /// Whether it is a table, or has `require_keys`.
+    #[must_use]
+    pub fn requires_keys(&self) -> bool {
+        requires_keys(&self.known.settings)
+    }
+
+    /// Deletes it, and has the brokers delete its linked snapshot topic.
+    pub async fn delete_with_snapshots(&self, client: &Client) -> Result<()> {
+        client
+            .delete_incarnation(&self.known, true, self.deadline())
+            .await
+    }
+
+    /// The `history_ms` of a table.
+    #[must_use]
+    pub fn history_ms(&self) -> Option<u64> {
+        self.known.history_ms()
+    }
+
+    /// Whether the log of a partition starts above 0.
+    pub async fn has_deleted_records(&self) -> Result<bool> {
+        for bounds in self.bounds().await {
+            if bounds?.start > 0 {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Lets a topic that has just got `cleanup=compact` begin with what its log has. That needs a compactor's rights to the
+    /// topics only if it has deleted records.
+    pub async fn begin_table(&self, client: &Client) -> Result<()> {
+        match self.has_deleted_records().await? {
+            true => self.convert(client, Conversion::ToTable).await,
+            false => Ok(()),
+        }
+    }
+
+    /// Takes a step of a change of `cleanup`. It can be repeated.
+    pub async fn convert(&self, client: &Client, conversion: Conversion) -> Result<()> {
+        convert(client, &self.known, conversion).await
     }
 }

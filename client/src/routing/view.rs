@@ -70,6 +70,8 @@ pub(crate) struct Topic {
     pub(crate) retention_groups: Vec<String>,
     /// It has `cleanup=compact`.
     pub(crate) is_compacted: bool,
+    /// It holds the snapshots of a present or deleted table.
+    pub(crate) is_linked: bool,
     /// Producers make no larger batches of several records.
     pub(crate) batch_bytes: usize,
     /// All that it has set.
@@ -92,6 +94,7 @@ impl Topic {
             retention_ms: None,
             retention_groups: Vec::new(),
             is_compacted: false,
+            is_linked: false,
             batch_bytes: usize::MAX,
             settings: Default::default(),
             leaders: vec![None],
@@ -101,6 +104,10 @@ impl Topic {
 
     pub(crate) fn partitions(&self) -> u32 {
         u32::try_from(self.leaders.len()).unwrap_or(u32::MAX)
+    }
+
+    pub(crate) fn history_ms(&self) -> Option<u64> {
+        qute_proto::topic::history_ms(&self.settings)
     }
 
     /// Where an added partition has its keys from.
@@ -594,6 +601,7 @@ fn read_topic(info: &v1::TopicInfo, base: Option<&Topic>) -> Result<Topic> {
             .map(str::to_owned)
             .collect(),
         is_compacted: qute_proto::topic::is_compacted(&info.config),
+        is_linked: !info.table_id.is_empty(),
         batch_bytes: info
             .config
             .get("batch_bytes")

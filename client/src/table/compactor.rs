@@ -10,6 +10,7 @@
 
 mod budget;
 mod context;
+mod conversion;
 mod input;
 mod key_index;
 mod live;
@@ -29,6 +30,8 @@ use crate::error::Result;
 use crate::record::Name;
 use context::Context;
 pub use context::Settings;
+pub use conversion::Conversion;
+pub(crate) use conversion::convert;
 pub use pool::{Pool, Round};
 
 /// Writes the snapshots of a topic with `cleanup=compact`, after which retention frees its log. Plain consumers then see only
@@ -65,14 +68,14 @@ impl Compaction {
             partition,
             outcome: Outcome::NotDue,
             cut: last.map_or(0, |it| it.header.cut.offset),
-            keys: last.map_or(0, |it| it.header.records),
+            keys: last.map_or(0, |it| it.keys()),
             keyless_records: 0,
         }
     }
 
     fn describe(&mut self, last: &Snapshot) {
         self.cut = last.header.cut.offset;
-        self.keys = last.header.records;
+        self.keys = last.keys();
     }
 }
 

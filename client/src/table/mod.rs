@@ -32,7 +32,8 @@ mod source;
 mod state;
 
 pub use changes::Change;
+pub(crate) use compactor::convert;
 pub use compactor::{Compaction, Compactor, Outcome};
 #[doc(hidden)]
-pub use compactor::{Pool, Round, Settings};
+pub use compactor::{Conversion, Pool, Round, Settings};
 pub use handle::{Table, TableBuilder, Watch};

@@ -19,7 +19,9 @@ pub(super) struct Snapshot {
     pub(super) start: u64,
     /// How many of its records are stored.
     pub(super) stored: u64,
-    /// What these take in a table.
+    /// The last of them is a deletion, which a table with `history_ms` keeps.
+    pub(super) has_deletion: bool,
+    /// What they take in a table.
     pub(super) bytes: u64,
     /// Of its last record or marker in the snapshot topic.
     pub(super) last: Fingerprint,
@@ -31,9 +33,16 @@ impl Snapshot {
             header,
             start,
             stored: 0,
+            has_deletion: false,
             bytes: 0,
             last: Fingerprint::default(),
         }
+    }
+
+    pub(super) fn keys(&self) -> u64 {
+        self.header
+            .records
+            .saturating_sub(u64::from(self.has_deletion))
     }
 }
 
@@ -93,6 +102,7 @@ impl Scan {
             (record.offset, record.broker_time_ms) = origin;
             record.topic = Arc::clone(&self.topic);
             snapshot.stored += 1;
+            snapshot.has_deletion |= record.value.is_none();
             snapshot.bytes += memory_bytes(&record) as u64;
             snapshot.last = last;
             step.record = Some(record);

@@ -51,6 +51,12 @@ impl Source {
         if !topic.is_compacted {
             return Err(not_compacted(&topic.name));
         }
+        Self::new(client, topic)
+    }
+
+    /// Also of a topic that is no table at present.
+    pub(super) fn new(client: &Client, topic: Arc<Topic>) -> Result<Self> {
+        let name = &topic.name;
         let name_bytes_max = NAME_BYTES_MAX - SNAPSHOT_SUFFIX.len();
         if name.len() > name_bytes_max {
             let problem = format!("the name of a table has at most {name_bytes_max} bytes");

@@ -276,6 +276,7 @@ async fn groups_topic_is_not_for_programs_to_write_read_or_change() {
     let delete = DeleteTopicRequest {
         name: GROUPS_NAME.to_owned(),
         topic_id: TopicId::GROUPS.to_wire(),
+        with_snapshots: false,
     };
     let create = CreateTopicRequest {
         name: GROUPS_NAME.to_owned(),

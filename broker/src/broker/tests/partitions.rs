@@ -186,6 +186,7 @@ async fn writes_to_a_topic_created_again_are_told_so_finally_by_every_broker() {
     let request = DeleteTopicRequest {
         name: "t".to_owned(),
         topic_id: old.clone(),
+        with_snapshots: false,
     };
     let refused = admin
         .delete_topic(request)

@@ -21,6 +21,7 @@ pub(super) async fn run(admin: &Admin, metadata: &Metadata) {
             let request = DeleteTopicRequest {
                 name,
                 topic_id: id.to_wire(),
+                with_snapshots: false,
             };
             // The usual causes: another broker is the controller, or the topic is gone.
             if let Err(error) = admin.delete_topic(request).await {

@@ -11,6 +11,8 @@
 //! | `timestamp` | `create` | yes: records keep the time of their producer |
 //! | `cleanup` | `delete`, `compact` | yes: `compact` waits for the group `qute-compact`, and ignores `retention_bytes` |
 //! | `auto_compact` | `true`, `false` | in agents; brokers delete the snapshots of such a table after it |
+//! | `history_ms` | a duration, `off` | yes: the log of a table is kept at least so long; also in compactors and gateways |
+//! | `require_keys` | `true`, `false` | in gateways |
 //! | `retention_ms`, `retention_bytes` | a duration or size, -1 for no limit | yes |
 //! | `retention_groups` | up to 8 groups, with commas | yes: age deletes only what they have committed |
 //! | `batch_bytes` | 1 KiB to 4 MiB, -1 for no limit | in producers; brokers take larger batches |
@@ -22,13 +24,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use qute_env::Threshold;
 use qute_proto::topic::{
-    AUTO_COMPACT, CLEANUP_COMPACT, COMPACT_GROUP, KAFKA_PREFIX, RETENTION_GROUPS,
-    RETENTION_GROUPS_MAX, is_compacted,
+    AUTO_COMPACT, CLEANUP_COMPACT, COMPACT_GROUP, HISTORY_MS, KAFKA_PREFIX, REQUIRE_KEYS,
+    RETENTION_GROUPS, RETENTION_GROUPS_MAX, history_ms, is_compacted, log_retention_ms,
 };
 
 use super::limits;
 
 const AUTOMATIC: &str = "auto";
+const OFF: &str = "off";
 const KIB: u64 = 1024;
 const MIB: u64 = 1024 * KIB;
 const GIB: u64 = 1024 * MIB;
@@ -48,13 +51,18 @@ const KAFKA_BYTES_MAX: usize = 4096;
 /// S25: older releases would ignore these, and could not unset them.
 pub const OF_LEVEL_4: [&str; 2] = [BATCH_BYTES, RETENTION_GROUPS];
 
-const KEYS: [&str; 12] = [
+/// The same for the next feature level.
+pub const OF_LEVEL_5: [&str; 3] = [AUTO_COMPACT, HISTORY_MS, REQUIRE_KEYS];
+
+const KEYS: [&str; 14] = [
     AUTO_COMPACT,
     BATCH_BYTES,
     "cleanup",
     "durability",
+    HISTORY_MS,
     "record_bytes_max",
     REPLICAS,
+    REQUIRE_KEYS,
     "retention_bytes",
     RETENTION_GROUPS,
     "retention_ms",
@@ -140,6 +148,13 @@ impl TopicSettings {
             settings.retention_bytes = None;
             settings.retention_groups.push(COMPACT_GROUP.to_owned());
         }
+        if history_ms(config).is_some()
+            && let Some(ms) = log_retention_ms(config)
+        {
+            settings.retention_ms = Some(ms);
+            // Whole segments are deleted, so an old value could otherwise stay twice as long.
+            settings.segment_ms = settings.segment_ms.min((ms / 8).max(1000));
+        }
         settings
     }
 }
@@ -162,8 +177,10 @@ pub fn defaults(segment_bytes: u64, auto_compact: bool) -> BTreeMap<&'static str
         (BATCH_BYTES, limit(None)),
         ("cleanup", "delete".to_owned()),
         ("durability", "disk".to_owned()),
+        (HISTORY_MS, OFF.to_owned()),
         ("record_bytes_max", record_bytes_max.to_string()),
         (REPLICAS, AUTOMATIC.to_owned()),
+        (REQUIRE_KEYS, false.to_string()),
         ("retention_bytes", limit(retention_bytes)),
         (RETENTION_GROUPS, retention_groups.join(",")),
         ("retention_ms", limit(retention_ms)),
@@ -312,8 +329,10 @@ fn normal_value(key: &str, value: &str) -> Result<String, SettingsError> {
         "timestamp" => Err(bad("only `create` (the producer's time) for now")),
         "cleanup" if value == "delete" || value == CLEANUP_COMPACT => Ok(value.to_owned()),
         "cleanup" => Err(bad("`delete` or `compact`")),
-        AUTO_COMPACT if value == "true" || value == "false" => Ok(value.to_owned()),
-        AUTO_COMPACT => Err(bad("`true` or `false`")),
+        HISTORY_MS if value == OFF || value == "0" => Ok(value.to_owned()),
+        HISTORY_MS => within(duration_ms(value), 0, u64::MAX, "a duration or `off`"),
+        AUTO_COMPACT | REQUIRE_KEYS if value == "true" || value == "false" => Ok(value.to_owned()),
+        AUTO_COMPACT | REQUIRE_KEYS => Err(bad("`true` or `false`")),
         _ if is_kafka_key(key) => match value.bytes().all(|it| matches!(it, b' '..=b'~')) {
             true => Ok(value.to_owned()),
             false => Err(bad("printable ASCII")),
@@ -445,6 +464,8 @@ mod tests {
             ("cleanup", "compact,delete"),
             ("timestamp", "append"),
             ("auto_compact", "yes"),
+            ("history_ms", "-1"),
+            ("require_keys", "1"),
             ("kafka.flush.ms", "1\n"),
             ("segment_ms", "1"),
             ("batch_bytes", "1023"),

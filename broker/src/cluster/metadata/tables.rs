@@ -7,6 +7,8 @@
 //!  linked --table deleted, with `auto_compact`--> orphaned --a grace period, or the name is used again--> deleted
 //!        '--table deleted, without it-----------> an ordinary topic
 //! ```
+//!
+//! A deletion `with_snapshots` counts as one with `auto_compact`.
 
 use std::sync::Arc;
 

@@ -8,7 +8,7 @@ use qute_client::group::GroupLag;
 use qute_client::{
     Client, ListedOffset, OffsetQuery, OffsetSpec, Result, TopicDescription, TopicId,
 };
-use qute_proto::topic::{COMPACT_GROUP, RETENTION_MS_DEFAULT, is_compacted, retention_groups};
+use qute_proto::topic::{COMPACT_GROUP, is_compacted, log_retention_ms, retention_groups};
 
 /// A broker takes 10,000 in one call.
 const QUERIES_AT_ONCE: usize = 5000;
@@ -30,8 +30,7 @@ impl<'a> Retention<'a> {
         let groups = retention_groups(setting("retention_groups").unwrap_or_default());
         Self {
             topic,
-            age_ms: setting("retention_ms")
-                .map_or(Some(RETENTION_MS_DEFAULT), |it| it.parse().ok()),
+            age_ms: log_retention_ms(&topic.config),
             bytes: setting("retention_bytes")
                 .filter(|_| !is_compacted(&topic.config))
                 .and_then(|it| it.parse().ok()),

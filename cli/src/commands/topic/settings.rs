@@ -100,12 +100,18 @@ pub(super) async fn alter(
     }
     if touched.contains("cleanup")
         || touched.contains("auto_compact")
+        || touched.contains("history_ms")
         || touched.contains("retention_bytes")
     {
         table_warnings::after_settings(&client, &topic).await;
     }
     if touched.contains("cleanup") && qute_proto::topic::is_compacted(&topic.config) {
         table_warnings::warn_of_foreign_snapshots(&client, &topic).await;
+    } else if touched.contains("cleanup") {
+        table_warnings::warn_of_hidden_keys(&client, name).await;
+    }
+    if touched.contains("retention_ms") {
+        table_warnings::tell_history(&topic);
     }
     match global.output {
         Output::Json | Output::Jsonl => output::print(&settings, global.output),

@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use qute_client::raw::{Consent, Snapshots};
 use qute_client::{Client, TopicDescription};
-use qute_proto::topic::{COMPACT_GROUP, SNAPSHOT_SUFFIX, auto_compact, is_compacted};
+use qute_proto::topic::{
+    COMPACT_GROUP, HISTORY_MS, SNAPSHOT_SUFFIX, auto_compact, history_ms, is_compacted,
+    log_retention_ms,
+};
 use tokio::time::timeout;
 
 use crate::output::say;
@@ -77,6 +80,9 @@ pub(super) async fn after_settings(client: &Client, topic: &TopicDescription) {
         if auto_compact(&topic.config) == Some(true) {
             say("note: auto_compact has no effect without cleanup=compact");
         }
+        if topic.config.get(HISTORY_MS).is_some_and(|it| it != "off") {
+            say("note: history_ms has no effect without cleanup=compact");
+        }
         return;
     }
     let name = &topic.name;
@@ -90,6 +96,29 @@ pub(super) async fn after_settings(client: &Client, topic: &TopicDescription) {
             .filter_map(|it| Some((it.partition, it.log_start_offset?))),
     );
     warn_of_gap(client, name, &starts).await;
+}
+
+/// Says so if `history_ms` decides how long the log is kept.
+pub(super) fn tell_history(topic: &TopicDescription) {
+    if let Some(ms) = history_ms(&topic.config)
+        && log_retention_ms(&topic.config) == Some(ms)
+    {
+        say(format_args!(
+            "note: history_ms keeps every record for {ms} ms, however short retention_ms is"
+        ));
+    }
+}
+
+/// For a topic that may have been a table until now.
+pub(super) async fn warn_of_hidden_keys(client: &Client, name: &str) {
+    if matches!(
+        look_up(Snapshots::of(client, name)).await,
+        Some(Snapshots::Linked | Snapshots::Unlinked)
+    ) {
+        say(format_args!(
+            "warning: readers no longer get the keys that are only in {name}{SNAPSHOT_SUFFIX}; cleanup=compact brings them back, until retention passes the last snapshot"
+        ));
+    }
 }
 
 /// Until the topic became a table, writing to its snapshot topic needed no right to it.

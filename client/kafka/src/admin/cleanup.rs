@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use qute_client::TopicChanges;
 use qute_proto::topic::{
-    CLEANUP, CLEANUP_COMPACT, HISTORY_MS, REQUIRE_KEYS, RETENTION_MS_DEFAULT, history_ms,
+    CLEANUP, CLEANUP_COMPACT, HISTORY_MS, KAFKA_PREFIX, REQUIRE_KEYS, RETENTION_MS_DEFAULT, history_ms,
     is_compacted, log_retention_ms, requires_keys,
 };
 use tracing::warn;
@@ -130,7 +130,7 @@ fn number(values: &Values, name: &str) -> Option<u64> {
 }
 
 fn stored_name(name: &str) -> String {
-    format!("kafka.{name}")
+    format!("{KAFKA_PREFIX}{name}")
 }
 
 /// Those of [`SETTINGS`] that keep the promises.
@@ -241,7 +241,7 @@ pub(super) fn store(
         changes.set.extend(
             declared
                 .into_iter()
-                .map(|(name, value)| (stored_name(&name), value)),
+                .map(|(name, value)| (stored_name(&name), value.trim().to_owned())),
         );
     }
     let keys = SETTINGS

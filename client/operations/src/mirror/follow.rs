@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use qute_client::table::Conversion;
 use qute_client::{Client, ErrorKind, TopicChanges, TopicDescription, raw};
 use qute_proto::ids::TopicId;
-use qute_proto::topic::is_compacted;
+use qute_proto::topic::{history_ms, is_compacted, log_retention_ms};
 use tokio::time::Instant;
 
 use super::Mirroring;
@@ -94,6 +95,25 @@ async fn follow_one(
             &carried(of_copy.clone()),
         );
         if let Some(altered) = alter(mirroring, &copy.name, changes).await? {
+            // With a retention of its own, the copy can lack records that the original has.
+            let expires_alike = !followed
+                .overrides
+                .keys()
+                .any(|it| it.starts_with("retention_"));
+            if expires_alike
+                && let Err(error) = Box::pin(convert(
+                    &mirroring.destination,
+                    &copy.name,
+                    &of_copy,
+                    &altered,
+                ))
+                .await
+            {
+                mirroring.warn_once(format!(
+                    "the snapshots of {} have not followed its change of cleanup: {error}",
+                    copy.name
+                ));
+            }
             of_copy = altered;
         }
         following.followed = followed;
@@ -116,6 +136,30 @@ async fn follow_one(
         .await?;
     following.settled = Some((of_original, of_copy));
     Ok(())
+}
+
+/// Does with the snapshots of a copy what the Kafka gateway, whose tables have `history_ms`, has done with those of the original.
+async fn convert(
+    client: &Client,
+    name: &str,
+    before: &Settings,
+    after: &Settings,
+) -> qute_client::Result<()> {
+    if is_compacted(before) == is_compacted(after)
+        || history_ms(before).or(history_ms(after)).is_none()
+    {
+        return Ok(());
+    }
+    let topic = raw::Topic::open(client, name).await?;
+    let retention_ms = log_retention_ms(after);
+    match is_compacted(after) {
+        true => topic.begin_table(client).await,
+        false => {
+            topic
+                .convert(client, Conversion::ToLog { retention_ms })
+                .await
+        }
+    }
 }
 
 async fn confirmed(client: &Client, name: &str, id: TopicId) -> Result<Settings, Error> {

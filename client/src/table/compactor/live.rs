@@ -72,10 +72,17 @@ impl Window {
     async fn mark_log(&mut self, input: &Input<'_>, index: &mut KeyIndex) -> Result<()> {
         let Range { start, end } = self.positions;
         let mut pass = input.log_from(start);
+        // Kafka's consumers reach the cut only by a record, so the last one stays even if it is a deletion.
+        let has_history = input.partition.source.topic.history_ms().is_some();
+        let kept = input
+            .log_positions()
+            .end
+            .checked_sub(1)
+            .filter(|_| has_history);
         while let Some((position, record)) = pass.next().await? {
             if let Some(key) = &record.key {
                 // To this window, a record behind it is as good as a deletion.
-                let is_live = position < end && record.value.is_some();
+                let is_live = position < end && (record.value.is_some() || kept == Some(position));
                 index.insert(key, position.min(end) - start, is_live);
             }
         }

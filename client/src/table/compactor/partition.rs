@@ -14,7 +14,8 @@ use crate::admin::LeaderQuery;
 use crate::error::{Code, Error, Result};
 use crate::routing::{Destination, Topic};
 use crate::table::cursor::Cursor;
-use crate::table::scan::Snapshot;
+use crate::table::format::Cut;
+use crate::table::scan::{Scan, Snapshot};
 use crate::table::source::Source;
 use crate::trace;
 
@@ -30,6 +31,40 @@ pub(super) struct Partition<'a> {
 impl<'a> Partition<'a> {
     pub(super) fn read(&self, topic: &'a Arc<Topic>, offsets: Range<u64>) -> Cursor<'a> {
         Cursor::new(self.source, topic, self.number, offsets).limited(self.budget.buffer_bytes)
+    }
+
+    /// Finds the snapshots among the offsets `stored`. Also returns the newest broker time of the values that the complete one
+    /// has below `log_start`.
+    pub(super) async fn scan(
+        &self,
+        stored: Range<u64>,
+        log_start: u64,
+    ) -> Result<(Scan, Option<u64>)> {
+        let table = &self.source.topic;
+        let mut scan = Scan::new(Arc::clone(&table.name), table.id);
+        let mut cursor = self.read(self.snapshots, stored.clone());
+        let (mut complete_ms, mut newest_ms) = (None, None::<u64>);
+        while let Some(record) = cursor.next().await? {
+            self.context.note_progress();
+            let step = scan.push(record)?;
+            if step.begins.is_some() {
+                newest_ms = None;
+            }
+            let below = step
+                .record
+                .filter(|it| it.offset < log_start && it.value.is_some());
+            newest_ms = newest_ms.max(below.map(|it| it.broker_time_ms));
+            if step.completes {
+                complete_ms = newest_ms;
+            }
+        }
+        if !stored.is_empty() && scan.complete.is_none() && scan.unfinished.is_none() {
+            let problem = "it has records but no snapshot, and compaction would delete them: trim them if they are not needed";
+            return Err(
+                Error::new(Code::InvalidSnapshot, problem).at(&self.snapshots.name, self.number)
+            );
+        }
+        Ok((scan, complete_ms))
     }
 
     /// The error after which a round begins again.
@@ -95,25 +130,32 @@ impl<'a> Partition<'a> {
         let committed = self.commit(&summary).await?;
         if committed > cut && source.bounds(self.snapshots, partition).await?.end == stored.end {
             warn!(target: trace::TABLE, topic = &*source.topic.name, partition, committed, cut, "the group {COMPACT_GROUP} is ahead of the last snapshot, and is moved back");
-            let request = v1::ResetOffsetsRequest {
-                group: COMPACT_GROUP.to_owned(),
-                offsets: vec![v1::OffsetReset {
-                    topic_id: source.topic.id.to_wire(),
-                    partition,
-                    offset: Some(cut),
-                    seen: snapshot.header.cut.known(),
-                }],
-                force: false,
-            };
-            let coordinator = Destination::Coordinator(COMPACT_GROUP.into());
-            source
-                .client
-                .shared
-                .routing
-                .ask(&coordinator, source.deadline(), request)
-                .await?;
+            self.reset(snapshot.header.cut).await?;
             self.commit(&summary).await?;
         }
+        Ok(())
+    }
+
+    /// Moves the group of compactors back.
+    pub(super) async fn reset(&self, cut: Cut) -> Result<()> {
+        let (source, partition) = (self.source, self.number);
+        let request = v1::ResetOffsetsRequest {
+            group: COMPACT_GROUP.to_owned(),
+            offsets: vec![v1::OffsetReset {
+                topic_id: source.topic.id.to_wire(),
+                partition,
+                offset: Some(cut.offset),
+                seen: cut.known(),
+            }],
+            force: false,
+        };
+        let coordinator = Destination::Coordinator(COMPACT_GROUP.into());
+        source
+            .client
+            .shared
+            .routing
+            .ask(&coordinator, source.deadline(), request)
+            .await?;
         Ok(())
     }
 

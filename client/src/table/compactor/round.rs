@@ -13,11 +13,11 @@ use super::partition::Partition;
 use super::survey::{Place, Status, survey, unanswered};
 use super::writer::Writer;
 use super::{Compaction, Outcome};
-use crate::error::{Code, Error, Result};
+use crate::error::{Code, Result};
 use crate::routing::Topic;
 use crate::table::format::Cut;
 use crate::table::load::{ATTEMPTS_MAX, always_overtaken, check_bounds, truncated};
-use crate::table::scan::{Scan, Snapshot};
+use crate::table::scan::Snapshot;
 use crate::table::source::Source;
 use crate::trace;
 
@@ -200,16 +200,7 @@ impl Round<'_> {
         if stored.is_committed || stored.offsets.is_empty() {
             return Ok((stored, status));
         }
-        let mut scan = Scan::new(Arc::clone(&source.topic.name), source.topic.id);
-        let mut cursor = self.partition.read(snapshots, stored.offsets.clone());
-        while let Some(record) = cursor.next().await? {
-            context.note_progress();
-            scan.push(record)?;
-        }
-        if scan.complete.is_none() && scan.unfinished.is_none() {
-            let problem = "it has records but no snapshot, and compaction would delete them: trim them if they are not needed";
-            return Err(Error::new(Code::InvalidSnapshot, problem).at(&snapshots.name, number));
-        }
+        let (scan, _) = self.partition.scan(stored.offsets.clone(), 0).await?;
         stored.complete = scan.complete;
         stored.unfinished = scan.unfinished;
         Ok((stored, status_of(source, snapshots, number).await?))

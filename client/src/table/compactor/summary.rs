@@ -41,7 +41,10 @@ impl Summary {
             last.broker_time_ms,
             self.end,
         ];
-        let numbers = numbers.map(|it| it.to_string()).join(",");
+        let mut numbers = numbers.map(|it| it.to_string()).join(",");
+        if self.snapshot.has_deletion {
+            numbers.push_str(",1");
+        }
         metadata.push_fields(&format!(
             "{}{},{numbers}",
             Field::Snapshot.prefix(),
@@ -60,18 +63,20 @@ impl Summary {
             time_ms: number()?,
         };
         let records = number()?;
-        let snapshot = Snapshot {
+        let mut snapshot = Snapshot {
             header: Header {
                 topic_id,
                 cut,
                 records,
             },
             stored: records,
+            has_deletion: false,
             bytes: number()?,
             start: number()?,
             last: Fingerprint::new(number()?, number()?, None),
         };
         let end = number()?;
+        snapshot.has_deletion = number() == Some(1);
         let fits = snapshot.start.checked_add(records)? <= snapshot.last.offset
             && snapshot.last.offset < end;
         fits.then_some(Self {

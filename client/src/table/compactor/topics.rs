@@ -59,7 +59,7 @@ pub(super) fn compact<'a>(
 }
 
 /// Returns the snapshot topic, which it creates if necessary, or `None` to skip the table.
-async fn prepare(context: &Context, source: &Source) -> Result<Option<Arc<Topic>>> {
+pub(super) async fn prepare(context: &Context, source: &Source) -> Result<Option<Arc<Topic>>> {
     let is_automatic = context.settings.is_automatic;
     if is_being_restored(&source.topic) {
         let problem = "its restore is unfinished: let `qute cluster restore` finish first";
@@ -91,6 +91,7 @@ async fn prepare(context: &Context, source: &Source) -> Result<Option<Arc<Topic>
         let request = v1::DeleteTopicRequest {
             name: snapshots.name.to_string(),
             topic_id: snapshots.id.to_wire(),
+            with_snapshots: false,
         };
         routing
             .ask(&Destination::Controller, source.deadline(), request)

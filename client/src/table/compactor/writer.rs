@@ -50,7 +50,11 @@ impl Writer<'_> {
             if count <= snapshot.stored {
                 continue;
             }
-            let copy = detach(record).and_then(|(_, copy)| copy);
+            snapshot.has_deletion |= record.value.is_none();
+            let copy = match record.value.is_some() {
+                true => detach(record).and_then(|(_, copy)| copy),
+                false => Some(Arc::new(record)),
+            };
             let record = copy
                 .filter(|_| count <= header.records)
                 .ok_or_else(|| partition.overtaken())?;

@@ -390,7 +390,7 @@ impl Cluster for Endpoint {
         &self,
         request: Request<v1::DeleteTopicRequest>,
     ) -> Result<Response<v1::DeleteTopicResponse>, Status> {
-        let v1::DeleteTopicRequest { name, topic_id } = request.into_inner();
+        let v1::DeleteTopicRequest { name, topic_id, .. } = request.into_inner();
         let successor = self.fake.state.lock().deposed_on_delete.take();
         if let Some(successor) = successor {
             self.fake.change(|state| state.controller = successor);

@@ -263,6 +263,7 @@ impl Admin {
         let command = encode(Command::DeleteTopic(DeleteTopicCommand {
             name: topic.name.clone(),
             topic_id: topic.id.to_wire(),
+            with_snapshots: request.with_snapshots && now.feature_level >= features::AUTO_COMPACT,
         }));
         let decided = self.decide(command).await?;
         tracing::info!(topic = topic.name, id = %topic.id, "topic deleted");
@@ -288,9 +289,12 @@ fn check_level(view: &ClusterView, config: &BTreeMap<String, String>) -> Result<
         let what = "the settings `kafka.*` need feature level 5: they can be set";
         features::check_level(view, features::KAFKA_CONFIGS, what)?;
     }
-    if config.contains_key(topic::AUTO_COMPACT) {
-        let what = "`auto_compact` needs feature level 5: it can be set";
-        features::check_level(view, features::AUTO_COMPACT, what)?;
+    if let Some(key) = settings::OF_LEVEL_5
+        .into_iter()
+        .find(|key| config.contains_key(*key))
+    {
+        let what = format!("`{key}` needs feature level 5: it can be set");
+        features::check_level(view, features::AUTO_COMPACT, &what)?;
     }
     let level = features::RETENTION_GROUPS;
     let key = settings::OF_LEVEL_4

@@ -116,6 +116,7 @@ fn delete(name: &str, id: u8) -> Command {
     Command::DeleteTopic(DeleteTopicCommand {
         name: name.to_owned(),
         topic_id: topic_id(id),
+        with_snapshots: false,
     })
 }
 
@@ -563,6 +564,7 @@ fn groups_topic_has_its_partitions_once_and_for_all() {
         Command::DeleteTopic(DeleteTopicCommand {
             name: topic::GROUPS_NAME.to_owned(),
             topic_id: id(),
+            with_snapshots: false,
         }),
         Command::AddPartitions(AddPartitionsCommand {
             topic_id: id(),

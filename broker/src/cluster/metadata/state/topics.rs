@@ -206,7 +206,7 @@ impl ClusterState {
         refuse_internal(&topic)?;
         if let Some(snapshots) = self.view.linked_snapshots(&topic.name).cloned() {
             let view = self.edit();
-            if !view.is_automatic(&snapshots) {
+            if !delete.with_snapshots && !view.is_automatic(&snapshots) {
                 view.put_topic(Topic {
                     table_id: None,
                     ..Topic::clone(&snapshots)

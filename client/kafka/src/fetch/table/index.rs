@@ -45,6 +45,9 @@ pub(super) struct Index {
     pub(super) batches: Vec<Place>,
     /// Some records are not served at their original offsets.
     pub(super) is_renumbered: bool,
+    /// Broker times fall somewhere, so it has records that the log has lost.
+    pub(super) mixes_histories: bool,
+    newest_ms: u64,
     records: u64,
 }
 
@@ -62,6 +65,8 @@ impl Indexer {
                 header,
                 batches: Vec::new(),
                 is_renumbered: false,
+                mixes_histories: false,
+                newest_ms: 0,
                 records: 0,
             },
             Some(index) if index.header == header && index.records == marker.records_before => {
@@ -77,6 +82,10 @@ impl Indexer {
             end,
         });
         index.is_renumbered |= offsets(marker, first).ne(marker.origins.iter().map(|it| it.0));
+        for &(_, time_ms) in &marker.origins {
+            index.mixes_histories |= time_ms < index.newest_ms;
+            index.newest_ms = time_ms;
+        }
         index.records += marker.origins.len() as u64;
         match index.records == header.records {
             true => self.complete = Some(index),

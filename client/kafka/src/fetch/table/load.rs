@@ -28,6 +28,8 @@ pub(in crate::fetch) struct Load {
     horizon: u64,
     /// Below this offset, the log is no substitute for the snapshot.
     snapshot_until: u64,
+    /// Where the log takes over before the cut, so that later records can delete its keys.
+    pub(super) history_start: Option<u64>,
     /// The result of the last scan, so that a seek needs none.
     pub(super) scanned: Option<(Snapshots, Option<Arc<Index>>)>,
     warned_at: Option<Instant>,
@@ -105,7 +107,7 @@ impl Load {
 
     /// The consumer may get this item, from this offset on.
     pub(in crate::fetch) fn note(&mut self, item: &Item, from: u64) {
-        if matches!(item, Item::Log(_)) {
+        if matches!(item, Item::Log(_)) || self.history_start.is_some_and(|it| item.end() > it) {
             self.horizon = 0;
         }
         if matches!(self.keys, Keys::Known { .. }) {

@@ -13,10 +13,12 @@
 //!
 //! | the consumer | gets the snapshot |
 //! | --- | --- |
-//! | began at 0 with this snapshot | up to the cut |
+//! | began at 0 with this snapshot | up to the cut, or to the records within `history_ms` |
 //! | began with an earlier one, whose cut the log still has | up to the log start, so that it gets the log's tombstones |
 //! | began at 0, and was overtaken | up to the cut, with tombstones |
 //! | began elsewhere, or has reached the end before | up to the log start; a warning is logged |
+//!
+//! Only a record moves every client past a gap. So a snapshot that ends in one is followed by the log's record at its edge.
 
 mod index;
 mod load;

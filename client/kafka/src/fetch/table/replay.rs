@@ -2,8 +2,10 @@
 
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
+use qute_client::OffsetSpec;
 use qute_client::raw::{self, Code};
 use qute_proto::batch::Record;
 use qute_proto::topic::SNAPSHOT_SUFFIX;
@@ -17,7 +19,12 @@ use crate::context::Context;
 use crate::fetch::item::{Entry, Item};
 use crate::fetch::log::{Failure, Log, Result};
 
+const LEADER_PATIENCE: Duration = Duration::from_secs(5);
+
 pub(in crate::fetch) struct Replay {
+    log: Log,
+    /// The offset of the log's record that closes a gap at the end.
+    edge: Option<u64>,
     snapshots: Log,
     index: Arc<Index>,
     /// The next of the index's batches.
@@ -35,14 +42,23 @@ impl Replay {
         offset: u64,
     ) -> Result<(Self, Range<u64>)> {
         let (mut snapshots, index, log) = find(cx, topic, partition, load).await?;
-        let (topic, client_id, cut) = (topic.name(), &*cx.client_id, index.header.cut.offset);
+        let mut source = Log::new(cx, topic.partition(partition));
+        let (client_id, cut) = (&*cx.client_id, index.header.cut.offset);
         let course = load.lock().course(offset, log.start, cut);
         let mut merge = Merge {
             offsets: offset..cut,
             tombstones: Vec::new(),
         };
         match course {
-            Course::ToCut => qute_env::reached("kafka.snapshot_served"),
+            Course::ToCut => {
+                qute_env::reached("kafka.snapshot_served");
+                if let Some(start) = history_start(topic, partition).await?
+                    && start < cut
+                    && log_has_rest(&mut source, &mut snapshots, &index, start).await?
+                {
+                    merge.offsets.end = start;
+                }
+            }
             Course::ToLogStart | Course::Unknown => merge.offsets.end = log.start,
             Course::Overtaken => {
                 merge.tombstones = tombstones(&mut snapshots, &index, load).await?
@@ -56,7 +72,7 @@ impl Replay {
         let mut load = load.lock();
         if course == Course::Unknown && offset > 0 && load.is_warning_due() {
             warn!(
-                topic,
+                topic = topic.name(),
                 partition,
                 offset,
                 client_id,
@@ -69,10 +85,20 @@ impl Replay {
         if load.needs_snapshot_at(offset) {
             merge.offsets.end = cut;
         }
+        let end = merge.offsets.end;
+        load.history_start = (end < cut).then_some(end);
+        // The record before the cut is live or a deletion, so it changes no key. One before an earlier end can be outdated.
+        let edge = if end == cut && cut > log.start {
+            cut - 1
+        } else {
+            end
+        };
         snapshots.record_overhead_bytes = size_of::<(u64, Entry)>();
         let batch = index.batches.partition_point(|it| it.end <= offset);
         Ok((
             Self {
+                log: source,
+                edge: log.contains(&edge).then_some(edge),
                 snapshots,
                 index,
                 batch,
@@ -112,13 +138,66 @@ impl Replay {
             }
         }
         if wanted(self.batch).is_none() && !self.is_done() {
-            items.push(self.merge.rest());
+            match self.edge.filter(|_| self.merge.tombstones.is_empty()) {
+                None => items.push(self.merge.rest()),
+                // A read must not wait for memory while it holds some.
+                Some(_) if !items.is_empty() => {}
+                Some(edge) => {
+                    drop(memory);
+                    return self.read_edge(edge).await;
+                }
+            }
         }
         if self.is_done() && !self.merge.tombstones.is_empty() {
             warn!(topic_id = %self.index.header.topic_id, keys = self.merge.tombstones.len(), "a consumer that has skipped offsets may keep deleted keys");
         }
         Ok((items, memory))
     }
+
+    /// Its batch can begin with records that are deleted, so the record goes alone.
+    async fn read_edge(&mut self, offset: u64) -> Result<(Vec<Item>, Reservation)> {
+        let (batches, memory) = self.log.read_existing(offset, 1).await?;
+        let batch = batches.into_iter().next().ok_or(Failure::Overtaken)?;
+        let number = offset
+            .checked_sub(batch.base_offset)
+            .and_then(|it| u32::try_from(it).ok());
+        let entry = Entry::Stored(number.ok_or(Failure::Overtaken)?);
+        self.merge.offsets.start = self.merge.offsets.end;
+        Ok((
+            vec![Item::Sparse(Some(batch.batch), vec![(offset, entry)])],
+            memory,
+        ))
+    }
+}
+
+/// The offset of the first record within `history_ms`.
+async fn history_start(topic: &raw::Topic, partition: u32) -> Result<Option<u64>> {
+    let Some(history_ms) = topic.history_ms().filter(|it| *it > 0) else {
+        return Ok(None);
+    };
+    let time_ms = qute_env::time::unix_ms().saturating_sub(history_ms);
+    let queries = [(partition, OffsetSpec::TimeMs(time_ms))];
+    let mut listed = topic.offsets(&queries, LEADER_PATIENCE).await;
+    Ok(listed.pop().transpose()?.map(|it| it.offset))
+}
+
+/// Whether the log has the snapshot's records from this offset on. After `--accept-loss`, it can have others in their places.
+async fn log_has_rest(
+    log: &mut Log,
+    snapshots: &mut Log,
+    index: &Index,
+    from: u64,
+) -> Result<bool> {
+    if index.is_renumbered || index.mixes_histories {
+        return Ok(false);
+    }
+    let Some(place) = index.batches.iter().find(|it| it.end > from).copied() else {
+        return Ok(true);
+    };
+    let marker = snapshots.peek(place.stored_at, marker_of).await??;
+    let first = marker.and_then(|it| it.origins.into_iter().find(|origin| origin.0 >= from));
+    let (offset, time_ms) = first.ok_or(Failure::Overtaken)?;
+    Ok(log.peek(offset, |it| it.broker_time_ms).await? == time_ms)
 }
 
 /// The last complete snapshot, and the bounds of a log that continues it (S37).
