@@ -36,6 +36,8 @@ pub struct Setup {
     pub tls: bool,
     /// Of all brokers, as in `docs/CONFIG.md`.
     pub settings: &'static [(&'static str, &'static str)],
+    /// The feature level of the cluster until it is finalized, if that is not the newest one.
+    pub founding_level: Option<u32>,
     /// Changes the config of each gateway.
     pub configure: fn(&mut Config),
     /// Further thresholds that get their smallest value. Retention is quick, and segments can be small, in any case.
@@ -49,6 +51,7 @@ impl Default for Setup {
             gateways: 1,
             tls: false,
             settings: &[],
+            founding_level: None,
             configure: |_| {},
             smallest_thresholds: &[],
         }
@@ -112,6 +115,12 @@ impl Rig {
         }
         for (key, value) in setup.settings {
             cluster.set(key, value);
+        }
+        if let Some(level) = setup.founding_level {
+            set_feature_level_max(&level.to_string());
+            cluster.start_all().await?;
+            futures::future::join_all(cluster.machines.iter().map(|it| it.stop())).await;
+            set_feature_level_max("");
         }
         cluster.start_all().await?;
         let client_of = |name: &str| {
@@ -281,6 +290,12 @@ impl Rig {
         });
         Ok(&self.cluster.machines[place.await?])
     }
+}
+
+#[expect(unsafe_code, reason = "brokers take it from the environment")]
+fn set_feature_level_max(level: &str) {
+    // SAFETY: the scenario has the process to itself, and all other threads wait for its end.
+    unsafe { std::env::set_var("TEST_QUTE_FEATURE_LEVEL", level) };
 }
 
 fn write_certificates(hosts: &[SanType], file: impl Fn(&str) -> PathBuf) -> Result<()> {

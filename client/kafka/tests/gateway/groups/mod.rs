@@ -3,6 +3,7 @@
 mod moves;
 mod offsets;
 mod resets;
+mod stored;
 mod tools;
 
 use std::time::Duration;
@@ -28,6 +29,21 @@ async fn prepare(rig: &Rig) -> Result<Connection> {
     for partition in 0..2 {
         kafka.produce("t", partition, &Batch::of(["x"; 10])).await?;
     }
+    Ok(kafka)
+}
+
+/// Repeats a heartbeat at this gateway for as long as the error is one with which clients keep their partitions.
+async fn return_to(rig: &Rig, gateway: usize, member: &Member) -> Result<Connection> {
+    let mut kafka = rig.connect(gateway).await?;
+    let outcome = until("the coordinator answers", LONG, async || {
+        let outcome = member.beat(&mut kafka).await;
+        let is_passing = matches!(
+            error_of(&outcome),
+            Some(ResponseError::NotCoordinator | ResponseError::CoordinatorNotAvailable)
+        );
+        Ok((!is_passing).then_some(outcome))
+    });
+    outcome.await??;
     Ok(kafka)
 }
 

@@ -23,10 +23,8 @@ fn thawed_gateway_cannot_commit() -> Result<()> {
         rig.gateways[at].set_frozen(true);
         let late = old.send(8, &stale.commit(9)).await?;
         rig.until_living(&[1 - at]).await?;
-        assert_eq!(
-            error_of(&stale.beat(&mut new).await),
-            Some(ResponseError::UnknownMemberId)
-        );
+        return_to(rig, 1 - at, &stale).await?;
+        stale.leave(&mut new).await?;
         let member = Member::join(&mut new, "g").await?;
         new.commit(&member.commit(3)).await?;
         member.leave(&mut new).await?;
@@ -47,8 +45,9 @@ fn thawed_gateway_cannot_commit() -> Result<()> {
 }
 
 #[test]
-fn members_commit_before_their_group_leaves_a_stopping_gateway_or_returns_to_it() -> Result<()> {
+fn at_level_4_members_commit_before_their_group_moves() -> Result<()> {
     Setup {
+        founding_level: Some(4),
         gateways: 2,
         ..setup()
     }

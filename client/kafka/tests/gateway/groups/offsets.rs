@@ -68,6 +68,10 @@ fn member_goes_on_when_its_topic_grows_or_is_recreated() -> Result<()> {
         rig.create_topic("t", 1).await?;
         assert_eq!(kafka.committed("g", "t", 0).await?.0, -1);
         kafka.commit(&member.commit(0)).await?;
+        assert_eq!(
+            error_of(&tools::delete_offset(&mut kafka, "g", "t").await),
+            Some(ResponseError::GroupSubscribedToTopic)
+        );
         assert_eq!(kafka.committed("g", "t", 0).await?.0, 0);
         member.beat(&mut kafka).await
     })
@@ -94,11 +98,7 @@ fn subscribed_partitions_have_lag_before_their_first_commit() -> Result<()> {
         assert_eq!(kafka.committed("g", "t", 0).await?.0, -1);
 
         rig.gateways[0].start().await?;
-        let mut kafka = rig.connect(0).await?;
-        member
-            .beat_until(&mut kafka, ResponseError::UnknownMemberId)
-            .await?;
-        let member = Member::join(&mut kafka, "g").await?;
+        let mut kafka = return_to(rig, 0, &member).await?;
         kafka.commit(&member.commit(4)).await?;
         rig.client.grow_topic("t", 3).await?;
         kafka.produce("t", 2, &Batch::of(["x"; 3])).await?;
@@ -259,10 +259,7 @@ fn offset_fetch_during_an_outage_fails_for_the_group_and_each_partition() -> Res
             Some(ResponseError::NotCoordinator)
         );
         rig.cut_off(&[]);
-        member
-            .beat_until(&mut kafka, ResponseError::UnknownMemberId)
-            .await?;
-        let member = Member::join(&mut kafka, "g").await?;
+        let mut kafka = return_to(rig, 0, &member).await?;
         assert_eq!(kafka.committed("g", "t", 0).await?.0, 5);
         kafka.commit(&member.commit(6)).await
     })

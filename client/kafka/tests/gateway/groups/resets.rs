@@ -59,6 +59,7 @@ fn forced_reset_outlasts_a_move_or_a_restart_of_the_coordinator() -> Result<()> 
                 assert_eq!(stored[0].offset, 3, "{event}");
             }
             let member = Member::join(&mut kafka, "g").await?;
+            assert_eq!(member.generation, 2, "{event}");
             kafka.commit(&member.commit(4)).await
         })?;
     }
