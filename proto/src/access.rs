@@ -115,7 +115,9 @@ pub fn check_rule(rule: &AccessRule) -> Result<(), String> {
         ResourceKind::Topic => {
             let is_possible = |error: &TopicNameError| match error {
                 TopicNameError::Dots { .. } => rule.is_prefix,
-                TopicNameError::Reserved if rule.is_prefix => GROUPS_NAME.starts_with(name),
+                TopicNameError::Reserved if rule.is_prefix => {
+                    !name.starts_with(topic::RESERVED_PREFIX)
+                }
                 TopicNameError::Reserved => name == GROUPS_NAME,
                 _ => false,
             };
@@ -310,10 +312,10 @@ mod tests {
     #[test]
     fn rule_that_can_match_nothing_is_refused() {
         let check = |operation, name| check_rule(&rule("shop", true, operation, name));
-        for name in ["*", "orders", "orders*", ".*", "__*", "__groups"] {
+        for name in ["*", "orders", "orders*", ".*", "__*", "__groups", "__mine*"] {
             assert_eq!(check(Operation::Read, name), Ok(()), "{name}");
         }
-        for name in ["*-vip", "a,b", "a b*", "", "..", "__mine*"] {
+        for name in ["*-vip", "a,b", "a b*", "", "..", "__qute*"] {
             assert!(
                 check(Operation::Read, name)
                     .unwrap_err()

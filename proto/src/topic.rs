@@ -184,9 +184,30 @@ pub enum TopicNameError {
         /// The name.
         name: &'static str,
     },
-    /// Names beginning with `__` belong to the cluster.
-    #[error("topic names beginning with __ are reserved for the cluster itself")]
+    /// The name of an internal topic of Qute or Kafka, or one that begins with `__qute`.
+    #[error(
+        "the names of Qute's and Kafka's internal topics are reserved, and so are those beginning with __qute"
+    )]
     Reserved,
+}
+
+/// The names of any further internal topics will begin with this.
+pub(crate) const RESERVED_PREFIX: &str = "__qute";
+
+/// Whether no ordinary topic can have this name. Kafka's tools would create empty topics under the names of its internal ones.
+#[doc(hidden)]
+#[must_use]
+pub fn is_reserved(name: &str) -> bool {
+    const KAFKA: [&str; 4] = [
+        "__cluster_metadata",
+        "__consumer_offsets",
+        "__share_group_state",
+        "__transaction_state",
+    ];
+    name.starts_with("__")
+        && (matches!(name, "__cluster" | GROUPS_NAME)
+            || name.starts_with(RESERVED_PREFIX)
+            || KAFKA.contains(&name))
 }
 
 /// Checks a name that a user gave.
@@ -207,7 +228,7 @@ pub fn check_name(name: &str) -> Result<(), TopicNameError> {
     match name {
         "." => Err(TopicNameError::Dots { name: "." }),
         ".." => Err(TopicNameError::Dots { name: ".." }),
-        _ if name.starts_with("__") => Err(TopicNameError::Reserved),
+        _ if is_reserved(name) => Err(TopicNameError::Reserved),
         _ => Ok(()),
     }
 }
@@ -258,6 +279,8 @@ mod tests {
             "flights",
             "A.b_c-9",
             "_x",
+            "__debezium-heartbeat.db",
+            "__groups2",
             "...",
             "-",
             &"x".repeat(249),
@@ -275,7 +298,9 @@ mod tests {
         );
         assert_eq!(check_name("."), Err(TopicNameError::Dots { name: "." }));
         assert_eq!(check_name(".."), Err(TopicNameError::Dots { name: ".." }));
-        assert_eq!(check_name("__cluster"), Err(TopicNameError::Reserved));
+        for name in ["__cluster", "__groups", "__qute-x", "__consumer_offsets"] {
+            assert_eq!(check_name(name), Err(TopicNameError::Reserved));
+        }
         for (name, character, at) in [
             ("../../etc/passwd", '/', 2),
             ("a/b", '/', 1),

@@ -50,7 +50,7 @@ fn bad_names() -> Vec<String> {
         "%2e%2e",
         "__cluster",
         "__groups",
-        "__mine",
+        "__qute-mine",
         "*",
         "~",
         "$HOME",

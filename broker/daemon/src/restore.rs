@@ -51,7 +51,7 @@ impl Restore {
         for (partition, end) in ends {
             match end {
                 // Internal topics have commands, which take no offsets.
-                Ok(_) if partition.trim_start_matches('`').starts_with("__") => {}
+                Ok(_) if partition == "`__cluster`" || partition.starts_with("__groups/") => {}
                 Ok(end) => println!("{partition}\tends at offset {end}"),
                 Err(reason) => println!("{partition}\tcannot be read: {reason}"),
             }

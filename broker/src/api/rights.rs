@@ -207,8 +207,7 @@ impl Rights {
             Who::Named(named) => {
                 let table = self.control.table();
                 // Clients find their coordinators in the cluster's own topics.
-                let is_internal =
-                    matches!(resource, Resource::Topic(name) if name.starts_with("__"));
+                let is_internal = matches!(resource, Resource::Topic(name) if qute_proto::topic::is_reserved(name));
                 let is_allowed = is_internal && operation == Operation::Describe
                     || table.allows(&named.name, operation, resource);
                 is_allowed && self.is_known()
@@ -521,6 +520,15 @@ mod tests {
         assert!(!refused.authoritative);
         put_topic(&views, "t", id, "delete");
         assert_eq!(rights.check(id).unwrap_err().code(), ErrorCode::Denied);
+    }
+
+    #[test]
+    fn ordinary_topic_with_two_underscores_is_described_only_by_a_rule() {
+        let views = watch::Sender::new(Arc::new(ClusterView::default()));
+        let describes = |name| alice(&views).allow(Operation::Describe, Resource::Topic(name));
+        assert!(describes("__groups") && !describes("__beat"));
+        allow(&views, &[(Operation::Describe, "__beat")]);
+        assert!(describes("__beat"));
     }
 
     #[test]

@@ -296,7 +296,7 @@ async fn broker_status_is_that_of_the_broker_at_this_address() {
 #[tokio::test(start_paused = true)]
 async fn create_topic_of_a_bad_name_asks_nobody() {
     let client = Client::lazy(ClientConfig::new(&fake::refused_address()).unwrap()).unwrap();
-    for name in ["", ".", "..", "__x", "a/b", "../x"] {
+    for name in ["", ".", "..", "__qute", "a/b", "../x"] {
         let refused = client.create_topic(TopicSpec::new(name)).await.unwrap_err();
         assert_eq!(refused.code(), "invalid_topic_name", "{name:?}");
     }

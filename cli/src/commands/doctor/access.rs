@@ -35,7 +35,7 @@ pub(super) fn certificate(findings: &Findings, status: &BrokerStatus) -> Option<
 pub(super) fn hidden_topics(topics: &[TopicDescription], view: &ClusterInfo) -> Option<Check> {
     let seen = topics
         .iter()
-        .filter(|it| !it.name.starts_with("__"))
+        .filter(|it| !qute_proto::topic::is_reserved(&it.name))
         .count();
     let hidden = (view.topics as usize)
         .checked_sub(seen)

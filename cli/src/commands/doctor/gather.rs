@@ -184,7 +184,10 @@ async fn new_tables(client: &Client, topics: &[TopicDescription]) -> BTreeSet<St
 /// Settings do not show every copy: they can be altered, and a recovery can take back the end of one.
 async fn copying(client: &Client, topics: &[TopicDescription]) -> Vec<String> {
     let mut ends = Vec::new();
-    for topic in topics.iter().filter(|it| !it.name.starts_with("__")) {
+    for topic in topics
+        .iter()
+        .filter(|it| !qute_proto::topic::is_reserved(&it.name))
+    {
         let led = topic.partitions.iter().filter(|it| it.leader.is_some());
         ends.extend(led.map(|it| (topic.name.as_str(), it.partition, u64::MAX, None)));
     }

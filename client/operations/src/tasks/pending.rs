@@ -36,7 +36,7 @@ impl Patterns {
                 && !self.exclude.as_ref().is_some_and(|it| it.is_match(name))
         };
         match (self.kind, topic.strip_suffix(SNAPSHOT_SUFFIX)) {
-            _ if topic.starts_with("__") => false,
+            _ if qute_proto::topic::is_reserved(topic) => false,
             (Kind::Mirror, table) => {
                 table.is_none() && !topic.starts_with("qute-mirror.") && matches(topic)
             }

@@ -481,7 +481,7 @@ fn topic_info(name: &str, (id, partitions): &(TopicId, Vec<Partition>)) -> v1::T
                     .collect(),
             })
             .collect(),
-        internal: name.starts_with("__"),
+        internal: qute_proto::topic::is_reserved(name),
         ..Default::default()
     }
 }

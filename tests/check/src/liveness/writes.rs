@@ -46,7 +46,7 @@ pub(crate) fn check(seen: &Observation, probes: &Probes) -> Result<(), Violation
 
 /// No probe may be written to it.
 fn is_internal(partition: &Partition) -> bool {
-    partition.topic.starts_with("__") || is_foreign(&partition.topic)
+    qute_proto::topic::is_reserved(&partition.topic) || is_foreign(&partition.topic)
 }
 
 #[cfg(test)]

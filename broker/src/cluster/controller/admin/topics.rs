@@ -61,6 +61,15 @@ impl Admin {
                 format!("topic `{}` exists", request.name),
             ));
         }
+        if request.name.starts_with("__") {
+            // Older brokers would show it to everybody, and refuse to change or delete it.
+            features::check_level(
+                &now,
+                features::UNDERSCORE_NAMES,
+                "a topic name can begin with __",
+            )
+            .map_err(|it| v1::Error::new(ErrorCode::InvalidTopicName, it.message))?;
+        }
         check_level(&now, &config)?;
         now.check_table_id(&request.name, &request.table_id)
             .map_err(unknown)?;

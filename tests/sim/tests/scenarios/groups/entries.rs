@@ -1,13 +1,17 @@
 //! The entries of a group through an upgrade, a new member, a new coordinator and a reset.
+//! The same upgrade allows topic names that begin with two underscores.
 
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use qute_client::TopicSpec;
 use qute_client::group::{ResetPlan, ResetTo};
 use qute_client::raw::{self, Code, Entries, Membership, MembershipConfig};
 
 use crate::harness::*;
 use crate::recovery::set_feature_level_max;
+
+const BEATS: &str = "__debezium-heartbeat.db";
 
 #[test]
 fn entries_need_level_5_outlast_member_and_brokers_and_are_voided_by_a_reset() -> Result<()> {
@@ -15,10 +19,15 @@ fn entries_need_level_5_outlast_member_and_brokers_and_are_voided_by_a_reset() -
         set_feature_level_max("4");
         let cluster = Cluster::prepare(&world, 3);
         cluster.start_all().await?;
-        cluster.create_topic("t", 1, 1).await?;
         let client = cluster.client().await?;
         let group = raw::Group::new(&client, "g");
         ensure!(group.entries().await?.is_none());
+        let refused = client
+            .create_topic(TopicSpec::new(BEATS))
+            .await
+            .err()
+            .context("created")?;
+        ensure!(raw::code(&refused) == Code::InvalidTopicName, "{refused}");
         cluster.stop().await?;
         set_feature_level_max("");
         cluster.start_all().await?;
@@ -27,6 +36,14 @@ fn entries_need_level_5_outlast_member_and_brokers_and_are_voided_by_a_reset() -
             Ok(group.entries().await?)
         })
         .await?;
+        cluster.create_topic(BEATS, 1, 1).await?;
+        ensure!(
+            client
+                .list_topics()
+                .await?
+                .iter()
+                .any(|it| it.name == BEATS)
+        );
 
         let config = MembershipConfig {
             group: "g".to_owned(),
@@ -64,7 +81,7 @@ fn entries_need_level_5_outlast_member_and_brokers_and_are_voided_by_a_reset() -
                 .await?
                 .is_some_and(|it| it.entries == entries)
         );
-        let plan = ResetPlan::new(ResetTo::End).topic("t");
+        let plan = ResetPlan::new(ResetTo::End).topic(BEATS);
         client
             .groups()
             .reset("g", plan)
