@@ -1,6 +1,6 @@
 //! What the errors about a group or a queue mean at a terminal.
 
-use qute_client::{Client, Error};
+use qute_client::{Client, Error, raw};
 
 use crate::connection::explain;
 use crate::exit::CommandError;
@@ -19,6 +19,8 @@ pub(super) async fn refused(client: &Client, group: &str, error: &Error) -> Comm
                 None => list.to_owned(),
             });
         }
+        // The broker's words say how long that lasts.
+        "group_not_empty" if is_only_reserved(client, group).await => {}
         "group_not_empty" => {
             told.message = format!("group {group} has members: nothing was changed");
             told.hint = Some(format!(
@@ -28,6 +30,13 @@ pub(super) async fn refused(client: &Client, group: &str, error: &Error) -> Comm
         _ => {}
     }
     told
+}
+
+/// Whether Kafka's clients hold the group while no gateway is its member.
+async fn is_only_reserved(client: &Client, group: &str) -> bool {
+    let described = raw::Group::new(client, group).describe().await;
+    let listing = described.ok().and_then(|it| it.group);
+    listing.is_some_and(|it| it.is_reserved && it.members == 0)
 }
 
 /// Asks whether a group with a similar name was meant, if there is one.

@@ -152,8 +152,14 @@ impl GroupAdmin {
             let ends: Vec<_> = ends.collect();
             let told = list_offsets(&self.shared, topic, &ends, deadline).await?;
             for (offset, told) in offsets.iter().zip(told) {
+                let reads_snapshot =
+                    topic.is_compacted && CommitMetadata::new(&offset.metadata).is_kafka();
                 let bounds = OffsetBounds {
-                    log_start_offset: told.log_start_offset,
+                    log_start_offset: if reads_snapshot {
+                        0
+                    } else {
+                        told.log_start_offset
+                    },
                     high_watermark: told.high_watermark,
                 };
                 check_bounds(topic, offset.partition, offset.offset, bounds)?;

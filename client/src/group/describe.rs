@@ -210,6 +210,8 @@ pub struct GroupDescription {
     /// The epoch of that leadership.
     pub coordinator_epoch: u64,
     pub(super) backlogs: BTreeMap<PartitionId, Backlog>,
+    /// A gateway has stored entries in it.
+    pub(super) has_entries: bool,
 }
 
 impl GroupAdmin {
@@ -471,6 +473,10 @@ impl GroupDescription {
         };
         let (members, offsets) = (told.members.into_iter(), told.offsets.into_iter());
         Ok(Self {
+            has_entries: told
+                .group
+                .as_ref()
+                .is_some_and(|it| !it.entries_header.is_empty()),
             listing: GroupListing::told(told.group.unwrap_or_default()),
             members: members
                 .map(|it| GroupMember::told(it, topics))

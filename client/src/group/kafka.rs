@@ -25,4 +25,13 @@ impl GroupDescription {
             None => self.offsets.iter().all(CommittedOffset::is_kafka),
         }
     }
+
+    /// As [`Self::is_kafka`], also after resets, whose offsets have neither Kafka's metadata nor a leader epoch.
+    pub(super) fn is_left_to_kafka(&self) -> bool {
+        if self.listing.assignor.is_some() || self.listing.queue.is_some() {
+            return self.is_kafka();
+        }
+        let was_kafka = self.has_entries || self.offsets.iter().any(CommittedOffset::is_kafka);
+        was_kafka && self.offsets.iter().all(|it| it.leader_epoch == 0)
+    }
 }

@@ -26,7 +26,7 @@ use crate::routing::{Destination, Topic};
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ResetTo {
-    /// The log start offset.
+    /// The log start offset. For a group of Kafka's clients in a compacted topic it is 0, since they read the snapshot too.
     Start,
     /// The end: only what is written from now on.
     End,
@@ -54,6 +54,7 @@ pub struct ResetPlan {
     to: ResetTo,
     topics: BTreeSet<String>,
     partitions: BTreeSet<(String, u32)>,
+    is_for_kafka: bool,
 }
 
 impl ResetPlan {
@@ -68,6 +69,7 @@ impl ResetPlan {
             to,
             topics: BTreeSet::new(),
             partitions,
+            is_for_kafka: false,
         }
     }
 
@@ -82,6 +84,14 @@ impl ResetPlan {
     #[must_use]
     pub fn partition(mut self, topic: impl Into<String>, partition: u32) -> Self {
         self.partitions.insert((topic.into(), partition));
+        self
+    }
+
+    /// Says that the group belongs to Kafka's clients, although the cluster may not show that yet.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_kafka(mut self) -> Self {
+        self.is_for_kafka = true;
         self
     }
 
@@ -117,6 +127,9 @@ pub struct OffsetMove {
     pub dropped_jobs: Option<u64>,
     /// In a queue at feature level 4: the finished jobs from `to` on, which will run again.
     pub repeated_jobs: Option<u64>,
+    /// The target includes records that only a table's snapshot has, and `to` is behind them.
+    #[doc(hidden)]
+    pub skips_snapshot: bool,
 }
 
 /// A planned reset. Nothing changes before [`Self::execute`].
@@ -262,6 +275,7 @@ impl GroupAdmin {
                 bounds: None,
                 dropped_jobs: None,
                 repeated_jobs: None,
+                skips_snapshot: false,
             })
             .collect();
         if matches!(plan.to, ResetTo::Forget | ResetTo::Shift(_)) {
@@ -272,7 +286,10 @@ impl GroupAdmin {
                 (ResetTo::Shift(_), Some(it)) => self.resumptions(it, &moves, deadline).await?,
                 _ => BTreeMap::new(),
             };
-            self.aim(&plan.to, &from, &mut moves, deadline).await?;
+            let is_kafka =
+                plan.is_for_kafka || described.is_some_and(GroupDescription::is_left_to_kafka);
+            self.aim(&plan.to, is_kafka, &from, &mut moves, deadline)
+                .await?;
             if let Some(queue) = described.filter(|it| it.listing.queue.is_some()) {
                 self.count_affected_jobs(queue, &mut moves).await?;
             }
@@ -329,6 +346,7 @@ impl GroupAdmin {
     async fn aim(
         &self,
         to: &ResetTo,
+        is_kafka: bool,
         from: &BTreeMap<PartitionId, u64>,
         moves: &mut [OffsetMove],
         deadline: Instant,
@@ -352,7 +370,19 @@ impl GroupAdmin {
             let queries: Vec<_> = queries.collect();
             let answers = list_each_offset(&self.shared, &topic, &queries, deadline).await;
             for (it, answer) in of_topic.iter_mut().zip(answers) {
-                it.aim(to, from.get(&key(&it.partition)).copied(), &answer?);
+                let (answer, from) = (answer?, from.get(&key(&it.partition)).copied());
+                let start = answer.log_start_offset;
+                it.aim(
+                    to,
+                    from,
+                    &answer,
+                    if topic.is_compacted { 0 } else { start },
+                );
+                // Only a gateway serves the offsets of a snapshot.
+                if !is_kafka && it.to < Some(start) {
+                    it.aim(to, from, &answer, start);
+                    it.skips_snapshot = true;
+                }
             }
         }
         Ok(())
@@ -391,13 +421,20 @@ impl JobEffect {
 }
 
 impl OffsetMove {
-    fn aim(&mut self, to: &ResetTo, from: Option<u64>, told: &ListedOffset) {
-        let (start, end) = (told.log_start_offset, told.high_watermark);
+    /// `start` is the lowest offset that the group can read.
+    fn aim(&mut self, to: &ResetTo, from: Option<u64>, told: &ListedOffset, start: u64) {
+        let end = told.high_watermark;
         let named = |topic: &Arc<str>| (topic.to_string(), self.partition.partition);
         let wanted = match to {
             ResetTo::Start => start,
             ResetTo::End => end,
             ResetTo::Offset(offset) => *offset,
+            // The log has nothing older, so any record of a snapshot can be late enough.
+            ResetTo::TimeMs(_) | ResetTo::TimestampMs(_)
+                if told.offset == told.log_start_offset =>
+            {
+                start
+            }
             ResetTo::TimeMs(_) | ResetTo::TimestampMs(_) => told.offset,
             ResetTo::Shift(by) => from.unwrap_or(start).saturating_add_signed(*by),
             ResetTo::Offsets(offsets) => {
@@ -411,7 +448,7 @@ impl OffsetMove {
         self.to = Some(reached);
         self.clamped = reached != wanted;
         self.bounds = Some(OffsetBounds {
-            log_start_offset: start,
+            log_start_offset: told.log_start_offset,
             high_watermark: end,
         });
     }

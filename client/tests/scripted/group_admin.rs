@@ -459,3 +459,37 @@ async fn calls_may_be_made_from_any_task() {
     sent(groups.reset("g", ResetPlan::new(ResetTo::End)));
     sent(planned.execute());
 }
+
+#[tokio::test(start_paused = true)]
+async fn reset_in_a_table_reaches_the_snapshot_only_for_a_group_of_kafka() {
+    let fake = fake(1).await;
+    let config = [("cleanup".to_owned(), "compact".to_owned())];
+    fake.change(|state| {
+        state
+            .configs
+            .entry(TOPIC.to_owned())
+            .or_default()
+            .extend(config)
+    });
+    let groups = fake.client().await.groups();
+    let of_kafka =
+        |partition, offset| at(partition, offset).metadata(qute_client::raw::KAFKA_FIELD);
+    groups
+        .commit("kafka", [of_kafka(0, 50), of_kafka(1, 3)])
+        .await
+        .unwrap();
+    groups.commit("native", [at(0, 50)]).await.unwrap();
+    for (to, offset) in [
+        (ResetTo::Start, 0),
+        (ResetTo::Offset(5), 5),
+        (ResetTo::Shift(-1), 4),
+    ] {
+        for (group, offset, skips) in [("kafka", offset, false), ("native", 10, true)] {
+            let plan = ResetPlan::new(to.clone()).partition(TOPIC, 0);
+            let planned = groups.reset(group, plan).await.unwrap();
+            assert_eq!(planned.moves()[0].skips_snapshot, skips, "{group} {to:?}");
+            planned.execute().await.unwrap();
+            assert_eq!(fake.committed(group, 0), Some(offset), "{group} {to:?}");
+        }
+    }
+}

@@ -215,6 +215,12 @@ pub(crate) async fn reset_offsets(
             question.map_or_else(String::new, |it| format!("; {it}"))
         ));
     }
+    if let Some(first) = planned.moves().iter().find(|it| it.skips_snapshot) {
+        say(format_args!(
+            "warning: the older keys of {} are only in its snapshot, and the group will not get them; if it is meant for Kafka's clients, reset it with Kafka's tools",
+            first.partition
+        ));
+    }
     if args.force {
         // A forgotten offset leaves nothing by which another gateway could recognize the reset.
         let forgets_held = moves

@@ -200,6 +200,12 @@ fn with_metadata(
     commits
 }
 
+/// Whether Kafka's clients have made any of the saved commits.
+fn is_of_kafka(saved: &BTreeMap<String, MetadataBackup>) -> bool {
+    let mut texts = saved.values().flat_map(|it| it.partitions.values());
+    texts.any(|it| CommitMetadata::new(it).is_kafka())
+}
+
 /// Whether the metadata have at most a fingerprint and the id of an archive.
 fn is_bare(metadata: &str) -> bool {
     let others = CommitMetadata::new(metadata)
@@ -260,7 +266,10 @@ async fn plan_offsets(
     metadata: Option<&BTreeMap<String, MetadataBackup>>,
     rules: &GroupRules,
 ) -> qute_client::Result<(PlannedReset, Vec<String>)> {
-    let plan = ResetPlan::new(ResetTo::Offsets(offsets));
+    let mut plan = ResetPlan::new(ResetTo::Offsets(offsets));
+    if metadata.is_some_and(is_of_kafka) {
+        plan = plan.for_kafka();
+    }
     let differing = client.groups().reset(group, plan).await?;
     // A restore that has ended between its reset and its commit has left the offset without its metadata.
     let mut bare = Vec::new();
