@@ -105,6 +105,7 @@ impl Groups {
 
     /// Checks that the caller may read the group and has come to its coordinator. `None`: the gateway does not hold the group.
     async fn enter(&self, cx: &Context, name: &str) -> Outcome<Option<Visit>> {
+        log_invalid_id(cx, std::iter::once(name));
         check_name(name)?;
         if cx.config().has_logins() && !self.find(name).is_some_and(|it| it.vouches_for(&cx.caller))
         {
@@ -203,6 +204,13 @@ impl Groups {
             held.ended.cancel();
         });
         Ok(visit)
+    }
+}
+
+/// Kafka takes most of the ids that Qute refuses, and the answer has no text. A request gets one line at most.
+fn log_invalid_id<'a>(cx: &Context, mut ids: impl Iterator<Item = &'a str>) {
+    if let Some(cause) = ids.find_map(|it| qute_proto::group::check_name(it).err()) {
+        warn!(client = &*cx.client_id, peer = %cx.peer, %cause, "a group id is refused");
     }
 }
 

@@ -45,6 +45,7 @@ impl Groups {
     ) -> OffsetFetchResponse {
         let response = OffsetFetchResponse::default();
         if cx.version < 8 {
+            super::log_invalid_id(cx, std::iter::once(request.group_id.as_str()));
             let asked = request
                 .topics
                 .map(|all| distinct(all.into_iter().map(|it| (it.name, it.partition_indexes))));
@@ -56,6 +57,7 @@ impl Groups {
                 .with_error_code(group.error_code)
                 .with_topics(topics.collect());
         }
+        super::log_invalid_id(cx, request.groups.iter().map(|it| it.group_id.as_str()));
         let mut groups = BTreeMap::new();
         for group in request.groups {
             match (
