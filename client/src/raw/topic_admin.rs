@@ -26,11 +26,11 @@ impl<'a> TopicAdmin<'a> {
         consent.can_be_given().then_some(Self { client })
     }
 
-    /// Fails as [`Client::create_topic`] would, apart from quotas.
-    pub async fn validate_creation(self, spec: &TopicSpec) -> Result<()> {
-        self.create(spec, CreationMode::ValidateOnly)
-            .await
-            .map(drop)
+    /// Fails as [`Client::create_topic`] would, apart from quotas. Returns how many replicas each partition would get.
+    pub async fn validate_creation(self, spec: &TopicSpec) -> Result<usize> {
+        let answer = self.create(spec, CreationMode::ValidateOnly).await?;
+        let partitions = answer.topic.unwrap_or_default().partitions;
+        Ok(partitions.first().map_or(0, |it| it.replicas.len()))
     }
 
     /// Fails as [`Client::add_partitions`] would, apart from quotas.

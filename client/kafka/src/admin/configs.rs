@@ -1,93 +1,35 @@
-//! Describes the configs of topics and gateways, and changes those of topics.
+//! Changes the configs of topics.
 
-use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
-use kafka_protocol::messages::describe_configs_response::{
-    DescribeConfigsResourceResult, DescribeConfigsResult, DescribeConfigsSynonym,
-};
+use std::collections::BTreeMap;
+
 use kafka_protocol::messages::{
-    AlterConfigsRequest, AlterConfigsResponse, DescribeConfigsRequest, DescribeConfigsResponse,
-    IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse, alter_configs_request,
-    alter_configs_response, incremental_alter_configs_request, incremental_alter_configs_response,
+    AlterConfigsRequest, AlterConfigsResponse, IncrementalAlterConfigsRequest,
+    IncrementalAlterConfigsResponse, alter_configs_request, alter_configs_response,
+    incremental_alter_configs_request, incremental_alter_configs_response,
 };
-use kafka_protocol::protocol::StrBytes;
-use qute_client::{TopicChanges, raw};
+use qute_client::{ErrorKind, raw};
 use qute_proto::topic::is_compacted;
+use tracing::warn;
 
+use super::describe::TOPIC;
 use super::outcome::{Outcome, Refusal, code, refuse, run_each, text};
-use super::settings::{self, Change, Entry};
+use super::policy;
+use super::settings::{self, Change, POLICY, Values};
 use crate::context::Context;
 use crate::error::ResponseError;
 
-/// Types of resources.
-const TOPIC: i8 = 2;
-const BROKER: i8 = 4;
+/// Operations of IncrementalAlterConfigs.
+const SET: i8 = 0;
+const DELETE: i8 = 1;
+const APPEND: i8 = 2;
+const SUBTRACT: i8 = 3;
 
-pub(crate) async fn describe_configs(
-    cx: &Context,
-    request: DescribeConfigsRequest,
-) -> DescribeConfigsResponse {
-    let outcomes = run_each(
-        &request.resources,
-        |it| (it.resource_type, &it.resource_name),
-        |it| describe(cx, it),
-    )
-    .await;
-    let results = outcomes.into_iter().map(|(resource, outcome)| {
-        let result = DescribeConfigsResult::default()
-            .with_resource_type(resource.resource_type)
-            .with_resource_name(resource.resource_name.clone())
-            .with_error_code(code(&outcome))
-            .with_error_message(text(&outcome));
-        let keys = resource.configuration_keys.as_deref().unwrap_or_default();
-        let is_wanted = |entry: &Entry| keys.is_empty() || keys.iter().any(|it| it == entry.name);
-        let entries = outcome.into_iter().flatten().filter(is_wanted);
-        let configs = entries.map(|it| {
-            described(it, request.include_synonyms).with_read_only(resource.resource_type != TOPIC)
-        });
-        result.with_configs(configs.collect())
-    });
-    DescribeConfigsResponse::default().with_results(results.collect())
-}
-
-async fn describe(cx: &Context, resource: &DescribeConfigsResource) -> Outcome<Vec<Entry>> {
-    let name = resource.resource_name.as_str();
-    match resource.resource_type {
-        TOPIC => {
-            let topic = raw::Topic::current(cx.client(), name).await?;
-            Ok(settings::of_topic(&topic.settings(cx.client()).await?))
-        }
-        // The defaults that were set for all brokers at run time.
-        BROKER if name.is_empty() => Ok(Vec::new()),
-        BROKER => match name
-            .parse()
-            .ok()
-            .and_then(|id| settings::of_broker(cx.config(), id))
-        {
-            Some(entries) => Ok(entries),
-            None => refuse(ResponseError::InvalidRequest, "no gateway has this id"),
-        },
-        _ => refuse(
-            ResponseError::InvalidRequest,
-            "only topics and brokers have configs",
-        ),
-    }
-}
-
-fn described(entry: Entry, with_synonyms: bool) -> DescribeConfigsResourceResult {
-    let value = Some(StrBytes::from(entry.value));
-    let synonym = with_synonyms.then(|| {
-        DescribeConfigsSynonym::default()
-            .with_name(entry.name.into())
-            .with_value(value.clone())
-            .with_source(entry.source as i8)
-    });
-    DescribeConfigsResourceResult::default()
-        .with_name(entry.name.into())
-        .with_value(value)
-        .with_config_source(entry.source as i8)
-        .with_config_type(entry.kind as i8)
-        .with_documentation(None)
-        .with_synonyms(Vec::from_iter(synonym))
+/// What either call asks for one resource.
+struct Alteration<'a> {
+    changes: BTreeMap<&'a str, Change<'a>>,
+    /// The configs that it does not name are reset. Settings that Kafka's clients cannot see stay.
+    resets_others: bool,
+    validate_only: bool,
 }
 
 pub(crate) async fn alter_configs(
@@ -115,17 +57,15 @@ async fn replace(
     resource: &alter_configs_request::AlterConfigsResource,
     validate_only: bool,
 ) -> Outcome<()> {
-    let topic = alterable(cx, resource.resource_type, &resource.resource_name).await?;
-    let mut changes = Vec::new();
+    let mut alteration = Alteration {
+        changes: BTreeMap::new(),
+        resets_others: true,
+        validate_only,
+    };
     for config in &resource.configs {
-        changes.push((
-            config.name.as_str(),
-            config.value.as_deref().map_or(Change::Reset, Change::Set),
-        ));
+        alteration.add(&config.name, SET, config.value.as_deref())?;
     }
-    let changes = settings::translate(&changes, topic.is_compacted())?;
-    let changes = settings::reset_others(changes, topic.is_compacted())?;
-    alter(cx, &topic, changes, validate_only).await
+    Box::pin(alteration.run(cx, resource.resource_type, &resource.resource_name)).await
 }
 
 pub(crate) async fn incremental_alter_configs(
@@ -153,53 +93,95 @@ async fn amend(
     resource: &incremental_alter_configs_request::AlterConfigsResource,
     validate_only: bool,
 ) -> Outcome<()> {
-    let topic = alterable(cx, resource.resource_type, &resource.resource_name).await?;
-    let mut changes = Vec::new();
+    let mut alteration = Alteration {
+        changes: BTreeMap::new(),
+        resets_others: false,
+        validate_only,
+    };
     for config in &resource.configs {
-        let name = config.name.as_str();
-        let change = match (config.config_operation, config.value.as_deref()) {
-            (0, Some(value)) => Change::Set(value),
-            (1, _) => Change::Reset,
-            (2, Some(value)) => Change::Append(value),
-            (3, Some(value)) => Change::Subtract(value),
-            _ => {
-                return refuse(
-                    ResponseError::InvalidRequest,
-                    format!("{name} lacks a value or a known operation"),
-                );
-            }
+        alteration.add(
+            &config.name,
+            config.config_operation,
+            config.value.as_deref(),
+        )?;
+    }
+    Box::pin(alteration.run(cx, resource.resource_type, &resource.resource_name)).await
+}
+
+impl<'a> Alteration<'a> {
+    fn add(&mut self, name: &'a str, operation: i8, value: Option<&'a str>) -> Outcome<()> {
+        let malformed = |why: &str| refuse(ResponseError::InvalidRequest, format!("{name} {why}"));
+        let change = match (operation, value) {
+            (SET, Some(value)) => Change::Set(value),
+            (DELETE, _) => Change::Reset,
+            (APPEND, Some(value)) => Change::Append(value),
+            (SUBTRACT, Some(value)) => Change::Subtract(value),
+            _ => return malformed("lacks a value or a known operation"),
         };
-        changes.push((name, change));
-    }
-    let changes = settings::translate(&changes, topic.is_compacted())?;
-    alter(cx, &topic, changes, validate_only).await
-}
-
-async fn alterable(cx: &Context, resource_type: i8, name: &str) -> Outcome<raw::Topic> {
-    if resource_type != TOPIC {
-        let text = "only the configs of topics can be changed: a gateway has flags";
-        return refuse(ResponseError::InvalidRequest, text);
-    }
-    Ok(raw::Topic::current(cx.client(), name).await?)
-}
-
-async fn alter(
-    cx: &Context,
-    topic: &raw::Topic,
-    changes: TopicChanges,
-    validate_only: bool,
-) -> Outcome<()> {
-    if is_compacted(&changes.set) && !topic.is_compacted() {
-        for bounds in topic.bounds().await {
-            if bounds?.start > 0 {
-                let text = "cleanup.policy cannot become compact: the topic has deleted records, so readers would refuse it as incomplete";
-                return refuse(ResponseError::InvalidConfig, text);
-            }
+        match self.changes.insert(name, change) {
+            Some(_) => malformed("is named twice"),
+            None => Ok(()),
         }
     }
-    if !validate_only {
-        let altered = cx.client().alter_topic(topic.name(), changes).await;
-        altered.map_err(|error| Refusal::of(&error, ResponseError::InvalidConfig))?;
+
+    async fn run(&self, cx: &Context, resource_type: i8, name: &str) -> Outcome<()> {
+        if resource_type != TOPIC {
+            let text = "only the configs of topics can be changed: a gateway has flags";
+            return refuse(ResponseError::InvalidRequest, text);
+        }
+        let topic = raw::Topic::current(cx.client(), name).await;
+        // Kafka reports a wrong config before a missing topic.
+        if topic
+            .as_ref()
+            .is_err_and(|it| it.kind() == ErrorKind::NotFound)
+        {
+            settings::apply(Values::new(), &self.changes)?;
+        }
+        let topic = topic?;
+        let outcome = self.alter(cx, &topic).await;
+        if let Err(refusal) = &outcome
+            && refusal.error == ResponseError::InvalidConfig
+            && !self.validate_only
+        {
+            let cause = refusal.text.as_str();
+            warn!(topic = name, peer = %cx.peer, client = &*cx.client_id, cause, "refused a change of configs");
+        }
+        outcome
+    }
+
+    async fn alter(&self, cx: &Context, topic: &raw::Topic) -> Outcome<()> {
+        let consent = raw::Consent::of(cx.client()).await?;
+        let admin = raw::TopicAdmin::new(cx.client(), consent);
+        let present = topic.settings(cx.client()).await?;
+        let configs = match self.resets_others {
+            true => Values::new(),
+            false => settings::load(&present),
+        };
+        let configs = settings::apply(configs, &self.changes)?;
+        if self.resets_others && is_compacted(&present) && !configs.contains_key(POLICY) {
+            check_empty(topic).await?;
+        }
+        let changes = settings::store(topic.name(), &configs, &present, admin.is_some())?;
+        policy::check(cx, topic, &present, &changes).await?;
+        match admin {
+            _ if !self.validate_only => policy::alter(cx, topic, &present, changes).await,
+            Some(admin) => {
+                let checked = admin.validate_changes(topic, changes).await;
+                checked.map_err(|error| Refusal::of(&error, ResponseError::InvalidConfig))
+            }
+            None => Ok(()),
+        }
+    }
+}
+
+/// Unlike in Kafka, a table cannot lose its keys because a request has left its policy out.
+async fn check_empty(table: &raw::Topic) -> Outcome<()> {
+    for bounds in table.bounds().await {
+        if bounds?.end > 0 {
+            let why =
+                "must be named: AlterConfigs would reset it, and retention would delete live keys";
+            return settings::invalid(POLICY, why);
+        }
     }
     Ok(())
 }

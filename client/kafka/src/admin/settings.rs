@@ -1,137 +1,33 @@
-//! Kafka's configs of topics and brokers, as Qute's settings. Pure.
+//! Kafka's configs of a topic, as Qute's settings.
+//!
+//! ```text
+//! settings --load--> configs --apply a request--> configs --store--> changes of settings
+//! ```
+//!
+//! A config is kept in the setting `kafka.NAME`, unless one of Qute's own says exactly the same. If `qute topic alter` makes the two
+//! disagree, Qute's own counts. Below feature level 5, there are only Qute's own.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use qute_client::TopicChanges;
 use qute_proto::batch::RECORD_BYTES_MAX;
-use qute_proto::topic::{CLEANUP, CLEANUP_COMPACT, RETENTION_MS_DEFAULT};
+use qute_proto::topic::KAFKA_PREFIX;
+use tracing::warn;
 
+use super::catalog::{self, CONFIGS, Kind, LONG_MAX, elements};
+use super::cleanup;
 use super::outcome::{Outcome, refuse};
-use crate::config::Config;
 use crate::error::ResponseError;
 
-const POLICY: &str = "cleanup.policy";
-const DELETE: &str = "delete";
-const TIMESTAMP_TYPE: &str = "message.timestamp.type";
-const CREATE_TIME: &str = "CreateTime";
+/// Configs or settings, by name.
+pub(super) type Values = BTreeMap<String, String>;
 
-/// A config that is stored as a number.
-struct Number {
-    kafka: &'static str,
-    /// Kafka's name of the brokers' default.
-    of_broker: &'static str,
-    qute: &'static str,
-    kind: Kind,
-    default: i64,
-    /// Qute's bounds, both inclusive. Other values are brought within them.
-    bounds: (i64, i64),
-    /// It takes -1 for no limit.
-    is_optional: bool,
-}
-
-const NUMBERS: [Number; 5] = [
-    Number {
-        kafka: "retention.ms",
-        of_broker: "log.retention.ms",
-        qute: "retention_ms",
-        kind: Kind::Long,
-        default: RETENTION_MS_DEFAULT.cast_signed(),
-        bounds: (1, i64::MAX),
-        is_optional: true,
-    },
-    Number {
-        kafka: "retention.bytes",
-        of_broker: "log.retention.bytes",
-        qute: "retention_bytes",
-        kind: Kind::Long,
-        default: -1,
-        bounds: (1, i64::MAX),
-        is_optional: true,
-    },
-    Number {
-        kafka: "segment.ms",
-        of_broker: "log.roll.ms",
-        qute: "segment_ms",
-        kind: Kind::Long,
-        default: 7 * 24 * 60 * 60 * 1000,
-        bounds: (1000, i64::MAX),
-        is_optional: false,
-    },
-    Number {
-        kafka: "segment.bytes",
-        of_broker: "log.segment.bytes",
-        qute: "segment_bytes",
-        kind: Kind::Int,
-        // Each broker can have another one, which it shows only to those who may describe the cluster.
-        default: 128 << 20,
-        bounds: (64 << 10, 1 << 30),
-        is_optional: false,
-    },
-    Number {
-        kafka: "max.message.bytes",
-        of_broker: "message.max.bytes",
-        qute: "record_bytes_max",
-        kind: Kind::Int,
-        default: RECORD_BYTES_MAX as i64,
-        bounds: (1, RECORD_BYTES_MAX as i64),
-        is_optional: false,
-    },
-];
-
-/// These tune Kafka's files and replication, for which Qute has no choices: each write waits for the fsync of a quorum.
-const IGNORED: [&str; 15] = [
-    "compression.type",
-    "delete.retention.ms",
-    "file.delete.delay.ms",
-    "flush.messages",
-    "flush.ms",
-    "index.interval.bytes",
-    "message.downconversion.enable",
-    "message.format.version",
-    "min.cleanable.dirty.ratio",
-    "min.compaction.lag.ms",
-    "min.insync.replicas",
-    "preallocate",
-    "segment.index.bytes",
-    "segment.jitter.ms",
-    "unclean.leader.election.enable",
-];
-
-/// The type of a config, with its number in the protocol.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
-    Boolean = 1,
-    String = 2,
-    Int = 3,
-    Long = 5,
-    List = 7,
-}
-
-/// Where a value comes from, with its number in the protocol.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Source {
-    Topic = 1,
-    Gateway = 4,
-    Default = 5,
-}
-
-/// A config as clients read it.
-pub(super) struct Entry {
-    pub(super) name: &'static str,
-    pub(super) value: String,
-    pub(super) kind: Kind,
-    pub(super) source: Source,
-}
-
-fn entry(name: &'static str, value: impl ToString, kind: Kind, source: Source) -> Entry {
-    let value = value.to_string();
-    Entry {
-        name,
-        value,
-        kind,
-        source,
-    }
-}
+pub(super) const POLICY: &str = "cleanup.policy";
+const MESSAGE_BYTES: &str = "max.message.bytes";
+/// Kafka's default, which leaves room for the offset and length of a batch.
+const KAFKA_MESSAGE_BYTES: i64 = RECORD_BYTES_MAX as i64 + 12;
+/// No topic can keep a longer value, and the work on a list stays small.
+const VALUE_BYTES_MAX: usize = 4096;
 
 /// What a request does with one config.
 #[derive(Debug, Clone, Copy)]
@@ -142,214 +38,203 @@ pub(super) enum Change<'a> {
     Subtract(&'a str),
 }
 
-/// All configs of a topic that has set these settings.
-pub(super) fn of_topic(settings: &BTreeMap<String, String>) -> Vec<Entry> {
-    let mut entries = vec![match settings.get(CLEANUP) {
-        Some(policy) => entry(POLICY, policy, Kind::List, Source::Topic),
-        None => entry(POLICY, DELETE, Kind::List, Source::Default),
-    }];
-    entries.extend(NUMBERS.iter().map(|it| match settings.get(it.qute) {
-        // Qute's numbers are unsigned, and can be too large for Kafka's clients.
-        Some(value) => entry(
-            it.kafka,
-            value.parse().unwrap_or(i64::MAX),
-            it.kind,
-            Source::Topic,
-        ),
-        None => entry(it.kafka, it.default, it.kind, Source::Default),
-    }));
-    entries.push(entry(
-        TIMESTAMP_TYPE,
-        CREATE_TIME,
-        Kind::String,
-        Source::Default,
-    ));
-    entries.extend(constants());
-    entries
+/// A setting that is the least of some configs. By itself, it reads as the first of them.
+struct Limit {
+    setting: &'static str,
+    configs: &'static [&'static str],
+    /// Qute's bounds, both inclusive. Other values are brought within them.
+    bounds: (i64, i64),
 }
 
-/// The configs of a gateway, or `None` if there is none with this id.
-pub(super) fn of_broker(config: &Config, id: i32) -> Option<Vec<Entry>> {
-    let protocol = match (config.has_logins(), config.certificate.is_some()) {
-        (true, true) => "SASL_SSL",
-        (true, false) => "SASL_PLAINTEXT",
-        (false, true) => "SSL",
-        (false, false) => "PLAINTEXT",
-    };
-    let listener = format!("{protocol}://{}", config.gateways.get(&id)?);
-    let mut entries = vec![
-        entry("broker.id", id, Kind::Int, Source::Gateway),
-        entry(
-            "advertised.listeners",
-            listener,
-            Kind::String,
-            Source::Gateway,
-        ),
-        entry(
-            "auto.create.topics.enable",
-            config.auto_create_topics,
-            Kind::Boolean,
-            Source::Gateway,
-        ),
-        entry(
-            "num.partitions",
-            config.default_partitions,
-            Kind::Int,
-            Source::Gateway,
-        ),
-        entry("default.replication.factor", 1, Kind::Int, Source::Default),
-        entry("delete.topic.enable", true, Kind::Boolean, Source::Default),
-        entry("log.cleanup.policy", DELETE, Kind::List, Source::Default),
-        entry(
-            "log.message.timestamp.type",
-            CREATE_TIME,
-            Kind::String,
-            Source::Default,
-        ),
-    ];
-    entries.extend(
-        NUMBERS
+const LIMITS: [Limit; 3] = [
+    Limit {
+        setting: "segment_ms",
+        configs: &["segment.ms"],
+        bounds: (1000, i64::MAX),
+    },
+    Limit {
+        setting: "segment_bytes",
+        configs: &["segment.bytes"],
+        bounds: (64 << 10, 1 << 30),
+    },
+    Limit {
+        setting: "record_bytes_max",
+        configs: &[MESSAGE_BYTES, "max.decompressed.message.bytes"],
+        bounds: (1, RECORD_BYTES_MAX as i64),
+    },
+];
+
+impl Limit {
+    fn translate(&self, configs: &Values) -> Option<String> {
+        let least = self
+            .configs
             .iter()
-            .map(|it| entry(it.of_broker, it.default, it.kind, Source::Default)),
-    );
-    entries.extend(constants());
-    Some(entries)
+            .filter_map(|it| number(configs, it))
+            .min()?;
+        Some(least.clamp(self.bounds.0, self.bounds.1).to_string())
+    }
+
+    fn remove_from(&self, configs: &mut Values) {
+        configs.retain(|name, _| !self.configs.contains(&name.as_str()));
+    }
 }
 
-fn constants() -> [Entry; 3] {
-    [
-        entry(
-            "compression.type",
-            "producer",
-            Kind::String,
-            Source::Default,
-        ),
-        // Tools compare it with the one replica that Metadata shows.
-        entry("min.insync.replicas", 1, Kind::Int, Source::Default),
-        entry(
-            "unclean.leader.election.enable",
-            false,
-            Kind::Boolean,
-            Source::Default,
-        ),
-    ]
+fn number(values: &Values, name: &str) -> Option<i64> {
+    values.get(name)?.parse().ok()
 }
 
-/// Qute's changes for those of a request, to a topic that is or is not compacted.
-pub(super) fn translate(
-    changes: &[(&str, Change<'_>)],
-    is_compacted: bool,
-) -> Outcome<TopicChanges> {
-    let (mut translated, mut seen) = (TopicChanges::new(), BTreeSet::new());
-    for &(name, change) in changes {
-        if !seen.insert(name) {
-            return refuse(
-                ResponseError::InvalidRequest,
-                format!("{name} is named twice"),
-            );
+/// The configs that a topic with these settings has set.
+pub(super) fn load(settings: &Values) -> Values {
+    let mut configs = cleanup::load(settings);
+    for (key, value) in settings {
+        if let Some(config) = key.strip_prefix(KAFKA_PREFIX).and_then(catalog::find)
+            && !cleanup::NAMES.contains(&config.name)
+            && let Some(value) = config.normalize(value)
+        {
+            configs.insert(config.name.to_owned(), value);
         }
-        translated = match (NUMBERS.iter().find(|it| it.kafka == name), change) {
-            (_, Change::Reset) if name == POLICY => translated.unset(CLEANUP),
-            _ if name == POLICY => translated.set(CLEANUP, policy(change, is_compacted)?),
-            (_, Change::Append(_) | Change::Subtract(_)) => return invalid(name, "is no list"),
-            (Some(number), Change::Set(value)) => translated.set(number.qute, number.read(value)?),
-            (Some(number), Change::Reset) => translated.unset(number.qute),
-            (None, Change::Set(value)) => {
-                check_unstored(name, Some(value.trim())).map(|()| translated)?
-            }
-            (None, Change::Reset) => check_unstored(name, None).map(|()| translated)?,
+    }
+    for limit in &LIMITS {
+        let value = settings.get(limit.setting);
+        if limit.translate(&configs).as_ref() != value {
+            limit.remove_from(&mut configs);
+            // Qute's numbers are unsigned, and can be too large for Kafka's clients.
+            let value = value.map(|it| it.parse().unwrap_or(i64::MAX).to_string());
+            configs.extend(value.map(|it| (limit.configs[0].to_owned(), it)));
+        }
+    }
+    configs
+}
+
+/// The configs after these changes. It refuses what Kafka refuses.
+pub(super) fn apply(mut configs: Values, changes: &BTreeMap<&str, Change<'_>>) -> Outcome<Values> {
+    for (&name, &change) in changes {
+        match changed(name, configs.get(name).map(String::as_str), change)? {
+            Some(value) => configs.insert(name.to_owned(), value),
+            None => configs.remove(name),
         };
     }
-    Ok(translated)
+    let (min, max) = ("min.compaction.lag.ms", "max.compaction.lag.ms");
+    if number(&configs, min).unwrap_or(0) > number(&configs, max).unwrap_or(i64::MAX) {
+        return invalid(min, &format!("cannot be more than {max}"));
+    }
+    Ok(configs)
 }
 
-/// AlterConfigs resets what it does not name. Settings that Kafka's clients cannot see stay.
-pub(super) fn reset_others(mut changes: TopicChanges, is_compacted: bool) -> Outcome<TopicChanges> {
-    if is_compacted && !changes.set.contains_key(CLEANUP) {
-        return invalid(
-            POLICY,
-            "must be named: AlterConfigs would reset it, and retention would delete live keys",
-        );
+fn changed(name: &str, present: Option<&str>, change: Change<'_>) -> Outcome<Option<String>> {
+    // Any name can be reset: MirrorMaker does that to all defaults of its source, which can be of another release.
+    let (Change::Set(given) | Change::Append(given) | Change::Subtract(given)) = change else {
+        return Ok(None);
+    };
+    let Some(config) = catalog::find(name) else {
+        return invalid(name, "is no topic config of Kafka 4.4");
+    };
+    if given.len() > VALUE_BYTES_MAX {
+        return invalid(name, &format!("takes at most {VALUE_BYTES_MAX} bytes"));
     }
-    let names = NUMBERS.iter().map(|it| it.qute).chain([CLEANUP]);
-    let others = names.filter(|it| !changes.set.contains_key(*it));
-    changes.unset.extend(others.map(str::to_owned));
+    let present = elements(present.or(config.default).unwrap_or_default());
+    let value = match change {
+        Change::Set(_) => given.to_owned(),
+        _ if config.kind() != Kind::List => return invalid(name, "is no list"),
+        Change::Append(_) => Vec::from_iter(present.chain(elements(given))).join(","),
+        _ => {
+            let removed = BTreeSet::from_iter(elements(given));
+            Vec::from_iter(present.filter(|it| !removed.contains(*it))).join(",")
+        }
+    };
+    match config.normalize(&value) {
+        None => invalid(name, &format!("takes {}", config.takes())),
+        normal => Ok(normal),
+    }
+}
+
+/// The changes after which a topic with these settings has these configs. They leave all else alone, so that a concurrent request
+/// for other configs is not undone. It refuses what Qute cannot honour.
+pub(super) fn store(
+    topic: &str,
+    configs: &Values,
+    settings: &Values,
+    has_level_5: bool,
+) -> Outcome<TopicChanges> {
+    let before = load(settings);
+    let is_changed = |name: &str| before.get(name) != configs.get(name);
+    for (name, value) in configs.iter().filter(|(name, _)| is_changed(name)) {
+        check_offered(name, value, has_level_5)?;
+        if let Some(caveat) = caveat(name, value, settings) {
+            warn!(topic, "{name}={value} is accepted, but {caveat}");
+        }
+    }
+    let mut changes = cleanup::store(topic, configs, settings, has_level_5)?;
+    let mut put = |key: String, value: Option<&String>| match value {
+        _ if settings.get(&key) == value => {}
+        Some(value) => _ = changes.set.insert(key, value.clone()),
+        None => _ = changes.unset.insert(key),
+    };
+    let mut kept = configs.clone();
+    kept.retain(|name, _| !cleanup::NAMES.contains(&name.as_str()));
+    for limit in &LIMITS {
+        let value = limit.translate(configs);
+        let is_alone = limit.configs[1..]
+            .iter()
+            .all(|it| !configs.contains_key(*it));
+        if is_alone && value.as_ref() == configs.get(limit.configs[0]) {
+            limit.remove_from(&mut kept);
+        }
+        if limit.configs.iter().any(|it| is_changed(it)) {
+            put(limit.setting.to_owned(), value.as_ref());
+        }
+    }
+    if has_level_5 {
+        for config in CONFIGS
+            .iter()
+            .filter(|it| !cleanup::NAMES.contains(&it.name))
+        {
+            put(
+                format!("{KAFKA_PREFIX}{}", config.name),
+                kept.get(config.name),
+            );
+        }
+    } else if !kept.is_empty() {
+        warn!(topic, configs = ?kept.keys(), "below feature level 5, these configs do not read back as they were declared");
+    }
     Ok(changes)
 }
 
-/// Qute's replicas for a replication factor; `None` is automatic. Programs copy the 1 of Metadata, so it must not mean one disk.
-pub(super) fn replicas(factor: i16) -> Outcome<Option<u32>> {
-    match factor {
-        -1 | 1..=3 => Ok(None),
-        4 | 5 => Ok(Some(5)),
-        6 | 7 => Ok(Some(7)),
-        _ => refuse(
-            ResponseError::InvalidReplicationFactor,
-            "the replication factor is 1 to 7, or -1",
-        ),
-    }
-}
-
-impl Number {
-    fn read(&self, value: &str) -> Outcome<String> {
-        match value.trim().parse::<i64>() {
-            Ok(-1) if self.is_optional => Ok("-1".to_owned()),
-            Ok(number @ 0..) => Ok(number.clamp(self.bounds.0, self.bounds.1).to_string()),
-            _ if self.is_optional => invalid(self.kafka, "takes a number from -1"),
-            _ => invalid(self.kafka, "takes a number from 0"),
-        }
-    }
-}
-
-/// With both policies, Kafka promises no more than `delete` does.
-fn policy(change: Change<'_>, is_compacted: bool) -> Outcome<&'static str> {
-    let (Change::Set(list) | Change::Append(list) | Change::Subtract(list)) = change else {
-        return Ok(DELETE);
-    };
-    let named = || list.split(',').map(str::trim);
-    if named().any(|it| it != DELETE && it != CLEANUP_COMPACT) {
-        return invalid(POLICY, "takes delete, compact, or both");
-    }
-    let present = if is_compacted {
-        CLEANUP_COMPACT
+fn check_offered(name: &str, value: &str, has_level_5: bool) -> Outcome<()> {
+    let is_default = catalog::find(name).is_some_and(|it| it.default == Some(value));
+    let is_timestamp_rule =
+        name.starts_with("message.timestamp.") && !is_default && value != LONG_MAX;
+    if name == "remote.storage.enable" && !is_default {
+        invalid(
+            name,
+            "cannot be true: Qute has no tiered storage, so its brokers would have to hold all of the topic",
+        )
+    } else if !has_level_5 && (is_timestamp_rule || (name == POLICY && value.is_empty())) {
+        invalid(
+            name,
+            "takes this value from feature level 5: upgrade the brokers, and run `qute cluster finalize`",
+        )
     } else {
-        DELETE
-    };
-    let remains = |policy: &&str| {
-        let (has, is_named) = (*policy == present, named().any(|it| it == *policy));
-        match change {
-            Change::Append(_) => has || is_named,
-            Change::Subtract(_) => has && !is_named,
-            _ => is_named,
-        }
-    };
-    let policy = [DELETE, CLEANUP_COMPACT].into_iter().find(remains);
-    policy.map_or_else(
-        || invalid(POLICY, "would be empty: set it to delete or compact"),
-        Ok,
-    )
-}
-
-fn check_unstored(name: &str, value: Option<&str>) -> Outcome<()> {
-    let only = |accepted: &str, why| match value {
-        Some(value) if value != accepted => invalid(name, why),
-        _ => Ok(()),
-    };
-    match name {
-        TIMESTAMP_TYPE => only(
-            CREATE_TIME,
-            "can only be CreateTime: records keep their producer's time",
-        ),
-        "max.compaction.lag.ms" => only(
-            &i64::MAX.to_string(),
-            "is not offered: Qute does not erase old values by a deadline",
-        ),
-        _ if IGNORED.contains(&name) => Ok(()),
-        _ => invalid(name, "is no topic config that Qute offers"),
+        Ok(())
     }
 }
 
-fn invalid<T>(name: &str, why: &str) -> Outcome<T> {
+/// Earlier releases accept these values, so programs depend on that.
+fn caveat(name: &str, value: &str, settings: &Values) -> Option<String> {
+    let value = value.parse::<i64>().ok()?;
+    let quorum = number(settings, "replicas").unwrap_or(3) / 2 + 1;
+    match name {
+        MESSAGE_BYTES if value > KAFKA_MESSAGE_BYTES => {
+            Some("producers get MESSAGE_TOO_LARGE for a record above 1 MiB".to_owned())
+        }
+        "min.insync.replicas" if value > quorum => Some(format!(
+            "a write waits for the fsync of a majority of the replicas, here at most {quorum}: raise the setting replicas for more"
+        )),
+        _ => None,
+    }
+}
+
+pub(super) fn invalid<T>(name: &str, why: &str) -> Outcome<T> {
     refuse(ResponseError::InvalidConfig, format!("{name} {why}"))
 }
 
@@ -358,73 +243,95 @@ mod tests {
     use super::Change::{Append, Reset, Set, Subtract};
     use super::*;
 
+    fn alter(
+        settings: &mut Values,
+        changes: &[(&str, Change<'_>)],
+        has_level_5: bool,
+    ) -> Outcome<()> {
+        let configs = apply(load(settings), &changes.iter().copied().collect())?;
+        let changes = store("t", &configs, settings, has_level_5)?;
+        settings.retain(|key, _| !changes.unset.contains(key));
+        settings.extend(changes.set);
+        Ok(())
+    }
+
     #[test]
-    fn configs_read_back_within_qutes_bounds() {
-        for (name, value, read) in [
-            ("retention.ms", "-1", "-1"),
-            ("retention.ms", "0", "1"),
-            ("retention.bytes", " 4096", "4096"),
-            ("segment.ms", "100", "1000"),
-            ("segment.bytes", "10000", "65536"),
-            ("max.message.bytes", "10485760", "1048576"),
-            (POLICY, "compact", "compact"),
-            (POLICY, "compact, delete", "delete"),
-            ("min.insync.replicas", "2", "1"),
-        ] {
-            let entries = of_topic(&translate(&[(name, Set(value))], false).unwrap().set);
+    fn each_config_that_is_set_to_its_default_reads_back_until_it_is_reset() {
+        for config in CONFIGS.iter().filter(|it| it.default.is_some()) {
+            let (name, value) = (config.name, config.default.unwrap());
+            let mut settings = Values::new();
+            alter(&mut settings, &[(name, Set(value))], true).unwrap();
             assert_eq!(
-                entries.iter().find(|it| it.name == name).unwrap().value,
-                read
+                load(&settings),
+                Values::from([(name.to_owned(), value.to_owned())])
             );
+            alter(&mut settings, &[(name, Reset), ("of.kafka.9", Reset)], true).unwrap();
+            assert_eq!(settings, Values::new());
+            alter(&mut settings, &[(name, Set(value))], false).unwrap();
+            assert!(settings.keys().all(|it| !it.starts_with(KAFKA_PREFIX)));
         }
     }
 
     #[test]
-    fn promises_that_qute_does_not_keep_are_refused_by_name() {
-        for (name, change) in [
-            ("max.compaction.lag.ms", Set("1000")),
-            (TIMESTAMP_TYPE, Set("LogAppendTime")),
-            ("retention_ms", Set("1")),
-            ("nonsense", Reset),
-            ("retention.ms", Set("7d")),
-            ("retention.ms", Set("-2")),
-            ("retention.ms", Append("1")),
-            ("segment.ms", Set("-1")),
-            (POLICY, Set("")),
-            (POLICY, Subtract("delete")),
+    fn limit_reads_back_as_declared_until_its_setting_is_changed() {
+        for (name, value, setting, stored) in [
+            ("segment.ms", "100", "segment_ms", "1000"),
+            ("segment.bytes", "10000", "segment_bytes", "65536"),
+            (MESSAGE_BYTES, "10485760", "record_bytes_max", "1048576"),
         ] {
-            let refusal = translate(&[(name, change)], false).unwrap_err();
+            let mut settings = Values::new();
+            alter(&mut settings, &[(name, Set(value))], true).unwrap();
+            assert_eq!(settings[setting], stored);
+            assert_eq!(load(&settings)[name], value);
+            settings.insert(setting.to_owned(), "70000".to_owned());
+            assert_eq!(load(&settings)[name], "70000");
+            settings.remove(setting);
+            assert_eq!(load(&settings), Values::new());
+        }
+    }
+
+    #[test]
+    fn lower_limit_of_records_holds() {
+        let (mut settings, other) = (Values::new(), "max.decompressed.message.bytes");
+        for (name, change, limit) in [
+            (MESSAGE_BYTES, Set("900"), "900"),
+            (other, Set("50"), "50"),
+            (other, Reset, "900"),
+        ] {
+            alter(&mut settings, &[(name, change)], true).unwrap();
+            assert_eq!(settings["record_bytes_max"], limit);
+            assert_eq!(load(&settings)[MESSAGE_BYTES], "900");
+        }
+        assert_eq!(settings.len(), 1);
+    }
+
+    #[test]
+    fn policy_becomes_compact_in_two_steps() {
+        let mut settings = Values::new();
+        for (change, policy) in [
+            (Append("compact"), "delete,compact"),
+            (Subtract("delete"), "compact"),
+        ] {
+            alter(&mut settings, &[(POLICY, change)], true).unwrap();
+            assert_eq!(load(&settings)[POLICY], policy);
+        }
+        assert_eq!(settings["cleanup"], "compact");
+    }
+
+    #[test]
+    fn refusals_name_their_config() {
+        for (name, change, has_level_5) in [
+            ("remote.storage.enable", Set("True"), true),
+            ("retention_ms", Set("1"), true),
+            ("retention.ms", Append("1"), true),
+            (POLICY, Append("shred"), true),
+            (POLICY, Subtract("delete"), false),
+            ("message.timestamp.type", Set("LogAppendTime"), false),
+            ("message.timestamp.after.max.ms", Set("60000"), false),
+        ] {
+            let refusal = alter(&mut Values::new(), &[(name, change)], has_level_5).unwrap_err();
             assert_eq!(refusal.error, ResponseError::InvalidConfig);
             assert!(refusal.text.starts_with(name), "{refusal:?}");
         }
-    }
-
-    #[test]
-    fn policy_is_compact_only_without_delete() {
-        assert_eq!(policy(Append("compact"), false), Ok("delete"));
-        assert_eq!(policy(Append("compact"), true), Ok("compact"));
-        assert_eq!(policy(Append("delete"), true), Ok("delete"));
-        assert_eq!(policy(Subtract("delete"), true), Ok("compact"));
-        assert_eq!(policy(Subtract("compact"), false), Ok("delete"));
-    }
-
-    #[test]
-    fn described_configs_can_be_copied_to_a_new_topic() {
-        let entries = of_topic(&BTreeMap::from([(
-            "retention_ms".to_owned(),
-            u64::MAX.to_string(),
-        )]));
-        let copies = Vec::from_iter(entries.iter().map(|it| (it.name, Set(&it.value))));
-        assert_eq!(
-            translate(&copies, false).unwrap().set["retention_ms"],
-            i64::MAX.to_string()
-        );
-    }
-
-    #[test]
-    fn replication_factor_never_lowers_durability() {
-        let given = [-1, 1, 3, 4, 6, 7].map(|it| replicas(it).unwrap());
-        assert_eq!(given, [None, None, None, Some(5), Some(7), Some(7)]);
-        assert!([-2, 0, 8].into_iter().all(|it| replicas(it).is_err()));
     }
 }

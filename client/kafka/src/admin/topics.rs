@@ -1,13 +1,10 @@
-//! Creates, grows, trims and deletes topics. An answer waits until the change can be used, whatever the request's timeout.
+//! Grows, trims and deletes topics. An answer waits until the change can be used, whatever the request's timeout.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::create_partitions_response::CreatePartitionsTopicResult;
-use kafka_protocol::messages::create_topics_request::CreatableTopic;
-use kafka_protocol::messages::create_topics_response::{
-    CreatableTopicConfigs, CreatableTopicResult,
-};
 use kafka_protocol::messages::delete_records_request::DeleteRecordsPartition;
 use kafka_protocol::messages::delete_records_response::{
     DeleteRecordsPartitionResult, DeleteRecordsTopicResult,
@@ -15,109 +12,20 @@ use kafka_protocol::messages::delete_records_response::{
 use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
 use kafka_protocol::messages::delete_topics_response::DeletableTopicResult;
 use kafka_protocol::messages::{
-    CreatePartitionsRequest, CreatePartitionsResponse, CreateTopicsRequest, CreateTopicsResponse,
-    DeleteRecordsRequest, DeleteRecordsResponse, DeleteTopicsRequest, DeleteTopicsResponse,
-    TopicName,
+    CreatePartitionsRequest, CreatePartitionsResponse, DeleteRecordsRequest, DeleteRecordsResponse,
+    DeleteTopicsRequest, DeleteTopicsResponse, TopicName,
 };
-use qute_client::{ErrorKind, TopicSpec, raw};
+use qute_client::{ErrorKind, raw};
 use qute_proto::ids::TopicId;
 use qute_proto::partition::PARTITIONS_MAX;
 use qute_proto::topic::SNAPSHOT_SUFFIX;
 use tracing::warn;
 
 use super::outcome::{Outcome, Refusal, code, refuse, run_each, text};
-use super::settings::{self, Change};
 use crate::context::Context;
 use crate::error::ResponseError;
 
-/// A request can validate any number of topics that do not exist, and the configs of each take ten times its bytes.
-const TOPICS_WITH_CONFIGS_MAX: usize = 1000;
-
-pub(crate) async fn create_topics(
-    cx: &Context,
-    request: CreateTopicsRequest,
-) -> CreateTopicsResponse {
-    let outcomes = run_each(
-        &request.topics,
-        |it| &it.name,
-        |it| create(cx, it, &request),
-    )
-    .await;
-    let topics = outcomes.into_iter().map(|(topic, outcome)| {
-        let (code, text) = (code(&outcome), text(&outcome));
-        let result = outcome.unwrap_or_default().with_name(topic.name.clone());
-        result.with_error_code(code).with_error_message(text)
-    });
-    CreateTopicsResponse::default().with_topics(topics.collect())
-}
-
-async fn create(
-    cx: &Context,
-    topic: &CreatableTopic,
-    request: &CreateTopicsRequest,
-) -> Outcome<CreatableTopicResult> {
-    let partitions = initial_partitions(topic, cx.config().default_partitions)?;
-    let mut configs = Vec::new();
-    for config in &topic.configs {
-        configs.push((
-            config.name.as_str(),
-            config.value.as_deref().map_or(Change::Reset, Change::Set),
-        ));
-    }
-    let spec = TopicSpec {
-        name: topic.name.to_string(),
-        partitions: Some(partitions),
-        replicas: settings::replicas(topic.replication_factor)?,
-        config: settings::translate(&configs, false)?.set,
-    };
-    let result = CreatableTopicResult::default()
-        .with_num_partitions(partitions.cast_signed())
-        .with_replication_factor(1)
-        .with_configs(
-            (request.topics.len() <= TOPICS_WITH_CONFIGS_MAX).then(|| created_configs(&spec)),
-        );
-    if request.validate_only {
-        return match raw::Topic::current(cx.client(), &spec.name).await {
-            Ok(_) => refuse(ResponseError::TopicAlreadyExists, "the topic exists"),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(result),
-            Err(error) => Err(error.into()),
-        };
-    }
-    let created = cx.create_topic(spec).await;
-    let created = created.map_err(|error| Refusal::of(&error, ResponseError::InvalidConfig))?;
-    Ok(result.with_topic_id(created.id.0))
-}
-
-fn created_configs(spec: &TopicSpec) -> Vec<CreatableTopicConfigs> {
-    let configs = settings::of_topic(&spec.config).into_iter().map(|entry| {
-        CreatableTopicConfigs::default()
-            .with_name(entry.name.into())
-            .with_value(Some(entry.value.into()))
-            .with_config_source(entry.source as i8)
-    });
-    configs.collect()
-}
-
-/// An assignment gives only the count: it names gateways, and Qute places replicas on brokers.
-fn initial_partitions(topic: &CreatableTopic, default: u32) -> Outcome<u32> {
-    let mut assigned = Vec::from_iter(topic.assignments.iter().map(|it| it.partition_index));
-    assigned.sort_unstable();
-    match (assigned.last(), topic.num_partitions) {
-        (None, -1) => Ok(default),
-        (None, count) => partition_count(count),
-        (Some(&last), -1) if assigned.iter().copied().eq(0..=last) => partition_count(last + 1),
-        (Some(_), -1) => refuse(
-            ResponseError::InvalidReplicaAssignment,
-            "partitions are numbered from 0, without gaps",
-        ),
-        (Some(_), _) => refuse(
-            ResponseError::InvalidRequest,
-            "give a number of partitions or an assignment, not both",
-        ),
-    }
-}
-
-fn partition_count(count: i32) -> Outcome<u32> {
+pub(super) fn partition_count(count: i32) -> Outcome<u32> {
     match u32::try_from(count) {
         Ok(count @ 1..=PARTITIONS_MAX) => Ok(count),
         _ => refuse(
@@ -166,7 +74,13 @@ async fn grow(cx: &Context, wanted: &CreatePartitionsTopic, validate_only: bool)
             "the assignment must have one entry for each new partition",
         );
     }
-    if !validate_only {
+    if validate_only {
+        let consent = raw::Consent::of(cx.client()).await?;
+        if let Some(admin) = raw::TopicAdmin::new(cx.client(), consent) {
+            let checked = admin.validate_growth(&topic, count).await;
+            checked.map_err(|error| Refusal::of(&error, ResponseError::InvalidPartitions))?;
+        }
+    } else {
         let grown = cx.client().add_partitions(topic.name(), count).await;
         grown.map_err(|error| Refusal::of(&error, ResponseError::InvalidPartitions))?;
         warn!(
@@ -291,5 +205,6 @@ async fn trim(cx: &Context, name: &str, wanted: &DeleteRecordsPartition) -> Outc
     };
     let bounds = cx.client().trim(name, partition, before).await;
     let bounds = bounds.map_err(|error| Refusal::of(&error, ResponseError::OffsetOutOfRange))?;
+    cx.shared.trims.fetch_add(1, Ordering::Relaxed);
     Ok(bounds.log_start_offset)
 }

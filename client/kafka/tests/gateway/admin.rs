@@ -20,6 +20,7 @@ use crate::harness::*;
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
 const COMPACT: (&str, &str) = ("cleanup.policy", "compact");
+const TIERED: (&str, &str) = ("remote.storage.enable", "true");
 
 fn topic(name: &str, partitions: i32, configs: &[(&str, &str)]) -> CreatableTopic {
     let configs = configs.iter().map(|(name, value)| {
@@ -141,8 +142,12 @@ fn each_topic_of_a_request_is_created_or_refused_alone() -> Result<()> {
                 assigned("gap", [0, i32::MAX]),
                 Err(InvalidReplicaAssignment),
             ),
-            (topic("old", 1, &[]), Err(TopicAlreadyExists)),
-            (topic("__own", 1, &[]), Err(InvalidTopicException)),
+            (topic("old", 1, &[TIERED]), Err(TopicAlreadyExists)),
+            (
+                topic("five", 1, &[]).with_replication_factor(4),
+                Err(InvalidReplicationFactor),
+            ),
+            (topic("__groups", 1, &[]), Err(InvalidTopicException)),
             (topic("none", 0, &[]), Err(InvalidPartitions)),
             (topic("many", 1025, &[]), Err(InvalidPartitions)),
             (topic("odd", 1, &[("nonsense", "1")]), Err(InvalidConfig)),
@@ -158,8 +163,8 @@ fn each_topic_of_a_request_is_created_or_refused_alone() -> Result<()> {
                 expected
             );
         }
-        let five = create(kafka, topic("five", 1, &[]).with_replication_factor(4)).await;
-        assert_eq!(error_of(&five), Some(InvalidReplicationFactor));
+        let again = create(kafka, topic("old", 1, &[])).await;
+        assert_eq!(error_of(&again), Some(TopicAlreadyExists));
         let topics = rig.client.list_topics().await?;
         let shapes = Vec::from_iter(
             topics
@@ -226,7 +231,7 @@ fn configs_are_the_brokers_settings_with_their_defaults() -> Result<()> {
                 "t",
                 1,
                 &[
-                    ("segment.ms", "0"),
+                    ("segment.ms", "100"),
                     ("max.message.bytes", "9999999"),
                     ("segment.bytes", "2147483647"),
                 ],
@@ -236,7 +241,7 @@ fn configs_are_the_brokers_settings_with_their_defaults() -> Result<()> {
         set(kafka, "t", ("retention.ms", "5000"), false).await?;
         set(kafka, "t", ("retention.ms", "1"), true).await?;
         assert_eq!(config(kafka, TOPIC, "t", "retention.ms").await?, "5000");
-        assert_eq!(config(kafka, TOPIC, "t", "segment.ms").await?, "1000");
+        assert_eq!(config(kafka, TOPIC, "t", "segment.ms").await?, "100");
 
         rig.client
             .alter_topic("t", TopicChanges::new().set("retention_groups", "g"))
@@ -271,6 +276,9 @@ fn nothing_takes_live_keys_from_a_compacted_topic_unasked() -> Result<()> {
     simulate(async |rig| {
         let kafka = &mut rig.connect(0).await?;
         create(kafka, topic("c", 1, &[COMPACT])).await?;
+        kafka
+            .produce("c", 0, &Batch::new([Record::new("v").key("k")]))
+            .await?;
         assert_eq!(error_of(&grow(kafka, "c", 2).await), Some(PolicyViolation));
         assert_eq!(
             error_of(&trim(kafka, "c", 0, -1).await),
@@ -286,13 +294,101 @@ fn nothing_takes_live_keys_from_a_compacted_topic_unasked() -> Result<()> {
         );
 
         create(kafka, topic("t", 1, &[])).await?;
-        kafka.produce("t", 0, &Batch::of(["a"])).await?;
         set(kafka, "t", COMPACT, true).await?;
-        trim(kafka, "t", 0, 1).await?;
-        assert_eq!(
-            error_of(&set(kafka, "t", COMPACT, false).await),
-            Some(InvalidConfig)
+        grow(kafka, "t", 2).await?;
+        for validate_only in [true, false] {
+            let refused = set(kafka, "t", COMPACT, validate_only).await;
+            assert_eq!(error_of(&refused), Some(InvalidConfig));
+        }
+        assert!(
+            rig.gateways[0]
+                .host
+                .log()
+                .contains("refused a change of configs")
         );
+        Ok(())
+    })
+}
+
+/// The configs that are the topic's own, as tools compare them with their declaration.
+async fn declared(kafka: &mut Connection, name: &str) -> Result<Vec<String>> {
+    let resource = DescribeConfigsResource::default()
+        .with_resource_type(TOPIC)
+        .with_resource_name(text(name));
+    let request = DescribeConfigsRequest::default().with_resources(vec![resource]);
+    let result = kafka.call(4, &request).await?.results.remove(0);
+    check(result.error_code)?;
+    let own = result
+        .configs
+        .into_iter()
+        .filter(|it| it.config_source == 1);
+    Ok(own
+        .map(|it| format!("{}={}", it.name, it.value.unwrap_or_default()))
+        .collect())
+}
+
+async fn use_topic(kafka: &mut Connection, name: &str) -> Result<()> {
+    let request = requests::metadata(&[name]).with_allow_auto_topic_creation(true);
+    Ok(check(kafka.call(12, &request).await?.topics[0].error_code)?)
+}
+
+#[test]
+fn refusals_and_declared_configs_hold_at_another_gateway() -> Result<()> {
+    let setup = Setup {
+        gateways: 2,
+        ..Setup::default()
+    };
+    setup.run(async |rig| {
+        let (one, two) = (&mut rig.connect(0).await?, &mut rig.connect(1).await?);
+        let refused = create(one, topic("t", 3, &[TIERED])).await;
+        assert_eq!(error_of(&refused), Some(InvalidConfig));
+        assert!(rig.gateways[0].host.log().contains(TIERED.0));
+        assert_eq!(
+            error_of(&use_topic(two, "t").await),
+            Some(UnknownTopicOrPartition)
+        );
+        assert!(
+            rig.gateways[1]
+                .host
+                .log()
+                .contains("not created automatically")
+        );
+
+        let configs = [
+            ("cleanup.policy", "compact,delete"),
+            ("compression.type", "lz4"),
+            ("message.timestamp.after.max.ms", "60000"),
+            ("min.insync.replicas", "2"),
+        ];
+        create(one, topic("t", 1, &configs)).await?;
+        grow(one, "t", 2).await?;
+        rig.client
+            .alter_topic("t", TopicChanges::new().set("batch_bytes", "4096"))
+            .await?;
+        assert_eq!(
+            declared(two, "t").await?,
+            configs.map(|(name, value)| format!("{name}={value}"))
+        );
+        replace(one, "t", ("flush.ms", "5")).await?;
+        set(two, "t", ("cleanup.policy", "delete"), false).await?;
+        assert_eq!(
+            declared(one, "t").await?,
+            ["cleanup.policy=delete", "flush.ms=5"]
+        );
+
+        delete(one, "t").await?;
+        use_topic(two, "t").await?;
+        assert!(declared(one, "t").await?.is_empty());
+        Ok(())
+    })
+}
+
+#[test]
+fn acls_get_the_error_on_which_mirror_maker_skips_them() -> Result<()> {
+    simulate(async |rig| {
+        let request = messages::DescribeAclsRequest::default();
+        let answer = rig.connect(0).await?.call(3, &request).await?;
+        assert_eq!(check(answer.error_code), Err(SecurityDisabled));
         Ok(())
     })
 }
@@ -334,6 +430,8 @@ fn callers_rules_and_quota_apply() -> Result<()> {
             grow(kafka, "seen", 2).await,
             trim(kafka, "seen", 0, 0).await.map(drop),
             set(kafka, "seen", COMPACT, false).await,
+            set(kafka, "seen", COMPACT, true).await,
+            create(kafka, topic("seen2", 1, &[TIERED])).await,
             replace(kafka, "seen", COMPACT).await,
             delete(kafka, "seen").await,
             config(kafka, TOPIC, "secret", "retention.ms")
@@ -343,6 +441,10 @@ fn callers_rules_and_quota_apply() -> Result<()> {
             assert_eq!(error_of(&refused), Some(TopicAuthorizationFailed));
         }
         assert_eq!(config(kafka, TOPIC, "seen", "retention.bytes").await?, "-1");
+        let trial = CreateTopicsRequest::default()
+            .with_topics(vec![topic("own", 1, &[])])
+            .with_validate_only(true);
+        check(kafka.call(7, &trial).await?.topics[0].error_code)?;
         create(kafka, topic("own", 1, &[])).await?;
         assert_eq!(
             error_of(&create(kafka, topic("own2", 1, &[])).await),
