@@ -81,6 +81,7 @@ impl Dispatch {
             }),
             Request::InitProducerId(it) => answer(produce::init_producer_id(cx, it)),
             Request::ListOffsets(it) => answer(fetch::list_offsets(cx, it)),
+            Request::OffsetForLeaderEpoch(it) => answer(fetch::offset_for_leader_epoch(cx, it)),
             Request::FindCoordinator(it) => answer(groups.find_coordinator(cx, it)),
             Request::JoinGroup(it) => answer(groups.join_group(cx, it)),
             Request::SyncGroup(it) => answer(groups.sync_group(cx, it)),

@@ -21,7 +21,7 @@ use tonic::transport::Channel;
 
 use super::feed::{Feed, Feeds, Subscriber, batch_bytes};
 use super::{Batch, Partition, Topic};
-use crate::admin::{ListedOffset, OffsetSpec, list_each_offset};
+use crate::admin::{LeaderQuery, ListedOffset, OffsetSpec, list_each_offset};
 use crate::env;
 use crate::error::{Code, Error, Result};
 use crate::net::Lane;
@@ -73,6 +73,31 @@ impl Topic {
         limit: Duration,
     ) -> Vec<Result<ListedOffset>> {
         list_each_offset(&self.shared, &self.known, queries, env::deadline(limit)).await
+    }
+}
+
+impl Partition {
+    /// The first offset from `from_offset` on whose batch can have a record of at least this timestamp, or the high watermark. It is
+    /// `None` if the leader's release has no index of timestamps. It needs only the right to describe the topic.
+    pub async fn search_timestamp(
+        &self,
+        timestamp_ms: i64,
+        from_offset: u64,
+        limit: Duration,
+    ) -> Result<Option<u64>> {
+        let position = v1::offset_query::Position::Timestamp(v1::TimestampSearch {
+            timestamp_ms,
+            from_offset,
+        });
+        let query = LeaderQuery::new(&self.topic.known, self.number, position)?;
+        match query
+            .ask(&self.topic.shared.routing, env::deadline(limit))
+            .await
+        {
+            Ok(answer) => Ok(Some(answer.offset)),
+            Err(error) if error.exact() == Code::InvalidArgument => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 }
 

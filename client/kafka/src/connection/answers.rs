@@ -9,6 +9,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::socket::Writer;
 use crate::budget::Reservation;
+use crate::context::Origin;
 use crate::error::{Close, Reason};
 
 /// An answer that may still wait for the brokers.
@@ -35,13 +36,16 @@ pub(super) async fn send(
     writer: &mut Writer,
     pending: Receiver<Pending>,
     closing: &CancellationToken,
+    origin: &Origin,
 ) -> Result<(), Close> {
     let (completed, answers) = mpsc::channel(pending.max_capacity());
     let write = async {
         let written = write(writer, answers).await;
         // What a lost peer has sent is still carried out: it may be writes with `acks=0`, or its last commit.
-        if written.as_ref().is_err_and(|it| it.reason != Reason::Ended) {
-            closing.cancel();
+        match &written {
+            Ok(()) => {}
+            Err(close) if close.reason == Reason::Ended => origin.abandon(),
+            Err(_) => closing.cancel(),
         }
         written
     };

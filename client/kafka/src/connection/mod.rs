@@ -25,7 +25,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tokio_rustls::TlsAcceptor;
 
 use crate::callers::Callers;
-use crate::context::{Caller, Context, Shared};
+use crate::context::{Caller, Context, Origin, Shared};
 use crate::dispatch::{Dispatch, Handlers};
 use crate::error::{Close, Reason};
 use requests::{IN_FLIGHT_MAX, Requests};
@@ -106,6 +106,8 @@ impl Service {
             self.shared.stopping.child_token(),
             caller.ended.child_token(),
         );
+        socket.set_caller(Some(&caller));
+        let origin = Arc::<Origin>::default();
         let requests = Requests {
             reader: &mut socket.reader,
             context: Context {
@@ -115,7 +117,7 @@ impl Service {
                 client_id: "".into(),
                 names_software,
                 peer,
-                origin: Arc::default(),
+                origin: Arc::clone(&origin),
             },
             dispatch: Dispatch::new(&self.handlers),
             closing: &closing,
@@ -123,7 +125,7 @@ impl Service {
         let (started, pending) = mpsc::channel(IN_FLIGHT_MAX);
         let mut both = pin!(join(
             requests.run(started),
-            answers::send(&mut socket.writer, pending, &closing)
+            answers::send(&mut socket.writer, pending, &closing, &origin)
         ));
         match logged_out.run_until_cancelled(&mut both).await {
             Some((_, Err(close))) if close.reason != Reason::Ended => close,

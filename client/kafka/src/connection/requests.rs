@@ -5,6 +5,7 @@
 //!
 //! A small request that runs alone needs no budget. Heartbeats and commits therefore go on while producers wait for memory.
 
+use std::convert::Infallible;
 use std::future::{pending, ready};
 use std::pin::pin;
 use std::sync::Arc;
@@ -58,13 +59,18 @@ impl Requests<'_> {
             let read = tokio::select! {
                 biased;
                 () = &mut ended => return Reason::Slow.because(
-                    "its batches wait for a leader or a quota, and their memory is needed",
+                    "batches that waited for a leader or a quota were refused",
                 ),
                 read = self.closing.run_until_cancelled(self.read(&turns)) => read,
             };
             let started = match read {
                 Some(Ok((request, held))) => self.start(request, held).await,
-                Some(Err(close)) => Err(close),
+                Some(Err(close)) => {
+                    if close.reason == Reason::Ended {
+                        origin.abandon();
+                    }
+                    Err(close)
+                }
                 None => Err(Reason::Ended.because("the gateway stops")),
             };
             match started {
@@ -75,8 +81,8 @@ impl Requests<'_> {
     }
 
     async fn read(&mut self, turns: &Budget) -> Result<(Checked, Held), Close> {
-        let shared = &self.context.shared;
-        let (limits, memory) = (&shared.config.limits, &shared.memory);
+        let cx = &self.context;
+        let (limits, memory) = (&cx.config().limits, &cx.caller.memory);
         let next = timeout(
             limits.idle_timeout,
             self.reader.peek(limits.request_bytes_max),
@@ -89,7 +95,12 @@ impl Requests<'_> {
                     true => CROWDED_SHARES,
                     false => SHARES,
                 };
-                let turn_bytes = memory.requests.capacity().div_ceil(shares * IN_FLIGHT_MAX);
+                let turn_bytes = cx
+                    .shared
+                    .memory
+                    .requests
+                    .capacity()
+                    .div_ceil(shares * IN_FLIGHT_MAX);
                 (
                     size.div_ceil(turn_bytes),
                     size + PRODUCE_ELEMENTS * ELEMENT_BYTES,
@@ -102,14 +113,21 @@ impl Requests<'_> {
                     SMALL_ELEMENTS,
                 )
             };
-        let mut held = Held {
-            _turn: turns.reserve(turn).await,
-            request: memory.requests.reserve(bytes).await,
-            ..Held::default()
+        let reserve = async {
+            Held {
+                _turn: turns.reserve(turn).await,
+                request: memory.requests.reserve(bytes).await,
+                ..Held::default()
+            }
+        };
+        let mut held = tokio::select! {
+            biased;
+            held = reserve => held,
+            never = watch_peer(self.reader, cx) => match never {},
         };
         let request = Checked::new(self.reader.frame(size).await?, limits.request_elements_max)?;
         let decoded = request.elements.saturating_sub(free_elements) * ELEMENT_BYTES
-            + listing_bytes(request.header.key);
+            + usize::from(is_listing(request.header.key)) * LISTING_BYTES;
         held.decoded = memory.decoded.reserve(decoded).await;
         Ok((request, held))
     }
@@ -123,6 +141,11 @@ impl Requests<'_> {
             self.context.client_id = request.client_id.as_str().into();
         }
         let mut answer_bytes = request.elements.min(PRODUCE_ELEMENTS) * ELEMENT_BYTES;
+        if is_listing(header.key) {
+            let answer = Box::pin(self.list(request, held)).await?;
+            shared.metrics.completed(header.key, began.elapsed());
+            return Ok(Box::pin(ready(Ok(answer))));
+        }
         let request = request.decode()?;
         if let Request::Produce(it) = &request {
             answer_bytes += it.topic_data.iter().map(|it| it.name.len()).sum::<usize>();
@@ -130,14 +153,10 @@ impl Requests<'_> {
         if let Request::ApiVersions(it) = &request {
             self.context.names_software |= !it.client_software_name.is_empty();
         }
-        let is_long_poll = matches!(
-            header.key,
-            ApiKey::Fetch | ApiKey::JoinGroup | ApiKey::SyncGroup
-        );
         let outcome = tokio::select! {
             biased;
             outcome = self.dispatch.call(&self.context, request) => outcome?,
-            close = abandoned(self.reader, self.closing, &shared, &held), if is_long_poll => {
+            close = abandoned(self.reader, self.closing, &self.context, header.key, &held) => {
                 return Ok(Box::pin(ready(Err(close))));
             }
         };
@@ -176,23 +195,44 @@ impl Requests<'_> {
             }
             Outcome::Done(response) => {
                 shared.metrics.completed(header.key, began.elapsed());
-                let answer = encode(&shared, header, response, held).await?;
+                let answer = encode(&self.context, header, response, held).await?;
                 Ok(Box::pin(ready(Ok(answer))))
             }
         }
     }
+
+    /// An answer that has to wait for memory is dropped, and made again once that is reserved.
+    async fn list(&mut self, request: Checked, mut held: Held) -> Result<Answer, Close> {
+        let (cx, header) = (&self.context, request.header);
+        let budget = &cx.caller.memory.decoded;
+        loop {
+            let Outcome::Done(response) = self.dispatch.call(cx, request.clone().decode()?).await?
+            else {
+                return Err(Reason::Failed.because("a listing has no answer"));
+            };
+            let needed = header.answer_bytes(&*response, answer_bytes_max(&cx.shared))?;
+            if budget.try_resize(&mut held.decoded, needed.saturating_sub(SMALL_BYTES)) {
+                return encode(cx, header, response, held).await;
+            }
+            drop(response);
+            held.decoded.shrink_to(0);
+            // The answer can grow meanwhile.
+            held.decoded = budget.reserve(needed + needed / 8).await;
+        }
+    }
 }
 
-/// Such requests wait while unread answers fill the budget, instead of adding to them.
-fn listing_bytes(key: ApiKey) -> usize {
-    match key {
+/// Such a request can be repeated, and does not show the size of its answer.
+fn is_listing(key: ApiKey) -> bool {
+    matches!(
+        key,
         ApiKey::Metadata
-        | ApiKey::OffsetFetch
-        | ApiKey::ListGroups
-        | ApiKey::DescribeGroups
-        | ApiKey::DescribeConfigs => LISTING_BYTES,
-        _ => 0,
-    }
+            | ApiKey::OffsetFetch
+            | ApiKey::ListGroups
+            | ApiKey::DescribeGroups
+            | ApiKey::ConsumerGroupDescribe
+            | ApiKey::DescribeConfigs
+    )
 }
 
 fn answer_bytes_max(shared: &Shared) -> usize {
@@ -207,16 +247,28 @@ fn answer_bytes_max(shared: &Shared) -> usize {
 async fn abandoned(
     reader: &mut Reader,
     closing: &CancellationToken,
-    shared: &Shared,
+    cx: &Context,
+    key: ApiKey,
     held: &Held,
 ) -> Close {
+    match key {
+        ApiKey::Fetch | ApiKey::JoinGroup | ApiKey::SyncGroup => {}
+        _ => match watch_peer(reader, cx).await {},
+    }
     tokio::select! {
         biased;
         () = reader.closed() => Reason::Ended.because("the client has closed it"),
         () = closing.cancelled() => Reason::Ended.because("the gateway stops"),
-        close = reclaimed(&held.request, &shared.memory.requests) => close,
-        close = reclaimed(&held.decoded, &shared.memory.decoded) => close,
+        close = reclaimed(&held.request, &cx.caller.memory.requests) => close,
+        close = reclaimed(&held.decoded, &cx.caller.memory.decoded) => close,
     }
+}
+
+/// Tells the lanes if the peer closes while one of its requests waits.
+async fn watch_peer(reader: &mut Reader, cx: &Context) -> Infallible {
+    reader.closed().await;
+    cx.origin.abandon();
+    pending().await
 }
 
 async fn reclaimed(reservation: &Reservation, budget: &Budget) -> Close {
@@ -228,21 +280,28 @@ async fn reclaimed(reservation: &Reservation, budget: &Budget) -> Close {
     Reason::Slow.because("a large request has waited for long, and its memory is needed")
 }
 
-/// Exchanges the memory of a request for that of its answer.
+/// Exchanges the memory of a request for that of its answer, and only then makes the frame.
 async fn encode(
-    shared: &Shared,
+    cx: &Context,
     header: Header,
     response: Box<dyn Response>,
     mut held: Held,
 ) -> Result<Answer, Close> {
-    let frame = header.answer(&*response, answer_bytes_max(shared))?;
-    drop(response);
-    held.request.shrink_to(0);
-    let needed = frame.len().saturating_sub(SMALL_BYTES);
-    held.decoded.shrink_to(needed);
-    if held.decoded.bytes() < needed {
+    let budget = &cx.caller.memory.decoded;
+    let bytes = header.answer_bytes(&*response, answer_bytes_max(&cx.shared))?;
+    let needed = bytes.saturating_sub(SMALL_BYTES);
+    let is_reserved = budget.try_resize(&mut held.decoded, needed);
+    // An answer with a long error for each element keeps the memory of its request: to wait, it would have to give that up while it
+    // still has the texts. Larger ones only refer to the bytes of a group.
+    let keeps_request = !is_reserved && needed <= 2 * (held.request.bytes() + held.decoded.bytes());
+    if !is_reserved && !keeps_request {
         held.decoded.shrink_to(0);
-        held.decoded = shared.memory.decoded.reserve(needed).await;
+        held.decoded = budget.reserve(needed).await;
+    }
+    let frame = header.answer(&*response, bytes)?;
+    drop(response);
+    if !keeps_request {
+        held.request.shrink_to(0);
     }
     Ok(Answer {
         frame: vec![frame],

@@ -1,7 +1,8 @@
 //! Frames on a socket, and how long a peer may take for them.
 //!
 //! A transfer holds memory, so it goes in steps of [`STEP_BYTES`]. A peer that takes more than [`STEP_TIME`] for a step is cut off as
-//! soon as somebody waits for memory. Until then it has the idle timeout: many consumers read their socket only when they are polled.
+//! soon as somebody waits for that memory. Until then it has the idle timeout: many consumers read their socket only when they are polled.
+//! The same holds for a peer that takes more than [`REQUEST_TIME`] for a whole request.
 
 use std::io;
 use std::sync::Arc;
@@ -11,9 +12,9 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::io::{
     AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufWriter, ReadHalf, WriteHalf,
 };
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
-use crate::context::Shared;
+use crate::context::{Caller, Shared};
 use crate::error::{Close, Reason};
 
 /// A frame up to this size fits into the buffer that each connection has, and needs no budget.
@@ -22,6 +23,8 @@ const SIZE_BYTES: usize = 4;
 const BUFFER_BYTES: usize = SIZE_BYTES + SMALL_BYTES;
 const STEP_BYTES: usize = 256 << 10;
 const STEP_TIME: Duration = Duration::from_secs(5);
+/// By default, clients have given up on a request by then.
+const REQUEST_TIME: Duration = Duration::from_secs(30);
 /// How long a closing connection waits for its peer to close, too.
 const LINGER: Duration = Duration::from_secs(1);
 
@@ -43,16 +46,25 @@ impl Socket {
                 stream: read,
                 buffer: BytesMut::new(),
                 shared: Arc::clone(shared),
+                caller: None,
             },
             writer: Writer {
                 stream: BufWriter::with_capacity(2 << 10, write),
                 shared: Arc::clone(shared),
+                caller: None,
             },
         }
     }
 
+    /// From now on, its transfers hold this caller's memory.
+    pub(super) fn set_caller(&mut self, caller: Option<&Arc<Caller>>) {
+        self.reader.caller = caller.cloned();
+        self.writer.caller = caller.cloned();
+    }
+
     /// Closing with unread bytes would reset the connection. The peer could lose acknowledgements, and send their records again.
     pub(super) async fn close(mut self) {
+        self.set_caller(None);
         let linger = async {
             self.writer.stream.shutdown().await?;
             tokio::io::copy(&mut self.reader.stream, &mut tokio::io::sink()).await
@@ -65,6 +77,7 @@ pub(super) struct Reader {
     stream: ReadHalf<Box<dyn Stream>>,
     buffer: BytesMut,
     shared: Arc<Shared>,
+    caller: Option<Arc<Caller>>,
 }
 
 impl Reader {
@@ -92,6 +105,7 @@ impl Reader {
         self.buffer.advance(SIZE_BYTES);
         let mut frame = Vec::with_capacity(size);
         frame.put((&mut self.buffer).take(size));
+        let began = Instant::now();
         while frame.len() < size {
             let step = STEP_BYTES.min(size - frame.len());
             let mut room = (&mut frame).limit(step);
@@ -103,7 +117,8 @@ impl Reader {
                 }
                 Ok(())
             };
-            in_time(&self.shared, read).await?;
+            let time = STEP_TIME.min(REQUEST_TIME.saturating_sub(began.elapsed()));
+            in_time(&self.shared, self.caller.as_deref(), time, read).await?;
         }
         self.shared
             .metrics
@@ -139,30 +154,49 @@ impl Reader {
 pub(super) struct Writer {
     stream: BufWriter<WriteHalf<Box<dyn Stream>>>,
     shared: Arc<Shared>,
+    caller: Option<Arc<Caller>>,
 }
 
 impl Writer {
     /// Writes a frame that has its size in front. Small ones wait for [`Self::flush`].
     pub(super) async fn write(&mut self, frame: &[u8]) -> Result<(), Close> {
         for step in frame.chunks(STEP_BYTES) {
-            in_time(&self.shared, self.stream.write_all(step)).await?;
+            in_time(
+                &self.shared,
+                self.caller.as_deref(),
+                STEP_TIME,
+                self.stream.write_all(step),
+            )
+            .await?;
         }
         self.shared.metrics.sent_bytes.add(frame.len() as u64);
         Ok(())
     }
 
     pub(super) async fn flush(&mut self) -> Result<(), Close> {
-        in_time(&self.shared, self.stream.flush()).await
+        in_time(
+            &self.shared,
+            self.caller.as_deref(),
+            STEP_TIME,
+            self.stream.flush(),
+        )
+        .await
     }
 }
 
-async fn in_time(shared: &Shared, step: impl Future<Output = io::Result<()>>) -> Result<(), Close> {
+async fn in_time(
+    shared: &Shared,
+    caller: Option<&Caller>,
+    time: Duration,
+    step: impl Future<Output = io::Result<()>>,
+) -> Result<(), Close> {
     let overdue = async {
-        sleep(STEP_TIME).await;
+        sleep(time).await;
+        let memory = caller.map_or(&shared.memory, |it| &it.memory);
         // The box keeps this rare wait out of the size of every connection.
         timeout(
             shared.config.limits.idle_timeout,
-            Box::pin(shared.memory.contended()),
+            Box::pin(memory.contended()),
         )
         .await
     };

@@ -16,9 +16,11 @@ use crate::budget::Reservation;
 use crate::context::Context;
 use crate::error::ResponseError;
 use crate::gateways::Gateways;
+use crate::records::Format;
 
 pub(super) const TOPIC_IDS_SINCE: i16 = 13;
 const ZSTD_SINCE: i16 = 10;
+const READ_COMMITTED: i8 = 1;
 const ANSWER_BYTES_MAX: usize = 8 << 20;
 /// Many consumers ask ahead, and read the answer only at their next poll. So that they leave memory for the others, an answer
 /// takes one of so many shares of what is free, or what fits into a socket's buffer.
@@ -29,7 +31,7 @@ const SOCKET_BYTES: usize = 64 << 10;
 pub(super) enum Part {
     Wanted(Wanted),
     Refused(ResponseError),
-    /// No broker has said whether it exists.
+    /// No broker has said whether it exists, or there is no memory for its cursor. The consumer asks again.
     Unserved,
 }
 
@@ -46,12 +48,13 @@ pub(super) async fn answer(
     request: FetchRequest,
     parts: &[Part],
 ) -> (FetchResponse, Reservation) {
-    let budget = &cx.shared.memory.fetch;
+    let budget = &cx.caller.memory.fetch;
     let share =
         ((budget.capacity() - budget.used()) / SHARES).clamp(SOCKET_BYTES, ANSWER_BYTES_MAX);
     let sizes = plan(parts, share.min(request.max_bytes.try_into().unwrap_or(0)));
     // Small record sets are copied once more, into the frame.
     let memory = budget.reserve(2 * sizes.iter().sum::<usize>()).await;
+    let reads_committed = request.isolation_level == READ_COMMITTED;
     let mut parts = parts.iter().zip(sizes);
     let responses = request.topics.into_iter().map(|topic| {
         let partitions = topic
@@ -63,7 +66,9 @@ pub(super) async fn answer(
                     .with_partition_index(asked.partition)
                     .with_high_watermark(-1);
                 let error = match part {
-                    Part::Wanted(wanted) => fill(cx, gateways, wanted, bytes, &mut data),
+                    Part::Wanted(wanted) => {
+                        fill(cx, gateways, wanted, bytes, reads_committed, &mut data)
+                    }
                     Part::Refused(error) => Some(*error),
                     Part::Unserved => Some(ResponseError::NotLeaderOrFollower),
                 };
@@ -116,6 +121,7 @@ fn fill(
     gateways: &Gateways,
     wanted: &Wanted,
     bytes: usize,
+    reads_committed: bool,
     data: &mut PartitionData,
 ) -> Option<ResponseError> {
     let mut state = wanted.queue.state.lock();
@@ -130,7 +136,8 @@ fn fill(
         };
     }
     let mut records = BytesMut::with_capacity(bytes);
-    let error = take(cx, &mut state, bytes, &mut records).err();
+    let format = wanted.queue.splitter.format;
+    let error = take(cx, &mut state, bytes, format, reads_committed, &mut records).err();
     if !records.is_empty() {
         // An answer keeps its buffers until it is written, and counts by its length.
         data.records = Some(match records.len() < bytes / 4 * 3 {
@@ -162,18 +169,19 @@ fn take(
     cx: &Context,
     state: &mut State,
     bytes: usize,
+    mut format: Format,
+    reads_committed: bool,
     out: &mut BytesMut,
 ) -> Result<(), ResponseError> {
-    let compression = match cx.config().fetch_compression {
-        Compression::Zstd if cx.version < ZSTD_SINCE => Compression::None,
-        compression => compression,
-    };
+    if format.codec == Compression::Zstd && cx.version < ZSTD_SINCE {
+        format.codec = Compression::None;
+    }
     let now = Instant::now();
     while let Some(next) = state.front() {
         if out.len() + next.encoded_bytes_max > bytes {
             return Ok(());
         }
-        let records = next.item.encode(out, state.position, compression).map_err(|error| {
+        let records = next.item.encode(out, state.position, format, reads_committed).map_err(|error| {
             warn!(offset = state.position, client_id = &*cx.client_id, %error, "a stored batch cannot be decoded");
             ResponseError::CorruptMessage
         })?;

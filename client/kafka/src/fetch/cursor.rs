@@ -157,10 +157,20 @@ impl Cursor {
         let mut end = self.set_bounds(bounds);
         loop {
             while self.next < end {
-                let bytes = self.queue.space(&self.cx.shared.memory.fetch_buffers).await;
-                let (fetched, memory) = Box::pin(self.log.read(self.next, bytes)).await?;
+                let bytes = self.queue.space(&self.cx.caller.memory.fetch_buffers).await;
+                let (fetched, mut memory) = Box::pin(self.log.read(self.next, bytes)).await?;
                 end = self.set_bounds(fetched.bounds);
-                self.push(fetched.batches.into_iter().map(Item::Log).collect(), memory);
+                let (mut batches, splitter) = (fetched.batches, self.queue.splitter);
+                if splitter.is_needed(&batches) {
+                    (batches, memory) = Box::pin(splitter.split(
+                        &self.cx.caller.memory,
+                        batches,
+                        self.next,
+                        memory,
+                    ))
+                    .await?;
+                }
+                self.push(batches.into_iter().map(Item::Log).collect(), memory);
             }
             end = self.follow().await?;
         }
@@ -176,7 +186,11 @@ impl Cursor {
         loop {
             let fetched = self.log.follower.receive(&mut tail).await?;
             let end = self.set_bounds(fetched.bounds);
-            let budget = &self.cx.shared.memory.fetch_buffers;
+            // Splitting here would hold up the shared stream.
+            if self.queue.splitter.is_needed(&fetched.batches) {
+                return Ok(end);
+            }
+            let budget = &self.cx.caller.memory.fetch_buffers;
             let is_full = self.queue.state.lock().is_full();
             let memory = budget.try_reserve(self.log.memory_bytes(&fetched.batches));
             let Some(memory) = memory.filter(|_| !is_full) else {
@@ -210,7 +224,7 @@ impl Cursor {
         self.log.follower.see_end().await?;
         self.set_bounds(bounds);
         while !replay.is_done() {
-            let bytes = self.queue.space(&self.cx.shared.memory.fetch_buffers).await;
+            let bytes = self.queue.space(&self.cx.caller.memory.fetch_buffers).await;
             let (items, memory) = replay.read(bytes).await?;
             self.push(items, memory);
         }

@@ -5,7 +5,7 @@ use qute_client::raw;
 use qute_proto::batch::{BatchError, BatchView, Record, RecordRef};
 
 use crate::Compression;
-use crate::records::{Encoder, encode_batch, encoded_bytes_max};
+use crate::records::{Encoder, Format, encode_batch, encoded_bytes_max};
 
 /// A batch with one record is at most so much larger than the record's contents.
 const FRAMING_BYTES: usize = 128;
@@ -41,12 +41,15 @@ impl Item {
         }
     }
 
-    pub(super) fn encoded_bytes_max(&self) -> usize {
+    pub(super) fn encoded_bytes_max(&self, format: Format) -> usize {
         match self {
-            Self::Log(batch) => encoded_bytes_max(batch.batch.header()),
+            Self::Log(batch) => {
+                let header = batch.batch.header();
+                encoded_bytes_max(header) + format.extra_bytes_max(header.record_count as usize)
+            }
             Self::Sparse(batch, entries) => {
                 let entries = entries.iter().map(|(_, entry)| match entry {
-                    Entry::Stored(_) => VARINTS_BYTES,
+                    Entry::Stored(_) => VARINTS_BYTES + format.extra_bytes_max(1),
                     Entry::Tombstone(it) => {
                         Record::as_ref(it).size_bytes()
                             + FRAMING_BYTES
@@ -109,11 +112,12 @@ impl Item {
         &self,
         out: &mut BytesMut,
         from: u64,
-        compression: Compression,
+        format: Format,
+        reads_committed: bool,
     ) -> Result<u64, BatchError> {
         match self {
             Self::Log(batch) => {
-                encode_batch(out, batch, from, compression)?;
+                encode_batch(out, batch, from, format)?;
                 Ok(batch.end() - from.max(batch.base_offset))
             }
             Self::Sparse(..) => {
@@ -121,7 +125,7 @@ impl Item {
                 self.for_each(from, |offset, record| records.push((offset, record)))?;
                 let mut rest = records.iter().peekable();
                 while rest.peek().is_some() {
-                    let mut encoder = Encoder::new(out, compression);
+                    let mut encoder = Encoder::new(out, format);
                     while rest
                         .next_if(|(offset, record)| encoder.push(*offset, &record.as_ref()))
                         .is_some()
@@ -131,15 +135,18 @@ impl Item {
                 Ok(records.len() as u64)
             }
             Self::Gap(end) => {
-                encode_commit_marker(out, end - 1);
+                match reads_committed {
+                    true => encode_commit_marker(out, end - 1),
+                    false => Encoder::empty_batch(out, end - 1),
+                }
                 Ok(0)
             }
         }
     }
 }
 
-/// Every client moves its position past a transaction's marker, and hides it from the program. An empty batch would leave
-/// kafkajs stuck, and the position that librdkafka reports below the high watermark.
+/// A client that reads only committed records moves past a transaction's marker, and hides it from the program. An empty batch would
+/// leave kafkajs stuck, and the position that librdkafka reports below the high watermark.
 fn encode_commit_marker(out: &mut BytesMut, offset: u64) {
     let start = out.len();
     let marker = RecordRef {

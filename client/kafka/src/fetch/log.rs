@@ -72,6 +72,10 @@ impl Failure {
     }
 }
 
+pub(super) fn memory_bytes(batch: &raw::Batch) -> usize {
+    batch.batch.as_bytes().len() + BATCH_OVERHEAD_BYTES
+}
+
 /// Limits the reads of one caller.
 struct Share {
     under_way: Budget,
@@ -117,7 +121,7 @@ pub(super) struct Log {
 
 impl Log {
     pub(super) fn new(cx: &Context, partition: raw::Partition) -> Self {
-        let budget = cx.shared.memory.fetch_buffers.clone();
+        let budget = cx.caller.memory.fetch_buffers.clone();
         let shares = if cx.config().has_logins() {
             LOGIN_SHARES
         } else {
@@ -125,9 +129,11 @@ impl Log {
         };
         Self {
             follower: raw::Follower::new(partition, cx.caller.state(raw::Feeds::default)),
-            share: cx.caller.state(|| Share::new(budget.capacity() / shares)),
+            share: cx
+                .caller
+                .state(|| Share::new(cx.shared.memory.fetch_buffers.capacity() / shares)),
             budget,
-            stalled_reads: cx.shared.memory.stalled_reads.clone(),
+            stalled_reads: cx.caller.memory.stalled_reads.clone(),
             record_overhead_bytes: 0,
         }
     }
@@ -135,7 +141,7 @@ impl Log {
     pub(super) fn memory_bytes(&self, batches: &[raw::Batch]) -> usize {
         let bytes = batches.iter().map(|it| {
             let records = it.batch.header().record_count as usize;
-            it.batch.as_bytes().len() + BATCH_OVERHEAD_BYTES + records * self.record_overhead_bytes
+            memory_bytes(it) + records * self.record_overhead_bytes
         });
         bytes.sum()
     }
@@ -195,12 +201,7 @@ impl Log {
             let needed = self
                 .memory_bytes(&fetched.batches)
                 .min(self.budget.capacity());
-            if let Some(more) = self
-                .budget
-                .try_reserve(needed.saturating_sub(memory.bytes()))
-            {
-                memory.merge(more);
-                memory.shrink_to(needed);
+            if self.budget.try_resize(&mut memory, needed) {
                 return Ok((fetched, memory));
             }
             qute_env::reached("kafka.read_exceeds_memory");

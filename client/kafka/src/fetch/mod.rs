@@ -1,4 +1,4 @@
-//! Fetch and ListOffsets.
+//! Fetch, ListOffsets and OffsetForLeaderEpoch.
 //!
 //! ```text
 //!                                           .-- behind: reads into reserved memory ---.
@@ -14,7 +14,9 @@
 //! | `cursor.rs` | the task that fills one queue |
 //! | `table/` | the snapshots of compacted topics |
 //! | `queue.rs`, `item.rs` | what waits for a request, and its encoding |
-//! | `offsets.rs` | ListOffsets |
+//! | `split.rs` | batches that are too large for an answer |
+//! | `read_ahead.rs` | whether queued records still exist |
+//! | `offsets.rs`, `search.rs`, `epochs.rs` | ListOffsets, its search by time, and OffsetForLeaderEpoch |
 //! | `log.rs` | reading within the memory budget, and why that fails |
 //!
 //! A partition without a leader is answered without records, and without an error unless Metadata names another gateway for it.
@@ -22,12 +24,17 @@
 
 mod answer;
 mod cursor;
+mod epochs;
 mod item;
 mod log;
 mod offsets;
 mod queue;
+mod read_ahead;
+mod search;
 mod session;
+mod split;
 mod table;
 
+pub(crate) use epochs::offset_for_leader_epoch;
 pub(crate) use offsets::list_offsets;
 pub(crate) use session::Session;

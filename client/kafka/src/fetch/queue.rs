@@ -10,6 +10,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::item::Item;
+use super::split::Splitter;
 use crate::budget::{Budget, Reservation};
 use crate::error::ResponseError;
 
@@ -20,6 +21,8 @@ pub(super) fn is_scarce(budget: &Budget) -> bool {
 
 pub(super) struct Queue {
     pub(super) state: Mutex<State>,
+    /// The limit and the format of the request that has opened it.
+    pub(super) splitter: Splitter,
     /// Wakes the cursor's task when a request comes, or has taken something.
     pub(super) demand: Notify,
     /// Wakes the connection's request.
@@ -55,6 +58,10 @@ pub(super) struct State {
     pub(super) is_closed: bool,
     /// Since when the first item has been the first.
     pub(super) waits_since: Instant,
+    /// When all items were last known to exist.
+    pub(super) checked_at: Instant,
+    /// The gateway's count of deletions at the last check.
+    pub(super) trims: u64,
 }
 
 impl State {
@@ -95,6 +102,8 @@ impl Queue {
         position: u64,
         seen: Option<Fingerprint>,
         read_bytes: usize,
+        splitter: Splitter,
+        trims: u64,
         news: Arc<Notify>,
     ) -> Self {
         let state = State {
@@ -110,9 +119,12 @@ impl Queue {
             has_started: false,
             is_closed: false,
             waits_since: Instant::now(),
+            checked_at: Instant::now(),
+            trims,
         };
         Self {
             state: Mutex::new(state),
+            splitter,
             demand: Notify::new(),
             news,
         }
@@ -132,9 +144,10 @@ impl Queue {
         self.report(|state| {
             if state.items.is_empty() {
                 state.waits_since = Instant::now();
+                state.checked_at = state.waits_since;
             }
             for (later, item) in (0..items.len()).rev().zip(items) {
-                let encoded_bytes_max = item.encoded_bytes_max();
+                let encoded_bytes_max = item.encoded_bytes_max(self.splitter.format);
                 let _memory = if later == 0 {
                     std::mem::take(&mut memory)
                 } else {

@@ -5,8 +5,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures::future::join_all;
 use futures::{StreamExt as _, stream};
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::{FetchRequest, FetchResponse};
@@ -23,11 +25,15 @@ use super::answer::{Part, TOPIC_IDS_SINCE, Wanted, answer};
 use super::cursor::Cursor;
 use super::log::{Failure, READ_BYTES_MAX, READ_BYTES_MIN, Result};
 use super::queue::{Queue, is_scarce};
+use super::read_ahead;
+use super::split::{BATCH_BYTES_MAX, Splitter};
 use super::table::Load;
 use crate::budget::{Budget, Reservation};
 use crate::context::Context;
+use crate::declared::has_log_append_time;
 use crate::error::ResponseError;
 use crate::gateways::Gateways;
+use crate::records::Format;
 
 /// A Kafka broker has its log at hand. So a request waits this long for records that exist, whatever its own limit is.
 const READ_PATIENCE: Duration = Duration::from_secs(1);
@@ -95,7 +101,7 @@ impl Session {
                 Reservation::default(),
             );
         }
-        let budget = &cx.shared.memory.fetch_buffers;
+        let budget = &cx.caller.memory.fetch_buffers;
         self.requests += 1;
         self.sweeper.get_or_insert_with(|| {
             let sweeping = sweep(
@@ -132,15 +138,25 @@ impl Session {
         deadline: Instant,
     ) -> Vec<Part> {
         let count: usize = request.topics.iter().map(|it| it.partitions.len()).sum();
-        let share = (READS_BYTES / count.max(1)).min(request.max_bytes.try_into().unwrap_or(0));
+        let answer_bytes = usize::try_from(request.max_bytes).unwrap_or(0);
+        let share = (READS_BYTES / count.max(1)).min(answer_bytes);
         let limit = Instant::now() + LOOKUP_PATIENCE;
         let lookups = stream::iter(0..request.topics.len())
             .map(|it| timeout_at(limit, find_topic(cx, &request.topics[it])));
         let topics: Vec<_> = lookups.buffered(LOOKUPS_MAX).collect().await;
+        let mut checks = Vec::new();
+        for (asked, topic) in request.topics.iter().zip(&topics) {
+            if let Ok(Ok(topic)) = topic
+                && let Some(queues) = self.queues_to_check(cx, topic, asked)
+            {
+                checks.push(read_ahead::check(topic, queues));
+            }
+        }
+        join_all(checks).await;
         let mut parts = Vec::with_capacity(count);
         for (asked, topic) in request.topics.iter().zip(topics) {
             parts.extend(asked.partitions.iter().map(|partition| match &topic {
-                Ok(Ok(topic)) => self.part(cx, topic, partition, share, deadline),
+                Ok(Ok(topic)) => self.part(cx, topic, partition, share, answer_bytes, deadline),
                 Ok(Err(failure))
                     if failure.is(Code::UnknownTopic) && cx.version >= TOPIC_IDS_SINCE =>
                 {
@@ -153,12 +169,36 @@ impl Session {
         parts
     }
 
+    /// If one queue of a topic is due, all are checked with it, so that a consumer waits for few checks.
+    fn queues_to_check(
+        &self,
+        cx: &Context,
+        topic: &raw::Topic,
+        asked: &FetchTopic,
+    ) -> Option<Vec<(u32, Arc<Queue>)>> {
+        let slots = self.slots.lock();
+        let queues = asked.partitions.iter().filter_map(|it| {
+            let partition = u32::try_from(it.partition).ok()?;
+            let running = slots.get(&(topic.id(), partition))?.cursor.as_ref()?;
+            Some((partition, &running.queue))
+        });
+        if !queues.clone().any(|(_, it)| read_ahead::is_due(cx, it)) {
+            return None;
+        }
+        Some(
+            queues
+                .map(|(partition, it)| (partition, read_ahead::begin(cx, it)))
+                .collect(),
+        )
+    }
+
     fn part(
         &mut self,
         cx: &Context,
         topic: &raw::Topic,
         asked: &FetchPartition,
         share: usize,
+        answer_bytes: usize,
         deadline: Instant,
     ) -> Part {
         let Some(partition) = u32::try_from(asked.partition)
@@ -172,11 +212,18 @@ impl Session {
         };
         let bytes_max = asked.partition_max_bytes.try_into().unwrap_or(0);
         let read_bytes = share.min(bytes_max).clamp(READ_BYTES_MIN, READ_BYTES_MAX);
+        let splitter = Splitter {
+            bytes_max: answer_bytes.clamp(READ_BYTES_MIN, BATCH_BYTES_MAX),
+            format: Format {
+                codec: cx.config().fetch_compression,
+                has_log_append_time: has_log_append_time(topic),
+            },
+        };
         let mut slots = self.slots.lock();
         let key = (topic.id(), partition);
         let reserved = match SLOT_BYTES - slots.get(&key).map_or(0, |it| it.memory.bytes()) {
             0 => Some(Reservation::default()),
-            missing => cx.shared.memory.cursors.try_reserve(missing),
+            missing => cx.caller.memory.cursors.try_reserve(missing),
         };
         let Some(memory) = reserved else {
             if !std::mem::replace(&mut self.has_met_limit, true) {
@@ -185,7 +232,7 @@ impl Session {
                     "consumers read too many partitions at this gateway: raise --memory"
                 );
             }
-            return Part::Refused(ResponseError::PolicyViolation);
+            return Part::Unserved;
         };
         let slot = slots.entry(key).or_insert_with(|| Slot {
             cursor: None,
@@ -200,10 +247,10 @@ impl Session {
             return Part::Refused(ResponseError::InvalidRequest);
         }
         (slot.request, slot.wanted_until) = (self.requests, deadline);
-        slot.resume(offset, read_bytes);
+        slot.resume(offset, read_bytes, splitter);
         let running = slot.cursor.get_or_insert_with(|| {
             if offset == 0 && topic.is_compacted() {
-                slot.load.lock().begin(&cx.shared.memory.table_keys);
+                slot.load.lock().begin(&cx.caller.memory.table_keys);
             }
             // A higher offset is from elsewhere, such as the commit of another member.
             let left_at = slot
@@ -211,7 +258,15 @@ impl Session {
                 .take()
                 .filter(|(position, _)| offset <= *position);
             let seen = left_at.map(|(_, seen)| seen);
-            let queue = Arc::new(Queue::new(offset, seen, read_bytes, Arc::clone(&self.news)));
+            let trims = cx.shared.trims.load(Ordering::Relaxed);
+            let queue = Arc::new(Queue::new(
+                offset,
+                seen,
+                read_bytes,
+                splitter,
+                trims,
+                Arc::clone(&self.news),
+            ));
             let cursor = Cursor::new(cx, topic, partition, &queue, &slot.load);
             let _task = AbortOnDropHandle::new(qute_env::task::spawn(cursor.run()));
             Running {
@@ -230,14 +285,16 @@ impl Session {
 }
 
 impl Slot {
-    /// Keeps the cursor if it is at this offset.
-    fn resume(&mut self, offset: u64, read_bytes: usize) {
+    /// Keeps the cursor if it is at this offset, and its batches suit the request.
+    fn resume(&mut self, offset: u64, read_bytes: usize, splitter: Splitter) {
         let Some(running) = &self.cursor else {
             return;
         };
         let queue = Arc::clone(&running.queue);
         let mut state = queue.state.lock();
-        if state.is_closed || state.position != offset {
+        let suits = queue.splitter.format == splitter.format
+            && queue.splitter.bytes_max <= splitter.bytes_max;
+        if state.is_closed || state.position != offset || !suits {
             drop(state);
             return self.end_cursor();
         }

@@ -12,6 +12,31 @@ const RECORD_GROWTH_MAX: usize = 1 + 4 + 9 + 2;
 const LONG_FIELD_BYTES: usize = 64;
 /// kafkajs passes the records of a batch as the arguments of one call. About 125,000 overflow its stack, at each attempt.
 const BATCH_RECORDS_MAX: i32 = 1 << 15;
+const LOG_APPEND_TIME: u16 = 1 << 3;
+
+/// How batches are written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Format {
+    pub(crate) codec: Compression,
+    /// Clients then give all records of a batch one timestamp, so a batch ends where that changes.
+    pub(crate) has_log_append_time: bool,
+}
+
+impl From<Compression> for Format {
+    fn from(codec: Compression) -> Self {
+        Self {
+            codec,
+            has_log_append_time: false,
+        }
+    }
+}
+
+impl Format {
+    /// What so many records can take beyond [`encoded_bytes_max`].
+    pub(crate) fn extra_bytes_max(self, records: usize) -> usize {
+        usize::from(self.has_log_append_time) * records * HEADER_BYTES
+    }
+}
 
 /// The most that [`encode_batch`] appends for this batch.
 pub(crate) fn encoded_bytes_max(header: &BatchHeader) -> usize {
@@ -26,16 +51,16 @@ pub(crate) fn encode_batch(
     out: &mut BytesMut,
     batch: &raw::Batch,
     from_offset: u64,
-    codec: Compression,
+    format: impl Into<Format> + Copy,
 ) -> Result<(), BatchError> {
     let (records, start) = (batch.batch.records()?, out.len());
-    let mut encoder = Encoder::new(out, codec);
+    let mut encoder = Encoder::new(out, format);
     for (offset, record) in (batch.base_offset..).zip(records) {
         match record {
             Ok(record) if offset >= from_offset => {
                 while !encoder.push(offset, &record.as_ref()) {
                     encoder.finish();
-                    encoder = Encoder::new(out, codec);
+                    encoder = Encoder::new(out, format);
                 }
             }
             Ok(_) => {}
@@ -54,7 +79,7 @@ pub(crate) struct Encoder<'a> {
     out: &'a mut BytesMut,
     /// Where the batch begins in `out`.
     start: usize,
-    codec: Compression,
+    format: Format,
     records: i32,
     base_offset: u64,
     last_delta: i32,
@@ -63,11 +88,11 @@ pub(crate) struct Encoder<'a> {
 }
 
 impl<'a> Encoder<'a> {
-    pub(crate) fn new(out: &'a mut BytesMut, codec: Compression) -> Self {
+    pub(crate) fn new(out: &'a mut BytesMut, format: impl Into<Format>) -> Self {
         Self {
             start: out.len(),
             out,
-            codec,
+            format: format.into(),
             records: 0,
             base_offset: 0,
             last_delta: 0,
@@ -76,7 +101,7 @@ impl<'a> Encoder<'a> {
         }
     }
 
-    /// Returns false, and adds nothing, if the batch is full or the offset is too far from the first one for 32 bits.
+    /// Returns false, and adds nothing, if the record has to begin another batch.
     pub(crate) fn push(&mut self, offset: u64, record: &RecordRef<'_>) -> bool {
         if self.records == BATCH_RECORDS_MAX {
             return false;
@@ -90,6 +115,9 @@ impl<'a> Encoder<'a> {
             return false;
         };
         let time = record.timestamp_ms.wrapping_sub(self.base_timestamp_ms);
+        if self.format.has_log_append_time && time != 0 {
+            return false;
+        }
         let count = signed(record.headers.len());
         let mut length =
             1 + integer_bytes(time) + integer_bytes(delta.into()) + integer_bytes(count);
@@ -126,13 +154,13 @@ impl<'a> Encoder<'a> {
     /// Returns the codec, which is none unless it makes the batch smaller.
     fn compress(&mut self) -> Compression {
         let body = self.start + HEADER_BYTES;
-        if self.codec != Compression::None
-            && let Ok(compressed) = compression::compress(self.codec, &self.out[body..])
+        if self.format.codec != Compression::None
+            && let Ok(compressed) = compression::compress(self.format.codec, &self.out[body..])
             && HEADER_BYTES + compressed.len() < self.size_bytes()
         {
             self.out.truncate(body);
             self.out.extend_from_slice(&compressed);
-            return self.codec;
+            return self.format.codec;
         }
         Compression::None
     }
@@ -143,9 +171,22 @@ impl<'a> Encoder<'a> {
             return;
         }
         let codec = self.compress();
+        let time_type = u16::from(self.format.has_log_append_time) * LOG_APPEND_TIME;
+        self.write_header(compression::to_attributes(codec) | time_type);
+    }
+
+    /// Appends a batch without records that takes this offset, as Kafka's cleaner can leave one.
+    pub(crate) fn empty_batch(out: &'a mut BytesMut, offset: u64) {
+        let mut encoder = Self::new(out, Compression::None);
+        encoder.out.put_bytes(0, HEADER_BYTES);
+        encoder.base_offset = offset;
+        encoder.write_header(0);
+    }
+
+    fn write_header(&mut self, attributes: u16) {
         let batch = &mut self.out[self.start..];
         let mut checked = &mut batch[CHECKED_FROM..];
-        checked.put_u16(compression::to_attributes(codec));
+        checked.put_u16(attributes);
         checked.put_i32(self.last_delta);
         checked.put_i64(self.base_timestamp_ms);
         checked.put_i64(self.max_timestamp_ms);
@@ -191,4 +232,26 @@ fn put_field(out: &mut BytesMut, field: Option<&[u8]>) {
 
 fn field_bytes(field: Option<&[u8]>) -> usize {
     field.map_or(1, |it| integer_bytes(signed(it.len())) + it.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn batch_with_the_time_of_appending_has_one_timestamp() {
+        let record = |timestamp_ms| RecordRef {
+            timestamp_ms,
+            key: None,
+            value: None,
+            headers: &[],
+        };
+        let (mut out, mut format) = (BytesMut::new(), Format::from(Compression::None));
+        format.has_log_append_time = true;
+        let mut encoder = Encoder::new(&mut out, format);
+        assert!(encoder.push(0, &record(5)) && encoder.push(1, &record(5)));
+        assert!(!encoder.push(2, &record(4)));
+        encoder.finish();
+        assert_eq!(out[CHECKED_FROM..][..6], [0, 8, 0, 0, 0, 1]);
+    }
 }

@@ -30,7 +30,7 @@ mod tests;
 
 pub(crate) use crate::config::Compression;
 pub(crate) use decode::{Incoming, Rules};
-pub(crate) use encode::{Encoder, encode_batch, encoded_bytes_max};
+pub(crate) use encode::{Encoder, Format, encode_batch, encoded_bytes_max};
 #[cfg(any(test, fuzzing))]
 pub(crate) use round_trip::fuzz;
 

@@ -40,6 +40,7 @@ pub(crate) struct Header {
 }
 
 /// An offered or retired request whose counts and lengths all lie within its frame.
+#[derive(Clone)]
 pub(crate) struct Checked {
     pub(crate) header: Header,
     pub(crate) client_id: String,
@@ -120,28 +121,47 @@ impl Checked {
 }
 
 impl Header {
-    /// The whole frame of an answer, with its size.
-    pub(crate) fn answer(self, response: &dyn Response, bytes_max: usize) -> Result<Bytes, Close> {
-        let failed = |error| {
-            self.fault(
-                Reason::Failed,
-                &format!("its answer cannot be encoded: {error}"),
-            )
-        };
-        let tag_bytes = usize::from(self.key.response_header_version(self.version) >= 1);
-        let bytes = 4 + tag_bytes + response.size(self.version).map_err(failed)?;
-        let Some(size) = i32::try_from(bytes).ok().filter(|_| bytes <= bytes_max) else {
+    /// The size that the frame of an answer states.
+    pub(crate) fn answer_bytes(
+        self,
+        response: &dyn Response,
+        bytes_max: usize,
+    ) -> Result<usize, Close> {
+        let body = response
+            .size(self.version)
+            .map_err(|error| self.not_encoded(&error))?;
+        let bytes = 4 + self.tag_bytes() + body;
+        if bytes > bytes_max || i32::try_from(bytes).is_err() {
             return Err(self.fault(
                 Reason::Limit,
                 &format!("its answer would have {bytes} bytes"),
             ));
-        };
+        }
+        Ok(bytes)
+    }
+
+    /// The whole frame of an answer, with its size.
+    pub(crate) fn answer(self, response: &dyn Response, bytes_max: usize) -> Result<Bytes, Close> {
+        let bytes = self.answer_bytes(response, bytes_max)?;
         let mut frame = BytesMut::with_capacity(4 + bytes);
-        frame.put_i32(size);
+        frame.put_uint(bytes as u64, 4);
         frame.put_i32(self.correlation_id);
-        frame.put_bytes(0, tag_bytes);
-        response.write(&mut frame, self.version).map_err(failed)?;
+        frame.put_bytes(0, self.tag_bytes());
+        response
+            .write(&mut frame, self.version)
+            .map_err(|error| self.not_encoded(&error))?;
         Ok(frame.freeze())
+    }
+
+    fn tag_bytes(self) -> usize {
+        usize::from(self.key.response_header_version(self.version) >= 1)
+    }
+
+    fn not_encoded(self, error: &str) -> Close {
+        self.fault(
+            Reason::Failed,
+            &format!("its answer cannot be encoded: {error}"),
+        )
     }
 
     fn fault(self, reason: Reason, text: &str) -> Close {

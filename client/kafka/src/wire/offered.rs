@@ -114,6 +114,7 @@ offered! {
     DeleteTopics(DeleteTopicsRequest) 1..=6 => [Since(6, &Rows(&[Text, UUID])), Until(5, &List(&Text)), I32];
     DeleteRecords(DeleteRecordsRequest) 0..=2 => [Rows(&[Text, Rows(&[I32, I64])]), I32];
     InitProducerId(InitProducerIdRequest) 0..=4 => [Text, I32, Since(3, &I64), Since(3, &I16)];
+    OffsetForLeaderEpoch(OffsetForLeaderEpochRequest) 2..=4 => [Since(3, &I32), Rows(&[Text, Rows(&[I32, I32, I32])])];
     DescribeConfigs(DescribeConfigsRequest) 1..=4 => [Rows(&[I8, Text, List(&Text)]), FLAG, Since(3, &FLAG)];
     AlterConfigs(AlterConfigsRequest) 0..=2 => [Rows(&[I8, Text, Rows(&[Text, Text])]), FLAG];
     SaslAuthenticate(SaslAuthenticateRequest) 0..=2 => [Blob];

@@ -98,11 +98,13 @@ fn table_agrees_with_the_codec_in_every_offered_version() {
 
 #[test]
 fn every_retired_version_is_checked_like_an_offered_one() {
-    // Version 0 of this one was only a preview.
-    for api in OFFERED
-        .iter()
-        .filter(|it| it.key != ApiKey::ShareGroupHeartbeat)
-    {
+    // The early versions of these were a preview, or were sent only by brokers.
+    for api in OFFERED.iter().filter(|it| {
+        !matches!(
+            it.key,
+            ApiKey::ShareGroupHeartbeat | ApiKey::OffsetForLeaderEpoch
+        )
+    }) {
         for version in 0..*api.versions.start() {
             println!("{:?} {version}", api.key);
             let mut sample = Sample {

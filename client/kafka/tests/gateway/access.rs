@@ -240,6 +240,9 @@ async fn use_topic(users: &mut Users) -> Result<()> {
     users
         .ask(6, requests::list_offsets("t", 0, requests::LATEST), TOPIC)
         .await?;
+    users
+        .ask(4, crate::fetch::epoch_ends(&[(0, 0)]), TOPIC)
+        .await?;
     let everything = MetadataRequest::default().with_topics(None);
     assert_eq!(users.allowed.call(12, &everything).await?.topics.len(), 1);
     assert_eq!(users.denied.call(12, &everything).await?.topics.len(), 0);

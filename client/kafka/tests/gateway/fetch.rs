@@ -1,4 +1,4 @@
-//! Fetch and ListOffsets.
+//! Fetch, ListOffsets and OffsetForLeaderEpoch.
 
 use std::time::Duration;
 
@@ -9,6 +9,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::harness::messages::FetchRequest;
 use crate::harness::messages::fetch_response::PartitionData;
+use crate::harness::messages::offset_for_leader_epoch_request::{
+    OffsetForLeaderPartition, OffsetForLeaderTopic,
+};
 use crate::harness::requests::{EARLIEST, LATEST, fetch};
 use crate::harness::*;
 
@@ -418,6 +421,122 @@ fn high_watermark_outlasts_its_leader() -> Result<()> {
         rig.leader("t", 0).await?.kill();
         let parts = parts(&mut kafka, 12, &fetch("t", &[(0, 1)])).await?;
         assert_eq!((parts[0].error_code, parts[0].high_watermark), (0, 1));
+        Ok(())
+    })
+}
+
+#[test]
+fn search_skips_no_record_of_a_writer_whose_clock_is_ahead() -> Result<()> {
+    simulate(async |rig| {
+        rig.create_topic("t", 1).await?;
+        let (mut kafka, mut times) = (rig.connect(0).await?, Vec::new());
+        for number in 0..24 {
+            let mut record = Record::new("a");
+            record.timestamp += number % 2 * 1000;
+            times.push(record.timestamp);
+            kafka.produce("t", 0, &Batch::new([record])).await?;
+            sleep(SOON).await;
+        }
+        for time in times.iter().map(|it| it + 1) {
+            let first = (0..).zip(&times).find(|(_, it)| **it >= time);
+            assert_eq!(
+                kafka.list_offset("t", 0, time).await?,
+                first.map_or(-1, |(offset, _)| offset)
+            );
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn records_that_are_deleted_after_the_read_ahead_are_not_served() -> Result<()> {
+    simulate(async |rig| {
+        rig.create_topic("t", 1).await?;
+        let mut kafka = rig.connect(0).await?;
+        for _ in 0..6 {
+            kafka.produce("t", 0, &Batch::of(["a"])).await?;
+        }
+        let mut one = async |offset| {
+            let request = fetch("t", &[(0, offset)]).with_max_bytes(1);
+            let part = parts(&mut kafka, 12, &request).await?.remove(0);
+            anyhow::Ok((check(part.error_code), part.log_start_offset))
+        };
+        let gone = Err(ResponseError::OffsetOutOfRange);
+        assert_eq!(one(0).await?, (Ok(()), 0));
+        rig.client.trim("t", 0, 2).await?;
+        sleep(10 * SOON).await;
+        assert_eq!(one(1).await?, (gone, 2));
+        assert_eq!(one(2).await?, (Ok(()), 2));
+
+        // What this gateway deletes is gone at once.
+        let mut topic = messages::delete_records_request::DeleteRecordsTopic::default()
+            .with_name(text("t"))
+            .with_partitions(vec![Default::default()]);
+        topic.partitions[0].offset = 5;
+        let delete = messages::DeleteRecordsRequest::default().with_topics(vec![topic]);
+        rig.connect(0).await?.call(2, &delete).await?;
+        assert_eq!(one(3).await?, (gone, 5));
+        Ok(())
+    })
+}
+
+#[test]
+fn batch_beyond_the_limit_of_a_fetch_comes_in_pieces() -> Result<()> {
+    simulate(async |rig| {
+        rig.create_topic("t", 1).await?;
+        let (mut kafka, mut next) = (rig.connect(0).await?, 0);
+        let request = |offset| fetch("t", &[(0, offset)]).with_max_bytes(20_000);
+        parts(&mut kafka, 12, &request(0)).await?;
+        for records in [100, 1, 50, 1] {
+            kafka
+                .produce("t", 0, &Batch::of(vec![[0; 1000]; records]))
+                .await?;
+        }
+        until("all records are read", LONG, async || {
+            let part = parts(&mut kafka, 12, &request(next)).await?.remove(0);
+            assert!(part.records.as_ref().is_some_and(|it| it.len() <= 20_000));
+            for offset in offsets_of(&part)? {
+                assert_eq!(offset, next);
+                next += 1;
+            }
+            Ok((next == 152).then_some(()))
+        })
+        .await
+    })
+}
+
+/// Takes partitions of `t`, each with an epoch.
+pub fn epoch_ends(partitions: &[(i32, i32)]) -> messages::OffsetForLeaderEpochRequest {
+    let partitions = partitions.iter().map(|&(partition, epoch)| {
+        OffsetForLeaderPartition::default()
+            .with_partition(partition)
+            .with_leader_epoch(epoch)
+    });
+    let topic = OffsetForLeaderTopic::default()
+        .with_topic(text("t"))
+        .with_partitions(partitions.collect());
+    messages::OffsetForLeaderEpochRequest::default().with_topics(vec![topic])
+}
+
+#[test]
+fn any_leader_epoch_ends_at_the_high_watermark() -> Result<()> {
+    simulate(async |rig| {
+        rig.create_topic("t", 1).await?;
+        let mut kafka = rig.connect(0).await?;
+        kafka.produce("t", 0, &Batch::of(["a", "b"])).await?;
+        for version in 2..=4 {
+            let answer = kafka
+                .call(version, &epoch_ends(&[(0, 0), (0, 7), (0, -1), (1, 0)]))
+                .await?;
+            let ends = answer.topics[0]
+                .partitions
+                .iter()
+                .map(|it| (it.error_code, it.leader_epoch, it.end_offset));
+            assert_eq!(
+                Vec::from_iter(ends),
+                [(0, 0, 2), (0, 0, 2), (0, -1, -1), (3, -1, -1)]
+            );
+        }
         Ok(())
     })
 }

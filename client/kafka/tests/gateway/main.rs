@@ -11,5 +11,6 @@ mod groups;
 mod harness;
 mod metadata;
 mod produce;
+mod shares;
 mod snapshots;
 mod stalls;

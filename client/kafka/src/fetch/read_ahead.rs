@@ -1,0 +1,53 @@
+//! Keeps records that were deleted after a cursor had read them out of the answers.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use qute_client::{OffsetSpec, raw};
+use tokio::time::Instant;
+
+use super::queue::Queue;
+use crate::context::Context;
+
+/// Queued records are served for so long without asking for the log start, unless this gateway has deleted some itself.
+const TRUSTED_FOR: Duration = Duration::from_secs(1);
+/// The records of a partition without a leader are served unchecked after this time.
+const PATIENCE: Duration = Duration::from_millis(250);
+
+pub(super) fn is_due(cx: &Context, queue: &Queue) -> bool {
+    let state = queue.state.lock();
+    state.trims != cx.shared.trims.load(Ordering::Relaxed)
+        || (state.bytes > 0 && state.checked_at.elapsed() >= TRUSTED_FOR)
+}
+
+/// The queue counts as checked from now on, so a request that repeats its topic causes no further check.
+pub(super) fn begin(cx: &Context, queue: &Arc<Queue>) -> Arc<Queue> {
+    let mut state = queue.state.lock();
+    state.checked_at = Instant::now();
+    state.trims = cx.shared.trims.load(Ordering::Relaxed);
+    Arc::clone(queue)
+}
+
+/// Closes the queues whose position is gone. Their next cursors hear that from the leader (S18).
+pub(super) async fn check(topic: &raw::Topic, queues: Vec<(u32, Arc<Queue>)>) {
+    let queries = Vec::from_iter(
+        queues
+            .iter()
+            .map(|(partition, _)| (*partition, OffsetSpec::Start)),
+    );
+    let listed = topic.offsets(&queries, PATIENCE).await;
+    for ((_, queue), listed) in queues.iter().zip(listed) {
+        let mut state = queue.state.lock();
+        match listed {
+            // A snapshot lies below the log start.
+            Ok(listed) if topic.is_compacted() || state.position >= listed.log_start_offset => {
+                if let Some(bounds) = &mut state.bounds {
+                    *bounds = listed.log_start_offset..listed.high_watermark.max(bounds.end);
+                }
+            }
+            Err(error) if error.is_retriable() => {}
+            _ => state.close(),
+        }
+    }
+}
