@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 
 use qute_client::TopicChanges;
 use qute_proto::topic::{
-    CLEANUP, CLEANUP_COMPACT, HISTORY_MS, KAFKA_PREFIX, REQUIRE_KEYS, RETENTION_MS_DEFAULT, history_ms,
-    is_compacted, log_retention_ms, requires_keys,
+    CLEANUP, CLEANUP_COMPACT, HISTORY_MS, KAFKA_PREFIX, REQUIRE_KEYS, RETENTION_MS_DEFAULT,
+    history_ms, is_compacted, log_retention_ms, requires_keys,
 };
 use tracing::warn;
 

@@ -99,3 +99,21 @@ fn group_that_never_had_members_takes_any_commit_after_a_reset() -> Result<()> {
         Ok(())
     })
 }
+
+#[test]
+fn commit_of_earliest_does_not_skip_the_snapshot() -> Result<()> {
+    setup().run(async |rig| {
+        let spec = qute_client::TopicSpec::new("t").partitions(1);
+        rig.client
+            .create_topic(spec.config("cleanup", "compact"))
+            .await?;
+        let (mut kafka, mut batch) = (rig.connect(0).await?, Batch::of(["x"]));
+        batch.records[0].key = Some("k".into());
+        kafka.produce("t", 0, &batch).await?;
+        rig.client.compactor("t").force(true).compact().await?;
+        rig.client.trim("t", 0, 1).await?;
+        commit(&mut kafka, requests::EARLIEST).await?;
+        assert_eq!(kafka.committed("g", "t", 0).await?.0, 0);
+        Ok(())
+    })
+}
