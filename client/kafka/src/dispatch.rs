@@ -97,6 +97,9 @@ impl Dispatch {
             Request::DeleteTopics(it) => answer(admin::delete_topics(cx, it)),
             Request::DeleteRecords(it) => answer(admin::delete_records(cx, it)),
             Request::CreatePartitions(it) => answer(admin::create_partitions(cx, it)),
+            Request::DescribeAcls(it) => answer(ready(admin::describe_acls(&it))),
+            Request::CreateAcls(it) => answer(ready(admin::create_acls(cx, &it))),
+            Request::DeleteAcls(it) => answer(ready(admin::delete_acls(&it))),
             Request::DescribeConfigs(it) => answer(admin::describe_configs(cx, it)),
             Request::AlterConfigs(it) => answer(admin::alter_configs(cx, it)),
             Request::IncrementalAlterConfigs(it) => {

@@ -37,8 +37,17 @@ pub(crate) struct Metrics {
     pub(crate) received_bytes: Count,
     pub(crate) sent_bytes: Count,
     closed: [Count; REASONS.len()],
-    /// The number of each request, and their time in microseconds.
-    requests: [(Count, Count); OFFERED.len()],
+    requests: Requests,
+}
+
+/// The number of each request, and their time in microseconds.
+#[derive(Debug)]
+struct Requests([(Count, Count); OFFERED.len()]);
+
+impl Default for Requests {
+    fn default() -> Self {
+        Self(std::array::from_fn(|_| Default::default()))
+    }
 }
 
 impl Metrics {
@@ -50,7 +59,7 @@ impl Metrics {
 
     pub(crate) fn completed(&self, key: ApiKey, time: Duration) {
         if let Some(place) = OFFERED.iter().position(|api| api.key == key) {
-            let (count, micros) = &self.requests[place];
+            let (count, micros) = &self.requests.0[place];
             count.add(1);
             micros.add(u64::try_from(time.as_micros()).unwrap_or_default());
         }
@@ -75,7 +84,7 @@ impl Metrics {
         for ((_, reason), count) in REASONS.iter().zip(&self.closed) {
             scrape.add(&kafka::CLOSED, [reason], count.get());
         }
-        for (api, (count, micros)) in OFFERED.iter().zip(&self.requests) {
+        for (api, (count, micros)) in OFFERED.iter().zip(&self.requests.0) {
             let name = format!("{:?}", api.key);
             scrape.add(&kafka::REQUESTS, [&name], count.get());
             let time = Duration::from_micros(micros.get());

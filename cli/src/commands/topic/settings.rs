@@ -92,7 +92,7 @@ pub(super) async fn alter(
         .any(|it| it.starts_with(qute_proto::topic::KAFKA_PREFIX))
     {
         say(
-            "note: the settings kafka.* have no effect: they only keep what Kafka's clients have declared",
+            "note: the settings kafka.* keep what Kafka's clients have declared, and brokers ignore them; change them with Kafka's tools",
         );
     }
     if touched.contains("retention_groups") || touched.contains("retention_bytes") {

@@ -19,6 +19,8 @@ pub(super) const I64: Field = Fixed(8);
 const UUID: Field = Fixed(16);
 /// Topics by name, each with the numbers of partitions.
 const PARTITIONS: Field = Rows(&[Text, List(&I32)]);
+/// An ACL, or a filter for ACLs.
+const ACL: [Field; 7] = [I8, Text, I8, Text, Text, I8, I8];
 
 pub(crate) struct Api {
     pub(crate) key: ApiKey,
@@ -115,6 +117,9 @@ offered! {
     DeleteRecords(DeleteRecordsRequest) 0..=2 => [Rows(&[Text, Rows(&[I32, I64])]), I32];
     InitProducerId(InitProducerIdRequest) 0..=4 => [Text, I32, Since(3, &I64), Since(3, &I16)];
     OffsetForLeaderEpoch(OffsetForLeaderEpochRequest) 2..=4 => [Since(3, &I32), Rows(&[Text, Rows(&[I32, I32, I32])])];
+    DescribeAcls(DescribeAclsRequest) 1..=3 => ACL;
+    CreateAcls(CreateAclsRequest) 1..=3 => [Rows(&ACL)];
+    DeleteAcls(DeleteAclsRequest) 1..=3 => [Rows(&ACL)];
     DescribeConfigs(DescribeConfigsRequest) 1..=4 => [Rows(&[I8, Text, List(&Text)]), FLAG, Since(3, &FLAG)];
     AlterConfigs(AlterConfigsRequest) 0..=2 => [Rows(&[I8, Text, Rows(&[Text, Text])]), FLAG];
     SaslAuthenticate(SaslAuthenticateRequest) 0..=2 => [Blob];

@@ -98,11 +98,15 @@ fn table_agrees_with_the_codec_in_every_offered_version() {
 
 #[test]
 fn every_retired_version_is_checked_like_an_offered_one() {
-    // The early versions of these were a preview, or were sent only by brokers.
+    // The early versions of these were a preview, were sent only by brokers, or are refused like the later ones.
     for api in OFFERED.iter().filter(|it| {
         !matches!(
             it.key,
-            ApiKey::ShareGroupHeartbeat | ApiKey::OffsetForLeaderEpoch
+            ApiKey::ShareGroupHeartbeat
+                | ApiKey::OffsetForLeaderEpoch
+                | ApiKey::DescribeAcls
+                | ApiKey::CreateAcls
+                | ApiKey::DeleteAcls
         )
     }) {
         for version in 0..*api.versions.start() {
