@@ -64,6 +64,7 @@ pub(super) async fn answer(
             .map(|(asked, (part, bytes))| {
                 let mut data = PartitionData::default()
                     .with_partition_index(asked.partition)
+                    .with_aborted_transactions(reads_committed.then(Vec::new))
                     .with_high_watermark(-1);
                 let error = match part {
                     Part::Wanted(wanted) => {

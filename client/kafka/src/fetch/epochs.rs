@@ -1,6 +1,6 @@
 //! OffsetForLeaderEpoch. The gateway names no leader epochs, but a consumer can bring one from Kafka or from its program.
 //!
-//! Such a consumer asks where its epoch has ended. A partition has one epoch here, which lasts until the high watermark.
+//! Such a consumer asks where its epoch has ended. A partition has only epoch 0 here, which lasts until the high watermark.
 
 use futures::{StreamExt as _, stream};
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
@@ -45,7 +45,7 @@ async fn of_topic(
             let answer = EpochEndOffset::default()
                 .with_partition(asked.partition)
                 .with_error_code(end.error_code);
-            match end.error_code == 0 && asked.leader_epoch >= 0 {
+            match end.error_code == 0 && asked.leader_epoch == 0 {
                 true => answer.with_leader_epoch(0).with_end_offset(end.offset),
                 false => answer,
             }

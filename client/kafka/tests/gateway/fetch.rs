@@ -519,7 +519,7 @@ pub fn epoch_ends(partitions: &[(i32, i32)]) -> messages::OffsetForLeaderEpochRe
 }
 
 #[test]
-fn any_leader_epoch_ends_at_the_high_watermark() -> Result<()> {
+fn only_leader_epoch_ends_at_the_high_watermark() -> Result<()> {
     simulate(async |rig| {
         rig.create_topic("t", 1).await?;
         let mut kafka = rig.connect(0).await?;
@@ -534,7 +534,7 @@ fn any_leader_epoch_ends_at_the_high_watermark() -> Result<()> {
                 .map(|it| (it.error_code, it.leader_epoch, it.end_offset));
             assert_eq!(
                 Vec::from_iter(ends),
-                [(0, 0, 2), (0, 0, 2), (0, -1, -1), (3, -1, -1)]
+                [(0, 0, 2), (0, -1, -1), (0, -1, -1), (3, -1, -1)]
             );
         }
         Ok(())
