@@ -1,7 +1,8 @@
 //! Metadata and DescribeCluster: the gateways as brokers, and the topics that the caller may describe.
 //!
 //! Topics come from the controller, so a change through one gateway shows in the next answer of any other. A partition has its
-//! gateway as leader and only replica, also during an election in Qute, which the gateway waits out.
+//! gateway as leader, also during an election in Qute, and none while it is offline. Its replicas are living gateways, repeated up to
+//! the replication factor: tools would wait for a replica that is no living broker.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,16 +20,23 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 use qute_client::raw::{self, ListedTopic};
 use qute_client::{ErrorKind, TopicSpec};
+use qute_proto::access::Resource as Object;
 use qute_proto::ids::TopicId;
 use tokio::time::{Instant, timeout_at};
 use tracing::{info, warn};
 
 use crate::context::Context;
+use crate::declared::replication_factor;
 use crate::error::{Resource, ResponseError, kafka_error, message};
 use crate::gateways::{Gateways, Living, Node};
+use crate::produce::Outages;
+use crate::rights::authorized_operations;
 
 /// Shorter than the 5 s for which tools wait, so that they get a cause.
 const ANSWER_WITHIN: Duration = Duration::from_secs(4);
+/// Clients ask every second for a partition without a leader, and their batches queue behind that. So while one is offline, the
+/// controller is given only so long for a cached topic.
+const OUTAGE_ANSWER_WITHIN: Duration = Duration::from_millis(100);
 /// For more topics than this, one listing of all is cheaper than lookups.
 const LOOKUPS_AT_ONCE: usize = 16;
 /// Further missing topics of a request are unknown, and are not created before the client asks again.
@@ -57,8 +65,8 @@ pub(crate) async fn metadata(
     let living = gateways.living();
     let sole_leader = (cx.version < SEVERAL_LEADERS_SINCE)
         .then(|| living.sole_leader(&format!("{}@{}", cx.client_id, cx.peer.ip())));
-    let present = |topic| present(topic, &living, sole_leader);
-    let topics = match request.topics.filter(|it| cx.version > 0 || !it.is_empty()) {
+    let present = |topic| present(cx, topic, &living, sole_leader);
+    let mut topics: Vec<_> = match request.topics.filter(|it| cx.version > 0 || !it.is_empty()) {
         None => {
             let topics = list(cx, deadline).await?;
             // Kafka's consumers match their patterns against this list.
@@ -85,17 +93,41 @@ pub(crate) async fn metadata(
             .with_host(node.host.clone().into())
             .with_port(node.port.into())
     });
-    let response = MetadataResponse::default()
+    let mut response = MetadataResponse::default()
         .with_brokers(brokers.collect())
         .with_cluster_id(cluster_id(cx))
         .with_controller_id(BrokerId(gateways.me().id));
+    if request.include_topic_authorized_operations {
+        add_operations(cx, &mut topics).await;
+    }
+    if request.include_cluster_authorized_operations {
+        response.cluster_authorized_operations = cluster_operations(cx).await;
+    }
     Some(response.with_topics(topics))
 }
 
-pub(crate) fn describe_cluster(
+async fn add_operations(cx: &Context, topics: &mut [MetadataResponseTopic]) {
+    let mut names = Vec::with_capacity(topics.len());
+    for topic in topics.iter() {
+        names.push(Object::Topic(
+            topic.name.as_ref().map_or("", |it| it.as_str()),
+        ));
+    }
+    let operations = authorized_operations(cx, &names).await;
+    for (topic, operations) in topics.iter_mut().zip(operations) {
+        topic.topic_authorized_operations = operations;
+    }
+}
+
+async fn cluster_operations(cx: &Context) -> i32 {
+    let operations = authorized_operations(cx, &[Object::Cluster]).await;
+    operations.first().copied().unwrap_or_default()
+}
+
+pub(crate) async fn describe_cluster(
     cx: &Context,
     gateways: &Gateways,
-    request: &DescribeClusterRequest,
+    request: DescribeClusterRequest,
 ) -> DescribeClusterResponse {
     if request.endpoint_type != BROKER_ENDPOINTS {
         return DescribeClusterResponse::default()
@@ -104,6 +136,10 @@ pub(crate) fn describe_cluster(
                 "a gateway is no KRaft controller: use bootstrap.servers",
             )));
     }
+    let mut response = DescribeClusterResponse::default();
+    if request.include_cluster_authorized_operations {
+        response.cluster_authorized_operations = cluster_operations(cx).await;
+    }
     let living = gateways.living();
     let brokers = living.nodes().into_iter().map(|node| {
         DescribeClusterBroker::default()
@@ -111,7 +147,7 @@ pub(crate) fn describe_cluster(
             .with_host(node.host.clone().into())
             .with_port(node.port.into())
     });
-    DescribeClusterResponse::default()
+    response
         .with_brokers(brokers.collect())
         .with_cluster_id(cluster_id(cx).unwrap_or_default())
         .with_controller_id(BrokerId(gateways.me().id))
@@ -179,6 +215,7 @@ fn select<'a>(wanted: &[Wanted<'a>], all: Option<Vec<ListedTopic>>) -> BTreeMap<
     };
     let keys = all
         .iter()
+        .filter(|it| !it.is_hidden)
         .flat_map(|it| [(Wanted::Name(&it.name), it), (Wanted::Id(it.id), it)]);
     let topics = BTreeMap::from_iter(keys);
     let found = |it: &Wanted<'a>| Some((*it, Ok(ListedTopic::clone(topics.get(it)?))));
@@ -194,7 +231,15 @@ async fn look_up(cx: &Context, name: &str, creates: bool, deadline: Instant) -> 
             found => found,
         }
     };
-    match timeout_at(deadline, lookup).await {
+    let found = match raw::Topic::try_cached(cx.client(), name) {
+        Some(cached) if Outages::of(cx).is_any_offline() => {
+            let soon = Instant::now() + OUTAGE_ANSWER_WITHIN;
+            timeout_at(soon, lookup).await.or(Ok(Ok(cached)))
+        }
+        _ => timeout_at(deadline, lookup).await,
+    };
+    match found {
+        Ok(Ok(topic)) if topic.holds_snapshots() => Err(ResponseError::UnknownTopicOrPartition),
         Ok(Ok(topic)) => Ok(topic.listed()),
         Ok(Err(error)) if !error.is_retriable() => Err(kafka_error(&error, Resource::Topic)),
         // On this code, clients keep their records and assignments, and ask again.
@@ -207,8 +252,10 @@ async fn create(cx: &Context, topic: &str) -> qute_client::Result<raw::Topic> {
     match cx.create_topic(spec).await {
         Ok(_) => info!(topic, peer = %cx.peer, "created a topic that a client asked for"),
         Err(error) if error.kind() == ErrorKind::Exists => {}
-        // The brokers' audit log has it, and the client's code says why.
-        Err(error) if error.kind() == ErrorKind::Denied => return Err(error),
+        // A denial is in the brokers' audit log, and a refused declaration in that of the gateway.
+        Err(error) if matches!(error.kind(), ErrorKind::Denied | ErrorKind::NotFound) => {
+            return Err(error);
+        }
         Err(error) => {
             warn!(topic, peer = %cx.peer, %error, "cannot create a topic that a client asked for");
             return Err(error);
@@ -218,18 +265,35 @@ async fn create(cx: &Context, topic: &str) -> qute_client::Result<raw::Topic> {
 }
 
 fn present(
+    cx: &Context,
     topic: ListedTopic,
     living: &Living,
     sole_leader: Option<&Node>,
 ) -> MetadataResponseTopic {
+    let (nodes, outages) = (living.nodes(), Outages::of(cx));
+    let cached = raw::Topic::try_cached(cx.client(), &topic.name);
+    let factor = replication_factor(&topic.settings, topic.voters);
     let partitions = (0..topic.partitions).map(|partition| {
         let leader = sole_leader.unwrap_or_else(|| living.leader(topic.id, partition));
-        let leader = BrokerId(leader.id);
-        MetadataResponsePartition::default()
+        let first = nodes.iter().position(|it| it.id == leader.id).unwrap_or(0);
+        let replicas = nodes.iter().cycle().skip(first).take(factor);
+        let replicas = Vec::from_iter(replicas.map(|it| BrokerId(it.id)));
+        let answer = MetadataResponsePartition::default()
             .with_partition_index(partition.cast_signed())
-            .with_leader_id(leader)
-            .with_replica_nodes(vec![leader])
-            .with_isr_nodes(vec![leader])
+            .with_replica_nodes(replicas.clone());
+        // Unless the brokers miss the leader too, another gateway may reach it.
+        let is_missed = cached
+            .as_ref()
+            .is_some_and(|it| outages.follow_hint(it, partition));
+        let is_reported = sole_leader.is_none() && (is_missed || leader.id == cx.config().id);
+        match is_reported && outages.is_offline(topic.id, partition) {
+            true => answer
+                .with_error_code(ResponseError::LeaderNotAvailable.code())
+                .with_leader_id(BrokerId(-1)),
+            false => answer
+                .with_leader_id(BrokerId(leader.id))
+                .with_isr_nodes(replicas),
+        }
     });
     MetadataResponseTopic::default()
         .with_partitions(partitions.collect())

@@ -7,6 +7,8 @@
 //! because then no later one is (S11). Otherwise their clients are told that the outcome is unknown.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use qute_client::raw::{AppendFailure, Pipeline};
@@ -19,7 +21,10 @@ use tokio::time::Instant;
 use super::job::{Job, Refusal, new_producer_id};
 use super::sequences::IN_FLIGHT_MAX;
 use super::writer::{Message, Writer};
+use crate::context::{LaneKey, Origin};
 
+/// A batch that may be stored waits so long for an offline partition, because nobody would recognize its client's retry.
+const OUTCOME_WAIT_MAX: Duration = Duration::from_secs(10);
 const MERGED_BYTES_MAX: usize = 256 << 10;
 // Timestamps from another base make a record three times as long at most, so the builder is never full.
 const _: () = assert!(3 * MERGED_BYTES_MAX < BATCH_BYTES_MAX);
@@ -61,6 +66,29 @@ impl Anonymous {
         if self.next.epoch == u32::MAX {
             self.next = Self::new().next;
         }
+    }
+
+    /// Fails the chosen jobs. The choice is told whether a job is sent. Returns whether a new epoch has to begin.
+    fn fail(
+        &mut self,
+        delay: &AppendFailure,
+        is_chosen: &mut dyn FnMut(&mut Job, bool) -> bool,
+    ) -> bool {
+        let (sent, mut index) = (self.sent(), 0);
+        self.jobs.retain_mut(|job| {
+            let is_sent = index < sent;
+            index += 1;
+            if job.is_open() && is_chosen(job, is_sent) {
+                job.answer(Err(match is_sent || !delay.may_be_stored {
+                    true => Refusal::from(delay),
+                    false => Refusal::retry("earlier batches have had no answer in time"),
+                }));
+            }
+            is_sent || job.is_open()
+        });
+        let open = self.jobs.range(..sent).filter(|it| it.is_open()).count();
+        // One client's short timeout must not leave the others without their outcome.
+        open < sent && (open == 0 || !delay.may_be_stored)
     }
 
     fn on_failure(&mut self, failure: &AppendFailure) {
@@ -129,26 +157,15 @@ impl Writer for Anonymous {
     }
 
     fn expire(&mut self, now: Instant, pipeline: &mut Pipeline) -> Option<Instant> {
-        let (delay, sent) = (pipeline.delay(), self.sent());
-        let mut index = 0;
-        self.jobs.retain_mut(|job| {
-            let is_sent = index < sent;
-            index += 1;
+        let last_stored_at = self.last_stored_at;
+        let mut is_due = |job: &mut Job, is_sent: bool| {
             // Behind a quota, each batch is sent just before its deadline. If it timed out, its client would store it again.
-            if is_sent && let Some(at) = self.last_stored_at {
+            if is_sent && let Some(at) = last_stored_at {
                 job.deadline = job.deadline.max(at + job.timeout);
             }
-            if job.deadline <= now {
-                job.answer(Err(match is_sent || !delay.may_be_stored {
-                    true => Refusal::from(&delay),
-                    false => Refusal::retry("earlier batches have had no answer in time"),
-                }));
-            }
-            is_sent || job.is_open()
-        });
-        let open = self.jobs.range(..sent).filter(|it| it.is_open()).count();
-        // One client's short timeout must not leave the others without their outcome.
-        if open < sent && (open == 0 || !delay.may_be_stored) {
+            job.deadline <= now
+        };
+        if self.fail(&pipeline.delay(), &mut is_due) {
             self.begin_epoch(pipeline);
         }
         self.jobs
@@ -167,6 +184,33 @@ impl Writer for Anonymous {
         let (shed, kept): (Vec<_>, _) = unsent.into_iter().partition(may_go);
         self.jobs.extend(kept);
         shed
+    }
+
+    fn give_up(&mut self, lane: LaneKey, pipeline: &mut Pipeline) -> Vec<Arc<Origin>> {
+        let (delay, mut origins) = (pipeline.delay(), Vec::new());
+        let mut is_refused = |job: &mut Job, is_sent: bool| {
+            if !job.is_retried {
+                job.detach(lane);
+                return false;
+            }
+            if is_sent && delay.may_be_stored && job.queued_at.elapsed() < OUTCOME_WAIT_MAX {
+                return false;
+            }
+            origins.push(Arc::clone(&job.origin));
+            true
+        };
+        if self.fail(&delay, &mut is_refused) {
+            pipeline.withdraw();
+            self.begin_epoch(pipeline);
+        }
+        origins
+    }
+
+    fn drop_abandoned(&mut self, pipeline: &mut Pipeline) {
+        if self.fail(&pipeline.delay(), &mut |job, _| job.is_abandoned()) {
+            pipeline.withdraw();
+            self.begin_epoch(pipeline);
+        }
     }
 
     fn oldest(&self) -> Option<&Job> {

@@ -8,9 +8,11 @@ use qute_proto::batch::{UNCOMPRESSED_BYTES_MAX, UnsealedBatch};
 
 use super::job::Refusal;
 use super::lanes::LANE_BYTES;
+use super::permits;
 use crate::budget::Reservation;
 use crate::context::Context;
-use crate::records::{Error, Incoming, Rules};
+use crate::declared;
+use crate::records::{Error, Incoming, Rules, Timestamps};
 
 const RATIO_GUESS: usize = 16;
 const GROWTH: usize = 4;
@@ -19,15 +21,38 @@ const INLINE_BYTES_MAX: usize = 2 << 20;
 /// What a job takes besides its records, if it is the first of its lane.
 const JOB_BYTES: usize = 1024 + LANE_BYTES;
 
+/// What the topic asks of the records that arrive now.
+pub(super) fn rules(cx: &Context, topic: &Topic) -> Rules {
+    let now_ms = qute_env::time::unix_ms().cast_signed();
+    let timestamps = if declared::has_log_append_time(topic) {
+        Timestamps::Replaced(now_ms)
+    } else {
+        let (before_ms, after_ms) = declared::timestamp_bounds_ms(cx.client(), topic);
+        Timestamps::Within(
+            now_ms.saturating_sub(before_ms),
+            now_ms.saturating_add(after_ms),
+        )
+    };
+    Rules {
+        record_bytes_max: topic.record_bytes_max(),
+        needs_keys: topic.requires_keys(),
+        timestamps,
+    }
+}
+
 pub(super) async fn convert(
     cx: &Context,
     topic: &Topic,
+    rules: Rules,
     incoming: &Incoming,
 ) -> (Result<UnsealedBatch, Refusal>, Reservation) {
-    let rules = Rules {
-        record_bytes_max: topic.record_bytes_max(),
-        needs_keys: topic.is_compacted(),
-    };
+    let budget = &cx.caller.memory.produce;
+    if incoming.is_compressed()
+        && cx.config().has_logins()
+        && let Err(denial) = permits::check(cx, topic.name()).await
+    {
+        return (Err(denial), budget.reserve(LANE_BYTES).await);
+    }
     let bytes_max = cx
         .config()
         .limits
@@ -40,7 +65,6 @@ pub(super) async fn convert(
             .min(INLINE_BYTES_MAX)
             .max(bytes);
     }
-    let budget = &cx.shared.memory.produce;
     loop {
         bytes = bytes.min(bytes_max);
         // Lanes in use hold a part of the budget, and would have to end before all of it is free.

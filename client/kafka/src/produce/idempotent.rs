@@ -1,4 +1,13 @@
 //! The lane of an idempotent producer in one partition. `sequences.rs` decides, and this does it.
+//!
+//! When a record expires, librdkafka disconnects, raises its epoch, and sends the later records with new sequences. No leader recognizes
+//! those, so the old batches must not be stored any more:
+//! - Nothing is sent for a closed connection, or once another connection has brought a newer epoch.
+//! - A leader without a quorum keeps what it gets, and may commit it much later. So a batch goes to an unconfirmed leader only if it
+//!   directly follows a stored one. Each outage then catches one window of batches at most, whichever gateways the client tries.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use qute_client::raw::{AppendFailure, Pipeline};
@@ -6,11 +15,13 @@ use qute_proto::batch::{BatchBuilder, Codec, ProducerStamp, RecordRef};
 use qute_proto::ids::ProducerId;
 use qute_proto::v1::ErrorCode;
 use tokio::time::Instant;
+use tracing::warn;
 
 use super::job::{Job, Refusal};
-use super::sequences::{Sequences, Step, Verdict};
-use super::stamps::Mismatch;
+use super::sequences::{IN_FLIGHT_MAX, Sequences, Step, Verdict};
+use super::stamps::{Mismatch, Numbers, alias_id};
 use super::writer::{Message, Writer};
+use crate::context::{LaneKey, Origin};
 use crate::error::ResponseError;
 
 pub(super) struct Idempotent {
@@ -18,6 +29,11 @@ pub(super) struct Idempotent {
     sequences: Sequences<Box<Job>>,
     /// Since the last result, an attempt has had no clear answer.
     may_be_stored: bool,
+    /// The last batch with a result, if it was stored.
+    last_stored: Option<Numbers>,
+    /// Those of the last stored batches.
+    checksums: VecDeque<(Numbers, u32)>,
+    has_warned: bool,
 }
 
 impl Idempotent {
@@ -26,7 +42,32 @@ impl Idempotent {
             id,
             sequences: Sequences::default(),
             may_be_stored: false,
+            last_stored: None,
+            checksums: VecDeque::new(),
+            has_warned: false,
         }
+    }
+
+    fn on_stored(&mut self, offset: u64) {
+        self.may_be_stored = false;
+        self.last_stored = self.sequences.ends().map(|[oldest, _]| oldest.0);
+        let Some((numbers, mut job)) = self.last_stored.zip(self.sequences.on_stored()) else {
+            return;
+        };
+        job.answer(Ok(offset));
+        let is_reused = self
+            .checksums
+            .iter()
+            .any(|it| it.0 == numbers && it.1 != job.checksum);
+        if is_reused && !std::mem::replace(&mut self.has_warned, true) {
+            warn!(
+                producer = self.id.0,
+                offset,
+                "a producer has sent another batch with a sequence that is stored, and can lose records so: if it is kafkajs, turn its `idempotent` off"
+            );
+        }
+        self.checksums.truncate(IN_FLIGHT_MAX - 1);
+        self.checksums.push_front((numbers, job.checksum));
     }
 
     fn on_failure(&mut self, mut failure: AppendFailure) {
@@ -41,6 +82,7 @@ impl Idempotent {
 
     fn refuse(&mut self, jobs: impl IntoIterator<Item = Box<Job>>, refusal: &Refusal) {
         self.may_be_stored = false;
+        self.last_stored = None;
         for mut job in jobs {
             job.answer(Err(refusal.clone()));
         }
@@ -56,9 +98,18 @@ impl Writer for Idempotent {
     }
 
     fn send(&mut self, pipeline: &mut Pipeline) {
+        if let Some(first) = self.sequences.begin()
+            && !self.last_stored.is_some_and(|it| first.follows(it))
+        {
+            pipeline.confirm_leader();
+        }
+        let producer_id = self
+            .sequences
+            .alias()
+            .map_or(self.id, |epoch| alias_id(self.id, epoch));
         while let Some((stamp, job)) = self.sequences.next_send() {
             let stamp = ProducerStamp {
-                producer_id: self.id,
+                producer_id,
                 epoch: stamp.epoch,
                 base_sequence: stamp.sequence,
             };
@@ -68,13 +119,7 @@ impl Writer for Idempotent {
 
     fn on_answer(&mut self, answer: Result<u64, AppendFailure>, pipeline: &mut Pipeline) {
         let failure = match answer {
-            Ok(offset) => {
-                self.may_be_stored = false;
-                if let Some(mut job) = self.sequences.on_stored() {
-                    job.answer(Ok(offset));
-                }
-                return;
-            }
+            Ok(offset) => return self.on_stored(offset),
             Err(failure) => failure,
         };
         let mismatch = match failure.code {
@@ -114,6 +159,32 @@ impl Writer for Idempotent {
         unsent
     }
 
+    fn give_up(&mut self, _: LaneKey, pipeline: &mut Pipeline) -> Vec<Arc<Origin>> {
+        while self.oldest().is_some() {
+            self.on_failure(pipeline.delay());
+            pipeline.withdraw();
+        }
+        Vec::new()
+    }
+
+    fn drop_abandoned(&mut self, pipeline: &mut Pipeline) {
+        while self.must_drop() {
+            pipeline.withdraw();
+            let jobs = self.sequences.fail_for_now();
+            let text = "the producer has closed a connection, or has raised its epoch";
+            self.refuse(jobs, &Refusal::new(ResponseError::RequestTimedOut, text));
+        }
+    }
+
+    fn must_drop(&self) -> bool {
+        self.sequences
+            .ends()
+            .is_some_and(|[(old, oldest), (new, newest)]| {
+                oldest.is_abandoned()
+                    || (old.epoch < new.epoch && !Arc::ptr_eq(&oldest.origin, &newest.origin))
+            })
+    }
+
     fn oldest(&self) -> Option<&Job> {
         self.sequences.batches().next().map(|job| &**job)
     }
@@ -135,10 +206,6 @@ fn refusal(verdict: Verdict) -> Refusal {
         Verdict::OutOfOrder => Refusal::new(
             ResponseError::OutOfOrderSequenceNumber,
             "the batch is neither the producer's next one in the partition, nor one of its last five",
-        ),
-        Verdict::UnknownProducer => Refusal::new(
-            ResponseError::UnknownProducerId,
-            "the partition does not know the producer",
         ),
         Verdict::Fenced => Refusal::new(
             ResponseError::InvalidProducerEpoch,

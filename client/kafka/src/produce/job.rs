@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::budget::Reservation;
-use crate::context::Origin;
+use crate::context::{LaneKey, Origin};
 use crate::error::{Resource, ResponseError, kafka_error, message};
 use crate::metrics::Metrics;
 use crate::records;
@@ -41,6 +41,8 @@ pub(super) struct Job {
     pub(super) records: u32,
     pub(super) size_bytes: usize,
     pub(super) may_merge: bool,
+    /// Of the batch as the client has sent it.
+    pub(super) checksum: u32,
     pub(super) deadline: Instant,
     pub(super) timeout: Duration,
     /// Until it is first sealed.
@@ -48,6 +50,8 @@ pub(super) struct Job {
     sealed: Bytes,
     /// Until it is answered.
     reply: Option<oneshot::Sender<Result<u64, Refusal>>>,
+    /// Its lane, from [`Self::detach`] until it is answered.
+    detached: Option<LaneKey>,
     _memory: Reservation,
 }
 
@@ -55,7 +59,7 @@ impl Job {
     pub(super) fn new(
         batch: UnsealedBatch,
         memory: Reservation,
-        may_merge: bool,
+        incoming: &records::Incoming,
         terms: Terms<'_>,
     ) -> (Self, Ticket) {
         let ((reply, answer), records) = (oneshot::channel(), batch.record_count());
@@ -66,12 +70,14 @@ impl Job {
             queued_at,
             records,
             size_bytes: batch.size_bytes(),
-            may_merge,
+            may_merge: !incoming.is_compressed(),
+            checksum: incoming.checksum,
             deadline,
             timeout: deadline.saturating_duration_since(queued_at),
             unsealed: Some(batch),
             sealed: Bytes::new(),
             reply: Some(reply),
+            detached: None,
             _memory: memory,
         };
         (job, Ticket { records, answer })
@@ -89,6 +95,9 @@ impl Job {
 
     /// The first answer counts.
     pub(super) fn answer(&mut self, result: Result<u64, Refusal>) {
+        if let Some(lane) = self.detached.take().filter(|_| result.is_err()) {
+            self.origin.bar(lane);
+        }
         if let Some(reply) = self.reply.take() {
             // The connection may be gone.
             let _ = reply.send(result);
@@ -96,7 +105,21 @@ impl Job {
     }
 
     pub(super) fn is_open(&self) -> bool {
-        self.reply.is_some()
+        self.reply.is_some() || self.detached.is_some()
+    }
+
+    /// Lets the connection go on while a batch with `acks=0` waits. A later failure still closes it.
+    pub(super) fn detach(&mut self, lane: LaneKey) {
+        if let Some(reply) = self.reply.take() {
+            // No client sees this offset.
+            let _ = reply.send(Ok(0));
+            self.detached = Some(lane);
+        }
+    }
+
+    /// Whether its client has wanted an answer, and has left without one.
+    pub(super) fn is_abandoned(&self) -> bool {
+        self.is_retried && self.origin.is_abandoned()
     }
 }
 
@@ -177,6 +200,10 @@ impl From<records::Error> for Refusal {
             Error::Keyless(records) => Self {
                 records: records.clone(),
                 ..Self::new(ResponseError::InvalidRecord, &error)
+            },
+            Error::Timestamp { records, .. } => Self {
+                records: records.clone(),
+                ..Self::new(ResponseError::InvalidTimestamp, &error)
             },
             Error::RecordTooLarge { .. } | Error::BodyTooLarge(_) | Error::BatchTooLarge(_) => {
                 Self::new(ResponseError::MessageTooLarge, error)

@@ -5,14 +5,17 @@
 //! A lane that waits for a leader or a quota is stalled. Stalled lanes leave the last quarter of the memory to the others: while that
 //! is in use, they return what their clients can safely send again, and refuse new batches.
 
+use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::{Arc, Weak};
+use std::task::Poll;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use qute_client::raw::{AppendStreams, Pipeline, Topic};
 use qute_env::collections::HashMap;
-use qute_proto::ids::{ProducerId, TopicId};
+use qute_proto::ids::ProducerId;
+use qute_proto::v1::ErrorCode;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -20,9 +23,11 @@ use tokio_util::sync::CancellationToken;
 use super::anonymous::Anonymous;
 use super::idempotent::Idempotent;
 use super::job::{Job, Refusal};
+use super::outages::{ELECTION_TIME, Outages};
+use super::stalls::Stalls;
 use super::writer::{Message, Writer};
-use crate::budget::{Budget, Reservation};
-use crate::context::{Context, LaneKey, Shared};
+use crate::budget::{Budget, Memory, Reservation};
+use crate::context::{Context, LaneKey, Origin};
 
 const IDLE_MAX: Duration = Duration::from_secs(60);
 /// aiokafka goes on behind a refused batch, however much later, and never recovers if that is out of order.
@@ -36,48 +41,34 @@ const STALL_TIME: Duration = Duration::from_secs(2);
 const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// A partition is down if it refuses a stalled lane, or is silent for so long.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
-/// After this time, a stalled lane takes batches however scarce memory is, and so notices a recovery.
-const REFUSAL_TIME: Duration = Duration::from_secs(10);
-
-/// When a lane of each partition was last found stalled, so that the others need not find out in turn.
-#[derive(Default)]
-struct Stalls(Mutex<HashMap<(TopicId, u32), Instant>>);
-
-impl Stalls {
-    fn note(&self, (topic, partition, _): LaneKey) {
-        let mut stalls = self.0.lock();
-        if stalls.len() == stalls.capacity() {
-            stalls.retain(|_, at| at.elapsed() < REFUSAL_TIME);
-        }
-        stalls.insert((topic, partition), Instant::now());
-    }
-
-    fn end(&self, (topic, partition, _): LaneKey) {
-        self.0.lock().remove(&(topic, partition));
-    }
-
-    fn is_recent(&self, (topic, partition, _): LaneKey) -> bool {
-        let noted_at = self.0.lock().get(&(topic, partition)).copied();
-        noted_at.is_some_and(|at| at.elapsed() < REFUSAL_TIME)
-    }
-}
+/// A lane that stores nothing for so long has its leader probed, and drops what nobody waits for.
+const SUSPICION_TIME: Duration = Duration::from_millis(500);
+/// While a leader keeps refusing, retries of an idempotent producer are answered about so soon.
+const REFUSAL_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+/// A batch that comes within this time after a refusal may have been sent before it.
+const OVERTAKING_TIME: Duration = Duration::from_secs(1);
 
 pub(super) struct Lanes {
     stalls: Arc<Stalls>,
     streams: Arc<AppendStreams>,
     /// The memory budget bounds the channels. Messages are sent under the lock, so that none goes to a lane that ends.
     open: Mutex<HashMap<LaneKey, mpsc::UnboundedSender<Message>>>,
-    shared: Arc<Shared>,
+    outages: Arc<Outages>,
+    memory: Arc<Memory>,
+    has_quotas: bool,
     ended: CancellationToken,
 }
 
 impl Lanes {
     pub(super) fn of(cx: &Context) -> Arc<Self> {
+        let outages = Outages::of(cx);
         cx.caller.state(|| Self {
             streams: AppendStreams::new(cx.client()),
             open: Mutex::default(),
             stalls: Arc::default(),
-            shared: Arc::clone(&cx.shared),
+            outages,
+            memory: Arc::new(cx.caller.memory.clone()),
+            has_quotas: cx.config().has_logins(),
             ended: cx.caller.ended.clone(),
         })
     }
@@ -111,7 +102,13 @@ impl Lanes {
                 Some(id) => Box::new(Idempotent::new(id)),
                 None => Box::new(Anonymous::new()),
             },
-            shared: Arc::clone(&self.shared),
+            topic: topic.clone(),
+            outages: Arc::clone(&self.outages),
+            memory: Arc::clone(&self.memory),
+            has_quotas: self.has_quotas,
+            probed_at: Instant::now(),
+            refused_at: None,
+            turned_away: Vec::new(),
             stored_at: Instant::now(),
             is_stalled: false,
             stalls: Arc::clone(&self.stalls),
@@ -127,7 +124,15 @@ struct Lane {
     messages: mpsc::UnboundedReceiver<Message>,
     pipeline: Pipeline,
     writer: Box<dyn Writer>,
-    shared: Arc<Shared>,
+    topic: Topic,
+    outages: Arc<Outages>,
+    memory: Arc<Memory>,
+    has_quotas: bool,
+    probed_at: Instant,
+    /// When a leader first refused since the last stored batch.
+    refused_at: Option<Instant>,
+    /// The connections that were lately told of an outage, and when.
+    turned_away: Vec<(Arc<Origin>, Instant)>,
     stored_at: Instant,
     is_stalled: bool,
     stalls: Arc<Stalls>,
@@ -140,7 +145,7 @@ impl Lane {
         let mut used_at = Instant::now();
         // It is never later than a deadline, and is not moved for each batch.
         let mut timer = pin!(sleep_until(used_at + IDLE_MAX));
-        let mut stall_check = pin!(sleep_until(used_at + STALL_TIME));
+        let mut stall_check = pin!(sleep_until(used_at + SUSPICION_TIME));
         loop {
             self.writer.send(&mut self.pipeline);
             let is_idle = self.writer.oldest().is_none();
@@ -158,6 +163,7 @@ impl Lane {
                     let deadline = self.writer.expire(now, &mut self.pipeline);
                     timer.as_mut().reset(deadline.unwrap_or(now + IDLE_MAX));
                 }
+                () = must_drop(&mut *self.writer) => self.writer.drop_abandoned(&mut self.pipeline),
                 answer = self.pipeline.answer() => {
                     if answer.is_ok() {
                         self.note_stored();
@@ -165,7 +171,8 @@ impl Lane {
                     self.writer.on_answer(answer, &mut self.pipeline);
                 }
                 () = &mut stall_check, if !is_idle => {
-                    stall_check.as_mut().reset(Instant::now() + self.check_stall());
+                    self.check_stall();
+                    stall_check.as_mut().reset(Instant::now() + self.check_leader());
                 }
                 message = self.messages.recv() => {
                     let Some(message) = message else { return };
@@ -175,7 +182,7 @@ impl Lane {
                     }
                     self.admit(message);
                 }
-                () = memory_is_wanted(&self.shared.memory.produce, spared_until), if is_idle => {
+                () = memory_is_wanted(&self.memory.produce, spared_until), if is_idle => {
                     if self.close() {
                         return;
                     }
@@ -187,18 +194,19 @@ impl Lane {
     /// How long the oldest batch has waited. Without logins there are no quotas, and a lane that stores batches is only busy.
     fn waited(&self) -> Duration {
         match self.writer.oldest() {
-            Some(job) if self.shared.config.has_logins() => job.queued_at.elapsed(),
+            Some(job) if self.has_quotas => job.queued_at.elapsed(),
             Some(job) => job.queued_at.max(self.stored_at).elapsed(),
             None => Duration::ZERO,
         }
     }
 
     fn is_memory_scarce(&self) -> bool {
-        self.shared.memory.writes_exceed(3)
+        self.memory.writes_exceed(3)
     }
 
     fn note_stored(&mut self) {
         self.stored_at = Instant::now();
+        self.refused_at = None;
         if self.is_stalled && self.waited() < STALL_TIME {
             self.is_stalled = false;
             self.stalls.end(self.key);
@@ -206,14 +214,59 @@ impl Lane {
     }
 
     /// Returns the time until the next check.
-    fn check_stall(&mut self) -> Duration {
+    fn check_leader(&mut self) -> Duration {
+        let since = self
+            .writer
+            .oldest()
+            .map(|it| it.queued_at.max(self.stored_at));
+        if since.is_some_and(|it| it.max(self.probed_at).elapsed() >= SUSPICION_TIME) {
+            self.probed_at = Instant::now();
+            self.outages.suspect(&self.topic, self.key.1);
+            self.writer.drop_abandoned(&mut self.pipeline);
+        }
+        if self.is_offline() {
+            self.turn_away();
+            return STALL_CHECK_INTERVAL;
+        }
+        // A leader with a full disk is confirmed, and would hold up the connection just the same.
+        let delay = self.pipeline.delay();
+        let is_refused = delay.code.is_some_and(|it| it != ErrorCode::Overloaded);
+        self.refused_at = self.refused_at.or_else(|| is_refused.then(Instant::now));
+        if self
+            .refused_at
+            .is_none_or(|it| it.elapsed() < ELECTION_TIME)
+        {
+            return STALL_CHECK_INTERVAL;
+        }
+        if is_refused && !delay.may_be_stored {
+            self.writer.give_up(self.key, &mut self.pipeline);
+        }
+        match self.key.2 {
+            Some(_) => REFUSAL_CHECK_INTERVAL,
+            None => STALL_CHECK_INTERVAL,
+        }
+    }
+
+    fn is_offline(&self) -> bool {
+        self.outages.is_offline(self.key.0, self.key.1)
+    }
+
+    fn turn_away(&mut self) {
+        self.refused_at = None;
+        for origin in self.writer.give_up(self.key, &mut self.pipeline) {
+            self.turned_away.retain(|(it, _)| !Arc::ptr_eq(it, &origin));
+            self.turned_away.push((origin, Instant::now()));
+        }
+    }
+
+    fn check_stall(&mut self) {
         let waited = self.waited();
         let patience = match self.is_stalled {
             true => STALL_CHECK_INTERVAL,
             false => STALL_TIME,
         };
         if waited < patience {
-            return patience.saturating_sub(waited);
+            return;
         }
         self.is_stalled = true;
         self.stalls.note(self.key);
@@ -225,24 +278,41 @@ impl Lane {
                 self.refuse(job);
             }
         }
-        STALL_CHECK_INTERVAL
     }
 
     fn admit(&mut self, mut message: Message) {
-        let is_full = self.is_memory_scarce() && self.stalls.is_recent(self.key);
-        let refused = message
-            .job
-            .take_if(|job| (is_full && job.is_retried) || job.origin.is_barred(&self.key));
-        match refused {
-            Some(job) => self.refuse(*job),
-            None => self.writer.push(message),
+        let is_offline = self.is_offline();
+        if let Some(job) = message.job.take_if(|job| self.must_refuse(job, is_offline)) {
+            return self.refuse(*job);
         }
+        match message.job.as_mut().filter(|_| is_offline) {
+            Some(job) if job.is_retried => {
+                self.writer.push(message);
+                return self.turn_away();
+            }
+            Some(job) => job.detach(self.key),
+            None => {}
+        }
+        self.writer.push(message);
+    }
+
+    /// Whether the job's connection has to begin again with its oldest open batch.
+    fn must_refuse(&mut self, job: &Job, is_offline: bool) -> bool {
+        self.turned_away
+            .retain(|(_, at)| at.elapsed() < OVERTAKING_TIME);
+        let may_overtake = self
+            .turned_away
+            .iter()
+            .any(|(it, _)| Arc::ptr_eq(it, &job.origin));
+        let is_full = self.is_memory_scarce() && self.stalls.is_recent(self.key);
+        job.origin.is_barred(&self.key)
+            || (!is_offline && job.is_retried && (is_full || may_overtake))
     }
 
     fn refuse(&self, mut job: Job) {
         job.origin.bar(self.key);
         job.answer(Err(Refusal::retry(
-            "the partition waits for a leader or a quota, and the gateway is short of memory",
+            "the partition has waited for a leader or a quota: connect again, and begin with the oldest open batch",
         )));
     }
 
@@ -254,6 +324,15 @@ impl Lane {
         let mut open = lanes.open.lock();
         self.messages.is_empty() && open.remove(&self.key).is_some()
     }
+}
+
+/// It needs no waker: the pipeline sends only when it is polled, and this is polled first.
+async fn must_drop(writer: &mut dyn Writer) {
+    poll_fn(move |_| match writer.must_drop() {
+        true => Poll::Ready(()),
+        false => Poll::Pending,
+    })
+    .await;
 }
 
 async fn memory_is_wanted(budget: &Budget, spared_until: Option<Instant>) {

@@ -7,8 +7,10 @@
 //! | file | holds |
 //! | --- | --- |
 //! | `convert.rs` | the memory and the thread for the conversion of a batch |
+//! | `permits.rs` | the check of the right to write before a decompression |
 //! | `job.rs` | a converted batch that waits for its offset, and its errors |
 //! | `lanes.rs`, `writer.rs` | the lanes of one caller, and their loop |
+//! | `outages.rs`, `stalls.rs` | the partitions without a leader, and those at which lanes wait |
 //! | `anonymous.rs` | the lane for all batches without a producer id |
 //! | `idempotent.rs` | the lane of an idempotent producer |
 //! | `sequences.rs` | what that lane sends, and what each refusal means (pure) |
@@ -21,7 +23,10 @@ mod job;
 mod lanes;
 #[cfg(test)]
 mod model;
+mod outages;
+mod permits;
 mod sequences;
+mod stalls;
 mod stamps;
 mod writer;
 
@@ -42,14 +47,17 @@ use tracing::{debug, warn};
 
 use crate::context::Context;
 use crate::error::ResponseError;
-use crate::records::Incoming;
+use crate::records::{Incoming, Rules, Timestamps};
 use job::{Job, NO_TRANSACTIONS, Refusal, Terms, Ticket, new_producer_id};
 use lanes::{LANE_BYTES, Lanes};
+pub(crate) use outages::Outages;
 use stamps::Numbers;
 use writer::Message;
 
 /// A request's timeout is brought within these bounds. Its batches hold memory until then.
 const TIMEOUT_MS: RangeInclusive<i32> = 1_000..=120_000;
+/// An answer names so many records at fault at most. The clients of further refused batches blame all their records.
+const RECORD_ERRORS_MAX: usize = 1000;
 
 /// Gives a new random id, also to a producer that asks for its next epoch. So gateways need no common counter.
 pub(crate) async fn init_producer_id(
@@ -63,7 +71,7 @@ pub(crate) async fn init_producer_id(
             .with_error_code(Refusal::of_transaction().code.code())
             .with_producer_epoch(-1);
     }
-    if cx.version == 1 && !cx.names_software {
+    if !cx.names_software && cx.client_id.contains("kafkajs") {
         warn!(peer = %cx.peer, client = &*cx.client_id, "an idempotent producer looks like kafkajs, which reuses sequences after an error and can then lose records: turn its `idempotent` off");
     }
     response.with_producer_id(new_producer_id().0.cast_signed().into())
@@ -98,44 +106,65 @@ pub(crate) async fn submit(
         )),
     };
     let mut topics = Vec::with_capacity(request.topic_data.len());
+    let mut record_errors_left = RECORD_ERRORS_MAX;
     for data in request.topic_data {
         let topic = match &refusal {
             Some(refusal) => Err(refusal.clone()),
             None => find_topic(cx, &data.name, &data.partition_data, deadline).await,
         };
+        let topic = topic.map(|it| (convert::rules(cx, &it), it));
         let mut tickets = Vec::with_capacity(data.partition_data.len());
         for partition in data.partition_data {
             let index = partition.index;
-            let ticket = match &topic {
-                Ok(topic) => submit_batch(cx, topic, partition, terms).await,
+            let mut ticket = match &topic {
+                Ok((rules, topic)) => submit_batch(cx, topic, *rules, partition, terms).await,
                 Err(refusal) => Err(refusal.clone()),
             };
+            if let Err(refusal) = &mut ticket {
+                match record_errors_left.checked_sub(refusal.records.len()) {
+                    Some(left) => record_errors_left = left,
+                    None => refusal.records = Vec::new(),
+                }
+            }
             tickets.push((index, ticket));
         }
-        // The copy lets go of the frame.
-        let name = StrBytes::from_string(data.name.as_str().to_owned());
-        topics.push((
-            TopicProduceResponse::default().with_name(name.into()),
+        topics.push(Submitted {
+            // The copy lets go of the frame.
+            name: StrBytes::from_string(data.name.as_str().to_owned()),
+            append_time_ms: match topic.map(|(rules, _)| rules.timestamps) {
+                Ok(Timestamps::Replaced(time_ms)) => time_ms,
+                _ => -1,
+            },
             tickets,
-        ));
+        });
     }
-    let cx = cx.clone();
-    async move {
-        let mut responses = Vec::with_capacity(topics.len());
-        for (mut topic, tickets) in topics {
-            for (index, ticket) in tickets {
-                let response = match async { ticket?.offset(&cx.shared.metrics).await }.await {
-                    Ok(offset) => {
-                        PartitionProduceResponse::default().with_base_offset(offset.cast_signed())
-                    }
-                    Err(refusal) => refused(&cx, &topic.name, index, refusal),
-                };
-                topic.partition_responses.push(response.with_index(index));
-            }
-            responses.push(topic);
+    answer(cx.clone(), topics)
+}
+
+/// The batches of a request for one topic.
+struct Submitted {
+    name: StrBytes,
+    append_time_ms: i64,
+    tickets: Vec<(i32, Result<Ticket, Refusal>)>,
+}
+
+async fn answer(cx: Context, topics: Vec<Submitted>) -> ProduceResponse {
+    let mut responses = Vec::with_capacity(topics.len());
+    for topic in topics {
+        let mut partitions = Vec::with_capacity(topic.tickets.len());
+        for (index, ticket) in topic.tickets {
+            let response = match async { ticket?.offset(&cx.shared.metrics).await }.await {
+                Ok(offset) => PartitionProduceResponse::default()
+                    .with_base_offset(offset.cast_signed())
+                    .with_log_append_time_ms(topic.append_time_ms),
+                Err(refusal) => refused(&cx, &topic.name, index, refusal),
+            };
+            partitions.push(response.with_index(index));
         }
-        ProduceResponse::default().with_responses(responses)
+        let response = TopicProduceResponse::default().with_name(topic.name.into());
+        responses.push(response.with_partition_responses(partitions));
     }
+    ProduceResponse::default().with_responses(responses)
 }
 
 async fn find_topic(
@@ -161,6 +190,7 @@ async fn find_topic(
 async fn submit_batch(
     cx: &Context,
     topic: &Topic,
+    rules: Rules,
     data: PartitionProduceData,
     terms: Terms<'_>,
 ) -> Result<Ticket, Refusal> {
@@ -178,11 +208,11 @@ async fn submit_batch(
         sequence: incoming.sequence,
         records: incoming.records,
     };
-    let (converted, mut memory) = convert::convert(cx, topic, &incoming).await;
+    let (converted, mut memory) = convert::convert(cx, topic, rules, &incoming).await;
     let spare = memory.split(LANE_BYTES);
     let (message, ticket) = match converted {
         Ok(batch) => {
-            let (job, ticket) = Job::new(batch, memory, !incoming.is_compressed(), terms);
+            let (job, ticket) = Job::new(batch, memory, &incoming, terms);
             (
                 Message {
                     numbers,
@@ -191,6 +221,7 @@ async fn submit_batch(
                 Ok(ticket),
             )
         }
+        Err(refusal) if producer.is_none() => return Err(refusal),
         Err(refusal) => (Message { numbers, job: None }, Err(refusal)),
     };
     Lanes::of(cx).send(topic, partition, producer, message, spare);
@@ -214,20 +245,14 @@ fn refused(
         true => warn!(peer = %cx.peer, client, topic, partition, ?code, cause, "refused a batch"),
         false => debug!(peer = %cx.peer, client, topic, partition, ?code, cause, "refused a batch"),
     }
-    let blame = |index| {
-        BatchIndexAndErrorMessage::default()
-            .with_batch_index(index)
-            .with_batch_index_error_message(Some(text.clone()))
-    };
+    if !code.is_retriable() {
+        permits::forget(cx, topic);
+    }
+    // Clients take the text of the batch for a record without one.
+    let blame = |index| BatchIndexAndErrorMessage::default().with_batch_index(index);
     PartitionProduceResponse::default()
         .with_error_code(code.code())
         .with_base_offset(-1)
-        // Without a log start, Java repeats the batch of an unknown producer instead of raising its epoch.
-        .with_log_start_offset(if code == ResponseError::UnknownProducerId {
-            0
-        } else {
-            -1
-        })
         .with_record_errors(records.into_iter().map(blame).collect())
         .with_error_message(Some(text))
 }

@@ -12,11 +12,15 @@ use super::stamps::{LAP, Mismatch, Numbers, Stamp};
 
 const RECORDS: u32 = 3;
 
+/// A batch or a probe, and whether it has the alias.
+type Sent = (Stamp, Option<u32>, bool);
+
 /// The producer table of S12, for one producer.
 #[derive(Default)]
 struct Partition {
     /// The last batches, with their offsets.
     known: VecDeque<(Stamp, usize)>,
+    known_of_alias: VecDeque<(Stamp, usize)>,
     log: Vec<u32>,
 }
 
@@ -25,12 +29,17 @@ impl Partition {
     fn after(epoch: u32, sequence: u64) -> Self {
         Self {
             known: [(Stamp { epoch, sequence }, usize::MAX)].into(),
-            log: Vec::new(),
+            ..Self::default()
         }
     }
 
-    fn append(&mut self, stamp: Stamp, batch: Option<u32>) -> Result<usize, Mismatch> {
-        let expected = match self.known.back() {
+    fn append(&mut self, (stamp, batch, is_alias): Sent) -> Result<usize, Mismatch> {
+        let known = if is_alias {
+            &mut self.known_of_alias
+        } else {
+            &mut self.known
+        };
+        let expected = match known.back() {
             None if stamp.sequence > 0 => return Err(Mismatch::Unknown),
             Some((last, _)) if stamp.epoch < last.epoch => return Err(Mismatch::Fenced),
             Some((last, _)) if stamp.epoch == last.epoch => last.sequence + u64::from(RECORDS),
@@ -40,18 +49,17 @@ impl Partition {
             return Err(Mismatch::TooHigh);
         }
         if stamp.sequence < expected {
-            return match self.known.iter().find(|it| it.0 == stamp) {
+            return match known.iter().find(|it| it.0 == stamp) {
                 Some((_, offset)) => Ok(*offset),
-                None if stamp.sequence + u64::from(RECORDS) <= self.known[0].0.sequence => {
+                None if stamp.sequence + u64::from(RECORDS) <= known[0].0.sequence => {
                     Err(Mismatch::TooLow)
                 }
                 None => Err(Mismatch::Overlap),
             };
         }
-        self.known.retain(|it| it.0.epoch == stamp.epoch);
-        self.known.push_back((stamp, self.log.len()));
-        self.known
-            .drain(..self.known.len().saturating_sub(IN_FLIGHT_MAX));
+        known.retain(|it| it.0.epoch == stamp.epoch);
+        known.push_back((stamp, self.log.len()));
+        known.drain(..known.len().saturating_sub(IN_FLIGHT_MAX));
         self.log.push(batch.expect("a probe is stored"));
         Ok(self.log.len() - 1)
     }
@@ -67,7 +75,7 @@ struct Request {
 #[derive(Default)]
 struct Gateway {
     core: Sequences<Request>,
-    wire: VecDeque<(Stamp, Option<u32>)>,
+    wire: VecDeque<Sent>,
     is_confirmed: bool,
 }
 
@@ -75,7 +83,7 @@ struct Gateway {
 struct World {
     partition: Partition,
     gateways: [Gateway; 3],
-    strays: Vec<(Stamp, Option<u32>)>,
+    strays: Vec<Sent>,
     /// Of the client's batch 0.
     epoch: u16,
     first_sequence: u32,
@@ -122,15 +130,17 @@ impl World {
             wire,
             is_confirmed,
         } = &mut self.gateways[gateway];
+        core.begin();
+        let is_alias = core.alias().is_some();
         while let Some((stamp, request)) = core.next_send() {
-            wire.push_back((stamp, request.map(|it| it.batch)));
+            wire.push_back((stamp, request.map(|it| it.batch), is_alias));
         }
-        let Some((stamp, batch)) = wire.pop_front() else {
+        let Some(sent) = wire.pop_front() else {
             return false;
         };
         match of_deposed
             .filter(|_| !*is_confirmed)
-            .map_or_else(|| self.partition.append(stamp, batch), Err)
+            .map_or_else(|| self.partition.append(sent), Err)
         {
             Ok(offset) => {
                 let request = core.on_stored().unwrap();
@@ -179,8 +189,8 @@ impl World {
             }
             _ if self.strays.is_empty() => {}
             _ => {
-                let (stamp, batch) = self.strays.remove(choice % self.strays.len());
-                let _ = self.partition.append(stamp, batch);
+                let sent = self.strays.remove(choice % self.strays.len());
+                let _ = self.partition.append(sent);
             }
         }
         // The connection of a gateway that has died is closed.
@@ -220,7 +230,7 @@ fn numbers(epoch: u16, sequence: u32) -> Numbers {
 proptest! {
     #[test]
     fn batches_are_stored_once_and_in_order(
-        start in 0..5,
+        start in 0..7,
         laps in prop_oneof![0..3_u64, 0..100_000_u64],
         before_wrap in 1..40_u32,
         steps in prop::collection::vec((0..19_u8, 0..60_usize), 0..200),
@@ -232,7 +242,9 @@ proptest! {
             1 => (Partition::after(0, last), 0, sequence),
             2 => (Partition::after(LAP + 7, last), 7, sequence),
             3 => (Partition::after(12_345, last - 12_345), 0, sequence),
+            4 => (Partition::default(), 7, 0),
             // It is forgotten. No batch begins at 0, which any partition takes for the first one.
+            5 => (Partition::default(), 7, LAP - 1 - before_wrap * RECORDS),
             _ => (Partition::default(), 0, LAP - 1 - before_wrap * RECORDS),
         };
         let mut world = World { partition, epoch, first_sequence, ..World::default() };
@@ -252,8 +264,11 @@ fn produce(
 ) -> Result<Stamp, Verdict> {
     core.push(batch, ());
     for _ in 0..requests_max {
+        core.begin();
+        let is_alias = core.alias().is_some();
         let (stamp, sent) = core.next_send().unwrap();
-        let Err(mismatch) = partition.append(stamp, sent.map(|()| batch.sequence)) else {
+        let Err(mismatch) = partition.append((stamp, sent.map(|()| batch.sequence), is_alias))
+        else {
             core.on_stored();
             return Ok(stamp);
         };
@@ -336,14 +351,19 @@ fn refused_batch_is_passed_over_unless_its_sequence_is_used_again() {
 }
 
 #[test]
-fn forgotten_producer_with_a_raised_epoch_is_told_at_once_and_only_for_its_oldest_batch() {
+fn forgotten_producer_with_a_raised_epoch_has_an_alias_until_its_next_epoch() {
     let (core, partition) = (&mut Sequences::default(), &mut Partition::default());
     assert_eq!(
-        produce(core, partition, numbers(1, 6), 2),
-        Err(Verdict::UnknownProducer)
-    );
-    assert_eq!(
-        produce(core, partition, numbers(1, 9), 2),
+        produce(core, partition, numbers(1, 6), 3),
         Err(Verdict::Retry)
     );
+    produce(core, partition, numbers(1, 6), 4).unwrap();
+    produce(core, partition, numbers(1, 9), 1).unwrap();
+    produce(&mut Sequences::default(), partition, numbers(1, 9), 36).unwrap();
+    produce(core, partition, numbers(2, 0), 1).unwrap();
+    assert_eq!(
+        produce(core, partition, numbers(1, 12), 2),
+        Err(Verdict::Fenced)
+    );
+    assert_eq!(partition.log, [6, 9, 0]);
 }

@@ -29,7 +29,6 @@ const FAILURES_MAX: usize = 64;
 pub(super) enum Verdict {
     Retry,
     OutOfOrder,
-    UnknownProducer,
     Fenced,
 }
 
@@ -47,6 +46,8 @@ pub(super) struct Sequences<B> {
     in_flight: VecDeque<Stamp>,
     last_stored: Stamp,
     search: Option<Search>,
+    /// The raised epoch whose alias is being searched, or has stored the last batch.
+    alias: Option<u16>,
     /// Batches that have failed, with no earlier one failing or stored since.
     failed: Vec<Numbers>,
     /// Batches that were refused for good, and whose sequences the client has not used again.
@@ -60,6 +61,7 @@ impl<B> Default for Sequences<B> {
             in_flight: VecDeque::new(),
             last_stored: Stamp::default(),
             search: None,
+            alias: None,
             failed: Vec::new(),
             skipped: Vec::new(),
         }
@@ -82,6 +84,11 @@ impl<B> Sequences<B> {
         self.queue.iter().map(|(_, batch)| batch)
     }
 
+    /// The oldest and the newest batch.
+    pub(super) fn ends(&self) -> Option<[&(Numbers, B); 2]> {
+        Some([self.queue.front()?, self.queue.back()?])
+    }
+
     /// Forgets the batches behind those in flight, as if their connections had broken before them.
     pub(super) fn take_unsent(&mut self) -> impl Iterator<Item = B> {
         self.queue.drain(self.in_flight.len()..).map(|it| it.1)
@@ -95,17 +102,47 @@ impl<B> Sequences<B> {
         !self.failed.is_empty()
     }
 
+    /// Has to come before [`Self::alias`] and [`Self::next_send`]. Returns the oldest batch, if this is its first attempt.
+    pub(super) fn begin(&mut self) -> Option<Numbers> {
+        let first = self.queue.front()?.0;
+        if self.alias != Some(first.epoch) {
+            self.forget_alias();
+        }
+        (self.in_flight.is_empty() && self.search.is_none()).then_some(first)
+    }
+
+    /// The epoch under whose alias the next batches are sent.
+    pub(super) fn alias(&self) -> Option<u16> {
+        self.alias
+    }
+
+    fn forget_alias(&mut self) {
+        if self.alias.take().is_some() {
+            self.last_stored = Stamp::default();
+        }
+    }
+
+    fn as_sent(&self, numbers: Numbers) -> Numbers {
+        match self.alias {
+            Some(_) => Numbers {
+                epoch: 0,
+                ..numbers
+            },
+            None => numbers,
+        }
+    }
+
     /// What to send now: a batch, or with `None` a probe.
     pub(super) fn next_send(&mut self) -> Option<(Stamp, Option<&mut B>)> {
         let sent = self.in_flight.len();
         let numbers = self.queue.get(sent)?.0;
         let stamp = match (self.search, self.in_flight.back()) {
-            (Some(search), None) => search.stamp(numbers),
-            (None, None) => numbers.stamp_near(self.last_stored),
+            (Some(search), None) => search.stamp(self.as_sent(numbers)),
+            (None, None) => self.as_sent(numbers).stamp_near(self.last_stored),
             (None, Some(last))
                 if sent < IN_FLIGHT_MAX && numbers.follows(self.queue[sent - 1].0) =>
             {
-                numbers.stamp_near(*last)
+                self.as_sent(numbers).stamp_near(*last)
             }
             (_, Some(_)) => return None,
         };
@@ -132,9 +169,15 @@ impl<B> Sequences<B> {
         };
         let Some(search) = self.search else {
             qute_env::reached("kafka.stamp_searched");
+            self.forget_alias();
             self.search = Some(Search::new(numbers));
             return Step::ConfirmLeader;
         };
+        if mismatch == Mismatch::Unknown && self.as_sent(numbers).epoch > 0 {
+            self.alias = Some(numbers.epoch);
+            self.search = Some(Search::new(self.as_sent(numbers)));
+            return Step::Send;
+        }
         match search
             .narrowed(mismatch)
             .or_else(|finding| self.judge(numbers, finding))
@@ -154,14 +197,9 @@ impl<B> Sequences<B> {
             .failed
             .iter()
             .any(|it| batch.begins_in(*it) && !batch.is_after(*it));
-        let is_behind_failure = self.failed.iter().any(|it| batch.is_after(*it));
         let follows_skipped = self.skipped.iter().any(|it| batch.follows(*it));
         match finding {
             Finding::Fenced => Err(Verdict::Fenced),
-            // librdkafka stops for good if a retry gets this.
-            Finding::Unknown if batch.epoch > 0 && (is_oldest || !is_behind_failure) => {
-                Err(Verdict::UnknownProducer)
-            }
             _ if !is_oldest => Err(Verdict::Retry),
             // Qute's epoch can only rise.
             Finding::Gap { epoch } if !follows_skipped || epoch >= batch.sequence => {
@@ -192,6 +230,7 @@ impl<B> Sequences<B> {
     fn fail(&mut self, count: usize) -> Vec<B> {
         self.in_flight.clear();
         self.search = None;
+        self.forget_alias();
         let (numbers, batches): (Vec<_>, _) =
             self.queue.drain(..count.min(self.queue.len())).unzip();
         numbers.into_iter().for_each(|it| self.note_failure(it));

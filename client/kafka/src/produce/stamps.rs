@@ -9,10 +9,13 @@
 //! e above 0       2^31 + e        lap * 2^31 + sequence
 //! ```
 //!
-//! Gateways hand out only epoch 0. A client with another one raises its epochs itself, so it can begin again at 0 and needs no origin.
+//! A raised epoch leaves no room for an origin. If the partition does not know such a producer, the rest of that epoch is written
+//! under an **alias**: another producer id, with the stamps of epoch 0.
 //! Gateways of all releases have to agree on this table, because brokers keep the stamps.
 //!
 //! A wrong lap or origin stores nothing, and the refusal tells in which direction it is wrong.
+
+use qute_proto::ids::ProducerId;
 
 pub(super) const LAP: u32 = 1 << 31;
 /// Qute's epochs from here on stand for Kafka's raised ones.
@@ -20,6 +23,11 @@ const RAISED: u32 = 1 << 31;
 const LAPS_MAX: u64 = 1 << 30;
 /// No producer gets this far.
 const PROBE_SEQUENCE: u64 = 1 << 63;
+
+/// No Kafka producer has this id, since its highest bit is set.
+pub(super) fn alias_id(id: ProducerId, epoch: u16) -> ProducerId {
+    ProducerId(id.0 ^ (1 << 63) ^ (u64::from(epoch) << 48))
+}
 
 /// A batch as Kafka numbers it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

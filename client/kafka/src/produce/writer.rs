@@ -1,10 +1,13 @@
 //! What the two kinds of lanes have in common.
 
+use std::sync::Arc;
+
 use qute_client::raw::{AppendFailure, Pipeline};
 use tokio::time::Instant;
 
 use super::job::Job;
 use super::stamps::Numbers;
+use crate::context::{LaneKey, Origin};
 
 pub(super) struct Message {
     pub(super) numbers: Numbers,
@@ -23,6 +26,14 @@ pub(super) trait Writer: Send {
     /// Removes the batches that are certainly not stored. If the partition `is_down`, also those with `acks=0`, and sent ones fail if
     /// their retry would be recognized.
     fn shed(&mut self, is_down: bool, pipeline: &mut Pipeline) -> Vec<Job>;
+    /// Answers the batches because the partition takes none. Returns the connections whose later batches could overtake a refused one.
+    fn give_up(&mut self, lane: LaneKey, pipeline: &mut Pipeline) -> Vec<Arc<Origin>>;
+    /// Fails batches that their clients no longer wait for.
+    fn drop_abandoned(&mut self, pipeline: &mut Pipeline);
+    /// Whether [`Self::drop_abandoned`] has to come before anything else is sent.
+    fn must_drop(&self) -> bool {
+        false
+    }
     /// `None` if the lane is idle.
     fn oldest(&self) -> Option<&Job>;
     /// Whether an idle lane stays for a moment even if its memory is wanted.

@@ -13,8 +13,9 @@ use super::{
 
 const TRANSACTIONAL: u16 = 1 << 4;
 const CONTROL: u16 = 1 << 5;
-/// So many records without a key are named in an error.
-const KEYLESS_MAX: usize = 100;
+/// So many records at fault are named in an error.
+const BLAMED_MAX: usize = 100;
+const NO_TIMESTAMP: i64 = -1;
 const MALFORMED: Error =
     Error::Invalid("the records are malformed, or not as many as the batch states");
 
@@ -23,6 +24,28 @@ const MALFORMED: Error =
 pub(crate) struct Rules {
     pub(crate) record_bytes_max: usize,
     pub(crate) needs_keys: bool,
+    pub(crate) timestamps: Timestamps,
+}
+
+/// What becomes of the producer's timestamps, in Unix milliseconds.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Timestamps {
+    /// `CreateTime`, with inclusive bounds.
+    Within(i64, i64),
+    /// `LogAppendTime`.
+    Replaced(i64),
+}
+
+impl Timestamps {
+    /// The timestamp to store, or `None` if it is refused.
+    fn apply(self, time_ms: i64) -> Option<i64> {
+        match self {
+            Self::Within(min, max) => {
+                ((min..=max).contains(&time_ms) || time_ms == NO_TIMESTAMP).then_some(time_ms)
+            }
+            Self::Replaced(now_ms) => Some(now_ms),
+        }
+    }
 }
 
 /// A batch with a valid header and checksum. It is cheap to clone.
@@ -33,6 +56,7 @@ pub(crate) struct Incoming {
     /// Below 2^31.
     pub(crate) sequence: u32,
     pub(crate) records: u32,
+    pub(crate) checksum: u32,
     codec: Compression,
     base_timestamp_ms: i64,
     body: Bytes,
@@ -53,7 +77,8 @@ impl Incoming {
         let _base_offset = header.get_i64();
         let end = COUNTED_FROM.saturating_add(header.get_u32() as usize);
         let (_leader_epoch, _format) = (header.get_i32(), header.get_u8());
-        if bytes.get(CHECKED_FROM..end).map(crc32c::crc32c) != Some(header.get_u32()) {
+        let checksum = header.get_u32();
+        if bytes.get(CHECKED_FROM..end).map(crc32c::crc32c) != Some(checksum) {
             return Err(Error::Corrupt);
         }
         let (attributes, last_delta) = (header.get_u16(), header.get_i32());
@@ -77,6 +102,7 @@ impl Incoming {
                 // aiokafka goes on with negative numbers where the others begin again at 0.
                 sequence: (sequence & i32::MAX).cast_unsigned(),
                 records: records.cast_unsigned(),
+                checksum,
                 codec: compression::from_attributes(attributes)?,
                 base_timestamp_ms,
                 body: bytes.slice(HEADER_BYTES..),
@@ -119,19 +145,27 @@ impl Incoming {
     fn build(&self, body: &Bytes, rules: Rules, bytes_max: usize) -> Result<UnsealedBatch, Error> {
         let mut builder = BatchBuilder::for_body(body.len());
         let size_max = builder.size_bytes() + bytes_max;
-        let (mut rest, mut headers, mut keyless) = (body.as_ref(), Vec::new(), Vec::new());
+        let (mut rest, mut headers, mut blamed) = (body.as_ref(), Vec::new(), Vec::new());
+        let mut refused_ms = None;
         for index in 0..self.records {
             let content = take_field(&mut rest)?.ok_or(MALFORMED)?;
-            let record = self.record(body, content, &mut headers)?;
+            let mut record = self.record(body, content, &mut headers)?;
+            let is_keyless = rules.needs_keys && record.key.is_none();
+            let timestamp_ms = rules.timestamps.apply(record.timestamp_ms);
+            match timestamp_ms {
+                Some(time_ms) => record.timestamp_ms = time_ms,
+                None if is_keyless => {}
+                None => refused_ms = Some(record.timestamp_ms),
+            }
+            if (is_keyless || timestamp_ms.is_none()) && blamed.len() < BLAMED_MAX {
+                blamed.push(index.cast_signed());
+            }
             let too_large = |max| Error::RecordTooLarge {
                 size: record.size_bytes(),
                 max,
             };
             if record.counted_bytes() > rules.record_bytes_max {
                 return Err(too_large(rules.record_bytes_max));
-            }
-            if rules.needs_keys && record.key.is_none() && keyless.len() < KEYLESS_MAX {
-                keyless.push(index.cast_signed());
             }
             let pushed = builder
                 .push(&record)
@@ -140,9 +174,15 @@ impl Incoming {
                 return Err(Error::BodyTooLarge(bytes_max));
             }
         }
-        match keyless.is_empty() {
-            true => builder.take().filter(|_| rest.is_empty()).ok_or(MALFORMED),
-            false => Err(Error::Keyless(keyless)),
+        match refused_ms {
+            Some(time_ms) => Err(Error::Timestamp {
+                time_ms,
+                records: blamed,
+            }),
+            None if blamed.is_empty() => {
+                builder.take().filter(|_| rest.is_empty()).ok_or(MALFORMED)
+            }
+            None => Err(Error::Keyless(blamed)),
         }
     }
 

@@ -29,7 +29,7 @@ mod round_trip;
 mod tests;
 
 pub(crate) use crate::config::Compression;
-pub(crate) use decode::{Incoming, Rules};
+pub(crate) use decode::{Incoming, Rules, Timestamps};
 pub(crate) use encode::{Encoder, Format, encode_batch, encoded_bytes_max};
 #[cfg(any(test, fuzzing))]
 pub(crate) use round_trip::fuzz;
@@ -53,6 +53,10 @@ pub(crate) enum Error {
     /// With the indexes of the first such records.
     #[error("a compacted topic takes no record without a key")]
     Keyless(Vec<i32>),
+    #[error(
+        "the timestamp {time_ms} is further from the present than the topic's message.timestamp.before.max.ms or message.timestamp.after.max.ms allows"
+    )]
+    Timestamp { time_ms: i64, records: Vec<i32> },
     #[error("a record of {size} bytes is over the topic's limit of {max} (record_bytes_max)")]
     RecordTooLarge { size: usize, max: usize },
     #[error("the batch has more than {0} bytes after decompression: send smaller batches")]

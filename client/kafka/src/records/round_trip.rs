@@ -17,6 +17,7 @@ use super::{
 pub(super) const ANY_TOPIC: Rules = Rules {
     record_bytes_max: RECORD_BYTES_MAX,
     needs_keys: false,
+    timestamps: super::Timestamps::Within(i64::MIN, i64::MAX),
 };
 
 /// Repairs the length and the checksum, and panics unless an accepted batch survives the way back and forth.

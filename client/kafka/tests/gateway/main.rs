@@ -10,6 +10,7 @@ mod fetch;
 mod groups;
 mod harness;
 mod metadata;
+mod outages;
 mod produce;
 mod shares;
 mod snapshots;

@@ -258,3 +258,21 @@ fn version_of_kafkajs_gets_one_leader_for_all_partitions() -> Result<()> {
         Ok(())
     })
 }
+
+#[test]
+fn declared_factor_reads_back_as_living_gateways() -> Result<()> {
+    two_gateways().run(async |rig| {
+        let topic = qute_client::TopicSpec::new("t").config("kafka.replication.factor", "3");
+        rig.client.create_topic(topic.partitions(1)).await?;
+        let kafka = &mut rig.connect(0).await?;
+        for request in [creating(&["t"]), creating(&[]).with_topics(None)] {
+            let answer = kafka.call(12, &request).await?;
+            let partition = &answer.topics[0].partitions[0];
+            let leader = partition.leader_id.0;
+            let replicas = Vec::from_iter(partition.replica_nodes.iter().map(|it| it.0));
+            assert_eq!(replicas, [leader, 3 - leader, leader]);
+            assert_eq!(partition.isr_nodes, partition.replica_nodes);
+        }
+        Ok(())
+    })
+}

@@ -75,6 +75,14 @@ fn retries_get_their_first_offsets_from_a_new_gateway_and_nothing_else_is_stored
             [Ok(6), Err(InvalidProducerEpoch), Ok(7)]
         );
         assert_eq!(values(rig).await?.concat(), "01234501");
+
+        kafka.call(1, &InitProducerIdRequest::default()).await?;
+        let has_warned = || rig.gateways[0].host.log().contains("kafkajs");
+        assert!(!has_warned());
+        kafka
+            .produce("t", 0, &Batch::of(["other"]).stamped(id, 1, 1))
+            .await?;
+        assert!(has_warned());
         Ok(())
     })
 }
@@ -119,11 +127,20 @@ fn forgotten_producer_goes_on_across_the_wrap_and_into_a_recreated_topic() -> Re
             answers(kafka, &[again, numbered(100, 0, 3)]).await?,
             [Ok(4), Ok(6)]
         );
+        let raised = [7; 2].map(|it| numbered(200, 1, it));
         assert_eq!(
-            answers(kafka, &[numbered(200, 1, 7)]).await?,
-            [Err(UnknownProducerId)]
+            answers(kafka, &raised).await?,
+            [Err(NotLeaderOrFollower), Ok(7)]
         );
-        assert_eq!(values(rig).await?.concat(), "abcdef3");
+        rig.gateways[0].start().await?;
+        let kafka = &mut rig.connect(0).await?;
+        let further = [
+            numbered(200, 1, 7),
+            numbered(200, 1, 8),
+            numbered(200, 2, 0),
+        ];
+        assert_eq!(answers(kafka, &further).await?, [7, 8, 9].map(Ok));
+        assert_eq!(values(rig).await?.concat(), "abcdef3780");
         Ok(())
     })
 }
@@ -193,6 +210,13 @@ fn refused_batch_stores_nothing_and_holds_up_no_other() -> Result<()> {
                 (Err(InvalidRecord), blamed)
             );
         }
+        let mut keyless = requests::produce("table", 0, Batch::of(["x"; 100]).encode());
+        keyless.topic_data = vec![keyless.topic_data[0].clone(); 12];
+        let topics = kafka.call(9, &keyless).await?.responses;
+        let blamed = topics
+            .iter()
+            .map(|it| it.partition_responses[0].record_errors.len());
+        assert_eq!(blamed.sum::<usize>(), 1000);
         let init = InitProducerIdRequest::default().with_transactional_id(Some(text("tx")));
         assert_eq!(
             check(kafka.call(4, &init).await?.error_code),
@@ -354,6 +378,76 @@ fn producer_goes_on_behind_a_refused_batch_after_a_long_pause() -> Result<()> {
             answers(kafka, &twice).await?,
             [Err(NotLeaderOrFollower), Ok(1)]
         );
+        Ok(())
+    })
+}
+
+#[test]
+fn timestamps_are_bounded_or_replaced_as_the_topic_declares() -> Result<()> {
+    simulate(async |rig| {
+        const DAY: i64 = 86_400_000;
+        rig.create_topic("t", 1).await?;
+        let kafka = &mut rig.connect(0).await?;
+        let now = Record::new("").timestamp;
+        let at = |timestamp| {
+            request(&Batch::new([Record {
+                timestamp,
+                ..Record::new("x")
+            }]))
+        };
+        let all = [now - DAY, -1, now + DAY].map(at);
+        let refused = Err(InvalidTimestamp);
+        assert_eq!(answers(kafka, &all).await?, [Ok(0), Ok(1), refused]);
+        let bounds = TopicChanges::default()
+            .set("kafka.message.timestamp.before.max.ms", "60000")
+            .set(
+                "kafka.message.timestamp.after.max.ms",
+                "9223372036854775807",
+            );
+        rig.client.alter_topic("t", bounds).await?;
+        kafka.leaders("t").await?;
+        assert_eq!(answers(kafka, &all).await?, [refused, Ok(2), Ok(3)]);
+
+        let replacing =
+            TopicChanges::default().set("kafka.message.timestamp.type", "LogAppendTime");
+        rig.client.alter_topic("t", replacing).await?;
+        kafka.leaders("t").await?;
+        let answer = kafka.call(9, &all[0]).await?;
+        let time = answer.responses[0].partition_responses[0].log_append_time_ms;
+        assert!((time - now).abs() < 60_000, "{time}");
+        assert_eq!(kafka.fetch("t", 0, 4).await?[0].max_timestamp, time);
+        Ok(())
+    })
+}
+
+#[test]
+fn rights_are_reported_and_checked_before_a_batch_is_decompressed() -> Result<()> {
+    let setup = Setup {
+        tls: true,
+        ..Setup::default()
+    };
+    setup.run(async |rig| {
+        rig.create_topic("t", 1).await?;
+        let token = rig.add_user("shop", &[("read", "topic:t")]).await?;
+        let kafka = &mut rig.connect_as(0, &token).await?;
+        let asking = requests::metadata(&["t"])
+            .with_include_topic_authorized_operations(true)
+            .with_include_cluster_authorized_operations(true);
+        let answer = kafka.call(10, &asking).await?;
+        let read_and_describe = (1 << 3) | (1 << 8) | (1 << 10);
+        assert_eq!(
+            answer.topics[0].topic_authorized_operations,
+            read_and_describe
+        );
+        assert_eq!(answer.cluster_authorized_operations, 0);
+        let garbage = Batch::of(["x"]).encode_with(4, |_: Vec<u8>| vec![1; 20]);
+        let garbage = [requests::produce("t", 0, garbage)];
+        assert_eq!(
+            answers(kafka, &garbage).await?,
+            [Err(TopicAuthorizationFailed)]
+        );
+        rig.allow("shop", &[("write", "topic:t")]).await?;
+        assert_eq!(answers(kafka, &garbage).await?, [Err(InvalidRecord)]);
         Ok(())
     })
 }
