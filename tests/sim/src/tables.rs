@@ -9,10 +9,12 @@ use anyhow::{Context as _, Result, ensure};
 use futures::future::try_join_all;
 use parking_lot::Mutex;
 use qute_client::table::Table;
-use qute_client::{Client, ClientConfig, OffsetSpec, ProducerConfig, Record, TopicSpec};
+use qute_client::{
+    Client, ClientConfig, OffsetSpec, ProducerConfig, Record, TopicChanges, TopicSpec, raw,
+};
 use qute_env::random::rng;
 use rand::RngExt as _;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::jobs::{one_of, up_to};
 use crate::world::net::CallFault;
@@ -38,6 +40,9 @@ struct Run {
     cluster: Arc<Cluster>,
     client: Client,
     partitions: u32,
+    history_ms: Option<u64>,
+    /// The partition and offset of each acknowledged write, and when it began.
+    written: Mutex<Vec<(u32, u64, Instant)>>,
     keys: Mutex<Vec<History>>,
     counts: Mutex<BTreeMap<String, u64>>,
 }
@@ -59,6 +64,8 @@ pub(crate) async fn run(world: &Arc<World>) -> Result<BTreeMap<String, u64>> {
         client: cluster.client().await?,
         cluster,
         partitions: one_of([1, 2]),
+        history_ms: one_of([None, None, Some(0), Some(15_000)]),
+        written: Mutex::default(),
         keys: Mutex::new(vec![
             History {
                 writes: vec![false],
@@ -70,12 +77,11 @@ pub(crate) async fn run(world: &Arc<World>) -> Result<BTreeMap<String, u64>> {
     });
     let topic = TopicSpec::new(TOPIC)
         .partitions(run.partitions)
-        .config("cleanup", "compact")
         .config("batch_bytes", "1024");
     let topic = topic
         .config("retention_ms", one_of(["1", "2000"]))
         .config("segment_bytes", "4096");
-    run.client.create_topic(topic).await?;
+    run.create(topic).await?;
 
     let reader = run.cluster.program("reader");
     let client = reader.enter(|| run.new_client())?;
@@ -131,6 +137,44 @@ impl Run {
         )
     }
 
+    /// Some tables were logs whose records have been deleted.
+    async fn create(&self, topic: TopicSpec) -> Result<()> {
+        self.client.create_topic(topic).await?;
+        if one_of([false, false, true]) {
+            let producer = self.client.producer(ProducerConfig::default())?;
+            let stored = producer
+                .send(Record::to(TOPIC).key("0").value("deleted"))
+                .await?;
+            self.client.trim(TOPIC, stored.partition, 1).await?;
+            self.count("converted");
+        }
+        let mut changes = TopicChanges::new().set("cleanup", "compact");
+        if let Some(ms) = self.history_ms {
+            changes = changes.set("history_ms", ms.to_string());
+        }
+        self.client.alter_topic(TOPIC, changes).await?;
+        let topic = raw::Topic::open(&self.client, TOPIC).await?;
+        insist(|| topic.begin_table(&self.client)).await
+    }
+
+    /// The log has the records within `history_ms`, with a margin for the brokers' clocks.
+    async fn check_history(&self) -> Result<()> {
+        let kept = Duration::from_millis(self.history_ms.unwrap_or(0) * 2 / 3);
+        let queries = Vec::from_iter((0..self.partitions).map(|it| (it, OffsetSpec::End)));
+        let listed = self.client.list_offsets(TOPIC, &queries).await;
+        for log in listed.unwrap_or_default() {
+            for &(partition, offset, began) in self.written.lock().iter() {
+                ensure!(
+                    partition != log.partition
+                        || offset >= log.log_start_offset
+                        || began.elapsed() >= kept,
+                    "offset {offset} of partition {partition} is deleted within history_ms"
+                );
+            }
+        }
+        Ok(())
+    }
+
     async fn write(&self, writer: usize) -> Result<()> {
         let producer = self.client.producer(ProducerConfig::default())?;
         for round in 0..70 {
@@ -145,7 +189,11 @@ impl Run {
             self.keys.lock()[key].writes.push(has_value);
             let mut record = Record::to(TOPIC).key(key.to_string());
             record.value = has_value.then(|| format!("{index:0VALUE_BYTES$}").into());
-            producer.send(record).await?;
+            let began = Instant::now();
+            let stored = producer.send(record).await?;
+            self.written
+                .lock()
+                .extend(stored.offset.map(|it| (stored.partition, it, began)));
             self.keys.lock()[key].acknowledged = index;
             sleep(up_to(one_of([0, 20, 2000]))).await;
         }
@@ -182,6 +230,7 @@ impl Run {
             }
             process.kill();
             self.check_snapshots(2).await?;
+            self.check_history().await?;
             sleep(up_to(3000)).await;
         }
     }

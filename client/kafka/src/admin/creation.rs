@@ -14,7 +14,7 @@ use kafka_protocol::messages::{CreateTopicsRequest, CreateTopicsResponse};
 use parking_lot::Mutex;
 use qute_client::raw::{self, Consent, TopicAdmin};
 use qute_client::{ErrorKind, TopicDescription, TopicSpec};
-use qute_proto::topic::AUTO_COMPACT;
+use qute_proto::topic::{AUTO_COMPACT, SNAPSHOT_SUFFIX};
 use tokio::time::Instant;
 use tracing::warn;
 
@@ -48,6 +48,10 @@ pub(crate) async fn create_automatically(
     cx: &Context,
     topic: &str,
 ) -> qute_client::Result<TopicDescription> {
+    if is_for_snapshots(cx, topic).await {
+        // It is not found until a compactor creates it.
+        return Box::pin(cx.client().describe_topic(topic)).await;
+    }
     let consent = Consent::of(cx.client()).await?;
     let spec = TopicSpec::new(topic).partitions(cx.config().default_partitions);
     let spec = with_consent(spec, consent);
@@ -66,6 +70,18 @@ pub(crate) async fn create_automatically(
         }
     }
     created
+}
+
+/// A client's topic of such a name would stop the compaction of a table, or be taken for its snapshots and deleted with it.
+async fn is_for_snapshots(cx: &Context, topic: &str) -> bool {
+    let Some(table) = topic.strip_suffix(SNAPSHOT_SUFFIX) else {
+        return false;
+    };
+    let snapshots = Box::pin(raw::Snapshots::of(cx.client(), table)).await;
+    matches!(
+        snapshots,
+        Ok(raw::Snapshots::Expected | raw::Snapshots::Linked)
+    )
 }
 
 /// Kafka's clients expect compaction to happen by itself, also where they set `cleanup.policy` later.
@@ -99,6 +115,11 @@ async fn create(
     request: &CreateTopicsRequest,
 ) -> Outcome<CreatableTopicResult> {
     let (name, consent) = (topic.name.as_str(), Consent::of(cx.client()).await?);
+    if is_for_snapshots(cx, name).await {
+        let cause = "the name is reserved for the snapshots of a compacted topic";
+        warn!(topic = name, peer = %cx.peer, client = &*cx.client_id, cause, "refused to create a topic");
+        return refuse(ResponseError::InvalidTopicException, cause);
+    }
     let refusal = match Box::pin(attempt(cx, topic, request, consent)).await {
         Err(refusal) if NOTED.contains(&refusal.error) => refusal,
         outcome => return outcome,

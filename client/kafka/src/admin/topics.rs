@@ -138,7 +138,7 @@ async fn delete(cx: &Context, wanted: &DeleteTopicState) -> Outcome<raw::Topic> 
             );
         }
     };
-    topic.delete(client).await.map_err(refusal)?;
+    topic.delete_with_snapshots(client).await.map_err(refusal)?;
     let snapshots = format!("{}{SNAPSHOT_SUFFIX}", topic.name());
     if topic.is_compacted()
         && matches!(

@@ -11,6 +11,7 @@ mod groups;
 mod harness;
 mod metadata;
 mod outages;
+mod policies;
 mod produce;
 mod shares;
 mod snapshots;

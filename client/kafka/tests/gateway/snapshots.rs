@@ -77,7 +77,9 @@ impl Table {
 
     /// Takes one batch. As in kafkajs, only records move the position.
     async fn step(&mut self) -> Result<()> {
-        let request = requests::fetch("t", &[(0, self.position)]).with_max_bytes(1);
+        let request = requests::fetch("t", &[(0, self.position)])
+            .with_max_bytes(1)
+            .with_isolation_level(1);
         let pending = self.kafka.send(11, &request).await?;
         for batch in self.kafka.fetched(pending).await? {
             for record in batch.records {
@@ -137,12 +139,15 @@ fn consumer_crosses_each_gap_and_reaches_the_high_watermark() -> Result<()> {
             assert_eq!(reader.kafka.list_offset("t", 0, time).await?, offset);
         }
         reader.ends_like(&writer).await?;
-        for (offset, next) in [(1, 5), (6, 11), (10, 11), (12, 20)] {
+        for (offset, next) in [(1, 5), (6, 11), (10, 11)] {
             assert_eq!(
                 reader.kafka.fetch("t", 0, offset).await?[0].records[0].offset,
                 next
             );
         }
+        // A client that reads uncommitted records may not know control records.
+        let last = reader.kafka.fetch("t", 0, 12).await?.remove(0);
+        assert!(last.records.is_empty() && last.next_offset() == 21);
         assert_eq!(
             error_of(&reader.kafka.fetch("t", 0, 22).await),
             Some(ResponseError::OffsetOutOfRange)

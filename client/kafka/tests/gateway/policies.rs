@@ -1,0 +1,186 @@
+//! What the configs of compaction promise, and changes between the policies.
+
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
+use messages::{DeleteTopicsRequest, IncrementalAlterConfigsRequest, MetadataRequest};
+use qute_client::{TopicChanges, TopicSpec};
+use tokio::time::sleep;
+
+use crate::harness::*;
+
+const COMPACT: (&str, &str) = ("cleanup.policy", "compact");
+const BOTH: (&str, &str) = ("cleanup.policy", "compact,delete");
+const CONTROL: i16 = 0x20;
+
+async fn set(kafka: &mut Connection, configs: &[(&str, &str)]) -> Result<()> {
+    let configs = configs.iter().map(|(name, value)| {
+        AlterableConfig::default()
+            .with_name(text(name))
+            .with_value(Some(text(value)))
+    });
+    let topic = AlterConfigsResource::default()
+        .with_resource_type(2)
+        .with_resource_name(text("t"))
+        .with_configs(configs.collect());
+    let request = IncrementalAlterConfigsRequest::default().with_resources(vec![topic]);
+    Ok(check(
+        kafka.call(1, &request).await?.responses[0].error_code,
+    )?)
+}
+
+async fn create(rig: &Rig, configs: &[(&str, &str)]) -> Result<Connection> {
+    rig.create_topic("t", 1).await?;
+    let mut kafka = rig.connect(0).await?;
+    set(&mut kafka, configs).await?;
+    Ok(kafka)
+}
+
+/// Writes one batch. A minus stands for a deletion.
+async fn write(kafka: &mut Connection, keys: &[&'static str]) -> Result<()> {
+    let records = Vec::from_iter(keys.iter().copied().map(|key| match key.strip_prefix('-') {
+        Some(key) => Record::tombstone(key),
+        None => Record::new("1").key(key),
+    }));
+    kafka.produce("t", 0, &Batch::new(records)).await?;
+    Ok(())
+}
+
+/// The offsets that a new consumer gets. It knows no control records, and only a record takes it to the end.
+async fn read(rig: &Rig, mut position: i64) -> Result<Vec<i64>> {
+    let mut kafka = rig.connect(0).await?;
+    let end = kafka.list_offset("t", 0, requests::LATEST).await?;
+    let mut offsets = Vec::new();
+    for _ in 0..10 {
+        for batch in kafka.fetch("t", 0, position).await? {
+            assert_eq!(batch.attributes & CONTROL, 0);
+            offsets.extend(batch.records.iter().map(|it| it.offset));
+        }
+        position = offsets.last().map_or(position, |it: &i64| it + 1);
+        if position == end {
+            return Ok(offsets);
+        }
+    }
+    bail!("the consumer is stuck at {position}")
+}
+
+/// Returns the number of keys.
+async fn compact(rig: &Rig) -> Result<u64> {
+    Ok(rig.client.compactor("t").force(true).compact().await?[0].keys)
+}
+
+#[test]
+fn consumer_reaches_the_end_by_the_last_deletion() -> Result<()> {
+    simulate(async |rig| {
+        let spec = TopicSpec::new("t")
+            .partitions(1)
+            .config("cleanup", "compact");
+        rig.client.create_topic(spec).await?;
+        let mut kafka = rig.connect(0).await?;
+        write(&mut kafka, &["a", "b", "-b"]).await?;
+        compact(rig).await?;
+        assert_eq!(read(rig, 0).await?, [0, 2]);
+
+        // From now on, the snapshot has that deletion, and no earlier one.
+        set(&mut kafka, &[("delete.retention.ms", "0")]).await?;
+        for last in [4_u8, 6] {
+            write(&mut kafka, &["c", "-c"]).await?;
+            assert_eq!([compact(rig).await?, compact(rig).await?], [1, 1]);
+            rig.client.trim("t", 0, u64::from(last) + 1).await?;
+            assert_eq!(read(rig, 0).await?, [0, i64::from(last)]);
+        }
+        assert_eq!(rig.client.table("t").open().await?.iter()?.count(), 1);
+        Ok(())
+    })
+}
+
+#[test]
+fn deletions_and_old_values_last_as_long_as_the_configs_say() -> Result<()> {
+    simulate(async |rig| {
+        let mut kafka = create(
+            rig,
+            &[
+                COMPACT,
+                ("retention.ms", "1000"),
+                ("min.compaction.lag.ms", "20000"),
+            ],
+        )
+        .await?;
+        write(&mut kafka, &["a", "a", "b", "-b"]).await?;
+        compact(rig).await?;
+        assert_eq!(read(rig, 0).await?, [0, 1, 2, 3]);
+        sleep(Duration::from_secs(70)).await;
+        write(&mut kafka, &["c", "c"]).await?;
+        compact(rig).await?;
+        assert_eq!(read(rig, 0).await?, [1, 4, 5]);
+        assert_eq!(read(rig, 2).await?, [2, 3, 4, 5]);
+
+        set(
+            &mut kafka,
+            &[
+                ("retention.ms", "-1"),
+                ("delete.retention.ms", "0"),
+                ("max.compaction.lag.ms", "20000"),
+            ],
+        )
+        .await?;
+        until("the old values are gone", 2 * LONG, async || {
+            sleep(Duration::from_secs(10)).await;
+            Ok((read(rig, 2).await? == [5]).then_some(()))
+        })
+        .await
+    })
+}
+
+#[test]
+fn change_of_policy_neither_hides_keys_nor_brings_deleted_ones_back() -> Result<()> {
+    simulate(async |rig| {
+        let mut kafka = create(rig, &[BOTH]).await?;
+        let keyless = kafka.produce("t", 0, &Batch::new([Record::new("1")])).await;
+        assert_eq!(error_of(&keyless), Some(ResponseError::InvalidRecord));
+        write(&mut kafka, &["a", "b", "c"]).await?;
+        rig.client.trim("t", 0, 1).await?;
+        set(&mut kafka, &[COMPACT]).await?;
+        assert_eq!(read(rig, 0).await?, [1, 2]);
+        assert_eq!(compact(rig).await?, 2);
+        rig.client.trim("t", 0, 3).await?;
+
+        let refused = set(&mut kafka, &[BOTH]).await;
+        assert_eq!(error_of(&refused), Some(ResponseError::InvalidConfig));
+        set(&mut kafka, &[BOTH, ("retention.ms", "-1")]).await?;
+        assert_eq!(read(rig, 0).await?, [1, 2]);
+
+        sleep(Duration::from_secs(5)).await;
+        set(&mut kafka, &[("retention.ms", "1000")]).await?;
+        assert_eq!(kafka.list_offset("t", 0, requests::EARLIEST).await?, 3);
+        set(&mut kafka, &[COMPACT]).await?;
+        write(&mut kafka, &["d"]).await?;
+        assert_eq!(read(rig, 0).await?, [3]);
+        assert_eq!(compact(rig).await?, 1);
+        Ok(())
+    })
+}
+
+#[test]
+fn snapshots_without_an_agent_are_invisible_too_and_go_with_their_topic() -> Result<()> {
+    simulate(async |rig| {
+        for _ in 0..2 {
+            let mut kafka = create(rig, &[COMPACT]).await?;
+            rig.client
+                .alter_topic("t", TopicChanges::new().set("auto_compact", "false"))
+                .await?;
+            let named = requests::metadata(&["t.snapshot"]).with_allow_auto_topic_creation(true);
+            assert_ne!(kafka.call(9, &named).await?.topics[0].error_code, 0);
+            write(&mut kafka, &["a"]).await?;
+            assert_eq!(compact(rig).await?, 1);
+            assert_ne!(kafka.call(9, &named).await?.topics[0].error_code, 0);
+            let all = MetadataRequest::default().with_topics(None);
+            assert_eq!(kafka.call(9, &all).await?.topics.len(), 1);
+            let deletion = DeleteTopicsRequest::default().with_topic_names(vec![text("t")]);
+            check(kafka.call(1, &deletion).await?.responses[0].error_code)?;
+            assert!(kafka.call(9, &all).await?.topics.is_empty());
+        }
+        Ok(())
+    })
+}
