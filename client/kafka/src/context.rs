@@ -8,8 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use parking_lot::Mutex;
-use qute_client::{Client, TopicDescription, TopicSpec, raw};
-use qute_proto::topic::AUTO_COMPACT;
+use qute_client::Client;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -41,17 +40,6 @@ impl Context {
 
     pub(crate) fn config(&self) -> &Config {
         &self.shared.config
-    }
-
-    /// Kafka's clients expect compaction to happen by itself, also where they set `cleanup.policy` later.
-    pub(crate) async fn create_topic(
-        &self,
-        spec: TopicSpec,
-    ) -> qute_client::Result<TopicDescription> {
-        let mut spec = spec.config(AUTO_COMPACT, "true");
-        let consent = raw::Consent::of(self.client()).await?;
-        spec.config = consent.import(&spec.config);
-        self.client().create_topic(spec).await
     }
 }
 

@@ -18,13 +18,14 @@ use kafka_protocol::messages::{
     TopicName,
 };
 use kafka_protocol::protocol::StrBytes;
+use qute_client::ErrorKind;
 use qute_client::raw::{self, ListedTopic};
-use qute_client::{ErrorKind, TopicSpec};
 use qute_proto::access::Resource as Object;
 use qute_proto::ids::TopicId;
 use tokio::time::{Instant, timeout_at};
 use tracing::{info, warn};
 
+use crate::admin::create_automatically;
 use crate::context::Context;
 use crate::declared::replication_factor;
 use crate::error::{Resource, ResponseError, kafka_error, message};
@@ -248,8 +249,7 @@ async fn look_up(cx: &Context, name: &str, creates: bool, deadline: Instant) -> 
 }
 
 async fn create(cx: &Context, topic: &str) -> qute_client::Result<raw::Topic> {
-    let spec = TopicSpec::new(topic).partitions(cx.config().default_partitions);
-    match cx.create_topic(spec).await {
+    match create_automatically(cx, topic).await {
         Ok(_) => info!(topic, peer = %cx.peer, "created a topic that a client asked for"),
         Err(error) if error.kind() == ErrorKind::Exists => {}
         // A denial is in the brokers' audit log, and a refused declaration in that of the gateway.

@@ -129,6 +129,9 @@ impl<'a> Alteration<'a> {
             let text = "only the configs of topics can be changed: a gateway has flags";
             return refuse(ResponseError::InvalidRequest, text);
         }
+        if name.is_empty() {
+            return refuse(ResponseError::InvalidRequest, "the request names no topic");
+        }
         let topic = raw::Topic::current(cx.client(), name).await;
         // Kafka reports a wrong config before a missing topic.
         if topic

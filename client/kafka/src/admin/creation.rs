@@ -18,10 +18,10 @@ use qute_proto::topic::{AUTO_COMPACT, SNAPSHOT_SUFFIX};
 use tokio::time::Instant;
 use tracing::warn;
 
-use super::describe;
 use super::outcome::{Outcome, Refusal, code, refuse, run_each, text};
 use super::settings::{self, Change, Values};
 use super::topics::partition_count;
+use super::{catalog, describe};
 use crate::context::Context;
 use crate::declared;
 use crate::error::ResponseError;
@@ -171,7 +171,8 @@ async fn attempt(
         .with_num_partitions(spec.partitions.map_or(-1, u32::cast_signed))
         .with_replication_factor(i16::try_from(factor).unwrap_or(-1))
         .with_configs(
-            (request.topics.len() <= TOPICS_WITH_CONFIGS_MAX).then(|| created_configs(&spec)),
+            (request.topics.len() <= TOPICS_WITH_CONFIGS_MAX)
+                .then(|| created_configs(topic, &spec)),
         ))
 }
 
@@ -215,11 +216,20 @@ fn spec_of(
     Ok(spec)
 }
 
-fn created_configs(spec: &TopicSpec) -> Vec<CreatableTopicConfigs> {
+/// As in Kafka, values have the spelling of the request here.
+fn created_configs(topic: &CreatableTopic, spec: &TopicSpec) -> Vec<CreatableTopicConfigs> {
     let configs = describe::of_topic(&spec.config).into_iter().map(|entry| {
+        let given = topic
+            .configs
+            .iter()
+            .rfind(|it| it.name.as_str() == entry.name);
+        let given = given.and_then(|it| it.value.clone()).filter(|it| {
+            let normal = catalog::find(entry.name).and_then(|config| config.normalize(it));
+            normal.as_deref() == Some(entry.value.as_str())
+        });
         CreatableTopicConfigs::default()
             .with_name(entry.name.into())
-            .with_value(Some(entry.value))
+            .with_value(given.or(Some(entry.value)))
             .with_config_source(entry.source as i8)
     });
     configs.collect()

@@ -127,6 +127,12 @@ async fn delete(cx: &Context, wanted: &DeleteTopicState) -> Outcome<raw::Topic> 
         _ => error.into(),
     };
     let topic = match (&wanted.name, id.0.is_nil()) {
+        (Some(name), true) if qute_proto::topic::check_name(name).is_err() => {
+            return refuse(
+                ResponseError::UnknownTopicOrPartition,
+                "no topic can have this name",
+            );
+        }
         (Some(name), true) => raw::Topic::current(client, name).await?,
         (None, false) => raw::Topic::cached_by_id(client, id)
             .await
