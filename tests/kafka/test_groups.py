@@ -3,7 +3,7 @@
 from contextlib import closing
 
 import pytest
-from confluent_kafka import Consumer, KafkaException, ShareConsumer
+from confluent_kafka import KafkaException, ShareConsumer
 
 from clients import Client, assignment, read_by, rebalances, until_read, until_shared
 from flights import FLIGHTS, assert_same, contents
@@ -69,9 +69,8 @@ def test_kafkajs_resets_a_group_to_both_ends(cluster, topic):
     assert sum(it["lag"] for it in cluster.json(f"group lag {topic}")) == 0
 
 
-@pytest.mark.parametrize(("kind", "settings"), [(Consumer, {"group.protocol": "consumer"}), (ShareConsumer, {})])
-def test_other_group_protocols_fail_within_five_seconds_with_a_cause(cluster, topic, kind, settings):
-    consumer = kind({"bootstrap.servers": cluster.bootstrap, "group.id": topic, **settings})
+def test_a_share_group_fails_within_five_seconds_with_a_cause(cluster, topic):
+    consumer = ShareConsumer({"bootstrap.servers": cluster.bootstrap, "group.id": topic})
     with pytest.raises(KafkaException, match=r"GroupHeartbeat.*not supported"), closing(consumer):
         consumer.subscribe([topic])
         message = consumer.poll(5)

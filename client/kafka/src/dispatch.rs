@@ -6,8 +6,8 @@ use std::sync::Arc;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use kafka_protocol::messages::{
-    ConsumerGroupHeartbeatResponse, FetchResponse, ProduceResponse, SaslAuthenticateResponse,
-    SaslHandshakeResponse, ShareGroupHeartbeatResponse,
+    FetchResponse, ProduceResponse, SaslAuthenticateResponse, SaslHandshakeResponse,
+    ShareGroupHeartbeatResponse,
 };
 
 use crate::budget::Reservation;
@@ -18,8 +18,8 @@ use crate::groups::Groups;
 use crate::wire::{self, Request, Response};
 use crate::{admin, fetch, metadata, produce};
 
-const ONLY_CLASSIC: &str =
-    "Qute offers only Kafka's classic groups: use a consumer with group.protocol=classic";
+const NO_SHARE_GROUPS: &str =
+    "Qute does not offer share groups: use a consumer group, or a queue of Qute's own clients";
 
 /// The state of the handlers that all connections share.
 pub(crate) struct Handlers {
@@ -123,15 +123,12 @@ impl Dispatch {
                 }
                 answer(ready(refusal))
             }
-            Request::ConsumerGroupHeartbeat(it) => answer(ready(
-                ConsumerGroupHeartbeatResponse::default()
-                    .with_error_code(refuse_group_protocol(cx, &it.group_id))
-                    .with_error_message(Some(ONLY_CLASSIC.into())),
-            )),
+            Request::ConsumerGroupHeartbeat(it) => answer(groups.consumer_group_heartbeat(cx, it)),
+            Request::ConsumerGroupDescribe(it) => answer(groups.consumer_group_describe(cx, it)),
             Request::ShareGroupHeartbeat(it) => answer(ready(
                 ShareGroupHeartbeatResponse::default()
-                    .with_error_code(refuse_group_protocol(cx, &it.group_id))
-                    .with_error_message(Some(ONLY_CLASSIC.into())),
+                    .with_error_code(refuse_share_group(cx, &it.group_id))
+                    .with_error_message(Some(NO_SHARE_GROUPS.into())),
             )),
             Request::SaslHandshake(_) => answer(ready(
                 SaslHandshakeResponse::default().with_error_code(refuse_login(cx)),
@@ -151,8 +148,8 @@ fn done(response: impl Response + 'static) -> Outcome {
     Outcome::Done(Box::new(response))
 }
 
-fn refuse_group_protocol(cx: &Context, group: &str) -> i16 {
-    tracing::warn!(peer = %cx.peer, client = &*cx.client_id, group, "{ONLY_CLASSIC}");
+fn refuse_share_group(cx: &Context, group: &str) -> i16 {
+    tracing::warn!(peer = %cx.peer, client = &*cx.client_id, group, "{NO_SHARE_GROUPS}");
     ResponseError::UnsupportedVersion.code()
 }
 

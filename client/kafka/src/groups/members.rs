@@ -17,6 +17,7 @@ use qute_client::raw;
 use qute_proto::ids::MemberId;
 use tracing::warn;
 
+use super::consumer::refresh_classic_topics;
 use super::entries::PROTOCOL_TYPE_BYTES_MAX;
 use super::profile::{PROTOCOLS_MAX, SESSION_TIMEOUTS};
 use super::protocol::{Joined, Profile, Sender};
@@ -82,7 +83,7 @@ impl Groups {
         if kind != KEY_OF_GROUP {
             return refused(
                 ResponseError::InvalidRequest,
-                "Qute coordinates only classic groups",
+                "Qute coordinates only classic and consumer groups",
             );
         }
         // A bad name is refused by the request that follows, where clients expect it.
@@ -148,16 +149,23 @@ impl Groups {
             None if is_new => self.lock(cx, name).await?,
             None => self.enter_as_member(cx, name).await?,
         };
+        let initial_delay = cx.config().initial_rebalance_delay;
         if is_new && profile.instance.is_none() && cx.version >= 4 {
             visit
-                .serve(|group, now| group.add_pending(id, profile, now))
+                .serve(|group, now| {
+                    group.prepare_classic_join(initial_delay);
+                    group.add_pending(id, profile, now)
+                })
                 .await?;
             return Err(ResponseError::MemberIdRequired);
         }
         drop(request);
         let topics = existing_topics(cx.client(), profile.topics()).await?;
         let delayed = visit.begin(|group, now| match is_new {
-            true => group.join_new(id, profile, now),
+            true => {
+                group.prepare_classic_join(initial_delay);
+                group.join_new(id, profile, now)
+            }
             false => group.join(id, profile, now),
         });
         let delayed = delayed.await?;
@@ -198,7 +206,11 @@ impl Groups {
             .sum();
         let memory = reserve(cx, &request.group_id, bytes)?;
         let delayed = visit.begin(|group, now| {
-            group.heartbeat(sender, now)?;
+            match group.as_consumer() {
+                // A heartbeat would refuse a member that needs this answer in order to revoke.
+                Some(consumer) => consumer.check_epoch(sender.id, sender.generation)?,
+                None => group.heartbeat(sender, now)?,
+            }
             let differs = |sent: Option<&str>, own: &str| sent.is_some_and(|it| it != own);
             if differs(request.protocol_type.as_deref(), group.protocol_type())
                 || differs(
@@ -240,6 +252,7 @@ impl Groups {
         let outcome = match self.enter_as_member(cx, &request.group_id).await {
             Ok(visit) => {
                 visit.note_member(sender.id);
+                refresh_classic_topics(cx, &visit, &request.group_id, sender.id).await;
                 visit.serve(|group, now| group.heartbeat(sender, now)).await
             }
             Err(error) => Err(error),

@@ -8,6 +8,7 @@
 //! | `held/` | one such group: its Qute member, its storage, its timers, and its move to another gateway |
 //! | `protocol.rs` | the interface of the rebalance protocols |
 //! | `classic/`, `profile.rs` | the classic protocol, and what its members say about themselves (pure) |
+//! | `consumer/` | the consumer protocol, with ConsumerGroupHeartbeat and ConsumerGroupDescribe |
 //! | `entries.rs`, `codec.rs` | the stored form of a group (pure) |
 //! | `members.rs` | FindCoordinator, JoinGroup, SyncGroup, Heartbeat, LeaveGroup |
 //! | `commit.rs` | OffsetCommit |
@@ -19,6 +20,7 @@
 mod classic;
 mod codec;
 mod commit;
+mod consumer;
 mod describe;
 mod entries;
 mod held;

@@ -9,6 +9,7 @@ use std::time::Duration;
 use kafka_protocol::messages::offset_delete_response::{
     OffsetDeleteResponsePartition, OffsetDeleteResponseTopic,
 };
+use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestGroup;
 use kafka_protocol::messages::offset_fetch_response::{
     OffsetFetchResponseGroup, OffsetFetchResponsePartition, OffsetFetchResponsePartitions,
     OffsetFetchResponseTopic, OffsetFetchResponseTopics,
@@ -58,8 +59,12 @@ impl Groups {
                 .with_topics(topics.collect());
         }
         super::log_invalid_id(cx, request.groups.iter().map(|it| it.group_id.as_str()));
+        let mut refused = BTreeMap::new();
         let mut groups = BTreeMap::new();
         for group in request.groups {
+            if let Some(error) = self.epoch_error(&group) {
+                refused.insert(group.group_id.clone(), error);
+            }
             match (
                 groups.entry(group.group_id).or_insert(Some(Vec::new())),
                 group.topics,
@@ -75,7 +80,24 @@ impl Groups {
                 .into_iter()
                 .map(|(name, asked)| (name, asked.map(distinct))),
         );
-        response.with_groups(each(&groups, |it| self.fetch_group(cx, &it.0, it.1.as_ref())).await)
+        let mut answers = each(&groups, |it| self.fetch_group(cx, &it.0, it.1.as_ref())).await;
+        // Only a caller that may describe the group learns something about its members.
+        for answer in answers.iter_mut().filter(|it| it.error_code == 0) {
+            if let Some(error) = refused.get(&answer.group_id) {
+                answer.error_code = error.code();
+                answer.topics.clear();
+            }
+        }
+        response.with_groups(answers)
+    }
+
+    /// Under the consumer protocol, a member asks with its id and epoch.
+    fn epoch_error(&self, asked: &OffsetFetchRequestGroup) -> Option<ResponseError> {
+        let id = asked.member_id.as_deref()?;
+        let held = self.find(&asked.group_id)?;
+        let checked =
+            held.read_loaded(|it| it.as_consumer()?.check_epoch(id, asked.member_epoch).err());
+        checked.unwrap_or_else(Some)
     }
 
     async fn fetch_group(

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use super::Outcome;
 use super::classic::{self, Classic};
+use super::consumer::{self, Consumer};
 use crate::budget::Reservation;
 
 /// A channel that closes without an answer means NOT_COORDINATOR.
@@ -124,11 +125,15 @@ pub(super) trait Protocol {
 #[derive(Debug)]
 pub(super) enum Group {
     Classic(Classic),
+    Consumer(Consumer),
 }
 
 impl Group {
     /// A group without members.
-    pub(super) fn empty(_group_type: &str, restore: &Restore<'_>) -> Self {
+    pub(super) fn empty(group_type: &str, restore: &Restore<'_>) -> Self {
+        if group_type == consumer::GROUP_TYPE {
+            return Self::Consumer(Consumer::empty(restore.generation));
+        }
         Self::Classic(Classic::empty(
             restore.initial_delay,
             restore.generation,
@@ -144,6 +149,7 @@ impl Group {
     ) -> Option<Self> {
         match group_type {
             classic::GROUP_TYPE => Classic::decode(encoded, restore).map(Self::Classic),
+            consumer::GROUP_TYPE => Consumer::decode(encoded, restore).map(Self::Consumer),
             _ => None,
         }
     }
@@ -151,11 +157,36 @@ impl Group {
     pub(super) fn as_classic(&self) -> Option<&Classic> {
         match self {
             Self::Classic(classic) => Some(classic),
+            Self::Consumer(_) => None,
+        }
+    }
+
+    pub(super) fn as_consumer(&self) -> Option<&Consumer> {
+        match self {
+            Self::Classic(_) => None,
+            Self::Consumer(consumer) => Some(consumer),
+        }
+    }
+
+    /// A group without members takes the protocol of the first one.
+    pub(super) fn prepare_classic_join(&mut self, initial_delay: Duration) {
+        if self.as_consumer().is_some() && self.member_count() == 0 {
+            *self = Self::Classic(Classic::empty(
+                initial_delay,
+                self.generation(),
+                self.protocol_type(),
+            ));
         }
     }
 
     /// Advances the protocol, and changes to the other one if the members call for it.
-    pub(super) fn settle(&mut self, _initial_delay: Duration, now: Instant) {
+    pub(super) fn settle(&mut self, initial_delay: Duration, now: Instant) {
+        if let Self::Consumer(consumer) = self {
+            consumer.expire(now);
+            if let Some(classic) = consumer.downgrade(initial_delay, now) {
+                *self = Self::Classic(classic);
+            }
+        }
         self.advance(now);
     }
 }
@@ -166,6 +197,7 @@ impl Deref for Group {
     fn deref(&self) -> &Self::Target {
         match self {
             Self::Classic(classic) => classic,
+            Self::Consumer(consumer) => consumer,
         }
     }
 }
@@ -174,6 +206,7 @@ impl DerefMut for Group {
     fn deref_mut(&mut self) -> &mut Self::Target {
         match self {
             Self::Classic(classic) => classic,
+            Self::Consumer(consumer) => consumer,
         }
     }
 }

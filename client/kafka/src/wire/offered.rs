@@ -128,9 +128,10 @@ offered! {
     IncrementalAlterConfigs(IncrementalAlterConfigsRequest) 0..=1 => [Rows(&[I8, Text, Rows(&[Text, I8, Text])]), FLAG];
     OffsetDelete(OffsetDeleteRequest) 0..=0 => [Text, Rows(&[Text, Rows(&[I32])])];
     DescribeCluster(DescribeClusterRequest) 0..=1 => [FLAG, Since(1, &I8)];
-    // These two are listed only to be refused. If they are missing, librdkafka waits for them without a word.
+    ConsumerGroupDescribe(ConsumerGroupDescribeRequest) 0..=1 => [List(&Text), FLAG];
     ConsumerGroupHeartbeat(ConsumerGroupHeartbeatRequest) 0..=1 => [
         Text, Text, I32, Text, Text, I32, List(&Text), Since(1, &Text), Text, Rows(&[UUID, List(&I32)]),
     ];
+    // This one is listed only to be refused. If it is missing, librdkafka waits for it without a word.
     ShareGroupHeartbeat(ShareGroupHeartbeatRequest) 1..=1 => [Text, Text, I32, Text, List(&Text)];
 }

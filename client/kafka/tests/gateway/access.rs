@@ -340,6 +340,14 @@ async fn use_group(users: &mut Users) -> Result<()> {
         .await
 }
 
+async fn use_consumer_protocol(users: &mut Users) -> Result<()> {
+    let heartbeat = |epoch| requests::consumer_heartbeat("g", "m", epoch, &["t"], &[]);
+    users.ask(1, heartbeat(0), GROUP).await?;
+    let describe = ConsumerGroupDescribeRequest::default().with_group_ids(vec![text("g")]);
+    users.ask(1, describe, GROUP).await?;
+    users.ask(1, heartbeat(-1), GROUP).await
+}
+
 async fn administer_topic(users: &mut Users) -> Result<()> {
     let topic = describe_configs_request::DescribeConfigsResource::default()
         .with_resource_type(2)
@@ -433,6 +441,7 @@ fn each_request_obeys_the_rules_for_an_allowed_a_denied_and_a_removed_user() -> 
             .await?;
         use_topic(&mut users).await?;
         use_group(&mut users).await?;
+        use_consumer_protocol(&mut users).await?;
         administer_topic(&mut users).await?;
         for api in users
             .allowed
@@ -441,7 +450,6 @@ fn each_request_obeys_the_rules_for_an_allowed_a_denied_and_a_removed_user() -> 
             .api_keys
         {
             let is_always_refused = [
-                ApiKey::ConsumerGroupHeartbeat as i16,
                 ApiKey::ShareGroupHeartbeat as i16,
                 ApiKey::SaslHandshake as i16,
                 ApiKey::SaslAuthenticate as i16,

@@ -242,6 +242,11 @@ impl Held {
         }
     }
 
+    /// False below feature level 5.
+    pub(super) fn has_storage(&self) -> bool {
+        self.state.lock().has_storage
+    }
+
     pub(super) fn read<T>(&self, read: impl FnOnce(&Group) -> T) -> T {
         read(&self.state.lock().group)
     }
@@ -298,7 +303,13 @@ impl Held {
             ) {
                 (true, None) => Ok(()),
                 (true, Some(_)) => Err(ResponseError::UnknownMemberId),
-                (false, _) => state.group.check_commit(sender, now),
+                (false, _) => match state.group.as_consumer() {
+                    Some(consumer) => {
+                        let partitions = Vec::from_iter(commits.iter().map(|it| it.partition));
+                        consumer.check_commit_of(sender, cx.version, &partitions)
+                    }
+                    None => state.group.check_commit(sender, now),
+                },
             }
         })?;
         self.stored(tenure).await?;

@@ -1,5 +1,6 @@
-//! Classic groups and their offsets. All members read the topic `t`, and commit its partition 0.
+//! Groups and their offsets. All members read the topic `t`, and commit its partition 0.
 
+mod consumer;
 mod moves;
 mod offsets;
 mod resets;

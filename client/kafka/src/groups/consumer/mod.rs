@@ -1,0 +1,265 @@
+//! Kafka's consumer protocol (KIP-848), in which the coordinator assigns, and no member waits for the whole group.
+//!
+//! Each change of the members, their subscriptions or their topics raises the group epoch and gives every member a target. A member
+//! moves towards its target at its own heartbeats:
+//!
+//! ```text
+//!           the target lacks             it reports them gone,                  the former owners
+//!  stable --some partitions--> revoking --and gets the group epoch--> waiting --release the rest--> stable
+//! ```
+//!
+//! **A partition has at most one owner.** A member owns it from the answer that assigns it, whether or not that arrives, until the member
+//! reports that it has given it up, or is removed.
+//!
+//! | file | owns |
+//! | --- | --- |
+//! | `mod.rs`, `member.rs`, `assignor.rs` | the state, targets and reconciliation (pure) |
+//! | `heartbeat.rs` | what members of this protocol ask (pure) |
+//! | `mixed.rs`, `embedded.rs` | classic members in such a group, and the change of protocols (pure) |
+//! | `stored.rs` | the entries (pure) |
+//! | `topics.rs`, `pattern.rs` | looking up topics and patterns with a member's rights |
+//! | `requests.rs`, `describe.rs` | ConsumerGroupHeartbeat, ConsumerGroupDescribe |
+
+mod assignor;
+mod describe;
+mod embedded;
+mod heartbeat;
+mod member;
+mod mixed;
+#[cfg(test)]
+mod model;
+mod pattern;
+mod requests;
+mod stored;
+#[cfg(test)]
+mod tests;
+mod topics;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use qute_proto::ids::TopicId;
+use tokio::time::Instant;
+
+use super::Outcome;
+use crate::budget::Reservation;
+use crate::error::ResponseError;
+use assignor::{Assignor, Partitions, Subscriber};
+use member::Member;
+pub(super) use topics::refresh_classic_topics;
+
+pub(super) const GROUP_TYPE: &str = "consumer";
+
+/// In this protocol, the coordinator chooses both times. They are Kafka's defaults.
+const SESSION_TIMEOUT: Duration = Duration::from_secs(45);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
+
+const JOIN_EPOCH: i32 = 0;
+const LEAVE_EPOCH: i32 = -1;
+/// A static member leaves with this epoch, and keeps its partitions for a successor until its session ends.
+const STATIC_LEAVE_EPOCH: i32 = -2;
+
+/// The memory of a partition in the sets of its member, and that of a topic's name besides its text.
+const PARTITION_BYTES: usize = 128;
+const NAME_BYTES: usize = 64;
+
+type Reserve<'a> = &'a dyn Fn(usize) -> Outcome<Reservation>;
+/// What lookups have found, by name. `None`: the topic does not exist.
+type Found = BTreeMap<String, Option<Topic>>;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Topic {
+    id: TopicId,
+    partitions: u32,
+}
+
+impl Topic {
+    fn bytes(self, name: &str) -> usize {
+        NAME_BYTES + name.len() + self.partitions as usize * PARTITION_BYTES
+    }
+}
+
+/// See the module header.
+#[derive(Debug, Default)]
+pub(super) struct Consumer {
+    epoch: i32,
+    members: BTreeMap<String, Member>,
+    /// The existing topics that members subscribe to or still own.
+    topics: BTreeMap<String, (Topic, Reservation)>,
+    /// Ids that classic members have got with MEMBER_ID_REQUIRED, and when they expire.
+    pending: BTreeMap<String, (Instant, Reservation)>,
+    needs_targets: bool,
+    is_changed: bool,
+    /// The memory of assignments that came from a classic group or from the entries, beyond that of `topics`.
+    _inherited: Reservation,
+}
+
+impl Consumer {
+    /// No member may get [`JOIN_EPOCH`].
+    pub(super) fn empty(epoch: i32) -> Self {
+        Self {
+            epoch: epoch.max(1),
+            ..Self::default()
+        }
+    }
+
+    fn topic(&self, name: &str) -> Option<Topic> {
+        self.topics.get(name).map(|it| it.0)
+    }
+
+    fn topic_names(&self) -> BTreeMap<TopicId, &str> {
+        BTreeMap::from_iter(
+            self.topics
+                .iter()
+                .map(|(name, it)| (it.0.id, name.as_str())),
+        )
+    }
+
+    /// Notes new, grown, recreated and deleted topics. One that finds no memory is tried again at the next heartbeat.
+    fn update_topics(&mut self, found: Found, reserve: Reserve<'_>) {
+        let mut added = BTreeMap::new();
+        for (name, topic) in found {
+            let Some(topic) = topic else {
+                self.needs_targets |= self.topics.remove(&name).is_some();
+                continue;
+            };
+            let known = self.topic(&name).filter(|it| it.id == topic.id);
+            if known.is_none_or(|it| it.partitions < topic.partitions)
+                && let Ok(memory) = reserve(topic.bytes(&name))
+            {
+                if known.is_none() {
+                    added.insert(name.clone(), topic);
+                }
+                self.topics.insert(name, (topic, memory));
+                self.needs_targets = true;
+            }
+        }
+        if !added.is_empty() {
+            self.adopt_classic_partitions(&added);
+        }
+    }
+
+    /// The one that most members name.
+    fn assignor(&self) -> Assignor {
+        let votes = |assignor| {
+            self.members
+                .values()
+                .filter(|it| it.subscription.assignor == Some(assignor))
+                .count()
+        };
+        match votes(Assignor::Range) > votes(Assignor::Uniform) {
+            true => Assignor::Range,
+            false => Assignor::Uniform,
+        }
+    }
+
+    fn update_targets(&mut self) {
+        if !std::mem::take(&mut self.needs_targets) {
+            return;
+        }
+        self.epoch = self.epoch.checked_add(1).unwrap_or(1);
+        self.is_changed = true;
+        let subscribed = BTreeSet::from_iter(self.members.values().flat_map(Member::topics));
+        let owned = self.members.values().flat_map(|it| it.owned.keys());
+        let owned = BTreeSet::from_iter(owned.map(|it| it.topic));
+        self.topics
+            .retain(|name, it| subscribed.contains(name.as_str()) || owned.contains(&it.0.id));
+
+        let assignor = self.assignor();
+        let topics = &self.topics;
+        let mut members = Vec::from_iter(self.members.values_mut());
+        // A static member keeps its range when it returns under another id.
+        members
+            .sort_by_cached_key(|it| (it.profile.instance.is_none(), it.profile.instance.clone()));
+        let subscribers = Vec::from_iter(members.iter().map(|member| {
+            let names = member.topics().into_iter();
+            Subscriber {
+                topics: names.filter_map(|it| Some(topics.get(it)?.0.id)).collect(),
+                previous: &member.target,
+            }
+        }));
+        let sizes = BTreeMap::from_iter(topics.values().map(|it| (it.0.id, it.0.partitions)));
+        let targets = assignor.assign(&sizes, &subscribers);
+        drop(subscribers);
+        for (member, target) in members.into_iter().zip(targets) {
+            member.target = target;
+        }
+    }
+
+    /// The part of a member's target that nobody owns.
+    fn available(&self, id: &str) -> Partitions {
+        let member = self.members.get(id).into_iter();
+        let mut wanted = Partitions::from_iter(
+            member
+                .flat_map(|it| it.target.difference(&it.assigned))
+                .copied(),
+        );
+        if !wanted.is_empty() {
+            for owned in self.members.values().flat_map(|it| it.owned.keys()) {
+                wanted.remove(owned);
+            }
+        }
+        wanted
+    }
+
+    /// Moves a member as far towards its target as it can go. `reported` is what the member says that it has.
+    fn reconcile(&mut self, id: &str, reported: Option<&Partitions>) -> Outcome<&mut Member> {
+        self.update_targets();
+        let has_revoked = self.member(id, None)?.revoke(reported);
+        let available = self.available(id);
+        let epoch = self.epoch;
+        let member = self.member(id, None)?;
+        if has_revoked {
+            member.epoch = epoch;
+            member.owned.extend(available.iter().map(|it| (*it, epoch)));
+            member.assigned.extend(available);
+        }
+        Ok(member)
+    }
+
+    pub(super) fn expire(&mut self, now: Instant) {
+        self.pending.retain(|_, it| now < it.0);
+        let before = self.members.len();
+        self.members.retain(|_, it| now < it.expiry());
+        self.needs_targets |= self.members.len() < before;
+    }
+
+    /// The id of the member that has this instance.
+    fn holder(&self, instance: Option<&str>) -> Option<&String> {
+        let instance = instance?;
+        let found = self
+            .members
+            .iter()
+            .find(|it| it.1.profile.instance.as_deref() == Some(instance));
+        found.map(|it| it.0)
+    }
+
+    fn member(&mut self, id: &str, instance: Option<&str>) -> Outcome<&mut Member> {
+        match self.holder(instance).map(|it| it == id) {
+            Some(false) => Err(ResponseError::FencedInstanceId),
+            None if instance.is_some() => Err(ResponseError::UnknownMemberId),
+            _ => self
+                .members
+                .get_mut(id)
+                .ok_or(ResponseError::UnknownMemberId),
+        }
+    }
+
+    /// Adds a member. It inherits the partitions of the one with its instance or its id.
+    fn insert(&mut self, id: &str, mut member: Member) {
+        let assignor = self.assignor();
+        let holder = self.holder(member.profile.instance.as_deref()).cloned();
+        let former = self.members.remove(holder.as_deref().unwrap_or(id));
+        self.needs_targets |=
+            former.as_ref().map(Member::topics).unwrap_or_default() != member.topics();
+        if let Some(former) = former {
+            member.epoch = former.epoch;
+            member.target = former.target;
+            member.assigned = former.assigned;
+            member.owned = former.owned;
+        }
+        self.needs_targets |= self.members.insert(id.to_owned(), member).is_some();
+        self.needs_targets |= self.assignor() != assignor;
+        self.is_changed = true;
+    }
+}
