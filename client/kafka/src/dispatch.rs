@@ -105,9 +105,7 @@ impl Dispatch {
             Request::IncrementalAlterConfigs(it) => {
                 answer(admin::incremental_alter_configs(cx, it))
             }
-            Request::DescribeCluster(it) => {
-                answer(ready(metadata::describe_cluster(cx, gateways, &it)))
-            }
+            Request::DescribeCluster(it) => answer(metadata::describe_cluster(cx, gateways, it)),
             Request::ApiVersions(_) | Request::NewerApiVersions => {
                 answer(ready(wire::api_versions(&request)))
             }
