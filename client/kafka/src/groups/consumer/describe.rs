@@ -102,7 +102,7 @@ fn describe(group: &Consumer) -> DescribedGroup {
     DescribedGroup::default()
         .with_group_state(text(group.state()))
         .with_group_epoch(group.epoch)
-        .with_assignment_epoch(group.epoch)
+        .with_assignment_epoch(group.assignment_epoch)
         .with_assignor_name(text(group.assignor().name()))
         .with_members(members.collect())
 }

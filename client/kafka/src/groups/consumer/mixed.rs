@@ -174,6 +174,7 @@ impl Protocol for Consumer {
         match self.members.values().all(is_stable) {
             true if self.members.is_empty() => "Empty",
             true => "Stable",
+            false if self.assignment_epoch != self.epoch => "Assigning",
             false => "Reconciling",
         }
     }
@@ -203,7 +204,10 @@ impl Protocol for Consumer {
 
     fn advance(&mut self, now: Instant) {
         self.expire(now);
-        self.update_targets();
+        self.update_epoch();
+        if self.members.is_empty() {
+            self.update_targets();
+        }
     }
 
     fn take_changed(&mut self) -> bool {

@@ -83,6 +83,8 @@ impl Topic {
 #[derive(Debug, Default)]
 pub(super) struct Consumer {
     epoch: i32,
+    /// The group epoch for which the targets were computed.
+    assignment_epoch: i32,
     members: BTreeMap<String, Member>,
     /// The existing topics that members subscribe to or still own.
     topics: BTreeMap<String, (Topic, Reservation)>,
@@ -99,6 +101,7 @@ impl Consumer {
     pub(super) fn empty(epoch: i32) -> Self {
         Self {
             epoch: epoch.max(1),
+            assignment_epoch: epoch.max(1),
             ..Self::default()
         }
     }
@@ -153,11 +156,20 @@ impl Consumer {
         }
     }
 
+    fn update_epoch(&mut self) {
+        if std::mem::take(&mut self.needs_targets) {
+            self.epoch = self.epoch.checked_add(1).unwrap_or(1);
+            self.is_changed = true;
+        }
+    }
+
+    /// It runs only when a member asks, so members that leave together cause one assignment.
     fn update_targets(&mut self) {
-        if !std::mem::take(&mut self.needs_targets) {
+        self.update_epoch();
+        if self.assignment_epoch == self.epoch {
             return;
         }
-        self.epoch = self.epoch.checked_add(1).unwrap_or(1);
+        self.assignment_epoch = self.epoch;
         self.is_changed = true;
         let subscribed = BTreeSet::from_iter(self.members.values().flat_map(Member::topics));
         let owned = self.members.values().flat_map(|it| it.owned.keys());

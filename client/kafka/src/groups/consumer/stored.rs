@@ -17,6 +17,7 @@ const CONSUMER_MEMBER: u8 = 1;
 
 pub(super) fn encode(group: &Consumer) -> Encoded {
     let mut out = Writer::new();
+    out.i32(group.assignment_epoch);
     out.count(group.topics.len());
     for (name, (topic, _)) in &group.topics {
         out.text(name);
@@ -80,6 +81,7 @@ impl Consumer {
     pub(in crate::groups) fn decode(encoded: &Encoded, restore: &Restore<'_>) -> Option<Self> {
         let mut group = Self::empty(restore.generation);
         let mut input = Reader::new(&encoded.group)?;
+        group.assignment_epoch = input.i32()?;
         for _ in 0..input.count()? {
             let name = input.text()?;
             let topic = Topic {
@@ -106,13 +108,11 @@ impl Consumer {
 
     fn is_consistent(&self) -> bool {
         let mut owned = BTreeSet::new();
-        let mut targets = BTreeSet::new();
         let mut instances = BTreeSet::new();
         let classic = self.members.iter().find(|it| it.1.is_classic());
         classic.is_none_or(|(id, it)| self.admit(id, &it.profile).is_ok())
             && self.members.values().all(|member| {
                 member.owned.keys().all(|it| owned.insert(*it))
-                    && member.target.iter().all(|it| targets.insert(*it))
                     && member
                         .assigned
                         .iter()

@@ -155,6 +155,7 @@ fn revoking() -> Rig {
 fn revocation_outlasts_the_member_that_caused_it() {
     let mut rig = revoking();
     rig.beat("b", -1, &[]).unwrap();
+    assert_eq!(rig.group.state(), "Assigning");
     assert_eq!(rig.beat("a", 2, &ALL), Ok((2, vec![0, 1])));
     assert_eq!(rig.beat("c", 0, &[]), Ok((5, vec![])));
     assert_eq!(rig.beat("a", 2, &[0, 1]), Ok((5, vec![0, 1])));
@@ -272,7 +273,7 @@ fn entries_have_fixed_bytes_and_are_refused_if_cut_or_with_two_owners() {
         encoded.group,
         [
             vec![1],
-            numbers(&[1, 1]),
+            numbers(&[3, 1, 1]),
             vec![b't'],
             id.clone(),
             numbers(&[4])
