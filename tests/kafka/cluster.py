@@ -22,11 +22,11 @@ def program(name: str) -> Path:
     return Path(directory, name) if directory else TARGET / "debug" / f"{name}-under-test"
 
 
-def until(what: str, condition: Callable[[], object]) -> None:
+def until(what: str, condition: Callable[[], object], deadline_s: float = DEADLINE_S) -> None:
     began = time.monotonic()
     while not condition():
         waited = time.monotonic() - began
-        assert waited < DEADLINE_S, f"timed out waiting until {what}"
+        assert waited < deadline_s, f"timed out waiting until {what}"
         time.sleep(min(0.05 + waited / 4, 1))
 
 
@@ -131,26 +131,34 @@ class Cluster:
             flags += f" --seeds {','.join(self.seeds)} --expect {len(self.seeds)}"
         self.brokers[number] = self.start("broker", [program("qute-broker"), *flags.split()])
 
-    def start_gateway(self, number: int, more_flags: str = "") -> None:
+    def start_gateway(self, number: int, more_flags: str = "", user: str | None = None) -> None:
         flags = f"--listen {self.listeners[number]} {more_flags}"
         if len(self.listeners) > 1:
             gateways = ",".join(f"{id}={address}" for id, address in enumerate(self.listeners, 1))
             flags += f" --id {number + 1} --gateways {gateways}"
         if self.tls:
             flags += f" --listen-certificate {self.hosts[0]}.pem --listen-key {self.hosts[0]}-key.pem"
-        gateway = self.gateways[number] = self.start_qute(f"kafka {flags}", "gateway")
+        gateway = self.gateways[number] = self.start_qute(f"kafka {flags}", "gateway", user)
         until("the gateway is ready", lambda: gateway.lines() or gateway.child.poll() is not None)
         gateway.assert_running()
 
     def until_ready(self) -> None:
         until("the cluster is ready", lambda: self.start_qute("cluster info").wait() == 0)
 
-    def start_qute(self, command: str, name: str = "qute") -> Process:
+    def start_qute(self, command: str, name: str = "qute", user: str | None = None) -> Process:
+        identity = f"--tls-ca ca.pem --token-file {user}.token" if user else self._identity
         seeds = ("qutes://" if self.tls else "") + ",".join(self.seeds)
-        return self.start(name, [program("qute"), *f"-b {seeds} {self._identity} {command}".split()])
+        return self.start(name, [program("qute"), *f"-b {seeds} {identity} {command}".split()])
 
     def qute(self, command: str, lines: Sequence[str] = ()) -> list[str]:
         return self.start_qute(command).finish(lines)
+
+    def add_user(self, name: str, *rules: str) -> str:
+        """Returns the token."""
+        self.qute(f"user add {name} --save {name}.token")
+        for rule in rules:
+            self.qute(f"acl add {name} {rule}")
+        return (self.directory / f"{name}.token").read_text().strip()
 
     def json(self, command: str) -> Any:
         return json.loads("".join(self.qute(f"{command} --output json")))

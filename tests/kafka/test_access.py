@@ -12,10 +12,7 @@ pytestmark = pytest.mark.short("kcat")
 
 
 def user(cluster, name, *rules):
-    cluster.qute(f"user add {name} --save {name}.token")
-    for rule in rules:
-        cluster.qute(f"acl add {name} {rule}:{name}")
-    return (cluster.directory / f"{name}.token").read_text().strip()
+    return cluster.add_user(name, *(f"{rule}:{name}" for rule in rules))
 
 
 def until_logged(process, pattern):

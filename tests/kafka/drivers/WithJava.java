@@ -40,6 +40,7 @@ final class WithJava implements ConsumerRebalanceListener {
       case "codec" -> settings.put("compression.type", value);
       case "idempotent" -> settings.put("enable.idempotence", value);
       case "instance" -> settings.put("group.instance.id", value);
+      case "protocol" -> settings.put("group.protocol", value);
       case "cooperative" -> settings.put("partition.assignment.strategy", CooperativeStickyAssignor.class.getName());
       case "token" -> settings.putAll(Map.of(
           "security.protocol", "SASL_SSL",

@@ -13,6 +13,7 @@ for option, setting in [
     ("codec", "compression.type"),
     ("idempotent", "enable.idempotence"),
     ("instance", "group.instance.id"),
+    ("protocol", "group.protocol"),
 ]:
     if option in OPTIONS:
         SETTINGS[setting] = OPTIONS[option]
