@@ -14,6 +14,8 @@ NOT_RUN_HERE = {
     "CLIENT#Set up": ".ci/release builds a program with it",
     "CLIENT#Testing": ".ci/release builds a program with it",
     "DEPLOY#Docker Compose": "needs a Docker engine",
+    "KAFKA#Moving from Kafka": "needs Kafka; tests/kafka/programs/run runs these blocks",
+    "KAFKA#The way back": "needs Kafka; tests/kafka/programs/run runs this block",
     "PROTOCOL#Python": "needs PyPI; tests/python/run takes the same steps",
     "PYTHON#Install": "takes minutes; .ci/release installs the wheel, and from the source",
     "RELIABILITY#Commands": "takes hours; .ci/soak",
