@@ -1513,7 +1513,7 @@ pub mod peer_server {
 pub struct ClusterCommand {
     #[prost(
         oneof = "cluster_command::Command",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22"
     )]
     pub command: ::core::option::Option<cluster_command::Command>,
 }
@@ -1563,7 +1563,15 @@ pub mod cluster_command {
         RecreatePartition(super::RecreatePartitionCommand),
         #[prost(message, tag = "21")]
         SetBarrier(super::SetBarrierCommand),
+        #[prost(message, tag = "22")]
+        RefuseTopic(super::RefuseTopicCommand),
     }
+}
+/// Keeps a topic from being created automatically. Feature level 5.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RefuseTopicCommand {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
 }
 /// First command of a cluster.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1661,6 +1669,9 @@ pub struct DeleteTopicCommand {
     pub name: ::prost::alloc::string::String,
     #[prost(bytes = "bytes", tag = "2")]
     pub topic_id: ::prost::bytes::Bytes,
+    /// Its linked snapshot topic is orphaned also without `auto_compact`.
+    #[prost(bool, tag = "3")]
+    pub with_snapshots: bool,
 }
 /// Raises the number of a topic's partitions.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2005,6 +2016,9 @@ pub struct ClusterState {
     /// The default of `auto_compact`: the cluster was founded at feature level 5 or later.
     #[prost(bool, tag = "16")]
     pub auto_compact: bool,
+    /// The newest last.
+    #[prost(string, repeated, tag = "17")]
+    pub refused_topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// What a broker has stored about the cluster that it belongs to (S21).
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2026,7 +2040,7 @@ pub struct BootstrapRecord {
 pub struct GroupsCommand {
     #[prost(
         oneof = "groups_command::Command",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17"
     )]
     pub command: ::core::option::Option<groups_command::Command>,
 }
@@ -2070,6 +2084,9 @@ pub mod groups_command {
         /// From feature level 5.
         #[prost(message, tag = "16")]
         ForgetTask(super::super::super::v1::ForgetTaskRequest),
+        /// From feature level 5.
+        #[prost(message, tag = "17")]
+        WriteEntries(super::WriteEntries),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2226,6 +2243,38 @@ pub struct RecordTasks {
     #[prost(uint64, tag = "3")]
     pub now_ms: u64,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WriteEntries {
+    #[prost(message, optional, tag = "1")]
+    pub request: ::core::option::Option<super::super::v1::WriteEntriesRequest>,
+    /// To whose share the values count. Empty: callers are not told apart.
+    #[prost(string, tag = "2")]
+    pub user: ::prost::alloc::string::String,
+    /// The limit for the values of all groups in the partition.
+    #[prost(uint64, tag = "3")]
+    pub partition_bytes_max: u64,
+}
+/// The entries of a group in a checkpoint, without their values. Fields 1 to 5 are as in `qute.v1.GroupEntries`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EntriesState {
+    #[prost(uint64, tag = "1")]
+    pub epoch: u64,
+    #[prost(uint64, tag = "2")]
+    pub version: u64,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub header: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "4")]
+    pub reservation_ms: u32,
+    #[prost(bool, tag = "5")]
+    pub was_voided: bool,
+    /// The member id, the assignor and the user of the last write.
+    #[prost(bytes = "bytes", tag = "6")]
+    pub writer: ::prost::bytes::Bytes,
+    #[prost(string, tag = "7")]
+    pub assignor: ::prost::alloc::string::String,
+    #[prost(string, tag = "8")]
+    pub user: ::prost::alloc::string::String,
+}
 /// A queue in a checkpoint.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct QueueState {
@@ -2322,7 +2371,7 @@ pub struct GroupsReply {
     /// CLAIM_FENCED, INVALID_ARGUMENT. Empty where the whole was refused. Of RecordTasks: only the errors are set.
     #[prost(message, repeated, tag = "3")]
     pub offsets: ::prost::alloc::vec::Vec<super::super::v1::OffsetCommitted>,
-    /// Of ControlJobs and ForgetTask.
+    /// Of ControlJobs, ForgetTask and WriteEntries.
     #[prost(uint64, tag = "4")]
     pub changed: u64,
     #[prost(uint64, tag = "5")]

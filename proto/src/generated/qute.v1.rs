@@ -1251,6 +1251,12 @@ pub struct MetadataRequest {
     /// Also the names of all topics, without their partitions.
     #[prost(bool, tag = "5")]
     pub names: bool,
+    /// Resources for `rights`, 1,000 at most: `topic:NAME`, `group:NAME` or `cluster`.
+    #[prost(string, repeated, tag = "6")]
+    pub rights_of: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Refuse with DENIED unless the caller may write to this topic; empty: no condition. Older releases ignore it.
+    #[prost(string, tag = "7")]
+    pub check_write: ::prost::alloc::string::String,
 }
 /// Empty: all topics, and after each change all of them again.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1316,6 +1322,10 @@ pub struct MetadataResponse {
     /// The default of the topic setting `auto_compact`.
     #[prost(bool, tag = "14")]
     pub auto_compact: bool,
+    /// For each of `rights_of`, whether it exists or not: bit N is set if the caller is allowed the `Operation` N, up to RESET.
+    /// Empty from older releases.
+    #[prost(uint32, repeated, tag = "15")]
+    pub rights: ::prost::alloc::vec::Vec<u32>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BrokerInfo {
@@ -1554,6 +1564,9 @@ pub struct CreateTopicRequest {
     /// For `NAME.snapshot`: UNKNOWN_TOPIC unless `NAME` still has this id (16 bytes); empty: no condition. Older releases ignore it.
     #[prost(bytes = "bytes", tag = "6")]
     pub table_id: ::prost::bytes::Bytes,
+    /// Needs feature level 5. Check the level first, because older releases create the topic in every mode.
+    #[prost(enumeration = "CreationMode", tag = "7")]
+    pub mode: i32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CreateTopicResponse {
@@ -1572,6 +1585,9 @@ pub struct DeleteTopicRequest {
     /// Only this incarnation of the topic (16 bytes), so that a retry cannot delete a recreated topic; empty: any.
     #[prost(bytes = "bytes", tag = "2")]
     pub topic_id: ::prost::bytes::Bytes,
+    /// A linked snapshot topic goes after it, as it does with `auto_compact`. It has no effect below feature level 5.
+    #[prost(bool, tag = "3")]
+    pub with_snapshots: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeleteTopicResponse {
@@ -1595,6 +1611,9 @@ pub struct AddPartitionsRequest {
     /// Needs feature level 4.
     #[prost(uint32, tag = "4")]
     pub partitions_in_order: u32,
+    /// Only check the request. Needs feature level 5. Check the level first, because older releases make the change.
+    #[prost(bool, tag = "5")]
+    pub validate_only: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AlterTopicRequest {
@@ -1620,6 +1639,9 @@ pub struct AlterTopicRequest {
     pub remove_retention_groups: ::prost::alloc::vec::Vec<
         ::prost::alloc::string::String,
     >,
+    /// Only check the request. Needs feature level 5. Check the level first, because older releases make the change.
+    #[prost(bool, tag = "7")]
+    pub validate_only: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AlterTopicResponse {
@@ -1836,6 +1858,43 @@ impl ReplicaRole {
             "REPLICA_ROLE_UNSPECIFIED" => Some(Self::Unspecified),
             "REPLICA_ROLE_VOTER" => Some(Self::Voter),
             "REPLICA_ROLE_LEARNER" => Some(Self::Learner),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum CreationMode {
+    /// Creates the topic.
+    Unspecified = 0,
+    /// Answers as a creation would, apart from quotas, and changes nothing.
+    ValidateOnly = 1,
+    /// Creates a topic that somebody has merely used. UNKNOWN_TOPIC if its name is noted as refused.
+    Automatic = 2,
+    /// Creates nothing, and notes that the topic could not be created as it was declared. Only `name` is read. The note lasts
+    /// until the topic is created.
+    Refused = 3,
+}
+impl CreationMode {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "CREATION_MODE_UNSPECIFIED",
+            Self::ValidateOnly => "CREATION_MODE_VALIDATE_ONLY",
+            Self::Automatic => "CREATION_MODE_AUTOMATIC",
+            Self::Refused => "CREATION_MODE_REFUSED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "CREATION_MODE_UNSPECIFIED" => Some(Self::Unspecified),
+            "CREATION_MODE_VALIDATE_ONLY" => Some(Self::ValidateOnly),
+            "CREATION_MODE_AUTOMATIC" => Some(Self::Automatic),
+            "CREATION_MODE_REFUSED" => Some(Self::Refused),
             _ => None,
         }
     }
@@ -3541,6 +3600,9 @@ pub struct Join {
     /// count no crash. Ignored below feature level 4.
     #[prost(bool, tag = "11")]
     pub keeps_loans: bool,
+    /// The member goes on from the entries that a member with its assignor has written. Any other join voids their values.
+    #[prost(bool, tag = "12")]
+    pub keeps_entries: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Heartbeat {
@@ -3693,6 +3755,9 @@ pub struct GroupUpdate {
     /// that it commits would get no results.
     #[prost(bool, tag = "8")]
     pub transformed: bool,
+    /// As in GroupEntries.
+    #[prost(uint64, tag = "9")]
+    pub entries_epoch: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Claim {
@@ -3875,6 +3940,11 @@ pub struct GroupListing {
     /// Set for a queue.
     #[prost(message, optional, tag = "7")]
     pub queue: ::core::option::Option<QueueSummary>,
+    /// These two are as in GroupEntries.
+    #[prost(bytes = "bytes", tag = "8")]
+    pub entries_header: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "9")]
+    pub is_reserved: bool,
 }
 /// The records of a queue that were lent and are not done.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4528,6 +4598,88 @@ pub struct ForgetTaskResponse {
     #[prost(message, optional, tag = "2")]
     pub error: ::core::option::Option<Error>,
 }
+/// A list of entries is a sequence of these messages, each after its length as a varint.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GroupEntry {
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    /// Absent: the key is deleted.
+    #[prost(bytes = "bytes", optional, tag = "2")]
+    pub value: ::core::option::Option<::prost::bytes::Bytes>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GroupEntries {
+    /// Changes whenever the values are voided.
+    #[prost(uint64, tag = "1")]
+    pub epoch: u64,
+    /// Of the last write; 0: there was none.
+    #[prost(uint64, tag = "2")]
+    pub version: u64,
+    /// It is never voided.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub header: ::prost::bytes::Bytes,
+    /// A list of GroupEntry.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub values: ::prost::bytes::Bytes,
+    /// How long values reserve a group that has lost its last member.
+    #[prost(uint32, tag = "5")]
+    pub reservation_ms: u32,
+    /// The values of the last write were voided.
+    #[prost(bool, tag = "6")]
+    pub was_voided: bool,
+    /// There are values, and their reservation has not run out. Others are refused as if the group had members.
+    #[prost(bool, tag = "7")]
+    pub is_reserved: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadEntriesRequest {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadEntriesResponse {
+    /// Empty for an unknown group, and absent below feature level 5.
+    #[prost(message, optional, tag = "1")]
+    pub entries: ::core::option::Option<GroupEntries>,
+    #[prost(message, optional, tag = "2")]
+    pub error: ::core::option::Option<Error>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WriteEntriesRequest {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub member_id: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "3")]
+    pub member_epoch: u64,
+    /// Of the entries that the member has read.
+    #[prost(uint64, tag = "4")]
+    pub epoch: u64,
+    /// Higher than every version that the member has read or sent.
+    #[prost(uint64, tag = "5")]
+    pub version: u64,
+    /// The version to which the changes apply. Absent: they replace all values.
+    #[prost(uint64, optional, tag = "6")]
+    pub base_version: ::core::option::Option<u64>,
+    /// 1 KiB at most.
+    #[prost(bytes = "bytes", tag = "7")]
+    pub header: ::prost::bytes::Bytes,
+    /// A list of GroupEntry.
+    #[prost(bytes = "bytes", tag = "8")]
+    pub changes: ::prost::bytes::Bytes,
+    /// It is cut to an hour.
+    #[prost(uint32, tag = "9")]
+    pub reservation_ms: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WriteEntriesResponse {
+    /// False without an error: `base_version` is not the stored version, so the member has to send all values.
+    #[prost(bool, tag = "1")]
+    pub is_stored: bool,
+    /// CLAIM_FENCED if the values were voided or a later version is stored; UNKNOWN_MEMBER; GROUP_LIMIT.
+    #[prost(message, optional, tag = "2")]
+    pub error: ::core::option::Option<Error>,
+}
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum GroupState {
@@ -4957,7 +5109,7 @@ pub mod groups_client {
                 .insert(GrpcMethod::new("qute.v1.Groups", "ResetOffsets"));
             crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
         }
-        /// Deletes a group without members, with its offsets and tasks.
+        /// Deletes a group without members, with its offsets, tasks and entries.
         pub async fn delete_group(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteGroupRequest>,
@@ -5150,6 +5302,56 @@ pub mod groups_client {
             req.extensions_mut().insert(GrpcMethod::new("qute.v1.Groups", "ForgetTask"));
             crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
         }
+        /// What members have stored for their successors, from a coordinator with confirmed leadership.
+        pub async fn read_entries(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReadEntriesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReadEntriesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::unary::Codec;
+            let path = http::uri::PathAndQuery::from_static(
+                "/qute.v1.Groups/ReadEntries",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("qute.v1.Groups", "ReadEntries"));
+            crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
+        }
+        /// For a member: changes the entries of its group atomically. Any call may be repeated. Needs feature level 5.
+        pub async fn write_entries(
+            &mut self,
+            request: impl tonic::IntoRequest<super::WriteEntriesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::WriteEntriesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::unary::Codec;
+            let path = http::uri::PathAndQuery::from_static(
+                "/qute.v1.Groups/WriteEntries",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("qute.v1.Groups", "WriteEntries"));
+            crate::unary::decode_response(self.inner.unary(req.map(crate::unary::erase), path, codec).await?)
+        }
     }
 }
 /// Generated server implementations.
@@ -5225,7 +5427,7 @@ pub mod groups_server {
             tonic::Response<super::ResetOffsetsResponse>,
             tonic::Status,
         >;
-        /// Deletes a group without members, with its offsets and tasks.
+        /// Deletes a group without members, with its offsets, tasks and entries.
         async fn delete_group(
             &self,
             request: tonic::Request<super::DeleteGroupRequest>,
@@ -5311,6 +5513,22 @@ pub mod groups_server {
             let _ = request;
             Err(tonic::Status::unimplemented(""))
         }
+        /// What members have stored for their successors, from a coordinator with confirmed leadership.
+        async fn read_entries(
+            &self,
+            request: tonic::Request<super::ReadEntriesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReadEntriesResponse>,
+            tonic::Status,
+        >;
+        /// For a member: changes the entries of its group atomically. Any call may be repeated. Needs feature level 5.
+        async fn write_entries(
+            &self,
+            request: tonic::Request<super::WriteEntriesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::WriteEntriesResponse>,
+            tonic::Status,
+        >;
     }
     /// Consumer groups. A group lives in one partition of `__groups`, chosen with its name as the key
     /// (`__groups` never grows, so its ranges are equal); the leader of that partition is its coordinator. Every call but
@@ -6044,6 +6262,96 @@ pub mod groups_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ForgetTaskSvc(inner);
+                        let codec = crate::unary::Codec;
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/qute.v1.Groups/ReadEntries" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReadEntriesSvc<T: Groups>(pub Arc<T>);
+                    impl<
+                        T: Groups,
+                    > tonic::server::UnaryService<super::ReadEntriesRequest>
+                    for ReadEntriesSvc<T> {
+                        type Response = super::ReadEntriesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReadEntriesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Groups>::read_entries(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReadEntriesSvc(inner);
+                        let codec = crate::unary::Codec;
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(crate::unary::Handler::new(method), req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/qute.v1.Groups/WriteEntries" => {
+                    #[allow(non_camel_case_types)]
+                    struct WriteEntriesSvc<T: Groups>(pub Arc<T>);
+                    impl<
+                        T: Groups,
+                    > tonic::server::UnaryService<super::WriteEntriesRequest>
+                    for WriteEntriesSvc<T> {
+                        type Response = super::WriteEntriesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::WriteEntriesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Groups>::write_entries(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = WriteEntriesSvc(inner);
                         let codec = crate::unary::Codec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
