@@ -94,7 +94,7 @@
 //!
 //! # Partitions
 //!
-//! A record goes to the partition that it names, else to that of its key ([`TopicDescription::key_ranges`]), else to the
+//! A record goes to the partition that it names, else to that of its key ([`TopicDescription::partition_of`]), else to the
 //! least loaded one. You can also set a partitioner:
 //!
 //! ```no_run

@@ -185,6 +185,8 @@ class Client:
 def _partition_of(topic: cluster_pb2.TopicInfo, key: bytes | None) -> int:
     if key is None:
         return random.randrange(len(topic.partitions))
+    if topic.config.get("partitioner", "auto") not in ("auto", "ranges"):
+        raise ValueError(f"this client lacks the partitioner {topic.config['partitioner']} of {topic.name}")
     key_hash = mmh3.hash(key, seed=0, signed=False)
     return max((it.first_key_hash, it.partition) for it in topic.partitions if it.first_key_hash <= key_hash)[1]
 

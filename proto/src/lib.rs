@@ -57,7 +57,7 @@ pub mod v1 {
 /// Broker to broker, package `qute.internal.v1`, and the format of commit metadata.
 #[cfg_attr(not(qute_internal_docs), doc(hidden))]
 pub mod internal {
-    pub use crate::commit_metadata::{CommitMetadata, Field, OutputMarks, Plan, Spread};
+    pub use crate::commit_metadata::{CommitMetadata, Field, Layout, OutputMarks, Plan, Spread};
     pub use v1::*;
 
     /// Generated code; used through [`super::internal`].

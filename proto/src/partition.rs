@@ -10,12 +10,15 @@
 //! ```
 //!
 //! A new topic has equal ranges. A new partition takes the upper half of the widest range, so that no key moves
-//! between the partitions that exist already.
+//! between the partitions that exist already. A topic can name another partitioner, which ignores the ranges.
 
+mod partitioner;
 mod sources;
 
 use std::collections::BTreeMap;
 
+#[doc(hidden)]
+pub use partitioner::{Partitioner, crc32_partition_of, murmur2_partition_of};
 pub use sources::{Barrier, KeySource};
 
 /// Maximum partitions per topic.

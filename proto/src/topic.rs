@@ -50,6 +50,10 @@ pub const HISTORY_MS: &str = "history_ms";
 #[doc(hidden)]
 pub const REQUIRE_KEYS: &str = "require_keys";
 
+/// The topic setting that names the partitioner of all its writers.
+#[doc(hidden)]
+pub const PARTITIONER: &str = "partitioner";
+
 /// The topic setting that names the groups for which retention waits.
 #[doc(hidden)]
 pub const RETENTION_GROUPS: &str = "retention_groups";

@@ -6,8 +6,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::builder::TypedValueParser as _;
-use clap::{Arg, Args, ValueEnum};
+use clap::parser::ValueSource;
+use clap::{Arg, ArgMatches, Args, Command, FromArgMatches, ValueEnum};
 use qute_client::KafkaPartitioner;
+use qute_proto::partition::Partitioner;
 
 use super::extended::flags_of;
 use crate::exit::CommandError;
@@ -202,10 +204,48 @@ pub enum KeyPartitioner {
 pub(crate) struct KeyOptions {
     /// Place keys as Kafka's clients do: murmur2 (Java, kafka-python, aiokafka, kafkajs) or crc32 (librdkafka)
     #[arg(long, value_name = "HASH", value_parser = kafka_partitioner)]
-    pub(crate) kafka_partitioner: Option<KafkaPartitioner>,
+    kafka_partitioner: Option<KafkaPartitioner>,
+    #[command(flatten)]
+    given: PartitionerGiven,
+}
+
+// Tells `--partitioner ranges` from its default, which the released field cannot.
+#[derive(Clone, Copy, Debug, Default)]
+struct PartitionerGiven(bool);
+
+impl FromArgMatches for PartitionerGiven {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        Ok(Self(
+            matches.value_source("partitioner") == Some(ValueSource::CommandLine),
+        ))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        *self = Self::from_arg_matches(matches)?;
+        Ok(())
+    }
+}
+
+impl Args for PartitionerGiven {
+    fn augment_args(command: Command) -> Command {
+        command
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        command
+    }
 }
 
 impl KeyOptions {
+    /// The partitioner that one of the two flags asks for.
+    pub(crate) fn asked(self, flag: KeyPartitioner) -> Option<Partitioner> {
+        let of_flag = match flag {
+            KeyPartitioner::Ranges => self.given.0.then_some(Partitioner::Ranges),
+            KeyPartitioner::Remainder => Some(Partitioner::Remainder),
+        };
+        self.kafka_partitioner.map(Partitioner::from).or(of_flag)
+    }
+
     pub(super) fn flags(conflicts: &[&'static str]) -> Vec<Arg> {
         let flags = flags_of::<Self>().into_iter();
         flags.map(|it| it.conflicts_with_all(conflicts)).collect()

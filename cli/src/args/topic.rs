@@ -16,6 +16,7 @@ const SETTINGS_HELP: &str = "Settings:\n  \
     cleanup           delete, or compact: keep the latest value of each key (`qute topic compact`)\n  \
     auto_compact      true or false: whether `qute agent` compacts it; true in new clusters\n  \
     history_ms        how long a table keeps every record, also for Kafka's consumers; or off\n  \
+    partitioner       of all writers: ranges, murmur2 (Java), crc32 (librdkafka), remainder; or auto\n  \
     require_keys      true or false: whether the Kafka gateway refuses records without a key\n  \
     durability        disk\n  \
     timestamp         create\n  \

@@ -3,14 +3,14 @@
 use std::os::unix::ffi::OsStrExt as _;
 
 use qute_client::KeyRanges;
-use qute_proto::partition::remainder_partition_of;
+use qute_proto::partition::Partitioner;
 use serde::Serialize;
 
-use crate::args::{Global, KeyOptions, KeyPartitioner, Output, PartitionOf};
+use crate::args::{Global, KeyOptions, Output, PartitionOf};
 use crate::commands::topic::described_topic;
 use crate::connection::connect;
 use crate::exit::{CommandError, Exit};
-use crate::output::{self, Report, print_text};
+use crate::output::{self, Report, print_text, say};
 use crate::text::record_json::Binary;
 
 #[derive(Serialize)]
@@ -44,27 +44,36 @@ pub(crate) async fn run_with(
     global: &Global,
 ) -> Result<Exit, CommandError> {
     let key = args.key.as_bytes();
-    let ranges = match &args.topic {
+    let (named, ranges) = match &args.topic {
         Some(topic) => {
-            described_topic(&connect(global).await?, topic)
-                .await?
-                .key_ranges
+            let topic = described_topic(&connect(global).await?, topic).await?;
+            (Partitioner::of(&topic.config), topic.key_ranges)
         }
-        None => KeyRanges::equal(args.partitions.unwrap_or_default()),
+        None => (None, KeyRanges::equal(args.partitions.unwrap_or_default())),
     };
+    let partitioner = choose(named, options.asked(args.partitioner)).unwrap_or_default();
     let place = Place {
         key: Binary(key),
         partitions: ranges.partitions(),
-        partition: match args.partitioner {
-            _ if let Some(rule) = options.kafka_partitioner => {
-                rule.partition_of(key, ranges.partitions())
-            }
-            KeyPartitioner::Ranges => ranges.partition_of(key),
-            KeyPartitioner::Remainder => remainder_partition_of(key, ranges.partitions()),
-        },
+        partition: partitioner.partition_of(key, &ranges),
     };
     match global.output {
         Output::Json | Output::Jsonl => output::print(&place, global.output),
         Output::Table | Output::Raw => print_text(&format!("{}\n", place.partition)),
     }
+}
+
+/// The partitioner that a topic names comes before that of a flag, as it does in producers.
+pub(super) fn choose(
+    named: Option<Partitioner>,
+    asked: Option<Partitioner>,
+) -> Option<Partitioner> {
+    if let Some((named, asked)) = named.zip(asked)
+        && named != asked
+    {
+        say(format_args!(
+            "warning: the topic has partitioner={named}, which is used instead of {asked}"
+        ));
+    }
+    named.or(asked)
 }

@@ -135,6 +135,11 @@ fn binary<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Bytes>, D
 /// # Errors
 /// What is wrong, and in which column.
 pub fn parse(line: &[u8]) -> Result<ParsedRecord, String> {
+    parse_any(line).map(|(record, _)| record)
+}
+
+/// As [`parse`], and says whether the record comes from one of Kafka's tools.
+pub(crate) fn parse_any(line: &[u8]) -> Result<(ParsedRecord, bool), String> {
     if line == b"[" {
         return Err("it is no JSON object, but an array that is never closed".to_owned());
     }
@@ -144,13 +149,16 @@ pub fn parse(line: &[u8]) -> Result<ParsedRecord, String> {
     }
     let read: InputRecord = match serde_json::from_slice(line) {
         Ok(read) => read,
-        Err(error) => return super::kafka_json::parse(line).unwrap_or_else(|| Err(reason(error))),
+        Err(error) => {
+            let record = super::kafka_json::parse(line).unwrap_or_else(|| Err(reason(error)))?;
+            return Ok((record, true));
+        }
     };
     let timestamp = read
         .timestamp_ms
         .map(|ms| from_unix_ms(ms).ok_or("`timestamp_ms` is no time"));
     let headers = read.headers.into_iter().flatten();
-    Ok(ParsedRecord {
+    let record = ParsedRecord {
         partition: read.partition,
         timestamp: timestamp.transpose()?,
         key: read.key,
@@ -161,7 +169,8 @@ pub fn parse(line: &[u8]) -> Result<ParsedRecord, String> {
                 value: it.value,
             })
             .collect(),
-    })
+    };
+    Ok((record, false))
 }
 
 #[cfg(test)]

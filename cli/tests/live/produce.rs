@@ -285,3 +285,55 @@ async fn import_reads_the_usual_forms_and_joined_files_and_warns_of_moved_keys()
         .await
         .says("a position of the original does not fit");
 }
+
+/// Among three partitions, the key `k3` belongs to 1 by murmur2, and to 2 by CRC-32.
+#[tokio::test(flavor = "multi_thread")]
+async fn dump_of_kafka_keeps_its_partitions_and_writers_follow_the_partitioner_of_the_topic() {
+    use crate::failover::feed;
+    use crate::work::{line, ok};
+
+    let cluster = one().await;
+    cluster.create_topic("t", 3).await.unwrap();
+    let import = async |flags: &str, original: u32, expected: u32| {
+        let words = format!("produce t --input jsonl --output jsonl{flags}");
+        let dump = format!(
+            r#"{{"topic":"x","partition":{original},"offset":7,"key":"k3","payload":"v"}}"#
+        );
+        let output = feed(&cluster, &words, &dump).await.expect(0);
+        assert_eq!(output.json()["partition"], expected, "{flags} {original}");
+        output
+    };
+    let by_ranges = qute_client::partition_of(b"k3", 3);
+    let other = if by_ranges == 1 { 2 } else { 1 };
+    import("", other, other).await.says("--set partitioner=");
+    import("", 0, 0).await.says("as many as in Kafka");
+    import("", 4, 1).await.says("has no partition 4");
+    import(" --partitioner ranges", other, by_ranges).await;
+    import(" --kafka-partitioner crc32", 1, 2).await;
+
+    ok(&cluster, "topic alter t --set partitioner=murmur2")
+        .await
+        .says("stored records stay");
+    assert!(!import("", 1, 1).await.err.contains("warning"));
+    import("", 2, 1).await.says("--keep-partitions");
+    import(" --keep-partitions", 2, 2).await;
+    import(" --kafka-partitioner crc32", 1, 1)
+        .await
+        .says("instead of crc32");
+    line(&cluster, "topic add-partitions t 4")
+        .await
+        .expect(1)
+        .says("--unordered");
+    let mirror = format!("mirror t -e --prefix dr. --to {}", cluster.bootstrap());
+    for (name, partition) in [("murmur2", "1\n"), ("crc32", "2\n")] {
+        ok(&cluster, &format!("topic alter t --set partitioner={name}")).await;
+        ok(&cluster, &mirror).await;
+        assert_eq!(
+            ok(&cluster, "partition-of k3 -t dr.t").await.text(),
+            partition
+        );
+    }
+    ok(&cluster, "topic add-partitions t 4 --unordered")
+        .await
+        .says("half of the keys or more");
+}

@@ -126,7 +126,8 @@ class BaseClient(Generic[ConsumerT]):
             compression: The codec of batches. Default none.
             delivery_timeout: Limits a write, with its retries. Default 120 s.
             create_topics: A write creates its missing topic with so many partitions. By default it fails.
-            kafka_partitioner: Place keys as Kafka's Java client ("murmur2") or librdkafka ("crc32") does.
+            kafka_partitioner: Place keys as Kafka's Java client ("murmur2") or librdkafka ("crc32") does, in topics
+                whose setting `partitioner` names none.
         """
         _host.refuse_green_threads()
         variables = _settings.variables(

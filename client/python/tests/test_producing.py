@@ -86,6 +86,9 @@ def test_threads_share_a_new_client(cluster, topic):
 def test_kafka_partitioners_place_a_key_as_kafka_does(qute_cluster, partitioner, hashed):
     qute_cluster.create_topic("keys", partitions=31)
     assert qute_cluster.client(kafka_partitioner=partitioner).send("keys", key="foobar").partition == hashed % 31
+    client = qute_cluster.client()
+    client.create_topic("named", partitions=31, config={"partitioner": partitioner})
+    assert client.send("named", key="foobar").partition == hashed % 31
 
 
 def test_a_record_that_is_too_large_fails_alone(qute, topic):

@@ -26,8 +26,8 @@ impl Client {
     /// releases below feature level 4.
     ///
     /// # Errors
-    /// Those of [`Client::add_partitions`]; [`ErrorKind::Invalid`] below feature level 4. After a [`ErrorKind::Timeout`]
-    /// the cluster goes on by itself.
+    /// Those of [`Client::add_partitions`]; [`ErrorKind::Invalid`] below feature level 4, and if the topic names another
+    /// `partitioner` than `ranges`. After a [`ErrorKind::Timeout`] the cluster goes on by itself.
     ///
     /// # Cancel safety
     /// A dropped call may have added the partitions; calling it again is safe, and waits for them.
@@ -36,8 +36,9 @@ impl Client {
         let end = env::deadline(self.shared.config.call_timeout) + FENCE_DELAY_MAX;
         let step = || end.min(env::deadline(self.shared.config.call_timeout));
         let topic = self.incarnation(name, step()).await?;
-        let is_possible =
-            (topic.partitions()..=PARTITIONS_MAX).contains(&partitions) && !topic.is_compacted;
+        let is_possible = (topic.partitions()..=PARTITIONS_MAX).contains(&partitions)
+            && !topic.is_compacted
+            && topic.partitioner.unwrap_or_default().can_grow_in_order();
         if is_possible {
             self.until_barriers(&topic, end).await?;
         }

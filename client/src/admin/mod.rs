@@ -213,6 +213,17 @@ pub struct TopicDescription {
     pub config: BTreeMap<String, String>,
 }
 
+impl TopicDescription {
+    /// The partition of a key: by the topic's setting `partitioner`, or by its key ranges if that names none.
+    #[must_use]
+    pub fn partition_of(&self, key: &[u8]) -> u32 {
+        let named = qute_proto::partition::Partitioner::of(&self.config);
+        named
+            .unwrap_or_default()
+            .partition_of(key, &self.key_ranges)
+    }
+}
+
 /// The liveness state of a broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BrokerState {

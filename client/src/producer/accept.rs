@@ -278,13 +278,19 @@ impl Inner {
         }
     }
 
-    /// S36: partitions can have been added while the record waited. Returns false if its key has left this queue.
+    /// S36: partitions can have been added while the record waited. Returns false if its key has left this queue, or may have.
     fn renew_route(&self, record: &mut Outgoing, topic: &Topic, queue: &PartitionQueue) -> bool {
         let newest = self.shared.routing.known_topic(&topic.name);
-        let newest = newest.filter(|it| it.id == topic.id && record.routed_by != 0);
+        let newest = newest.filter(|it| it.id == topic.id);
         let Some((newest, key)) = newest.zip(record.record.key.as_deref()) else {
             return true;
         };
+        if newest.partitioner != topic.partitioner {
+            return false;
+        }
+        if record.routed_by == 0 {
+            return true;
+        }
         record.routed_by = newest.partitions();
         newest.key_ranges.partition_of(key) == queue.partition.partition
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use qute_proto::batch::{BATCH_BYTES_MAX, BatchError, Codec};
-use qute_proto::partition::{KeyRanges, remainder_partition_of};
+use qute_proto::partition::{KeyRanges, Partitioner};
 
 use super::KafkaPartitioner;
 use crate::admin::TopicSpec;
@@ -43,7 +43,9 @@ pub struct ProducerConfig {
     /// Refuses a record whose [`Record::deliver_at`] lies beyond its topic's `retention_ms`, unless the topic has
     /// `retention_groups`. By default it is stored, with a warning.
     pub refuse_delays_beyond_retention: bool,
-    pub(super) partitioner: Partitioner,
+    pub(super) partitioner: CustomPartitioner,
+    /// For topics that name no partitioner.
+    pub(super) fallback_partitioner: Option<Partitioner>,
     pub(crate) hooks: Hooks,
 }
 
@@ -95,9 +97,9 @@ type ChoosePartition = dyn Fn(&Record, &KeyRanges) -> Option<u32> + Send + Sync;
 
 /// The program's own choice of partitions, if it has one.
 #[derive(Clone, Default)]
-pub(super) struct Partitioner(pub(super) Option<Arc<ChoosePartition>>);
+pub(super) struct CustomPartitioner(pub(super) Option<Arc<ChoosePartition>>);
 
-impl fmt::Debug for Partitioner {
+impl fmt::Debug for CustomPartitioner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self.0 {
             Some(_) => "the program's",
@@ -117,7 +119,8 @@ impl Default for ProducerConfig {
             in_flight_max: 5,
             create_topics: None,
             refuse_delays_beyond_retention: false,
-            partitioner: Partitioner::default(),
+            partitioner: CustomPartitioner::default(),
+            fallback_partitioner: None,
             hooks: Hooks::default(),
         }
     }
@@ -184,38 +187,40 @@ impl ProducerConfig {
     /// `None` leaves the choice to the client: by the key if there is one, else the least loaded partition.
     ///
     /// The order of a key's records is kept only if they all go to one partition, so the choice should depend on the
-    /// key alone. The function must not block.
+    /// key alone. The function must not block. Its choice overrides the topic's setting `partitioner`.
     #[must_use]
     pub fn partitioner(
         mut self,
         choose: impl Fn(&Record, &KeyRanges) -> Option<u32> + Send + Sync + 'static,
     ) -> Self {
-        self.partitioner = Partitioner(Some(Arc::new(choose)));
+        self.partitioner = CustomPartitioner(Some(Arc::new(choose)));
+        self.fallback_partitioner = None;
         self
     }
 
-    /// Chooses the partition of a key by [`remainder_partition_of`] instead of the topic's key ranges, as 0.1.0 at
+    /// Chooses the partition of a key by [`crate::remainder_partition_of`] instead of the topic's key ranges, as 0.1.0 at
     /// feature level 1 does. Use it for topics that it has written to, so that each key stays in its partition.
     ///
-    /// It applies to all topics of the producer, and replaces a [`partitioner`](Self::partitioner). Adding partitions
-    /// moves most keys.
+    /// It applies to the topics whose setting `partitioner` names none, and replaces a [`partitioner`](Self::partitioner).
+    /// Adding partitions moves most keys.
     #[must_use]
     pub fn remainder_partitioner(self) -> Self {
-        self.partitioner(|record, ranges| {
-            let key = record.key.as_deref()?;
-            Some(remainder_partition_of(key, ranges.partitions()))
-        })
+        self.fallback(Partitioner::Remainder)
     }
 
     /// Chooses the partition of a key as Kafka's clients do. Use it for topics that they write to as well.
     ///
-    /// It applies to all topics of the producer, and replaces a [`partitioner`](Self::partitioner). Adding partitions
-    /// moves most keys.
+    /// It applies to the topics whose setting `partitioner` names none, and replaces a [`partitioner`](Self::partitioner).
+    /// Adding partitions moves most keys.
     #[must_use]
     pub fn kafka_partitioner(self, rule: KafkaPartitioner) -> Self {
-        self.partitioner(move |record, ranges| {
-            Some(rule.partition_of(record.key.as_deref()?, ranges.partitions()))
-        })
+        self.fallback(rule.into())
+    }
+
+    fn fallback(mut self, partitioner: Partitioner) -> Self {
+        self.partitioner = CustomPartitioner::default();
+        self.fallback_partitioner = Some(partitioner);
+        self
     }
 
     /// Adds an interceptor to this producer, inside those of the client; see [`Interceptor`] for the order.

@@ -5,7 +5,7 @@
 //! one batch. A frozen broker acknowledges nothing, so what waits there keeps further records away.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
@@ -13,8 +13,10 @@ use qute_env::collections::HashMap;
 use qute_env::random::random;
 use qute_proto::batch::BatchError;
 use qute_proto::ids::TopicId;
+use qute_proto::partition::Partitioner;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use tracing::warn;
 
 use super::accept::{Inner, Outgoing};
 use super::config::TopicTemplate;
@@ -27,6 +29,7 @@ use crate::error::{Code, Error, Result};
 use crate::net::Backoff;
 use crate::record::TopicPartition;
 use crate::routing::{Routing, Topic, TopicsInUse};
+use crate::trace;
 
 /// A run ends after this time, however little was written: few records are spread, too.
 const RUN_MAX: Duration = Duration::from_millis(250);
@@ -49,6 +52,7 @@ pub(super) struct TopicQueues {
     /// By partition; made when first used.
     queues: RwLock<Vec<Option<Arc<PartitionQueue>>>>,
     run: Mutex<KeylessRun>,
+    partitioner_warning: Once,
 }
 
 /// Records without a key that go to one partition.
@@ -91,6 +95,7 @@ impl ProducerTopics {
             topic: Arc::clone(topic),
             in_use: TopicsInUse::of(routing, &topic.name),
             queues: RwLock::default(),
+            partitioner_warning: Once::new(),
             run: Mutex::new(KeylessRun {
                 // Several producers do not all begin with the same one.
                 partition: random::<u32>() % topic.partitions().max(1),
@@ -175,14 +180,19 @@ impl TopicQueues {
         let given = record.record.partition;
         let keys = &topic.key_ranges;
         let partitioner = || (producer.config.partitioner.0.as_ref()?)(&record.record, keys);
-        let by_key = || Some(keys.partition_of(record.record.key.as_deref()?));
+        let rule = self.partitioner(producer, topic);
+        let by_key = || Some(rule.partition_of(record.record.key.as_deref()?, keys));
         let chosen = given.or_else(partitioner);
         match chosen.or_else(by_key) {
             Some(partition) if partition >= count => Err(unknown_partition(topic, partition)),
             Some(partition) => Ok(Choice {
                 partition,
                 any: false,
-                routed_by: if chosen.is_none() { count } else { 0 },
+                routed_by: if chosen.is_none() && rule == Partitioner::Ranges {
+                    count
+                } else {
+                    0
+                },
             }),
             None => Ok(Choice {
                 partition: self.run(producer, topic, record.bytes),
@@ -190,6 +200,19 @@ impl TopicQueues {
                 routed_by: 0,
             }),
         }
+    }
+
+    /// The topic's partitioner comes first, because that of a producer is for all of its topics.
+    fn partitioner(&self, producer: &Inner, topic: &Topic) -> Partitioner {
+        let fallback = producer.config.fallback_partitioner;
+        if let Some((named, own)) = topic.partitioner.zip(fallback)
+            && named != own
+        {
+            self.partitioner_warning.call_once(|| {
+                warn!(target: trace::PRODUCE, topic = &*topic.name, "the topic has partitioner={named}, which is used instead of the producer's {own}");
+            });
+        }
+        topic.partitioner.or(fallback).unwrap_or_default()
     }
 
     /// The partition of the present run, or of a new one if that is over.

@@ -5,8 +5,9 @@
 
 use std::collections::BTreeMap;
 
+use qute_proto::partition::Partitioner;
 use qute_proto::topic::{
-    AUTO_COMPACT, HISTORY_MS, KAFKA_PREFIX, REQUIRE_KEYS, auto_compact, is_compacted,
+    AUTO_COMPACT, HISTORY_MS, KAFKA_PREFIX, PARTITIONER, REQUIRE_KEYS, auto_compact, is_compacted,
     log_retention_ms,
 };
 
@@ -51,6 +52,17 @@ impl Consent {
         exported
     }
 
+    /// A warning if [`Self::import`] drops a setting that writers depend on.
+    #[must_use]
+    pub fn import_warning(
+        self,
+        topic: &str,
+        exported: &BTreeMap<String, String>,
+    ) -> Option<String> {
+        let named = Partitioner::of(exported)?;
+        (!self.can_be_given() && named != Partitioner::Ranges).then(|| format!("topic {topic} cannot get partitioner={named} below feature level 5: its records keep their partitions, but each of its producers needs that partitioner as an option"))
+    }
+
     /// The settings that mean the same in this cluster as the exported ones, as far as its feature level allows.
     #[must_use]
     pub fn import(self, exported: &BTreeMap<String, String>) -> BTreeMap<String, String> {
@@ -58,7 +70,7 @@ impl Consent {
         let mut config = exported.clone();
         config.retain(|key, _| self.can_be_given() || !key.starts_with(KAFKA_PREFIX));
         if !self.can_be_given() {
-            config.retain(|key, _| key != HISTORY_MS && key != REQUIRE_KEYS);
+            config.retain(|key, _| key != HISTORY_MS && key != REQUIRE_KEYS && key != PARTITIONER);
             let kept_ms = log_retention_ms(exported);
             if kept_ms != log_retention_ms(&config) {
                 config.extend(kept_ms.map(|it| ("retention_ms".to_owned(), it.to_string())));
@@ -85,10 +97,12 @@ mod tests {
             ("retention_ms", "5"),
             (HISTORY_MS, "9"),
             (REQUIRE_KEYS, "true"),
+            (PARTITIONER, "crc32"),
         ];
         let table = BTreeMap::from(settings.map(|(key, value)| (key.to_owned(), value.to_owned())));
         let copy = Consent::default().import(&table);
         assert_eq!(Vec::from_iter(copy.into_values()), ["compact", "9"]);
+        assert!(Consent::default().import_warning("t", &table).is_some());
     }
 
     #[test]

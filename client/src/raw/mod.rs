@@ -26,6 +26,7 @@ use std::sync::Arc;
 
 use qute_proto::batch::BatchView;
 use qute_proto::ids::{ClusterId, TopicId};
+use qute_proto::partition::{KeyRanges, Partitioner};
 use qute_proto::v1;
 use tokio::time::Instant;
 
@@ -117,6 +118,26 @@ impl Topic {
         shared.routing.first_view(deadline).await?;
         let known = shared.routing.topic_by_controller(name, deadline).await?;
         Ok(Self { shared, known })
+    }
+
+    /// The topic as a producer would find it, which needs no controller.
+    pub async fn for_writing(client: &Client, name: &str) -> Result<Self> {
+        let shared = Arc::clone(&client.shared);
+        let deadline = env::deadline(shared.config.call_timeout);
+        let known = shared.routing.topic(name, deadline).await?;
+        Ok(Self { shared, known })
+    }
+
+    /// The partitioner that it names.
+    #[must_use]
+    pub fn partitioner(&self) -> Option<Partitioner> {
+        self.known.partitioner
+    }
+
+    /// The ranges of its partitions.
+    #[must_use]
+    pub fn key_ranges(&self) -> &KeyRanges {
+        &self.known.key_ranges
     }
 
     /// Its name.

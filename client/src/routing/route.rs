@@ -325,6 +325,7 @@ mod tests {
             retention_groups: Vec::new(),
             is_compacted: false,
             is_linked: false,
+            partitioner: None,
             batch_bytes: usize::MAX,
             settings: Default::default(),
             key_ranges: KeyRanges::equal(1),

@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use qute_proto::batch::RECORD_BYTES_MAX;
 use qute_proto::ids::{BrokerId, ClusterId, TopicId};
-use qute_proto::partition::{Barrier, KeyRanges, KeySource};
+use qute_proto::partition::{Barrier, KeyRanges, KeySource, Partitioner};
 use qute_proto::v1;
 
 use crate::error::{Code, Error, Result};
@@ -62,6 +62,8 @@ pub(crate) struct Topic {
     pub(crate) internal: bool,
     /// Which partition each key belongs to.
     pub(crate) key_ranges: KeyRanges,
+    /// `None` leaves the choice to each producer.
+    pub(crate) partitioner: Option<Partitioner>,
     /// The size of its largest record: key, value and headers.
     pub(crate) record_bytes_max: usize,
     /// `None`: records are not deleted by age.
@@ -95,6 +97,7 @@ impl Topic {
             retention_groups: Vec::new(),
             is_compacted: false,
             is_linked: false,
+            partitioner: None,
             batch_bytes: usize::MAX,
             settings: Default::default(),
             leaders: vec![None],
@@ -602,6 +605,7 @@ fn read_topic(info: &v1::TopicInfo, base: Option<&Topic>) -> Result<Topic> {
             .collect(),
         is_compacted: qute_proto::topic::is_compacted(&info.config),
         is_linked: !info.table_id.is_empty(),
+        partitioner: Partitioner::of(&info.config),
         batch_bytes: info
             .config
             .get("batch_bytes")

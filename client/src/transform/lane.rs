@@ -7,15 +7,15 @@
 //! Invariants (S32):
 //! - Results leave in the order of their inputs. A dead letter is stored before its input stops being handled.
 //! - A result leaves only under a plan that is stored, and only if the plan being stored sends it to the same place.
-//! - Added partitions are used only for inputs that no holder can have routed: behind this one's last, and behind the
-//!   limit of its predecessors.
+//! - Added partitions and another partitioner are used only for inputs that no holder can have routed: behind this one's
+//!   last, and behind the limit of its predecessors.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use qute_env::Threshold;
 use qute_proto::ids::{PartitionId, TopicId};
-use qute_proto::internal::{Plan, Spread};
+use qute_proto::internal::{Layout, Plan, Spread};
 use tokio::time::Instant;
 
 use super::Output;
@@ -145,30 +145,40 @@ impl<T> Lane<T> {
     pub(super) fn propose(
         &mut self,
         topics: &OutputTopics,
-        acknowledged: impl FnOnce() -> u64,
+        acknowledged: impl Fn() -> u64,
         now: Instant,
     ) -> Option<&Plan> {
         let is_short = self.input_end > 0 && self.input_end + self.margin / 2 > self.stored.limit;
         let has_changed = |id: &TopicId| {
-            let spread = self.stored.topics.get(id);
-            spread.is_none_or(|it| it.next.is_none() && it.partitions < topics.partitions(*id))
+            let known = topics.layout(*id);
+            self.stored.topics.get(id).is_none_or(|it| match it.next {
+                None => successor(it.layout, known).is_some(),
+                // Added partitions can wait for the next limit, but keys should not.
+                Some((from, next)) => {
+                    next.partitioner != known.partitioner && from <= acknowledged()
+                }
+            })
         };
         if self.proposed.is_some() || !(is_short || self.topics.iter().any(has_changed)) {
             return None;
         }
         let (mut plan, acknowledged) = (self.stored.clone(), acknowledged());
         for id in &self.topics {
-            let partitions = topics.partitions(*id);
-            let spread = plan.topics.entry(*id).or_insert(Spread {
-                partitions,
-                next: None,
-            });
-            if let Some((_, partitions)) = spread.next.take_if(|(from, _)| *from <= acknowledged) {
-                spread.partitions = partitions;
+            let layout = topics.layout(*id);
+            let spread = plan
+                .topics
+                .entry(*id)
+                .or_insert(Spread { layout, next: None });
+            if let Some((_, next)) = spread.next.take_if(|(from, _)| *from <= acknowledged) {
+                spread.layout = next;
             }
-            if spread.next.is_none() && spread.partitions < partitions {
-                qute_env::reached("transform.partitions_added");
-                spread.next = Some((self.routed_end, partitions));
+            if spread.next.is_none()
+                && let Some(next) = successor(spread.layout, layout)
+            {
+                if spread.layout.partitions < next.partitions {
+                    qute_env::reached("transform.partitions_added");
+                }
+                spread.next = Some((self.routed_end, next));
             }
         }
         if is_short {
@@ -187,9 +197,20 @@ impl<T> Lane<T> {
         let proposed = self.proposed.as_ref()?;
         let ended = self.stored.topics.iter().filter_map(|(id, before)| {
             let (from, _) = before.next?;
-            (proposed.topics.get(id)?.partitions != before.partitions).then_some(from)
+            (proposed.topics.get(id)?.layout != before.layout).then_some(from)
         });
         ended.max()
+    }
+
+    /// The topics that get another partitioner in the proposed plan, each with the first input for which it holds.
+    pub(super) fn partitioner_changes(&self) -> Vec<(TopicId, u64)> {
+        let spreads = self.proposed.iter().flat_map(|it| &it.topics);
+        let changes = spreads.filter_map(|(id, spread)| {
+            let (from, next) = spread.next?;
+            let is_new = self.stored.topics.get(id) != Some(spread);
+            (is_new && next.partitioner != spread.layout.partitioner).then_some((*id, from))
+        });
+        changes.collect()
     }
 
     pub(super) fn plan_stored(&mut self) {
@@ -213,17 +234,17 @@ impl<T> Lane<T> {
             places.clear();
             for result in &first.get().as_ref()?.1 {
                 let (topic, input) = (result.topic.id, result.input);
-                let partitions = self.stored.partitions(topic, input)?;
+                let layout = self.stored.layout(topic, input)?;
                 if self
                     .proposed
                     .as_ref()
-                    .is_some_and(|it| it.partitions(topic, input) != Some(partitions))
+                    .is_some_and(|it| it.layout(topic, input) != Some(layout))
                 {
                     return None;
                 }
                 let record = &result.record.record;
                 let Some(partition) =
-                    topics.partition_of(topic, partitions, record, (self.partition, input))
+                    topics.partition_of(topic, layout, record, (self.partition, input))
                 else {
                     return Some(topic);
                 };
@@ -268,4 +289,13 @@ impl<T> Lane<T> {
             .flatten()
             .map(|(ack, _)| ack)
     }
+}
+
+/// The layout to change to, if any. A predecessor can have known more partitions.
+fn successor(planned: Layout, known: Layout) -> Option<Layout> {
+    let next = Layout {
+        partitions: planned.partitions.max(known.partitions),
+        ..known
+    };
+    (next != planned).then_some(next)
 }

@@ -1,6 +1,6 @@
 //! S32 for [`Lane`]: a holder and its deposed predecessor against a model of the coordinator and the output partitions.
 //!
-//! Handlers finish in any order, answers get lost, and partitions are added, of which each holder learns in its own time.
+//! Handlers finish in any order, answers get lost, partitions are added and the partitioner changes, of which each holder learns in its own time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,6 +8,7 @@ use std::sync::Arc;
 use proptest::prelude::*;
 use qute_proto::ids::{PartitionId, ProducerId};
 use qute_proto::internal::Plan;
+use qute_proto::partition::Partitioner;
 
 use super::Output;
 use super::lane::Lane;
@@ -38,6 +39,7 @@ enum Step {
     Commit,
     Refresh,
     Grow,
+    Partitioner(Partitioner),
     TakeOver,
 }
 
@@ -138,6 +140,7 @@ impl Model {
                 self.topic.leaders.push(None);
                 self.topic.key_ranges.grow_to(self.topic.partitions());
             }
+            Step::Partitioner(named) => self.topic.partitioner = Some(named),
             Step::TakeOver => self.take_over(),
             _ => {}
         }
@@ -259,6 +262,7 @@ fn steps() -> impl Strategy<Value = Step> {
         1 => Just(Step::Commit),
         3 => Just(Step::Refresh),
         1 => Just(Step::Grow),
+        1 => (0..4_usize).prop_map(|at| Step::Partitioner(Partitioner::ALL[at])),
         1 => Just(Step::TakeOver),
     ]
 }
@@ -303,4 +307,34 @@ async fn other_partition_for_the_input_below_a_mark_is_noticed_before_and_after_
             BTreeSet::from([STRIDE])
         );
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn keyed_results_follow_each_change_of_the_partitioner() {
+    let mut model = Model::new();
+    (0..6).for_each(|_| model.step(0, Step::Grow));
+    for rule in Partitioner::ALL.into_iter().rev() {
+        let first = model.holders[0].next;
+        model.step(0, Step::Partitioner(rule));
+        // A change and a new limit can take a plan each.
+        for step in [Step::Refresh, Step::StorePlan, Step::ConfirmPlan] {
+            model.step(0, step);
+        }
+        (0..4).for_each(|_| model.work());
+        model.flush();
+        let mut keyed = 0;
+        for (place, (_, log)) in &model.logs {
+            for (input, number) in log.iter().filter(|it| it.0 >= first && it.1 > 0) {
+                let key = format!("{input} {number}");
+                assert_eq!(
+                    place.partition,
+                    rule.partition_of(key.as_bytes(), &model.topic.key_ranges),
+                    "{rule}"
+                );
+                keyed += 1;
+            }
+        }
+        assert_eq!(keyed, 3, "{rule}");
+    }
+    model.check();
 }

@@ -395,6 +395,14 @@ impl<T> Outlet<T> {
                 return;
             }
             let (partitions, text) = (Arc::clone(&self.partitions), plan.to_string());
+            for (output, offset) in lane.partitioner_changes() {
+                if let Some((claim, output)) = partitions.claim(id).zip(self.topics.get(output)) {
+                    warn!(
+                        target: trace::PRODUCE, topic = &*claim.topic, partition = claim.id.partition, offset, output = &*output.name,
+                        "the output has another partitioner: it applies from this input on, since results of earlier ones may be stored already"
+                    );
+                }
+            }
             if let Some(first) = lane.first_planned_input() {
                 partitions.with_outputs(id, lane_id.1, |it| {
                     it.first_input = it.first_input.max(first)

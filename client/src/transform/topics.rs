@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use qute_proto::ids::TopicId;
-use qute_proto::partition::KeyRanges;
+use qute_proto::internal::Layout;
+use qute_proto::partition::{KeyRanges, Partitioner};
 
 use crate::error::{Code, Error, Result};
 use crate::record::Record;
@@ -13,6 +14,8 @@ use crate::routing::{Routing, Topic, TopicsInUse};
 struct OutputTopic {
     /// The view with the most partitions.
     topic: Arc<Topic>,
+    /// As the newest view has it.
+    partitioner: Option<Partitioner>,
     /// As they were with fewer partitions.
     ranges: BTreeMap<u32, KeyRanges>,
     _in_use: TopicsInUse,
@@ -31,6 +34,13 @@ impl OutputTopics {
             if known.topic.partitions() < topic.partitions() {
                 known.topic = Arc::clone(topic);
             }
+            if known.partitioner != topic.partitioner {
+                // The results of a slow handler come with an older view.
+                let newest = routing
+                    .known_topic(&topic.name)
+                    .filter(|it| it.id == topic.id);
+                known.partitioner = newest.map_or(topic.partitioner, |it| it.partitioner);
+            }
             return Ok(());
         }
         if self.0.values().any(|known| known.topic.name == topic.name) {
@@ -42,6 +52,7 @@ impl OutputTopics {
         }
         let known = OutputTopic {
             topic: Arc::clone(topic),
+            partitioner: topic.partitioner,
             ranges: BTreeMap::new(),
             _in_use: TopicsInUse::of(routing, &topic.name),
         };
@@ -53,23 +64,29 @@ impl OutputTopics {
         self.0.get(&id).map(|known| &known.topic)
     }
 
-    pub(super) fn partitions(&self, id: TopicId) -> u32 {
-        self.get(id).map_or(0, |topic| topic.partitions())
+    pub(super) fn layout(&self, id: TopicId) -> Layout {
+        self.0
+            .get(&id)
+            .map_or_else(Layout::default, |known| Layout {
+                partitions: known.topic.partitions(),
+                partitioner: known.partitioner.unwrap_or_default(),
+            })
     }
 
-    /// Where a result goes if the topic counts as having so many partitions. `None` if fewer are known.
+    /// Where a result goes under this layout. `None` if fewer partitions are known.
     ///
     /// Without a key, the input's partition and offset are the key. All releases have to agree on that.
     pub(super) fn partition_of(
         &mut self,
         id: TopicId,
-        partitions: u32,
+        layout: Layout,
         record: &Record,
         input: (u32, u64),
     ) -> Option<u32> {
         if record.partition.is_some() {
             return record.partition;
         }
+        let partitions = layout.partitions;
         let known = self
             .0
             .get_mut(&id)
@@ -81,7 +98,7 @@ impl OutputTopics {
                 .unwrap_or_else(|| KeyRanges::equal(partitions))
         });
         Some(match &record.key {
-            Some(key) => ranges.partition_of(key),
+            Some(key) => layout.partitioner.partition_of(key, ranges),
             None => ranges
                 .partition_of(&(u128::from(input.0) << 64 | u128::from(input.1)).to_le_bytes()),
         })

@@ -15,8 +15,8 @@ use std::time::Duration;
 use fake::{Fake, Produce, TOPIC, error, outcome};
 use futures::future::join_all;
 use qute_client::{
-    KeyRanges, Producer, ProducerConfig, Record, TopicChanges, TopicSpec, TopicTemplate,
-    partition_of,
+    KafkaPartitioner, KeyRanges, Producer, ProducerConfig, Record, TopicChanges, TopicSpec,
+    TopicTemplate, partition_of,
 };
 use qute_proto::v1::ErrorCode;
 
@@ -502,4 +502,44 @@ async fn delay_beyond_retention_is_refused_on_request_unless_retention_waits() {
     let waiting = TopicChanges::new().set("retention_groups", "q");
     client.alter_topic(TOPIC, waiting).await.unwrap();
     assert_eq!(strict.send(in_days(8)).await.unwrap().offset, Some(2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn running_producers_follow_the_partitioner_of_the_topic_unless_the_program_chooses() {
+    let fake = Fake::start(1, 15).await;
+    let client = fake.client().await;
+    let producers = [
+        ProducerConfig::default(),
+        ProducerConfig::default().kafka_partitioner(KafkaPartitioner::Crc32),
+        ProducerConfig::default().partitioner(|_, _| Some(14)),
+    ]
+    .map(|it| client.producer(it).unwrap());
+    let ranges = partition_of(b"foobar", 15);
+    let (murmur2, crc32) = (6, 14);
+    let admin = fake.client().await;
+    for (name, expected) in [
+        ("auto", [ranges, crc32, 14]),
+        ("ranges", [ranges, ranges, 14]),
+        ("murmur2", [murmur2, murmur2, 14]),
+    ] {
+        let changes = TopicChanges::new().set("partitioner", name);
+        admin.alter_topic(TOPIC, changes).await.unwrap();
+        fake::tick().await;
+        for (producer, partition) in producers.iter().zip(expected) {
+            let written = producer.send(Record::to(TOPIC).key("foobar")).await;
+            assert_eq!(written.unwrap().partition, partition, "{name}");
+        }
+    }
+    let refused = client.grow_topic(TOPIC, 31).await.unwrap_err();
+    assert_eq!(refused.code(), "invalid_argument");
+    client.add_partitions(TOPIC, 31).await.unwrap();
+    let grown = client.describe_topic(TOPIC).await.unwrap();
+    assert_eq!(grown.partition_of(b"foobar"), 27);
+    for key in ["foobar", ""] {
+        let written = producers[0].send(Record::to(TOPIC).key(key)).await;
+        assert_eq!(
+            written.unwrap().partition,
+            grown.partition_of(key.as_bytes())
+        );
+    }
 }

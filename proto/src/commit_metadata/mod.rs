@@ -13,7 +13,7 @@ use std::fmt::Write as _;
 use std::ops::Range;
 
 pub use marks::OutputMarks;
-pub use plan::{Plan, Spread};
+pub use plan::{Layout, Plan, Spread};
 
 use crate::v1::{CommittedOffset, Fingerprint};
 

@@ -5,14 +5,53 @@ use std::fmt;
 
 use super::{CommitMetadata, Field};
 use crate::ids::{ProducerId, TopicId};
+use crate::partition::Partitioner;
 
-/// The partitions of an output topic.
+/// How results are placed in an output topic. It is displayed as it is stored.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Layout {
+    /// The number of partitions.
+    pub partitions: u32,
+    /// For results with a key.
+    pub partitioner: Partitioner,
+}
+
+impl Layout {
+    /// An earlier release cannot read a plan with a letter, and takes a new writer. So it repeats results, where it would
+    /// otherwise drop them under the marks of other partitions.
+    fn suffix(partitioner: Partitioner) -> &'static str {
+        match partitioner {
+            Partitioner::Ranges => "",
+            Partitioner::Murmur2 => "m",
+            Partitioner::Crc32 => "c",
+            Partitioner::Remainder => "r",
+        }
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        Partitioner::ALL.into_iter().find_map(|partitioner| {
+            let partitions: u32 = text.strip_suffix(Self::suffix(partitioner))?.parse().ok()?;
+            (partitions > 0).then_some(Self {
+                partitions,
+                partitioner,
+            })
+        })
+    }
+}
+
+impl fmt::Display for Layout {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}{}", self.partitions, Self::suffix(self.partitioner))
+    }
+}
+
+/// The layouts of an output topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Spread {
-    /// Their number.
-    pub partitions: u32,
-    /// From this input on, so many.
-    pub next: Option<(u64, u32)>,
+    /// For the inputs before those of `next`.
+    pub layout: Layout,
+    /// From this input on, another layout.
+    pub next: Option<(u64, Layout)>,
 }
 
 /// Where the results of a transform go. It is displayed as its stored fields.
@@ -41,13 +80,13 @@ impl Plan {
         }
     }
 
-    /// The number of partitions for the results of an input. `None` if they may not leave under this plan.
+    /// The layout for the results of an input. `None` if they may not leave under this plan.
     #[must_use]
-    pub fn partitions(&self, topic: TopicId, input: u64) -> Option<u32> {
+    pub fn layout(&self, topic: TopicId, input: u64) -> Option<Layout> {
         let spread = self.topics.get(&topic).filter(|_| input < self.limit)?;
         Some(match spread.next {
-            Some((from, partitions)) if input >= from => partitions,
-            _ => spread.partitions,
+            Some((from, layout)) if input >= from => layout,
+            _ => spread.layout,
         })
     }
 }
@@ -86,7 +125,6 @@ impl CommitMetadata<'_> {
     /// `None` for a text that no transform has written.
     #[must_use]
     pub fn plan(&self) -> Option<Plan> {
-        let count = |text: &str| text.parse().ok().filter(|count| *count > 0);
         let topic = |text: &str| {
             let (id, counts) = text.split_once(':')?;
             let id = u128::from_str_radix(id, 16).ok()?.to_be_bytes();
@@ -95,15 +133,15 @@ impl CommitMetadata<'_> {
                 .map_or((counts, None), |(first, next)| (first, Some(next)));
             let next = match next {
                 Some(next) => {
-                    let (from, partitions) = next.split_once(':')?;
-                    Some((from.parse().ok()?, count(partitions)?))
+                    let (from, layout) = next.split_once(':')?;
+                    Some((from.parse().ok()?, Layout::parse(layout)?))
                 }
                 None => None,
             };
             Some((
                 TopicId::from_wire(&id)?,
                 Spread {
-                    partitions: count(first)?,
+                    layout: Layout::parse(first)?,
                     next,
                 },
             ))
@@ -126,9 +164,9 @@ impl fmt::Display for Plan {
         write!(f, "{writer}{};{limit}{};{out}", self.writer.0, self.limit)?;
         for (number, (id, spread)) in self.topics.iter().enumerate() {
             let separator = if number == 0 { "" } else { "," };
-            write!(f, "{separator}{:x}:{}", id.0.as_u128(), spread.partitions)?;
-            if let Some((from, partitions)) = spread.next {
-                write!(f, ">{from}:{partitions}")?;
+            write!(f, "{separator}{:x}:{}", id.0.as_u128(), spread.layout)?;
+            if let Some((from, layout)) = spread.next {
+                write!(f, ">{from}:{layout}")?;
             }
         }
         Ok(())
@@ -145,13 +183,16 @@ mod tests {
 
     #[test]
     fn stored_text_says_where_results_go() {
-        let text = "writer=7;limit=2000;out=1f:4>1500:6,20:1";
+        let text = "writer=7;limit=2000;out=1f:4>1500:6,20:1,22:3m>9:3c,23:2r";
         let plan = CommitMetadata::new(text).plan().unwrap();
         assert_eq!(plan.to_string(), text);
         assert!(crate::group_state::has_plan(text));
-        let counts = [1499, 1500, 2000].map(|input| plan.partitions(id(31), input));
+        let counts =
+            [1499, 1500, 2000].map(|input| plan.layout(id(31), input).map(|it| it.partitions));
         assert_eq!(counts, [Some(4), Some(6), None]);
-        assert_eq!(plan.partitions(id(33), 0), None);
+        let rules = [8, 9].map(|input| plan.layout(id(34), input).unwrap().partitioner);
+        assert_eq!(rules, [Partitioner::Murmur2, Partitioner::Crc32]);
+        assert_eq!(plan.layout(id(33), 0), None);
         for foreign in [
             "",
             "writer=me",
@@ -164,9 +205,13 @@ mod tests {
 
     #[test]
     fn longest_plan_fits_into_a_commit() {
-        let spread = Spread {
+        let layout = Layout {
             partitions: 1024,
-            next: Some((u64::MAX, 1024)),
+            partitioner: Partitioner::Crc32,
+        };
+        let spread = Spread {
+            layout,
+            next: Some((u64::MAX, layout)),
         };
         let plan = Plan {
             writer: ProducerId(u64::MAX),

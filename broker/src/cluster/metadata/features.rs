@@ -11,7 +11,7 @@
 //! | 2 | moving replicas |
 //! | 3 | replacing a failed replica of `__cluster`; after a forced recovery, ending renewals, skipping replica ids, and even targets; judging copies by the leader's report; tokens that overlap; queues, conditional appends and marks |
 //! | 4 | recreating a lost partition; the setting `replicas` of `__groups`; comparing replaced replicas; the lending policies, parked jobs and control of queues; retention that waits for groups; `cleanup=compact`; sources, fences and barriers of added partitions |
-//! | 5 | first offsets and copies; `auto_compact`, `history_ms`, `require_keys`, links of snapshot topics, and changes of single `retention_groups`; fingerprints of queues, and grants that follow the time; the settings `kafka.*` and refused topics; tasks; entries of groups; topic names that begin with `__` |
+//! | 5 | first offsets and copies; `auto_compact`, `history_ms`, `partitioner`, `require_keys`, links of snapshot topics, and changes of single `retention_groups`; fingerprints of queues, and grants that follow the time; the settings `kafka.*` and refused topics; tasks; entries of groups; topic names that begin with `__` |
 
 use qute_proto::ids::BrokerId;
 use qute_proto::v1::{Error, ErrorCode};
@@ -47,7 +47,7 @@ pub const BARRIERS: u32 = 4;
 pub const TOPIC_TOMBSTONES: u32 = 4;
 /// From this level on, a partition can begin at any offset, and be filled with batches that keep their broker times.
 pub const COPIES: u32 = 5;
-/// From this level on, topics have the settings `auto_compact`, `history_ms` and `require_keys`, and snapshot topics are linked to their tables.
+/// From this level on, topics have the settings `auto_compact`, `history_ms`, `partitioner` and `require_keys`, and snapshot topics are linked to their tables.
 pub const AUTO_COMPACT: u32 = 5;
 /// From this level on, single groups can be added to `retention_groups` and removed from it.
 pub const RETENTION_HOLDS: u32 = 5;

@@ -12,6 +12,7 @@
 //! | `cleanup` | `delete`, `compact` | yes: `compact` waits for the group `qute-compact`, and ignores `retention_bytes` |
 //! | `auto_compact` | `true`, `false` | in agents; brokers delete the snapshots of such a table after it |
 //! | `history_ms` | a duration, `off` | yes: the log of a table is kept at least so long; also in compactors and gateways |
+//! | `partitioner` | `auto`, `ranges`, `murmur2`, `crc32`, `remainder` | in producers; brokers refuse growth in order for the last three |
 //! | `require_keys` | `true`, `false` | in gateways |
 //! | `retention_ms`, `retention_bytes` | a duration or size, -1 for no limit | yes |
 //! | `retention_groups` | up to 8 groups, with commas | yes: age deletes only what they have committed |
@@ -23,9 +24,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use qute_env::Threshold;
+use qute_proto::partition::Partitioner;
 use qute_proto::topic::{
-    AUTO_COMPACT, CLEANUP_COMPACT, COMPACT_GROUP, HISTORY_MS, KAFKA_PREFIX, REQUIRE_KEYS,
-    RETENTION_GROUPS, RETENTION_GROUPS_MAX, history_ms, is_compacted, log_retention_ms,
+    AUTO_COMPACT, CLEANUP_COMPACT, COMPACT_GROUP, HISTORY_MS, KAFKA_PREFIX, PARTITIONER,
+    REQUIRE_KEYS, RETENTION_GROUPS, RETENTION_GROUPS_MAX, history_ms, is_compacted,
+    log_retention_ms,
 };
 
 use super::limits;
@@ -52,14 +55,15 @@ const KAFKA_BYTES_MAX: usize = 4096;
 pub const OF_LEVEL_4: [&str; 2] = [BATCH_BYTES, RETENTION_GROUPS];
 
 /// The same for the next feature level.
-pub const OF_LEVEL_5: [&str; 3] = [AUTO_COMPACT, HISTORY_MS, REQUIRE_KEYS];
+pub const OF_LEVEL_5: [&str; 4] = [AUTO_COMPACT, HISTORY_MS, PARTITIONER, REQUIRE_KEYS];
 
-const KEYS: [&str; 14] = [
+const KEYS: [&str; 15] = [
     AUTO_COMPACT,
     BATCH_BYTES,
     "cleanup",
     "durability",
     HISTORY_MS,
+    PARTITIONER,
     "record_bytes_max",
     REPLICAS,
     REQUIRE_KEYS,
@@ -178,6 +182,7 @@ pub fn defaults(segment_bytes: u64, auto_compact: bool) -> BTreeMap<&'static str
         ("cleanup", "delete".to_owned()),
         ("durability", "disk".to_owned()),
         (HISTORY_MS, OFF.to_owned()),
+        (PARTITIONER, AUTOMATIC.to_owned()),
         ("record_bytes_max", record_bytes_max.to_string()),
         (REPLICAS, AUTOMATIC.to_owned()),
         (REQUIRE_KEYS, false.to_string()),
@@ -329,6 +334,12 @@ fn normal_value(key: &str, value: &str) -> Result<String, SettingsError> {
         "timestamp" => Err(bad("only `create` (the producer's time) for now")),
         "cleanup" if value == "delete" || value == CLEANUP_COMPACT => Ok(value.to_owned()),
         "cleanup" => Err(bad("`delete` or `compact`")),
+        PARTITIONER if value == AUTOMATIC || Partitioner::parse(value).is_some() => {
+            Ok(value.to_owned())
+        }
+        PARTITIONER => Err(bad(
+            "auto, ranges, murmur2 (Java), crc32 (librdkafka) or remainder",
+        )),
         HISTORY_MS if value == OFF || value == "0" => Ok(value.to_owned()),
         HISTORY_MS => within(duration_ms(value), 0, u64::MAX, "a duration or `off`"),
         AUTO_COMPACT | REQUIRE_KEYS if value == "true" || value == "false" => Ok(value.to_owned()),
@@ -465,6 +476,7 @@ mod tests {
             ("timestamp", "append"),
             ("auto_compact", "yes"),
             ("history_ms", "-1"),
+            ("partitioner", "murmur3"),
             ("require_keys", "1"),
             ("kafka.flush.ms", "1\n"),
             ("segment_ms", "1"),

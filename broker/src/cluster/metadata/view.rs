@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use qute_proto::ids::{BrokerId, ClusterId, PartitionId, ReplicaId, TopicId};
 use qute_proto::internal::BrokerAddress;
-use qute_proto::partition::KeyRanges;
+use qute_proto::partition::{KeyRanges, Partitioner};
 use qute_proto::v1::{self, Drain, ErrorCode};
 use rpds::RedBlackTreeMapSync;
 
@@ -97,12 +97,19 @@ impl Topic {
     /// Refuses added partitions where keys must not move, or not yet.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT` for a compacted topic; `NOT_READY` while a barrier is missing (S36).
+    /// `INVALID_ARGUMENT` for a compacted topic, or a partitioner that cannot keep the order; `NOT_READY` while a barrier is missing (S36).
     pub fn check_keys_can_move(&self, keep_order: bool) -> Result<(), v1::Error> {
         let name = &self.name;
         if qute_proto::topic::is_compacted(&self.config) {
             let text = format!(
                 "topic `{name}` has `cleanup=compact` and cannot get more partitions: the old value of a moved key would outlive its deletion"
+            );
+            return Err(v1::Error::new(ErrorCode::InvalidArgument, text));
+        }
+        let partitioner = Partitioner::of(&self.config).unwrap_or_default();
+        if keep_order && !partitioner.can_grow_in_order() {
+            let text = format!(
+                "topic `{name}` has `partitioner={partitioner}`, so added partitions cannot keep the order of its keys: `qute topic add-partitions --unordered` adds them without it"
             );
             return Err(v1::Error::new(ErrorCode::InvalidArgument, text));
         }

@@ -201,7 +201,8 @@ impl Protocol for Call {
                 let can_delete = |name: &String| {
                     name.starts_with("retention_") || name == "replicas" || name == "auto_compact"
                 };
-                topic == confirm || !settings.keys().any(can_delete)
+                let moves_keys = settings.contains_key(qute_proto::topic::PARTITIONER);
+                topic == confirm || !(moves_keys || settings.keys().any(can_delete))
             }
         }
     }

@@ -9,6 +9,7 @@ use qute_proto::batch::BATCH_BYTES_MAX;
 
 use super::ending::Stop;
 use super::json_frames::JSON_LINE_BYTES_MAX;
+use super::kafka_dump::KafkaDump;
 use super::key_order::KeyOrder;
 use crate::lines::split_key;
 use crate::output::say;
@@ -25,6 +26,8 @@ pub(super) enum LineFormat {
     Json {
         keeps_partitions: bool,
         order: KeyOrder,
+        /// `None` if the topic has only one partition.
+        dump: Option<KafkaDump>,
     },
 }
 
@@ -75,8 +78,9 @@ impl LineFormat {
             Self::Json {
                 keeps_partitions,
                 order,
+                dump,
             } => {
-                let read = record_json::parse(&line)
+                let (read, is_of_kafka) = record_json::parse_any(&line)
                     .map_err(|reason| Stop::NoRecord { number, reason })?;
                 if *keeps_partitions {
                     let reason = "--keep-partitions needs the field `partition`";
@@ -85,9 +89,18 @@ impl LineFormat {
                         reason: reason.to_owned(),
                     })?);
                 }
-                if let Some((key, partition)) = read.key.as_ref().zip(read.partition)
-                    && let Some(warning) = order.check(key, partition, *keeps_partitions)
-                {
+                let key = read.key.as_deref();
+                let warning = match (dump, read.partition) {
+                    (Some(dump), Some(original)) if is_of_kafka && record.partition.is_none() => {
+                        record.partition = dump.partition(key, original);
+                        dump.warning(key, original)
+                    }
+                    (_, Some(original)) => {
+                        key.and_then(|key| order.check(key, original, *keeps_partitions))
+                    }
+                    (_, None) => None,
+                };
+                if let Some(warning) = warning {
                     say(format_args!("warning: line {number}: {warning}"));
                 }
                 record.headers = super::delay::merged(number, read.headers, record.headers);

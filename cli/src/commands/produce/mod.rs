@@ -13,6 +13,7 @@
 //! | --- | --- |
 //! | `input.rs` | standard input and files |
 //! | `json_frames.rs` | the objects in indented JSON and in arrays |
+//! | `kafka_dump.rs` | the partitions of records that come from Kafka |
 //! | `key_order.rs` | imports that break the order of keys |
 //! | `line_format.rs` | how a line becomes a record |
 //! | `template.rs` | what all records have in common |
@@ -27,6 +28,7 @@ mod delay;
 mod ending;
 mod input;
 mod json_frames;
+mod kafka_dump;
 mod key_order;
 mod line_format;
 mod pace;
@@ -39,11 +41,12 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::FutureExt as _;
-use qute_client::{Client, Producer, ProducerConfig, Record};
+use qute_client::{Client, KafkaPartitioner, Producer, ProducerConfig, Record, raw};
 use qute_proto::batch::RECORD_BYTES_MAX;
+use qute_proto::partition::Partitioner;
 use tokio::sync::mpsc;
 
-use crate::args::{Global, KeyOptions, KeyPartitioner, Output, Produce, RecordInput};
+use crate::args::{Global, KeyOptions, Output, Produce, RecordInput};
 use crate::connection::{connect, explain, failure};
 use crate::exit::{CommandError, Exit};
 use crate::interrupt::Interrupt;
@@ -53,6 +56,7 @@ use crate::sink::{self, Sink};
 use crate::text::json_series::JsonSeries;
 use crate::text::rate::Rate;
 use ending::{Ending, Stop};
+use kafka_dump::KafkaDump;
 use line_format::LineFormat;
 use pace::Pace;
 use settle::{Acks, Pending, Settle};
@@ -86,11 +90,12 @@ pub(crate) async fn run_with(
     let source = args.input()?;
     // Before anything connects: a file that can't be sent needs no cluster.
     let prepared = async {
-        let input = match source {
+        let mut input = match source {
             RecordInput::Lines => Input::Lines(LineFormat::Value),
             RecordInput::JsonLines => Input::Lines(LineFormat::Json {
                 keeps_partitions: args.keep_partitions,
                 order: key_order::KeyOrder::default(),
+                dump: None,
             }),
             RecordInput::KeyedLines {
                 delimiter,
@@ -104,9 +109,13 @@ pub(crate) async fn run_with(
             }
             RecordInput::Tombstone => Input::One(None),
         };
-        Ok::<_, CommandError>((input, open(&args, options, global).await?))
+        let (client, producer, of_topic) = open(&args, options, global).await?;
+        if let Input::Lines(LineFormat::Json { dump, .. }) = &mut input {
+            *dump = of_topic;
+        }
+        Ok::<_, CommandError>((input, client, producer))
     };
-    let (input, (client, producer)) = tokio::select! {
+    let (input, client, producer) = tokio::select! {
         prepared = prepared => prepared?,
         () = interrupt.wait() => return Err(CommandError::error("interrupted before anything was sent")),
     };
@@ -191,7 +200,7 @@ async fn open(
     args: &Produce,
     options: KeyOptions,
     global: &Global,
-) -> Result<(Client, Producer), CommandError> {
+) -> Result<(Client, Producer, Option<KafkaDump>), CommandError> {
     let client = connect(global).await?;
     // An unknown topic is said before a line is read; the leaders may still be on their way.
     if let Err(error) = client.list_offsets(&args.topic, &[]).await {
@@ -204,13 +213,20 @@ async fn open(
         .linger(LINGER)
         .compression(args.compression.into())
         .delivery_timeout(global.delivery_timeout());
-    let config = match args.partitioner {
-        _ if let Some(rule) = options.kafka_partitioner => config.kafka_partitioner(rule),
-        KeyPartitioner::Ranges => config,
-        KeyPartitioner::Remainder => config.remainder_partitioner(),
+    let topic = raw::Topic::for_writing(&client, &args.topic).await;
+    let topic = topic.map_err(|error| failure(&error))?;
+    let partitioner =
+        super::partition_of::choose(topic.partitioner(), options.asked(args.partitioner));
+    let config = match partitioner.filter(|_| topic.partitioner().is_none()) {
+        None | Some(Partitioner::Ranges) => config,
+        Some(Partitioner::Murmur2) => config.kafka_partitioner(KafkaPartitioner::Murmur2),
+        Some(Partitioner::Crc32) => config.kafka_partitioner(KafkaPartitioner::Crc32),
+        Some(Partitioner::Remainder) => config.remainder_partitioner(),
     };
     let producer = client.producer(config).map_err(|error| failure(&error))?;
-    Ok((client, producer))
+    let dump = (topic.partitions() > 1)
+        .then(|| KafkaDump::new(&args.topic, topic.key_ranges().clone(), partitioner));
+    Ok((client, producer, dump))
 }
 
 /// What the only record is to be called in an error; `None`: there are lines, and they have numbers.

@@ -1,6 +1,7 @@
 //! `qute topic add-partitions`, and what it says about the order of keys.
 
 use qute_client::{Barrier, Client, ErrorKind, KeyRanges, TopicDescription};
+use qute_proto::partition::Partitioner;
 use qute_proto::topic::is_compacted;
 
 use super::{checked, described, described_topic};
@@ -20,18 +21,33 @@ pub(crate) async fn add_partitions(
     checked(name)?;
     let (target, client) = connect_to(global).await?;
     let present = described_topic(&client, name).await?;
+    let has_ranges = Partitioner::of(&present.config)
+        .unwrap_or_default()
+        .can_grow_in_order();
     // The controller refuses a compacted topic, and says why.
     if !is_compacted(&present.config)
+        && has_ranges
         && let Some(text) = moving_keys(&present.key_ranges, partitions)
     {
         say(format_args!("{text}"));
     }
-    let adding = add(&client, name, partitions, keep_order);
+    let adding = async {
+        match keep_order && !has_ranges {
+            // The controller's refusal names the way out.
+            true => Box::pin(client.grow_topic(name, partitions)).await,
+            false => add(&client, name, partitions, keep_order).await,
+        }
+    };
     let topic = match waiting(format!("adding partitions to topic {name}"), adding).await {
         Ok(topic) => topic,
         Err(error) => return Err(explain(&client, &error).await),
     };
     if topic.partitions.len() > present.partitions.len() {
+        if !has_ranges {
+            say(
+                "half of the keys or more move to other partitions; records that are stored stay where they are",
+            );
+        }
         tell_order(
             &topic.key_ranges,
             present.key_ranges.partitions(),

@@ -110,6 +110,9 @@ pub(super) async fn alter(
     } else if touched.contains("cleanup") {
         table_warnings::warn_of_hidden_keys(&client, name).await;
     }
+    if touched.contains(qute_proto::topic::PARTITIONER) {
+        warn_of_stored_keys(&client, name).await;
+    }
     if touched.contains("retention_ms") {
         table_warnings::tell_history(&topic);
     }
@@ -125,6 +128,24 @@ pub(super) async fn alter(
             Ok(Exit::Done)
         }
     }
+}
+
+/// Brokers do not know which partitioner has placed the stored records.
+async fn warn_of_stored_keys(client: &Client, name: &str) {
+    let described =
+        tokio::time::timeout(GROUPS_PATIENCE, Box::pin(client.describe_topic(name))).await;
+    let topic = described.ok().and_then(Result::ok);
+    if topic.is_some_and(|it| {
+        it.partitions.len() == 1 || it.partitions.iter().all(|it| it.high_watermark == Some(0))
+    }) {
+        return;
+    }
+    say(
+        "warning: stored records stay where they are; if another partitioner has placed them, their keys lose their order, and in a table an old value can outlive its deletion",
+    );
+    say(
+        "note: Kafka's clients, and Qute's from releases below feature level 5, do not follow this setting",
+    );
 }
 
 /// Warns where `retention_groups` keeps more or less than one would think.

@@ -180,6 +180,14 @@ impl Restore {
         &self.content.faults
     }
 
+    /// A warning if this cluster cannot keep a setting that writers depend on.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn settings_warning(&self) -> Option<String> {
+        self.consent
+            .import_warning(&self.name, &self.content.settings)
+    }
+
     /// Whether the topic is compacted.
     #[doc(hidden)]
     #[must_use]
@@ -367,7 +375,7 @@ impl Restore {
 
     async fn grow(&self, partitions: u32) -> Result<()> {
         match self.client.grow_topic(&self.name, partitions).await {
-            // There are no barriers below feature level 4, which `keeps_order` reports.
+            // There are no barriers below feature level 4 or with a partitioner that ignores ranges, which `keeps_order` reports.
             Err(error) if error.kind() == qute_client::ErrorKind::Invalid => {
                 self.client.add_partitions(&self.name, partitions).await?
             }

@@ -8,6 +8,7 @@
 //! | --- | --- |
 //! | `convert.rs` | the memory and the thread for the conversion of a batch |
 //! | `permits.rs` | the check of the right to write before a decompression |
+//! | `partitioner.rs` | the warning about keys that do not follow the topic's partitioner |
 //! | `job.rs` | a converted batch that waits for its offset, and its errors |
 //! | `lanes.rs`, `writer.rs` | the lanes of one caller, and their loop |
 //! | `outages.rs`, `stalls.rs` | the partitions without a leader, and those at which lanes wait |
@@ -24,6 +25,7 @@ mod lanes;
 #[cfg(test)]
 mod model;
 mod outages;
+mod partitioner;
 mod permits;
 mod sequences;
 mod stalls;
@@ -212,6 +214,7 @@ async fn submit_batch(
     let spare = memory.split(LANE_BYTES);
     let (message, ticket) = match converted {
         Ok(batch) => {
+            partitioner::check(cx, topic, partition, &incoming);
             let (job, ticket) = Job::new(batch, memory, &incoming, terms);
             (
                 Message {

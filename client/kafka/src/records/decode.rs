@@ -142,6 +142,16 @@ impl Incoming {
         }
     }
 
+    /// The key of the first record. `None` also if the records are malformed or exceed `bytes_max`.
+    pub(crate) fn first_key(&self, bytes_max: usize) -> Option<Vec<u8>> {
+        let body = compression::decompress(self.codec, &self.body, bytes_max).ok()?;
+        let mut rest: &[u8] = &body;
+        let mut headers = Vec::new();
+        let content = take_field(&mut rest).ok()??;
+        let record = self.record(&body, content, &mut headers).ok()?;
+        record.key.map(<[u8]>::to_vec)
+    }
+
     fn build(&self, body: &Bytes, rules: Rules, bytes_max: usize) -> Result<UnsealedBatch, Error> {
         let mut builder = BatchBuilder::for_body(body.len());
         let size_max = builder.size_bytes() + bytes_max;

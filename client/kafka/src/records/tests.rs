@@ -280,3 +280,17 @@ fn gaps_are_kept_as_far_as_32_bits_reach() {
         [(vec![5, 1000], 1001)]
     );
 }
+
+#[test]
+fn first_key_is_that_of_the_first_record() {
+    let first = |records: [Record; 2]| {
+        Incoming::parse(&Batch::new(records).encode())
+            .unwrap()
+            .first_key(MIB)
+    };
+    assert_eq!(
+        first([Record::new("a").key("k"), Record::new("b")]),
+        Some(b"k".to_vec())
+    );
+    assert_eq!(first([Record::new("a"), Record::new("b").key("k")]), None);
+}

@@ -118,6 +118,12 @@ async fn follow_one(
         }
         following.followed = followed;
     }
+    if let Some(warning) = consents
+        .destination
+        .import_warning(&copy.name, &of_original)
+    {
+        mirroring.warn_once(warning);
+    }
     mirroring.find_own_groups(&of_original).await;
     let awaited = mirroring.awaited_groups(&of_original);
     warn(

@@ -19,7 +19,7 @@ pub(super) type Settings = BTreeMap<String, String>;
 #[derive(Clone, Copy)]
 pub(super) struct Consents {
     source: Consent,
-    destination: Consent,
+    pub(super) destination: Consent,
 }
 
 impl Consents {

@@ -300,7 +300,7 @@ impl<'a> Copies<'a> {
         }
         if step.keeps_order {
             match destination.grow_topic(name, step.partitions).await {
-                // It is below feature level 4.
+                // It is below feature level 4, or the partitioner ignores ranges.
                 Err(error) if error.kind() == ErrorKind::Invalid => {
                     self.warn_of_order(name, &error.to_string())
                 }

@@ -317,6 +317,9 @@ impl Loading<'_> {
         for loss in losses::accepted(self.archive, self.backup, name, restore) {
             self.observer.warn(loss);
         }
+        if let Some(warning) = restore.settings_warning() {
+            self.observer.warn(warning);
+        }
         if self.options.dry_run {
             let finished = self.present.get(name).filter(|_| restore.was_finished());
             return Ok(finished.map_or(archived, |it| it.id));

@@ -32,6 +32,9 @@ pub(super) async fn restore(
     // Brokers link the snapshots to their table only if it exists before them.
     let (mut first, mut second) = (Vec::new(), Vec::new());
     for (name, saved) in &backup.topics {
+        if let Some(warning) = consent.import_warning(name, &saved.settings) {
+            observer.warn(warning);
+        }
         let saved = SavedTopic {
             settings: consent.import(&saved.settings),
             ..saved.clone()

@@ -2,6 +2,7 @@
 
 use qute_proto::internal::ForgetTopics;
 use qute_proto::internal::groups_command::Command;
+use qute_proto::partition::Partitioner;
 use qute_proto::topic::{CLEANUP, CLEANUP_COMPACT, is_compacted};
 
 use super::*;
@@ -203,8 +204,11 @@ impl Cluster for Endpoint {
                 if state.configs.get(&request.name).is_some_and(is_compacted) {
                     return refuse(error(ErrorCode::InvalidArgument));
                 }
+                let named = state.configs.get(&request.name).and_then(Partitioner::of);
                 if request.partitions_in_order == 0 {
                     grow(partitions, wanted, Barrier::Unordered);
+                } else if !named.unwrap_or_default().can_grow_in_order() {
+                    return refuse(error(ErrorCode::InvalidArgument));
                 } else if key_ranges(partitions).first_pending().is_some() {
                     return refuse(error(ErrorCode::NotReady));
                 } else {

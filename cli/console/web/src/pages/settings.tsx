@@ -28,13 +28,15 @@ function Edit({ topic, settings, onClose }: Props & { onClose: () => void }): VN
   };
   const names = Object.keys(changes);
   const canDelete = names.some((it) => it.startsWith("retention_") || it === "replicas" || it === "auto_compact");
+  const movesKeys = names.includes("partitioner");
+  const isDangerous = canDelete || movesKeys;
   const defaultOf = (name: string): string => withUnit(name, settings.find((it) => it.name === name)?.default ?? "");
   return (
     <Dialog
       title="Edit settings"
       action="Save"
-      isDangerous={canDelete}
-      isReady={names.length > 0 && (!canDelete || confirm === topic)}
+      isDangerous={isDangerous}
+      isReady={names.length > 0 && (!isDangerous || confirm === topic)}
       changing={altering}
       onSubmit={() => altering.run({ topic, settings: changes, confirm })}
       onClose={onClose}
@@ -59,12 +61,14 @@ function Edit({ topic, settings, onClose }: Props & { onClose: () => void }): VN
           onInput={setOthers}
         />
       )}
-      {canDelete && (
-        <>
-          <p class="note">A lower limit deletes records or replicas within moments. So can compaction.</p>
-          <Confirmation name={topic} value={confirm} onInput={setConfirm} />
-        </>
+      {canDelete && <p class="note">A lower limit deletes records or replicas within moments. So can compaction.</p>}
+      {movesKeys && (
+        <p class="note">
+          Stored records stay where they are. If another partitioner has placed them, their keys lose their order, and
+          in a table an old value can outlive its deletion.
+        </p>
       )}
+      {isDangerous && <Confirmation name={topic} value={confirm} onInput={setConfirm} />}
     </Dialog>
   );
 }
