@@ -2,7 +2,9 @@
 
 use std::ops::Range;
 
-use qute_client::group::{JobState, PartitionId, SavedJobs, SavedPartition, SavedQueue};
+use qute_client::group::{
+    JobState, OffsetCommit, PartitionId, SavedJobs, SavedPartition, SavedQueue,
+};
 
 use super::work::{line, ok};
 use super::*;
@@ -256,4 +258,49 @@ async fn stored_state_of_a_mirror_that_lags_is_read() {
         shown.text().replace('\t', " "),
         "g t 0 - 20 0 0 1970-01-01T00:00:01Z set\nq t 0 - 5 12 0 1970-01-01T00:00:01Z set\n"
     );
+}
+
+/// Commits in partition 0 as a gateway does.
+pub(crate) async fn commit_as_kafka(cluster: &Cluster, group: &str, topic: &str, offset: u64) {
+    let commit = OffsetCommit::new(topic, 0, offset).metadata(qute_client::raw::KAFKA_FIELD);
+    let client = cluster.client().await.unwrap();
+    client.groups().commit(group, [commit]).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn group_of_kafka_goes_on_in_the_snapshot_of_a_copied_table() {
+    let cluster = one().await;
+    ok(
+        &cluster,
+        "topic create a --partitions 1 --config cleanup=compact",
+    )
+    .await;
+    let keys = String::from_iter((0..20).map(|it| format!("{it}=v\n")));
+    feed(&cluster, "produce a -K =", &keys).await.expect(0);
+    commit_as_kafka(&cluster, "kafka", "a", 5).await;
+    ok(&cluster, "group reset native --topic a --to 5 --execute").await;
+    ok(
+        &cluster,
+        &format!("mirror a -e --prefix dr. --to {}", cluster.bootstrap()),
+    )
+    .await;
+    let client = cluster.client().await.unwrap();
+    client
+        .compactor("dr.a")
+        .force(true)
+        .compact()
+        .await
+        .unwrap();
+    client.trim("dr.a", 0, 10).await.unwrap();
+    for group in ["kafka", "native"] {
+        client.groups().delete(group).await.unwrap();
+    }
+
+    ok(&cluster, "failover --execute")
+        .await
+        .says("native will not get the older keys");
+    for (group, offset) in [("kafka", 5), ("native", 10)] {
+        let offsets = client.groups().offsets(group).await.unwrap();
+        assert_eq!(offsets[0].offset, offset, "{group}");
+    }
 }

@@ -463,6 +463,7 @@ async fn table_without_the_beginning_of_its_log_comes_back_from_its_snapshot() {
             .await;
         site.call(&produce, "1:new").await.expect(0);
     }
+    crate::failover::commit_as_kafka(&site.cluster, "kafka", "c", 5).await;
     let (whole, verify) = (
         site.ok("table c").await,
         "archive --verify --to DIR/archive",
@@ -488,6 +489,7 @@ async fn table_without_the_beginning_of_its_log_comes_back_from_its_snapshot() {
         site.lose().await;
         let restored = site.ok(RESTORE).await;
         assert!(!restored.err.contains("warning"), "{}", restored.err);
+        assert_eq!(site.backup().await["groups"]["kafka"]["c"]["0"], 5);
         site.ok("topic compact d --yes --force").await;
         for line in ["table c", "table d"] {
             assert_eq!(site.ok(line).await.text(), whole.text());

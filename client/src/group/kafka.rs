@@ -27,7 +27,9 @@ impl GroupDescription {
     }
 
     /// As [`Self::is_kafka`], also after resets, whose offsets have neither Kafka's metadata nor a leader epoch.
-    pub(super) fn is_left_to_kafka(&self) -> bool {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_left_to_kafka(&self) -> bool {
         if self.listing.assignor.is_some() || self.listing.queue.is_some() {
             return self.is_kafka();
         }

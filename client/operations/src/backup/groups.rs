@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use futures::{StreamExt as _, stream};
 use qute_client::group::{GroupDescription, PartitionId, SavedPartition, SavedQueue};
+use qute_client::raw::KAFKA_FIELD;
 use qute_client::{Client, Result};
 
 use super::document::{ClusterBackup, PartitionBackup, QueueBackup, SavedOffsets};
@@ -81,8 +82,13 @@ fn save(
         }
     }
     let mut offsets = SavedOffsets::new();
+    let is_kafka = described.is_left_to_kafka();
     for committed in described.offsets {
-        let metadata = committed.saved_metadata();
+        // A reset leaves no metadata, and a restore has to know who reads the snapshots of tables.
+        let metadata = match is_kafka && committed.metadata.is_empty() {
+            true => KAFKA_FIELD.to_owned(),
+            false => committed.saved_metadata(),
+        };
         // Nobody can read the partitions of a topic that is gone.
         let Some(topic) = committed.partition.topic else {
             continue;

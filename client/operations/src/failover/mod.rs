@@ -186,6 +186,7 @@ async fn set(
 ) -> qute_client::Result<()> {
     let mut offsets = BTreeMap::new();
     let mut commits = Vec::new();
+    let is_in_snapshot = targets.iter().any(|it| it.is_in_snapshot);
     // Only a reset moves back, and only a commit has metadata. A run that ends between the two would leave an offset to be kept.
     for target in &targets {
         let offset = first_unfinished(&target.position);
@@ -215,7 +216,10 @@ async fn set(
         }
     }
     if !offsets.is_empty() {
-        let plan = ResetPlan::new(ResetTo::Offsets(offsets));
+        let mut plan = ResetPlan::new(ResetTo::Offsets(offsets));
+        if is_in_snapshot {
+            plan = plan.for_kafka();
+        }
         client.groups().reset(group, plan).await?.execute().await?;
     }
     commit(client, group, &commits, observer).await

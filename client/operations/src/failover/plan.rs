@@ -1,13 +1,13 @@
 //! Reads what mirrors have saved, and finds each group's position in each partition of the copies.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use qute_client::group::{PartitionId, SavedPartition};
 use qute_client::{Client, OffsetSpec, TopicDescription};
-use qute_proto::topic::retention_groups;
+use qute_proto::topic::{is_compacted, retention_groups};
 
-use super::translate::{count, finished_ranges, gaps, translate, unfinished};
+use super::translate::{count, finished_ranges, gaps, in_snapshot, translate, unfinished};
 use super::{Options, repeats};
 use crate::error::{Error, failure};
 use crate::history;
@@ -27,6 +27,8 @@ pub(super) struct Target {
     pub(super) position: SavedPartition,
     /// For the commit of a group that obeys finished ranges.
     pub(super) metadata: String,
+    /// The position is below the log start of a table, where only Kafka's clients can read.
+    pub(super) is_in_snapshot: bool,
     pub(super) log_end: u64,
     pub(super) saved_at_ms: Option<u64>,
 }
@@ -48,6 +50,8 @@ struct Original<'a> {
     positions: &'a Positions,
     /// By partition, as far as the copy still has their records.
     runs: BTreeMap<u32, Vec<Run>>,
+    /// The same with the records that the copy has deleted, as far as mirrors remember them.
+    whole_runs: BTreeMap<u32, Vec<Run>>,
 }
 
 impl Original<'_> {
@@ -71,6 +75,14 @@ impl Original<'_> {
         let seed = self.link.seeds.get(&partition)?;
         let offsets = log.start..seed.end?.min(log.end);
         (!offsets.is_empty()).then_some((seed.below, offsets))
+    }
+
+    /// The group's offset in the copy of a table, if only its snapshot has the next record.
+    fn in_snapshot(&self, group: &str, partition: u32, log_start: u64) -> Option<u64> {
+        let offset = positions::first_unfinished(&self.position(group, partition));
+        let log = positions::logs(self.positions, self.id).find(|it| it.0 == partition);
+        let end = log.map_or(u64::MAX, |(_, log)| log.end);
+        in_snapshot(offset, self.whole_runs.get(&partition)?, log_start, end)
     }
 
     /// Whether the other one can have been restored from it. If so, the mirror may have copied none of its records yet.
@@ -181,6 +193,7 @@ async fn add_copy(
                     link,
                     positions,
                     runs: BTreeMap::new(),
+                    whole_runs: BTreeMap::new(),
                 },
             )
         }));
@@ -214,6 +227,7 @@ async fn add_copy(
         .iter()
         .filter_map(|it| positions::time_ms(it.positions))
         .min();
+    let mut skipping = BTreeSet::new();
     let ends = Vec::from_iter((0..copy.key_ranges.partitions()).map(|it| (it, OffsetSpec::End)));
     for bounds in client
         .list_offsets(&copy.name, &ends)
@@ -230,19 +244,31 @@ async fn add_copy(
                 copy: copy.id.to_string(),
                 partition,
             };
-            let runs = kept_runs(client, &copy.name, &pair, &log, mirrors).await?;
-            it.runs.insert(partition, runs);
+            let runs = kept_runs(client, &copy.name, &pair, log.end, mirrors).await?;
+            let retained = runs.iter().filter_map(|run| run.within_copy(log.clone()));
+            it.runs.insert(partition, retained.collect());
+            it.whole_runs.insert(partition, runs);
         }
         let unknown =
             find_unknown(client, (&copy.name, partition), &log, &originals, observer).await?;
         for (group, kind) in &groups {
-            let (position, metadata) = position_of(
+            let freed = snapshot_position(
                 (group.as_str(), *kind),
-                partition,
-                &log,
+                copy,
+                (partition, log.start),
                 &originals,
-                &unknown,
+                &mut skipping,
             );
+            let (position, metadata) = match freed {
+                Some(offset) => (positions::with_finished(offset, &[]), String::new()),
+                None => position_of(
+                    (group.as_str(), *kind),
+                    partition,
+                    &log,
+                    &originals,
+                    &unknown,
+                ),
+            };
             plan.entry(group.clone()).or_default().push(Target {
                 topic: copy.name.clone(),
                 id: PartitionId {
@@ -252,15 +278,44 @@ async fn add_copy(
                 kind: *kind,
                 position,
                 metadata,
+                is_in_snapshot: freed.is_some(),
                 log_end: log.end,
                 saved_at_ms,
             });
         }
     }
+    for group in skipping {
+        observer.warn(format_args!("{group} will not get the older keys of {}, which are only in its snapshot; if the group is meant for Kafka's clients, reset it with Kafka's tools", copy.name));
+    }
     groups
         .keys()
         .for_each(|group| warn(group, copy, &originals, observer));
     Ok(())
+}
+
+/// The offset of a group of Kafka's clients that resumes in the snapshot of a table. Other groups cannot, and are added to `skipping`.
+fn snapshot_position(
+    (group, kind): (&str, Kind),
+    copy: &TopicDescription,
+    (partition, log_start): (u32, u64),
+    originals: &[Original<'_>],
+    skipping: &mut BTreeSet<String>,
+) -> Option<u64> {
+    if kind != Kind::Group || !is_compacted(&copy.config) {
+        return None;
+    }
+    let offset = originals
+        .iter()
+        .filter_map(|it| it.in_snapshot(group, partition, log_start))
+        .min()?;
+    if originals
+        .iter()
+        .any(|it| it.link.kafka_groups.contains(group))
+    {
+        return Some(offset);
+    }
+    skipping.insert(group.to_owned());
+    None
 }
 
 /// Also returns the metadata of the commit.
@@ -303,7 +358,7 @@ async fn kept_runs(
     client: &Client,
     topic: &str,
     pair: &Pair,
-    log: &Range<u64>,
+    log_end: u64,
     mirrors: &[Saved],
 ) -> Result<Vec<Run>, Error> {
     let mut kept = Vec::new();
@@ -313,9 +368,9 @@ async fn kept_runs(
         };
         let checked = history::check(client, (topic, pair.partition, Some(seen))).await;
         let fork = checked.map_err(|error| failure(&error))?.fork;
-        let end = fork.map_or(log.end, |it| it.min(log.end));
+        let end = fork.map_or(log_end, |it| it.min(log_end));
         for run in runs::of_pair(&mirror.runs, pair) {
-            kept.extend(run.within_copy(log.start..end));
+            kept.extend(run.within_copy(0..end));
         }
     }
     Ok(kept)

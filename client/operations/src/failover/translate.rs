@@ -83,6 +83,17 @@ pub(super) fn translate<'a>(
     SavedPartition { end, jobs }
 }
 
+/// Where a group at `offset` of a table resumes in the copy, if that has freed the next record: below `log_start`, in its snapshot.
+/// `runs` include freed records, and `end` is the original's. Without a run for the offset, the group needs the whole snapshot.
+pub(super) fn in_snapshot(offset: u64, runs: &[Run], log_start: u64, end: u64) -> Option<u64> {
+    let next = runs
+        .iter()
+        .find_map(|it| it.within_original(offset..offset.saturating_add(1)));
+    let first = runs.iter().map(|it| it.original).min().unwrap_or(end);
+    let resumed = next.map(|it| it.copy).or((offset < first).then_some(0));
+    resumed.filter(|it| *it < log_start)
+}
+
 /// The metadata for a group's commit: as many of the finished ranges above its offset as fit.
 pub(super) fn finished_ranges(position: &SavedPartition) -> String {
     let offset = first_unfinished(position);
@@ -101,6 +112,22 @@ mod tests {
 
     use super::*;
     use crate::mirror::state::runs::tests::run;
+
+    #[test]
+    fn position_is_in_the_snapshot_only_if_its_next_record_is_freed() {
+        let runs = [Run {
+            original: 50,
+            copy: 20,
+            records: 30,
+        }];
+        let resumed = [3, 55, 60, 80].map(|it| in_snapshot(it, &runs, 30, 90));
+        assert_eq!(resumed, [Some(0), Some(25), None, None]);
+        assert_eq!(in_snapshot(3, &runs, 0, 90), None);
+        assert_eq!(
+            [79, 80].map(|it| in_snapshot(it, &[], 50, 80)),
+            [Some(0), None]
+        );
+    }
 
     #[test]
     fn group_begins_at_its_first_unread_record_or_at_an_unknown_one() {

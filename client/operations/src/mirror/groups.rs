@@ -3,12 +3,14 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
+use std::rc::Rc;
 
 use futures::{StreamExt as _, stream};
 use qute_client::group::{CommittedOffset, PartitionId, PartitionLag};
 use qute_client::{Client, ErrorKind};
 use qute_proto::ids::TopicId;
 use qute_proto::internal::{CommitMetadata, Field};
+use qute_proto::topic::is_compacted;
 use qute_proto::v1::Fingerprint;
 
 use super::Mirroring;
@@ -29,6 +31,15 @@ struct Seen {
     place: Place,
     topic: String,
     fingerprint: Fingerprint,
+}
+
+/// What the source has of one group.
+#[derive(Default)]
+struct ReadGroup {
+    positions: Positions,
+    seen: Vec<Seen>,
+    /// Its name, if it belongs to Kafka's clients.
+    kafka_name: Option<String>,
 }
 
 /// An input of a transform is finished in the copy only when its results are there. So its positions wait until the mirror has
@@ -79,9 +90,10 @@ pub(super) async fn save(attempt: &Attempt<'_>, memory: &mut Memory) -> Result<b
         return Ok(false);
     }
     let time_ms = unix_ms(qute_env::time::wall_clock());
-    let mut read = read_groups(mirroring, &verified, &memory.redrives)
+    let (mut read, of_kafka) = read_groups(mirroring, &verified, &memory.redrives)
         .await
         .map_err(|error| of_source(&error))?;
+    Box::pin(save_kafka_groups(attempt, &verified, &read, &of_kafka)).await?;
     let mut lags = mirroring.lags().await?;
     // The groups of a deleted topic keep their last positions.
     lags.retain(|it| it.partition.topic.is_some() && ids.contains(&it.partition.topic_id));
@@ -125,6 +137,28 @@ pub(super) async fn save(attempt: &Attempt<'_>, memory: &mut Memory) -> Result<b
         })
         .await?;
     Ok(is_idle)
+}
+
+/// A failover has to know which groups read the snapshot of a table.
+async fn save_kafka_groups(
+    attempt: &Attempt<'_>,
+    topics: &BTreeSet<TopicId>,
+    read: &Positions,
+    of_kafka: &BTreeSet<String>,
+) -> Result<(), Error> {
+    let originals = Rc::clone(&attempt.latest.borrow());
+    for topic in originals.values().map(|it| &it.topic) {
+        if topics.contains(&topic.id) && is_compacted(&topic.config) {
+            let id = topic.id.to_string();
+            let readers = positions::groups(read, &id).filter_map(|(name, _)| of_kafka.get(name));
+            let readers = BTreeSet::from_iter(readers.cloned());
+            attempt
+                .copies
+                .change_link(&topic.name, &|link| link.kafka_groups.clone_from(&readers))
+                .await?;
+        }
+    }
+    Ok(())
 }
 
 fn of_transforms(read: &Positions) -> Positions {
@@ -187,11 +221,12 @@ fn changes(
         .collect()
 }
 
+/// Also returns the groups of Kafka's clients.
 async fn read_groups(
     mirroring: &Mirroring<'_>,
     topics: &BTreeSet<TopicId>,
     redrives: &Redrives,
-) -> qute_client::Result<Positions> {
+) -> qute_client::Result<(Positions, BTreeSet<String>)> {
     let listed = mirroring.source.groups().list().await?;
     let names = listed
         .iter()
@@ -201,6 +236,7 @@ async fn read_groups(
         .map(|name| read_group(mirroring, name, topics, redrives))
         .buffered(GROUPS_AT_ONCE);
     let (mut all, mut all_seen) = (Positions::new(), Vec::new());
+    let mut of_kafka = BTreeSet::new();
     while let Some(group) = groups.next().await {
         match group {
             Err(error) if error.code() == "unknown_group" => {}
@@ -208,14 +244,15 @@ async fn read_groups(
                 mirroring.warn_once(format!("a group is not saved for `qute failover`: {error}"))
             }
             group => {
-                let (read, seen) = group?;
-                all.extend(read);
-                all_seen.extend(seen);
+                let group = group?;
+                all.extend(group.positions);
+                all_seen.extend(group.seen);
+                of_kafka.extend(group.kafka_name);
             }
         }
     }
     cut_at_forks(&mirroring.source, &mut all, &all_seen).await;
-    Ok(all)
+    Ok((all, of_kafka))
 }
 
 /// S38: a group that has not run since a fork has finished none of the records from there on. A partition without a leader keeps
@@ -240,12 +277,13 @@ async fn read_group(
     name: &str,
     topics: &BTreeSet<TopicId>,
     redrives: &Redrives,
-) -> qute_client::Result<(Positions, Vec<Seen>)> {
+) -> qute_client::Result<ReadGroup> {
     let source = &mirroring.source;
     let mut group = source.groups().describe(name).await?;
     if group.offsets.iter().any(is_own_commit) {
         return Ok(Default::default());
     }
+    let kafka_name = group.is_left_to_kafka().then(|| name.to_owned());
     group
         .offsets
         .retain(|it| topics.contains(&it.partition.topic_id));
@@ -296,7 +334,11 @@ async fn read_group(
         }
         positions::insert(&mut read, place, kind, saved);
     }
-    Ok((read, seen))
+    Ok(ReadGroup {
+        positions: read,
+        seen,
+        kafka_name,
+    })
 }
 
 /// What a commit says is finished above its offset.

@@ -207,6 +207,7 @@ impl<'a> Copies<'a> {
                     .or(settings.as_ref())
                     .cloned(),
                 seeds: stored.map(|it| it.seeds.clone()).unwrap_or_default(),
+                kafka_groups: stored.map(|it| it.kafka_groups.clone()).unwrap_or_default(),
             };
             vec![(key.clone(), Some(link))]
         });

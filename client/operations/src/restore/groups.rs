@@ -8,6 +8,7 @@ use qute_proto::group_state::has_plan;
 use qute_proto::internal::{CommitMetadata, Field};
 
 use super::offsets::SortedOffsets;
+use super::positions::is_of_kafka;
 use super::{
     GroupRules, Outcome, RestoreAction, RestoredItem, has_members, present_topics, queues,
 };
@@ -92,6 +93,7 @@ async fn restore_group(
     rules: &GroupRules,
 ) -> qute_client::Result<Outcome> {
     let (members, mut notes) = (present.map(|it| it.members), offsets.notes());
+    let is_kafka = metadata.is_some_and(is_of_kafka);
     let postponed = offsets.postponed();
     let is_queue = present.is_some_and(|it| it.queue.is_some());
     if is_queue && metadata.is_some() {
@@ -106,7 +108,7 @@ async fn restore_group(
         let (planned, more) = plan_offsets(
             client,
             name,
-            offsets.present,
+            reset_to(offsets.present, is_kafka),
             metadata.filter(|_| {
                 members.is_some()
                     && !is_queue
@@ -131,7 +133,7 @@ async fn restore_group(
             None => Vec::new(),
         };
         if !rules.dry_run {
-            execute(client, planned, commits, &mut notes).await?;
+            execute(client, planned, commits, is_kafka, &mut notes).await?;
         }
     }
     let action = match members {
@@ -200,10 +202,9 @@ fn with_metadata(
     commits
 }
 
-/// Whether Kafka's clients have made any of the saved commits.
-fn is_of_kafka(saved: &BTreeMap<String, MetadataBackup>) -> bool {
-    let mut texts = saved.values().flat_map(|it| it.partitions.values());
-    texts.any(|it| CommitMetadata::new(it).is_kafka())
+fn reset_to(offsets: BTreeMap<(String, u32), u64>, is_kafka: bool) -> ResetPlan {
+    let plan = ResetPlan::new(ResetTo::Offsets(offsets));
+    if is_kafka { plan.for_kafka() } else { plan }
 }
 
 /// Whether the metadata have at most a fingerprint and the id of an archive.
@@ -218,6 +219,7 @@ async fn execute(
     client: &Client,
     planned: PlannedReset,
     commits: Vec<OffsetCommit>,
+    is_kafka: bool,
     notes: &mut Vec<String>,
 ) -> qute_client::Result<()> {
     let committed = BTreeSet::from_iter(
@@ -242,10 +244,7 @@ async fn execute(
                     .map(|it| ((it.topic.clone(), it.partition), it.offset));
                 client
                     .groups()
-                    .reset(
-                        resets.group(),
-                        ResetPlan::new(ResetTo::Offsets(offsets.collect())),
-                    )
+                    .reset(resets.group(), reset_to(offsets.collect(), is_kafka))
                     .await?
                     .execute()
                     .await?;
@@ -262,14 +261,10 @@ async fn execute(
 async fn plan_offsets(
     client: &Client,
     group: &str,
-    offsets: BTreeMap<(String, u32), u64>,
+    plan: ResetPlan,
     metadata: Option<&BTreeMap<String, MetadataBackup>>,
     rules: &GroupRules,
 ) -> qute_client::Result<(PlannedReset, Vec<String>)> {
-    let mut plan = ResetPlan::new(ResetTo::Offsets(offsets));
-    if metadata.is_some_and(is_of_kafka) {
-        plan = plan.for_kafka();
-    }
     let differing = client.groups().reset(group, plan).await?;
     // A restore that has ended between its reset and its commit has left the offset without its metadata.
     let mut bare = Vec::new();

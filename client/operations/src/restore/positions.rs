@@ -14,7 +14,7 @@ use qute_proto::internal::{CommitMetadata, Field, Plan};
 use qute_proto::topic::{COMPACT_GROUP, is_compacted, retention_groups};
 
 use super::queues::{clip, count};
-use crate::backup::document::{ClusterBackup, PartitionBackup};
+use crate::backup::document::{ClusterBackup, MetadataBackup, PartitionBackup};
 use crate::text::{counted, shell};
 
 /// The offsets that a partition had at the time of the backup.
@@ -22,14 +22,32 @@ pub(super) fn saved_log(backup: &ClusterBackup, topic: &str, partition: u32) -> 
     backup.logs.get(topic)?.partitions.get(&partition).cloned()
 }
 
-/// The records below this offset had been deleted at the backup. Those of a table live on in its snapshot.
-pub(super) fn deleted_below(backup: &ClusterBackup, topic: &str, partition: u32) -> u64 {
-    let is_table = backup
+/// Whether Kafka's clients have made any of the saved commits.
+pub(super) fn is_of_kafka(saved: &BTreeMap<String, MetadataBackup>) -> bool {
+    let mut texts = saved.values().flat_map(|it| it.partitions.values());
+    texts.any(|it| CommitMetadata::new(it).is_kafka())
+}
+
+fn is_table(backup: &ClusterBackup, topic: &str) -> bool {
+    backup
         .topics
         .get(topic)
-        .is_some_and(|it| is_compacted(&it.settings));
+        .is_some_and(|it| is_compacted(&it.settings))
+}
+
+/// The groups that can be below the log start: Kafka's clients read the snapshot of a table at its offsets.
+fn snapshot_readers(backup: &ClusterBackup, topic: &str) -> BTreeSet<String> {
+    let groups = backup
+        .metadata
+        .iter()
+        .filter(|(_, it)| is_table(backup, topic) && is_of_kafka(it));
+    groups.map(|(name, _)| name.clone()).collect()
+}
+
+/// The records below this offset had been deleted at the backup. Those of a table live on in its snapshot.
+pub(super) fn deleted_below(backup: &ClusterBackup, topic: &str, partition: u32) -> u64 {
     saved_log(backup, topic, partition)
-        .filter(|_| !is_table)
+        .filter(|_| !is_table(backup, topic))
         .map_or(0, |it| it.start)
 }
 
@@ -203,6 +221,7 @@ pub(super) fn carry(
     restored: &[Range<u64>],
 ) -> BTreeMap<String, Vec<String>> {
     let mut warnings = pass_deleted(backup, topic, restored);
+    let snapshot_readers = snapshot_readers(backup, topic);
     let logs = backup.logs.get(topic).map(|it| &it.partitions);
     let mut note_loss = |group: &str, partition: u32, passed: Range<u64>, skipped: u64| {
         // An archiver goes on at the restored end.
@@ -229,7 +248,9 @@ pub(super) fn carry(
     for group in expected_readers(backup, topic) {
         let commits = backup.groups.get(group).and_then(|it| it.get(topic));
         for (partition, bounds) in (0..).zip(restored) {
-            if commits.is_none_or(|it| !it.contains_key(&partition)) {
+            if !snapshot_readers.contains(group)
+                && commits.is_none_or(|it| !it.contains_key(&partition))
+            {
                 let start = saved_log(backup, topic, partition).map_or(0, |it| it.start);
                 note_loss(
                     group,
@@ -247,10 +268,13 @@ pub(super) fn carry(
             .and_then(|it| it.get_mut(topic));
         let mut queue = backup.queues.get_mut(group);
         for (partition, offset) in offsets.get_mut(topic).into_iter().flatten() {
-            let bounds = restored
+            let mut bounds = restored
                 .get(*partition as usize)
                 .cloned()
                 .unwrap_or_default();
+            if snapshot_readers.contains(group) {
+                bounds.start = 0;
+            }
             let log = logs.and_then(|it| it.get(partition));
             let saved = std::mem::replace(offset, (*offset).max(bounds.start).min(bounds.end));
             let mut passed = saved..bounds.start;

@@ -31,6 +31,9 @@ pub(crate) struct Link {
     /// By partition.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) seeds: BTreeMap<u32, Seed>,
+    /// The groups of Kafka's clients that read a table. Earlier releases ignore them here, and would refuse them among the positions.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) kafka_groups: BTreeSet<String>,
 }
 
 /// Tells the settings that a copy has from its original from those of an operator.
