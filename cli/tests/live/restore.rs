@@ -556,3 +556,19 @@ async fn captured_restore_of_backup_bytes_loads_the_given_archive() {
     assert!(printed.stdout.contains("g\tcreate"), "{printed:?}");
     site.assert_reads("t -g g", 2..5).await;
 }
+
+#[tokio::test]
+async fn topic_with_two_underscores_is_archived_by_a_pattern_and_comes_back_with_its_partitioner() {
+    let mut site = Site::with_topics(&["__beats --config partitioner=crc32"]).await;
+    site.produce("__beats", 0..3).await;
+    site.archive("--regex .*").await;
+    site.ok("archive --verify --to DIR/archive").await;
+    site.lose().await;
+    site.ok(RESTORE).await;
+    site.assert_reads("__beats -o start", 0..3).await;
+    let backup = site.backup().await;
+    assert_eq!(
+        backup["topics"]["__beats"]["settings"]["partitioner"],
+        "crc32"
+    );
+}

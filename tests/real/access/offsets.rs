@@ -211,6 +211,7 @@ fn caller_without_a_right_to_a_topic_frees_none_of_its_records() -> Result<()> {
         queues(&mut site).await?;
         tables(&mut site).await?;
         tasks(&mut site).await?;
+        entries(&mut site).await?;
         agent(&site)
     })?;
     cluster.stop()
@@ -436,6 +437,35 @@ async fn tasks(site: &mut Site<'_>) -> Result<()> {
     assert_eq!(code(answer.error), DENIED);
     let answer = site.groups.report_tasks(request).await?.into_inner();
     assert_eq!(code(answer.error), DENIED);
+    Ok(())
+}
+
+/// Reading the entries of a group needs `describe`, and writing them needs `read`. Alice has no right to groups by now.
+async fn entries(site: &mut Site<'_>) -> Result<()> {
+    site.create_group("stored")?;
+    let group = "stored".to_owned();
+    let read = v1::ReadEntriesRequest {
+        group: group.clone(),
+    };
+    let write = v1::WriteEntriesRequest {
+        group,
+        member_id: MemberId::random().to_wire(),
+        version: 1,
+        ..Default::default()
+    };
+    let rules = [
+        ("read group:other", [DENIED, DENIED]),
+        ("describe group:stored", [None, DENIED]),
+        // The right does not make her a member.
+        ("read group:stored", [None, Some(ErrorCode::UnknownMember)]),
+    ];
+    for (rule, expected) in rules {
+        site.admin(&format!("acl add alice {rule}"))?;
+        let read = site.groups.read_entries(read.clone()).await?.into_inner();
+        let written = site.groups.write_entries(write.clone()).await?.into_inner();
+        assert_eq!(read.entries.is_some(), read.error.is_none(), "{rule}");
+        assert_eq!([read.error, written.error].map(code), expected, "{rule}");
+    }
     Ok(())
 }
 

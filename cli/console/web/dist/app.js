@@ -96,9 +96,9 @@ children:n?`${j(n.available_bytes)} free of ${j(n.total_bytes)}`:"disk unknown"}
 li",{children:[o(H,{state:t.status}),a("div",{children:[o("strong",{children:t.check})," ",t.subject,": ",o(U,{text:t.message}),t.advice&&a("div",{class:"faint",
 children:["What to do: ",o(U,{text:t.advice})]})]})]}))})}function ho({checks:e}){let t=n=>e.filter(r=>r.status===n);return a("section",{"aria-label":"Findings",
 class:"card",children:[o(pt,{checks:[...t("fail"),...t("warn")]}),a("details",{children:[a("summary",{children:[v(t("ok").length)," of ",x(e.length,"check")," a\
-re ok"]}),o(pt,{checks:t("ok")})]})]})}function mt({partition:e}){return Number(e.startsWith("__"))}function go({partition:{led:e,behind:t,copies:n}}){return a(
-b,{children:[!e&&o("div",{children:"has no leader"}),t.length>0&&a("div",{children:["not in-sync: ",t.join(", ")]}),n.map(r=>a("div",{class:"bar",children:[o("p\
-rogress",{"aria-label":`Copy to ${r.broker}`,value:r.copied_bytes,max:r.total_bytes||1}),j(r.copied_bytes)," of ",j(r.total_bytes)," copied to ",r.broker]}))]})}
+re ok"]}),o(pt,{checks:t("ok")})]})]})}function mt({partition:e}){return Number(/^__(cluster|groups)(\/|$)/.test(e))}function go({partition:{led:e,behind:t,copies:n}}){
+return a(b,{children:[!e&&o("div",{children:"has no leader"}),t.length>0&&a("div",{children:["not in-sync: ",t.join(", ")]}),n.map(r=>a("div",{class:"bar",children:[
+o("progress",{"aria-label":`Copy to ${r.broker}`,value:r.copied_bytes,max:r.total_bytes||1}),j(r.copied_bytes)," of ",j(r.total_bytes)," copied to ",r.broker]}))]})}
 function ft({overview:e}){let t=E("cluster",{}),n=e.brokers.toSorted((i,l)=>i.name.localeCompare(l.name,"en",{numeric:!0})),r=[...new Set(n.map(i=>i.rack))].sort(),
 s=n.filter(i=>i.state!=="dead"&&i.state!=="suspect");return a(b,{children:[o("h1",{children:"Cluster"}),o(J,{of:{"Brokers alive":n.length>0?`${s.length} of ${n.
 length}`:v(null),Topics:v(e.topics.length),Groups:v(e.groups.length||(e.trouble.length>0?null:0)),Written:G(e.in_per_s),Committed:G(e.out_per_s)}}),o("h2",{children:"\

@@ -154,7 +154,8 @@ fn work_of_a_stopped_and_of_a_killed_agent_goes_to_those_with_its_settings() -> 
         for _ in 0..3 {
             agents.push(Agent::new(&cluster, Some(&store))?);
         }
-        let tables = ["a", "b", "c", "d"];
+        // Two underscores do not make a topic internal.
+        let tables = ["a", "b", "c", "__d"];
         beside(&agents, async {
             for table in tables {
                 create(&client, table, &TABLE).await?;
@@ -168,8 +169,8 @@ fn work_of_a_stopped_and_of_a_killed_agent_goes_to_those_with_its_settings() -> 
             tokio::time::timeout(EVERY, first.process.ended()).await?;
             owner(&agents, AT_ONCE).await?.process.kill();
 
-            create(&client, "new", &[]).await?;
-            is_held_at_once(&client, "new", ARCHIVE).await?;
+            create(&client, "__new", &[]).await?;
+            is_held_at_once(&client, "__new", ARCHIVE).await?;
             for table in tables {
                 cluster.produce(table, "k\t2").await?;
                 commits(&client, COMPACT, table, 2).await?;

@@ -70,7 +70,7 @@ function Findings({ checks }: { checks: Check[] }): VNode {
 }
 
 function isInternal({ partition }: Unsettled): number {
-  return Number(partition.startsWith("__"));
+  return Number(/^__(cluster|groups)(\/|$)/.test(partition));
 }
 
 function Lack({ partition: { led, behind, copies } }: { partition: Unsettled }): VNode {
