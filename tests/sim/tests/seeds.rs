@@ -71,6 +71,12 @@ fn failover_to_a_copy_passes_no_unfinished_record() {
 fn kafka_clients_lose_and_skip_nothing_while_gateways_fail() {
     let totals = pass(SeedRange::Kafka, 0..2);
     assert!(totals.counts["kafka.acknowledged"] > 0, "{totals}");
+    for checker in ["owners", "epochs", "replaced", "owned_in_the_end"] {
+        assert!(
+            totals.counts[&format!("judged.kafka.{checker}")] > 0,
+            "{totals}"
+        );
+    }
     assert!(
         totals.reached.contains_key("kafka.batches_merged"),
         "{totals}"

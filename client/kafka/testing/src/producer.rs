@@ -1,6 +1,6 @@
 //! An idempotent producer for one partition, with five requests in flight.
 //!
-//! It retries for ever, so its caller needs a deadline. It never raises its epoch: an error that would make a real client do so
+//! It retries for ever, so its caller needs a deadline. It never raises its epoch by itself: an error that would make a real client do so
 //! fails it, also behind a batch that has failed retriably.
 
 use std::collections::VecDeque;
@@ -50,6 +50,14 @@ impl Producer {
     #[must_use]
     pub fn gateway(&self) -> Option<&str> {
         Some(&self.connection.as_ref()?.address)
+    }
+
+    /// Disconnects and begins the next epoch, which it returns. This may follow a cancelled [`Self::send`].
+    pub fn raise_epoch(&mut self) -> i16 {
+        self.connection = None;
+        self.sequence = 0;
+        self.epoch += 1;
+        self.epoch
     }
 
     /// Stores these batches, and returns the first offset of each.

@@ -1,59 +1,51 @@
 //! Checks that no stale member and no thawed gateway commits, and that no acknowledged commit is lost.
 //!
-//! Generations begin anew at each gateway, so the group's leaders number their assignments instead. The metadata of a commit is
-//! its index here, which shows whose commit is stored.
+//! The metadata of a commit is its index here, which shows whose commit is stored.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use tokio::time::Instant;
 
-/// What a member holds after SyncGroup.
+/// What a member holds after SyncGroup or ConsumerGroupHeartbeat.
 #[derive(Clone, Debug)]
 pub(super) struct Membership {
-    /// The number of its assignment.
-    pub(super) round: u64,
-    pub(super) member: String,
-    pub(super) instance: Option<String>,
-    /// From its JoinGroup request to the answer.
-    pub(super) joining: Range<Instant>,
+    pub(super) member: usize,
+    pub(super) epoch: i32,
+    /// The epoch is a classic generation, which ends all earlier ones.
+    pub(super) has_leader: bool,
+    pub(super) partitions: BTreeSet<i32>,
+    /// From the request to its answer.
+    pub(super) call: Range<Duration>,
 }
 
 impl Membership {
     fn supersedes(&self, other: &Self) -> bool {
-        // A static member takes over its predecessor's assignment without a rebalance.
-        let replaces = self.instance.is_some()
-            && self.instance == other.instance
-            && self.member != other.member
-            && self.joining.start > other.joining.end;
-        self.round > other.round || replaces
+        let takes_over = self.member != other.member
+            && self.call.start > other.call.end
+            && !self.partitions.is_disjoint(&other.partitions);
+        takes_over || (self.has_leader && self.epoch > other.epoch)
     }
 }
 
 #[derive(Debug)]
 struct Commit {
-    round: u64,
+    by: Membership,
     offsets: BTreeMap<i32, i64>,
     /// Its membership was superseded before it was sent.
     is_stale: bool,
-    sent: Instant,
-    acknowledged: Option<Instant>,
+    sent: Duration,
+    acknowledged: Option<Duration>,
 }
 
 #[derive(Default)]
 pub(super) struct Commits {
-    rounds: u64,
     memberships: Vec<Membership>,
     commits: Vec<Commit>,
 }
 
 impl Commits {
-    pub(super) fn next_round(&mut self) -> u64 {
-        self.rounds += 1;
-        self.rounds
-    }
-
     pub(super) fn begin(&mut self, membership: Membership) {
         self.memberships.push(membership);
     }
@@ -63,11 +55,11 @@ impl Commits {
         &mut self,
         by: &Membership,
         offsets: &[(i32, i64)],
-        now: Instant,
+        now: Duration,
     ) -> (usize, bool) {
         let is_stale = self.memberships.iter().any(|it| it.supersedes(by));
         self.commits.push(Commit {
-            round: by.round,
+            by: by.clone(),
             offsets: offsets.iter().copied().collect(),
             is_stale,
             sent: now,
@@ -76,9 +68,12 @@ impl Commits {
         (self.commits.len() - 1, is_stale)
     }
 
-    pub(super) fn acknowledge(&mut self, index: usize, now: Instant) -> Result<()> {
+    pub(super) fn acknowledge(&mut self, index: usize, now: Duration) -> Result<()> {
         let commit = &mut self.commits[index];
-        ensure!(!commit.is_stale, "the stale commit {index} is acknowledged");
+        ensure!(
+            !commit.is_stale,
+            "the stale commit {index} is acknowledged: {commit:?}"
+        );
         commit.acknowledged = Some(now);
         Ok(())
     }
@@ -87,7 +82,7 @@ impl Commits {
     pub(super) fn check_stored(
         &self,
         partition: i32,
-        asked: Instant,
+        asked: Duration,
         stored: Option<(usize, i64)>,
     ) -> Result<()> {
         let ends_before = |commit: &Commit, time| commit.acknowledged.is_some_and(|it| it < time);
@@ -107,14 +102,18 @@ impl Commits {
             commit.offsets.get(&partition) == Some(&offset),
             "partition {partition} has offset {offset} from {commit:?}"
         );
-        ensure!(!commit.is_stale, "the stale commit {index} is stored");
-        // Within a round, a commit without an answer can take effect late, as in Kafka.
-        let newer = self.commits.iter().rposition(|it| {
-            is_due(it) && (it.round > commit.round || ends_before(commit, it.sent))
+        ensure!(
+            !commit.is_stale,
+            "the stale commit {index} is stored: {commit:?}"
+        );
+        // Until it is superseded in a later epoch, a commit without an answer can take effect late, as in Kafka.
+        let newer = self.commits.iter().rfind(|it| {
+            let is_successor = it.by.epoch > commit.by.epoch && it.by.supersedes(&commit.by);
+            is_due(it) && (is_successor || ends_before(commit, it.sent))
         });
         ensure!(
             newer.is_none(),
-            "partition {partition} has commit {index} after {newer:?} was acknowledged"
+            "at {asked:?}, partition {partition} has {commit:?} in place of {newer:?}"
         );
         Ok(())
     }
@@ -122,22 +121,20 @@ impl Commits {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     #[test]
     fn stale_late_and_lost_commits_are_violations() {
-        let start = Instant::now();
-        let at = |second| start + Duration::from_secs(second);
-        let member = |round, second| Membership {
-            round,
-            member: format!("m{second}"),
-            instance: Some("i".to_owned()),
-            joining: at(second)..at(second),
+        let at = Duration::from_secs;
+        let member = |member: usize, epoch, has_leader| Membership {
+            member,
+            epoch,
+            has_leader,
+            partitions: [0].into(),
+            call: at(member as u64)..at(member as u64),
         };
-        for new in [member(2, 2), member(1, 2)] {
-            let (old, mut commits) = (member(1, 0), Commits::default());
+        for new in [member(0, 2, true), member(2, 1, true), member(2, 2, false)] {
+            let (old, mut commits) = (member(0, 1, true), Commits::default());
             let (late, _) = commits.send(&old, &[(0, 5)], at(1));
             commits.begin(new.clone());
             let (stale, _) = commits.send(&old, &[(0, 6)], at(3));
@@ -149,7 +146,7 @@ mod tests {
             assert!(
                 !passes(4, Some((stale, 6))) && !passes(6, None) && !passes(6, Some((good, 8)))
             );
-            assert_eq!(passes(6, Some((late, 5))), new.round == old.round);
+            assert_eq!(passes(6, Some((late, 5))), new.epoch == old.epoch);
         }
     }
 }

@@ -16,7 +16,8 @@ use rand::seq::SliceRandom as _;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::{GROUP, Run, TOPIC};
+use super::replaced::Outage;
+use super::{GROUP, Run, STEADY_GROUP, TOPIC};
 use crate::Cluster;
 use crate::jobs::{one_of, up_to};
 use crate::world::net::CallFault;
@@ -100,14 +101,15 @@ impl Gateways {
         let network = &run.cluster.world.network;
         sleep(up_to(10_000)).await;
         while run.goes_on() {
-            let coordinator = async { run.bootstrap.any().await?.coordinator(GROUP).await };
+            let group = one_of([GROUP, STEADY_GROUP]);
+            let coordinator = async { run.bootstrap.any().await?.coordinator(group).await };
             let coordinator = coordinator.await.unwrap_or_default();
             let place = run
                 .bootstrap
                 .addresses
                 .iter()
                 .position(|it| *it == coordinator);
-            let victim = &mut self.0[one_of([place, None]).unwrap_or(one_of([0, 1, 2]))];
+            let victim = &mut self.0[one_of([place, place, None]).unwrap_or(one_of([0, 1, 2]))];
             let process = Arc::clone(&victim.process);
             let fault = one_of([
                 Fault::Kill,
@@ -118,7 +120,8 @@ impl Gateways {
                 Fault::CutOff,
             ]);
             amid_requests(run).await;
-            tracing::info!(?fault, process.name, "a gateway fails");
+            let began = run.now();
+            run.note(None, &format!("{} gets the fault {fault:?}", process.name));
             run.count(&format!("gateways.{fault:?}"), 1);
             match fault {
                 Fault::Kill => process.kill(),
@@ -141,7 +144,10 @@ impl Gateways {
                 }
             }
             sleep(up_to(one_of([1000, 10_000, 30_000]))).await;
-            tracing::info!(process.name, "the gateway is back");
+            run.note(None, &format!("{} is back", process.name));
+            if process.is_frozen() {
+                run.replaced.lock().freezes.push(began..run.now());
+            }
             process.set_frozen(false);
             network.set_faults(BTreeSet::new(), Vec::new());
             if !process.is_alive() {
@@ -162,8 +168,9 @@ async fn amid_requests(run: &Run) {
     }
 }
 
-pub(super) async fn hit_brokers(run: &Run) -> Result<()> {
+pub(super) async fn hit_brokers(run: &Run, replicas: u32) -> Result<()> {
     let (cluster, pause_ms) = (&run.cluster, one_of([10_000, 25_000]));
+    let mut wants_outage = one_of([false, true]);
     while run.goes_on() {
         let fault = one_of([CallFault::LostAnswer, CallFault::LateRequest]);
         cluster
@@ -172,6 +179,10 @@ pub(super) async fn hit_brokers(run: &Run) -> Result<()> {
             .set_call_fault(fault, one_of([false, false, true]));
         sleep(up_to(pause_ms)).await;
         cluster.world.network.set_call_fault(fault, false);
+        if run.goes_on() && std::mem::take(&mut wants_outage) {
+            cause_outage(run, replicas).await?;
+            continue;
+        }
         let described = run
             .client
             .describe_topic(one_of([TOPIC, super::table::TOPIC, "__groups"]))
@@ -187,17 +198,51 @@ pub(super) async fn hit_brokers(run: &Run) -> Result<()> {
         };
         let fault = one_of([Fault::Kill, Fault::Freeze]);
         amid_requests(run).await;
-        tracing::info!(?fault, machine.name, "a leader fails");
+        run.note(None, &format!("{} gets the fault {fault:?}", machine.name));
         run.count(&format!("leaders.{fault:?}"), 1);
         match fault {
             Fault::Kill => machine.kill(),
             _ => machine.set_frozen(true),
         }
         sleep(up_to(8000)).await;
+        run.note(None, &format!("{} is back", machine.name));
         machine.set_frozen(false);
         machine.start()?;
     }
     Ok(())
+}
+
+/// Kills all brokers, or all but a leader, which then has no quorum. The longest outage outlasts every session.
+async fn cause_outage(run: &Run, replicas: u32) -> Result<()> {
+    let cluster = &run.cluster;
+    let described = run.client.describe_topic(TOPIC).await.ok();
+    let survivor = described
+        .and_then(|it| cluster.machine_of(it.partitions[1].leader?))
+        .filter(|_| replicas > 1 && one_of([false, true]));
+    amid_requests(run).await;
+    let began = run.now();
+    let name = survivor.map(|it| &cluster.machines[it].name);
+    run.note(
+        None,
+        &format!("an outage begins, with the survivor {name:?}"),
+    );
+    run.count("outages", 1);
+    for (index, machine) in cluster.machines.iter().enumerate() {
+        if Some(index) != survivor {
+            machine.kill();
+        }
+    }
+    sleep(Duration::from_secs(one_of([4, 4, 6, 10, 10, 50]))).await;
+    run.note(None, "the outage ends");
+    let outage = Outage {
+        time: began..run.now(),
+        has_survivor: survivor.is_some(),
+    };
+    if !outage.has_survivor {
+        run.rebalances.lock().note_outage(&outage.time);
+    }
+    run.replaced.lock().outages.push(outage);
+    cluster.machines.iter().try_for_each(|it| it.start())
 }
 
 pub(super) async fn move_partition(run: &Run, replicas: u32) -> Result<()> {

@@ -1,23 +1,31 @@
-//! Kafka's clients behind three gateways, amid failures of gateways and leaders, retention, a move and growth.
+//! Kafka's clients behind three gateways, amid failures of gateways and leaders, outages, retention, a move and growth.
 //!
 //! | module | holds |
 //! | --- | --- |
 //! | `faults` | the gateways, and what happens to them and to the brokers |
 //! | `anonymous` | a producer without idempotence |
-//! | `member` | an eager or cooperative member of a group, which can be static |
+//! | `replaced` | a producer that times out and raises its epoch, and its checker |
+//! | `group` | the two groups, and what happens to their members |
+//! | `member` | a member under the classic or the consumer protocol |
+//! | `owners`, `epochs`, `rebalances` | the checkers of groups |
 //! | `table` | a compacted topic: its writer, compactor, reader and checker |
 //! | `records`, `commits` | the checkers of the other topic and of its group |
 
 mod anonymous;
 mod commits;
+mod epochs;
 mod faults;
+mod group;
 mod member;
+mod owners;
+mod rebalances;
 mod records;
+mod replaced;
 mod table;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI32, Ordering::Relaxed};
+use std::sync::atomic::{AtomicI32, Ordering::Relaxed};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
@@ -25,14 +33,19 @@ use parking_lot::Mutex;
 use qute_client::{Client, OffsetSpec, TopicSpec};
 use qute_kafka_testing::{Bootstrap, Connection, Producer, Record};
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
 use crate::jobs::{insist, one_of, up_to};
 use crate::world::World;
 use crate::{Cluster, until};
+use group::Group;
 
 const TOPIC: &str = "events";
 const GROUP: &str = "g";
+const STEADY_GROUP: &str = "steady";
+/// A violation in a group shows so many of the last events.
+const HISTORY_LINES: usize = 60;
 /// After the faults, for the writers and then for the readers.
 const CATCH_UP: Duration = Duration::from_secs(120);
 
@@ -40,14 +53,17 @@ struct Run {
     cluster: Arc<Cluster>,
     client: Client,
     bootstrap: Bootstrap,
-    is_cooperative: bool,
     /// No write and no fault begins any more.
-    is_ending: AtomicBool,
+    ending: CancellationToken,
     partitions: AtomicI32,
     /// Notified when a producer begins to send, so that faults hit requests in flight.
     burst: Notify,
     records: Mutex<records::Records>,
     commits: Mutex<commits::Commits>,
+    rebalances: Mutex<rebalances::Rebalances>,
+    replaced: Mutex<replaced::Replaced>,
+    /// Faults, and the steps of members with their group.
+    history: Mutex<Vec<(Option<&'static str>, String)>>,
     counts: Mutex<BTreeMap<String, u64>>,
 }
 
@@ -60,12 +76,14 @@ pub(crate) async fn run(world: &Arc<World>) -> Result<BTreeMap<String, u64>> {
         client: cluster.client().await?,
         cluster,
         bootstrap: gateways.bootstrap(),
-        is_cooperative: one_of([false, true]),
-        is_ending: false.into(),
+        ending: CancellationToken::new(),
         partitions: 2.into(),
         burst: Notify::new(),
         records: Mutex::default(),
         commits: Mutex::default(),
+        rebalances: Mutex::default(),
+        replaced: Mutex::default(),
+        history: Mutex::default(),
         counts: Mutex::default(),
     });
     let topic = |name| {
@@ -78,6 +96,9 @@ pub(crate) async fn run(world: &Arc<World>) -> Result<BTreeMap<String, u64>> {
         .create_topic(topic(TOPIC).partitions(2).config("retention_groups", GROUP))
         .await?;
     let table = table::Table::create(&run, topic(table::TOPIC)).await?;
+    let readers = Group::new(&run, GROUP, TOPIC).await?;
+    let steady = Group::new(&run, STEADY_GROUP, table::TOPIC).await?;
+    steady.start_steady_members();
     let mut first = Producer::new(&run.bootstrap, TOPIC, 0).await?;
     if one_of([false, false, true]) {
         let start = first
@@ -92,7 +113,8 @@ pub(crate) async fn run(world: &Arc<World>) -> Result<BTreeMap<String, u64>> {
         let faults = async {
             tokio::try_join!(
                 gateways.hit(&run),
-                faults::hit_brokers(&run),
+                readers.hit_members(),
+                faults::hit_brokers(&run, replicas),
                 faults::move_partition(&run, replicas)
             )
         };
@@ -103,25 +125,27 @@ pub(crate) async fn run(world: &Arc<World>) -> Result<BTreeMap<String, u64>> {
                 run.produce_anew(1),
                 anonymous::produce(&run, -1, 1),
                 anonymous::produce(&run, -2, one_of([0, 1])),
+                replaced::produce(&run),
                 run.grow(),
                 table.write()
             )
         };
         let end = async {
             sleep(length).await;
-            run.is_ending.store(true, Relaxed);
+            run.ending.cancel();
             Ok(())
         };
         let all = async { tokio::try_join!(faults, writes, end) };
         timeout(length + CATCH_UP, all)
             .await
             .context("the writers do not finish")??;
-        tokio::try_join!(run.judge(), table.judge())
+        let read = async { run.judge().await.map_err(|it| readers.explain(&it)) };
+        tokio::try_join!(readers.judge(), steady.judge(), read, table.judge())?;
+        replaced::judge(&run)
     };
     let others = async {
         tokio::try_join!(
-            member::keep_members(&run),
-            run.audit(),
+            async { run.audit().await.map_err(|it| readers.explain(&it)) },
             table.keep_compactor(),
             table.keep_loading()
         )
@@ -129,14 +153,47 @@ pub(crate) async fn run(world: &Arc<World>) -> Result<BTreeMap<String, u64>> {
     tokio::select! {
         biased;
         failed = Box::pin(others) => drop(failed?),
-        ended = Box::pin(work) => drop(ended?),
+        ended = Box::pin(work) => ended?,
     }
     Ok(run.counts.lock().clone())
 }
 
 impl Run {
     fn goes_on(&self) -> bool {
-        !self.is_ending.load(Relaxed)
+        !self.ending.is_cancelled()
+    }
+
+    /// Returns false as soon as the run is ending.
+    async fn goes_on_after(&self, pause: Duration) -> bool {
+        timeout(pause, self.ending.cancelled()).await.is_err()
+    }
+
+    fn now(&self) -> Duration {
+        self.cluster.world.elapsed()
+    }
+
+    fn note(&self, group: Option<&'static str>, text: &str) {
+        tracing::info!(group, "{text}");
+        self.history
+            .lock()
+            .push((group, format!("  {:.3?}: {text}", self.now())));
+    }
+
+    fn history_of(&self, group: &str) -> String {
+        let history = self.history.lock();
+        let events = history
+            .iter()
+            .filter(|(of, _)| of.is_none_or(|it| it == group));
+        let lines = Vec::from_iter(events.map(|(_, line)| line.as_str()));
+        lines[lines.len().saturating_sub(HISTORY_LINES)..].join("\n")
+    }
+
+    /// Counts the events of a checker, of which some have needed an excuse.
+    fn count_judged(&self, checker: &str, events: usize, excused: usize) {
+        let mut counts = self.counts.lock();
+        for (what, count) in [("events", events), ("judged", events - excused)] {
+            *counts.entry(format!("{what}.kafka.{checker}")).or_default() += count as u64;
+        }
     }
 
     fn count(&self, what: &str, count: usize) {
@@ -188,7 +245,7 @@ impl Run {
 
     /// The group's offset, or -1, which is also checked.
     async fn committed(&self, coordinator: &mut Connection, partition: i32) -> Result<i64> {
-        let asked = Instant::now();
+        let asked = self.now();
         let (offset, metadata) = coordinator.committed(GROUP, TOPIC, partition).await?;
         let commit = (offset >= 0).then(|| metadata.parse()).transpose()?;
         self.commits

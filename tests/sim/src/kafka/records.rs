@@ -1,7 +1,7 @@
 //! Checks that no acknowledged record is lost, doubled or reordered, and that the group skips none.
 //!
-//! Idempotent producers retry until each record is acknowledged, and the others never retry. So the log has exactly the acknowledged
-//! records, and at most once each record whose outcome is unknown.
+//! The log has exactly the acknowledged records, and at most once each record whose outcome is unknown. A record that is sent again in
+//! another epoch counts as another record.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -76,6 +76,14 @@ impl Records {
             .next();
         ensure!(lost.is_none(), "{lost:?} is beyond the end");
         Ok(())
+    }
+
+    /// The offsets and values that the group has read.
+    pub(super) fn log(&self, partition: i32) -> Vec<(i64, String)> {
+        let handled = self.handled.range((partition, 0)..(partition + 1, 0));
+        handled
+            .map(|(place, value)| (place.1, value.clone()))
+            .collect()
     }
 
     fn start(&self, partition: i32) -> i64 {
