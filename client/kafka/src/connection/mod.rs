@@ -23,6 +23,7 @@ use qute_env::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_rustls::TlsAcceptor;
+use tokio_util::sync::CancellationToken;
 
 use crate::callers::Callers;
 use crate::context::{Caller, Context, Origin, Shared};
@@ -108,24 +109,43 @@ impl Service {
         );
         socket.set_caller(Some(&caller));
         let origin = Arc::<Origin>::default();
-        let requests = Requests {
-            reader: &mut socket.reader,
-            context: Context {
-                shared: Arc::clone(&self.shared),
-                caller,
-                version: 0,
-                client_id: "".into(),
-                names_software,
-                peer,
-                origin: Arc::clone(&origin),
-            },
-            dispatch: Dispatch::new(&self.handlers),
-            closing: &closing,
+        let context = Context {
+            shared: Arc::clone(&self.shared),
+            caller,
+            version: 0,
+            client_id: "".into(),
+            names_software,
+            peer,
+            origin: Arc::clone(&origin),
         };
         let (started, pending) = mpsc::channel(IN_FLIGHT_MAX);
+        let answered = CancellationToken::new();
+        let Socket { reader, writer } = socket;
         let mut both = pin!(join(
-            requests.run(started),
-            answers::send(&mut socket.writer, pending, &closing, &origin)
+            async {
+                let close = Requests {
+                    reader: &mut *reader,
+                    context,
+                    dispatch: Dispatch::new(&self.handlers),
+                    closing: &closing,
+                }
+                .run(started)
+                .await;
+                // A producer can still give up on the batches that wait.
+                if answered
+                    .run_until_cancelled(reader.closed())
+                    .await
+                    .is_some()
+                {
+                    origin.abandon();
+                }
+                close
+            },
+            async {
+                let sent = answers::send(writer, pending, &closing, &origin).await;
+                answered.cancel();
+                sent
+            }
         ));
         match logged_out.run_until_cancelled(&mut both).await {
             Some((_, Err(close))) if close.reason != Reason::Ended => close,

@@ -6,9 +6,10 @@
 //! A small request that runs alone needs no budget. Heartbeats and commits therefore go on while producers wait for memory.
 
 use std::convert::Infallible;
-use std::future::{pending, ready};
+use std::future::{pending, poll_fn, ready};
 use std::pin::pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -153,12 +154,32 @@ impl Requests<'_> {
         if let Request::ApiVersions(it) = &request {
             self.context.names_software |= !it.client_software_name.is_empty();
         }
-        let outcome = tokio::select! {
-            biased;
-            outcome = self.dispatch.call(&self.context, request) => outcome?,
-            close = abandoned(self.reader, self.closing, &self.context, header.key, &held) => {
-                return Ok(Box::pin(ready(Err(close))));
-            }
+        let is_report = reports_partitions(&request);
+        let outcome = {
+            let mut given_up = pin!(abandoned(
+                self.reader,
+                self.closing,
+                &self.context,
+                header.key,
+                &held,
+                is_report
+            ));
+            let mut call = pin!(self.dispatch.call(&self.context, request));
+            poll_fn(|task| {
+                // The client may have sent a newer report on another connection, so the close has to be seen first.
+                if is_report && let Poll::Ready(close) = given_up.as_mut().poll(task) {
+                    return Poll::Ready(Err(close));
+                }
+                match call.as_mut().poll(task) {
+                    Poll::Pending => given_up.as_mut().poll(task).map(Err),
+                    done => done.map(Ok),
+                }
+            })
+            .await
+        };
+        let outcome = match outcome {
+            Ok(outcome) => outcome?,
+            Err(close) => return Ok(Box::pin(ready(Err(close)))),
         };
         if matches!(outcome, Outcome::Submitted { .. }) {
             // The frame is gone, and the converted batches have memory of their own.
@@ -243,6 +264,15 @@ fn answer_bytes_max(shared: &Shared) -> usize {
         .max(shared.config.limits.request_bytes_max)
 }
 
+/// Whether a member says in it which partitions it has. An outdated report would free partitions that the member has got since.
+fn reports_partitions(request: &Request) -> bool {
+    match request {
+        Request::JoinGroup(_) => true,
+        Request::ConsumerGroupHeartbeat(it) => it.member_epoch >= 0,
+        _ => false,
+    }
+}
+
 /// Returns when a request that waits for records or for other members should wait no longer.
 async fn abandoned(
     reader: &mut Reader,
@@ -250,9 +280,11 @@ async fn abandoned(
     cx: &Context,
     key: ApiKey,
     held: &Held,
+    is_report: bool,
 ) -> Close {
     match key {
         ApiKey::Fetch | ApiKey::JoinGroup | ApiKey::SyncGroup => {}
+        _ if is_report => {}
         _ => match watch_peer(reader, cx).await {},
     }
     tokio::select! {

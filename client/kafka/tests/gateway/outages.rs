@@ -134,3 +134,27 @@ fn offline_partition_has_no_leader_and_holds_up_no_answer() -> Result<()> {
         .await
     })
 }
+
+#[test]
+fn stopping_gateway_drops_the_batches_of_a_closed_connection() -> Result<()> {
+    simulate(async |rig| {
+        rig.create_topic("t", 1).await?;
+        until_stored(rig, Batch::of(["a"]).stamped(7, 0, 0)).await?;
+        let mut kafka = rig.connect(0).await?;
+        rig.cluster.machines[0].kill();
+        kafka
+            .send(9, &request(Batch::of(["b"]).stamped(7, 0, 1)))
+            .await?;
+        sleep(SECOND / 4).await;
+        let give_up = async {
+            sleep(SECOND / 4).await;
+            drop(kafka);
+            sleep(SECOND).await;
+            rig.cluster.machines[0].start()
+        };
+        tokio::try_join!(rig.gateways[0].stop(), give_up)?;
+        rig.cluster.ready().await?;
+        assert_eq!(letters(rig).await?, "a");
+        Ok(())
+    })
+}

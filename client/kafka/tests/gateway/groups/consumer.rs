@@ -258,3 +258,30 @@ fn bad_join_and_one_at_level_4_are_refused_with_a_cause() -> Result<()> {
         Ok(())
     })
 }
+
+#[test]
+fn report_on_a_closed_connection_frees_nothing_but_a_leave_does() -> Result<()> {
+    setup().run(async |rig| {
+        let kafka = &mut prepare(rig).await?;
+        let [mut a, mut b] = ["a", "b"].map(Consumer::new);
+        assert_eq!([a.beat(kafka).await?, b.beat(kafka).await?], [2, 0]);
+        for (epochs, freed) in [(vec![0], 0), (vec![0, -1], 2)] {
+            let mut old = rig.connect(0).await?;
+            old.leaders("t").await?;
+            rig.gateways[0].set_frozen(true);
+            for epoch in epochs {
+                old.send(
+                    1,
+                    &requests::consumer_heartbeat("g", "a", epoch, &["t"], &[]),
+                )
+                .await?;
+            }
+            drop(old);
+            tokio::time::sleep(Duration::from_millis(500)).await;
+            rig.gateways[0].set_frozen(false);
+            tokio::time::sleep(Duration::from_millis(500)).await;
+            assert_eq!(b.beat(kafka).await?, freed);
+        }
+        Ok(())
+    })
+}
