@@ -42,8 +42,9 @@ const OUTAGE_ANSWER_WITHIN: Duration = Duration::from_millis(100);
 const LOOKUPS_AT_ONCE: usize = 16;
 /// Further missing topics of a request are unknown, and are not created before the client asks again.
 const LOOKUPS_MAX: usize = 256;
-/// The endpoint type of brokers, as opposed to controllers.
+/// Types of endpoints.
 const BROKER_ENDPOINTS: i8 = 1;
+const CONTROLLER_ENDPOINTS: i8 = 2;
 /// Clients with an older Metadata get one leader for all partitions. kafkajs is one: it repeats a send only at the brokers that have
 /// not answered, and silently drops the records of a partition that moves to one that has.
 const SEVERAL_LEADERS_SINCE: i16 = 7;
@@ -131,8 +132,12 @@ pub(crate) async fn describe_cluster(
     request: DescribeClusterRequest,
 ) -> DescribeClusterResponse {
     if request.endpoint_type != BROKER_ENDPOINTS {
+        let error = match request.endpoint_type {
+            CONTROLLER_ENDPOINTS => ResponseError::MismatchedEndpointType,
+            _ => ResponseError::UnsupportedEndpointType,
+        };
         return DescribeClusterResponse::default()
-            .with_error_code(ResponseError::MismatchedEndpointType.code())
+            .with_error_code(error.code())
             .with_error_message(Some(message(
                 "a gateway is no KRaft controller: use bootstrap.servers",
             )));

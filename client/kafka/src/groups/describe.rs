@@ -119,8 +119,10 @@ impl Groups {
     pub(crate) async fn delete_groups(
         &self,
         cx: &Context,
-        request: DeleteGroupsRequest,
+        mut request: DeleteGroupsRequest,
     ) -> DeleteGroupsResponse {
+        let mut seen = BTreeSet::new();
+        request.groups_names.retain(|it| seen.insert(it.clone()));
         let results = each(&request.groups_names, |name| self.delete(cx, name)).await;
         DeleteGroupsResponse::default().with_results(results)
     }
@@ -158,7 +160,7 @@ fn summary(group: &GroupListing) -> Header<'_> {
     }
 }
 
-/// As in Kafka, only a stable group shows its protocol and the bytes of its members.
+/// As in Kafka, only a stable group shows its protocol and the subscriptions of its members.
 fn describe_classic(group: &Classic) -> DescribedGroup {
     let protocol = group.is_stable().then(|| group.protocol());
     let members = group.members().iter().map(|(id, member)| {
@@ -173,11 +175,7 @@ fn describe_classic(group: &Classic) -> DescribedGroup {
                     .and_then(|it| profile.metadata(it).cloned())
                     .unwrap_or_default(),
             )
-            .with_member_assignment(
-                protocol
-                    .map(|_| member.assignment.clone())
-                    .unwrap_or_default(),
-            )
+            .with_member_assignment(member.assignment.clone())
     });
     DescribedGroup::default()
         .with_group_state(text(group.state()))
