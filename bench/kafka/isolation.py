@@ -224,7 +224,7 @@ async def measure(run: Run, name: str, seconds: float) -> bool:
         began = time.monotonic()
         try:
             await asyncio.wait_for(use(run), PATIENCE_S)
-        except (asyncio.TimeoutError, AssertionError, OSError, EOFError) as error:
+        except (TimeoutError, AssertionError, OSError, EOFError) as error:
             served = f"no: {str(error) or 'timeout'}"
         slowest = max(slowest, time.monotonic() - began)
     for task in run.tasks:
