@@ -25,6 +25,14 @@ pub(crate) fn has_log_append_time(topic: &raw::Topic) -> bool {
     topic.setting("kafka.message.timestamp.type") == Some("LogAppendTime")
 }
 
+/// How far a search expects timestamps to lie after their time of storing, in milliseconds, also while no bound is enforced.
+pub(crate) fn expected_ahead_ms(client: &Client, topic: &raw::Topic) -> i64 {
+    match raw::feature_level(client) >= DECLARED_LEVEL {
+        true => timestamp_bounds_ms(client, topic).1,
+        false => AFTER_MAX_MS_DEFAULT,
+    }
+}
+
 /// How far a timestamp may lie before and after the present, in milliseconds. There is no default bound while it could not be raised.
 pub(crate) fn timestamp_bounds_ms(client: &Client, topic: &raw::Topic) -> (i64, i64) {
     let number = |name| topic.setting(name)?.trim().parse::<i64>().ok();

@@ -30,7 +30,9 @@ pub(super) fn begin(cx: &Context, queue: &Arc<Queue>) -> Arc<Queue> {
 }
 
 /// Closes the queues whose position is gone. Their next cursors hear that from the leader (S18).
-pub(super) async fn check(topic: &raw::Topic, queues: Vec<(u32, Arc<Queue>)>) {
+pub(super) async fn check(topic: &raw::Topic, mut queues: Vec<(u32, Arc<Queue>)>) {
+    // A partition that is known to have no leader would delay the others at each check.
+    queues.retain(|(_, it)| it.state.lock().has_leader);
     let queries = Vec::from_iter(
         queues
             .iter()

@@ -16,7 +16,7 @@ use super::log::{Log, READ_BYTES_MAX, Result};
 use super::split::body_bytes;
 use super::table::Replay;
 use crate::context::Context;
-use crate::declared::timestamp_bounds_ms;
+use crate::declared::expected_ahead_ms;
 
 /// For an election. A partition without a leader holds up the others for so long.
 pub(super) const LEADER_PATIENCE: Duration = Duration::from_secs(4);
@@ -191,7 +191,7 @@ impl Search<'_> {
         if candidate <= self.listed.log_start_offset {
             return Ok(true);
         }
-        let (_, ahead_ms) = timestamp_bounds_ms(self.cx.client(), self.topic);
+        let ahead_ms = expected_ahead_ms(self.cx.client(), self.topic);
         let stored_ms = u64::try_from(at_least.saturating_sub(ahead_ms)).unwrap_or(0);
         let query = [(self.listed.partition, OffsetSpec::TimeMs(stored_ms))];
         let listed = self.topic.offsets(&query, LEADER_PATIENCE).await.pop();

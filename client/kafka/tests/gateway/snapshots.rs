@@ -248,3 +248,20 @@ fn table_with_a_hole_is_refused_until_the_loss_is_accepted() -> Result<()> {
         Ok(())
     })
 }
+
+#[test]
+fn search_for_a_time_well_within_the_log_needs_no_snapshot_at_level_4() -> Result<()> {
+    let setup = Setup {
+        founding_level: Some(4),
+        ..Setup::default()
+    };
+    setup.run(async |rig| {
+        let mut writer = Table::create(rig).await?;
+        writer.write(0..2, true).await?;
+        compact(rig, 1).await?;
+        rig.client.delete_topic("t.snapshot").await?;
+        let later_ms = qute_env::time::unix_ms().cast_signed() + 7_200_000;
+        assert_eq!(writer.kafka.list_offset("t", 0, later_ms).await?, -1);
+        Ok(())
+    })
+}
