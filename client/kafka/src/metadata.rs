@@ -63,7 +63,8 @@ pub(crate) async fn metadata(
     gateways: &Gateways,
     request: MetadataRequest,
 ) -> Option<MetadataResponse> {
-    let deadline = Instant::now() + ANSWER_WITHIN;
+    let began = Instant::now();
+    let deadline = began + ANSWER_WITHIN;
     let living = gateways.living();
     let sole_leader = (cx.version < SEVERAL_LEADERS_SINCE)
         .then(|| living.sole_leader(&format!("{}@{}", cx.client_id, cx.peer.ip())));
@@ -89,6 +90,9 @@ pub(crate) async fn metadata(
             wanted.into_iter().map(answer).collect()
         }
     };
+    if Instant::now() < deadline {
+        cx.origin.note_lookup(began);
+    }
     let brokers = living.nodes().into_iter().map(|node| {
         MetadataResponseBroker::default()
             .with_node_id(BrokerId(node.id))

@@ -90,6 +90,9 @@ impl Requests<'_> {
         )
         .await;
         let (size, start) = next.map_err(|_| Reason::Idle.because("it is idle"))??;
+        if cx.names_software {
+            cx.origin.note_request();
+        }
         let (turn, bytes, free_elements) =
             if start.starts_with(&(ApiKey::Produce as i16).to_be_bytes()) {
                 let shares = match memory.writes_exceed(2) {
@@ -227,8 +230,13 @@ impl Requests<'_> {
         let (cx, header) = (&self.context, request.header);
         let budget = &cx.caller.memory.decoded;
         loop {
-            let Outcome::Done(response) = self.dispatch.call(cx, request.clone().decode()?).await?
-            else {
+            let call = self.dispatch.call(cx, request.clone().decode()?);
+            let outcome = tokio::select! {
+                biased;
+                outcome = call => outcome?,
+                never = watch_peer(self.reader, cx) => match never {},
+            };
+            let Outcome::Done(response) = outcome else {
                 return Err(Reason::Failed.because("a listing has no answer"));
             };
             let needed = header.answer_bytes(&*response, answer_bytes_max(&cx.shared))?;
@@ -298,8 +306,11 @@ async fn abandoned(
 
 /// Tells the lanes if the peer closes while one of its requests waits.
 async fn watch_peer(reader: &mut Reader, cx: &Context) -> Infallible {
-    reader.closed().await;
-    cx.origin.abandon();
+    if !reader.fills_up().await {
+        cx.origin.abandon();
+    } else if cx.names_software {
+        cx.origin.note_backlog();
+    }
     pending().await
 }
 

@@ -129,9 +129,14 @@ impl Reader {
 
     /// Returns when the peer has closed, unless its further requests fill the buffer. They stay readable. It is cancel-safe.
     pub(super) async fn closed(&mut self) {
-        if self.fill(BUFFER_BYTES).await.is_ok() {
+        if self.fills_up().await {
             std::future::pending::<()>().await;
         }
+    }
+
+    /// Returns true when further requests fill the buffer, and false if the peer closes first. It is cancel-safe.
+    pub(super) async fn fills_up(&mut self) -> bool {
+        self.fill(BUFFER_BYTES).await.is_ok()
     }
 
     async fn fill(&mut self, bytes: usize) -> Result<(), Close> {

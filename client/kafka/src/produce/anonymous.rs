@@ -186,14 +186,19 @@ impl Writer for Anonymous {
         shed
     }
 
-    fn give_up(&mut self, lane: LaneKey, pipeline: &mut Pipeline) -> Vec<Arc<Origin>> {
+    fn detach(&mut self, lane: LaneKey) {
+        for job in self.jobs.iter_mut().filter(|it| !it.is_retried) {
+            job.detach(lane);
+        }
+    }
+
+    fn give_up(&mut self, pipeline: &mut Pipeline) -> Vec<Arc<Origin>> {
         let (delay, mut origins) = (pipeline.delay(), Vec::new());
+        // The sent batches fail together. For the sake of a later one, the pipeline would repeat one that its client repeats too.
+        let is_young = |job: &Job| job.queued_at.elapsed() < OUTCOME_WAIT_MAX;
+        let awaits_outcome = delay.may_be_stored && self.jobs.front().is_some_and(is_young);
         let mut is_refused = |job: &mut Job, is_sent: bool| {
-            if !job.is_retried {
-                job.detach(lane);
-                return false;
-            }
-            if is_sent && delay.may_be_stored && job.queued_at.elapsed() < OUTCOME_WAIT_MAX {
+            if !job.is_retried || (is_sent && awaits_outcome) {
                 return false;
             }
             origins.push(Arc::clone(&job.origin));

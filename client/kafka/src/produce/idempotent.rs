@@ -21,7 +21,7 @@ use super::job::{Job, Refusal};
 use super::sequences::{IN_FLIGHT_MAX, Sequences, Step, Verdict};
 use super::stamps::{Mismatch, Numbers, alias_id};
 use super::writer::{Message, Writer};
-use crate::context::{LaneKey, Origin};
+use crate::context::Origin;
 use crate::error::ResponseError;
 
 pub(super) struct Idempotent {
@@ -159,7 +159,7 @@ impl Writer for Idempotent {
         unsent
     }
 
-    fn give_up(&mut self, _: LaneKey, pipeline: &mut Pipeline) -> Vec<Arc<Origin>> {
+    fn give_up(&mut self, pipeline: &mut Pipeline) -> Vec<Arc<Origin>> {
         while self.oldest().is_some() {
             self.on_failure(pipeline.delay());
             pipeline.withdraw();

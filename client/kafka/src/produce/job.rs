@@ -45,6 +45,8 @@ pub(super) struct Job {
     pub(super) checksum: u32,
     pub(super) deadline: Instant,
     pub(super) timeout: Duration,
+    /// The number of its request on its connection.
+    request: u64,
     /// Until it is first sealed.
     unsealed: Option<UnsealedBatch>,
     sealed: Bytes,
@@ -74,6 +76,7 @@ impl Job {
             checksum: incoming.checksum,
             deadline,
             timeout: deadline.saturating_duration_since(queued_at),
+            request: terms.origin.requests(),
             unsealed: Some(batch),
             sealed: Bytes::new(),
             reply: Some(reply),
@@ -115,6 +118,11 @@ impl Job {
             let _ = reply.send(Ok(0));
             self.detached = Some(lane);
         }
+    }
+
+    /// Whether a later request of its connection waits for its answer.
+    pub(super) fn holds_up_others(&self) -> bool {
+        self.origin.requests() > self.request
     }
 
     /// Whether its client has wanted an answer, and has left without one.

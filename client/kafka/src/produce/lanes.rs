@@ -43,6 +43,10 @@ const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// A lane that stores nothing for so long has its leader probed, and drops what nobody waits for.
 const SUSPICION_TIME: Duration = Duration::from_millis(500);
+/// Without a leader, an idempotent batch holds up later requests for so long. Its retry is recognized, and their timeout may be short.
+const HOLD_UP_MAX: Duration = Duration::from_secs(1);
+/// So many such refusals in a row last until a partition is offline. More would starve one that is only slow.
+const EARLY_REFUSALS_MAX: u8 = 4;
 /// While a leader keeps refusing, retries of an idempotent producer are answered about so soon.
 const REFUSAL_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// A batch that comes within this time after a refusal may have been sent before it.
@@ -108,6 +112,7 @@ impl Lanes {
             has_quotas: self.has_quotas,
             probed_at: Instant::now(),
             refused_at: None,
+            early_refusals: 0,
             turned_away: Vec::new(),
             stored_at: Instant::now(),
             is_stalled: false,
@@ -131,6 +136,8 @@ struct Lane {
     probed_at: Instant,
     /// When a leader first refused since the last stored batch.
     refused_at: Option<Instant>,
+    /// Since the last stored batch.
+    early_refusals: u8,
     /// The connections that were lately told of an outage, and when.
     turned_away: Vec<(Arc<Origin>, Instant)>,
     stored_at: Instant,
@@ -207,6 +214,7 @@ impl Lane {
     fn note_stored(&mut self) {
         self.stored_at = Instant::now();
         self.refused_at = None;
+        self.early_refusals = 0;
         if self.is_stalled && self.waited() < STALL_TIME {
             self.is_stalled = false;
             self.stalls.end(self.key);
@@ -224,9 +232,15 @@ impl Lane {
             self.outages.suspect(&self.topic, self.key.1);
             self.writer.drop_abandoned(&mut self.pipeline);
         }
+        self.extend_refusals();
         if self.is_offline() {
             self.turn_away();
+            self.detach();
             return STALL_CHECK_INTERVAL;
+        }
+        if self.must_refuse_early() {
+            self.early_refusals += 1;
+            self.turn_away();
         }
         // A leader with a full disk is confirmed, and would hold up the connection just the same.
         let delay = self.pipeline.delay();
@@ -239,11 +253,44 @@ impl Lane {
             return STALL_CHECK_INTERVAL;
         }
         if is_refused && !delay.may_be_stored {
-            self.writer.give_up(self.key, &mut self.pipeline);
+            self.writer.give_up(&mut self.pipeline);
+            self.detach();
         }
         match self.key.2 {
             Some(_) => REFUSAL_CHECK_INTERVAL,
             None => STALL_CHECK_INTERVAL,
+        }
+    }
+
+    fn must_refuse_early(&self) -> bool {
+        let (topic, partition, producer) = self.key;
+        let is_in_the_way = |job: &Job| {
+            job.holds_up_others() && job.queued_at.max(self.stored_at).elapsed() >= HOLD_UP_MAX
+        };
+        producer.is_some()
+            && self.early_refusals < EARLY_REFUSALS_MAX
+            && self.writer.oldest().is_some_and(is_in_the_way)
+            && self.outages.leaderless_for(topic, partition) >= HOLD_UP_MAX
+    }
+
+    /// A refusal does not reach its client while an earlier batch waits for its outcome.
+    fn extend_refusals(&mut self) {
+        let oldest = self.writer.oldest().filter(|it| it.is_retried);
+        for (_, at) in &mut self.turned_away {
+            if oldest.is_some_and(|it| it.queued_at <= *at) {
+                *at = Instant::now();
+            }
+        }
+    }
+
+    /// Detached batches give no back-pressure. Without a bound they would take the memory of all producers, and then be shed.
+    fn may_detach(&self) -> bool {
+        !self.memory.writes_exceed(1)
+    }
+
+    fn detach(&mut self) {
+        if self.may_detach() {
+            self.writer.detach(self.key);
         }
     }
 
@@ -253,7 +300,7 @@ impl Lane {
 
     fn turn_away(&mut self) {
         self.refused_at = None;
-        for origin in self.writer.give_up(self.key, &mut self.pipeline) {
+        for origin in self.writer.give_up(&mut self.pipeline) {
             self.turned_away.retain(|(it, _)| !Arc::ptr_eq(it, &origin));
             self.turned_away.push((origin, Instant::now()));
         }
@@ -290,8 +337,8 @@ impl Lane {
                 self.writer.push(message);
                 return self.turn_away();
             }
-            Some(job) => job.detach(self.key),
-            None => {}
+            Some(job) if self.may_detach() => job.detach(self.key),
+            _ => {}
         }
         self.writer.push(message);
     }
@@ -306,6 +353,7 @@ impl Lane {
             .any(|(it, _)| Arc::ptr_eq(it, &job.origin));
         let is_full = self.is_memory_scarce() && self.stalls.is_recent(self.key);
         job.origin.is_barred(&self.key)
+            || (self.key.2.is_some() && job.origin.may_be_abandoned())
             || (!is_offline && job.is_retried && (is_full || may_overtake))
     }
 

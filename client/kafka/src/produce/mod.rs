@@ -183,7 +183,10 @@ async fn find_topic(
     if let Some(topic) = Topic::try_cached(cx.client(), name).filter(has_all) {
         return Ok(topic);
     }
-    match timeout_at(deadline, Box::pin(Topic::current(cx.client(), name))).await {
+    let began = Instant::now();
+    let found = timeout_at(deadline, Box::pin(Topic::current(cx.client(), name))).await;
+    cx.origin.note_lookup(began);
+    match found {
         Ok(found) => found.map_err(|error| Refusal::from(&error)),
         Err(_) => Err(Refusal::retry("no broker has described the topic in time")),
     }

@@ -40,8 +40,13 @@ impl Outages {
     }
 
     pub(crate) fn is_offline(&self, topic: TopicId, partition: u32) -> bool {
+        self.leaderless_for(topic, partition) >= ELECTION_TIME
+    }
+
+    /// How long its probe has found no confirmed leader.
+    pub(super) fn leaderless_for(&self, topic: TopicId, partition: u32) -> Duration {
         let since = self.suspected_at.lock().get(&(topic, partition)).copied();
-        since.is_some_and(|it| it.elapsed() >= ELECTION_TIME)
+        since.map_or(Duration::ZERO, |it| it.elapsed())
     }
 
     pub(crate) fn is_any_offline(&self) -> bool {

@@ -27,7 +27,9 @@ pub(super) trait Writer: Send {
     /// their retry would be recognized.
     fn shed(&mut self, is_down: bool, pipeline: &mut Pipeline) -> Vec<Job>;
     /// Answers the batches because the partition takes none. Returns the connections whose later batches could overtake a refused one.
-    fn give_up(&mut self, lane: LaneKey, pipeline: &mut Pipeline) -> Vec<Arc<Origin>>;
+    fn give_up(&mut self, pipeline: &mut Pipeline) -> Vec<Arc<Origin>>;
+    /// Lets the connections of waiting batches with `acks=0` go on.
+    fn detach(&mut self, _lane: LaneKey) {}
     /// Fails batches that their clients no longer wait for.
     fn drop_abandoned(&mut self, pipeline: &mut Pipeline);
     /// Whether [`Self::drop_abandoned`] has to come before anything else is sent.

@@ -7,13 +7,31 @@ use qute_client::TopicSpec;
 use tokio::time::{sleep, timeout};
 
 use crate::harness::ResponseError::{LeaderNotAvailable, NotLeaderOrFollower};
-use crate::harness::messages::ProduceRequest;
+use crate::harness::messages::{ApiVersionsRequest, ProduceRequest};
 use crate::harness::*;
 
 const SECOND: Duration = Duration::from_secs(1);
 
 fn request(batch: Batch) -> ProduceRequest {
     requests::produce("t", 0, batch.encode())
+}
+
+/// As a client that names its software.
+async fn connect_named(rig: &Rig) -> Result<Connection> {
+    let mut kafka = rig.connect(0).await?;
+    let versions = ApiVersionsRequest::default()
+        .with_client_software_name(text("librdkafka"))
+        .with_client_software_version(text("2"));
+    check(kafka.call(3, &versions).await?.error_code)?;
+    Ok(kafka)
+}
+
+/// Closes behind a request that waits for all earlier ones, and more than the gateway reads meanwhile.
+async fn close_behind_backlog(mut kafka: Connection) -> Result<()> {
+    for _ in 0..1000 {
+        kafka.send(3, &ApiVersionsRequest::default()).await?;
+    }
+    Ok(())
 }
 
 async fn until_stored(rig: &Rig, batch: Batch) -> Result<i64> {
@@ -156,5 +174,122 @@ fn stopping_gateway_drops_the_batches_of_a_closed_connection() -> Result<()> {
         rig.cluster.ready().await?;
         assert_eq!(letters(rig).await?, "a");
         Ok(())
+    })
+}
+
+#[test]
+fn batch_is_not_stored_after_a_close_that_a_backlog_hides() -> Result<()> {
+    simulate(async |rig| {
+        rig.create_topic("t", 1).await?;
+        let broker = &rig.cluster.machines[0];
+        // The first batch waits for the lookup of its topic, and the second one for a leader.
+        for (id, value) in [(7, "a"), (8, "b")] {
+            let batch = |epoch| Batch::of([value]).stamped(id, epoch, 0);
+            let mut kafka = connect_named(rig).await?;
+            broker.set_frozen(true);
+            kafka.send(9, &request(batch(0))).await?;
+            close_behind_backlog(kafka).await?;
+            sleep(3 * SECOND).await;
+            broker.set_frozen(false);
+            sleep(10 * SECOND).await;
+            until_stored(rig, batch(1)).await?;
+        }
+        assert_eq!(letters(rig).await?, "ab");
+        Ok(())
+    })
+}
+
+#[test]
+fn leaderless_partition_delays_neither_idempotent_writes_nor_fetches_for_long() -> Result<()> {
+    let setup = Setup {
+        brokers: 3,
+        ..Setup::default()
+    };
+    setup.run(async |rig| {
+        let topic = TopicSpec::new("t").partitions(3).replicas(1);
+        rig.client.create_topic(topic).await?;
+        let mut kafka = connect_named(rig).await?;
+        kafka.produce("t", 1, &Batch::of(["a"])).await?;
+        rig.leader("t", 0).await?.kill();
+        let batch = Batch::of(["b"]).stamped(7, 0, 0);
+        let healthy = requests::produce("t", 1, batch.encode());
+        let stuck = kafka.send(9, &request(batch)).await?;
+        let healthy = kafka.send(9, &healthy).await?;
+        let refused = timeout(5 * SECOND / 2, kafka.produced(stuck)).await?;
+        assert_eq!(error_of(&refused), Some(NotLeaderOrFollower));
+        assert_eq!(kafka.produced(healthy).await?, 1);
+
+        let fetch = |offset| requests::fetch("t", &[(0, 0), (1, offset)]).with_max_bytes(1);
+        kafka.call(12, &fetch(0)).await?;
+        // What was read ahead is due for a check.
+        sleep(2 * SECOND).await;
+        timeout(SECOND / 5, kafka.call(12, &fetch(1))).await??;
+        Ok(())
+    })
+}
+
+#[test]
+fn batches_with_an_unknown_outcome_fail_together() -> Result<()> {
+    simulate(async |rig| {
+        rig.create_topic("t", 1).await?;
+        let mut kafka = rig.connect(0).await?;
+        kafka.produce("t", 0, &Batch::of(["a"])).await?;
+        rig.cluster.machines[0].set_frozen(true);
+        let first = kafka.send(9, &request(Batch::of(["b"]))).await?;
+        sleep(4 * SECOND).await;
+        let second = kafka.send(9, &request(Batch::of(["c"]))).await?;
+        assert!(timeout(7 * SECOND, kafka.produced(first)).await?.is_err());
+        assert!(timeout(SECOND, kafka.produced(second)).await?.is_err());
+        Ok(())
+    })
+}
+
+#[test]
+fn batch_does_not_overtake_one_whose_refusal_was_held_up() -> Result<()> {
+    simulate(async |rig| {
+        rig.create_topic("t", 1).await?;
+        let mut kafka = rig.connect(0).await?;
+        kafka.produce("t", 0, &Batch::of(["a"])).await?;
+        rig.cluster.machines[0].set_frozen(true);
+        let sent = kafka.send(9, &request(Batch::of(["b"]))).await?;
+        sleep(13 * SECOND / 2).await;
+        let refused = kafka.send(9, &request(Batch::of(["c"]))).await?;
+        let barrier = kafka.send(3, &ApiVersionsRequest::default()).await?;
+        let later = kafka.send(9, &request(Batch::of(["d"]))).await?;
+        sleep(3 * SECOND / 2).await;
+        rig.cluster.machines[0].set_frozen(false);
+        kafka.receive(sent).await?;
+        assert!(kafka.produced(refused).await.is_err());
+        kafka.receive(barrier).await?;
+        assert!(kafka.produced(later).await.is_err());
+        Ok(())
+    })
+}
+
+#[test]
+fn busy_producer_with_acks_0_is_slowed_by_an_outage_and_loses_nothing() -> Result<()> {
+    let setup = Setup {
+        configure: |it| it.limits.memory_bytes = 4 << 20,
+        ..Setup::default()
+    };
+    setup.run(async |rig| {
+        rig.create_topic("t", 1).await?;
+        let mut kafka = rig.connect(0).await?;
+        kafka.produce("t", 0, &Batch::of(["a"])).await?;
+        rig.cluster.machines[0].kill();
+        let unanswered = request(Batch::of([vec![7; 10_000]]))
+            .with_acks(0)
+            .with_timeout_ms(120_000);
+        for _ in 0..80 {
+            kafka.send(9, &unanswered).await?;
+        }
+        sleep(15 * SECOND).await;
+        rig.cluster.machines[0].start()?;
+        let mut other = rig.connect(0).await?;
+        until("all is stored", LONG, async || {
+            let end = other.list_offset("t", 0, requests::LATEST).await?;
+            Ok((end == 81).then_some(()))
+        })
+        .await
     })
 }
