@@ -8,13 +8,14 @@ use kafka_protocol::messages::{
     incremental_alter_configs_request, incremental_alter_configs_response,
 };
 use qute_client::{ErrorKind, raw};
-use qute_proto::topic::is_compacted;
+use qute_proto::topic::{check_name, is_compacted};
 use tracing::warn;
 
 use super::describe::TOPIC;
 use super::outcome::{Outcome, Refusal, code, refuse, run_each, text};
 use super::policy;
 use super::settings::{self, Change, POLICY, Values};
+use super::topics::visible;
 use crate::context::Context;
 use crate::error::ResponseError;
 
@@ -132,7 +133,11 @@ impl<'a> Alteration<'a> {
         if name.is_empty() {
             return refuse(ResponseError::InvalidRequest, "the request names no topic");
         }
-        let topic = raw::Topic::current(cx.client(), name).await;
+        if let Err(problem) = check_name(name) {
+            return refuse(ResponseError::InvalidTopicException, problem);
+        }
+        // S29: the changes follow from the present settings, so those have to be current.
+        let topic = raw::Topic::open(cx.client(), name).await;
         // Kafka reports a wrong config before a missing topic.
         if topic
             .as_ref()
@@ -140,7 +145,7 @@ impl<'a> Alteration<'a> {
         {
             settings::apply(Values::new(), &self.changes)?;
         }
-        let topic = topic?;
+        let topic = visible(topic?)?;
         let outcome = self.alter(cx, &topic).await;
         if let Err(refusal) = &outcome
             && refusal.error == ResponseError::InvalidConfig
@@ -165,15 +170,19 @@ impl<'a> Alteration<'a> {
             check_empty(topic).await?;
         }
         let changes = settings::store(topic.name(), &configs, &present, admin.is_some())?;
-        policy::check(cx, topic, &present, &changes).await?;
-        match admin {
-            _ if !self.validate_only => policy::alter(cx, topic, &present, changes).await,
-            Some(admin) => {
-                let checked = admin.validate_changes(topic, changes).await;
-                checked.map_err(|error| Refusal::of(&error, ResponseError::InvalidConfig))
-            }
-            None => Ok(()),
+        // The check of a conversion reads all snapshots, so the caller's right comes before it.
+        if let Some(admin) = admin
+            && (self.validate_only || policy::converts(&present, &changes))
+        {
+            let checked = admin.validate_changes(topic, changes.clone()).await;
+            checked.map_err(|error| Refusal::of(&error, ResponseError::InvalidConfig))?;
         }
+        policy::check(cx, topic, &present, &changes).await?;
+        if self.validate_only {
+            return Ok(());
+        }
+        let names_policy = self.changes.contains_key(POLICY);
+        policy::alter(cx, topic, &present, changes, names_policy).await
     }
 }
 

@@ -11,6 +11,7 @@ use qute_client::raw;
 use super::catalog::{self, CONFIGS, Definition, Kind};
 use super::outcome::{Outcome, code, refuse, run_each, text};
 use super::settings::{self, Values};
+use super::topics::visible;
 use crate::config::Config;
 use crate::context::Context;
 use crate::error::ResponseError;
@@ -89,7 +90,7 @@ async fn describe(cx: &Context, resource: &DescribeConfigsResource) -> Outcome<V
     let name = resource.resource_name.as_str();
     match resource.resource_type {
         TOPIC => {
-            let topic = raw::Topic::current(cx.client(), name).await?;
+            let topic = visible(raw::Topic::current(cx.client(), name).await?)?;
             Ok(of_topic(&topic.settings(cx.client()).await?))
         }
         // The defaults that were set for all brokers at run time.

@@ -25,6 +25,18 @@ use super::outcome::{Outcome, Refusal, code, refuse, run_each, text};
 use crate::context::Context;
 use crate::error::ResponseError;
 
+/// Hides a snapshot topic, whose table would lose keys by a trim or a retention. DeleteTopics still finds it, because programs
+/// for earlier releases delete it with its table.
+pub(super) fn visible(topic: raw::Topic) -> Outcome<raw::Topic> {
+    match topic.holds_snapshots() {
+        true => refuse(
+            ResponseError::UnknownTopicOrPartition,
+            "the name is reserved for the snapshots of a compacted topic",
+        ),
+        false => Ok(topic),
+    }
+}
+
 pub(super) fn partition_count(count: i32) -> Outcome<u32> {
     match u32::try_from(count) {
         Ok(count @ 1..=PARTITIONS_MAX) => Ok(count),
@@ -55,7 +67,7 @@ pub(crate) async fn create_partitions(
 }
 
 async fn grow(cx: &Context, wanted: &CreatePartitionsTopic, validate_only: bool) -> Outcome<()> {
-    let topic = raw::Topic::current(cx.client(), &wanted.name).await?;
+    let topic = visible(raw::Topic::current(cx.client(), &wanted.name).await?)?;
     let (present, count) = (topic.partitions(), partition_count(wanted.count)?);
     if count <= present {
         return refuse(
@@ -198,7 +210,7 @@ pub(crate) async fn delete_records(
 /// Returns the new log start.
 async fn trim(cx: &Context, name: &str, wanted: &DeleteRecordsPartition) -> Outcome<u64> {
     // S29: a deletion does not rest on a cached `cleanup`.
-    let topic = raw::Topic::open(cx.client(), name).await?;
+    let topic = visible(raw::Topic::open(cx.client(), name).await?)?;
     if topic.is_compacted() {
         return refuse(ResponseError::PolicyViolation, "the topic is compacted");
     }

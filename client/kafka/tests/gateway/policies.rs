@@ -15,6 +15,10 @@ const BOTH: (&str, &str) = ("cleanup.policy", "compact,delete");
 const CONTROL: i16 = 0x20;
 
 async fn set(kafka: &mut Connection, configs: &[(&str, &str)]) -> Result<()> {
+    alter(kafka, "t", configs).await
+}
+
+async fn alter(kafka: &mut Connection, topic: &str, configs: &[(&str, &str)]) -> Result<()> {
     let configs = configs.iter().map(|(name, value)| {
         AlterableConfig::default()
             .with_name(text(name))
@@ -22,7 +26,7 @@ async fn set(kafka: &mut Connection, configs: &[(&str, &str)]) -> Result<()> {
     });
     let topic = AlterConfigsResource::default()
         .with_resource_type(2)
-        .with_resource_name(text("t"))
+        .with_resource_name(text(topic))
         .with_configs(configs.collect());
     let request = IncrementalAlterConfigsRequest::default().with_resources(vec![topic]);
     Ok(check(
@@ -163,6 +167,39 @@ fn change_of_policy_neither_hides_keys_nor_brings_deleted_ones_back() -> Result<
 }
 
 #[test]
+fn refused_change_erases_no_key_and_an_interrupted_one_revives_none() -> Result<()> {
+    simulate(async |rig| {
+        let mut kafka = create(rig, &[COMPACT]).await?;
+        write(&mut kafka, &["a"]).await?;
+        compact(rig).await?;
+        rig.client.trim("t", 0, 1).await?;
+        sleep(Duration::from_secs(5)).await;
+
+        // Only the brokers refuse this value.
+        let wrong = [
+            BOTH,
+            ("retention.ms", "1000"),
+            ("message.format.version", "a\tb"),
+        ];
+        let refused = set(&mut kafka, &wrong).await;
+        assert_eq!(error_of(&refused), Some(ResponseError::InvalidConfig));
+        assert_eq!(read(rig, 0).await?, [0]);
+
+        let log = TopicChanges::new()
+            .set("cleanup", "delete")
+            .set("retention_ms", "1000");
+        rig.client.alter_topic("t", log).await?;
+        let refused = set(&mut kafka, &[COMPACT]).await;
+        assert_eq!(error_of(&refused), Some(ResponseError::InvalidConfig));
+        set(&mut kafka, &[("cleanup.policy", "delete")]).await?;
+        set(&mut kafka, &[COMPACT]).await?;
+        write(&mut kafka, &["b"]).await?;
+        assert_eq!(read(rig, 0).await?, [1]);
+        Ok(())
+    })
+}
+
+#[test]
 fn snapshots_without_an_agent_are_invisible_too_and_go_with_their_topic() -> Result<()> {
     simulate(async |rig| {
         for _ in 0..2 {
@@ -175,6 +212,11 @@ fn snapshots_without_an_agent_are_invisible_too_and_go_with_their_topic() -> Res
             write(&mut kafka, &["a"]).await?;
             assert_eq!(compact(rig).await?, 1);
             assert_ne!(kafka.call(9, &named).await?.topics[0].error_code, 0);
+            let hidden = alter(&mut kafka, "t.snapshot", &[("retention.ms", "1")]).await;
+            assert_eq!(
+                error_of(&hidden),
+                Some(ResponseError::UnknownTopicOrPartition)
+            );
             let all = MetadataRequest::default().with_topics(None);
             assert_eq!(kafka.call(9, &all).await?.topics.len(), 1);
             let deletion = DeleteTopicsRequest::default().with_topic_names(vec![text("t")]);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use qute_client::table::Conversion;
 use qute_client::{Client, ErrorKind, TopicChanges, TopicDescription, raw};
 use qute_proto::ids::TopicId;
-use qute_proto::topic::{history_ms, is_compacted, log_retention_ms};
+use qute_proto::topic::{HISTORY_MS, is_compacted, log_retention_ms};
 use tokio::time::Instant;
 
 use super::Mirroring;
@@ -144,16 +144,21 @@ async fn follow_one(
     Ok(())
 }
 
-/// Does with the snapshots of a copy what the Kafka gateway, whose tables have `history_ms`, has done with those of the original.
+/// Whether the Kafka gateway has changed `cleanup`: it sets or unsets `history_ms` along with it. After `qute topic alter`, the
+/// original keeps its snapshots, and can get their keys back.
+fn is_converted(before: &Settings, after: &Settings) -> bool {
+    let is_of_gateway = |it: &Settings| is_compacted(it) == it.contains_key(HISTORY_MS);
+    is_compacted(before) != is_compacted(after) && is_of_gateway(before) && is_of_gateway(after)
+}
+
+/// Does with the snapshots of a copy what the Kafka gateway has done with those of the original.
 async fn convert(
     client: &Client,
     name: &str,
     before: &Settings,
     after: &Settings,
 ) -> qute_client::Result<()> {
-    if is_compacted(before) == is_compacted(after)
-        || history_ms(before).or(history_ms(after)).is_none()
-    {
+    if !is_converted(before, after) {
         return Ok(());
     }
     let topic = raw::Topic::open(client, name).await?;
@@ -242,5 +247,20 @@ fn warn(mirroring: &Mirroring<'_>, name: &str, wanted: &Settings, copy: &Setting
             "the retention of {name} in the destination does not wait for {awaited}: it has {}, and needs one that outlasts their unfinished work",
             shown(copy, "retention_ms")
         ));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn change_of_cleanup_alone_leaves_the_snapshots_of_a_copy() {
+        let mut log = Settings::from([(HISTORY_MS.to_owned(), "0".to_owned())]);
+        let mut table = log.clone();
+        table.insert("cleanup".to_owned(), "compact".to_owned());
+        assert!(!is_converted(&table, &log) && !is_converted(&log, &table));
+        log.clear();
+        assert!(is_converted(&table, &log) && is_converted(&log, &table));
     }
 }

@@ -28,7 +28,7 @@ pub enum Conversion {
     /// The topic has just become a table, and records that were deleted before are no loss.
     ToTable,
     /// Fails with `invalid_argument` if only the snapshots have a key that has not expired. It changes nothing.
-    CheckToLog {
+    Check {
         /// The age at which keys expire.
         retention_ms: Option<u64>,
     },
@@ -113,7 +113,7 @@ async fn attempt(partition: Partition<'_>, conversion: Conversion) -> Result<()>
             return Ok(());
         }
         Conversion::ToTable => {}
-        Conversion::CheckToLog { retention_ms } => {
+        Conversion::Check { retention_ms } => {
             return check_expired(partition, newest_ms, retention_ms);
         }
         Conversion::ToLog { retention_ms } => {
