@@ -42,6 +42,10 @@ pub const AUTO_COMPACT: &str = "auto_compact";
 #[doc(hidden)]
 pub const KAFKA_PREFIX: &str = "kafka.";
 
+/// From this `retention.ms` on, a compacted topic of Kafka's means "for ever", and relies on compaction to bound its disk.
+#[doc(hidden)]
+pub const ENDLESS_RETENTION_MS: u64 = 365 * 24 * 60 * 60 * 1000;
+
 /// The topic setting that says how long a table keeps every record: a duration, or `off`.
 #[doc(hidden)]
 pub const HISTORY_MS: &str = "history_ms";

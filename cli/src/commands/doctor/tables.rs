@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use qute_client::{ClusterInfo, TopicDescription};
 use qute_operations::tasks::{Kind, State};
-use qute_proto::topic::{SNAPSHOT_SUFFIX, auto_compacts};
+use qute_proto::topic::{
+    ENDLESS_RETENTION_MS, SNAPSHOT_SUFFIX, auto_compacts, is_compacted, requires_keys,
+};
 
 use super::gather::WorkFindings;
 use super::report::{Check, fail, listed, ok, warn};
@@ -70,7 +72,31 @@ pub(super) fn all(
     for ((upkeep, consents), names) in alike {
         checks.push(finding(upkeep, consents, &names, view.feature_level));
     }
+    checks.extend(never_compacted(&topics));
     checks
+}
+
+/// Kafka's `compact,delete` makes a plain log. Only a limit of age alone gives it Kafka's keys on a bounded disk.
+fn never_compacted(topics: &BTreeMap<&str, &TopicDescription>) -> Option<Check> {
+    let mut names = Vec::new();
+    for &topic in topics.values() {
+        let retention = Retention::of(topic);
+        let is_endless = retention.age_ms.is_none_or(|it| it >= ENDLESS_RETENTION_MS);
+        if requires_keys(&topic.config)
+            && !is_compacted(&topic.config)
+            && (is_endless || retention.bytes.is_some())
+        {
+            names.push(topic.name.clone());
+        }
+    }
+    (!names.is_empty()).then(|| {
+        warn(
+            "compaction",
+            &listed(&names),
+            "Kafka's policy compact,delete keeps old values, so they fill the disk, or push live keys out by retention.bytes",
+            "with Kafka's tools, set cleanup.policy=compact to keep every key, or cleanup.policy=delete if a plain log will do",
+        )
+    })
 }
 
 fn finding(upkeep: Upkeep, consents: bool, names: &[String], level: u32) -> Check {

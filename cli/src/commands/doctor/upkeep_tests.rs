@@ -146,6 +146,19 @@ fn table_is_offered_consent_and_then_needs_an_agent_unless_it_is_new() {
     assert!(trouble(&findings).is_empty());
 }
 
+#[test]
+fn log_with_both_of_kafkas_policies_is_ok_only_if_its_age_bounds_it() {
+    let log = |limit| {
+        let mut findings = held_by("g", &[("require_keys", "true"), limit]);
+        findings.work.holds.clear();
+        findings
+    };
+    assert!(trouble(&log(("retention_ms", "1000"))).is_empty());
+    for limit in [("retention_ms", "-1"), ("retention_bytes", "1000")] {
+        assert_one_warning(&log(limit), &["cleanup.policy=compact"]);
+    }
+}
+
 #[tokio::test]
 async fn tasks_that_are_unread_hidden_or_unrecorded_are_not_ok() {
     let mut findings = healthy();

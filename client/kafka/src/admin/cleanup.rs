@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 
 use qute_client::TopicChanges;
 use qute_proto::topic::{
-    CLEANUP, CLEANUP_COMPACT, HISTORY_MS, KAFKA_PREFIX, REQUIRE_KEYS, RETENTION_MS_DEFAULT,
-    history_ms, is_compacted, log_retention_ms, requires_keys,
+    CLEANUP, CLEANUP_COMPACT, ENDLESS_RETENTION_MS, HISTORY_MS, KAFKA_PREFIX, REQUIRE_KEYS,
+    RETENTION_MS_DEFAULT, history_ms, is_compacted, log_retention_ms, requires_keys,
 };
 use tracing::warn;
 
@@ -82,11 +82,15 @@ impl Promises {
         self.compacts && (!self.deletes || (was_table && self.age_ms.or(self.bytes).is_none()))
     }
 
+    fn bounded_age_ms(&self) -> Option<u64> {
+        self.age_ms.filter(|it| *it < ENDLESS_RETENTION_MS)
+    }
+
     /// `retention.ms` promises nothing for a table. A log of that age lets the table become a log again without hiding a key.
     fn table_retention_ms(&self) -> u64 {
         // A segment of such a table spans an eighth of its retention.
         let latest_ms = self.lag_max_ms.map_or(u64::MAX, |it| it - it / 8);
-        let age_ms = self.age_ms.unwrap_or(RETENTION_MS_DEFAULT);
+        let age_ms = self.bounded_age_ms().unwrap_or(RETENTION_MS_DEFAULT);
         age_ms.min(latest_ms).max(self.kept_ms).max(1)
     }
 
@@ -118,7 +122,7 @@ impl Promises {
                 "delete.retention.ms and min.compaction.lag.ms need feature level 5: a consumer that resumes gets every record within retention.ms, and a new one gets the snapshot",
             );
         }
-        (self.compacts && (self.age_ms.is_none() || self.bytes.is_some())).then_some(
+        (self.compacts && (self.bounded_age_ms().is_none() || self.bytes.is_some())).then_some(
             "with both cleanup policies, old values stay until they expire, and count towards retention.bytes: use compact alone if no key is to expire",
         )
     }
@@ -213,6 +217,10 @@ pub(super) fn load(settings: &Values) -> Values {
         }
     });
     let mut configs = implied(settings);
+    // A lag that nobody has declared would keep the history after `delete.retention.ms` is lowered.
+    if number(&declared, DELETIONS) == history_ms(settings) {
+        configs.remove(LAG_MIN);
+    }
     configs.extend(declared);
     configs
 }
@@ -228,12 +236,26 @@ pub(super) fn store(
     declared.retain(|name, _| NAMES.contains(&name.as_str()));
     let mut changes = TopicChanges::new();
     // A change of another config leaves what `qute topic alter` has set.
-    if declared == load(settings) {
+    let before = load(settings);
+    if declared == before {
         return Ok(changes);
     }
     changes.set = translate(&declared, is_compacted(settings), has_level_5);
     let (promises, is_table) = (Promises::of(&declared), is_compacted(&changes.set));
     promises.check_lag_max(is_table, has_level_5)?;
+    // Plain consumers can depend on an endless log, so only a request about its end shortens it.
+    if is_table
+        && promises.bounded_age_ms().is_none()
+        && promises.lag_max_ms.is_none()
+        && [POLICY, AGE]
+            .iter()
+            .all(|it| declared.get(*it) == before.get(*it))
+        && let Some(endless) = settings
+            .get(RETENTION_MS)
+            .filter(|it| Some(*it) == before.get(AGE))
+    {
+        changes.set.insert(RETENTION_MS.to_owned(), endless.clone());
+    }
     if let Some(caveat) = promises.caveat(is_table, has_level_5) {
         warn!(topic, "{caveat}");
     }
@@ -251,6 +273,10 @@ pub(super) fn store(
     changes
         .unset
         .extend(keys.filter(|it| settings.contains_key(it) && !changes.set.contains_key(it)));
+    // Repeating the old policy would undo a concurrent change to `compact`.
+    changes
+        .set
+        .retain(|key, value| settings.get(key) != Some(&*value));
     Ok(changes)
 }
 
@@ -294,6 +320,10 @@ mod tests {
                 "cleanup=compact history_ms=0 retention_ms=604800000",
             ),
             (
+                "cleanup.policy=compact retention.ms=9223372036854775807",
+                "cleanup=compact history_ms=0 retention_ms=604800000",
+            ),
+            (
                 "cleanup.policy=compact retention.ms=5",
                 "cleanup=compact history_ms=0 retention_ms=86400000",
             ),
@@ -332,6 +362,25 @@ mod tests {
         let shown = "cleanup.policy=compact retention.ms=7 delete.retention.ms=7";
         assert_eq!(load(&settings), values(shown));
         assert_eq!(altered(settings.clone(), shown), settings);
+    }
+
+    #[test]
+    fn endless_log_of_a_table_outlasts_changes_of_other_configs() {
+        let mut settings = values("cleanup=compact retention_ms=-1");
+        for ms in [900, 5] {
+            let declared =
+                format!("cleanup.policy=compact retention.ms=-1 delete.retention.ms={ms}");
+            settings = altered(settings, &declared);
+            assert_eq!(settings[RETENTION_MS], NO_LIMIT);
+            assert_eq!(load(&settings), values(&declared));
+        }
+    }
+
+    #[test]
+    fn change_of_retention_does_not_repeat_the_policy() {
+        let declared = values("cleanup.policy=delete retention.ms=5");
+        let changes = store("t", &declared, &values("cleanup=delete"), true).unwrap();
+        assert_eq!(changes, TopicChanges::new().set(RETENTION_MS, "5"));
     }
 
     #[test]

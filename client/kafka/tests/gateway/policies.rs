@@ -108,12 +108,15 @@ fn deletions_and_old_values_last_as_long_as_the_configs_say() -> Result<()> {
                 COMPACT,
                 ("retention.ms", "1000"),
                 ("min.compaction.lag.ms", "20000"),
+                ("segment.ms", "604800000"),
             ],
         )
         .await?;
         write(&mut kafka, &["a", "a", "b", "-b"]).await?;
         compact(rig).await?;
         assert_eq!(read(rig, 0).await?, [0, 1, 2, 3]);
+        let snapshots = rig.client.describe_topic("t.snapshot").await?;
+        assert_eq!(snapshots.config["segment_ms"], "10000");
         sleep(Duration::from_secs(70)).await;
         write(&mut kafka, &["c", "c"]).await?;
         compact(rig).await?;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures::future::{BoxFuture, join_all};
-use qute_proto::topic::RESTORING_RETENTION_MS;
+use qute_proto::topic::{RESTORING_RETENTION_MS, history_ms};
 use qute_proto::v1;
 use tracing::debug;
 
@@ -118,11 +118,15 @@ async fn create(source: &Source) -> Result<bool> {
         .config("retention_ms", "-1")
         .config("segment_bytes", SEGMENT_BYTES.to_string())
         .config("segment_ms", SEGMENT_MS);
-    let settings = source
+    let mut settings = source
         .client
         .describe_topic(&source.topic.name)
         .await?
         .config;
+    // With a history, old values are to leave the disk on time, and a trimmed snapshot stays until its segment closes.
+    if history_ms(&settings).is_some() {
+        settings.remove("segment_ms");
+    }
     spec.config.extend(
         settings
             .into_iter()
