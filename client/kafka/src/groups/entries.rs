@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use super::classic;
 use super::codec::{Reader, Writer};
+use super::consumer::Consumer;
 use super::protocol::{Encoded, Group, Restore};
 use crate::budget::Budget;
 
@@ -82,6 +83,7 @@ impl<'a> Header<'a> {
     }
 }
 
+/// Brokers keep a reservation without values, but ignore it. It tells the next coordinator how long to refuse joins.
 pub(super) fn encode_without_members(group: &Group) -> Entries {
     let header = Header {
         state: EMPTY,
@@ -89,6 +91,10 @@ pub(super) fn encode_without_members(group: &Group) -> Entries {
     };
     Entries {
         header: header.encode(),
+        reservation: group
+            .as_consumer()
+            .map(Consumer::grace_period)
+            .unwrap_or_default(),
         ..Entries::default()
     }
 }

@@ -1,6 +1,7 @@
 //! How a group responds to the heartbeats, commits and offset fetches of members that speak the consumer protocol (pure).
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use qute_proto::ids::PartitionId;
@@ -23,6 +24,7 @@ const COMMIT_VERSION_MIN: i16 = 9;
 pub(super) struct Heartbeat {
     pub(super) client_id: String,
     pub(super) host: String,
+    pub(super) peer: Option<SocketAddr>,
     pub(super) rack: Option<String>,
     pub(super) rebalance_timeout: Option<Duration>,
     pub(super) names: Option<BTreeSet<String>>,
@@ -42,7 +44,7 @@ pub(super) struct Reply {
 }
 
 impl Heartbeat {
-    /// Clients send all fields when they join, and after an error or a lost answer.
+    /// Clients send all fields when they join, and after most errors. After a timeout, librdkafka only connects again.
     fn is_full(&self) -> bool {
         self.rebalance_timeout.is_some()
             && self.owned.is_some()
@@ -89,10 +91,12 @@ impl Consumer {
         if member.is_revoking() {
             member.start_deadline(now);
         }
+        let has_reconnected = std::mem::replace(&mut member.peer, heartbeat.peer) != heartbeat.peer;
         let is_reassigned = member.assigned != assigned;
         let reply = Reply {
             epoch: member.epoch,
-            assignment: (is_full || is_reassigned).then(|| member.assigned.clone()),
+            assignment: (is_full || is_reassigned || has_reconnected)
+                .then(|| member.assigned.clone()),
         };
         if is_reassigned || progress != (member.epoch, member.owned.len()) {
             member.previous_epoch = sender.generation;
@@ -109,11 +113,16 @@ impl Consumer {
         reserve: Reserve<'_>,
         now: Instant,
     ) -> Outcome<()> {
+        self.check_grace()?;
         let other = self.holder(sender.instance).filter(|it| *it != sender.id);
         let other = other.and_then(|it| self.members.get(it));
         // A classic static member stops without a word.
-        if other.is_some_and(|it| it.epoch != STATIC_LEAVE_EPOCH && !it.is_classic()) {
-            return Err(ResponseError::UnreleasedInstanceId);
+        if let Some(other) = other.filter(|it| it.epoch != STATIC_LEAVE_EPOCH && !it.is_classic()) {
+            return Err(match other.peer {
+                Some(_) => ResponseError::UnreleasedInstanceId,
+                // It can have stopped long before this join has loaded it, and that error would end its successor.
+                None => ResponseError::CoordinatorLoadInProgress,
+            });
         }
         let subscription = heartbeat.applied_to(&Subscription::default());
         let mut profile = Profile {
@@ -138,10 +147,10 @@ impl Consumer {
         let assignor = heartbeat.assignor.map(|_| self.assignor());
         let member = self.consumer_member(sender)?;
         let has_missed_answer = sender.generation == member.previous_epoch
-            && heartbeat
-                .owned
-                .as_ref()
-                .is_some_and(|owned| owned.iter().all(|it| member.owned.contains_key(it)));
+            && match &heartbeat.owned {
+                Some(owned) => owned.iter().all(|it| member.owned.contains_key(it)),
+                None => heartbeat.peer != member.peer,
+            };
         if sender.generation != member.epoch && !has_missed_answer {
             return Err(ResponseError::FencedMemberEpoch);
         }

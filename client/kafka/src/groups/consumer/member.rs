@@ -1,6 +1,7 @@
 //! One member of a group under the consumer protocol. It may itself speak the classic one.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 
 use bytes::Bytes;
 use qute_proto::ids::PartitionId;
@@ -46,6 +47,8 @@ pub(super) struct Member {
     pub(super) synced: Bytes,
     /// When it is removed unless it has revoked. A classic member has to join or sync by then.
     pub(super) deadline: Option<Instant>,
+    /// The connection of its last ConsumerGroupHeartbeat. `None`: it has sent none since it was loaded.
+    pub(super) peer: Option<SocketAddr>,
     expires_at: Instant,
 }
 
@@ -62,6 +65,7 @@ impl Member {
             owned: BTreeMap::new(),
             synced: Bytes::new(),
             deadline: None,
+            peer: None,
         }
     }
 

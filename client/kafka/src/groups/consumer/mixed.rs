@@ -97,6 +97,7 @@ impl Consumer {
 
     /// Checks that this and the other classic members have an assignor in common, which they need after a downgrade.
     pub(super) fn admit(&self, id: &str, profile: &Profile) -> Outcome<()> {
+        self.check_grace()?;
         let others = || {
             self.members
                 .iter()
@@ -199,7 +200,11 @@ impl Protocol for Consumer {
 
     fn next_due(&self) -> Option<Instant> {
         let expiries = self.members.values().map(Member::expiry);
-        expiries.chain(self.pending.values().map(|it| it.0)).min()
+        let pending = self.pending.values().map(|it| it.0);
+        expiries
+            .chain(pending)
+            .chain(self.grace.map(|it| it.1))
+            .min()
     }
 
     fn advance(&mut self, now: Instant) {

@@ -90,6 +90,8 @@ pub(super) struct Consumer {
     topics: BTreeMap<String, (Topic, Reservation)>,
     /// Ids that classic members have got with MEMBER_ID_REQUIRED, and when they expire.
     pending: BTreeMap<String, (Instant, Reservation)>,
+    /// Members that were not loaded can still read their partitions, so nobody joins: for how long, and until when.
+    grace: Option<(Duration, Instant)>,
     needs_targets: bool,
     is_changed: bool,
     /// The memory of assignments that came from a classic group or from the entries, beyond that of `topics`.
@@ -103,6 +105,30 @@ impl Consumer {
             epoch: epoch.max(1),
             assignment_epoch: epoch.max(1),
             ..Self::default()
+        }
+    }
+
+    /// An empty group that refuses joins until its unknown members have learnt of their removal, or would have timed out.
+    pub(super) fn with_grace(epoch: i32, period: Duration, now: Instant) -> Self {
+        Self {
+            grace: Some((period, now + period)),
+            ..Self::empty(epoch)
+        }
+    }
+
+    /// The grace period that a coordinator needs if it does not get the members. It is zero if nobody can own a partition.
+    pub(super) fn grace_period(&self) -> Duration {
+        let timeouts = self.members.values().map(|it| it.profile.session_timeout);
+        timeouts
+            .chain(self.grace.map(|it| it.0))
+            .max()
+            .unwrap_or_default()
+    }
+
+    fn check_grace(&self) -> Outcome<()> {
+        match self.grace {
+            Some(_) => Err(ResponseError::CoordinatorLoadInProgress),
+            None => Ok(()),
         }
     }
 
@@ -230,6 +256,7 @@ impl Consumer {
     }
 
     pub(super) fn expire(&mut self, now: Instant) {
+        self.is_changed |= self.grace.take_if(|it| it.1 <= now).is_some();
         self.pending.retain(|_, it| now < it.0);
         let before = self.members.len();
         self.members.retain(|_, it| now < it.expiry());

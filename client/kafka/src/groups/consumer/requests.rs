@@ -235,6 +235,7 @@ fn convert(cx: &Context, request: &ConsumerGroupHeartbeatRequest) -> Heartbeat {
     Heartbeat {
         client_id: cx.client_id.to_string(),
         host: format!("/{}", cx.peer.ip().to_canonical()),
+        peer: Some(cx.peer),
         rack: request.rack_id.as_deref().map(str::to_owned),
         rebalance_timeout: u64::try_from(request.rebalance_timeout_ms)
             .ok()

@@ -211,7 +211,7 @@ fn static_member_repeats_its_join_and_is_replaced_only_after_it_has_left() {
     }
     assert_eq!(
         rig.beat("i:2", 0, &[]),
-        Err(ResponseError::UnreleasedInstanceId)
+        Err(ResponseError::CoordinatorLoadInProgress)
     );
     assert_eq!(rig.beat("i:1", -2, &[]), Ok((-2, vec![])));
     assert_eq!(
@@ -302,4 +302,26 @@ fn entries_have_fixed_bytes_and_are_refused_if_cut_or_with_two_owners() {
     }
     encoded.members = ["a", "b"].map(|it| (it.to_owned(), entry.clone())).into();
     assert!(load(3, &encoded, rig.now).is_none());
+}
+
+#[test]
+fn short_heartbeat_on_a_new_connection_gets_the_answer_that_was_lost() {
+    let mut rig = revoking();
+    rig.beat("a", -1, &[]).unwrap();
+    let all = Partitions::from_iter(partitions(&ALL));
+    for (port, epoch, expected) in [(1, 3, Some(&all)), (2, 3, Some(&all)), (2, 4, None)] {
+        let heartbeat = Heartbeat {
+            peer: Some(std::net::SocketAddr::from(([127, 0, 0, 1], port))),
+            ..Heartbeat::default()
+        };
+        let reply = apply(
+            &mut rig.group,
+            sender("b", epoch),
+            heartbeat,
+            &unlimited,
+            rig.now,
+        )
+        .unwrap();
+        assert_eq!((reply.epoch, reply.assignment.as_ref()), (4, expected));
+    }
 }

@@ -12,6 +12,7 @@ use tracing::{debug, info, warn};
 
 use super::Held;
 use crate::error::ResponseError;
+use crate::groups::consumer::Consumer;
 use crate::groups::entries::{self, Header};
 use crate::groups::protocol::Group;
 use crate::groups::{Outcome, existing_topics, group_error, refusal, refuse_transform};
@@ -132,6 +133,9 @@ impl Held {
             if let Some(header) = header.filter(|it| it.generation >= state.group.generation()) {
                 state.group = header.empty_group(self.initial_delay());
             }
+            if let Some(stored) = stored {
+                self.begin_grace(&mut state.group, stored);
+            }
             state.revision +=
                 u64::from(has_values || (stored.is_some() && state.group.generation() > 0));
         }
@@ -141,6 +145,23 @@ impl Held {
         state.tenure = Some(tenure);
         self.plan(state);
         self.progressed.notify_waiters();
+    }
+
+    /// Under the consumer protocol, the first member to join again would get the partitions that the others still read.
+    fn begin_grace(&self, group: &mut Group, stored: &StoredEntries) {
+        let period = stored.entries.reservation;
+        if group.as_consumer().is_some() && !stored.was_voided && !period.is_zero() {
+            warn!(
+                group = self.name,
+                ?period,
+                "joins wait until the members that could not be loaded have given up their partitions"
+            );
+            *group = Group::Consumer(Consumer::with_grace(
+                group.generation(),
+                period,
+                Instant::now(),
+            ));
+        }
     }
 
     async fn store(&self, tenure: u64) -> qute_client::Result<()> {
@@ -155,13 +176,14 @@ impl Held {
             )
         };
         let client = self.membership.client();
-        let mut limit = None;
-        for attempt in [&whole, &header] {
-            match self.membership.store(&client, tenure, attempt).await {
-                Ok(()) => break,
-                Err(error) if raw::code(&error) == Code::GroupLimit => limit = Some(error),
-                Err(error) => return Err(error),
-            }
+        let limit = match self.membership.store(&client, tenure, &whole).await {
+            Ok(()) => None,
+            Err(error) if raw::code(&error) == Code::GroupLimit => Some(error),
+            Err(error) => return Err(error),
+        };
+        if limit.is_some() {
+            // Without this write, the next coordinator would load older members and a lower generation.
+            self.membership.store(&client, tenure, &header).await?;
         }
         let state = &mut *self.state.lock();
         if std::mem::replace(&mut state.is_durable, limit.is_none())

@@ -285,3 +285,55 @@ fn report_on_a_closed_connection_frees_nothing_but_a_leave_does() -> Result<()> 
         Ok(())
     })
 }
+
+#[test]
+fn successor_of_a_static_member_fails_only_if_this_gateway_has_heard_from_that() -> Result<()> {
+    setup().run(async |rig| {
+        let join = |id| {
+            requests::consumer_heartbeat("g", id, 0, &["t"], &[]).with_instance_id(Some(text("i")))
+        };
+        check(prepare(rig).await?.call(1, &join("a")).await?.error_code)?;
+        for error in [
+            ResponseError::UnreleasedInstanceId,
+            ResponseError::CoordinatorLoadInProgress,
+        ] {
+            let answer = rig.connect(0).await?.call(1, &join("b")).await?;
+            assert_eq!(check(answer.error_code), Err(error));
+            rig.gateways[0].stop().await?;
+            rig.gateways[0].start().await?;
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn partitions_of_members_that_were_not_stored_stay_theirs_for_a_session_timeout() -> Result<()> {
+    setup().run(async |rig| {
+        let mut kafka = prepare(rig).await?;
+        let [mut a, mut b] = ["a", "b"].map(Consumer::new);
+        assert_eq!(a.beat(&mut kafka).await?, 2);
+        let subscription = [SUBSCRIPTION.to_vec(), vec![0; 1_000_000]].concat();
+        let mut large = requests::join_group("g", "", "range", subscription.into());
+        large.protocols = vec![large.protocols[0].clone(); 7];
+        check(kafka.call(3, &large).await?.error_code)?;
+
+        // The second restart falls into the grace period.
+        let waiting = ResponseError::CoordinatorLoadInProgress;
+        for _ in 0..2 {
+            rig.gateways[0].stop().await?;
+            rig.gateways[0].start().await?;
+            kafka = rig.connect(0).await?;
+            let classic = Member::join(&mut kafka, "g").await;
+            assert_eq!(error_of(&classic), Some(waiting));
+            assert_eq!(error_of(&b.beat(&mut kafka).await), Some(waiting));
+        }
+        assert_eq!(
+            error_of(&a.beat(&mut kafka).await),
+            Some(ResponseError::UnknownMemberId)
+        );
+        tokio::time::sleep(Duration::from_secs(46)).await;
+        assert_eq!(b.beat(&mut kafka).await?, 2);
+        assert!(b.epoch > a.epoch);
+        Ok(())
+    })
+}
