@@ -38,6 +38,8 @@ pub(crate) struct Memory {
     pub(crate) table_keys: Budget,
     /// The answers of fetches, until they are written to the client.
     pub(crate) fetch: Budget,
+    /// Committed offsets while they are read, at the most that they can take. No peer can hold that up. It comes on top of the parts.
+    pub(crate) offsets: Budget,
     /// Members and assignments. They stay for long, so nobody waits for this budget.
     pub(crate) groups: Budget,
 }
@@ -60,6 +62,7 @@ impl Memory {
             splitting: sixteenths(1),
             table_keys: refusing(bytes / 16),
             fetch: sixteenths(2),
+            offsets: sixteenths(2),
             groups: refusing(bytes / 16),
         }
     }
@@ -76,6 +79,7 @@ impl Memory {
             splitting: self.splitting.share(),
             table_keys: self.table_keys.share(),
             fetch: self.fetch.share(),
+            offsets: self.offsets.share(),
             groups: self.groups.share(),
         }
     }

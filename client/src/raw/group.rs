@@ -13,6 +13,8 @@ use crate::group::check_name;
 use crate::member::{OFFSETS_MAX, by_partition, fetch_offsets};
 use crate::routing::{Destination, RoutedRequest};
 
+type Offsets = BTreeMap<PartitionId, v1::CommittedOffset>;
+
 /// An offset to be committed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Commit {
@@ -79,6 +81,12 @@ impl Group {
         }
     }
 
+    /// Succeeds once its coordinator answers, with the right `describe`. The answer is small, since no topic has this id.
+    pub async fn check_served(&self) -> Result<()> {
+        let absent = PartitionId::from_wire(&[0xff; 16], 0);
+        self.offsets_of(absent.as_slice()).await.map(drop)
+    }
+
     async fn commit_nothing(&self) -> Result<()> {
         let request = v1::CommitOffsetsRequest {
             group: self.name.clone(),
@@ -105,17 +113,24 @@ impl Group {
 
     /// All of its committed offsets.
     pub async fn offsets(&self) -> Result<BTreeMap<PartitionId, v1::CommittedOffset>> {
+        match self.offsets_or_partitions().await? {
+            Ok(offsets) => Ok(offsets),
+            Err(partitions) => self.offsets_of(&partitions).await,
+        }
+    }
+
+    /// All of its committed offsets, or only their partitions if they do not fit into one response with their metadata.
+    pub async fn offsets_or_partitions(&self) -> Result<Result<Offsets, Vec<PartitionId>>> {
         let request = v1::FetchOffsetsRequest {
             group: self.name.clone(),
             partitions: Vec::new(),
         };
         match self.ask(request).await {
-            // With their metadata, they do not fit into one response.
             Err(error) if error.exact() == Code::InvalidArgument => {
                 let all = by_partition(self.describe().await?.offsets);
-                self.offsets_of(&Vec::from_iter(all.into_keys())).await
+                Ok(Err(all.into_keys().collect()))
             }
-            answer => Ok(by_partition(answer?.offsets)),
+            answer => Ok(Ok(by_partition(answer?.offsets))),
         }
     }
 

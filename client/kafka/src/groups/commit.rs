@@ -14,10 +14,10 @@ use qute_client::raw::{self, Code};
 use qute_proto::internal::CommitMetadata;
 use tracing::warn;
 
+use super::committed::Committed;
 use super::protocol::Sender;
 use super::{
-    Groups, Outcome, all_offsets, each, group_error, partition_of, refusal, refuse_transform,
-    topic_error,
+    Groups, Outcome, each, group_error, partition_of, refusal, refuse_transform, topic_error,
 };
 use crate::context::Context;
 use crate::error::ResponseError;
@@ -117,9 +117,11 @@ impl Groups {
         name: &str,
         commits: &[raw::Commit],
     ) -> Outcome<Option<u64>> {
-        let offsets = all_offsets(cx, name).await?;
-        refuse_transform(name, &offsets)?;
-        Ok(self.reset_readers.unread(cx, name, &offsets, commits))
+        let committed = Committed::all(&cx.caller, name).await?;
+        refuse_transform(name, &committed.offsets)?;
+        Ok(self
+            .reset_readers
+            .unread(cx, name, &committed.offsets, commits))
     }
 }
 

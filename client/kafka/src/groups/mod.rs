@@ -12,6 +12,7 @@
 //! | `entries.rs`, `codec.rs` | the stored form of a group (pure) |
 //! | `members.rs` | FindCoordinator, JoinGroup, SyncGroup, Heartbeat, LeaveGroup |
 //! | `commit.rs` | OffsetCommit |
+//! | `committed.rs` | reading offsets within the memory |
 //! | `resets.rs` | which commits without a member would undo a reset |
 //! | `offsets.rs` | OffsetFetch, OffsetDelete |
 //! | `describe.rs` | DescribeGroups, ListGroups, DeleteGroups |
@@ -20,6 +21,7 @@
 mod classic;
 mod codec;
 mod commit;
+mod committed;
 mod consumer;
 mod describe;
 mod entries;
@@ -261,11 +263,6 @@ fn reserve(cx: &Context, group: &str, bytes: usize) -> Outcome<Reservation> {
         );
         ResponseError::GroupMaxSizeReached
     })
-}
-
-async fn all_offsets(cx: &Context, name: &str) -> Outcome<Offsets> {
-    let offsets = raw::Group::new(cx.client(), name).offsets().await;
-    offsets.map_err(group_error)
 }
 
 /// A commit would erase the plan of a transform, which would then store its results again (S32).

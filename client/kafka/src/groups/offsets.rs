@@ -24,10 +24,12 @@ use qute_proto::internal::CommitMetadata;
 use qute_proto::v1::CommittedOffset;
 use tokio::time::timeout;
 
+use super::committed::Committed;
 use super::{
-    Groups, Offsets, Outcome, check_name, code, each, group_error, partition_of, subscription,
-    text, topic_error,
+    Groups, Outcome, check_name, code, each, group_error, partition_of, subscription, text,
+    topic_error,
 };
+use crate::budget::Reservation;
 use crate::context::Context;
 use crate::error::ResponseError;
 
@@ -35,8 +37,7 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Partitions by topic, each once, so that a small request cannot ask for a huge answer.
 type Asked = Vec<(TopicName, BTreeSet<i32>)>;
-/// An answer, and the stored offsets that it is made of.
-type Fetched = (Vec<OffsetFetchResponseTopics>, Offsets);
+type Topics = Vec<OffsetFetchResponseTopics>;
 
 impl Groups {
     pub(crate) async fn offset_fetch(
@@ -50,8 +51,8 @@ impl Groups {
             let asked = request
                 .topics
                 .map(|all| distinct(all.into_iter().map(|it| (it.name, it.partition_indexes))));
-            let group = self
-                .fetch_group(cx, &request.group_id, asked.as_ref())
+            let (group, _) = self
+                .fetch_group(cx, &request.group_id, asked.as_ref(), false)
                 .await;
             let topics = group.topics.into_iter().map(before_version_8);
             return response
@@ -80,7 +81,12 @@ impl Groups {
                 .into_iter()
                 .map(|(name, asked)| (name, asked.map(distinct))),
         );
-        let mut answers = each(&groups, |it| self.fetch_group(cx, &it.0, it.1.as_ref())).await;
+        let has_others = groups.len() > 1;
+        let fetched = each(&groups, |it| {
+            self.fetch_group(cx, &it.0, it.1.as_ref(), has_others)
+        })
+        .await;
+        let mut answers = Vec::from_iter(fetched.into_iter().map(|it| it.0));
         // Only a caller that may describe the group learns something about its members.
         for answer in answers.iter_mut().filter(|it| it.error_code == 0) {
             if let Some(error) = refused.get(&answer.group_id) {
@@ -100,26 +106,31 @@ impl Groups {
         checked.unwrap_or_else(Some)
     }
 
+    /// An answer that waits for those of other groups comes with its memory.
     async fn fetch_group(
         &self,
         cx: &Context,
         name: &GroupId,
         asked: Option<&Asked>,
-    ) -> OffsetFetchResponseGroup {
+        has_others: bool,
+    ) -> (OffsetFetchResponseGroup, Reservation) {
         if let Some(held) = self.find(name) {
             held.commits_ended().await;
         }
-        let group = raw::Group::new(cx.client(), name);
         let fetched = match asked {
-            Some(asked) => fetch_some(cx, &group, asked).await,
-            None => fetch_all(cx, &group).await,
+            Some(asked) => self.fetch_some(cx, name, asked).await,
+            None => self.fetch_all(cx, name).await,
         };
         let answer = OffsetFetchResponseGroup::default().with_group_id(name.clone());
         let error = match fetched {
-            Ok((topics, offsets)) => {
-                self.reset_readers.note(cx, name, &offsets);
-                return answer.with_topics(topics);
+            Ok(topics) if !has_others => {
+                return (answer.with_topics(topics), Reservation::default());
             }
+            Ok(topics) => match reserve_metadata(cx, &topics) {
+                Some(memory) => return (answer.with_topics(topics), memory),
+                // Clients ask again for this group only.
+                None => ResponseError::CoordinatorLoadInProgress,
+            },
             Err(ResponseError::CoordinatorNotAvailable) => ResponseError::NotCoordinator,
             Err(error) => error,
         };
@@ -127,9 +138,48 @@ impl Groups {
         let topics = topics.map(|(name, indexes)| {
             topic_answer(name.clone(), indexes.iter().map(|it| (*it, Err(error))))
         });
-        answer
-            .with_error_code(error.code())
-            .with_topics(topics.collect())
+        let answer = answer.with_error_code(error.code());
+        (answer.with_topics(topics.collect()), Reservation::default())
+    }
+
+    async fn fetch_some(&self, cx: &Context, group: &str, asked: &Asked) -> Outcome<Topics> {
+        let found = each(asked, |it| look_up(cx, &it.0)).await;
+        let partitions = existing(asked, &found)?;
+        if partitions.is_empty() {
+            let checked = raw::Group::new(cx.client(), group).check_describe().await;
+            checked.map_err(group_error)?;
+        }
+        let mut committed = Committed::of(&cx.caller, group, &partitions).await?;
+        self.reset_readers.note(cx, group, &committed.offsets);
+        let topics = asked.iter().zip(&found).map(|((name, indexes), topic)| {
+            let partitions = indexes
+                .iter()
+                .map(|&index| match partition_of(topic, index) {
+                    Err(ResponseError::UnknownTopicOrPartition) => (index, Ok(None)),
+                    id => (index, id.map(|id| committed.offsets.remove(&id))),
+                });
+            topic_answer(name.clone(), partitions)
+        });
+        Ok(topics.collect())
+    }
+
+    /// Leaves out the topics that are deleted, or that the caller may not describe.
+    async fn fetch_all(&self, cx: &Context, group: &str) -> Outcome<Topics> {
+        let listed = raw::list_topics(cx.client()).await.map_err(group_error)?;
+        let mut committed = Committed::all(&cx.caller, group).await?;
+        self.reset_readers.note(cx, group, &committed.offsets);
+        let mut by_topic = BTreeMap::<_, Vec<_>>::new();
+        while let Some((id, offset)) = committed.offsets.pop_first() {
+            by_topic
+                .entry(id.topic)
+                .or_default()
+                .push((id.partition.cast_signed(), Ok(Some(offset))));
+        }
+        let topics = listed.into_iter().filter_map(|it| {
+            let partitions = by_topic.remove(&it.id)?;
+            Some(topic_answer(text(it.name).into(), partitions.into_iter()))
+        });
+        Ok(topics.collect())
     }
 
     pub(crate) async fn offset_delete(
@@ -159,8 +209,9 @@ impl Groups {
         if described.group.is_some_and(|it| it.queue.is_some()) {
             return Err(ResponseError::InconsistentGroupProtocol);
         }
-        let offsets = group.offsets().await.map_err(group_error)?;
-        super::refuse_transform(&request.group_id, &offsets)?;
+        let committed = Committed::all(&cx.caller, &request.group_id).await?;
+        super::refuse_transform(&request.group_id, &committed.offsets)?;
+        drop(committed);
         let subscribed = self.inspect(cx, &request.group_id, |it| {
             if it.member_count() > 0 && it.protocol_type() != subscription::CONSUMER {
                 return Err(ResponseError::NonEmptyGroup);
@@ -200,6 +251,17 @@ impl Groups {
     }
 }
 
+/// The request holds a part of the same budget, so it can neither wait for more nor get all of it.
+fn reserve_metadata(cx: &Context, topics: &[OffsetFetchResponseTopics]) -> Option<Reservation> {
+    let partitions = topics.iter().flat_map(|it| &it.partitions);
+    let bytes: usize = partitions
+        .filter_map(|it| it.metadata.as_deref())
+        .map(str::len)
+        .sum();
+    let budget = &cx.caller.memory.decoded;
+    budget.try_reserve(bytes.min(budget.capacity() / 2))
+}
+
 fn distinct(topics: impl IntoIterator<Item = (TopicName, Vec<i32>)>) -> Asked {
     let mut asked = BTreeMap::<_, BTreeSet<_>>::new();
     for (name, indexes) in topics {
@@ -215,10 +277,10 @@ async fn look_up(cx: &Context, name: &str) -> Outcome<raw::Topic> {
         .map_err(topic_error)
 }
 
-async fn fetch_some(cx: &Context, group: &raw::Group, asked: &Asked) -> Outcome<Fetched> {
-    let found = each(asked, |it| look_up(cx, &it.0)).await;
+/// The partitions that exist, and that the caller may describe.
+fn existing(asked: &Asked, found: &[Outcome<raw::Topic>]) -> Outcome<Vec<PartitionId>> {
     let mut partitions = Vec::new();
-    for ((_, indexes), topic) in asked.iter().zip(&found) {
+    for ((_, indexes), topic) in asked.iter().zip(found) {
         match topic {
             Ok(_) => partitions.extend(indexes.iter().flat_map(|it| partition_of(topic, *it))),
             Err(
@@ -227,47 +289,16 @@ async fn fetch_some(cx: &Context, group: &raw::Group, asked: &Asked) -> Outcome<
             Err(error) => return Err(*error),
         }
     }
-    if partitions.is_empty() {
-        group.check_describe().await.map_err(group_error)?;
-    }
-    let offsets = group.offsets_of(&partitions).await.map_err(group_error)?;
-    let topics = asked.iter().zip(&found).map(|((name, indexes), topic)| {
-        let partitions = indexes
-            .iter()
-            .map(|&index| match partition_of(topic, index) {
-                Err(ResponseError::UnknownTopicOrPartition) => (index, Ok(None)),
-                id => (index, id.map(|id| offsets.get(&id))),
-            });
-        topic_answer(name.clone(), partitions)
-    });
-    Ok((topics.collect(), offsets))
+    Ok(partitions)
 }
 
-/// Leaves out the topics that are deleted, or that the caller may not describe.
-async fn fetch_all(cx: &Context, group: &raw::Group) -> Outcome<Fetched> {
-    let offsets = group.offsets().await.map_err(group_error)?;
-    let topics = raw::list_topics(cx.client()).await.map_err(group_error)?;
-    let topics = topics.into_iter().map(|listed| {
-        let at = |partition| PartitionId {
-            topic: listed.id,
-            partition,
-        };
-        let partitions = offsets.range(at(0)..=at(u32::MAX));
-        topic_answer(
-            text(&listed.name).into(),
-            partitions.map(|(id, it)| (id.partition.cast_signed(), Ok(Some(it)))),
-        )
-    });
-    let topics = topics.filter(|it| !it.partitions.is_empty());
-    Ok((topics.collect(), offsets))
-}
-
-fn topic_answer<'a>(
+/// It takes the offsets, so that their metadata are not in memory twice.
+fn topic_answer(
     name: TopicName,
-    partitions: impl Iterator<Item = (i32, Outcome<Option<&'a CommittedOffset>>)>,
+    partitions: impl Iterator<Item = (i32, Outcome<Option<CommittedOffset>>)>,
 ) -> OffsetFetchResponseTopics {
     let partitions = partitions.map(|(index, found)| {
-        let (offset, metadata) = match found {
+        let (offset, metadata) = match &found {
             Ok(Some(it)) => CommitMetadata::new(&it.metadata).to_kafka(it.offset),
             Ok(None) | Err(_) => (-1, String::new()),
         };

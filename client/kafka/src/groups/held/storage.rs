@@ -12,6 +12,7 @@ use tracing::{debug, info, warn};
 
 use super::Held;
 use crate::error::ResponseError;
+use crate::groups::committed::Committed;
 use crate::groups::consumer::Consumer;
 use crate::groups::entries::{self, Header};
 use crate::groups::protocol::Group;
@@ -82,8 +83,10 @@ impl Held {
             debug!(group = self.name, %error, "a group cannot be loaded yet");
             group_error(error)
         };
-        let offsets = raw::Group::new(client, &self.name).offsets().await;
-        refuse_transform(&self.name, &offsets.map_err(failed)?)?;
+        refuse_transform(
+            &self.name,
+            &Committed::all(&sponsor, &self.name).await?.offsets,
+        )?;
         let stored = self.membership.load(client, tenure).await.map_err(failed)?;
         let decode = || {
             entries::decode(

@@ -300,3 +300,35 @@ fn commit_needs_read_for_each_topic_and_more_as_a_compactor() -> Result<()> {
         Ok(())
     })
 }
+
+#[test]
+fn offset_fetch_for_more_metadata_than_fit_into_memory_postpones_some_groups() -> Result<()> {
+    let setup = Setup {
+        configure: |it| it.limits.memory_bytes = 1 << 20,
+        ..Setup::default()
+    };
+    setup.run(async |rig| {
+        let mut kafka = prepare(rig).await?;
+        let mut request = messages::OffsetFetchRequest::default();
+        for number in 0..20 {
+            let name = format!("g{number}");
+            let mut commit = Member::standalone(&name).commit(3);
+            commit.topics[0].partitions[0].committed_metadata = Some(text(&"m".repeat(4000)));
+            kafka.commit(&commit).await?;
+            let group = messages::offset_fetch_request::OffsetFetchRequestGroup::default();
+            request
+                .groups
+                .push(group.with_group_id(text(&name)).with_topics(None));
+        }
+        for is_last in [false, true] {
+            for group in kafka.call(8, &request).await?.groups {
+                if check(group.error_code) != Err(ResponseError::CoordinatorLoadInProgress) {
+                    assert_eq!(group.topics[0].partitions[0].committed_offset, 3);
+                    request.groups.retain(|it| it.group_id != group.group_id);
+                }
+            }
+            assert_eq!(request.groups.is_empty(), is_last);
+        }
+        Ok(())
+    })
+}
