@@ -33,11 +33,13 @@ use crate::gateways::{Gateways, Living, Node};
 use crate::produce::Outages;
 use crate::rights::authorized_operations;
 
-/// Shorter than the 5 s for which tools wait, so that they get a cause.
+/// Shorter than the 5 s for which tools wait, so that they get a cause if only the controller is down.
 const ANSWER_WITHIN: Duration = Duration::from_secs(4);
 /// Clients ask every second for a partition without a leader, and their batches queue behind that. So while one is offline, the
 /// controller is given only so long for a cached topic.
 const OUTAGE_ANSWER_WITHIN: Duration = Duration::from_millis(100);
+/// With [`ANSWER_WITHIN`], it stays below those 5 s.
+const PROBE_WITHIN: Duration = Duration::from_millis(800);
 /// For more topics than this, one listing of all is cheaper than lookups.
 const LOOKUPS_AT_ONCE: usize = 16;
 /// Further missing topics of a request are unknown, and are not created before the client asks again.
@@ -58,6 +60,7 @@ enum Wanted<'a> {
 type Found = Result<ListedTopic, ResponseError>;
 
 /// `None` closes the connection. A request for all topics has no field for an error, and an empty list would say that they are deleted.
+/// Java's client takes any error of a topic for its absence, and rebalances its group. So it gets none while no broker answers.
 pub(crate) async fn metadata(
     cx: &Context,
     gateways: &Gateways,
@@ -83,6 +86,12 @@ pub(crate) async fn metadata(
             let creates = request.allow_auto_topic_creation && cx.config().auto_create_topics;
             let wanted = distinct(&named);
             let mut found = find(cx, &wanted, creates, deadline).await;
+            let is_unsure = found
+                .values()
+                .any(|it| matches!(it, Err(ResponseError::LeaderNotAvailable)));
+            if is_unsure && !reaches_a_broker(cx).await {
+                return None;
+            }
             let answer = |wanted| match found.remove(&wanted) {
                 Some(Ok(topic)) => present(topic),
                 failed => absent(wanted, failed.and_then(Result::err), cx.version),
@@ -184,6 +193,11 @@ async fn list(cx: &Context, deadline: Instant) -> Option<Vec<ListedTopic>> {
         .ok()
 }
 
+async fn reaches_a_broker(cx: &Context) -> bool {
+    let probe = timeout_at(Instant::now() + PROBE_WITHIN, raw::check_login(cx.client()));
+    matches!(probe.await, Ok(Ok(())))
+}
+
 /// What the result lacks is unknown.
 async fn find<'a>(
     cx: &Context,
@@ -193,7 +207,7 @@ async fn find<'a>(
 ) -> BTreeMap<Wanted<'a>, Found> {
     let mut found = BTreeMap::new();
     if wanted.len() > LOOKUPS_AT_ONCE || wanted.iter().any(|it| matches!(it, Wanted::Id(_))) {
-        found = select(wanted, list(cx, deadline).await);
+        found = select(cx, wanted, list(cx, deadline).await);
     }
     let mut missing = Vec::new();
     for wanted in wanted {
@@ -216,12 +230,13 @@ async fn find<'a>(
     found
 }
 
-fn select<'a>(wanted: &[Wanted<'a>], all: Option<Vec<ListedTopic>>) -> BTreeMap<Wanted<'a>, Found> {
+fn select<'a>(
+    cx: &Context,
+    wanted: &[Wanted<'a>],
+    all: Option<Vec<ListedTopic>>,
+) -> BTreeMap<Wanted<'a>, Found> {
     let Some(all) = all else {
-        return wanted
-            .iter()
-            .map(|it| (*it, Err(ResponseError::LeaderNotAvailable)))
-            .collect();
+        return wanted.iter().map(|it| (*it, cached(cx, *it))).collect();
     };
     let keys = all
         .iter()
@@ -230,6 +245,17 @@ fn select<'a>(wanted: &[Wanted<'a>], all: Option<Vec<ListedTopic>>) -> BTreeMap<
     let topics = BTreeMap::from_iter(keys);
     let found = |it: &Wanted<'a>| Some((*it, Ok(ListedTopic::clone(topics.get(it)?))));
     wanted.iter().filter_map(found).collect()
+}
+
+fn cached(cx: &Context, wanted: Wanted<'_>) -> Found {
+    let topic = match wanted {
+        Wanted::Name(name) => raw::Topic::try_cached(cx.client(), name),
+        Wanted::Id(_) => None,
+    };
+    let topic = topic.filter(|it| !it.holds_snapshots());
+    topic
+        .map(|it| it.listed())
+        .ok_or(ResponseError::LeaderNotAvailable)
 }
 
 async fn look_up(cx: &Context, name: &str, creates: bool, deadline: Instant) -> Found {

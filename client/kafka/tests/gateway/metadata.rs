@@ -200,10 +200,9 @@ fn gateway_that_is_cut_off_sends_clients_away_and_calls_no_topic_deleted() -> Re
         until("the gateway knows", LONG, reason).await?;
         let leaders = BTreeSet::from_iter(kafka.leaders("t").await?);
         assert_eq!(leaders, [rig.gateways[1].address.clone()].into());
-        assert_eq!(
-            error_of(&kafka.leaders("other").await),
-            Some(ResponseError::LeaderNotAvailable)
-        );
+        let mut other = rig.connect(0).await?;
+        other.send(12, &requests::metadata(&["other"])).await?;
+        other.closed().await?;
         assert_eq!(kafka.call(12, &creating(&[])).await?.brokers.len(), 2);
         kafka.send(12, &creating(&[]).with_topics(None)).await?;
         kafka.closed().await?;
@@ -272,6 +271,24 @@ fn declared_factor_reads_back_as_living_gateways() -> Result<()> {
             let replicas = Vec::from_iter(partition.replica_nodes.iter().map(|it| it.0));
             assert_eq!(replicas, [leader, 3 - leader, leader]);
             assert_eq!(partition.isr_nodes, partition.replica_nodes);
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn many_known_topics_keep_their_partitions_during_an_outage() -> Result<()> {
+    simulate(async |rig| {
+        let mut kafka = rig.connect(0).await?;
+        let names = Vec::from_iter((0..17).map(|it| format!("t{it}")));
+        for name in &names {
+            rig.create_topic(name, 1).await?;
+            kafka.leaders(name).await?;
+        }
+        rig.cut_off(&[0]);
+        let request = requests::metadata(&Vec::from_iter(names.iter().map(String::as_str)));
+        for topic in kafka.call(12, &request).await?.topics {
+            assert_eq!((topic.error_code, topic.partitions.len()), (0, 1));
         }
         Ok(())
     })
