@@ -81,6 +81,7 @@ def release() -> list[Part]:
         suite("packages/test", "tests/deploy/run --packages", DEPLOY, PACKAGES),
         suite("kafka/clients", "tests/kafka/run", also(kafka, "bench/kafka", "tests/console")),
         suite("kafka/suites", "tests/kafka/suites/run", kafka),
+        suite("kafka/programs", "tests/kafka/programs/run", also(kafka, "docs/KAFKA.md", "examples/from-kafka")),
         suite("console", "tests/console/run", CONSOLE),
         suite(
             "wheel/file",

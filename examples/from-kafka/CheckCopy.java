@@ -73,7 +73,9 @@ final class CheckCopy {
     source = new Cluster(settings.clientConfig(flow.source()));
     target = new Cluster(settings.clientConfig(flow.target()));
     var selection = settings.connectorBaseConfig(flow, MirrorSourceConnector.class);
-    List.of(topics, groups, configs).forEach(it -> it.configure(selection));
+    topics.configure(selection);
+    groups.configure(selection);
+    configs.configure(selection);
   }
 
   private void run() throws Exception {

@@ -1,0 +1,1 @@
+"""Whole programs of Kafka's ecosystem. `install` builds them, and `run` runs these tests."""
