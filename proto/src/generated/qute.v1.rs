@@ -5520,7 +5520,10 @@ pub mod groups_server {
         ) -> std::result::Result<
             tonic::Response<super::ReadEntriesResponse>,
             tonic::Status,
-        >;
+        > {
+            let _ = request;
+            Err(tonic::Status::unimplemented(""))
+        }
         /// For a member: changes the entries of its group atomically. Any call may be repeated. Needs feature level 5.
         async fn write_entries(
             &self,
@@ -5528,7 +5531,10 @@ pub mod groups_server {
         ) -> std::result::Result<
             tonic::Response<super::WriteEntriesResponse>,
             tonic::Status,
-        >;
+        > {
+            let _ = request;
+            Err(tonic::Status::unimplemented(""))
+        }
     }
     /// Consumer groups. A group lives in one partition of `__groups`, chosen with its name as the key
     /// (`__groups` never grows, so its ranges are equal); the leader of that partition is its coordinator. Every call but
