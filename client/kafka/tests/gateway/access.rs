@@ -451,6 +451,9 @@ fn each_request_obeys_the_rules_for_an_allowed_a_denied_and_a_removed_user() -> 
         {
             let is_always_refused = [
                 ApiKey::ShareGroupHeartbeat as i16,
+                ApiKey::DescribeAcls as i16,
+                ApiKey::CreateAcls as i16,
+                ApiKey::DeleteAcls as i16,
                 ApiKey::SaslHandshake as i16,
                 ApiKey::SaslAuthenticate as i16,
             ]
