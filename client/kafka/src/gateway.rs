@@ -115,7 +115,12 @@ impl Gateway {
         let handed_over = async {
             stop.cancelled().await;
             draining.cancel();
-            service.handlers.groups.hand_over().await;
+            let announced = async {
+                if service.shared.config.gateways.len() > 1 {
+                    service.handlers.gateways.until_announced().await;
+                }
+            };
+            futures::future::join(announced, service.handlers.groups.hand_over()).await;
         };
         tokio::select! {
             biased;

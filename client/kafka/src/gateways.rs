@@ -13,7 +13,7 @@ use qute_client::{Client, ErrorKind, raw};
 use qute_proto::ids::TopicId;
 use qute_proto::partition::hash_of;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::{info, warn};
 
 use crate::context::Shared;
@@ -26,6 +26,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a start waits to be admitted or refused. After a crash, admission takes the rest of the old lease.
 const JOIN_PATIENCE: Duration = Duration::from_secs(1);
+/// How long consumers take to hear of another gateway: two fetches, a backoff and a Metadata request.
+pub(crate) const ANNOUNCEMENT: Duration = Duration::from_secs(2);
 
 /// A gateway, as the broker that Kafka's clients see.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -44,6 +46,8 @@ pub(crate) struct Living {
     is_member: bool,
     /// The cluster has not answered for a lease.
     is_cut_off: bool,
+    /// When another gateway last appeared.
+    pub(crate) grown_at: Option<Instant>,
 }
 
 impl Living {
@@ -118,6 +122,7 @@ impl Gateways {
                 others: Vec::new(),
                 is_member: true,
                 is_cut_off: false,
+                grown_at: None,
             })),
             readiness: watch::Sender::new(Ok(())),
         };
@@ -149,6 +154,16 @@ impl Gateways {
 
     pub(crate) fn coordinates(&self, group: &str) -> bool {
         self.living.borrow().coordinator(group).id == self.me.id
+    }
+
+    /// Before a stop, waits until consumers have heard of a gateway that has just started.
+    pub(crate) async fn until_announced(&self) {
+        if self.living().others.is_empty() {
+            let _ = timeout(POLL_INTERVAL * 3 / 2, self.watch().changed()).await;
+        }
+        if let Some(grown_at) = self.living().grown_at {
+            sleep_until(grown_at + ANNOUNCEMENT).await;
+        }
     }
 
     /// Fails with the reason while the cluster does not answer, or the other gateways do not count this one.
@@ -246,12 +261,17 @@ impl Poller {
     fn count(&mut self, members: Vec<String>) -> Living {
         let mut members = BTreeSet::from_iter(members);
         let mut lives = |node: &Node| members.remove(&node.id.to_string());
-        let living = Living {
+        let before = self.gateways.living();
+        let mut living = Living {
             me: Node::clone(&self.gateways.me),
             others: self.listed.iter().filter(|it| lives(it)).cloned().collect(),
             is_member: lives(&self.gateways.me),
             is_cut_off: false,
+            grown_at: before.grown_at,
         };
+        if living.others.iter().any(|it| !before.others.contains(it)) {
+            living.grown_at = Some(Instant::now());
+        }
         for id in members.difference(&self.strangers) {
             warn!(
                 id,
@@ -291,6 +311,7 @@ mod tests {
             others: others.iter().copied().map(node).collect(),
             is_member: true,
             is_cut_off: false,
+            grown_at: None,
         }
     }
 

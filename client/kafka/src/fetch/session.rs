@@ -32,7 +32,7 @@ use crate::budget::{Budget, Reservation};
 use crate::context::Context;
 use crate::declared::has_log_append_time;
 use crate::error::ResponseError;
-use crate::gateways::Gateways;
+use crate::gateways::{ANNOUNCEMENT, Gateways};
 use crate::records::Format;
 
 /// A Kafka broker has its log at hand. So a request waits this long for records that exist, whatever its own limit is.
@@ -83,6 +83,8 @@ pub(crate) struct Session {
     news: Arc<Notify>,
     requests: u64,
     has_met_limit: bool,
+    /// The last arrival of a gateway that the client has been told of.
+    announced: Option<Instant>,
     sweeper: Option<AbortOnDropHandle<()>>,
 }
 
@@ -100,6 +102,11 @@ impl Session {
                 FetchResponse::default().with_error_code(code),
                 Reservation::default(),
             );
+        }
+        if cx.names_software && self.announces_gateway(gateways) {
+            let partitions = request.topics.iter().flat_map(|it| &it.partitions);
+            let parts = Vec::from_iter(partitions.map(|_| Part::Unserved));
+            return answer(cx, gateways, request, &parts).await;
         }
         let budget = &cx.caller.memory.fetch_buffers;
         self.requests += 1;
@@ -128,6 +135,14 @@ impl Session {
             let _ = timeout_at(due, self.news.notified()).await;
         }
         answer(cx, gateways, request, &parts).await
+    }
+
+    /// True once after another gateway has appeared, since only an error makes a client ask for Metadata. If the last gateway that
+    /// Java's consumer knows stops, it bootstraps again and rebalances.
+    fn announces_gateway(&mut self, gateways: &Gateways) -> bool {
+        let grown_at = gateways.living().grown_at;
+        std::mem::replace(&mut self.announced, grown_at) != grown_at
+            && grown_at.is_some_and(|at| self.requests > 0 || at.elapsed() < ANNOUNCEMENT)
     }
 
     /// One part for each partition of the request, in its order.

@@ -47,3 +47,33 @@ fn producer_and_reader_outlast_each_failure_of_their_gateway_and_leader() -> Res
         Ok(())
     })
 }
+
+#[test]
+fn consumer_hears_of_a_returned_gateway_before_its_own_one_stops() -> Result<()> {
+    let setup = Setup {
+        gateways: 2,
+        ..Setup::default()
+    };
+    setup.run(async |rig| {
+        rig.create_topic("t", 1).await?;
+        rig.gateways[1].stop().await?;
+        rig.until_living(&[0]).await?;
+        let mut kafka = crate::outages::connect_named(rig).await?;
+        kafka.fetch("t", 0, 0).await?;
+        rig.gateways[1].start().await?;
+        let consuming = async {
+            let mut fetched = Ok(Vec::new());
+            while fetched.is_ok() {
+                fetched = kafka.fetch("t", 0, 0).await;
+            }
+            assert_eq!(error_of(&fetched), Some(ResponseError::NotLeaderOrFollower));
+            let metadata = kafka
+                .call(12, &messages::MetadataRequest::default())
+                .await?;
+            assert_eq!(metadata.brokers.len(), 2);
+            kafka.fetch("t", 0, 0).await
+        };
+        futures::future::try_join(rig.gateways[0].stop(), consuming).await?;
+        Ok(())
+    })
+}

@@ -17,7 +17,7 @@ fn request(batch: Batch) -> ProduceRequest {
 }
 
 /// As a client that names its software.
-async fn connect_named(rig: &Rig) -> Result<Connection> {
+pub async fn connect_named(rig: &Rig) -> Result<Connection> {
     let mut kafka = rig.connect(0).await?;
     let versions = ApiVersionsRequest::default()
         .with_client_software_name(text("librdkafka"))

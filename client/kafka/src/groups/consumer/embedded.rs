@@ -28,14 +28,22 @@ pub(super) fn owned(profile: &Profile) -> Option<Named<'_>> {
     }
 }
 
-/// It refuses user data too: programs such as Streams depend on them, and the coordinator cannot compute them.
-pub(super) fn assigned(mut bytes: &[u8]) -> Option<Named<'_>> {
+pub(super) fn assigned(bytes: &[u8]) -> Option<Named<'_>> {
+    Some(assignment(bytes)?.0)
+}
+
+/// Whether the coordinator can make such assignments. It cannot compute the user data that programs such as Streams depend on.
+/// Those of the sticky assignor are only librdkafka's copy of the member's own.
+pub(super) fn is_plain(assignor: &str, bytes: &[u8]) -> bool {
+    assignment(bytes).is_some_and(|(_, data)| data.is_empty() || assignor == "cooperative-sticky")
+}
+
+fn assignment(mut bytes: &[u8]) -> Option<(Named<'_>, &[u8])> {
     if bytes.is_empty() {
-        return Some(Vec::new());
+        return Some((Vec::new(), bytes));
     }
     bytes.try_get_i16().ok()?;
-    let partitions = partitions(&mut bytes)?;
-    user_data(&mut bytes)?.is_empty().then_some(partitions)
+    Some((partitions(&mut bytes)?, user_data(&mut bytes)?))
 }
 
 fn partitions<'a>(bytes: &mut &'a [u8]) -> Option<Named<'a>> {
@@ -58,4 +66,17 @@ fn name<'a>(bytes: &mut &'a [u8]) -> Option<&'a str> {
 fn user_data<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
     let length = usize::try_from(bytes.try_get_i32().ok()?).unwrap_or(0);
     bytes.split_off(..length)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn user_data_prevent_a_change_of_protocol_unless_the_sticky_assignor_has_copied_them() {
+        let bytes = b"\0\0\0\0\0\x01\0\x01t\0\0\0\x01\0\0\0\x05\0\0\0\x01x";
+        assert_eq!(assigned(bytes), Some(vec![("t", 5)]));
+        assert!(is_plain("cooperative-sticky", bytes));
+        assert!(!is_plain("stream", bytes));
+    }
 }

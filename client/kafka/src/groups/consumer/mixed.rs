@@ -29,10 +29,9 @@ impl Consumer {
         now: Instant,
     ) -> Outcome<Self> {
         let members = classic.members();
-        if !members
-            .values()
-            .all(|it| is_consumer(&it.profile) && embedded::assigned(&it.assignment).is_some())
-        {
+        if !members.values().all(|it| {
+            is_consumer(&it.profile) && embedded::is_plain(classic.protocol(), &it.assignment)
+        }) {
             return Err(ResponseError::GroupIdNotFound);
         }
         let mut group = Self {
