@@ -304,6 +304,10 @@ async fn running_kafka_group_has_lag_without_a_commit_and_forgetting_its_offsets
     let top = ask("top --interval 100ms --output json").await.json();
     let row = &top["groups"][0];
     assert!(row["name"] == "app" && row["lag"] == 15, "{top}");
+    run(&cluster, &["consume", "orders", "--group", "app"])
+        .await
+        .expect(1)
+        .says("Kafka's clients");
 
     let reset = ask("group reset app --topic orders -p 0 --to end --force --execute").await;
     assert!(!reset.err.contains("warning"), "{reset:?}");

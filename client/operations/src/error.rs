@@ -195,7 +195,9 @@ fn hint_of(error: &qute_client::Error) -> Option<String> {
         "unknown_member" | "claim_fenced" | "stale_generation" => {
             "its coordinator was out of reach, or another member has taken over: run the command again to rejoin".to_owned()
         }
-        "inconsistent_assignor" => "let all members of the group run the same version".to_owned(),
+        "inconsistent_assignor" => {
+            "run the same version as the other members, or use another group if they are Kafka's clients".to_owned()
+        }
         "group_not_empty" => "`qute group describe` shows its members: stop them first".to_owned(),
         "group_limit" => "delete unused groups, or raise the brokers' limits".to_owned(),
         "offset_behind" => "only `qute group reset` rewinds committed offsets".to_owned(),

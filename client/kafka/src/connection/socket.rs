@@ -90,6 +90,9 @@ impl Reader {
             return Err(match self.buffer[..] {
                 [0x16, 3, ..] => Reason::Tls
                     .because("the client uses TLS, and the gateway has no --listen-certificate"),
+                // The start of a method, or of the preface of HTTP/2.
+                [b'A'..=b'Z', b'A'..=b'Z', b'A'..=b'Z', ..] => Reason::Limit
+                    .because("the client uses HTTP or gRPC, and this port is for Kafka's clients"),
                 _ => Reason::Limit.because(format!(
                     "a request has {size} bytes, and the limit is {bytes_max}"
                 )),

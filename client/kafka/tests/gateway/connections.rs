@@ -102,7 +102,7 @@ fn bad_request_closes_only_its_connection_after_the_earlier_answers() -> Result<
     setup.run(async |rig| {
         rig.create_topic("t", 1).await?;
         let mut bystander = rig.connect(0).await?;
-        let cases: [(&[u8], &str, u64); 9] = [
+        let cases: [(&[u8], &str, u64); 10] = [
             (b"\0\0\0\0", "malformed", 1),
             // Metadata with 2^31 - 1 topics, with a name that is no UTF-8, and with three topics.
             (
@@ -122,6 +122,7 @@ fn bad_request_closes_only_its_connection_after_the_earlier_answers() -> Result<
             ),
             (b"\x01\0\0\x01", "limit", 2),
             (b"\xff\xff\xff\xff", "limit", 3),
+            (b"GET / HTTP/1.1", "limit", 4),
             // EndTxn, and Produce 99.
             (b"\0\0\0\x0a\0\x1a\0\0abcd\0\0", "unsupported", 1),
             (b"\0\0\0\x0a\0\0\0\x63abcd\0\0", "unsupported", 2),
@@ -137,6 +138,7 @@ fn bad_request_closes_only_its_connection_after_the_earlier_answers() -> Result<
             ping(&mut bystander).await?;
         }
         assert!(rig.gateways[0].host.log().contains("EndTxn is not offered"));
+        assert!(rig.gateways[0].host.log().contains("uses HTTP or gRPC"));
         until_metric(rig, "memory_bytes{budget=\"requests\"}", 0).await?;
 
         let handshake = SaslHandshakeRequest::default().with_mechanism(text("PLAIN"));
