@@ -9,7 +9,7 @@ from cluster import ROOT, TARGET
 
 from .commands import JVM
 
-SECTION = (ROOT / "docs/KAFKA.md").read_text().split("\n## Moving from Kafka\n")[1].split("\n### Sharing")[0]
+SECTION = (ROOT / "docs/KAFKA.md").read_text().split("\n## Moving from Kafka\n")[1].split("\n## ")[0]
 BLOCKS = [textwrap.dedent(it).strip() for it in re.findall(r"```\w+\n(.*?)```", SECTION, re.DOTALL)]
 ADD_USER, MIRROR, CHECK, OUTPUT, REVERSE = BLOCKS
 
