@@ -140,6 +140,8 @@ fn gateway_leaves_the_metadata_when_it_stops_dies_or_freezes_and_returns() -> Re
         rig.create_topic("t", 2).await?;
         let (kafka, other) = (&mut rig.connect(0).await?, &rig.gateways[1]);
         let leaders = rig.connect(1).await?.leaders("t").await?;
+        // A stop waits until consumers have heard of a new gateway.
+        sleep(Duration::from_secs(2)).await;
         for (fault, seconds) in [("stop", 2), ("kill", 9), ("freeze", 9)] {
             let start = Instant::now();
             match fault {
