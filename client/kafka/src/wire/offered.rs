@@ -117,9 +117,10 @@ offered! {
     DeleteRecords(DeleteRecordsRequest) 0..=2 => [Rows(&[Text, Rows(&[I32, I64])]), I32];
     InitProducerId(InitProducerIdRequest) 0..=4 => [Text, I32, Since(3, &I64), Since(3, &I16)];
     OffsetForLeaderEpoch(OffsetForLeaderEpochRequest) 2..=4 => [Since(3, &I32), Rows(&[Text, Rows(&[I32, I32, I32])])];
-    DescribeAcls(DescribeAclsRequest) 1..=3 => ACL;
-    CreateAcls(CreateAclsRequest) 1..=3 => [Rows(&ACL)];
-    DeleteAcls(DeleteAclsRequest) 1..=3 => [Rows(&ACL)];
+    // With version 3, kafka-python takes the gateway for Kafka 3.3, and with that `api_version` sends requests that are not offered.
+    DescribeAcls(DescribeAclsRequest) 1..=2 => ACL;
+    CreateAcls(CreateAclsRequest) 1..=2 => [Rows(&ACL)];
+    DeleteAcls(DeleteAclsRequest) 1..=2 => [Rows(&ACL)];
     DescribeConfigs(DescribeConfigsRequest) 1..=4 => [Rows(&[I8, Text, List(&Text)]), FLAG, Since(3, &FLAG)];
     AlterConfigs(AlterConfigsRequest) 0..=2 => [Rows(&[I8, Text, Rows(&[Text, Text])]), FLAG];
     SaslAuthenticate(SaslAuthenticateRequest) 0..=2 => [Blob];

@@ -387,7 +387,7 @@ fn refusals_and_declared_configs_hold_at_another_gateway() -> Result<()> {
 fn acls_get_the_error_on_which_mirror_maker_skips_them() -> Result<()> {
     simulate(async |rig| {
         let request = messages::DescribeAclsRequest::default();
-        let answer = rig.connect(0).await?.call(3, &request).await?;
+        let answer = rig.connect(0).await?.call(2, &request).await?;
         assert_eq!(check(answer.error_code), Err(SecurityDisabled));
         Ok(())
     })

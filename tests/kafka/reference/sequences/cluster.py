@@ -97,7 +97,7 @@ def internal_topic(s: Session) -> None:
     metadata(s, "__consumer_offsets")
 
 
-@each(range(1, 4))
+@each(range(1, 3))
 def acls(s: Session, version: int) -> None:
     acl = {"resource_type": 2, "resource_name": "$t", "principal": "User:a", "host": "*"}
     rights = {"operation": 3, "permission_type": 3}
