@@ -126,9 +126,10 @@ impl Groups {
     /// How many bytes of values the writer may add. A user gets half of what the others leave, so that some always remain.
     pub(super) fn room_for(&self, write: &WriteEntries) -> usize {
         let limit = usize::try_from(write.partition_bytes_max).unwrap_or(usize::MAX);
-        let free = limit.saturating_sub(self.totals.value_bytes);
+        let used = self.value_bytes();
+        let free = limit.saturating_sub(used);
         // In the second case any write fits, whatever the user has.
-        if write.user.is_empty() || free.saturating_sub(self.totals.value_bytes) / 2 >= BYTES_MAX {
+        if write.user.is_empty() || free.saturating_sub(used) / 2 >= BYTES_MAX {
             return free;
         }
         let all = self.groups.values().filter_map(|it| it.entries.as_ref());

@@ -98,8 +98,6 @@ pub struct Totals {
     pub unfinished: usize,
     /// The approximate size in memory.
     pub bytes: usize,
-    /// The part of it that the values of entries take.
-    pub value_bytes: usize,
 }
 
 /// All groups of a partition, by name.
@@ -139,6 +137,12 @@ impl Groups {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.groups.is_empty()
+    }
+
+    /// The part of [`Totals::bytes`] that the values of entries take. It visits each group.
+    #[must_use]
+    pub fn value_bytes(&self) -> usize {
+        self.groups.values().map(|it| it.value_bytes()).sum()
     }
 
     /// The totals, which each change updates.
@@ -436,7 +440,6 @@ struct GroupTotals {
     offsets: usize,
     unfinished: usize,
     bytes: usize,
-    value_bytes: usize,
 }
 
 impl GroupTotals {
@@ -449,7 +452,6 @@ impl GroupTotals {
                 usize::try_from(it.unfinished()).unwrap_or(usize::MAX)
             }),
             bytes: group.bytes(),
-            value_bytes: group.value_bytes(),
         }
     }
 }
@@ -463,7 +465,6 @@ impl Totals {
         put(&mut self.offsets, before.offsets, after.offsets);
         put(&mut self.unfinished, before.unfinished, after.unfinished);
         put(&mut self.bytes, before.bytes, after.bytes);
-        put(&mut self.value_bytes, before.value_bytes, after.value_bytes);
     }
 }
 

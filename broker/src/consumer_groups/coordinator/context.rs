@@ -57,7 +57,6 @@ impl CoordinatorContext {
             totals.offsets += of_partition.offsets;
             totals.unfinished += of_partition.unfinished;
             totals.bytes += of_partition.bytes;
-            totals.value_bytes += of_partition.value_bytes;
         }
         totals
     }

@@ -21,8 +21,8 @@ impl Coordinator {
         request: v1::WriteEntriesRequest,
         user: &str,
     ) -> Result<bool, v1::Error> {
-        let totals = self.read(Groups::totals);
-        let left = STATE_BYTES_NEW_MAX.saturating_sub(totals.bytes - totals.value_bytes);
+        let other_bytes = self.read(|it: &Groups| it.totals().bytes - it.value_bytes());
+        let left = STATE_BYTES_NEW_MAX.saturating_sub(other_bytes);
         let command = Command::WriteEntries(WriteEntries {
             request: Some(request),
             user: user.to_owned(),
