@@ -1,23 +1,18 @@
 """Connect in distributed mode: Debezium reads PostgreSQL, and a sink writes the changes to a file."""
 
 import json
-import os
-import shutil
-import signal
-import tempfile
 from contextlib import closing
 from functools import partial
 from http.client import HTTPConnection
-from pathlib import Path
 
 import pytest
 
 from cluster import DEADLINE_S, until
+from postgres import POSTGRES_PORT, postgres
 
 from .commands import java, properties, while_running
 from .endpoint import Endpoint, call
 
-POSTGRES_PORT = 27432
 CHANGES, HEARTBEATS = "db.public.planes", "__debezium-heartbeat.db"
 STORES = {f"{it}.storage.topic": f"connect-{it}" for it in ("config", "offset", "status")}
 SINK = {
@@ -31,25 +26,8 @@ SINK = {
 
 @pytest.fixture
 def sql(cluster):
-    programs = max(Path("/usr/lib/postgresql").glob("*/bin/initdb")).parent
-    address = ["-h", cluster.hosts[0], "-p", str(POSTGRES_PORT)]
-    # PostgreSQL refuses to run as root, and other users cannot enter pytest's directories.
-    with tempfile.TemporaryDirectory() as data:
-        owner = []
-        if os.geteuid() == 0:
-            shutil.chown(data, "postgres")
-            owner = ["setpriv", "--reuid", "postgres", "--regid", "postgres", "--clear-groups", "env", "-C", "/"]
-        initdb = [programs / "initdb", "--no-sync", "--auth=trust", "--username=postgres", "--encoding=UTF8", data]
-        cluster.start("initdb", [*owner, *initdb]).finish()
-        flags = ["-D", data, "-k", data, "-F", "--wal_level=logical", *address]
-        server = cluster.start("postgres", [*owner, programs / "postgres", *flags])
-        psql = [programs / "psql", *address, "-U", "postgres", "-XAtc"]
-        try:
-            while_running(server, "PostgreSQL is ready", lambda: cluster.start("psql", [*psql, "select"]).wait() == 0)
-            yield lambda statement: cluster.start("psql", [*psql, statement]).finish()
-        finally:
-            server.child.send_signal(signal.SIGQUIT)
-            server.wait()
+    with postgres(cluster) as database:
+        yield database.sql
 
 
 class Worker:
