@@ -29,7 +29,7 @@ def preserving(passing: object) -> Iterator[None]:
 
 class BaseConsumer:
     def __init__(self, native: _native.Consumer, group: str | None) -> None:
-        self._native = native
+        self._unchecked = native
         self._group = group
 
     def stop(self) -> None:
@@ -37,7 +37,7 @@ class BaseConsumer:
 
         It does not wait, and any thread, handler or signal handler may call it. A stopped consumer stays stopped.
         """
-        self._native.stop()
+        self._unchecked.stop()
 
     def _prepare_run(
         self,
@@ -66,6 +66,11 @@ class BaseConsumer:
         if self._group is None:
             raise ValueError("run needs a consumer with a group or a queue, which stores its progress")
         return self._native.run(settings, can_cancel)
+
+    @property
+    def _native(self) -> _native.Consumer:
+        _log.forwarder.check_host()
+        return self._unchecked
 
     def __reduce__(self) -> NoReturn:
         raise TypeError("a Consumer cannot be pickled: pass its settings, and make one in the other process")
@@ -142,9 +147,13 @@ class BaseClient(Generic[ConsumerT]):
             **optional(check.choice(Compression), compression=compression),
             **optional(check.choice(KafkaPartitioner), kafka_partitioner=kafka_partitioner),
         }
-        self._native = _native.Client(settings)
-        self._callers = Callers()
+        self._unchecked = _native.Client(settings)
+        self._callers = Callers(self._unchecked)
         _log.forwarder.follow_level()
+
+    def _enter(self) -> None:
+        self._unchecked.reopen()
+        self._callers.is_managed = True
 
     def consumer(
         self,
@@ -229,6 +238,12 @@ class BaseClient(Generic[ConsumerT]):
             config={key: it for key, it in settings.items() if it is not None},
             exist_ok=check.flag("exist_ok", exist_ok),
         )
+
+    @property
+    def _native(self) -> _native.Client:
+        """A server can load gevent after the client was made. Only a call that has not begun can be refused."""
+        _log.forwarder.check_host()
+        return self._unchecked
 
     def __reduce__(self) -> NoReturn:
         raise TypeError("a Client cannot be pickled: pass its settings, and make one in the other process")

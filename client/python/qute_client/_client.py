@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from datetime import datetime
+from threading import get_ident
 from typing import TYPE_CHECKING
 
 from ._arguments import Data, Duration, Headers, count, seconds
@@ -13,6 +14,7 @@ from ._native import check_topic
 from ._outgoing import UNSET, NewRecord, extras, json_value
 from ._results import Topic, Written, topic_of
 from ._settings import topic_config
+from ._unflushed import latest
 from ._wait import finish
 
 if TYPE_CHECKING:
@@ -22,7 +24,8 @@ if TYPE_CHECKING:
 class Client(BaseClient[Consumer]):
     """A client of one cluster, which all threads can share.
 
-    It connects at its first use, and again in a forked child, so it can be a global. `with` closes it.
+    It connects at its first use, and again in a forked child, so it can be a global. `with` closes it,
+    and opens a closed one again.
     """
 
     _consumer_class = Consumer
@@ -47,7 +50,7 @@ class Client(BaseClient[Consumer]):
         Args:
             topic: The name of the topic.
             value: Bytes or text.
-            json: An object to encode as the value.
+            json: An object to encode as the value. UUIDs, dates, times and decimals become strings.
             key: Records with the same key keep their order.
             headers: A mapping, or pairs of a name and a value.
             partition: By default that of the key, or the least loaded one.
@@ -83,20 +86,22 @@ class Client(BaseClient[Consumer]):
         """
         if json is not UNSET:
             value = json_value(value, json)
-        if (caller := self._callers.thread).since is None:
-            caller.begin(self._native)
+        caller = latest.get()
+        if self._callers.round not in caller.rounds or caller.thread != get_ident():
+            self._callers.begin()
         rest = None
         if not (headers is None and partition is None and timestamp is None and delay is None and deliver_at is None):
             rest = extras(headers, partition, timestamp, delay, deliver_at)
-        if call := self._native.enqueue(topic, value, key, rest):
+        if call := self._unchecked.enqueue(topic, value, key, rest):
             finish(call)
 
     def flush(self) -> None:
         """Wait for all enqueued records, and raise `Undelivered` if some have failed.
 
-        If it returns, the caller's records are stored. A failure can also be that of another thread or task.
+        If it returns, the records of the calling thread or task are stored, and so are those that others have enqueued
+        for it. A failure can also be that of an unrelated thread or task.
         """
-        with self._callers.thread.flushing(self._native) as call:
+        with self._callers.flushing() as call:
             if call:
                 finish(call)
 
@@ -144,10 +149,14 @@ class Client(BaseClient[Consumer]):
 
     def close(self, timeout: Duration = 10) -> None:
         """Deliver what is enqueued, or raise `Undelivered`, and close all consumers. Later calls raise `Closed`."""
-        if call := self._native.close(seconds("timeout", timeout)):
-            finish(call)
+        if call := self._unchecked.close(seconds("timeout", timeout)):
+            with self._callers.closing() as missed:
+                finish(call)
+                if missed:
+                    finish(missed)
 
     def __enter__(self) -> Self:
+        self._enter()
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, traceback: object) -> None:

@@ -33,7 +33,7 @@ class Consumer(BaseConsumer):
 
     def __next__(self) -> Record:
         try:
-            return self._native.poll_record(None) or wait(self._native.poll_record)
+            return self._unchecked.poll_record(None) or wait(self._native.poll_record)
         except EOFError:
             raise StopIteration from None
 
@@ -41,7 +41,7 @@ class Consumer(BaseConsumer):
         """Return the next record, or None if none comes in time or the consumer has ended."""
         timeout = check.seconds("timeout", timeout)
         try:
-            return self._native.poll_record(None) or wait(self._native.poll_record, timeout)
+            return self._unchecked.poll_record(None) or wait(self._native.poll_record, timeout)
         except (EOFError, Expired):
             pass
         self._native.check_open()
@@ -128,7 +128,7 @@ class Consumer(BaseConsumer):
 
     def close(self, timeout: Duration = 10) -> None:
         """Commit what is acknowledged, and leave the group or the queue. The other records come again."""
-        if call := self._native.close(check.seconds("timeout", timeout)):
+        if call := self._unchecked.close(check.seconds("timeout", timeout)):
             finish(call)
 
     def __enter__(self) -> Self:

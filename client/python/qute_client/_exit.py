@@ -9,6 +9,7 @@ import threading
 import time
 
 from . import _native
+from ._clock import monotonic
 from ._errors import QuteError
 from ._log import forwarder
 from ._wait import finish
@@ -37,9 +38,9 @@ def _shut_down() -> None:
 def _stop_collector() -> None:
     """It runs destructors inside native calls, where the end of a daemon thread would abort the process."""
     gc.set_threshold(0)
-    before, deadline = gc.get_stats(), time.monotonic() + COLLECTION_TIMEOUT_S
+    before, deadline = gc.get_stats(), monotonic() + COLLECTION_TIMEOUT_S
     gc.collect(0)  # It does nothing while another thread collects.
-    while gc.get_stats() == before and time.monotonic() < deadline:
+    while gc.get_stats() == before and monotonic() < deadline:
         time.sleep(0.001)
 
 

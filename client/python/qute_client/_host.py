@@ -2,6 +2,7 @@
 
 import logging
 import multiprocessing
+import signal
 import sys
 
 
@@ -15,11 +16,28 @@ def refuse_green_threads() -> None:
 _has_warned = False
 
 
-def warn_if_daemonic() -> None:
-    """Such a process, as the worker of a `Pool`, is usually ended by SIGTERM, without any exit hook."""
+def warn_if_exit_is_skipped(is_managed: bool) -> None:
+    """Warn once in a process that SIGTERM ends without any exit hook, even at a clean stop."""
     global _has_warned
-    if not _has_warned and multiprocessing.current_process().daemon:
-        _has_warned = True
-        logging.getLogger("qute_client").warning(
-            "this worker process loses enqueued records when it is terminated: flush in each task, or use send"
+    if _has_warned:
+        return
+    if not is_managed and _is_served_by_uvicorn():
+        message = (
+            "uvicorn skips the flush at the exit after SIGTERM, which loses enqueued records: "
+            "put `with client` or `async with client` into the application's lifespan, or use send"
         )
+    elif multiprocessing.current_process().daemon:  # Such as the worker of a `Pool`.
+        message = "this worker process loses enqueued records when it is terminated: flush in each task, or use send"
+    else:
+        return
+    _has_warned = True
+    logging.getLogger("qute_client").warning(message)
+
+
+def _is_served_by_uvicorn() -> bool:
+    """After its shutdown, it restores the default action of the signal and raises it again."""
+    if "uvicorn.server" not in sys.modules:
+        return False
+    handler = signal.getsignal(signal.SIGTERM)
+    # The handler of a run may stand in front of it.
+    return getattr(getattr(handler, "previous", handler), "__module__", None) == "uvicorn.server"

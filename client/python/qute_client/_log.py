@@ -37,6 +37,11 @@ class Forwarder:
         self._emitting = threading.RLock()
         self._has_feedback = False
 
+    def check_host(self) -> None:
+        """Raise what `on_wait` would, before a call has had its effect."""
+        if _native.forks() not in self._threads:
+            _host.refuse_green_threads()
+
     def on_wait(self) -> None:
         """Start the thread if this process has none. The first call of each client waits, and so comes here."""
         thread = self._threads.get(forks := _native.forks())

@@ -1,13 +1,15 @@
 """The fields of a record to be written, in the form that the native module reads."""
 
-import time
 from collections.abc import Mapping
-from datetime import datetime
+from datetime import date, datetime, time
+from decimal import Decimal
 from json import JSONEncoder
 from typing import Final, TypeAlias
+from uuid import UUID
 
 from . import _arguments as check
 from ._arguments import Data, Duration, Headers
+from ._clock import unix_time
 from ._native import to_bytes
 
 # Headers, partition, and timestamp and due time in Unix microseconds.
@@ -24,7 +26,16 @@ class _Unset:
 # The default of `json`, for which None means null.
 UNSET: Final = _Unset()
 
-_encode = JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
+
+def _json_text(value: object) -> str:
+    if isinstance(value, date | time):
+        return value.isoformat()
+    if isinstance(value, UUID | Decimal):
+        return str(value)
+    raise TypeError(f"an object of type {type(value).__name__} has no JSON form")
+
+
+_encode = JSONEncoder(default=_json_text, ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
 
 
 def json_value(value: Data | None, json: object) -> bytes:
@@ -33,7 +44,7 @@ def json_value(value: Data | None, json: object) -> bytes:
     try:
         return _encode(json).encode()
     except TypeError as error:
-        raise TypeError(f"json: {error}") from None
+        raise TypeError(f"json: {error}: convert it, or encode the document yourself and pass it as value") from None
     except ValueError as error:
         raise ValueError(f"json: {error}") from None
 
@@ -67,7 +78,7 @@ def _due_us(delay: Duration | None, deliver_at: datetime | None) -> int | None:
         return None if deliver_at is None else check.unix_us("deliver_at", deliver_at)
     if deliver_at is not None:
         raise TypeError("pass delay or deliver_at, not both")
-    return round((time.time() + check.seconds("delay", delay)) * 1e6)
+    return round((unix_time() + check.seconds("delay", delay)) * 1e6)
 
 
 class NewRecord:

@@ -1,51 +1,211 @@
-"""Who has enqueued since their last flush.
+"""Which flushes raise a failure of enqueued records.
 
-Threads and tasks share one producer, so one's flush can take the failure of another's record. Each caller therefore
-remembers how many flushes had failed before its first enqueue, and its own flush raises if more have since.
+All callers share one producer, which reports a failure to one flush. The native client counts such flushes, and repeats
+the failure to a flush that names a lower count. This module chooses that count, so that a failure also reaches:
+
+- each caller that had enqueued and not flushed;
+- while such callers remain, each caller that existed at the time, since they may be its children, as with `gather`;
+- a child that only flushes, as with `wait_for`. It acts for the caller whose context it has inherited.
+
+Each hears of it once. There is no lock, which a forked child could inherit.
 """
 
+import asyncio
+import logging
+import os
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from weakref import WeakKeyDictionary
+from dataclasses import dataclass
+from weakref import WeakKeyDictionary, WeakValueDictionary, ref
 
+from . import _host
 from ._errors import Undelivered
-from ._host import warn_if_daemonic
+from ._log import emit, forwarder
 from ._native import Call, Client
 
-# The clients to which the running handler has enqueued without a flush.
-of_handler: ContextVar[set[Client]] = ContextVar("unflushed")
+# A caller can alternate between so many clients without a lookup for each record.
+ROUNDS_MAX = 4
 
 
 class Caller:
-    since: int | None = None
+    """A task, a thread outside of tasks, or one job in either."""
 
-    def begin(self, client: Client) -> None:
-        self.since = client.failed_flushes()
-        of_handler.get(set()).add(client)
-        warn_if_daemonic()
+    __slots__ = ("__weakref__", "loop", "owner", "rounds", "thread")
 
-    @contextmanager
-    def flushing(self, client: Client) -> Iterator[Call[tuple[()]] | None]:
-        """Begin a flush. One that is interrupted has reported nothing, and does not count."""
-        of_handler.get(set()).discard(client)
-        try:
-            yield client.flush(self.since)
-        except Undelivered:
-            self.since = None
-            raise
-        self.since = None
+    def __init__(self, owner: object) -> None:
+        self.owner: Callable[[], object] = ref(owner)
+        self.loop = owner.get_loop() if asyncio.isfuture(owner) else None
+        self.thread = owner.ident if isinstance(owner, threading.Thread) else None
+        # The latest values of `Callers.round` in which it has enqueued.
+        self.rounds: tuple[object, ...] = ()
 
 
-class CurrentThread(Caller, threading.local):
-    pass
+NOBODY = Caller(Caller)
+
+# Who has last enqueued or begun a job in this context, or in the one that it was copied from.
+latest: ContextVar[Caller] = ContextVar("caller", default=NOBODY)
+# The clients to which the running handler has enqueued without a flush.
+of_handler: ContextVar[dict[Client, "Callers"]] = ContextVar("unflushed")
+
+_callers: WeakKeyDictionary[object, Caller] = WeakKeyDictionary()
+_loops: WeakValueDictionary[int, asyncio.AbstractEventLoop] = WeakValueDictionary()
+
+os.register_at_fork(after_in_child=lambda: latest.set(NOBODY))
+
+
+def _running() -> object:
+    loop = asyncio._get_running_loop()
+    return (loop and asyncio.current_task(loop)) or threading.current_thread()
+
+
+def _caller_of(owner: object) -> Caller:
+    return _callers.get(owner) or _callers.setdefault(owner, Caller(owner))
+
+
+def _current() -> Caller:
+    caller = _caller_of(_running())
+    if caller.loop and id(caller.loop) not in _loops:
+        _loops[id(caller.loop)] = caller.loop
+    return caller
+
+
+def _all() -> list[Caller]:
+    tasks = [task for it in _loops.valuerefs() if (loop := it()) for task in asyncio.all_tasks(loop)]
+    return [_caller_of(it) for it in (*threading.enumerate(), *tasks)]
+
+
+def begin_job() -> None:
+    """Make the running thread or task a new caller, which the failures of earlier jobs do not concern."""
+    owner = _running()
+    _callers[owner] = Caller(owner)
+    latest.set(_current())
+    of_handler.set({})
+
+
+def flushes() -> Iterator[Call[tuple[()]]]:
+    """Flush what the running handler has left. Finish each call before taking the next."""
+    for callers in list(of_handler.get().values()):
+        with callers.flushing() as call:
+            if call:
+                yield call
+
+
+@dataclass(slots=True)
+class Counts:
+    """How many flushes of a client had failed at some moments in a caller's life."""
+
+    # At its last flush, or else when it began.
+    flushed: int
+    # At its first enqueue since.
+    enqueued: int | None = None
+    # At the last flush that a child has made for it.
+    delegated: int = 0
 
 
 class Callers:
-    def __init__(self) -> None:
-        self.thread = CurrentThread()
-        self._tasks: WeakKeyDictionary[object, Caller] = WeakKeyDictionary()
+    """The callers of one client."""
 
-    def of_task(self, task: object) -> Caller:
-        return self._tasks.get(task) or self._tasks.setdefault(task, Caller())
+    def __init__(self, client: Client) -> None:
+        self._client = client
+        # Each flush replaces it, after which each caller has to `begin` again.
+        self.round = object()
+        # The client is used in a `with` statement, so it needs no exit hook.
+        self.is_managed = False
+        self._counts: WeakKeyDictionary[Caller, Counts] = WeakKeyDictionary()
+        # How many callers, ended ones too, have each value of `Counts.enqueued`.
+        self._unflushed: dict[int, int] = {}
+        self._noted = 0
+        self._warned = 0
+
+    def begin(self) -> None:
+        """Call it before an enqueue, unless the caller is `latest` and has enqueued in this round."""
+        caller, this_round = _current(), self.round
+        if latest.get() is caller and this_round in caller.rounds:
+            return
+        forwarder.check_host()
+        _host.warn_if_exit_is_skipped(self.is_managed)
+        failures = self._note_failures()
+        counts = self._counts.setdefault(caller, Counts(failures))
+        if counts.enqueued is None:
+            counts.enqueued = failures
+            self._unflushed.setdefault(failures, 0)
+            self._unflushed[failures] += 1
+        of_handler.get({})[self._client] = self
+        caller.rounds = this_round, *caller.rounds[: ROUNDS_MAX - 1]
+        latest.set(caller)
+
+    @contextmanager
+    def flushing(self) -> Iterator[Call[tuple[()]] | None]:
+        """Begin a flush."""
+        caller, parent, failures = _current(), latest.get(), self._note_failures()
+        if parent is NOBODY and caller not in self._counts:
+            self._warn_of_earlier(failures)
+        counts = self._counts.setdefault(caller, Counts(failures))
+        since = self._since(counts, failures)
+        acts_for = None
+        if counts.enqueued is None and parent not in (caller, NOBODY):
+            acts_for = self._counts.setdefault(parent, Counts(failures))
+            since = min(since, max(self._since(acts_for, failures), acts_for.delegated))
+        with self._reporting(counts, failures, acts_for):
+            yield self._client.flush(since)
+
+    @contextmanager
+    def closing(self) -> Iterator[Call[tuple[()]] | None]:
+        """Give a call to finish after a close, which raises what another flush has taken from the caller."""
+        caller, failures = _current(), self._note_failures()
+        counts = self._counts.setdefault(caller, Counts(failures))
+        with self._reporting(counts, failures, None):
+            yield None if counts.enqueued is None else self._client.flush(max(counts.enqueued, counts.delegated))
+
+    def _since(self, counts: Counts, failures: int) -> int:
+        if counts.flushed < failures and self._is_unreported(failures):
+            return counts.flushed
+        return failures if counts.enqueued is None else counts.enqueued
+
+    def _is_unreported(self, failures: int) -> bool:
+        """Whether somebody has enqueued before a failure, and has not flushed since."""
+        return any(callers and enqueued < failures for enqueued, callers in self._unflushed.copy().items())
+
+    @contextmanager
+    def _reporting(self, counts: Counts, failures: int, acts_for: Counts | None) -> Iterator[None]:
+        """A flush that is interrupted has reported nothing, and does not count."""
+        was_unflushed = of_handler.get({}).pop(self._client, None)
+        self.round = object()
+        try:
+            yield
+        except Undelivered:
+            self._reported(counts, self._note_failures(), acts_for)
+            raise
+        except BaseException:
+            if was_unflushed:
+                of_handler.get({})[self._client] = self
+            raise
+        self._reported(counts, failures, acts_for)
+
+    def _reported(self, counts: Counts, failures: int, acts_for: Counts | None) -> None:
+        if counts.enqueued is not None:
+            self._unflushed[counts.enqueued] -= 1
+        counts.flushed, counts.enqueued = failures, None
+        if acts_for:
+            acts_for.delegated = failures
+
+    def _note_failures(self) -> int:
+        """Count the failed flushes. After a new one, note who exists, since no caller says when it begins."""
+        noted, failures = self._noted, self._client.failed_flushes()
+        if failures > noted:
+            for caller in _all():
+                self._counts.setdefault(caller, Counts(noted))
+            self._noted = failures
+        return failures
+
+    def _warn_of_earlier(self, failures: int) -> None:
+        """Nothing tells whom a new caller without a parent acts for. Raising to all such callers would never end."""
+        if self._warned < failures and self._is_unreported(failures):
+            self._warned = failures
+            message = (
+                "enqueued records have failed before this task or thread began, so its flush does not raise that: "
+                "call flush in the one that has started the enqueues"
+            )
+            emit(logging.getLogger("qute_client"), logging.WARNING, message)

@@ -2,9 +2,9 @@
 
 import math
 from collections.abc import Callable
-from time import monotonic
 from typing import TypeAlias, TypeVar
 
+from ._clock import monotonic
 from ._log import forwarder
 from ._native import Call, Waker
 

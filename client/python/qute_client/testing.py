@@ -6,12 +6,12 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from time import monotonic
 from typing import TYPE_CHECKING, Any
 
 from . import Client, Consumer, Duration, Record, RunReport, Timeout, _native, aio
 from . import _arguments as check
 from ._base import BaseConsumer
+from ._clock import monotonic
 from ._wait import Expired, finish, wait
 
 if TYPE_CHECKING:

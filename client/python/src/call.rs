@@ -12,6 +12,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::error::{Error, Result};
 use crate::lock;
 use crate::process::{Local, Process};
+use crate::settings::Seconds;
 use crate::waker::Waker;
 
 /// The result of a call. It must not become `None`, which means "pending"; `()` becomes the empty tuple.
@@ -77,4 +78,13 @@ impl Call {
             *lock(slot) = None;
         }
     }
+}
+
+/// A call that ends after this time.
+#[pyfunction]
+pub(crate) fn start_timer(duration: Seconds) -> Result<Call> {
+    Call::spawn(async move {
+        tokio::time::sleep(duration.0).await;
+        Ok(())
+    })
 }

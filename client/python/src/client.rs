@@ -1,7 +1,7 @@
 //! The calls of a client: writing, and the administration of topics.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use pyo3::prelude::*;
 use qute_client::{Append, ErrorKind, Ticket, TopicChanges, TopicDescription, TopicSpec};
@@ -11,7 +11,7 @@ use crate::call::{Call, Output};
 use crate::connection::{Connection, Connector};
 use crate::consumer::Consumer;
 use crate::error::{Error, Result};
-use crate::lock;
+use crate::flushes::Flushes;
 use crate::outgoing::{self, Extras, LastTopic};
 use crate::settings::{ClientSettings, ConsumerSettings, Seconds};
 
@@ -19,14 +19,7 @@ use crate::settings::{ClientSettings, ConsumerSettings, Seconds};
 pub(crate) struct Client {
     connector: Arc<Connector>,
     last_topic: LastTopic,
-    failures: Arc<Mutex<FailedFlushes>>,
-}
-
-/// The producer reports a failure to one flush, which need not be that of the caller whose record it was.
-#[derive(Default)]
-struct FailedFlushes {
-    count: u64,
-    last: Option<Error>,
+    flushes: Arc<Flushes>,
 }
 
 enum Enqueued {
@@ -67,7 +60,7 @@ impl Client {
         Ok(Self {
             connector: Arc::new(Connector::new(settings)?),
             last_topic: LastTopic::default(),
-            failures: Arc::default(),
+            flushes: Arc::default(),
         })
     }
 
@@ -105,34 +98,23 @@ impl Client {
     }
 
     fn failed_flushes(&self) -> u64 {
-        lock(&self.failures).count
+        self.flushes.failed()
     }
 
     /// Also fails if another flush has, since `failed_flushes` was `since` or since this call.
     fn flush(&self, since: Option<u64>) -> Option<Call> {
         let connection = self.connector.existing()?;
         let since = since.unwrap_or_else(|| self.failed_flushes());
-        let failures = Arc::clone(&self.failures);
-        // A task could take the failures just before its call is cancelled, and no later flush would report them.
-        Some(Call::inline(async move {
-            let flushed = connection.producer.flush().await;
-            let mut failures = lock(&failures);
-            if let Err(error) = flushed {
-                failures.count += 1;
-                failures.last = Some(error.into());
-            }
-            match &failures.last {
-                Some(error) if failures.count > since => Err(error.clone()),
-                _ => Ok(()),
-            }
-        }))
+        Some(Arc::clone(&self.flushes).flush(connection, since))
     }
 
     fn close(&self, timeout: Seconds) -> Result<Option<Call>> {
-        let close = |it: Arc<Connection>| {
-            Call::detached(async move { Ok(it.client.close(timeout.0).await?) })
-        };
+        let close = |it| Arc::clone(&self.flushes).close(it, timeout.0);
         self.connector.close().map(close).transpose()
+    }
+
+    fn reopen(&self) {
+        self.connector.reopen();
     }
 
     fn append_at<'py>(

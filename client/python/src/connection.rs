@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use qute_client::{Bootstrap, Client, ClientConfig, ErrorKind, Producer, ProducerConfig, Tls};
 use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::task::TaskTracker;
 use tracing::{error, warn};
 
 use crate::backlog::Backlog;
@@ -40,6 +41,8 @@ pub(crate) struct Connection {
     pub(crate) client: Client,
     pub(crate) producer: Producer,
     pub(crate) backlog: Arc<Backlog>,
+    /// The running closes, which may have taken failures from the producer.
+    pub(crate) closing: TaskTracker,
     redirect_epoch: u64,
     _in_use: DropGuard,
 }
@@ -64,6 +67,7 @@ impl Connection {
             process,
             client,
             producer,
+            closing: TaskTracker::new(),
             redirect_epoch: REDIRECT_EPOCH.load(Relaxed),
             _in_use: unused.drop_guard(),
         });
@@ -112,6 +116,8 @@ pub(crate) struct Connector {
     producing: ProducerConfig,
     has_own_bootstrap: bool,
     is_closed: AtomicBool,
+    /// [`REDIRECT_EPOCH`] at the last close.
+    closed_epoch: AtomicU64,
     connection: Mutex<Option<Local<Arc<Connection>>>>,
 }
 
@@ -126,11 +132,30 @@ impl Connector {
             producing,
             has_own_bootstrap,
             is_closed: AtomicBool::new(false),
+            closed_epoch: AtomicU64::new(0),
             connection: Mutex::default(),
         })
     }
 
+    /// Has a closed client connect anew at its next use.
+    pub(crate) fn reopen(&self) {
+        if self.is_closed.swap(false, Relaxed) {
+            *lock(&self.connection) = None;
+        }
+    }
+
+    /// A global client serves each test's cluster, whatever an earlier test has done with it.
+    fn was_closed_before_test(&self) -> bool {
+        self.is_closed.load(Relaxed)
+            && !self.has_own_bootstrap
+            && self.closed_epoch.load(Relaxed) != REDIRECT_EPOCH.load(Relaxed)
+            && lock(&REDIRECT).is_some()
+    }
+
     pub(crate) fn check_open(&self) -> Result<()> {
+        if self.was_closed_before_test() {
+            self.reopen();
+        }
         if self.is_closed.load(Relaxed) {
             Err(Error::Closed("the client is closed"))
         } else if is_exiting() {
@@ -174,6 +199,8 @@ impl Connector {
     /// Refuses later calls, and returns what has to be closed.
     pub(crate) fn close(&self) -> Option<Arc<Connection>> {
         self.is_closed.store(true, Relaxed);
+        self.closed_epoch
+            .store(REDIRECT_EPOCH.load(Relaxed), Relaxed);
         self.existing().filter(|_| !is_exiting())
     }
 }

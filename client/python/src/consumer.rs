@@ -125,6 +125,10 @@ impl Consumer {
 
     /// Raises `EOFError` at the end, as `poll_batch` does.
     fn poll_record(&self, py: Python<'_>, waker: Option<&Waker>) -> PyResult<Option<Record>> {
+        // Only a wait opens the consumer, because Python first checks that this process can wait.
+        if waker.is_none() && lock(&self.reader).is_none() {
+            return Ok(None);
+        }
         let delivery = self.read(py, |reader| reader.poll_record(waker))?;
         Ok(delivery.map(|it| Record::delivered(py, &self.lifetime, it)))
     }

@@ -19,6 +19,7 @@
 //! | `connection.rs` | when a client connects, to which cluster, and how it ends |
 //! | `client.rs`, `consumer.rs`, `record.rs` | the calls of clients, consumers and received records |
 //! | `backlog.rs` | the order of records that wait to be accepted |
+//! | `flushes.rs` | the failures that a flush or a close has taken from other callers |
 //! | `reader.rs` | opening and polling a consumer |
 //! | `run.rs`, `jobs.rs` | a run, and the records on their way to its handlers |
 //! | `testing.rs` | the cluster in memory |
@@ -37,6 +38,7 @@ mod client;
 mod connection;
 mod consumer;
 mod error;
+mod flushes;
 mod jobs;
 mod log;
 mod outgoing;
@@ -63,7 +65,7 @@ mod _native {
 
     #[pymodule_export]
     use crate::{
-        call::Call,
+        call::{Call, start_timer},
         client::Client,
         consumer::Consumer,
         jobs::Job,

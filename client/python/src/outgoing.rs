@@ -11,11 +11,17 @@ use qute_client::{Name, Record, RecordHeader};
 use crate::lock;
 use crate::settings::time_of;
 
-type Header<'py> = (String, Bound<'py, PyAny>);
+pub(crate) type Header<'py> = (String, Bound<'py, PyAny>);
 
 /// The rarer fields, which Python has checked: headers, partition, and timestamp and due time in Unix microseconds.
 #[derive(FromPyObject)]
 pub(crate) struct Extras<'py>(Vec<Header<'py>>, Option<u32>, Option<i64>, Option<i64>);
+
+impl<'py> Extras<'py> {
+    pub(crate) fn new(headers: Vec<Header<'py>>, partition: u32) -> Self {
+        Self(headers, Some(partition), None, None)
+    }
+}
 
 /// The topic of the last record, which spares most records a check and an allocation.
 #[derive(Default)]

@@ -13,6 +13,7 @@ use qute_client::{Ack, ConsumedRecord, Delivery};
 
 use crate::error::Result;
 use crate::lock;
+use crate::outgoing::{self, Extras, Header};
 use crate::process::Local;
 use crate::settings::Seconds;
 
@@ -78,6 +79,27 @@ fn python_member<'py>(py: Python<'py>, name: &str) -> PyResult<Bound<'py, PyAny>
 
 #[pymethods]
 impl Record {
+    /// Make a record that no consumer has delivered.
+    #[staticmethod]
+    #[allow(clippy::too_many_arguments, reason = "they are the fields of a record")]
+    fn _make<'py>(
+        topic: &str,
+        partition: u32,
+        offset: u64,
+        key: &Bound<'py, PyAny>,
+        value: &Bound<'py, PyAny>,
+        headers: Vec<Header<'py>>,
+        attempt: u32,
+        timestamp_ms: i64,
+    ) -> PyResult<Self> {
+        let sent = outgoing::record(topic, value, key, Some(Extras::new(headers, partition)))?;
+        let mut record = qute_client::testing::received(sent);
+        record.offset = offset;
+        record.attempt = attempt;
+        record.timestamp_ms = timestamp_ms;
+        Ok(Self::new(value.py(), record))
+    }
+
     /// The name of the topic.
     #[getter]
     fn topic(&self) -> &str {

@@ -1,13 +1,12 @@
-"""Callers that share a client keep their order, and each hears of its failures."""
+"""Callers that share a client keep their order."""
 
 import asyncio
 import time
-from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from apis import stored, texts
-from qute_client import Client, NotWritten, Undelivered, aio
+from qute_client import Client, NotWritten, aio
 
 
 @pytest.mark.parametrize("size", [1, 20_000], ids=["lookup", "full buffer"])
@@ -25,30 +24,6 @@ def test_waiting_sends_do_not_time_out_one_after_another(nowhere):
             return await asyncio.gather(*(client.send("jobs", key="k") for _ in range(1000)), return_exceptions=True)
 
     assert {type(it) for it in asyncio.run(main())} == {NotWritten}
-
-
-def test_another_threads_flush_hides_no_failure(qute_cluster):
-    client = qute_cluster.client(create_topics=1, delivery_timeout=1)
-    qute_cluster.lose_answers(10**6, stored=False)
-    client.enqueue("jobs", "lost")
-    with ThreadPoolExecutor(1) as pool:
-        assert isinstance(pool.submit(client.flush).exception(), Undelivered)
-    with pytest.raises(Undelivered):
-        client.flush()
-    client.flush()
-
-
-def test_another_tasks_flush_hides_no_failure(qute_cluster):
-    async def main():
-        client = aio.Client(create_topics=1, delivery_timeout=1)
-        await client.enqueue("jobs", "lost")
-        for flush in asyncio.create_task(client.flush()), client.flush():
-            with pytest.raises(Undelivered):
-                await flush
-        await client.flush()
-
-    qute_cluster.lose_answers(10**6, stored=False)
-    asyncio.run(main())
 
 
 def test_a_late_thread_holds_up_its_key(client, topic):

@@ -1,6 +1,12 @@
 """The cluster in memory, and the fixture `qute_cluster`."""
 
+import time
+from datetime import datetime, timezone
+from decimal import Decimal
+from uuid import UUID
+
 import pytest
+from freezegun import freeze_time
 
 import qute_client.aio
 from apis import stored, texts
@@ -25,9 +31,12 @@ def test_a_users_tests_get_new_clusters_and_never_the_real_one(pytester, monkeyp
             qute_client.Client().send("{topic}", value)
             assert [it.text() for it in qute_cluster.records("{topic}")] == [value] * 3
             blocking.enqueue("{topic}", "never flushed")
+            asyncio.run(awaited.close())
 
         def test_after():
             blocking.send("{topic}", "after")
+            with pytest.raises(qute_client.Closed):
+                asyncio.run(awaited.send("{topic}", "closed"))
     """)
     pytester.runpytest_subprocess("-W", "error", timeout=DEADLINE_S).assert_outcomes(passed=4)
     assert texts(stored(client, topic)) == ["before", "after"]
@@ -87,3 +96,31 @@ def test_a_lost_answer_repeats_nothing_and_a_crash_repeats_the_job(qute_cluster)
         again = next(jobs)
         assert again.offset == lost.offset and again.ack()
         qute_cluster.wait_until_read("w")
+
+
+def test_a_client_serves_one_lifespan_after_another(api, qute_cluster):
+    client = api.client(qute_cluster.bootstrap, create_topics=1)
+    for value in "ab":
+        with client:
+            client.enqueue("jobs", value)
+    assert texts(qute_cluster.records("jobs")) == ["a", "b"]
+
+
+def test_timeouts_and_delays_pass_while_the_clock_is_frozen(api, qute_cluster):
+    client = qute_cluster.client(create_topics=1)
+    with freeze_time("2001-01-01"), api.client() as reader:
+        client.send("jobs", delay=3600)
+        assert reader.consumer("jobs", start="end").poll(0.05) is None
+        with pytest.raises(qute_client.Timeout):
+            qute_cluster.drain(client.consumer("jobs", queue="w"), id, timeout=0.2)
+    assert int(qute_cluster.records("jobs")[0].header("qute-deliver-at")) > time.time() * 1000
+
+
+def test_json_takes_ids_times_and_decimals(qute_cluster):
+    client, when = qute_cluster.client(create_topics=1), datetime(2030, 1, 2, 3, tzinfo=timezone.utc)
+    client.send("jobs", json=[UUID(int=1), when, when.date(), when.time(), Decimal("1.10")])
+    expected = [str(UUID(int=1)), "2030-01-02T03:00:00+00:00", "2030-01-02", "03:00:00", "1.10"]
+    assert qute_cluster.records("jobs")[0].json() == expected
+    for refused in {1}, {when: 1}:
+        with pytest.raises(TypeError, match="pass it as value"):
+            client.send("jobs", json=refused)

@@ -5,11 +5,14 @@ import os
 import sys
 import threading
 import time
+from contextlib import nullcontext
 from types import SimpleNamespace
 
 import pytest
-from child import run
+import uvicorn
+from child import resources, run
 
+from apis import stored
 from qute_client import Client, QuteError
 from qute_client.testing import Cluster
 
@@ -87,3 +90,34 @@ def test_exit_during_a_daemon_threads_collection_is_clean(cluster, client, topic
         began.wait()
 
     run(cluster, program)
+
+
+def test_calls_that_are_refused_after_a_preload_have_no_effect(cluster, client, topic):
+    def program():
+        early = Client()
+        jobs = early.consumer(topic, queue=topic)
+        sys.modules["gevent.monkey"] = SimpleNamespace(is_module_patched=lambda _: True)
+        before = resources()
+        for call in early.send, early.enqueue, early.delete_topic, lambda _: next(jobs), lambda _: jobs.run(id):
+            try:
+                call(topic)
+            except RuntimeError:
+                print("refused")
+        assert resources() == before
+
+    assert run(cluster, program).lines() == ["refused"] * 5
+    assert stored(client, topic) == []
+
+
+@pytest.mark.parametrize("is_managed", [False, True])
+def test_enqueue_under_uvicorn_warns_unless_the_client_will_be_closed(qute_cluster, monkeypatch, caplog, is_managed):
+    monkeypatch.setattr("qute_client._host._has_warned", False)
+    client = qute_cluster.client(create_topics=1)
+    with (
+        uvicorn.Server(uvicorn.Config(None, log_config=None)).capture_signals(),
+        client if is_managed else nullcontext(),
+    ):
+        for _ in range(2):
+            client.enqueue("jobs")
+            client.flush()
+    assert caplog.text.count("lifespan") == (not is_managed)

@@ -5,15 +5,16 @@ from __future__ import annotations
 from asyncio import current_task
 from collections.abc import Iterable, Mapping
 from datetime import datetime
-from time import monotonic
 from typing import TYPE_CHECKING
 
 from .._arguments import Data, Duration, Headers, count, seconds
 from .._base import BaseClient, preserving
+from .._clock import monotonic
 from .._native import check_topic
 from .._outgoing import UNSET, NewRecord, extras, json_value
 from .._results import Topic, Written, topic_of
 from .._settings import topic_config
+from .._unflushed import latest
 from ._consumer import Consumer
 from ._wait import TimeSliced, finish
 
@@ -24,7 +25,8 @@ if TYPE_CHECKING:
 class Client(BaseClient[Consumer], TimeSliced):
     """A client of one cluster, which all tasks, loops and threads can share.
 
-    It connects at its first use, and again in a forked child, so it can be a global. `async with` closes it.
+    It connects at its first use, and again in a forked child, so it can be a global. `async with` closes it,
+    and opens a closed one again.
     """
 
     _consumer_class = Consumer
@@ -49,7 +51,7 @@ class Client(BaseClient[Consumer], TimeSliced):
         Args:
             topic: The name of the topic.
             value: Bytes or text.
-            json: An object to encode as the value.
+            json: An object to encode as the value. UUIDs, dates, times and decimals become strings.
             key: Records with the same key keep their order.
             headers: A mapping, or pairs of a name and a value.
             partition: By default that of the key, or the least loaded one.
@@ -85,12 +87,13 @@ class Client(BaseClient[Consumer], TimeSliced):
         """
         if json is not UNSET:
             value = json_value(value, json)
-        if (caller := self._callers.of_task(current_task())).since is None:
-            caller.begin(self._native)
+        caller = latest.get()
+        if self._callers.round not in caller.rounds or current_task(caller.loop) is not caller.owner():
+            self._callers.begin()
         rest = None
         if not (headers is None and partition is None and timestamp is None and delay is None and deliver_at is None):
             rest = extras(headers, partition, timestamp, delay, deliver_at)
-        if call := self._native.enqueue(topic, value, key, rest):
+        if call := self._unchecked.enqueue(topic, value, key, rest):
             await finish(call)
         elif monotonic() > self._slice_end:
             await self._yield()
@@ -98,9 +101,10 @@ class Client(BaseClient[Consumer], TimeSliced):
     async def flush(self) -> None:
         """Wait for all enqueued records, and raise `Undelivered` if some have failed.
 
-        If it returns, the caller's records are stored. A failure can also be that of another thread or task.
+        If it returns, the records of the calling thread or task are stored, and so are those that others have enqueued
+        for it. A failure can also be that of an unrelated thread or task.
         """
-        with self._callers.of_task(current_task()).flushing(self._native) as call:
+        with self._callers.flushing() as call:
             if call:
                 await finish(call)
 
@@ -150,10 +154,14 @@ class Client(BaseClient[Consumer], TimeSliced):
 
     async def close(self, timeout: Duration = 10) -> None:
         """Deliver what is enqueued, or raise `Undelivered`, and close all consumers. Later calls raise `Closed`."""
-        if call := self._native.close(seconds("timeout", timeout)):
-            await finish(call)
+        if call := self._unchecked.close(seconds("timeout", timeout)):
+            with self._callers.closing() as missed:
+                await finish(call)
+                if missed:
+                    await finish(missed)
 
     async def __aenter__(self) -> Self:
+        self._enter()
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, traceback: object) -> None:

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
-from time import monotonic
 from typing import TYPE_CHECKING
 
 from .. import _arguments as check
 from .. import _settings
 from .._arguments import Duration, Position, Topics
 from .._base import BaseBatches, BaseConsumer, preserving
+from .._clock import monotonic
 from .._handlers import check_handler
 from .._native import Record
 from .._record import Batch
@@ -37,7 +37,7 @@ class Consumer(BaseConsumer, TimeSliced):
         if monotonic() > self._slice_end:
             await self._yield()
         try:
-            return self._native.poll_record(None) or await wait(self._native.poll_record)
+            return self._unchecked.poll_record(None) or await wait(self._native.poll_record)
         except EOFError:
             raise StopAsyncIteration from None
 
@@ -47,7 +47,7 @@ class Consumer(BaseConsumer, TimeSliced):
         if monotonic() > self._slice_end:
             await self._yield()
         try:
-            return self._native.poll_record(None) or await wait(self._native.poll_record, timeout)
+            return self._unchecked.poll_record(None) or await wait(self._native.poll_record, timeout)
         except (EOFError, Expired):
             pass
         self._native.check_open()
@@ -135,7 +135,7 @@ class Consumer(BaseConsumer, TimeSliced):
 
     async def close(self, timeout: Duration = 10) -> None:
         """Commit what is acknowledged, and leave the group or the queue. The other records come again."""
-        if call := self._native.close(check.seconds("timeout", timeout)):
+        if call := self._unchecked.close(check.seconds("timeout", timeout)):
             await finish(call)
 
     async def __aenter__(self) -> Self:

@@ -6,12 +6,12 @@ A future only says when to poll again, and never carries a result. So a cancella
 import asyncio
 import itertools
 import math
-from time import monotonic
 from typing import TypeVar
 from weakref import WeakValueDictionary
 
+from .._clock import monotonic
 from .._log import forwarder
-from .._native import Call, LoopSocket
+from .._native import Call, LoopSocket, start_timer
 from .._wait import Expired, Poll
 
 T = TypeVar("T")
@@ -49,18 +49,19 @@ async def wait(poll: Poll[T], timeout: float = math.inf) -> T:
     if (wakeups := _wakeups.get(id(loop))) is None:
         wakeups = _wakeups[id(loop)] = Wakeups(loop)
     token = next(wakeups.tokens)
-    waker, deadline = wakeups.socket.waker(token), loop.time() + timeout
-    while (result := poll(waker)) is None:
-        if loop.time() >= deadline:
-            raise Expired
-        timer = loop.call_at(deadline, wakeups.wake, token) if deadline < math.inf else None
-        wakeups.futures[token] = loop.create_future()
-        try:
+    waker = wakeups.socket.waker(token)
+    # The loop's own timers stand still while a test has stopped the clock.
+    timer = start_timer(timeout) if 0 < timeout < math.inf else None
+    try:
+        while (result := poll(waker)) is None:
+            if timeout <= 0 or (timer and timer.poll(waker) is not None):
+                raise Expired
+            wakeups.futures[token] = loop.create_future()
             await wakeups.futures[token]
-        finally:
-            del wakeups.futures[token]
-            if timer:
-                timer.cancel()
+    finally:
+        wakeups.futures.pop(token, None)
+        if timer:
+            timer.cancel()
     return result
 
 

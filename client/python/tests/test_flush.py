@@ -1,0 +1,111 @@
+"""A failure that one flush has taken also reaches the others whom it may concern, once, and nobody else."""
+
+import asyncio
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from qute_client import Client, Undelivered, aio
+
+SETTINGS = {"delivery_timeout": 0.5}
+
+
+@pytest.fixture(autouse=True)
+def outage(qute_cluster):
+    qute_cluster.create_topic("out")
+    for _ in range(2):
+        qute_cluster.client(create_topics=1).send("jobs")
+    qute_cluster.lose_answers(10**6, stored=False)
+
+
+def fails(call):
+    try:
+        call()
+    except Undelivered:
+        return True
+    return False
+
+
+async def fails_async(call):
+    try:
+        await call
+    except Undelivered:
+        return True
+    return False
+
+
+def in_thread(*call):
+    with ThreadPoolExecutor(1) as pool:
+        return pool.submit(*call).result()
+
+
+@pytest.mark.parametrize("other, own", [("flush", "flush"), ("close", "flush"), ("flush", "close")])
+def test_another_threads_call_hides_no_failure(other, own):
+    client = Client(**SETTINGS)
+    client.enqueue("out")
+    assert in_thread(fails, getattr(client, other))
+    assert [fails(getattr(client, own)) for _ in range(2)] == [True, False]
+
+
+def test_a_thread_hears_of_what_its_pool_has_enqueued(caplog):
+    client = Client(**SETTINGS)
+    in_thread(client.enqueue, "out")
+    assert in_thread(fails, client.flush)
+    assert [fails(client.flush) for _ in range(2)] == [True, False]
+    assert not in_thread(fails, client.flush) and "before this task or thread began" in caplog.text
+
+
+def test_a_failure_that_its_thread_has_heard_of_concerns_no_other():
+    client = Client(**SETTINGS)
+    assert in_thread(lambda: client.enqueue("out") or fails(client.flush))
+    assert not fails(client.flush)
+
+
+def test_another_tasks_flush_hides_no_failure():
+    async def main():
+        client = aio.Client(**SETTINGS)
+        await client.enqueue("out")
+        assert await fails_async(asyncio.create_task(client.flush()))
+        assert [await fails_async(client.flush()) for _ in range(2)] == [True, False]
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("in_child", ["enqueue", "flush", "both, in a handler"])
+def test_tasks_hear_of_failures_through_their_children(qute_cluster, in_child):
+    client, enqueued, results = aio.Client(**SETTINGS), [], []
+    turn, all_enqueued = asyncio.Lock(), asyncio.Event()
+
+    async def handle(job):
+        await (client.enqueue("out") if in_child == "flush" else asyncio.gather(*map(client.enqueue, ["out"] * 3)))
+        enqueued.append(job)
+        if len(enqueued) == 2:
+            all_enqueued.set()
+        await all_enqueued.wait()
+        async with turn:
+            for _ in range(2):
+                flush = client.flush()
+                results.append(await fails_async(flush if in_child == "enqueue" else asyncio.create_task(flush)))
+
+    async def main():
+        await asyncio.gather(handle(0), handle(1))
+
+    if "handler" in in_child:
+        qute_cluster.drain(client.consumer("jobs", queue="w"), handle)
+    else:
+        asyncio.run(main())
+    assert results == [True, False, True, False]
+
+
+def test_a_job_does_not_inherit_the_failures_of_its_thread(qute_cluster):
+    client, results = Client(**SETTINGS), []
+
+    def handle(job):
+        if results:
+            results.append(fails(client.flush))
+        else:
+            client.enqueue("out")
+            results.append(in_thread(fails, client.flush))
+
+    qute_cluster.drain(client.consumer("jobs", queue="w"), handle, concurrency=1)
+    assert results == [True, False]
