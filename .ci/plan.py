@@ -90,6 +90,10 @@ def release() -> list[Part]:
             python,
             PACKAGES,
         ),
+        *(
+            suite(f"wheel/{it}", f'client/python/tests/on-cpython {it} "$TARGET_DIR"/packages/*.whl', python, PACKAGES)
+            for it in ("3.10", "3.14")
+        ),
         suite("wheel/git", "client/python/tests/as-user git -k 'test_flights or test_package'", committed),
         Part("mixed/test", "tests/mixed-releases", RUST, (previous,)),
     ]
