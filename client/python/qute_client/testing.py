@@ -5,19 +5,52 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from datetime import datetime, timezone
 from typing import TYPE_CHECKING, Any
 
 from . import Client, Consumer, Duration, Record, RunReport, Timeout, _native, aio
 from . import _arguments as check
+from ._arguments import Data, Headers
+from ._assertions import Assertions
 from ._base import BaseConsumer
 from ._clock import monotonic
-from ._wait import Expired, finish, wait
+from ._outgoing import UNSET, extras, json_value
+from ._wait import Expired, Poll, finish, wait
 
 if TYPE_CHECKING:
     from typing_extensions import Self
 
-__all__ = ["Cluster"]
+__all__ = ["Cluster", "record"]
+
+# How often `drain` looks for delays to skip.
+SKIP_INTERVAL_S = 0.02
+
+
+def record(
+    value: Data | None = None,
+    *,
+    json: object = UNSET,
+    key: Data | None = None,
+    headers: Headers | None = None,
+    timestamp: datetime | None = None,
+    topic: str = "test",
+    partition: int = 0,
+    offset: int = 0,
+    attempt: int = 1,
+) -> Record:
+    """Make a received record, to call a handler without a cluster. The first arguments are those of `send`."""
+    pairs, _, timestamp_us, _ = extras(headers, None, timestamp or datetime.now(timezone.utc), None, None)
+    return Record._make(
+        _native.check_topic("topic", topic),
+        check.index("partition", partition),
+        check.offset("offset", offset),
+        key,
+        value if json is UNSET else json_value(value, json),
+        pairs,
+        check.count("attempt", attempt),
+        (timestamp_us or 0) // 1000,
+    )
 
 
 class Cluster:
@@ -55,35 +88,50 @@ class Cluster:
             finish(self._native.until_read(_native.check_group("group", group)), timeout)
 
     def drain(
-        self, consumer: Consumer | aio.Consumer, handler: Callable[[Record], Any], timeout: Duration = 10, **policy: Any
+        self,
+        consumer: Consumer | aio.Consumer,
+        handler: Callable[[Record], Any],
+        timeout: Duration = 10,
+        *,
+        skip_delays: bool = False,
+        **policy: Any,
     ) -> RunReport:
         """Run the handler until the consumer's group or queue has nothing left, or raise `Timeout`.
 
         `policy` goes to `run`. An asyncio consumer gets a new event loop; inside of one, use `drain_async`.
+        With `skip_delays`, the delayed and retrying jobs of a queue run at once, in no order.
+
+        A handler's failed assertion is raised in place of `Timeout`, and without `attempts_max` and `retry_for` as soon
+        as one job has failed three. Another exception becomes the cause of the `Timeout`.
         """
         if isinstance(consumer, aio.Consumer):
-            return asyncio.run(self.drain_async(consumer, handler, timeout, **policy))
+            return asyncio.run(self.drain_async(consumer, handler, timeout, skip_delays=skip_delays, **policy))
         policy.setdefault("handle_signals", False)
-        with self._stopping_when_read(consumer, timeout):
-            return consumer.run(handler, **policy)
+        assertions = Assertions(consumer, policy)
+        with assertions.raising(), self._stopping_when_read(consumer, timeout, skip_delays):
+            return consumer.run(assertions.watching(handler, is_async=False), **policy)
 
     async def drain_async(
         self,
         consumer: aio.Consumer,
         handler: Callable[[Record], Awaitable[object]],
         timeout: Duration = 10,
+        *,
+        skip_delays: bool = False,
         **policy: Any,
     ) -> RunReport:
         """Do what `drain` does, in the running event loop."""
         policy.setdefault("handle_signals", False)
-        with self._stopping_when_read(consumer, timeout):
-            return await consumer.run(handler, **policy)
+        assertions = Assertions(consumer, policy)
+        with assertions.raising(), self._stopping_when_read(consumer, timeout, skip_delays):
+            return await consumer.run(assertions.watching(handler, is_async=True), **policy)
 
     @contextmanager
-    def _stopping_when_read(self, consumer: BaseConsumer, timeout: Duration) -> Iterator[None]:
+    def _stopping_when_read(self, consumer: BaseConsumer, timeout: Duration, skip_delays: bool) -> Iterator[None]:
         limit, group = check.seconds("timeout", timeout), consumer._group
         if group is None:
             raise ValueError("consumer must have a group or a queue")
+        check.flag("skip_delays", skip_delays)
         deadline, has_ended = monotonic() + limit, False
 
         def watch() -> None:
@@ -91,7 +139,10 @@ class Cluster:
                 # Until the member has joined, the cluster does not know which topics it reads.
                 finish(consumer._native.open(), limit)
                 read = self._native.until_read(group)
-                wait(lambda waker: has_ended or read.poll(waker), deadline - monotonic())
+                if skip_delays:
+                    self._skip_delays_until(group, lambda waker: has_ended or read.poll(waker), deadline)
+                else:
+                    wait(lambda waker: has_ended or read.poll(waker), deadline - monotonic())
             finally:
                 consumer.stop()
 
@@ -102,6 +153,16 @@ class Cluster:
             finally:
                 has_ended = True
             watching.result()
+
+    def _skip_delays_until(self, queue: str, is_read: Poll[object], deadline: float) -> None:
+        with self.client() as client:
+            while monotonic() < deadline:
+                client.run_jobs_now(queue, "scheduled")
+                client.run_jobs_now(queue, "retrying")
+                with suppress(Expired):
+                    wait(is_read, SKIP_INTERVAL_S)
+                    return
+        raise Expired
 
     def expire_members(self, group: str) -> None:
         """End the sessions of a group or a queue, as if its members had crashed. Open consumers join again."""

@@ -2,8 +2,11 @@
 
 import re
 import runpy
+import subprocess
 import sys
 from pathlib import Path
+
+import pytest
 
 from cluster import ROOT, until
 
@@ -48,3 +51,10 @@ def test_sample_test_passes(qute_cluster, tmp_path, monkeypatch):
     del sys.modules["worker"]
     (test,) = (value for name, value in names.items() if name.startswith("test_"))
     test(qute_cluster)
+
+
+@pytest.mark.release
+def test_blocks_pass_a_strict_type_check(tmp_path):
+    for number, (heading, code) in enumerate(BLOCKS.items()):
+        (tmp_path / ("worker.py" if heading == "Workers" else f"block{number}.py")).write_text(code)
+    subprocess.run([sys.executable, "-m", "mypy", "--strict", "."], cwd=tmp_path, check=True)
