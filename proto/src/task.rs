@@ -14,6 +14,8 @@ use crate::v1::{self, ErrorCode, Task, TaskOutcome, TaskReport};
 
 /// The group of the agents.
 pub const AGENT_GROUP: &str = "qute-agent";
+/// The tasks of a group other than that of the compactors. It is a part of the format.
+pub const TASKS_MAX: usize = 100;
 /// Reports in one request.
 pub const REPORTS_MAX: usize = 1000;
 /// The size of one request.
@@ -44,16 +46,19 @@ pub enum Kind {
     Lag,
     /// It copies topics to another cluster.
     Mirror,
+    /// It stores the ticks of a periodic job, and belongs to the group of its queue.
+    Periodic,
 }
 
 impl Kind {
     /// All kinds, in order.
-    pub const ALL: [Self; 5] = [
+    pub const ALL: [Self; 6] = [
         Self::Archive,
         Self::Backup,
         Self::Compact,
         Self::Lag,
         Self::Mirror,
+        Self::Periodic,
     ];
 
     /// The first part of a task's id.
@@ -65,6 +70,7 @@ impl Kind {
             Self::Compact => "compact",
             Self::Lag => "lag",
             Self::Mirror => "mirror",
+            Self::Periodic => "periodic",
         }
     }
 
@@ -109,7 +115,7 @@ pub fn check(group: &str, report: &TaskReport) -> Result<(), v1::Error> {
     let refuse = |text: &str| Err(v1::Error::new(ErrorCode::InvalidArgument, text));
     let Some((kind, name)) = split_id(&report.id) else {
         return refuse(
-            "the id of a task is KIND/NAME, with the kind archive, backup, compact, lag or mirror",
+            "the id of a task is KIND/NAME, with the kind archive, backup, compact, lag, mirror or periodic",
         );
     };
     if name.is_empty() || name.len() > NAME_BYTES_MAX || name.contains(char::is_control) {
@@ -122,6 +128,15 @@ pub fn check(group: &str, report: &TaskReport) -> Result<(), v1::Error> {
     }
     if (kind == Kind::Compact) != (group == COMPACT_GROUP) {
         return refuse("the group `qute-compact` has all tasks of the kind compact, and no others");
+    }
+    let schedule = report.periodic.as_ref().map(|it| &it.schedule);
+    if (kind == Kind::Periodic) != schedule.is_some() {
+        return refuse("all tasks of the kind periodic have a schedule, and no others");
+    }
+    if schedule.is_some_and(|it| it.len() > NAME_BYTES_MAX || it.contains(char::is_control)) {
+        return refuse(&format!(
+            "a schedule has {NAME_BYTES_MAX} bytes at most, and no control characters"
+        ));
     }
     match kind {
         Kind::Compact if TopicId::from_wire(&report.topic_id).is_some() => Ok(()),
@@ -209,7 +224,12 @@ pub fn record(stored: Option<Task>, report: &TaskReport, now_ms: u64) -> Task {
     let mut task = match stored.filter(|it| it.topic_id == report.topic_id) {
         Some(mut task) => {
             rewind(&mut task, now_ms);
-            if report.outcome() == TaskOutcome::Expected || is_outdated(&task, report, event_ms) {
+            let is_replaced =
+                report.outcome() != TaskOutcome::Started && !has_same_schedule(&task, report);
+            if report.outcome() == TaskOutcome::Expected
+                || is_replaced
+                || is_outdated(&task, report, event_ms)
+            {
                 return task;
             }
             task
@@ -223,6 +243,7 @@ pub fn record(stored: Option<Task>, report: &TaskReport, now_ms: u64) -> Task {
             ..Task::default()
         },
     };
+    task.periodic = periodic_after(&task, report, now_ms);
     task.target = report.target.clone();
     task.pattern = report.pattern.clone();
     task.exclude = report.exclude.clone();
@@ -237,6 +258,36 @@ pub fn record(stored: Option<Task>, report: &TaskReport, now_ms: u64) -> Task {
     let deadline_ms = task.deadline_ms.min(after(task.last_report_ms));
     task.deadline_ms = deadline_ms.max(after(task.last_progress_ms));
     task
+}
+
+/// False if the report declares another schedule or topic for a periodic job.
+#[must_use]
+pub fn has_same_schedule(task: &Task, report: &TaskReport) -> bool {
+    let both = task.periodic.as_ref().zip(report.periodic.as_ref());
+    both.is_none_or(|(stored, reported)| {
+        stored.schedule == reported.schedule && task.target == report.target
+    })
+}
+
+fn periodic_after(task: &Task, report: &TaskReport, now_ms: u64) -> Option<v1::PeriodicJob> {
+    let mut job = report.periodic.clone()?;
+    job.is_restored = report.outcome() == TaskOutcome::Expected;
+    if let Some(stored) = &task.periodic {
+        job.is_restored = stored.is_restored && job.last_tick_ms <= stored.last_tick_ms;
+        job.last_tick_ms = job.last_tick_ms.max(stored.last_tick_ms);
+        job.since_ms = stored.since_ms;
+        if !has_same_schedule(task, report) {
+            // The old schedule was served until then, so the new one has missed no earlier tick.
+            job.since_ms = task.last_progress_ms;
+        } else if job.next_tick_ms <= job.last_tick_ms {
+            job.next_tick_ms = stored.next_tick_ms;
+        }
+    }
+    // A start by a clock that was ahead must not hold the job up.
+    if job.since_ms == 0 || job.since_ms > now_ms {
+        job.since_ms = now_ms;
+    }
+    Some(job)
 }
 
 /// Whether something newer is known, as when a former owner reports late.

@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::barriers::BarrierPoll;
+use super::periodic::{self, Periodic, Scheduler};
 use super::shutdown::Shutdown;
 use super::source::Source;
 use super::stream::RecordStream;
@@ -74,6 +75,7 @@ pub struct ConsumerBuilder {
     group: Option<Arc<str>>,
     is_queue: bool,
     slots: Option<usize>,
+    periodic: Vec<Periodic>,
     instance: Arc<str>,
     commit_interval: Duration,
     session_timeout: Duration,
@@ -108,6 +110,7 @@ impl ConsumerBuilder {
             group: None,
             is_queue: false,
             slots: None,
+            periodic: Vec::new(),
             instance: Arc::default(),
             commit_interval: Duration::from_secs(1),
             session_timeout: Duration::from_secs(10),
@@ -256,6 +259,15 @@ impl ConsumerBuilder {
         self
     }
 
+    /// Adds a periodic job to a [queue](Self::queue). It ticks by the cluster's clock while this consumer is open. Any number
+    /// of workers may declare it, and each tick is stored once. If their schedules differ, that of the worker which has
+    /// started last is in force. It needs feature level 5, and the right to write to the topic.
+    #[doc(alias = "cron", alias = "beat", alias = "recurring")]
+    pub fn periodic(mut self, job: Periodic) -> Self {
+        self.periodic.push(job);
+        self
+    }
+
     /// Makes this a static member. A successor with the same name gets the same partitions if it joins within the session
     /// timeout; it waits while the name is in use.
     #[doc(alias = "group_instance_id")]
@@ -331,11 +343,13 @@ impl ConsumerBuilder {
         };
         let partitions = Arc::clone(source.partitions());
         let in_use = Arc::new(TopicsInUse::new(&shared.routing));
+        let mut schedulers = Vec::new();
         let (session, on_view) = match &self.group {
             Some(group) => {
                 let config = self.prepare_member(group, &in_use).await?;
                 if self.is_queue {
                     require_level(&shared, group, "a queue").await?;
+                    schedulers = Scheduler::prepare(&shared, group, &self.periodic).await?;
                 }
                 let session = Session::spawn(&shared, &partitions, config);
                 (
@@ -403,6 +417,14 @@ impl ConsumerBuilder {
         match &consumer.shutdown.session {
             Some(session) => session.joined().await?,
             None => consumer.partitions.located().await,
+        }
+        for scheduler in schedulers {
+            scheduler.declare().await?;
+            let closed = consumer.shutdown.fetcher.clone();
+            consumer
+                .shared
+                .runtime
+                .spawn(closed.run_until_cancelled_owned(scheduler.run()));
         }
         Ok(consumer)
     }
@@ -502,7 +524,8 @@ impl ConsumerBuilder {
             _ if self.is_queue && !self.instance.is_empty() => {
                 "the workers of a queue have no stable names"
             }
-            _ => return Ok(()),
+            _ if !self.is_queue && !self.periodic.is_empty() => "only a queue has periodic jobs",
+            _ => return periodic::check_all(&self.periodic, &self.topics),
         };
         Err(Error::config(problem))
     }

@@ -9,6 +9,7 @@
 //! | `commit.rs` | commits without membership |
 //! | `status.rs` | the counts of a queue's jobs |
 //! | `jobs.rs` | listing, running and cancelling jobs; pauses |
+//! | `periodic.rs` | the status of periodic jobs |
 //! | `kafka.rs` | what shows that Kafka's clients use a group |
 //! | `saved.rs` | the state of a queue, for backups |
 
@@ -17,6 +18,7 @@ mod describe;
 mod jobs;
 pub(crate) mod kafka;
 mod lag;
+mod periodic;
 mod reset;
 mod saved;
 mod status;
@@ -37,6 +39,7 @@ pub use describe::{
 };
 pub use jobs::{JobFilter, JobState, Jobs, JobsChanged};
 pub use lag::{GroupLag, PartitionLag};
+pub use periodic::PeriodicStatus;
 pub use qute_proto::ids::{MemberId, PartitionId};
 pub use reset::{OffsetMove, PlannedReset, ResetPlan, ResetTo};
 #[doc(hidden)]

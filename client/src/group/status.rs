@@ -8,6 +8,7 @@ use qute_proto::v1;
 
 use super::jobs::{bounds_of, is_below_level_4, no_queue};
 use super::lag::key;
+use super::periodic::PeriodicStatus;
 use super::{GroupAdmin, GroupLag, GroupPartition, QueueSummary};
 #[cfg(doc)]
 use crate::ErrorKind;
@@ -64,6 +65,8 @@ pub struct QueueStatus {
     pub is_detailed: bool,
     /// Partitions whose leaders did not answer. Their jobs count as a worker last reported them.
     pub offline: Vec<GroupPartition>,
+    /// Its periodic jobs, by name.
+    pub periodic: Vec<PeriodicStatus>,
 }
 
 impl GroupAdmin {
@@ -168,6 +171,7 @@ impl QueueStatus {
             paused_for: age(response.paused_since_ms, response),
             is_full: response.full,
             is_detailed: true,
+            periodic: PeriodicStatus::all_of(response),
             ..Self::default()
         }
     }

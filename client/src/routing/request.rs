@@ -89,6 +89,7 @@ requests! {
     groups_client.delete_group: DeleteGroupRequest -> DeleteGroupResponse, |it| it.error.as_ref();
     groups_client.describe_queue: DescribeQueueRequest -> DescribeQueueResponse, |it| it.error.as_ref();
     groups_client.control_queue: ControlQueueRequest -> ControlQueueResponse, |it| it.error.as_ref();
+    groups_client.report_tasks: ReportTasksRequest -> ReportTasksResponse, |it| it.error.as_ref();
     groups_client.list_tasks: ListTasksRequest -> ListTasksResponse, |it| it.error.as_ref();
     groups_client.forget_task: ForgetTaskRequest -> ForgetTaskResponse, |it| it.error.as_ref();
     groups_client.read_entries: ReadEntriesRequest -> ReadEntriesResponse, |it| it.error.as_ref();

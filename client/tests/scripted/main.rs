@@ -16,6 +16,7 @@ mod group;
 mod group_admin;
 mod handles;
 mod hooks;
+mod periodic;
 mod producer;
 mod producer_cancel;
 mod producer_growth;

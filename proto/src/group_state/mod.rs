@@ -381,8 +381,18 @@ impl Groups {
         now_ms: u64,
         unfinished_max: u64,
     ) -> Result<v1::DescribeQueueResponse, v1::Error> {
-        self.existing(&request.group)?
-            .describe_jobs(request, now_ms, unfinished_max)
+        let mut response = match request.periodic_only {
+            true => v1::DescribeQueueResponse {
+                time_ms: now_ms,
+                ..Default::default()
+            },
+            false => {
+                self.existing(&request.group)?
+                    .describe_jobs(request, now_ms, unfinished_max)?
+            }
+        };
+        response.periodic = self.periodic_tasks(&request.group);
+        Ok(response)
     }
 
     fn existing(&self, name: &str) -> Result<&Group, v1::Error> {

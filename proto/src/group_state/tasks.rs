@@ -9,13 +9,12 @@ use super::Groups;
 use super::refusal::{refuse, refused_item};
 use crate::ids::TopicId;
 use crate::internal::{GroupsReply, RecordTasks};
-use crate::task;
+use crate::task::{self, TASKS_MAX};
 use crate::topic::COMPACT_GROUP;
 use crate::v1::{self, ErrorCode, Task};
 
-/// The tasks of the compactors' group, and of any other. Both are a part of the format.
+/// The tasks of the compactors' group. It is a part of the format.
 const TABLES_MAX: usize = 50_000;
-const TASKS_MAX: usize = 100;
 /// A page ends with the task that exceeds this.
 const PAGE_BYTES_MAX: usize = 1 << 20;
 
@@ -119,6 +118,15 @@ impl Groups {
     /// All tasks with the names of their groups, by group and id.
     pub fn tasks(&self) -> impl Iterator<Item = (&str, &Task)> {
         self.tasks_after("", "")
+    }
+
+    pub(super) fn periodic_tasks(&self, group: &str) -> Vec<Task> {
+        let tasks = self
+            .get(group)
+            .into_iter()
+            .flat_map(|it| it.tasks.by_id.values());
+        let periodic = tasks.filter(|it| it.periodic.is_some());
+        periodic.map(|it| Task::clone(it)).collect()
     }
 
     fn tasks_after<'a>(

@@ -80,6 +80,10 @@ fn rounds(status: &Status) -> Option<Check> {
             let message = format!("it waits for its runner, {}", task.runner);
             return Some(ok("task", &id, message));
         }
+        State::Late if task.kind == Kind::Periodic => format!(
+            "no worker of queue {} stores the ticks of this periodic job",
+            quoted(&task.group)
+        ),
         State::Late => format!(
             "it has missed three rounds or more, of {} each",
             rounded(task.interval)

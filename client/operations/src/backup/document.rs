@@ -76,6 +76,15 @@ pub(crate) struct TaskBackup {
     pub interval_ms: u64,
     pub pattern: String,
     pub exclude: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub periodic: Option<PeriodicBackup>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct PeriodicBackup {
+    pub schedule: String,
+    pub since_ms: u64,
+    pub last_tick_ms: u64,
 }
 
 /// What did not answer when the backup was made.

@@ -17,7 +17,8 @@ use crate::error::{Error, failure};
 use crate::observer::{Notice, Observer};
 use crate::text::time::unix_ms;
 use document::{
-    ClusterBackup, LogBackup, SavedAccess, SavedQuota, SavedRule, SavedTopic, SavedUser, TaskBackup,
+    ClusterBackup, LogBackup, PeriodicBackup, SavedAccess, SavedQuota, SavedRule, SavedTopic,
+    SavedUser, TaskBackup,
 };
 
 /// The largest file that is restored. Nine million offsets or delayed jobs fit.
@@ -284,6 +285,11 @@ fn saved_task(task: tasks::Task) -> TaskBackup {
         runner: task.runner,
         pattern: task.pattern,
         exclude: task.exclude,
+        periodic: task.periodic.map(|it| PeriodicBackup {
+            schedule: it.schedule,
+            since_ms: it.since_ms,
+            last_tick_ms: it.last_tick_ms,
+        }),
     }
 }
 

@@ -65,7 +65,7 @@ impl Mirroring<'_> {
                     .await
                     .tasks
                     .iter()
-                    .any(|it| it.group == group),
+                    .any(|it| it.group == group && it.kind != tasks::Kind::Periodic),
                 false => commits.iter().any(is_own_commit),
             };
             self.own_groups

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use qute_client::raw::tasks::{self, Kind, Outcome, Report};
+use qute_client::raw::tasks::{self, Kind, Outcome, PeriodicJob, Report};
 use qute_client::{Client, raw};
 
 use super::present_topics;
@@ -41,6 +41,12 @@ pub(super) async fn restore(
             target: saved.target.clone(),
             pattern: saved.pattern.clone(),
             exclude: saved.exclude.clone(),
+            periodic: saved.periodic.as_ref().map(|it| PeriodicJob {
+                schedule: it.schedule.clone(),
+                since_ms: it.since_ms,
+                last_tick_ms: it.last_tick_ms,
+                ..PeriodicJob::default()
+            }),
             outcome: Outcome::Expected,
             ..Report::new(
                 kind,

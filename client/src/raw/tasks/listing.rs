@@ -62,6 +62,8 @@ pub struct Task {
     pub failures: Vec<TopicFailure>,
     /// The number of all failing topics.
     pub failures_total: u32,
+    /// The schedule and the ticks of a periodic job.
+    pub periodic: Option<v1::PeriodicJob>,
 }
 
 impl Task {
@@ -104,6 +106,7 @@ impl Task {
             behind: Duration::from_millis(listed.behind_ms),
             failures: task.failures,
             failures_total: task.failures_total,
+            periodic: task.periodic,
         })
     }
 }

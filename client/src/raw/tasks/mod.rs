@@ -13,5 +13,6 @@ mod reports;
 
 pub use listing::{Listing, Task, TopicFailure, list, list_within};
 pub use qute_proto::task::{AGENT_GROUP, Kind};
+pub use qute_proto::v1::PeriodicJob;
 pub use reporter::Reporter;
 pub use reports::{FailedTopic, Outcome, Report, forget, report};

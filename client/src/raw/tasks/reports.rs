@@ -81,6 +81,8 @@ pub struct Report {
     pub complete_age: Option<Duration>,
     /// All topics that fail now. An empty list replaces the stored one only with [`Outcome::Succeeded`].
     pub failures: Vec<FailedTopic>,
+    /// For [`Kind::Periodic`] only.
+    pub periodic: Option<v1::PeriodicJob>,
 }
 
 impl Report {
@@ -100,6 +102,7 @@ impl Report {
             at: env::now(),
             complete_age: None,
             failures: Vec::new(),
+            periodic: None,
         }
     }
 
@@ -136,6 +139,7 @@ impl Report {
             complete_age_ms: self.complete_age.map(millis),
             failures: failures.collect(),
             failures_total: 0,
+            periodic: self.periodic.clone(),
         }
     }
 }

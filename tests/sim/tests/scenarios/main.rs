@@ -23,6 +23,7 @@
 //! | `copies` | first offsets, and restores that keep offsets and times (S39) |
 //! | `lost_records` | mirrors, failovers, redrives and gateways after a loss (S38) |
 //! | `agent` | agents share their work, hold new topics, and outlast outages |
+//! | `periodic` | each tick of a periodic job is stored once (S32) |
 //! | `moves` | kills at each step of a move |
 //! | `growth` | kills at each step of adding partitions, and the loss of fences and sources (S36) |
 //! | `placement` | the cluster places its replicas by itself |
@@ -47,6 +48,7 @@ mod lost_records;
 mod moves;
 mod outages;
 mod peers;
+mod periodic;
 mod placement;
 mod queue_histories;
 mod readiness;

@@ -1,0 +1,133 @@
+//! A cron expression in its time zone. Times are Unix milliseconds.
+
+use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
+use jiff::tz::TimeZone;
+use jiff::{Timestamp, ZonedDateTime};
+
+use crate::error::{Error, Result};
+
+#[derive(Debug, Clone)]
+pub(super) struct Cron {
+    pattern: croner::Cron,
+    zone: TimeZone,
+    pub(super) text: String,
+}
+
+impl Cron {
+    pub(super) fn new(expression: &str, zone_name: &str) -> Result<Self> {
+        let wrong =
+            |problem: &str| Error::config(format!("the cron expression {expression:?} {problem}"));
+        let fields = Vec::from_iter(expression.split_whitespace());
+        // Dialects disagree on whether a sixth field is the second or the year.
+        if fields.len() != 5 && !expression.trim_start().starts_with('@') {
+            return Err(wrong(
+                "needs five fields: minute, hour, day, month and weekday",
+            ));
+        }
+        let fields = fields.join(" ");
+        let parser = CronParser::builder()
+            .seconds(Seconds::Optional)
+            .year(Year::Disallowed)
+            .fixed_time_rule(FixedTimeRule::NoWildcard);
+        let pattern = parser.build().parse(&fields);
+        let cron = Self {
+            pattern: pattern.map_err(|error| wrong(&format!("is wrong: {error}")))?,
+            zone: zone(zone_name)?,
+            text: format!("{fields} in {zone_name}"),
+        };
+        match cron.next(0) {
+            Some(_) => Ok(cron),
+            None => Err(wrong("matches no date")),
+        }
+    }
+
+    pub(super) fn next(&self, time_ms: u64) -> Option<u64> {
+        let found = self
+            .pattern
+            .find_next_occurrence(&self.zoned(time_ms)?, false);
+        found.ok()?.timestamp().as_millisecond().try_into().ok()
+    }
+
+    pub(super) fn latest(&self, time_ms: u64) -> Option<u64> {
+        let found = self
+            .pattern
+            .find_previous_occurrence(&self.zoned(time_ms)?, true);
+        found.ok()?.timestamp().as_millisecond().try_into().ok()
+    }
+
+    /// In whole seconds, so that no tick depends on when a worker has asked.
+    fn zoned(&self, time_ms: u64) -> Option<ZonedDateTime> {
+        let time = Timestamp::from_second((time_ms / 1000).cast_signed()).ok()?;
+        Some(ZonedDateTime::new(time, self.zone.clone()))
+    }
+}
+
+fn zone(name: &str) -> Result<TimeZone> {
+    if name == "UTC" {
+        return Ok(TimeZone::UTC);
+    }
+    // `localtime` can be another zone on each worker.
+    let found = TimeZone::get(name).ok();
+    let found = found.filter(|it| !it.is_unknown() && !name.eq_ignore_ascii_case("localtime"));
+    found.ok_or_else(|| {
+        Error::config(format!(
+            "the time zone {name:?} is unknown: use a name such as Europe/Paris, and check that the system has the package tzdata"
+        ))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOUR_MS: u64 = 3_600_000;
+
+    /// The minutes between four ticks. The search backwards has to find the same ticks.
+    fn gaps(expression: &str, from_ms: u64) -> [u64; 3] {
+        let cron = Cron::new(expression, "Europe/Paris").unwrap();
+        let mut tick = cron.next(from_ms).unwrap();
+        [(); 3].map(|()| {
+            let before = tick;
+            tick = cron.next(before).unwrap();
+            assert_eq!(cron.next(tick - 1), Some(tick));
+            assert_eq!(cron.latest(tick - 1), Some(before));
+            assert_eq!(cron.latest(tick + 999), Some(tick));
+            (tick - before) / 60_000
+        })
+    }
+
+    #[test]
+    fn changes_of_the_clocks_neither_skip_nor_repeat_a_time_of_day() {
+        let [forward, back] = ["2026-03-29T01:00:00Z", "2026-10-25T01:00:00Z"].map(|it| {
+            it.parse::<Timestamp>()
+                .unwrap()
+                .as_millisecond()
+                .cast_unsigned()
+        });
+        assert_eq!(
+            gaps("0 12 * * *", forward - 26 * HOUR_MS),
+            [1380, 1440, 1440]
+        );
+        assert_eq!(gaps("0 12 * * *", back - 26 * HOUR_MS), [1500, 1440, 1440]);
+        assert_eq!(
+            gaps("20 2 * * *", forward - 26 * HOUR_MS),
+            [1420, 1400, 1440]
+        );
+        assert_eq!(gaps("20 2 * * *", back - 26 * HOUR_MS), [1440, 1500, 1440]);
+        assert_eq!(gaps("20 2,14 * * *", back - HOUR_MS), [780, 720, 720]);
+        for change in [forward, back] {
+            assert_eq!(gaps("@hourly", change - 2 * HOUR_MS), [60; 3]);
+            assert_eq!(gaps("* * * * *", change - 120_000), [1; 3]);
+        }
+    }
+
+    #[test]
+    fn wrong_expression_or_zone_is_named() {
+        for expression in ["", "0 0 3 * * *", "61 * * * *", "0 0 30 2 *", "@often"] {
+            let error = Cron::new(expression, "UTC").unwrap_err();
+            assert!(error.message().contains(&format!("{expression:?}")));
+        }
+        let error = Cron::new("@daily", "Europe/Pariss").unwrap_err();
+        assert!(error.message().contains("Pariss"));
+    }
+}

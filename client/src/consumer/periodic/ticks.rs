@@ -1,0 +1,172 @@
+//! The ticks of one periodic job in its topic. Times are cluster time, in Unix milliseconds.
+
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use qute_proto::MARK_EPOCH;
+use qute_proto::batch::ProducerStamp;
+use qute_proto::ids::ProducerId;
+use qute_proto::partition::hash_of;
+use qute_proto::v1;
+use qute_proto::v1::append_if_request::Condition;
+use qute_proto::v1::append_if_response::Result as Answer;
+use tracing::warn;
+
+use super::Periodic;
+use crate::admin::check_positions;
+use crate::client::{Client, Shared};
+use crate::env;
+use crate::error::{Code, Error, Result};
+use crate::interceptor::Hooks;
+use crate::producer::conditional::{ConditionalBatch, PreparedRecord, SpareStamps, encode};
+use crate::record::{Position, Record, time_of};
+use crate::routing::Destination;
+use crate::trace;
+
+/// The only partition that a topic has whatever its growth.
+const PARTITION: u32 = 0;
+/// More than the cluster time of two brokers differs (S19).
+const SKEW_MS: u64 = 15_000;
+/// A job that catches up leaves the others a turn after so many appends.
+const APPENDS_MAX: usize = 32;
+
+/// A part of the format: another id would not find the marks of earlier releases.
+fn writer(name: &str) -> ProducerId {
+    let half = |part: u8| u64::from(hash_of(format!("periodic/{part}/{name}").as_bytes()));
+    ProducerId(((half(0) << 32) | half(1)).max(1))
+}
+
+/// No tick up to this time is due.
+pub(super) fn done_ms(state: &v1::PeriodicJob) -> u64 {
+    state.since_ms.max(state.last_tick_ms)
+}
+
+impl Periodic {
+    /// Stores the ticks that are due. Also after an error, `state` has the last tick that is known to be stored.
+    pub(super) async fn store_due(
+        &self,
+        shared: &Arc<Shared>,
+        state: &mut v1::PeriodicJob,
+        now_ms: u64,
+    ) -> Result<()> {
+        let ahead_ms = state.last_tick_ms.saturating_sub(now_ms);
+        if ahead_ms > SKEW_MS {
+            return Err(Error::config(format!(
+                "the cluster's clock was set back, and the last tick is {} s ahead of it: no tick is stored until then, unless the job gets another name",
+                ahead_ms / 1000
+            )));
+        }
+        let due =
+            |state: &v1::PeriodicJob| self.schedule.due(done_ms(state), now_ms, self.catch_up);
+        // It is only a guess, which the first refusal corrects.
+        let mut mark = state.last_tick_ms;
+        if state.is_restored
+            && let Some(tick_ms) = due(state)
+        {
+            state.last_tick_ms = mark.max(self.find_restored(shared, tick_ms).await?);
+        }
+        for _ in 0..APPENDS_MAX {
+            let Some(tick_ms) = due(state) else { break };
+            mark = match self.append(shared, tick_ms, mark).await? {
+                Answer::Actual(actual) => actual,
+                Answer::Ack(_) => {
+                    let first_ms = self.schedule.next(done_ms(state));
+                    if let Some(from_ms) = first_ms.filter(|it| *it < tick_ms) {
+                        warn!(target: trace::PRODUCE, job = &*self.name, from_ms, before_ms = tick_ms, "a periodic job skips missed ticks that are older than its catch-up time");
+                    }
+                    tick_ms
+                }
+            };
+            state.last_tick_ms = state.last_tick_ms.max(mark);
+        }
+        Ok(())
+    }
+
+    fn tick(&self, tick_ms: u64) -> Record {
+        let mut record = self
+            .record
+            .clone()
+            .header(Self::HEADER, self.name.to_string());
+        record.timestamp = time_of(tick_ms.cast_signed());
+        record
+    }
+
+    /// S32: the batch moves the mark from `mark` to its tick, or is not stored.
+    async fn append(&self, shared: &Shared, tick_ms: u64, mark: u64) -> Result<Answer> {
+        let deadline = env::deadline(shared.config.call_timeout);
+        let topic = shared.routing.topic(&self.record.topic, deadline).await?;
+        let record = PreparedRecord::new(self.tick(tick_ms), &shared.config.hooks)?;
+        record.check_size(&topic)?;
+        let stamp = ProducerStamp {
+            producer_id: writer(&self.name),
+            epoch: MARK_EPOCH,
+            base_sequence: tick_ms,
+        };
+        let batch = ConditionalBatch {
+            topic,
+            partition: PARTITION,
+            batch: encode(std::iter::once(&record))?.seal(stamp),
+            records: 1,
+            condition: Condition::Mark(mark),
+        };
+        let (answer, _) = batch.send(shared, deadline).await?;
+        if let Answer::Ack(ack) = &answer {
+            record.stored(PARTITION, Some(ack.base_offset), &shared.config.hooks);
+        }
+        Ok(answer)
+    }
+
+    /// Offers a tick at an offset that no partition reaches. So a missing right shows now, and not at a tick in a year.
+    pub(super) async fn probe(&self, shared: &Shared) -> Result<()> {
+        let deadline = shared.routing.confirmation_deadline();
+        let record = PreparedRecord::new(self.tick(0), &Hooks::default())?;
+        let topic = shared.routing.topic(&self.record.topic, deadline).await?;
+        record.check_size(&topic)?;
+        let stamp = SpareStamps::default().take().1;
+        let request = v1::AppendIfRequest {
+            topic_id: topic.id.to_wire(),
+            partition: PARTITION,
+            batch: encode(std::iter::once(&record))?.seal(stamp),
+            condition: Some(Condition::Offset(u64::MAX)),
+        };
+        let leader = Destination::Leader(topic, PARTITION);
+        shared.routing.ask(&leader, deadline, request).await?;
+        Ok(())
+    }
+
+    /// The last tick among the records since `from_ms`, or 0. A restored log has no marks, and can be newer than the backup.
+    async fn find_restored(&self, shared: &Arc<Shared>, from_ms: u64) -> Result<u64> {
+        let topic = &self.record.topic;
+        let start = vec![(Arc::clone(topic), PARTITION, 0, None)];
+        for answer in check_positions(shared, start, shared.config.call_timeout).await {
+            if answer?.is_copying {
+                return Err(Error::new(
+                    Code::NotReady,
+                    "the topic is still being restored",
+                ));
+            }
+        }
+        let client = Client {
+            shared: Arc::clone(shared),
+        };
+        let from = UNIX_EPOCH + Duration::from_millis(from_ms.saturating_sub(SKEW_MS));
+        let reader = client
+            .consumer((&**topic, PARTITION))
+            .without_interceptors();
+        let reader = reader.start(Position::Time(from)).until(Position::End);
+        let mut records = reader.open().await?;
+        let mut last_ms = 0_i64;
+        while let Some(record) = records.next().await {
+            let record = record?;
+            let name = Some(self.name.as_bytes());
+            if record
+                .headers
+                .iter()
+                .any(|it| it.name == Self::HEADER && it.value.as_deref() == name)
+            {
+                last_ms = last_ms.max(record.timestamp_ms);
+            }
+        }
+        Ok(last_ms.cast_unsigned())
+    }
+}
