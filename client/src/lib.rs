@@ -352,6 +352,8 @@ pub use consumer::{
     Ack, Batch, Consumer, ConsumerBuilder, ConsumerControl, Delivery, Event, OrderBy, OutOfRange,
     ReadError, RunEnd, RunPolicy, RunReport, Topics,
 };
+#[doc(hidden)]
+pub use consumer::{LateHandler, Stall};
 pub use dead_letter::{DeadLetter, DeadLetterOrigin};
 pub use error::{
     AppendError, EndpointFailure, Error, ErrorKind, FailedWrites, OffsetBounds, Result, SendError,

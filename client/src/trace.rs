@@ -18,6 +18,7 @@
 //! | `qute_client::fetch` | `subscription ended` | `topic`, `partition`, `error` |
 //! | `qute_client::group` | `not answered by the coordinator` | `wanted`, `error` |
 //! | `qute_client::group` | `a handler has failed` (the first one of a minute is a warning) | `partition`, `offset`, `attempt`, `error` |
+//! | `qute_client::group` | `an attempt has timed out` (always a warning) | `partition`, `offset`, `error` |
 //! | `qute_client::group` | `dead letter not stored yet` | `partition`, `offset`, `error` |
 //! | all of them | `... ended`, `... failed` | `address`, `cause` or `error` |
 //!

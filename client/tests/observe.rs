@@ -254,7 +254,7 @@ async fn full_buffer_and_dropped_record_are_logged_once() {
     held.into_iter().for_each(|record| assert!(record.ack()));
 }
 
-/// What needs a person is a warning, and comes once a minute at most.
+/// What needs a person is a warning. Failures come once a minute at most, and each timeout and dead letter is named.
 #[tokio::test(start_paused = true)]
 async fn failing_handler_and_dead_letter_are_logged() {
     let (recorder, _recording) = record();
@@ -266,15 +266,26 @@ async fn failing_handler_and_dead_letter_are_logged() {
         producer.send(record).await.unwrap();
     }
     let policy = RunPolicy::default().retry_for(Duration::from_secs(5));
-    let policy = policy.dead_letters("failed");
-    let handler = |_| std::future::ready(Err::<(), _>(std::io::Error::other("no bank")));
+    let policy = policy
+        .dead_letters("failed")
+        .attempt_timeout(Duration::from_secs(1));
+    let handler = |record: qute_client::ConsumedRecord| async move {
+        if record.attempt == 2 {
+            std::future::pending::<()>().await;
+        }
+        Err::<(), _>(std::io::Error::other("no bank"))
+    };
     let consumer = client.consumer("orders").group("g").open().await.unwrap();
     let run = consumer.run(policy, handler, cluster.until_read_by("g"));
     assert_eq!(run.await.unwrap().dead_lettered, 2);
-    for name in ["a handler has failed", "a record becomes a dead letter"] {
+    for (name, count) in [
+        ("a handler has failed", 1),
+        ("an attempt has timed out", 2),
+        ("a record becomes a dead letter", 2),
+    ] {
         let seen = recorder.named(GROUP, name);
         let warnings = seen.iter().filter(|seen| seen.level == Level::WARN);
-        assert_eq!(warnings.count(), 1, "{name}");
+        assert_eq!(warnings.count(), count, "{name}");
     }
 }
 

@@ -90,6 +90,10 @@ pub(crate) struct WorkOptions {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) attempts_max: Option<u32>,
 
+    /// Start no more commands than this, evenly spaced: 10/s, 100/m or 1/2s
+    #[arg(long, value_name = "RATE", value_parser = qute_input::rate)]
+    pub(crate) rate_limit: Option<(u32, Duration)>,
+
     /// The longest pause between two attempts [default: 10s]
     #[arg(long, value_name = "DURATION", value_parser = duration::parse_limit)]
     pub(crate) backoff_max: Option<Duration>,
@@ -180,6 +184,7 @@ mod tests {
         assert_usage_errors(&[
             &["work", "t", "--", "true"],
             &["work", "t", "-g", "g"],
+            &["work", "t", "-q", "q", "--rate-limit", "10", "--", "true"],
             &["work", "t", "-g", "g", "-q", "q", "--", "true"],
             &["work", "t", "-q", "q", "--to", "u", "--", "true"],
             &["work", "t", "-q", "q", "--leave-scheduled", "--", "true"],

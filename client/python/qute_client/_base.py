@@ -53,6 +53,7 @@ class BaseConsumer:
         order_by: OrderBy | None,
         keep_going: bool | None,
         crashes_max: int | None,
+        rate_limit: str | None = None,
     ) -> _native.Run:
         settings: dict[str, object] = {
             **optional(check.count, concurrency=concurrency, attempts_max=attempts_max, crashes_max=crashes_max),
@@ -60,6 +61,7 @@ class BaseConsumer:
             **optional(check.seconds, retry_for=retry_for, stop_timeout=stop_timeout),
             **optional(check.positive_seconds, attempt_timeout=attempt_timeout),
             **optional(_settings.backoff, backoff=backoff),
+            **optional(_settings.rate, rate_limit=rate_limit),
             **optional(check.choice(OrderBy), order_by=order_by),
             **optional(check.flag, keep_going=keep_going),
         }

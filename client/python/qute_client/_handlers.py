@@ -2,21 +2,26 @@
 
 import inspect
 import logging
-from collections.abc import Awaitable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import Future
-from contextlib import contextmanager, nullcontext
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
+from typing import TypeAlias
 
 from . import _signals, _unflushed
 from ._arguments import wrong_type
-from ._errors import DecodeError, GiveUp, QuteError, RetryAfter
+from ._errors import QuteError
 from ._log import emit
-from ._native import Job, Run
+from ._native import Job, Record, Run
+from ._verdict import Verdict, leaves
 
-# A dead letter keeps no more of an error.
-REASON_CHARS_MAX = 1024
+Around: TypeAlias = Callable[[Record], AbstractContextManager[object]]
 
 logger = logging.getLogger("qute_client.handler")
+
+
+class Unusable(TypeError):
+    """The handler or its hook can work for no job."""
 
 
 def check_handler(handler: object, *, is_async: bool) -> None:
@@ -27,15 +32,49 @@ def check_handler(handler: object, *, is_async: bool) -> None:
         raise TypeError("handler must not be a generator function, whose body would never run")
     if inspect.iscoroutinefunction(handler) and not is_async:
         raise TypeError("handler is `async def`: use qute_client.aio.Client")
+    _check_signature("handler", handler)
+
+
+def check_around(around: object) -> None:
+    if around is None:
+        return
+    if not callable(around):
+        raise wrong_type("around", "a function that returns a context manager", around)
+    if inspect.isgeneratorfunction(around) or inspect.isasyncgenfunction(around) or inspect.iscoroutinefunction(around):
+        raise TypeError("around must return a context manager: use contextlib's contextmanager or asynccontextmanager")
+    _check_signature("around", around)
+
+
+def _check_signature(name: str, function: Callable[..., object]) -> None:
     try:
         # A decorator may supply further arguments, so its own signature counts.
-        signature = inspect.signature(handler, follow_wrapped=False)
+        signature = inspect.signature(function, follow_wrapped=False)
     except (TypeError, ValueError):
         return  # Some built-in functions and mocks have none.
     try:
         signature.bind(None)
     except TypeError as error:
-        raise TypeError(f"handler must take the record as its one argument: {error}") from None
+        raise TypeError(f"{name} must take the record as its one argument: {error}") from None
+
+
+def context_manager(hook: object) -> AbstractContextManager[object]:
+    """Check what `around` has returned."""
+    if not isinstance(hook, AbstractContextManager):
+        raise Unusable(f"around must return a context manager, not {type(hook).__name__}")
+    return hook
+
+
+def wrap(handler: Callable[[Record], object], around: Around | None) -> Callable[[Record], object]:
+    if around is None:
+        return handler
+
+    def wrapped(record: Record) -> object:
+        result = None
+        with context_manager(around(record)):
+            result = handler(record)
+        return result
+
+    return wrapped
 
 
 class Outcomes:
@@ -63,7 +102,7 @@ class Outcomes:
 
     def begin(self, job: Job) -> bool:
         """Begin the attempt, in the handler's context. Return False if the job is withdrawn."""
-        _unflushed.of_handler.set(set())
+        _unflushed.begin_job()
         return job.begin()
 
     def returned(self, job: Job, result: object) -> None:
@@ -81,18 +120,17 @@ class Outcomes:
         if self._run.is_client_closed():  # That is no fault of the job.
             job.release()
             return
-        record = job.record
-        level = logging.INFO if isinstance(error, RetryAfter) else logging.WARNING
+        if isinstance(error, Unusable):
+            self.refuse_handler(job, str(error))
+            return
+        record, verdict = job.record, Verdict.of(error)
+        level = logging.WARNING if verdict.pause is None else logging.INFO
         place = record.attempt, record.topic, record.partition, record.offset
         emit(logger, level, "attempt %d at %s/%d offset %d has failed", *place, exc_info=error)
-        if isinstance(error, SystemExit | KeyboardInterrupt):
-            self._stop(error)
-        if isinstance(error, RetryAfter):
-            job.retry_after(error.pause.total_seconds(), _reason(error))
-        elif isinstance(error, GiveUp | DecodeError):
-            job.give_up(_reason(error))
-        else:
-            job.fail(_reason(error))
+        for leaf in leaves(error):
+            if isinstance(leaf, SystemExit | KeyboardInterrupt):
+                self._stop(leaf)
+        verdict.settle(job)
 
     def refuse_handler(self, job: Job, problem: str) -> None:
         """Stop the run without counting the attempt: such a handler would turn every job into a dead letter."""
@@ -103,12 +141,3 @@ class Outcomes:
         if self._fatal is None:
             self._fatal = error
         self._run.stop()
-
-
-def _reason(error: BaseException) -> str:
-    try:
-        text = str(error)[:REASON_CHARS_MAX]
-    except Exception:  # noqa: BLE001
-        text = "<unprintable>"
-    name = type(error).__name__
-    return (f"{name}: {text}" if text else name).encode(errors="backslashreplace").decode()

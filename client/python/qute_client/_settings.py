@@ -57,6 +57,12 @@ def backoff(name: str, value: object) -> tuple[float, float]:
     return first, longest
 
 
+def rate(name: str, value: object) -> str:
+    if not isinstance(value, str):
+        raise check.wrong_type(name, 'a str such as "10/s"', value)
+    return check.text(name, value)
+
+
 def topic_config(value: object) -> dict[str, str | None]:
     config = {}
     for name, setting in check.mapping("config", value).items():

@@ -9,33 +9,47 @@ from ._arguments import SECONDS_MAX
 from ._handlers import Outcomes
 from ._native import Job, Record, Run, Waker
 from ._results import RunReport
+from ._settings import Path
 from ._wait import finish
+from ._watchdog import Finding, Watchdog, stack_of
 
 
-def run_in_threads(run: Run, handler: Callable[[Record], object], handle_signals: bool) -> RunReport:
-    outcomes, context = Outcomes(run), contextvars.copy_context()
+def run_in_threads(
+    run: Run, handler: Callable[[Record], object], handle_signals: bool, liveness_file: Path | None
+) -> RunReport:
+    outcomes = Outcomes(run)
+    running: dict[int, tuple[Record, int]] = {}
 
     def attempt(job: Job) -> None:
         if not outcomes.begin(job):
             return
+        running[job.id] = job.record, threading.get_ident()
         try:
             result = handler(job.record)
         except BaseException as error:  # noqa: BLE001
             outcomes.raised(job, error)
         else:
             outcomes.returned(job, result)
+        finally:
+            del running[job.id]
+
+    def examine(job: int) -> Finding | None:
+        if (found := running.get(job)) is None:
+            return None
+        record, thread = found
+        return Finding(record, "hanging", stack_of(thread))
 
     def work() -> None:
         waker = Waker()
         with suppress(EOFError):
             while True:
                 while job := run.poll_job(waker):
-                    # As in a task, a job sees the caller's context variables, and not those of the job before it.
-                    context.copy().run(attempt, job)
+                    # With a copy of the caller's context, all jobs would share its database session.
+                    contextvars.Context().run(attempt, job)
                 waker.park(SECONDS_MAX)
 
     threads = [threading.Thread(target=work, name=f"qute-handler-{it}", daemon=True) for it in range(run.concurrency)]
-    with outcomes.running(handle_signals):
+    with outcomes.running(handle_signals), Watchdog(run, liveness_file, examine).watching():
         for thread in threads:
             thread.start()
         report = finish(run.start())

@@ -175,19 +175,15 @@ impl Consumer {
 
     fn run(&self, settings: RunSettings, can_cancel: bool) -> Result<Run> {
         self.check_open()?;
-        let order = match self.settings.queue {
-            Some(_) if settings.order().is_some_and(|it| it != OrderBy::None) => {
-                let message = "order_by needs a group: a queue has no order";
-                return Err(Error::Argument(message.to_owned()));
-            }
-            Some(_) => OrderBy::None,
-            None => settings.order().unwrap_or(OrderBy::Key),
-        };
+        if self.settings.queue.is_some() && settings.order().is_some_and(|it| it != OrderBy::None) {
+            let message = "order_by needs a group: a queue has no order";
+            return Err(Error::Argument(message.to_owned()));
+        }
+        let policy = settings.into_policy().map_err(Error::Argument)?;
         Ok(Run::new(
             Arc::clone(&self.connector),
             self.reader()?,
-            settings.into_policy(),
-            order,
+            policy,
             can_cancel,
         ))
     }

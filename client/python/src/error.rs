@@ -29,7 +29,11 @@ pub(crate) enum Error {
     Inherited,
     /// A consumer has no more records. The Python modules catch this.
     Ended,
-    LateHandler,
+    LateHandler {
+        topic: Arc<str>,
+        partition: u32,
+        offset: u64,
+    },
     System(String),
     Panic(String),
 }
@@ -120,10 +124,16 @@ impl Error {
                 let text = "consumers, acknowledgements and event loops do not survive a fork: make new ones in this process";
                 exception(py, "Closed", text)?
             }
-            Self::LateHandler => {
-                let text =
-                    "a handler has outlasted stop_timeout and cannot be stopped: end the process";
-                exception(py, "Timeout", text)?
+            Self::LateHandler {
+                topic,
+                partition,
+                offset,
+            } => {
+                let text = format!(
+                    "topic {topic} partition {partition} offset {offset}: a handler has outlasted stop_timeout and cannot be stopped: end the process"
+                );
+                let raised = exception(py, "Timeout", &text)?;
+                located(raised, Some(&topic), Some(partition), Some(offset))?
             }
             Self::Panic(text) => exception(py, "Internal", &text)?,
         };

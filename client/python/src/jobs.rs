@@ -3,23 +3,23 @@
 //! ```text
 //!  offered -- Python begins it ---> running --- Python settles it ---> outcome
 //!     |                                |
-//!     '-> withdrawn                    '-> late: it keeps its slot ---> overdue: the run fails
+//!     '-> withdrawn                    '-> late: Rust's run watches it until it ends
 //! ```
 //!
 //! The lower ways are taken after `attempt_timeout`, or when the run drops the future. A withdrawn job has had no attempt:
 //! a blocked event loop or a held GIL must not make dead letters of jobs that never ran.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use futures::future::OptionFuture;
 use pyo3::prelude::*;
-use qute_client::{ConsumedRecord, Failure, HandlerError, OrderBy};
+use qute_client::{ConsumedRecord, Failure, HandlerError, LateHandler, Stall};
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, timeout, timeout_at};
-use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::error::{Error, Result};
 use crate::lock;
@@ -29,8 +29,11 @@ use crate::settings::Seconds;
 use crate::waker::{Waiters, Waker};
 
 type Outcome = Result<(), HandlerError>;
+type Unsettled = (oneshot::Sender<Outcome>, TaskTrackerToken);
 /// When Python has begun a job, or `None` if Rust has withdrawn it first.
 type Start = Arc<OnceLock<Option<Instant>>>;
+/// The topic, the partition and the offset of a job.
+pub(crate) type Place = (Arc<str>, u32, u64);
 
 struct Offer {
     id: u64,
@@ -43,6 +46,7 @@ struct Offer {
 struct State {
     last_id: u64,
     offers: VecDeque<Offer>,
+    late: BTreeMap<u64, (Place, watch::Sender<Stall>)>,
     /// The late jobs that Python has not heard of.
     newly_late: Vec<u64>,
     is_closed: bool,
@@ -50,36 +54,32 @@ struct State {
 }
 
 pub(crate) struct Jobs {
-    order: OrderBy,
+    /// The handlers are tasks or processes, and not threads.
+    pub(crate) can_cancel: bool,
     state: Mutex<State>,
     attempt_timeout: Duration,
     /// How long a handler may be late.
     pub(crate) grace: Duration,
-    /// Counts the late handlers.
-    pub(crate) late: watch::Sender<usize>,
-    /// Cancelled once a handler has exceeded the grace.
-    pub(crate) overdue: CancellationToken,
-    /// The jobs that are offered, running or late.
+    /// The jobs that Python has taken and not settled.
+    taken: TaskTracker,
+    /// The jobs that are offered, running, or late within the grace.
     pub(crate) unfinished: TaskTracker,
 }
 
 impl Jobs {
-    pub(crate) fn new(attempt_timeout: Duration, grace: Duration, order: OrderBy) -> Self {
+    pub(crate) fn new(attempt_timeout: Duration, grace: Duration, can_cancel: bool) -> Self {
         Self {
             attempt_timeout,
             grace,
-            order,
+            can_cancel,
             state: Mutex::default(),
-            late: watch::Sender::new(0),
-            overdue: CancellationToken::new(),
+            taken: TaskTracker::new(),
             unfinished: TaskTracker::new(),
         }
     }
 
     pub(crate) async fn handle(self: Arc<Self>, record: ConsumedRecord) -> Outcome {
         let _unfinished = self.unfinished.token();
-        let is_ordered = self.order == OrderBy::Partition
-            || (self.order == OrderBy::Key && record.key.is_some());
         let mut attempt = self.offer(record);
         let released = || Err(Failure::release("the handler has not run to its end").into());
         let (limit, mut since) = (self.attempt_timeout, Instant::now());
@@ -95,16 +95,15 @@ impl Jobs {
                 None => return released(),
             }
         }
-        // Neither the retry nor the key's next record may run beside a late handler.
-        if is_ordered && let Some(outcome) = &mut attempt.outcome {
-            self.await_late(attempt.id, outcome).await;
-            attempt.outcome = None;
+        match attempt.abandon() {
+            Some(stall) => Err(LateHandler::new(limit, stall, self.can_cancel).into()),
+            None => released(),
         }
-        Err(format!("the handler took longer than {limit:?}").into())
     }
 
     fn offer(self: &Arc<Self>, record: ConsumedRecord) -> Attempt {
         let (outcome, receiver) = oneshot::channel();
+        let place = (Arc::clone(&record.topic), record.partition, record.offset);
         let mut state = lock(&self.state);
         state.last_id += 1;
         let (id, start) = (state.last_id, Start::default());
@@ -117,6 +116,7 @@ impl Jobs {
         state.idle.wake_one();
         Attempt {
             jobs: Arc::clone(self),
+            place,
             id,
             start,
             outcome: Some(receiver),
@@ -131,7 +131,7 @@ impl Jobs {
             id: offer.id,
             start: offer.start,
             record: Py::new(py, Record::new(py, offer.record))?,
-            outcome: Local::new(Mutex::new(Some(offer.outcome))),
+            outcome: Local::new(Mutex::new(Some((offer.outcome, self.taken.token())))),
         }))
     }
 
@@ -158,47 +158,76 @@ impl Jobs {
         state.idle.wake_all();
     }
 
-    /// Has a late task cancelled, and waits for the handler's end. False if it is overdue.
-    async fn await_late(&self, id: u64, outcome: &mut oneshot::Receiver<Outcome>) -> bool {
-        {
-            let mut state = lock(&self.state);
-            state.newly_late.push(id);
-            state.idle.wake_all();
+    pub(crate) fn late(&self) -> Vec<(u64, Place)> {
+        let state = lock(&self.state);
+        state
+            .late
+            .iter()
+            .map(|(id, (place, _))| (*id, place.clone()))
+            .collect()
+    }
+
+    pub(crate) fn explain(&self, id: u64, stall: Stall) {
+        if let Some((_, sender)) = lock(&self.state).late.get(&id) {
+            sender.send_replace(stall);
         }
-        let has_ended = timeout(self.grace, outcome).await.is_ok();
-        lock(&self.state).newly_late.retain(|it| *it != id);
+    }
+
+    async fn await_late(
+        self: Arc<Self>,
+        id: u64,
+        mut outcome: oneshot::Receiver<Outcome>,
+        unfinished: TaskTrackerToken,
+    ) {
+        let has_ended = timeout(self.grace, &mut outcome).await.is_ok();
+        // The run's end does not wait for an overdue handler.
+        let _unfinished = has_ended.then_some(unfinished);
         if !has_ended {
-            self.overdue.cancel();
+            let _ = outcome.await;
         }
-        has_ended
+        let mut state = lock(&self.state);
+        state.newly_late.retain(|it| *it != id);
+        state.late.remove(&id);
     }
 }
 
 /// Rust's side of a job. It lives on the runtime's thread.
 struct Attempt {
     jobs: Arc<Jobs>,
+    place: Place,
     id: u64,
     start: Start,
     /// `None` once it has come.
     outcome: Option<oneshot::Receiver<Outcome>>,
 }
 
+impl Attempt {
+    /// Withdraws the job, or has its handler cancelled. In that case it returns a channel that closes at the handler's end.
+    fn abandon(&mut self) -> Option<watch::Receiver<Stall>> {
+        let outcome = self.outcome.take()?;
+        let (jobs, id) = (&self.jobs, self.id);
+        let mut state = lock(&jobs.state);
+        if self.start.get_or_init(|| None).is_none() {
+            state.offers.retain(|it| it.id != id);
+            return None;
+        }
+        // Python's watchdog corrects this, unless the GIL is held.
+        let (sender, stall) = watch::channel(match jobs.taken.len() {
+            1 => Stall::Blocking,
+            _ => Stall::Unknown,
+        });
+        state.late.insert(id, (self.place.clone(), sender));
+        state.newly_late.push(id);
+        state.idle.wake_all();
+        drop(state);
+        tokio::spawn(Arc::clone(jobs).await_late(id, outcome, jobs.unfinished.token()));
+        Some(stall)
+    }
+}
+
 impl Drop for Attempt {
     fn drop(&mut self) {
-        let Some(mut outcome) = self.outcome.take() else {
-            return;
-        };
-        let (jobs, id) = (Arc::clone(&self.jobs), self.id);
-        if self.start.get_or_init(|| None).is_none() {
-            lock(&jobs.state).offers.retain(|it| it.id != id);
-            return;
-        }
-        jobs.late.send_modify(|count| *count += 1);
-        self.jobs.unfinished.spawn(async move {
-            if jobs.await_late(id, &mut outcome).await {
-                jobs.late.send_modify(|count| *count -= 1);
-            }
-        });
+        self.abandon();
     }
 }
 
@@ -210,13 +239,13 @@ pub(crate) struct Job {
     #[pyo3(get)]
     record: Py<Record>,
     start: Start,
-    outcome: Local<Mutex<Option<oneshot::Sender<Outcome>>>>,
+    outcome: Local<Mutex<Option<Unsettled>>>,
 }
 
 impl Job {
     fn settle(&self, outcome: Outcome) -> Result<()> {
-        if let Some(sender) = lock(self.outcome.get()?).take() {
-            // Nobody waits for an overdue handler.
+        if let Some((sender, _)) = lock(self.outcome.get()?).take() {
+            // Nobody waits for a withdrawn job.
             let _ = sender.send(outcome);
         }
         Ok(())

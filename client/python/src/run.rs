@@ -1,11 +1,13 @@
 //! Rust's `run` as a task, which ends once Python's handlers have ended, too.
 
+use std::io::Write as _;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use pyo3::prelude::*;
-use qute_client::{OrderBy, RunEnd, RunPolicy, RunReport};
-use tokio::time::timeout;
+use qute_client::{RunEnd, RunPolicy, RunReport, Stall};
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::call::Call;
@@ -16,20 +18,21 @@ use crate::process::Local;
 use crate::reader::Reader;
 use crate::waker::Waker;
 
-/// A cancelled task needs some turns of its loop to end, however short `stop_timeout` is.
-const CANCEL_GRACE_MIN: Duration = Duration::from_secs(1);
+const BEAT_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the main thread has to take the error of a run that leaves handlers behind.
+const EXIT_AFTER: Duration = Duration::from_secs(5);
 
 struct Shared {
     reader: Arc<Reader>,
     policy: RunPolicy,
     jobs: Arc<Jobs>,
-    /// The handlers are tasks, and not threads.
-    can_cancel: bool,
+    has_beat: AtomicBool,
+    is_in_main_thread: AtomicBool,
     aborted: CancellationToken,
 }
 
 impl Shared {
-    async fn run(&self) -> Result<RunReport> {
+    async fn run(self: Arc<Self>) -> Result<RunReport> {
         let consumer = match self.reader.take().await {
             Err(Error::Ended) => return Ok(RunReport::default()),
             taken => taken?,
@@ -46,23 +49,63 @@ impl Shared {
             report
         };
         let (report, ()) = tokio::join!(running, self.await_handlers());
-        let report = report?;
-        match self.jobs.overdue.is_cancelled() || *self.jobs.late.borrow() > 0 {
-            true => Err(Error::LateHandler),
-            false => Ok(report),
+        let Some((_, (topic, partition, offset))) = self.jobs.late().into_iter().next() else {
+            return Ok(report?);
+        };
+        if self.is_in_main_thread.load(Relaxed) {
+            tokio::spawn(Arc::clone(&self).exit_if_stuck());
+        }
+        report?;
+        Err(Error::LateHandler {
+            topic,
+            partition,
+            offset,
+        })
+    }
+
+    /// Gives the handlers their time after a stop.
+    async fn await_handlers(&self) {
+        self.reader.stopping.cancelled().await;
+        let (_, _, stop_timeout) = self.policy.limits();
+        match self.jobs.can_cancel {
+            true => self.jobs.unfinished.wait().await,
+            false => drop(timeout(stop_timeout, self.jobs.unfinished.wait()).await),
         }
     }
 
-    /// Stops the run if a handler is overdue, and gives the others their time after a stop.
-    async fn await_handlers(&self) {
-        let (jobs, stopping) = (&self.jobs, &self.reader.stopping);
-        stopping.run_until_cancelled(jobs.overdue.cancelled()).await;
-        stopping.cancel();
-        match self.can_cancel {
-            true => jobs.unfinished.wait().await,
-            false => drop(timeout(jobs.grace, jobs.unfinished.wait()).await),
+    async fn beat(&self) -> Result<ReportFields> {
+        loop {
+            self.has_beat.store(true, Relaxed);
+            sleep(BEAT_INTERVAL).await;
         }
     }
+
+    /// A process whose main thread is stuck would look alive, and take neither jobs nor signals. Python aborts each run that has ended.
+    async fn exit_if_stuck(self: Arc<Self>) {
+        if timeout(EXIT_AFTER, self.aborted.cancelled()).await.is_ok() {
+            return;
+        }
+        let late = self.jobs.late();
+        // `logging` needs the GIL.
+        for (_, (topic, partition, offset)) in &late {
+            let _ = writeln!(
+                std::io::stderr(),
+                "qute_client: the handler for {topic}/{partition} offset {offset} has outlasted stop_timeout, and the event loop or the GIL is blocked: the process exits"
+            );
+        }
+        if !late.is_empty() {
+            exit_at_once();
+        }
+    }
+}
+
+#[allow(
+    unsafe_code,
+    reason = "std's exit runs the exit hooks of C libraries, which can wait for the stuck thread"
+)]
+fn exit_at_once() -> ! {
+    // SAFETY: `_exit` has no preconditions.
+    unsafe { libc::_exit(1) }
 }
 
 #[pyclass(frozen, module = "qute_client._native")]
@@ -81,21 +124,19 @@ impl Run {
         connector: Arc<Connector>,
         reader: Arc<Reader>,
         policy: RunPolicy,
-        order: OrderBy,
         can_cancel: bool,
     ) -> Self {
-        let (concurrency, attempt_timeout, mut grace) = policy.limits();
-        if can_cancel {
-            grace = grace.max(CANCEL_GRACE_MIN);
-        }
+        let (concurrency, attempt_timeout, _) = policy.limits();
+        let grace = policy.grace();
         // Only the jobs know when Python begins an attempt.
-        let jobs = Arc::new(Jobs::new(attempt_timeout, grace, order));
+        let jobs = Arc::new(Jobs::new(attempt_timeout, grace, can_cancel));
         let policy = policy.attempt_timeout(Duration::MAX);
         let shared = Shared {
             reader,
-            policy: policy.late_handlers(jobs.late.subscribe()),
+            policy,
             jobs,
-            can_cancel,
+            has_beat: AtomicBool::new(false),
+            is_in_main_thread: AtomicBool::new(false),
             aborted: CancellationToken::new(),
         };
         Self {
@@ -115,7 +156,8 @@ impl Run {
             tokio::select! {
                 biased;
                 () = shared.aborted.cancelled() => Err(Error::Closed("the run was interrupted")),
-                report = shared.run() => report.map(ReportFields::from),
+                report = Arc::clone(&shared).run() => report.map(ReportFields::from),
+                never = shared.beat() => never,
             }
         })
     }
@@ -128,6 +170,35 @@ impl Run {
     /// Takes the ids of the jobs whose handlers should be cancelled. They wake those who wait in `poll_job`.
     fn take_late(&self) -> Result<Vec<u64>> {
         Ok(self.shared.get()?.jobs.take_late())
+    }
+
+    /// The ids of the jobs whose handlers are late now.
+    fn late(&self) -> Result<Vec<u64>> {
+        let late = self.shared.get()?.jobs.late();
+        Ok(late.into_iter().map(|(id, _)| id).collect())
+    }
+
+    /// Says why a late handler does not end.
+    fn explain(&self, job: u64, stall: &str) -> Result<()> {
+        let stall = match stall {
+            "hanging" => Stall::Hanging,
+            "blocking" => Stall::Blocking,
+            "blocked" => Stall::Blocked,
+            _ => Stall::Unknown,
+        };
+        self.shared.get()?.jobs.explain(job, stall);
+        Ok(())
+    }
+
+    /// Whether the run has shown life since the last call, as it does each second.
+    fn take_beat(&self) -> Result<bool> {
+        Ok(self.shared.get()?.has_beat.swap(false, Relaxed))
+    }
+
+    /// Lets the run end the process if a handler keeps the caller from taking its error.
+    fn set_in_main_thread(&self) -> Result<()> {
+        self.shared.get()?.is_in_main_thread.store(true, Relaxed);
+        Ok(())
     }
 
     fn is_client_closed(&self) -> bool {

@@ -170,6 +170,7 @@ pub(crate) struct RunSettings {
     order_by: Option<String>,
     keep_going: Option<bool>,
     crashes_max: Option<u32>,
+    rate_limit: Option<String>,
 }
 
 impl RunSettings {
@@ -181,13 +182,18 @@ impl RunSettings {
         })
     }
 
-    pub(crate) fn into_policy(self) -> RunPolicy {
+    pub(crate) fn into_policy(self) -> Result<RunPolicy, String> {
         let mut policy = RunPolicy::default().order_by(self.order().unwrap_or(OrderBy::Key));
         apply!(policy, self: concurrency, dead_letters, attempts_max, keep_going, crashes_max);
         apply!(policy, self: retry_for, attempt_timeout, stop_timeout => Duration::from);
-        match self.backoff {
+        if let Some(text) = &self.rate_limit {
+            let (starts, period) =
+                qute_input::rate(text).map_err(|hint| format!("rate_limit is {text:?}: {hint}"))?;
+            policy = policy.rate_limit(starts, period);
+        }
+        Ok(match self.backoff {
             Some((first, longest)) => policy.backoff(first.0, longest.0),
             None => policy,
-        }
+        })
     }
 }

@@ -9,7 +9,7 @@ from child import Child, fill, next_job, run
 
 from apis import stored, texts
 from cluster import DEADLINE_S, until
-from qute_client import Client, aio
+from qute_client import Client, Timeout, aio
 
 
 def errors(client, topic):
@@ -141,3 +141,67 @@ def test_blocked_loop_costs_no_attempt_of_a_job_that_has_not_begun(cluster, clie
 
     asyncio.run(consumer.run(handle, concurrency=2, attempt_timeout=0.2))
     assert attempts == {"blocking": 1, "0": 1, "1": 1, "2": 1}
+
+
+@pytest.mark.parametrize("kind", ["group", "queue"])
+def test_hanging_thread_takes_one_slot_is_named_and_becomes_a_dead_letter(client, topic, dead_letters, kind, caplog):
+    fill(client, topic, ["healthy", "hanging"])
+    began, over = [], threading.Event()
+
+    def wait_for_the_bank(job):
+        began.append(job.text())
+        if job.text() == "hanging":
+            over.wait(DEADLINE_S)
+
+    consumer = client.consumer(topic, **{kind: topic})
+    with pytest.raises(Timeout, match="offset 1"):
+        consumer.run(wait_for_the_bank, attempt_timeout=0.2, stop_timeout=1, dead_letters=dead_letters)
+    over.set()
+    assert began.count("hanging") == 1
+    assert "could not be stopped" in errors(client, dead_letters)["hanging"]
+    assert "offset 1 is stuck" in caplog.text and "in wait_for_the_bank" in caplog.text
+
+
+def test_handler_that_blocks_the_loop_ends_the_process_and_harms_no_other_job(cluster, client, topic, dead_letters):
+    fill(client, topic, ["waiting", "blocking"])
+
+    def program():
+        async def handle(job):
+            if job.text() == "blocking":
+                time.sleep(3600)  # noqa: ASYNC251
+            await asyncio.Future()
+
+        policy = {"attempt_timeout": 0.5, "stop_timeout": 0, "attempts_max": 1, "keep_going": True}
+        asyncio.run(aio.Client().consumer(topic, queue=topic).run(handle, dead_letters=dead_letters, **policy))
+
+    log = run(cluster, program, status=1).log()
+    assert "offset 1 is stuck" in log and "time.sleep(3600)" in log and "the process exits" in log
+    assert list(errors(client, dead_letters)) == ["blocking"]
+    assert next_job(client, topic) == ("waiting", 1)
+
+
+def test_shutdown_of_the_loop_settles_no_job(cluster, client, topic):
+    fill(client, topic, range(4))
+    handlers, all_began = [], asyncio.Event()
+
+    async def handle(job):
+        handlers.append(asyncio.current_task())
+        if len(handlers) == 4:
+            all_began.set()
+        try:
+            await asyncio.Future()
+        except asyncio.CancelledError:
+            time.sleep(0.02)  # noqa: ASYNC251
+            assert job.offset % 2
+
+    async def main():
+        async with aio.Client(cluster.bootstrap) as shared:
+            running = asyncio.create_task(shared.consumer(topic, queue=topic).run(handle))
+            await all_began.wait()
+            # Of the orders that `asyncio.run` can choose, this is the worst.
+            await asyncio.wait([task for task in [*handlers, running] if task.cancel()])
+
+    asyncio.run(main())
+    with client.consumer(topic, queue=topic) as consumer:
+        jobs = [consumer.poll(DEADLINE_S) for _ in handlers]
+        assert sorted((it.offset, it.attempt) for it in jobs) == [(it, 1) for it in range(4)]

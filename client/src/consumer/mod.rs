@@ -50,7 +50,7 @@ use crate::partitions::Partitions;
 pub use builder::{ConsumerBuilder, OutOfRange};
 pub use control::ConsumerControl;
 pub use delivery::{Ack, Batch, Delivery, Event, ReadError};
-pub use run::{OrderBy, RunEnd, RunPolicy, RunReport};
+pub use run::{LateHandler, OrderBy, RunEnd, RunPolicy, RunReport, Stall};
 use shutdown::Shutdown;
 use stream::RecordStream;
 pub use topics::Topics;

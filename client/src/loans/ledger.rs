@@ -14,6 +14,7 @@ mod exchange;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
+use std::time::Duration;
 
 use qute_proto::ids::PartitionId;
 use qute_proto::queue::SLOTS_MAX;
@@ -119,6 +120,8 @@ pub(crate) struct Ledger {
     slots: Option<usize>,
     /// Slots that a run's late handlers occupy.
     withheld: usize,
+    /// How many more records a run with a rate limit takes for now.
+    allowance: Option<usize>,
     run: Option<RunTerms>,
     skipped: BTreeSet<(PartitionId, Skip)>,
     /// Of the newest response.
@@ -177,6 +180,26 @@ impl Ledger {
         (self.withheld, self.news.for_worker) = (slots, true);
     }
 
+    pub(crate) fn withholds_all(&self) -> bool {
+        self.withheld >= self.slots.unwrap_or(SLOTS_DEFAULT)
+    }
+
+    pub(crate) fn allow(&mut self, records: usize) {
+        self.news.for_worker |= self.allowance.replace(records) != Some(records);
+    }
+
+    /// How many records may be open under a rate limit. It falls with each settlement, so no freed slot is filled early.
+    fn open_max(&self) -> usize {
+        self.allowance.map_or(SLOTS_MAX, |allowance| {
+            let open: usize = self.loans.values().map(|it| it.open.len()).sum();
+            let ready = self
+                .ready
+                .iter()
+                .filter(|it| self.is_open(it.id, it.record.offset));
+            open - ready.count() + allowance.min(SLOTS_MAX)
+        })
+    }
+
     /// Whether a dropped record has had an attempt. A run reports its failures itself.
     pub(crate) fn counts_drops(&self) -> bool {
         self.run.is_none() && self.intake != Intake::Draining
@@ -228,12 +251,18 @@ impl Ledger {
         match self.intake == Intake::Open && !self.is_rejoining {
             true => (self.slots.unwrap_or(SLOTS_DEFAULT) + self.surplus)
                 .saturating_sub(self.orphans.len() + self.withheld)
+                .min(self.open_max() + self.surplus)
                 .min(SLOTS_MAX),
             false => 0,
         }
     }
 
-    pub(crate) fn has_free_slots(&self) -> bool {
+    /// Under a rate limit it always does: a loan whose answer is lost must not wait for the next turn.
+    pub(crate) fn awaits_loans(&self) -> bool {
+        self.allowance.is_some() || self.has_free_slots()
+    }
+
+    fn has_free_slots(&self) -> bool {
         let unread =
             |loan: &Loan| usize::try_from(loan.unread.end - loan.unread.start).unwrap_or(SLOTS_MAX);
         self.loans
@@ -267,7 +296,11 @@ impl Ledger {
             time_ms.saturating_add(u64::try_from((now - at).as_millis()).unwrap_or(0))
         });
         let open: usize = self.loans.values().map(|it| it.open.len()).sum();
-        let mut free = self.slots.unwrap_or(SLOTS_DEFAULT).saturating_sub(open);
+        let mut free = self
+            .slots
+            .unwrap_or(SLOTS_DEFAULT)
+            .min(self.open_max())
+            .saturating_sub(open);
         for mut record in records {
             let loan = self.loans.get_mut(&id);
             let Some(loan) =
@@ -337,6 +370,7 @@ impl Ledger {
                 );
                 lent.refusal = Some(refusal(&lent.record, Code::Crashed, cause));
             }
+            self.allowance = self.allowance.map(|it| it.saturating_sub(1));
             return Some(lent);
         }
     }
@@ -376,8 +410,12 @@ impl Ledger {
                 .slots
                 .filter(|_| was_alone)
                 .and_then(|it| u32::try_from(it).ok());
-            self.share
-                .count(loan.attempts > 0, (now - loan.lent_at) * slots.unwrap_or(1));
+            // Under a rate limit, retries share the turns instead of the time.
+            let took = match self.allowance {
+                Some(_) => Duration::from_secs(1),
+                None => (now - loan.lent_at) * slots.unwrap_or(1),
+            };
+            self.share.count(loan.attempts > 0, took);
         }
         self.news.for_worker |= self.orphans.remove(&(id, offset));
         let is_settled = (has_lease || self.run.is_some()) && self.settle(id, offset, outcome);

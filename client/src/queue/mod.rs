@@ -168,10 +168,10 @@ impl Worker {
             Some((
                 demand,
                 (is_idle && it.needs_exchange()).then(|| it.next_settlements()),
-                is_idle && it.has_free_slots(),
+                is_idle && it.awaits_loans(),
             ))
         });
-        let Some((mut demand, settlements, has_free_slots)) = wanted else {
+        let Some((mut demand, settlements, awaits_loans)) = wanted else {
             (self.exchange, self.waiting) = (None, None);
             return false;
         };
@@ -203,7 +203,7 @@ impl Worker {
             });
         } else if self.waiting.is_none()
             && !standing.is_closing
-            && (has_free_slots || standing.has_claims)
+            && (awaits_loans || standing.has_claims)
         {
             // A watcher also waits without free slots, to learn of a new coordinator that lacks its ends.
             let response = self.ask(AwaitLoans(demand.clone()));

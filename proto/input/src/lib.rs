@@ -11,4 +11,4 @@ pub mod file;
 pub mod tls;
 mod units;
 
-pub use units::{duration, duration_ms, size};
+pub use units::{duration, duration_ms, rate, size};

@@ -1,4 +1,4 @@
-//! Sizes and durations.
+//! Sizes, durations and rates.
 
 use std::time::Duration;
 
@@ -40,9 +40,45 @@ pub fn duration_ms(text: &str) -> Result<u64, String> {
     })
 }
 
+/// Reads a count and its period, both above zero: `10/s`, `100/m` or `5/10s`.
+///
+/// # Errors
+/// How to write it.
+pub fn rate(text: &str) -> Result<(u32, Duration), String> {
+    let read = text.split_once('/').and_then(|(count, period)| {
+        let period = match period.trim() {
+            // That would be a month, and is more likely a mistake for a minute.
+            "M" => return None,
+            unit if unit.starts_with(char::is_alphabetic) => duration(&format!("1{unit}")),
+            period => duration(period),
+        };
+        count.trim().parse::<u32>().ok().zip(period.ok())
+    });
+    read.filter(|(count, period)| *count > 0 && !period.is_zero())
+        .ok_or_else(|| {
+            "write a whole number above zero and a period, such as 10/s, 100/m or 1/2s".to_owned()
+        })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn rates_have_a_count_and_a_period() {
+        for (text, count, secs) in [
+            ("10/s", 10, 1),
+            (" 100 / minute", 100, 60),
+            ("5/10s", 5, 10),
+        ] {
+            assert_eq!(rate(text), Ok((count, Duration::from_secs(secs))), "{text}");
+        }
+        for text in [
+            "", "10", "10/", "0/s", "-1/s", "0.5/s", "1/0s", "1/5", "1/M",
+        ] {
+            assert!(rate(text).is_err(), "{text}");
+        }
+    }
 
     #[test]
     fn sizes_are_read_with_the_usual_units() {

@@ -224,6 +224,9 @@ fn policy(args: &Work, options: &WorkOptions) -> RunPolicy {
     if let Some(attempts) = options.attempts_max {
         policy = policy.attempts_max(attempts);
     }
+    if let Some((starts, period)) = options.rate_limit {
+        policy = policy.rate_limit(starts, period);
+    }
     if let Some(longest) = options.backoff_max {
         policy = policy.backoff(BACKOFF_FIRST.min(longest), longest);
     }

@@ -10,13 +10,13 @@ from .. import _settings
 from .._arguments import Duration, Position, Topics
 from .._base import BaseBatches, BaseConsumer, preserving
 from .._clock import monotonic
-from .._handlers import check_handler
+from .._handlers import check_around, check_handler
 from .._native import Record
 from .._record import Batch
 from .._results import RunReport
-from .._settings import OrderBy
+from .._settings import OrderBy, Path
 from .._wait import Expired
-from ._tasks import Tasks
+from ._tasks import Around, Tasks, wrap
 from ._wait import TimeSliced, finish, wait
 
 if TYPE_CHECKING:
@@ -71,6 +71,9 @@ class Consumer(BaseConsumer, TimeSliced):
         order_by: OrderBy | None = None,
         keep_going: bool | None = None,
         crashes_max: int | None = None,
+        rate_limit: str | None = None,
+        around: Around | None = None,
+        liveness_file: Path | None = None,
         handle_signals: bool = True,
     ) -> RunReport:
         """Call the handler for each record of a group or a queue, in tasks, and close the consumer at the end.
@@ -91,16 +94,23 @@ class Consumer(BaseConsumer, TimeSliced):
             attempt_timeout: A longer attempt has failed, and its task is cancelled. Default 5 minutes.
             stop_timeout: How long a handler may go on after a stop or after `attempt_timeout`. Default 30 s.
             order_by: Which records of a group wait for each other. Default "key". A queue has no order.
-            keep_going: In a queue, go on after a job is parked because it cannot become a dead letter.
+            keep_going: In a queue, go on after a job is parked because it cannot become a dead letter, and after
+                a handler cannot be stopped, while other slots are left.
             crashes_max: In a queue, a job fails permanently once so many workers have died with it. Default 3.
+            rate_limit: The most attempts that this run starts, evenly spaced, such as "10/s", "100/m" or "1/2s".
+            around: Takes the record, and returns a context manager, plain or async, in which the handler is called.
+                Each job begins without context variables, so set them here.
+            liveness_file: A file that is touched each second while the run works, also while the brokers are away.
             handle_signals: In the main thread, SIGINT and SIGTERM act as `stop`, and a second Ctrl-C raises at once.
                 Pass False if the process does not end with the run.
 
         Raises:
             HandlerFailed: A record has failed permanently, and there is no `dead_letters`.
             Timeout: A handler could not be stopped, so the process should end; or the last commit took too long.
+                If a handler keeps the main thread from raising it, the process exits with status 1.
         """
         check_handler(handler, is_async=True)
+        check_around(around)
         check.flag("handle_signals", handle_signals)
         run = self._prepare_run(
             can_cancel=True,
@@ -114,8 +124,9 @@ class Consumer(BaseConsumer, TimeSliced):
             order_by=order_by,
             keep_going=keep_going,
             crashes_max=crashes_max,
+            rate_limit=rate_limit,
         )
-        return await Tasks(run, handler).run(handle_signals)
+        return await Tasks(run, wrap(handler, around)).run(handle_signals, liveness_file)
 
     async def commit(self) -> None:
         """Commit what is acknowledged now. Raise `Fenced` if acknowledgements were lost with a session or a partition."""

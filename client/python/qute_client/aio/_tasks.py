@@ -1,29 +1,66 @@
 """Calls the handler of an asyncio run, in a task for each job."""
 
 import asyncio
+import contextvars
 import inspect
+import sys
+import threading
+import traceback
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncExitStack, suppress
 from functools import partial
-from typing import Any
+from typing import Any, TypeAlias
 
-from .._handlers import Outcomes
+from .._handlers import Outcomes, Unusable, context_manager
 from .._native import Call, Job, Record, Run, Waker
 from .._results import RunReport
+from .._settings import Path
+from .._watchdog import Finding, Watchdog, stack_of
 from ._wait import wait
+
+Handler: TypeAlias = Callable[[Record], Awaitable[object]]
+Around: TypeAlias = Callable[[Record], AbstractContextManager[object] | AbstractAsyncContextManager[object]]
+
+NOT_ASYNC = "handler must be `async def`, or return an awaitable"
+
+
+def wrap(handler: Handler, around: Around | None) -> Handler:
+    if around is None:
+        return handler
+
+    async def wrapped(record: Record) -> object:
+        result, is_awaitable = None, True
+        async with AsyncExitStack() as stack:
+            if isinstance(hook := around(record), AbstractAsyncContextManager):
+                await stack.enter_async_context(hook)
+            else:
+                stack.enter_context(context_manager(hook))
+            called = handler(record)
+            if is_awaitable := inspect.isawaitable(called):
+                result = await called
+        if not is_awaitable:  # Out here, the hook cannot suppress it.
+            raise Unusable(NOT_ASYNC)
+        return result
+
+    return wrapped
 
 
 class Tasks:
-    def __init__(self, run: Run, handler: Callable[[Record], Awaitable[object]]) -> None:
+    def __init__(self, run: Run, handler: Handler) -> None:
         self._run = run
         self._handler = handler
         self._outcomes = Outcomes(run)
         self._tasks: dict[int, asyncio.Task[None]] = {}
+        self._records: dict[int, Record] = {}
+        self._cancelled: set[int] = set()
+        self._loop = asyncio.get_running_loop()
+        self._thread = threading.get_ident()
         self._is_running = True
 
-    async def run(self, handle_signals: bool) -> RunReport:
+    async def run(self, handle_signals: bool, liveness_file: Path | None) -> RunReport:
+        watchdog = Watchdog(self._run, liveness_file, self._examine, self._call_soon)
         try:
-            with self._outcomes.running(handle_signals):
+            with self._outcomes.running(handle_signals), watchdog.watching():
                 return RunReport(**await wait(partial(self._poll, self._run.start())))
         except GeneratorExit:
             self._tasks.clear()  # The loop is gone, and nothing can be awaited.
@@ -36,10 +73,13 @@ class Tasks:
     def _poll(self, call: Call[dict[str, Any]], waker: Waker) -> dict[str, Any] | None:
         with suppress(EOFError):
             while job := self._run.poll_job(waker):
-                self._tasks[job.id] = asyncio.create_task(self._attempt(job))
+                self._records[job.id] = job.record
+                # With a copy of the caller's context, all jobs would share its database session.
+                self._tasks[job.id] = contextvars.Context().run(self._loop.create_task, self._attempt(job))
                 self._tasks[job.id].add_done_callback(partial(self._on_done, job))
         for late in self._run.take_late():
             if task := self._tasks.get(late):
+                self._cancelled.add(late)
                 task.cancel("the handler has exceeded attempt_timeout or stop_timeout")
         return call.poll(waker)
 
@@ -48,17 +88,30 @@ class Tasks:
             return
         try:
             called = self._handler(job.record)
-            if inspect.isawaitable(called):
-                self._outcomes.returned(job, await called)
-            else:
-                self._outcomes.refuse_handler(job, "handler must be `async def`, or return an awaitable")
+            if not inspect.isawaitable(called):
+                raise Unusable(NOT_ASYNC)
+            result = await called
         except asyncio.CancelledError:
             raise
-        except BaseException as error:  # noqa: BLE001
+        except GeneratorExit as error:  # Nothing can be awaited if this coroutine is being closed.
             self._outcomes.raised(job, error)
+        except BaseException as error:  # noqa: BLE001
+            if await self._outcome_counts():
+                self._outcomes.raised(job, error)
+        else:
+            if await self._outcome_counts():
+                self._outcomes.returned(job, result)
+
+    async def _outcome_counts(self) -> bool:
+        """A loop that shuts down cancels its tasks in any order, so a handler can end before the run has noticed."""
+        if sys.version_info < (3, 11) or ((task := asyncio.current_task()) and task.cancelling()):
+            await asyncio.sleep(0)
+        return self._is_running
 
     def _on_done(self, job: Job, task: asyncio.Task[None]) -> None:
         self._tasks.pop(job.id, None)
+        self._records.pop(job.id, None)
+        self._cancelled.discard(job.id)
         try:
             task.result()
         except asyncio.CancelledError as error:
@@ -68,3 +121,31 @@ class Tasks:
                 self._outcomes.raised(job, error)
         finally:
             job.release()
+
+    def _call_soon(self, call: Callable[[], None]) -> None:
+        with suppress(RuntimeError):  # The loop is closed.
+            self._loop.call_soon_threadsafe(call)
+
+    def _examine(self, job: int) -> Finding | None:
+        """The watchdog's thread calls this, also while the loop is blocked."""
+        tasks, record = self._tasks.copy(), self._records.get(job)
+        if job not in tasks or record is None:
+            return None
+        current = asyncio.current_task(self._loop)
+        if current is tasks[job]:
+            return Finding(record, "blocking", stack_of(self._thread))
+        if job in self._cancelled:
+            return Finding(record, "hanging", _awaits_of(tasks[job]))
+        if current in tasks.values():
+            return Finding(record, "blocked", "")
+        # What blocks the loop may be a task that a handler has started.
+        return Finding(record, "blocking" if len(tasks) == 1 else "unknown", stack_of(self._thread))
+
+
+def _awaits_of(task: asyncio.Task[None]) -> str:
+    lines: list[str] = []
+    awaited: Any = task.get_coro()
+    while frame := getattr(awaited, "cr_frame", None):
+        lines += traceback.format_stack(frame, limit=1)
+        awaited = awaited.cr_await
+    return "".join(lines)

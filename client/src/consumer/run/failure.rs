@@ -1,5 +1,6 @@
 //! What a run does with a job that has failed: another attempt, a split, a dead letter, or parking.
 
+use std::fmt::Display;
 use std::time::Duration;
 
 use qute_env::random::random;
@@ -28,9 +29,7 @@ impl Run {
                 failed(&delivery, cause.into(), attempts),
             );
         };
-        if self.letter_warnings.is_due() {
-            warn!(target: trace::GROUP, error = %cause, attempts, "a record becomes a dead letter");
-        }
+        warn_of_letter(&delivery, attempts, &cause);
         let letter = Letter {
             record: to.topic.record(&delivery, &cause, attempts),
             producer: to.unchanged.clone(),
@@ -108,22 +107,17 @@ impl Run {
             self.park(delivery, true, failed(delivery, error, attempts));
             return self.schedule.done(job, now);
         };
-        if self.letter_warnings.is_due() {
-            warn!(
-                target: trace::GROUP, topic = &*delivery.topic, partition = delivery.partition,
-                offset = delivery.offset, attempts, %error, "a record becomes a dead letter"
-            );
-        }
+        warn_of_letter(delivery, attempts, &error);
         let letter = Letter {
             record: to.topic.record(delivery, &error, attempts),
             producer: to.producer.clone(),
         };
         *step = Step::DeadLetter(Box::new(letter.clone()));
         job.attempts.backoff = None;
-        match self.policy.late_handlers {
-            // They may occupy all slots.
-            Some(_) => self.write_letter(job, letter),
-            None => self.schedule.retry(job, now),
+        // A letter waits neither for the slots of late handlers nor for a turn.
+        match self.late.is_empty() && self.pace.is_none() {
+            true => self.schedule.retry(job, now),
+            false => self.write_letter(job, letter),
         }
     }
 
@@ -174,8 +168,15 @@ impl Run {
     }
 }
 
+fn warn_of_letter(record: &Delivery, attempts: u32, error: &dyn Display) {
+    warn!(
+        target: trace::GROUP, topic = &*record.topic, partition = record.partition,
+        offset = record.offset, attempts, %error, "a record becomes a dead letter"
+    );
+}
+
 /// Those before its delivery, and those of the job.
-fn attempts_of(open: &OpenRecord, job: &Job<OpenRecord>) -> u32 {
+pub(super) fn attempts_of(open: &OpenRecord, job: &Job<OpenRecord>) -> u32 {
     open.delivery
         .attempt
         .saturating_sub(1)

@@ -42,6 +42,7 @@ impl Run {
     fn may_inline(&self) -> bool {
         self.sink.outlet().is_some()
             && self.schedule.is_empty()
+            && self.pace.is_none()
             && !crate::otel::is_enabled()
             && self
                 .inline

@@ -9,7 +9,9 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, OptionFuture};
 use qute_env::task::spawn_in;
 use tokio::time::timeout_at;
+use tracing::warn;
 
+use super::late::LateHandler;
 use super::schedule::Job;
 use super::{Called, Handle, Results, Run};
 use crate::consumer::Delivery;
@@ -20,6 +22,7 @@ use crate::error::{Result, SendError};
 use crate::producer::Producer;
 use crate::record::{ConsumedRecord, Record};
 use crate::retry::HandlerError;
+use crate::trace;
 
 /// A record that the run has to finish.
 pub(super) struct OpenRecord {
@@ -57,6 +60,18 @@ impl Job<OpenRecord> {
         })
     }
 
+    fn failed(&self, error: HandlerError) -> JobResult {
+        // Such a handler cannot report its own failure, so this line is never throttled.
+        if error.is::<TimedOut>() || error.is::<LateHandler>() {
+            let (partition, offset) = self.place();
+            warn!(target: trace::GROUP, partition, offset, %error, "an attempt has timed out");
+        }
+        match error.downcast::<LateHandler>() {
+            Ok(late) => JobResult::Late(*late),
+            Err(error) => JobResult::Failed(error),
+        }
+    }
+
     /// The partition and the offset of the first record, for the log.
     pub(super) fn place(&self) -> (Option<String>, Option<u64>) {
         let first = self.records().next().map(|open| &*open.delivery);
@@ -79,12 +94,18 @@ pub(super) struct DeadLetters {
     pub(super) unchanged: Producer,
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("the handler took longer than {0:?}")]
+pub(super) struct TimedOut(pub(super) Duration);
+
 /// How a job ended.
 pub(super) enum JobResult {
     Handled(Results),
     /// Another member has its records.
     Lost,
     Failed(HandlerError),
+    Late(LateHandler),
+    Overdue(LateHandler),
     Written,
     NotWritten(SendError),
 }
@@ -101,6 +122,9 @@ impl Run {
     }
 
     pub(super) fn call_handler(&mut self, mut job: Job<OpenRecord>) {
+        if let Some(pace) = &mut self.pace {
+            pace.take_turn(job.began);
+        }
         let attempts = job.attempts.count;
         let records = job.records().map(|open| ConsumedRecord {
             attempt: open.delivery.attempt.saturating_add(attempts),
@@ -132,7 +156,7 @@ impl Run {
         spawn_in(&mut self.tasks, async move {
             let outcome = tokio::select! {
                 biased;
-                result = attempt(&*handle, records, begun, limit) => result.map_or_else(JobResult::Failed, JobResult::Handled),
+                result = attempt(&*handle, records, begun, limit) => result.map_or_else(|error| job.failed(error), JobResult::Handled),
                 Some(()) = OptionFuture::from(watched.map(|it| job.lost(it))) => JobResult::Lost,
             };
             (job, outcome)
@@ -153,7 +177,7 @@ async fn attempt(
     match timeout_at(env::deadline(limit), called.catch_unwind()).await {
         Ok(Ok(result)) => result,
         Ok(Err(panic)) => Err(panicked(&*panic)),
-        Err(_) => Err(format!("the handler took longer than {limit:?}").into()),
+        Err(_) => Err(TimedOut(limit).into()),
     }
 }
 

@@ -10,8 +10,10 @@
 //! | --- | --- |
 //! | `policy.rs` | the settings, and what follows a failure (pure) |
 //! | `schedule.rs` | which records are handled next (pure) |
+//! | `pace.rs` | the rate limit (pure) |
 //! | `job.rs` | the states and the tasks of jobs |
 //! | `failure.rs` | retries, dead letters and parked jobs |
+//! | `late.rs` | handlers that go on after their time is up |
 //! | `transform.rs` | handlers with results |
 //! | `inline.rs` | quick ones of these, without a task |
 //!
@@ -27,6 +29,8 @@
 mod failure;
 mod inline;
 mod job;
+mod late;
+mod pace;
 mod policy;
 mod schedule;
 #[cfg(test)]
@@ -63,11 +67,15 @@ use crate::trace::{self, WarningLimit};
 use crate::transform::{Outlet, Output};
 use inline::Inline;
 use job::{DeadLetters, JobResult, OpenRecord, Step};
+pub use late::{LateHandler, Stall};
+use pace::Pace;
 pub use policy::{OrderBy, RunEnd, RunPolicy, RunReport};
 use schedule::{Job, Limits, Schedule};
 
 /// The last commit and leaving the group take this long at most.
 const LEAVE_LIMIT: Duration = Duration::from_secs(10);
+/// What the dead letter of an overdue job gets, however short `stop_timeout` is.
+const LETTER_LIMIT: Duration = Duration::from_secs(5);
 
 /// Calls the program's handler.
 type Handle = dyn Fn(Vec<ConsumedRecord>) -> Called + Send + Sync;
@@ -208,9 +216,11 @@ struct Run {
     sink: Sink,
     inline: Inline,
     tasks: JoinSet<(Job<OpenRecord>, JobResult)>,
+    /// A task for each late handler that has a slot and no job any more. It returns the handler if that becomes overdue.
+    late: JoinSet<Option<(LateHandler, Error)>>,
+    pace: Option<Pace>,
     report: RunReport,
     failure_warnings: WarningLimit,
-    letter_warnings: WarningLimit,
     pause_warnings: WarningLimit,
     phase: Phase,
 }
@@ -229,6 +239,7 @@ impl Run {
         let store = |received: &mut OpenRecord| received.delivery.store();
         Self {
             consumer,
+            pace: policy.interval.map(|it| Pace::new(it, env::now())),
             policy,
             handle,
             dead_letters: None,
@@ -236,9 +247,9 @@ impl Run {
             sink: Sink::Acknowledgement,
             inline: Inline::default(),
             tasks: JoinSet::new(),
+            late: JoinSet::new(),
             report: RunReport::default(),
             failure_warnings: WarningLimit::default(),
-            letter_warnings: WarningLimit::default(),
             pause_warnings: WarningLimit::default(),
             phase: Phase::Running,
         }
@@ -255,15 +266,12 @@ impl Run {
             opened = async { self.open_dead_letters().await?; self.open_outlet().await } => opened?,
         }
         self.take_collected();
-        let mut late = self.policy.late_handlers.as_ref().map(|it| it.0.clone());
         while self.is_running() {
-            if let Some(late) = &mut late {
-                self.withhold_slots(*late.borrow_and_update());
-            }
             self.start();
             if !self.is_running() {
                 break;
             }
+            self.limit_loans();
             // A record whose claim is lost has to be read again, so the stream ends only after the last job.
             let may_end =
                 self.schedule.is_empty() && self.sink.outlet().is_none_or(Outlet::is_empty);
@@ -275,7 +283,10 @@ impl Run {
                 Some(done) = self.tasks.join_next() => self.finish_all(done),
                 Some(()) = OptionFuture::from(self.sink.outlet_mut().map(Outlet::changed)) => {}
                 () = until(next_at), if next_at.is_some() => {}
-                Some(Ok(())) = OptionFuture::from(late.as_mut().map(|it| it.changed())) => {}
+                Some(watched) = self.late.join_next() => match watched {
+                    Ok(Some((late, error))) => self.on_overdue(late, error),
+                    _ => self.withhold_slots(),
+                },
                 () = partitions.leased(), if !partitions.has_lease() => {}
                 event = poll_fn(|cx| stream.poll_event(cx, wanted, may_end)) => match event {
                     Some(event) => {
@@ -300,12 +311,13 @@ impl Run {
         }
     }
 
-    /// Neither starts nor borrows records for the slots of late handlers.
-    fn withhold_slots(&mut self, slots: usize) {
-        if std::mem::replace(&mut self.schedule.withheld, slots) != slots
+    /// Under a rate limit, a worker borrows only the jobs whose turns are near.
+    fn limit_loans(&mut self) {
+        if let Some(pace) = &mut self.pace
             && let Some(loans) = self.consumer.stream.source.loans()
         {
-            loans.with(|it| it.withhold(slots));
+            let records = self.schedule.missing_for(pace.near_turns(env::now()));
+            loans.with(|it| it.allow(records));
         }
     }
 
@@ -427,7 +439,17 @@ impl Run {
         // Without a lease, another member may have the partitions already.
         let has_lease = self.consumer.partitions.has_lease();
         let next_at = self.schedule.next_at(env::now());
-        next_at.filter(|_| has_lease)
+        let next_at = next_at.filter(|_| has_lease);
+        let Some(pace) = self.pace() else {
+            return next_at;
+        };
+        let turn = next_at.map(|at| at.max(pace.next_turn));
+        turn.into_iter().chain(pace.borrows_at).min()
+    }
+
+    /// After a stop only dead letters start, which need no turn.
+    fn pace(&self) -> Option<&Pace> {
+        self.pace.as_ref().filter(|_| self.is_running())
     }
 
     /// Starts what can start.
@@ -435,6 +457,7 @@ impl Run {
         let (partitions, now) = (Arc::clone(&self.consumer.partitions), env::now());
         // A call that has begun inline belongs to the first job, which goes on like any that runs.
         while (partitions.has_lease() || self.inline.begun.is_some())
+            && self.pace().is_none_or(|it| it.next_turn <= now)
             && let Some(mut job) = self.schedule.next(now)
         {
             job.entries
@@ -483,15 +506,26 @@ impl Run {
 
     fn finish(&mut self, done: Result<(Job<OpenRecord>, JobResult), JoinError>) {
         let (job, outcome) = match done {
+            Ok((job, JobResult::Late(late))) if self.waits_for(&job, &late) => {
+                return self.await_late(job, late);
+            }
             Ok(done) => done,
             // The panics of handlers are caught, so this is the end of the runtime.
             Err(error) => {
                 return self.fail(Error::closed("runtime of the handlers").with_cause(&error));
             }
         };
-        if matches!(outcome, JobResult::Handled(_) | JobResult::Failed(_)) {
+        if matches!(
+            outcome,
+            JobResult::Handled(_)
+                | JobResult::Failed(_)
+                | JobResult::Late(_)
+                | JobResult::Overdue(_)
+        ) {
             let took = env::now() - job.began;
-            self.schedule.count_time(&job, took);
+            // Under a rate limit, retries share the turns instead of the time.
+            self.schedule
+                .count_time(&job, self.policy.interval.unwrap_or(took));
             self.consumer.shared.stats.handler_time.record(took);
         }
         match outcome {
@@ -512,6 +546,8 @@ impl Run {
                 self.acknowledge(job, Vec::new());
             }
             JobResult::Failed(error) => self.try_again(job, error),
+            JobResult::Late(late) => self.detach_late(job, late),
+            JobResult::Overdue(late) => self.on_overdue_job(job, late),
             JobResult::NotWritten(error) => self.on_unwritten(job, error),
         }
     }
@@ -546,7 +582,10 @@ impl Run {
                 .for_each(Outlet::wind_down);
             let is_begun = |received: &OpenRecord| received.letter().is_some();
             self.schedule.retain(is_begun, env::now());
-            let deadline = env::deadline(self.policy.stop_timeout);
+            let deadline = env::deadline(match self.late.is_empty() {
+                true => self.policy.stop_timeout,
+                false => self.policy.stop_timeout.max(LETTER_LIMIT),
+            });
             loop {
                 self.start();
                 let next_at = self.next_at();

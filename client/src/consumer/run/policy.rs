@@ -1,10 +1,8 @@
 //! How handlers are called, and what follows a failure. Pure.
 
-use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::schedule::Attempts;
@@ -13,13 +11,16 @@ use crate::net::Backoff;
 use crate::record::Name;
 use crate::retry::Retry;
 
+/// A late handler needs some time to be cancelled or examined, however short `stop_timeout` is.
+const GRACE_MIN: Duration = Duration::from_secs(1);
+
 /// How [`crate::Consumer::run`] calls its handler.
 #[derive(Debug, Clone)]
 pub struct RunPolicy {
     pub(super) concurrency: usize,
     pub(super) order_by: OrderBy,
     retry_for: Duration,
-    attempts_max: u32,
+    pub(super) attempts_max: u32,
     pub(super) keeps_going: bool,
     backoff: (Duration, Duration),
     pub(super) attempt_timeout: Duration,
@@ -27,7 +28,8 @@ pub struct RunPolicy {
     pub(super) dead_letters: Option<Arc<str>>,
     pub(super) crashes_max: u32,
     pub(super) cancels_when_lost: bool,
-    pub(super) late_handlers: Option<Arc<AssertUnwindSafe<watch::Receiver<usize>>>>,
+    /// Between two starts, under a rate limit.
+    pub(super) interval: Option<Duration>,
 }
 
 /// Which records are handled one after the other.
@@ -88,7 +90,7 @@ impl Default for RunPolicy {
             attempts_max: u32::MAX,
             keeps_going: false,
             cancels_when_lost: false,
-            late_handlers: None,
+            interval: None,
         }
     }
 }
@@ -192,13 +194,23 @@ impl RunPolicy {
         self
     }
 
-    /// For handlers that go on after their future is dropped, as threads do: so many of them still occupy a slot.
+    /// Starts at most so many attempts in each period, evenly spaced. The least is one, and by default there is no limit. It
+    /// holds for this run alone; retries count, and a batch counts once.
+    ///
+    /// Waiting for a turn costs no attempt, and is no part of [`Self::attempt_timeout`]. A queue's worker takes a job only
+    /// just before its turn, so other workers can have the rest.
+    #[doc(alias = "throttle")]
+    #[must_use]
+    pub fn rate_limit(mut self, starts: u32, period: Duration) -> Self {
+        self.interval = Some(env::capped(period / starts.max(1)));
+        self
+    }
+
+    /// Returns how long a handler may be late before it is overdue.
     #[doc(hidden)]
     #[must_use]
-    pub fn late_handlers(mut self, count: watch::Receiver<usize>) -> Self {
-        // The wrapper keeps the policy unwind-safe.
-        self.late_handlers = Some(Arc::new(AssertUnwindSafe(count)));
-        self
+    pub fn grace(&self) -> Duration {
+        env::capped(self.stop_timeout).max(GRACE_MIN)
     }
 
     /// Returns the concurrency, the attempt timeout and the stop timeout.

@@ -77,6 +77,13 @@ pub(super) struct Job<T> {
 }
 
 impl<T> Job<T> {
+    /// Whether other records may have to wait for it.
+    pub(super) fn is_ordered(&self) -> bool {
+        self.queues
+            .iter()
+            .any(|it| matches!(it, QueueId::Shared(_)))
+    }
+
     pub(super) fn records(&self) -> impl Iterator<Item = &T> {
         self.entries.iter().map(|entry| &entry.record)
     }
@@ -173,6 +180,11 @@ impl<T> Schedule<T> {
                 .saturating_sub(self.running + self.withheld),
             _ => self.limits.jobs.saturating_mul(JOBS_AHEAD),
         };
+        self.missing_for(jobs)
+    }
+
+    /// How many more records have to be ready to fill so many jobs.
+    pub(super) fn missing_for(&self, jobs: usize) -> usize {
         let records = jobs.saturating_mul(self.limits.records);
         records.saturating_sub(self.ready_records)
     }

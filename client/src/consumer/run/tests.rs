@@ -1,5 +1,7 @@
 //! Runs against a cluster in memory, with a stopped clock.
 
+mod limits;
+
 use std::future::pending;
 
 use parking_lot::Mutex;
