@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::sync::Arc;
 
-use qute_proto::batch::{DEAD_LETTER_PREFIX, RECORD_BYTES_MAX};
+use qute_proto::batch::{DEAD_LETTER_IN, DEAD_LETTER_PREFIX, RECORD_BYTES_MAX};
 
 use crate::record::{ConsumedRecord, Name, Record};
 
@@ -12,7 +12,6 @@ const PARTITION: &str = "qute-dead-letter-partition";
 const OFFSET: &str = "qute-dead-letter-offset";
 const ERROR: &str = "qute-dead-letter-error";
 const ATTEMPTS: &str = "qute-dead-letter-attempts";
-const WRITTEN_TO: &str = "qute-dead-letter-in";
 const ERROR_BYTES_MAX: usize = 1024;
 
 /// Builds records for a dead-letter topic. They keep the failed record's key, value, headers and
@@ -111,7 +110,7 @@ impl DeadLetter {
                 .clone()
                 .header(ERROR, error)
                 .header(ATTEMPTS, attempts.saturating_add(earlier).to_string())
-                .header(WRITTEN_TO, &*self.topic)
+                .header(DEAD_LETTER_IN, &*self.topic)
         };
         let room = RECORD_BYTES_MAX.saturating_sub(completed("").as_batch_record(0).size_bytes());
         let error = error.to_string();
@@ -133,7 +132,7 @@ impl ConsumedRecord {
             offset: text(OFFSET)?.parse().ok()?,
             error: text(ERROR)?.to_owned(),
             attempts: text(ATTEMPTS)?.parse().ok()?,
-            is_copy: text(WRITTEN_TO).is_some_and(|topic| topic != &*self.topic),
+            is_copy: text(DEAD_LETTER_IN).is_some_and(|topic| topic != &*self.topic),
         })
     }
 }
@@ -224,6 +223,16 @@ mod tests {
                 (topic, attempts, false)
             );
         }
+    }
+
+    #[test]
+    fn copy_of_a_record_that_level_3_has_redriven_has_its_origin_where_it_fails() {
+        let mut redriven = read(DeadLetter::to("orders").record(&failed(), &"one", 3));
+        redriven.headers.retain(|it| it.name != DEAD_LETTER_IN);
+        assert_eq!(redriven.copy_to("orders").headers, redriven.headers);
+        let copy = read(redriven.copy_to("next.orders"));
+        let again = read(DeadLetter::to("dead").record(&copy, &"two", 2));
+        assert_eq!(again.dead_letter_origin().unwrap().topic, "next.orders");
     }
 
     #[test]

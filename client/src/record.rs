@@ -1,11 +1,12 @@
 //! Records as programs give and get them, and the names that they carry.
 
 use std::fmt;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use qute_proto::batch::{RecordHeader, RecordRef};
+use qute_proto::batch::{DEAD_LETTER_IN, DEAD_LETTER_PREFIX, RecordHeader, RecordRef};
 #[cfg(feature = "json")]
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -13,6 +14,9 @@ use crate::retry::CodecError;
 
 /// The header of [`Record::deliver_at`].
 const DELIVER_AT: &str = "qute-deliver-at";
+/// Due times of ten digits count as seconds. As milliseconds they would be in 1970, and the job would run at once.
+const DUE_SECONDS: Range<u64> = 1_000_000_000..10_000_000_000;
+const DUE_MICROSECONDS_MIN: u64 = 1_000_000_000_000_000;
 
 /// Text that names a topic or a group: `&str`, `String`, `Arc<str>`, or a reference to one of them.
 pub trait Name {
@@ -237,12 +241,52 @@ impl Record {
             .duration_since(SystemTime::UNIX_EPOCH)
             .unwrap_or_default();
         let unix_ms = u64::try_from(since.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
+        let unix_ms = if DUE_SECONDS.contains(&unix_ms) {
+            0
+        } else {
+            unix_ms
+        };
         self.header(DELIVER_AT, unix_ms.to_string())
     }
 
     /// As [`ConsumedRecord::due_ms`].
     pub(crate) fn due_ms(&self) -> Option<u64> {
-        due_times(&self.headers).flatten().max()
+        due_ms_of(&self.headers)
+    }
+
+    /// The warning for a due time that seems to have another unit.
+    pub(crate) fn due_unit_warning(&self) -> Option<&'static str> {
+        due_times(&self.headers).flatten().find_map(|time| match time {
+            _ if DUE_SECONDS.contains(&time) => Some(
+                "`qute-deliver-at` has ten digits, but its unit is Unix milliseconds: this release reads it as seconds, and older workers run the job at once",
+            ),
+            DUE_MICROSECONDS_MIN.. => Some(
+                "`qute-deliver-at` has 16 digits or more, but its unit is Unix milliseconds: the job will never be due",
+            ),
+            _ => None,
+        })
+    }
+
+    /// Marks a copy of a record of the topic `source` as such, if it has the headers of a dead letter from feature level 3.
+    /// Those do not say where they were written, so a redrive would trust them in any topic.
+    #[doc(hidden)]
+    pub fn mark_copy(&mut self, source: impl FnOnce() -> Option<Arc<str>>) {
+        let mut names = self.headers.iter().map(|header| header.name.as_str());
+        if names
+            .clone()
+            .any(|name| name.starts_with(DEAD_LETTER_PREFIX))
+            && names.all(|name| name != DEAD_LETTER_IN)
+            && let Some(source) = source().filter(|source| *source != self.topic)
+        {
+            self.headers.push(RecordHeader {
+                name: DEAD_LETTER_IN.to_owned(),
+                value: Some(Bytes::copy_from_slice(source.as_bytes())),
+            });
+            // A record without room for the mark must not stop a mirror.
+            if self.as_batch_record(0).check().is_err() {
+                self.headers.pop();
+            }
+        }
     }
 
     pub(crate) fn as_batch_record(&self, now_ms: i64) -> RecordRef<'_> {
@@ -299,7 +343,7 @@ impl ConsumedRecord {
 
     /// The time of [`Record::deliver_at`], in Unix milliseconds. Of several, the latest counts.
     pub(crate) fn due_ms(&self) -> Option<u64> {
-        due_times(&self.headers).flatten().max()
+        due_ms_of(&self.headers)
     }
 
     /// Whether its producer has meant to delay it, and has written something else than Unix milliseconds.
@@ -336,14 +380,28 @@ impl ConsumedRecord {
     /// missing.
     #[must_use]
     pub fn copy_to(&self, topic: impl Name) -> Record {
-        Record {
+        let mut copy = Record {
             key: self.key.clone(),
             value: self.value.clone(),
             headers: self.headers.clone(),
             timestamp: time_of(self.timestamp_ms),
             ..Record::to(topic)
-        }
+        };
+        copy.mark_copy(|| Some(Arc::clone(&self.topic)));
+        copy
     }
+}
+
+/// As [`ConsumedRecord::due_ms`].
+pub(crate) fn due_ms_of(headers: &[RecordHeader]) -> Option<u64> {
+    let in_ms = |time: u64| {
+        if DUE_SECONDS.contains(&time) {
+            time * 1000
+        } else {
+            time
+        }
+    };
+    due_times(headers).flatten().map(in_ms).max()
 }
 
 /// One item for each [`DELIVER_AT`] header: `None` if it cannot be read.
@@ -428,6 +486,17 @@ mod tests {
         for text in ["1798366409670.6", "2026-12-28T00:00:00Z", "-1", ""] {
             assert_eq!(due(&["5", text]), (Some(5), true), "{text}");
         }
+    }
+
+    #[test]
+    fn due_time_in_seconds_is_kept_and_other_units_get_a_warning() {
+        let due = |text: &str| Record::to("t").header(DELIVER_AT, text);
+        assert_eq!(read(&due("1798366409")).due_ms(), Some(1_798_366_409_000));
+        let texts = ["0", "1798366409", "1798366409670", "1798366409670000"];
+        let warns = texts.map(|text| due(text).due_unit_warning().is_some());
+        assert_eq!(warns, [false, true, false, true]);
+        let in_1970 = Record::to("t").deliver_at(time_of(9_000_000_000).unwrap());
+        assert_eq!(in_1970.due_ms(), Some(0));
     }
 
     #[test]

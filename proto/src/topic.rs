@@ -122,6 +122,23 @@ pub fn retention_groups(value: &str) -> impl Iterator<Item = &str> {
     value.split(',').map(str::trim).filter(|it| !it.is_empty())
 }
 
+/// Whether a group in `retention_groups` can be a queue, which keeps delayed jobs. The groups of archives, mirrors,
+/// redrives and compaction commit a record whether it is due or not.
+#[doc(hidden)]
+#[must_use]
+pub fn can_be_queue(group: &str) -> bool {
+    !(group == COMPACT_GROUP || group.starts_with("qute-archive") || is_of_a_command(group))
+}
+
+/// Whether `qute redrive` or `qute mirror` has chosen this name. That of a mirror ends with the id of its destination.
+pub(crate) fn is_of_a_command(name: &str) -> bool {
+    let id = name
+        .as_bytes()
+        .last_chunk::<{ uuid::fmt::Hyphenated::LENGTH }>();
+    let ends_with_id = || id.is_some_and(|it| uuid::Uuid::try_parse_ascii(it).is_ok());
+    name.starts_with("qute-redrive") || name.starts_with("mirror-") && ends_with_id()
+}
+
 /// Adds groups to [`RETENTION_GROUPS`], and removes others. The setting goes with its last group.
 ///
 /// # Errors

@@ -138,6 +138,12 @@ pub fn parse(line: &[u8]) -> Result<ParsedRecord, String> {
     parse_any(line).map(|(record, _)| record)
 }
 
+/// The topic from which a line was exported.
+pub(crate) fn topic_of(line: &[u8]) -> Option<std::sync::Arc<str>> {
+    let object: serde_json::Value = serde_json::from_slice(line).ok()?;
+    Some(object.get("topic")?.as_str()?.into())
+}
+
 /// As [`parse`], and says whether the record comes from one of Kafka's tools.
 pub(crate) fn parse_any(line: &[u8]) -> Result<(ParsedRecord, bool), String> {
     if line == b"[" {

@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use qute_env::random::random;
 use qute_proto::batch::{BatchError, RecordRef};
 use qute_proto::ids::ProducerId;
+use qute_proto::topic::can_be_queue;
 use tokio::task::coop;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -193,11 +194,16 @@ impl Inner {
         Ok(size + original + RECORD_OVERHEAD_BYTES)
     }
 
-    /// Warns of a record that retention can delete before it is due, or refuses it.
+    /// Warns of a record that retention can delete before it is due, or refuses it. Also warns of a wrong unit.
     #[inline]
     pub(super) fn check_delay(&self, record: &Record, topic: &Topic) -> Result<()> {
-        if record.headers.is_empty() || !topic.retention_groups.is_empty() {
+        if record.headers.is_empty() {
             return Ok(());
+        }
+        if let Some(warning) = record.due_unit_warning()
+            && self.delay_warnings.lock().is_due()
+        {
+            warn!(target: trace::DELAY, topic = &*topic.name, "{warning}");
         }
         match record.due_ms().zip(topic.retention_ms) {
             Some((due_ms, kept_ms)) if due_ms.saturating_sub(env::unix_ms()) > kept_ms => {
@@ -209,6 +215,9 @@ impl Inner {
 
     #[cold]
     fn on_long_delay(&self, topic: &Topic) -> Result<()> {
+        if topic.retention_groups.iter().any(|it| can_be_queue(it)) {
+            return Ok(());
+        }
         let cause = "a record is due after the topic's `retention_ms`, so no queue would run it: name the queue in `retention_groups`, or raise `retention_ms`";
         if self.config.refuse_delays_beyond_retention {
             return Err(Error::new(Code::InvalidArgument, cause));

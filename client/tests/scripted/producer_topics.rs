@@ -499,6 +499,9 @@ async fn delay_beyond_retention_is_refused_on_request_unless_retention_waits() {
         .append_at((TOPIC, 0), 2, [in_days(8)])
         .await
         .unwrap_err();
+    let archived = TopicChanges::new().set("retention_groups", "qute-archive");
+    client.alter_topic(TOPIC, archived).await.unwrap();
+    strict.send(in_days(8)).await.unwrap_err();
     let waiting = TopicChanges::new().set("retention_groups", "q");
     client.alter_topic(TOPIC, waiting).await.unwrap();
     assert_eq!(strict.send(in_days(8)).await.unwrap().offset, Some(2));

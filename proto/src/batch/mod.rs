@@ -67,6 +67,9 @@ pub const RECORD_BYTES_MAX: usize = 1024 * 1024;
 /// The names of the headers that a dead letter adds to its record begin with this.
 #[doc(hidden)]
 pub const DEAD_LETTER_PREFIX: &str = "qute-dead-letter-";
+/// The header that names the topic to which a dead letter was written.
+#[doc(hidden)]
+pub const DEAD_LETTER_IN: &str = "qute-dead-letter-in";
 /// So many bytes of those headers do not count against a topic's limit.
 const DEAD_LETTER_BYTES_MAX: usize = 2048;
 /// A record has at most this many headers.

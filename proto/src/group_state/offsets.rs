@@ -14,6 +14,7 @@ use super::refusal::{refuse, refused_item};
 use crate::commit_metadata::CommitMetadata;
 use crate::ids::{MemberId, PartitionId, TopicId};
 use crate::internal::{GroupsReply, SelectiveSweep};
+use crate::topic::is_of_a_command;
 use crate::v1::{
     self, CommitOffsetsRequest, ErrorCode, OffsetCommit, OffsetCommitted, OffsetReset,
     ResetOffsetsRequest,
@@ -238,15 +239,6 @@ impl Group {
             self.entries = None;
         }
     }
-}
-
-/// Whether `qute redrive` or `qute mirror` has chosen this name. That of a mirror ends with the id of its destination.
-fn is_of_a_command(name: &str) -> bool {
-    let id = name
-        .as_bytes()
-        .last_chunk::<{ uuid::fmt::Hyphenated::LENGTH }>();
-    let ends_with_id = || id.is_some_and(|it| uuid::Uuid::try_parse_ascii(it).is_ok());
-    name.starts_with("qute-redrive") || name.starts_with("mirror-") && ends_with_id()
 }
 
 /// What a worker or an ordinary member is told in the group of a transform.

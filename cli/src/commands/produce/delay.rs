@@ -5,7 +5,7 @@ use std::sync::Once;
 use std::time::{Duration, SystemTime};
 
 use qute_client::{Client, RecordHeader};
-use qute_proto::topic::{RETENTION_MS_DEFAULT, retention_groups};
+use qute_proto::topic::{RETENTION_MS_DEFAULT, can_be_queue, retention_groups};
 
 use crate::connection::explained;
 use crate::exit::CommandError;
@@ -27,7 +27,7 @@ pub(super) async fn check_topic(
         .config;
     let is_held = config
         .get("retention_groups")
-        .is_some_and(|it| retention_groups(it).next().is_some());
+        .is_some_and(|it| retention_groups(it).any(can_be_queue));
     let retention = config
         .get("retention_ms")
         .map_or(Some(RETENTION_MS_DEFAULT), |ms| ms.parse().ok());
@@ -40,7 +40,7 @@ pub(super) async fn check_topic(
             "{topic} keeps records for {retention}, so they would be deleted before they are due"
         );
         return Err(CommandError::error(message).hint(
-            "shorten --delay, or set retention_groups or retention_ms with `qute topic alter`",
+            "shorten --delay, or name the queue in retention_groups or raise retention_ms with `qute topic alter`",
         ));
     }
     if let Some(bytes) = config

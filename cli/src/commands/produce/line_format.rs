@@ -106,6 +106,7 @@ impl LineFormat {
                 record.headers = super::delay::merged(number, read.headers, record.headers);
                 (record.key, record.value) = (read.key, read.value);
                 record.timestamp = read.timestamp;
+                record.mark_copy(|| record_json::topic_of(&line));
             }
         }
         Ok(Some(record))

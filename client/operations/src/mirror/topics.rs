@@ -421,6 +421,7 @@ pub(super) fn copy_of(record: &ConsumedRecord, topic: &Arc<str>) -> Record {
     copy.partition = Some(record.partition);
     (copy.key, copy.value) = (record.key.clone(), record.value.clone());
     (copy.headers, copy.timestamp) = (record.headers.clone(), from_unix_ms(record.timestamp_ms));
+    copy.mark_copy(|| Some(Arc::clone(&record.topic)));
     copy
 }
 

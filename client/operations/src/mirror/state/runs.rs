@@ -8,6 +8,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::ops::{Range, RangeInclusive};
 
 use qute_client::ConsumedRecord;
+use qute_proto::batch::DEAD_LETTER_IN;
 use qute_proto::v1::Fingerprint;
 use serde::{Deserialize, Serialize};
 
@@ -174,13 +175,11 @@ pub(crate) fn cut(
 /// Equal for a record and its copy.
 pub(crate) fn digest(record: &ConsumedRecord) -> u64 {
     let mut hasher = DefaultHasher::new();
-    (
-        record.timestamp_ms,
-        &record.key,
-        &record.value,
-        &record.headers,
-    )
-        .hash(&mut hasher);
+    (record.timestamp_ms, &record.key, &record.value).hash(&mut hasher);
+    // The copy of an older dead letter gains this header.
+    for header in record.headers.iter().filter(|it| it.name != DEAD_LETTER_IN) {
+        header.hash(&mut hasher);
+    }
     hasher.finish()
 }
 
