@@ -338,6 +338,7 @@ fn checkpoint_bytes(delayed: u64) -> usize {
             start: offset,
             end: offset + 1,
             grant: offset + 1,
+            cause: String::new(),
             outcome: Some(Outcome::DueMs(
                 now_ms + 3_600_000 + rand::random_range(0..DAY_MS),
             )),

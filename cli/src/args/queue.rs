@@ -25,7 +25,7 @@ pub(crate) enum QueueCommand {
         #[arg(short = 'n', long, value_name = "N", default_value = "100")]
         limit: NonZeroUsize,
     },
-    /// Make jobs due at once; parked ones begin again with their first attempt
+    /// Make jobs due at once; parked ones begin again with their first attempt, and keep a delay
     RunNow(JobSelection),
     /// Finish jobs without running them; exit 1 for a running, finished or missing one
     Cancel {

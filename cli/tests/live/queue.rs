@@ -156,6 +156,7 @@ async fn all_tools_agree_on_the_jobs_of_a_queue_without_workers() {
     ok(&cluster, "queue jobs q -n 3").await.says("more jobs");
     let parked = ok(&cluster, "queue jobs q --state parked --output jsonl").await;
     assert_eq!(parked.json()["offset"], 0);
+    assert_has(parked.json()["cause"].as_str().unwrap(), &["65"]);
     assert_has(
         &warnings(&cluster).await,
         &[
@@ -253,6 +254,20 @@ async fn jobs_are_cancelled_and_run_and_a_refusal_names_its_cause() {
         .expect(1)
         .says("1 running job left alone");
     assert_eq!(counts(&cluster).await, [0, 4, 0, 0, 0]);
+
+    ok(&cluster, "queue pause q").await;
+    let in_seconds = format!(
+        "qute-deliver-at={}",
+        qute_env::time::unix_ms() / 1000 + 3600
+    );
+    run_with(&cluster, &["produce", "in", "-H", &in_seconds], b"x\n")
+        .await
+        .expect(0)
+        .says("Unix milliseconds");
+    ok(&cluster, "queue cancel q --state ready --execute")
+        .await
+        .says("cancelled 0 jobs")
+        .says("leaves 1 delayed job");
 
     ok(&cluster, "consume in -g g -e").await;
     for verb in ["describe", "jobs", "pause"] {
@@ -531,4 +546,33 @@ async fn restored_transform_stores_no_result_twice_and_loses_none_of_a_new_topic
         &["results can be stored again"],
     );
     assert_eq!(transform(3).await, 10);
+}
+
+#[tokio::test]
+async fn import_and_mirror_mark_dead_letters_of_level_3_as_copies() {
+    let cluster = with_topics(&["in"]).await;
+    let headers = ["topic", "partition", "offset", "error", "attempts"]
+        .map(|name| json!({ "name": format!("qute-dead-letter-{name}"), "value": "1" }));
+    let lines = ["in", "other"]
+        .map(|topic| json!({ "topic": topic, "value": "x", "headers": headers }).to_string());
+    run_with(
+        &cluster,
+        &["produce", "in", "--input", "jsonl"],
+        lines.join("\n").as_bytes(),
+    )
+    .await
+    .expect(0);
+    let mirror = format!(
+        "mirror in --prefix next. --to {} --end",
+        cluster.bootstrap()
+    );
+    ok(&cluster, &mirror).await;
+    let client = cluster.client().await.unwrap();
+    for (topic, copies) in [("in", [false, true]), ("next.in", [true, true])] {
+        let mut reader = client.consumer(topic).open().await.unwrap();
+        for is_copy in copies {
+            let record = within("a record", reader.next()).await.unwrap().unwrap();
+            assert_eq!(record.dead_letter_origin().unwrap().is_copy, is_copy);
+        }
+    }
 }

@@ -1,23 +1,18 @@
-//! Lists and changes the jobs of a queue, and pauses it.
+//! Lists the jobs of a queue, and pauses it.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
 
 use qute_proto::ids::{MemberId, PartitionId};
-use qute_proto::queue::SLOTS_MAX;
 use qute_proto::v1::{self, QueueAction};
-use tracing::warn;
 
 use super::lag::{key, unmeasured};
 use super::{GroupAdmin, GroupDescription, GroupPartition, PartitionLag, TopicsById};
 #[cfg(doc)]
 use crate::ErrorKind;
-use crate::admin::{check_of, poll_ends};
 use crate::error::{Code, Error, Result};
-use crate::record::TopicPartition;
 use crate::routing::Destination;
-use crate::{env, trace};
 
 /// A coordinator lists or restores so many items in one call.
 pub(super) const PAGE_ITEMS: u32 = 10_000;
@@ -92,39 +87,14 @@ pub struct Jobs {
     pub since_ms: Option<u64>,
     /// The worker of running jobs.
     pub member: Option<MemberId>,
+    /// Why they are parked, in up to 200 bytes. A queue keeps its last 100 causes from feature level 5, and shows them to
+    /// callers who may read the topic.
+    pub cause: Option<String>,
+    /// The worker that has given this cause.
+    pub parked_by: Option<MemberId>,
 }
 
-/// Selects unfinished jobs of a queue.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct JobFilter(Selection);
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-enum Selection {
-    State(JobState),
-    Offsets(TopicPartition, Range<u64>),
-}
-
-impl JobFilter {
-    /// All jobs in this state.
-    #[must_use]
-    pub fn state(state: JobState) -> Self {
-        Self(Selection::State(state))
-    }
-
-    /// One job.
-    #[must_use]
-    pub fn job(partition: impl Into<TopicPartition>, offset: u64) -> Self {
-        Self::range(partition, offset..offset.saturating_add(1))
-    }
-
-    /// The jobs at these offsets.
-    #[must_use]
-    pub fn range(partition: impl Into<TopicPartition>, offsets: Range<u64>) -> Self {
-        Self(Selection::Offsets(partition.into(), offsets))
-    }
-}
-
-/// What became of the selected jobs. Finished jobs, and offsets without a record, count in neither field.
+/// What became of the selected jobs. Finished jobs, and offsets without a record, count in no field.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct JobsChanged {
@@ -132,6 +102,9 @@ pub struct JobsChanged {
     pub changed: u64,
     /// The jobs that were left alone, because a worker holds them.
     pub running: u64,
+    /// Jobs that were listed in another state, and stay delayed because they are not due. If they were parked, they are
+    /// scheduled now, and also count in `changed`. Otherwise they were left alone.
+    pub delayed: u64,
 }
 
 impl GroupAdmin {
@@ -162,8 +135,10 @@ impl GroupAdmin {
             ..Default::default()
         };
         let mut listed = Vec::new();
+        let mut cause_ids = Vec::new();
         let time = |ms: u64| (1..u64::MAX).contains(&ms).then_some(ms);
         let visited = self.visit_jobs(request, limit, |id, offsets, jobs| {
+            cause_ids.push(jobs.cause_id);
             listed.push(Jobs {
                 partition: topics.partition(id.topic, id.partition),
                 offsets,
@@ -173,9 +148,17 @@ impl GroupAdmin {
                 due_ms: time(jobs.due_ms),
                 since_ms: time(jobs.since_ms),
                 member: MemberId::from_wire(&jobs.member_id),
+                cause: None,
+                parked_by: None,
             });
         });
-        visited.await?;
+        let causes = BTreeMap::from_iter(visited.await?.causes.into_iter().map(|it| (it.id, it)));
+        for (jobs, id) in listed.iter_mut().zip(cause_ids) {
+            if let Some(cause) = causes.get(&id) {
+                jobs.cause = Some(cause.text.clone());
+                jobs.parked_by = MemberId::from_wire(&cause.member_id);
+            }
+        }
         Ok(listed)
     }
 
@@ -207,108 +190,10 @@ impl GroupAdmin {
             .map(drop)
     }
 
-    /// Makes jobs due at once, whatever their delay or back-off. Parked jobs begin again with their first attempt.
-    ///
-    /// # Errors
-    /// As [`Self::list_jobs`]; [`ErrorKind::NotFound`] also for a partition that the queue does not read.
-    ///
-    /// # Cancel safety
-    /// A dropped call may have taken effect.
-    pub async fn run_jobs_now(&self, queue: &str, filter: JobFilter) -> Result<JobsChanged> {
-        self.change_jobs(control(queue, QueueAction::RunNow), filter)
-            .await
-    }
-
-    /// Finishes jobs without running them. Their records stay in the topic. A running job cannot be cancelled.
-    ///
-    /// # Errors
-    /// As [`Self::run_jobs_now`].
-    ///
-    /// # Cancel safety
-    /// A dropped call may have taken effect.
-    pub async fn cancel_jobs(&self, queue: &str, filter: JobFilter) -> Result<JobsChanged> {
-        self.change_jobs(control(queue, QueueAction::Cancel), filter)
-            .await
-    }
-
-    async fn change_jobs(
+    pub(super) async fn queue_description(
         &self,
-        mut request: v1::ControlQueueRequest,
-        filter: JobFilter,
-    ) -> Result<JobsChanged> {
-        let (described, topics) = self.queue_description(&request.group).await?;
-        let mut partitions = unmeasured(&described, &topics);
-        let offsets = match filter.0 {
-            Selection::State(state) => {
-                request.state = state.to_wire();
-                0..u64::MAX
-            }
-            Selection::Offsets(TopicPartition { topic, partition }, offsets) => {
-                partitions.retain(|it| {
-                    it.partition.topic.as_ref() == Some(&topic)
-                        && it.partition.partition == partition
-                });
-                if partitions.iter().all(|it| it.committed.is_none()) {
-                    let message = format!(
-                        "queue `{}` does not read this partition, or no worker has begun to",
-                        request.group
-                    );
-                    return Err(Error::new(Code::UnknownPartition, message).at(&topic, partition));
-                }
-                offsets
-            }
-        };
-        self.measure_ends(partitions.iter_mut().collect()).await;
-        let mut result = JobsChanged::default();
-        for partitions in partitions.chunks(SLOTS_MAX) {
-            request.bounds = bounds_of(partitions);
-            request.ends = self.checked_ends(&described, partitions).await;
-            // With the present ends, a request that is repeated takes no newer job.
-            request.ranges = Vec::from_iter(partitions.iter().map(|it| {
-                let end = it
-                    .bounds
-                    .map_or(offsets.end, |it| it.high_watermark.min(offsets.end));
-                job_range(key(&it.partition), offsets.start..end)
-            }));
-            request.ranges.retain(|it| it.start < it.end);
-            let part = self.control(request.clone()).await?;
-            result.changed += part.changed;
-            result.running += part.running;
-        }
-        match partitions.into_iter().find_map(|it| it.error) {
-            // The jobs can lie beyond the end that the coordinator knows.
-            Some(error) if result == JobsChanged::default() => Err(error),
-            _ => Ok(result),
-        }
-    }
-
-    /// S38: a change can reach jobs that no worker has reported, so it brings their fingerprints.
-    async fn checked_ends(
-        &self,
-        queue: &GroupDescription,
-        partitions: &[PartitionLag],
-    ) -> Vec<v1::PartitionEnd> {
-        let seen = BTreeMap::from_iter(
-            queue
-                .offsets
-                .iter()
-                .map(|it| (key(&it.partition), it.fingerprint())),
-        );
-        let measured = partitions.iter().filter(|it| it.bounds.is_some());
-        let checks = Vec::from_iter(measured.filter_map(|it| {
-            let id = key(&it.partition);
-            Some(check_of(id, 0, *seen.get(&id)?))
-        }));
-        let ends = poll_ends(&self.shared, &checks, env::deadline(self.leader_timeout)).await;
-        for end in &ends {
-            if let Some(offset) = end.history.and_then(|it| it.fork_offset) {
-                warn!(target: trace::GROUP, group = %queue.listing.group, partition = end.partition, offset, "a partition of the queue has lost records, and can have other jobs from this offset on");
-            }
-        }
-        ends
-    }
-
-    async fn queue_description(&self, queue: &str) -> Result<(GroupDescription, TopicsById)> {
+        queue: &str,
+    ) -> Result<(GroupDescription, TopicsById)> {
         let deadline = self.deadline();
         let response = self.ask_for_description(queue, deadline).await?;
         let topics = self.topics_by_id(deadline).await?;
@@ -329,10 +214,12 @@ impl GroupAdmin {
         Ok(JobsChanged {
             changed: response.changed,
             running: response.running,
+            delayed: 0,
         })
     }
 
-    /// Passes up to `limit` items to `visit`, page by page, and returns the last page. Each page has the call timeout.
+    /// Passes up to `limit` items to `visit`, page by page, and returns the last page with the causes of all.
+    /// Each page has the call timeout.
     pub(super) async fn visit_jobs(
         &self,
         mut request: v1::DescribeQueueRequest,
@@ -345,9 +232,10 @@ impl GroupAdmin {
                 "the coordinator's list of jobs is malformed",
             )
         };
+        let mut causes = Vec::new();
         loop {
             request.limit = u32::try_from(limit).map_or(PAGE_ITEMS, |it| it.min(PAGE_ITEMS));
-            let page = self
+            let mut page = self
                 .describe_queue(request.clone())
                 .await
                 .map_err(explain_release)?;
@@ -357,7 +245,9 @@ impl GroupAdmin {
                 visit(id.ok_or_else(malformed)?, range.start..range.end, jobs);
             }
             limit = limit.saturating_sub(page.jobs.len());
+            causes.append(&mut page.causes);
             if !page.more || limit == 0 {
+                page.causes = causes;
                 return Ok(page);
             }
             let last = page.jobs.last().and_then(|it| it.range.clone());

@@ -149,14 +149,29 @@ impl Loans {
     }
 
     /// Has the record wait for an operator. False if it is too late, and `None` below feature level 4, where none could free it.
-    pub(crate) fn park(&self, id: AssignmentId, offset: u64, was_attempted: bool) -> Option<bool> {
-        let can_park = self.with(|it| it.can_park());
-        let outcome = if was_attempted {
-            Outcome::FailedMs
-        } else {
-            Outcome::DueMs
+    pub(crate) fn park(
+        &self,
+        id: AssignmentId,
+        offset: u64,
+        was_attempted: bool,
+        cause: &str,
+    ) -> Option<bool> {
+        let outcome = match was_attempted {
+            true => Outcome::FailedMs(NEVER_MS),
+            false => Outcome::DueMs(NEVER_MS),
         };
-        can_park.then(|| self.settle(id, offset, outcome(NEVER_MS)))
+        self.update(|state, standing| {
+            let ledger = &mut state.ledger;
+            if !ledger.can_park() {
+                return None;
+            }
+            let is_parked = !standing.is_closing
+                && ledger.finish(id, offset, outcome, standing.has_lease, env::now());
+            if is_parked {
+                ledger.add_cause(cause);
+            }
+            Some(is_parked)
+        })
     }
 
     /// As [`Partitions::give_back`].

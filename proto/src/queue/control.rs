@@ -50,6 +50,14 @@ impl Queue {
                     response.changed += self.change_jobs(action, id, offsets, selects, now_ms);
                 }
             }
+            QueueAction::Schedule => {
+                self.backoff_ms = self.backoff_ms.max(now_ms);
+                for (range, due_ms) in request.ranges.iter().zip(&request.due_ms) {
+                    if let Some((id, offsets)) = offsets_of(range) {
+                        response.changed += self.schedule_parked(id, offsets, *due_ms);
+                    }
+                }
+            }
             _ => {}
         }
         response
@@ -65,6 +73,22 @@ impl Queue {
                 ..span
             },
         });
+    }
+
+    fn schedule_parked(&mut self, id: PartitionId, offsets: Range<u64>, due_ms: u64) -> u64 {
+        let Some(lane) = self.lanes.get_mut(&id) else {
+            return 0;
+        };
+        let scheduled = Span {
+            due_ms: due_ms.min(NEVER_MS - 1),
+            ..Span::default()
+        };
+        let mut changed = 0;
+        for (start, span) in lane.extract(offsets, |it| it.due_ms == NEVER_MS) {
+            changed += span.end - start;
+            self.put_back(id, start, scheduled.until(span.end));
+        }
+        changed
     }
 
     fn change_jobs(

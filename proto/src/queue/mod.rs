@@ -6,7 +6,7 @@
 //!              ^ committed offset                       ^ next                ^ end
 //!
 //!  ready <--> running --> done         running --> scheduled --> ready
-//!              ^   '----> parked --- an operator ---> ready, or cancelled
+//!              ^   '----> parked --- an operator ---> ready, scheduled or cancelled
 //!              '--> retrying
 //! ```
 //!
@@ -20,10 +20,12 @@
 //! | `span.rs`, `lane.rs`, `timers.rs` | the history of records, and the free ones of a partition |
 //! | `lending.rs` | which records a member gets |
 //! | `settling.rs` | how they come back |
+//! | `causes.rs` | why jobs were parked |
 //! | `history.rs` | what follows when a log has lost records |
 //! | `control.rs`, `report.rs` | what operators change, and what they and members see |
 //! | `state.rs` | the checkpoint |
 
+mod causes;
 mod control;
 mod history;
 mod lane;
@@ -43,6 +45,9 @@ use std::ops::Range;
 
 use crate::ids::{MemberId, PartitionId, TopicId};
 use crate::v1;
+use causes::Causes;
+#[doc(hidden)]
+pub use causes::short_cause;
 use lane::{ALL, Lane};
 pub use lending::Demand;
 pub use settling::Departure;
@@ -84,6 +89,7 @@ pub struct Queue {
     paused_since_ms: u64,
     /// It gets no loans until it can take a suspect alone.
     draining: Option<MemberId>,
+    causes: Causes,
 }
 
 /// The partition and the offsets of a range.
@@ -115,7 +121,7 @@ impl Queue {
     /// The approximate size in memory. It can differ between replicas.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.lanes.values().map(Lane::bytes).sum()
+        self.lanes.values().map(Lane::bytes).sum::<usize>() + self.causes.bytes()
     }
 
     /// Whether more than so many free spans have had an attempt.

@@ -33,6 +33,8 @@ struct Rig {
     now_ms: u64,
     retry_slots: u32,
     retries_only: bool,
+    /// Of all settlements.
+    cause: String,
 }
 
 impl Rig {
@@ -43,6 +45,7 @@ impl Rig {
             now_ms: 1,
             retry_slots: 2,
             retries_only: false,
+            cause: "it fails".to_owned(),
         };
         rig.queue.raise_to_level_4();
         rig.lend(0, 0);
@@ -100,6 +103,7 @@ impl Rig {
             end,
             grant: it.grant,
             outcome: Some(outcome),
+            cause: self.cause.clone(),
         });
         self.exchange(who, 0, settlements.collect());
     }
@@ -117,6 +121,7 @@ impl Rig {
         let request = v1::ControlQueueRequest {
             action: action.into(),
             ranges: vec![range(offsets)],
+            due_ms: vec![self.now_ms + 20],
             bounds: vec![range(self.bounds.clone())],
             ..Default::default()
         };
@@ -286,10 +291,54 @@ fn endless_retries_do_not_keep_a_suspect_from_its_last_attempt() {
     assert_eq!(rig.lend(1, 4), [1]);
 }
 
+#[test]
+fn scheduling_takes_only_parked_jobs_and_may_be_repeated() {
+    let mut rig = Rig::with(3);
+    rig.lend(0, 2);
+    rig.settle(0, 0..1, Outcome::DueMs(NEVER_MS));
+    rig.settle(0, 1..2, Outcome::FailedMs(99));
+    assert_eq!(rig.control(QueueAction::Schedule, ALL), [1, 0]);
+    assert_eq!(rig.control(QueueAction::Schedule, ALL), [0, 0]);
+    assert_eq!(rig.counts(), [1, 0, 1, 1, 0]);
+    assert_eq!(rig.lend(0, 9), [2]);
+    rig.now_ms += 20;
+    assert_eq!(rig.lend(1, 9), [0]);
+}
+
+#[test]
+fn causes_are_short_and_shared_and_the_least_recent_one_is_forgotten() {
+    let mut rig = Rig::with(1000);
+    let park = |rig: &mut Rig, cause: String| {
+        rig.cause = cause;
+        rig.lend(0, 1);
+        rig.settle(0, ALL, Outcome::FailedMs(NEVER_MS));
+    };
+    // S25: settlements below feature level 5 have no cause.
+    park(&mut rig, String::new());
+    let state = rig.queue.to_state();
+    assert!(state.causes.is_empty() && state.lanes[0].spans[0].cause_id == 0);
+    for number in 0..causes::CAUSES_MAX {
+        park(&mut rig, "€".repeat(99));
+        park(&mut rig, number.to_string());
+    }
+    assert_eq!(rig.queue.to_state().causes.len(), causes::CAUSES_MAX);
+    let page = rig.page(None);
+    assert_eq!(
+        Vec::from_iter(page.jobs.iter().map(|it| it.cause_id)),
+        [0, 1, 2]
+    );
+    let kept = v1::ParkingCause {
+        id: 1,
+        text: "€".repeat(66),
+        member_id: member(0).to_wire(),
+    };
+    assert_eq!(page.causes, [kept]);
+}
+
 proptest! {
     #[test]
     fn s33_each_job_is_counted_and_listed_once_and_survives_checkpoints_and_backups(
-        steps in proptest::collection::vec((0..16_u8, 0..3_u8, 0..30_u64, 1..7_u32), 1..60),
+        steps in proptest::collection::vec((0..17_u8, 0..3_u8, 0..30_u64, 1..7_u32), 1..60),
     ) {
         let mut rig = Rig::with(30);
         for (kind, who, at, size) in steps {
@@ -307,6 +356,7 @@ proptest! {
                     12 => _ = rig.control(QueueAction::Cancel, any),
                     13 => _ = rig.control(QueueAction::RunNow, any),
                     14 => rig.bounds = rig.bounds.start + u64::from(who)..rig.bounds.end + 3,
+                    15 => _ = rig.control(QueueAction::Schedule, any),
                     _ => rig.now_ms += at,
                 }
             }

@@ -1,6 +1,6 @@
 //! A queue as messages for members and tools.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::lane::Lane;
@@ -215,6 +215,9 @@ impl Queue {
             self.list_jobs(id, lane, &bounds, request, &mut response);
             response.bounds.push(range(id, bounds));
         }
+        let named = BTreeSet::from_iter(response.jobs.iter().map(|it| it.cause_id));
+        let causes = self.causes.0.iter().filter(|it| named.contains(&it.id));
+        response.causes = causes.cloned().collect();
         response
     }
 
@@ -320,6 +323,7 @@ impl Queue {
                     since_ms(state, &span)
                 },
                 member_id: holder.map(MemberId::to_wire).unwrap_or_default(),
+                cause_id: span.cause_id,
             })
         };
         let first_free = from.max(bounds.start);

@@ -63,7 +63,10 @@ impl Queue {
             }
             self.count(outcome, settled.end - settled.start, now_ms);
             if !matches!(outcome, Outcome::Done(_)) {
-                let span = self.after(span.until(settled.end), outcome, demand);
+                let mut span = self.after(span.until(settled.end), outcome, demand);
+                if span.due_ms == NEVER_MS {
+                    span.cause_id = self.causes.insert(member, &settlement.cause);
+                }
                 self.put_back(id, settled.start, span);
             }
         }

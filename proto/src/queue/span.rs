@@ -25,6 +25,8 @@ pub(super) struct Span {
     pub(super) run_now: bool,
     /// The member that has expired with it, and its epoch, until another one gets it.
     pub(super) lost_by: Option<(MemberId, u64)>,
+    /// Why it is parked. 0: unknown, as always below feature level 5.
+    pub(super) cause_id: u32,
 }
 
 /// What a free span waits for, besides its due time.

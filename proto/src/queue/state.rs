@@ -1,6 +1,7 @@
 //! The checkpoint of a queue. Below feature level 4 it has none of the later fields, and timers are spans (S25).
 
 use super::Queue;
+use super::causes::Causes;
 use super::lane::Lane;
 use super::span::Span;
 use super::timers::Timer;
@@ -19,6 +20,7 @@ impl Queue {
                 .map(|(id, lane)| self.lane_to_state(*id, lane))
                 .collect(),
             paused_ms: self.backoff_ms,
+            causes: self.causes.0.clone(),
             totals: self.totals,
             paused_since_ms: self.paused_since_ms,
             draining: self.draining.map(MemberId::to_wire).unwrap_or_default(),
@@ -73,6 +75,7 @@ impl Queue {
                 since_ms: span.since_ms,
                 shared_crash: span.shared_crash,
                 run_now: span.run_now,
+                cause_id: span.cause_id,
                 lost_by: span.lost_by.map(|it| it.0.to_wire()).unwrap_or_default(),
                 lost_epoch: span.lost_by.map_or(0, |it| it.1),
             }));
@@ -85,6 +88,7 @@ impl Queue {
         let mut queue = Self {
             revision: state.revision,
             backoff_ms: state.paused_ms,
+            causes: Causes(state.causes),
             totals: state.totals,
             paused_since_ms: state.paused_since_ms,
             draining: MemberId::from_wire(&state.draining),
@@ -135,6 +139,7 @@ impl Queue {
                 since_ms: one.since_ms,
                 shared_crash: one.shared_crash,
                 run_now: one.run_now,
+                cause_id: one.cause_id,
                 lost_by: MemberId::from_wire(&one.lost_by).map(|it| (it, one.lost_epoch)),
             };
             if one.holder.is_empty() {

@@ -191,6 +191,7 @@ impl Model {
             } => {
                 if let Some((who, loan)) = self.loans.iter().rev().nth(loan).cloned() {
                     let settlement = v1::Settlement {
+                        cause: String::new(),
                         topic_id: loan.topic_id,
                         partition: loan.partition,
                         start: loan.start + skip,

@@ -231,6 +231,9 @@ pub(super) fn control(request: &v1::ControlQueueRequest) -> Checked {
         v1::QueueAction::Unspecified => refuse("the action is unknown"),
         _ if v1::JobState::try_from(request.state).is_err() => refuse("the state is unknown"),
         v1::QueueAction::Restore => bounds(&request.ranges),
+        v1::QueueAction::Schedule if request.due_ms.len() != request.ranges.len() => {
+            refuse("each range needs one due time")
+        }
         _ => request
             .ranges
             .iter()

@@ -36,13 +36,17 @@ impl Inner {
         check::bounds(&request.bounds)?;
         let coordinator = self.confirmed_of(&request.group).await?;
         request.unused = coordinator.unused_offsets(&request.bounds);
-        coordinator.read(|groups| {
+        let mut response = coordinator.read(|groups| {
             groups.describe_queue(
                 &request,
                 coordinator.now_ms(),
                 coordinator.unfinished_max(groups),
             )
-        })
+        })?;
+        hide_causes(&mut response, |topic| {
+            rights.allow_topic(Operation::Read, topic)
+        });
+        Ok(response)
     }
 
     pub(super) async fn control_queue(
@@ -56,6 +60,12 @@ impl Inner {
             .require_level(features::QUEUE_CONTROL, "controlling a queue")
             .await?;
         check::control(&request)?;
+        if request.action() == v1::QueueAction::Schedule {
+            self.cluster
+                .metadata()
+                .require_level(features::PARKED_JOBS, "scheduling a parked job")
+                .await?;
+        }
         let coordinator = self.coordinator_of(&request.group, |_| true).await?;
         // A fork drops jobs with any action, and a log start with those that change jobs.
         let mut topics = topic_ids(request.ends.iter().map(|it| &it.topic_id));
@@ -117,6 +127,21 @@ impl Inner {
     }
 }
 
+/// An error can quote its record, so only the readers of a topic see why its jobs are parked.
+fn hide_causes(response: &mut v1::DescribeQueueResponse, may_read: impl Fn(TopicId) -> bool) {
+    let mut shown = BTreeSet::new();
+    for jobs in response.jobs.iter().filter(|it| it.cause_id != 0) {
+        let topic = jobs
+            .range
+            .as_ref()
+            .and_then(|it| TopicId::from_wire(&it.topic_id));
+        if topic.is_some_and(&may_read) {
+            shown.insert(jobs.cause_id);
+        }
+    }
+    response.causes.retain(|it| shown.contains(&it.id));
+}
+
 /// The topics whose jobs an exchange can lend, finish or drop. The member id proves nothing, since others can look it up.
 fn exchanged_topics(groups: &Groups, request: &v1::ExchangeRequest) -> BTreeSet<TopicId> {
     let settled = request
@@ -129,4 +154,32 @@ fn exchanged_topics(groups: &Groups, request: &v1::ExchangeRequest) -> BTreeSet<
         topics.extend(member.topics.iter().map(|it| it.topic));
     }
     topics
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cause_of_a_parked_job_needs_the_right_to_read_its_topic() {
+        let readable = TopicId::random();
+        let mut response = v1::DescribeQueueResponse::default();
+        for (id, topic) in [(1, TopicId::random()), (2, readable)] {
+            let range = Some(v1::JobRange {
+                topic_id: topic.to_wire(),
+                ..Default::default()
+            });
+            response.jobs.push(v1::Jobs {
+                range,
+                cause_id: id,
+                ..Default::default()
+            });
+            response.causes.push(v1::ParkingCause {
+                id,
+                ..Default::default()
+            });
+        }
+        hide_causes(&mut response, |topic| topic == readable);
+        assert_eq!(Vec::from_iter(response.causes.iter().map(|it| it.id)), [2]);
+    }
 }

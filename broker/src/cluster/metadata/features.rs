@@ -53,6 +53,8 @@ pub const AUTO_COMPACT: u32 = 5;
 pub const RETENTION_HOLDS: u32 = 5;
 /// From this level on, a queue knows the history of each partition.
 pub const QUEUE_HISTORIES: u32 = 5;
+/// From this level on, parked jobs have a cause, and can be scheduled again.
+pub const PARKED_JOBS: u32 = 5;
 /// From this level on, groups store tasks.
 pub const TASKS: u32 = 5;
 /// From this level on, groups store entries.

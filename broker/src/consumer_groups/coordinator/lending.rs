@@ -174,6 +174,13 @@ impl Coordinator {
                 end.history = None;
             }
         }
+        for settlement in &mut request.settlements {
+            if !settlement.cause.is_empty()
+                && self.context.metadata.view().feature_level < features::PARKED_JOBS
+            {
+                settlement.cause.clear();
+            }
+        }
         request
     }
 

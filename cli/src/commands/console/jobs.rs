@@ -1,8 +1,8 @@
 //! Lists and changes the jobs of a queue.
 
-use qute_client::group::JobFilter;
+use qute_client::group::{JobFilter, JobsChanged};
 use qute_console::{Answer, Failure};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::call::JobChoice;
 use super::{Backend, invalid};
@@ -32,14 +32,18 @@ impl Backend {
             .run_jobs_now(queue, filter(jobs)?)
             .await;
         let done = self.explained(done).await?;
-        Ok(json!({ "changed": done.changed, "running": done.running }))
+        Ok(answer(done))
     }
 
     pub(super) async fn cancel_jobs(&self, queue: &str, jobs: &JobChoice) -> Answer {
         let done = self.client.groups().cancel_jobs(queue, filter(jobs)?).await;
         let done = self.explained(done).await?;
-        Ok(json!({ "changed": done.changed, "running": done.running }))
+        Ok(answer(done))
     }
+}
+
+fn answer(done: JobsChanged) -> Value {
+    json!({ "changed": done.changed, "running": done.running, "delayed": done.delayed })
 }
 
 fn filter(jobs: &JobChoice) -> Result<JobFilter, Failure> {

@@ -67,6 +67,15 @@ pub(crate) async fn run(command: &QueueCommand, global: &Global) -> Ending {
     }
 }
 
+fn note_delayed(jobs: u64) {
+    if jobs > 0 {
+        let jobs = counted(jobs, "delayed job");
+        say(format_args!(
+            "note: this leaves {jobs} that no worker has seen yet; --state scheduled selects such jobs"
+        ));
+    }
+}
+
 impl Queue<'_> {
     async fn describe(&self) -> Result<Ending> {
         let status = Status::from(&self.client.groups().queue_status(self.name).await?);
@@ -86,6 +95,14 @@ impl Queue<'_> {
             .await?;
         let listed = Vec::from_iter(jobs.iter().take(limit).map(ListedJobs::from));
         let ending = output::print(&listed, self.output);
+        if jobs
+            .iter()
+            .any(|it| it.state == JobState::Ready && it.due_ms.is_none())
+        {
+            say(
+                "note: delayed jobs are listed as ready until a worker has seen them; `cancel --state ready` leaves them, but a range of offsets takes them",
+            );
+        }
         if jobs.len() > limit {
             say("note: there are more jobs; --limit shows more, and --state those of one state");
         }
@@ -116,19 +133,22 @@ impl Queue<'_> {
 
     /// The dry run of cancelling all jobs in a state.
     async fn count(&self, state: JobState) -> Result<Ending> {
-        let status = self.client.groups().queue_status(self.name).await?;
-        let mut total = Changed::default();
-        match state {
-            JobState::Ready => total.changed = status.ready,
-            JobState::Scheduled => total.changed = status.scheduled,
-            JobState::Retrying => total.changed = status.retrying,
-            JobState::Parked => total.changed = status.parked,
-            _ => total.running = status.running,
-        }
+        let found = self
+            .client
+            .groups()
+            .preview_cancel(self.name, state)
+            .await?;
+        let total = Changed {
+            executed: false,
+            changed: found.changed,
+            running: found.running,
+            delayed: found.delayed,
+        };
         say(format_args!(
             "nothing was changed: --execute cancels {}",
             counted(total.changed, "job")
         ));
+        note_delayed(total.delayed);
         Ok(self.print(&total))
     }
 
@@ -162,6 +182,7 @@ impl Queue<'_> {
             };
             total.changed += result.changed;
             total.running += result.running;
+            total.delayed += result.delayed;
             if result.running > 0 {
                 let place = name.map(|it| format!("{it}: ")).unwrap_or_default();
                 faults.push(format!(
@@ -173,21 +194,27 @@ impl Queue<'_> {
             }
         }
         let jobs = counted(total.changed, "job");
+        let frees_parked = matches!(selection.state, None | Some(JobState::Parked));
         match action {
             _ if total.changed == 0 && !faults.is_empty() => {}
+            Action::RunNow if selection.state == Some(JobState::Ready) => {
+                say("nothing was changed: ready jobs are due already")
+            }
+            Action::RunNow if frees_parked && total.delayed > 0 => say(format_args!(
+                "freed {jobs}, with {} scheduled for later; another run-now ends the delay",
+                total.delayed
+            )),
             Action::RunNow => say(format_args!("made {jobs} due now")),
             Action::Cancel => say(format_args!("cancelled {jobs}")),
         }
-        if let Ok(status) = groups.queue_status(self.name).await {
-            if status.paused_for.is_some() && matches!(action, Action::RunNow) {
-                say("note: the queue is paused");
-            }
-            if status.ready > 0
-                && selection.state == Some(JobState::Scheduled)
-                && matches!(action, Action::Cancel)
-            {
-                say("note: delayed jobs that no worker has seen yet count as ready, and are left");
-            }
+        if !frees_parked {
+            note_delayed(total.delayed);
+        }
+        if matches!(action, Action::RunNow)
+            && let Ok(status) = groups.queue_status(self.name).await
+            && status.paused_for.is_some()
+        {
+            say("note: the queue is paused");
         }
         let printed = self.print(&total);
         if faults.is_empty() {

@@ -136,6 +136,8 @@ pub struct ListedJobs {
     pub due_ms: Option<u64>,
     pub since_ms: Option<u64>,
     pub member: Option<String>,
+    pub cause: Option<String>,
+    pub parked_by: Option<String>,
 }
 
 impl From<&Jobs> for ListedJobs {
@@ -151,6 +153,8 @@ impl From<&Jobs> for ListedJobs {
             due_ms: it.due_ms,
             since_ms: it.since_ms,
             member: it.member.map(|member| member.to_string()),
+            cause: it.cause.clone(),
+            parked_by: it.parked_by.map(|member| member.to_string()),
         }
     }
 }
@@ -178,6 +182,10 @@ impl ListedJobs {
 
     fn note(&self) -> String {
         let time = |ms: u64| shown_time(ms - ms % 1000);
+        if let (Some(cause), Some(worker), Some(ms)) = (&self.cause, &self.parked_by, self.since_ms)
+        {
+            return format!("by {} since {}: {cause}", shortened(worker), time(ms));
+        }
         match (&self.member, self.due_ms, self.since_ms) {
             (Some(member), _, Some(ms)) => format!("on {} since {}", shortened(member), time(ms)),
             (Some(member), ..) => format!("on {}", shortened(member)),
@@ -219,6 +227,7 @@ pub(super) struct Changed {
     pub executed: bool,
     pub changed: u64,
     pub running: u64,
+    pub delayed: u64,
 }
 
 impl Report for Changed {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use qute_proto::ids::{PartitionId, TopicId};
-use qute_proto::queue::SLOTS_MAX;
+use qute_proto::queue::{SLOTS_MAX, short_cause};
 use qute_proto::v1::{self, settlement::Outcome};
 use tokio::time::Instant;
 
@@ -18,6 +18,8 @@ use crate::partitions::{AssignmentId, Claim, Standing};
 /// After a response, settlements wait so long for the other records. Otherwise the first quick job would get an exchange of
 /// its own.
 const LINGER: Duration = Duration::from_millis(1);
+/// More causes in one exchange could exceed the size of a request.
+const CAUSES_MAX: usize = 64;
 
 impl Ledger {
     pub(crate) fn follow(&mut self, standing: Standing) {
@@ -135,15 +137,25 @@ impl Ledger {
         self.is_rejoining || !self.settlements.is_empty()
     }
 
+    /// Gives the newest settlement its cause.
+    pub(crate) fn add_cause(&mut self, cause: &str) {
+        let number = self.settled();
+        self.causes.insert(number, short_cause(cause).to_owned());
+    }
+
     /// The oldest settlements, with neighbours joined. Also returns what `confirmed` is once they are stored.
     pub(crate) fn next_settlements(&self) -> (Vec<v1::Settlement>, u64) {
         let most = if self.is_rejoining { 0 } else { SLOTS_MAX };
-        let mut taken = Vec::from_iter(self.settlements.iter().take(most).cloned());
+        let first = self.confirmed + 1;
+        let surplus = self.causes.range(first..).nth(CAUSES_MAX);
+        let numbers = first..surplus.map_or(u64::MAX, |(number, _)| *number);
+        let causes = numbers.map(|number| self.causes.get(&number));
+        let mut taken = Vec::from_iter(self.settlements.iter().take(most).cloned().zip(causes));
         let confirmed = self.confirmed + taken.len() as u64;
-        taken.sort_unstable_by_key(|(id, _, offsets, _)| (*id, offsets.start));
-        taken.dedup_by(|next, last| {
-            let joins =
-                (last.0, last.1, last.2.end, last.3) == (next.0, next.1, next.2.start, next.3);
+        taken.sort_unstable_by_key(|((id, _, offsets, _), _)| (*id, offsets.start));
+        taken.dedup_by(|(next, next_cause), (last, last_cause)| {
+            let joins = next_cause == last_cause
+                && (last.0, last.1, last.2.end, last.3) == (next.0, next.1, next.2.start, next.3);
             if joins {
                 last.2.end = next.2.end;
             }
@@ -151,13 +163,14 @@ impl Ledger {
         });
         let settlements = taken
             .into_iter()
-            .map(|(id, grant, offsets, outcome)| v1::Settlement {
+            .map(|((id, grant, offsets, outcome), cause)| v1::Settlement {
                 topic_id: id.topic.to_wire(),
                 partition: id.partition,
                 start: offsets.start,
                 end: offsets.end,
                 grant,
                 outcome: Some(outcome),
+                cause: cause.cloned().unwrap_or_default(),
             });
         (settlements.collect(), confirmed)
     }
@@ -176,6 +189,7 @@ impl Ledger {
         self.settlements
             .drain(..(self.confirmed..confirmed).count());
         (self.confirmed, self.news.for_watchers) = (self.confirmed.max(confirmed), true);
+        self.causes.retain(|number, _| *number > confirmed);
         let coordinator = Coordinator {
             epoch: response.coordinator_epoch,
             incarnation: response.coordinator_incarnation,

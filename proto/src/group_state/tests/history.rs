@@ -23,6 +23,7 @@ struct Rig {
 
 fn settlement(loan: &v1::Loan, outcome: Outcome) -> v1::Settlement {
     v1::Settlement {
+        cause: String::new(),
         topic_id: loan.topic_id.clone(),
         partition: 0,
         start: loan.start,

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use parking_lot::Mutex;
-use qute_client::group::JobFilter;
+use qute_client::group::{JobFilter, JobState};
 use qute_client::{
     Client, ConsumedRecord, Failure, HandlerError, ProducerConfig, Record, RunPolicy, TopicSpec,
 };
@@ -299,6 +299,11 @@ impl Run {
                 1 => {
                     insist(async || groups.pause_queue(JOBS).await).await;
                     sleep(up_to(3000)).await;
+                    // No worker has seen the delayed jobs of the pause, and none of them may begin early.
+                    for state in [JobState::Ready, JobState::Retrying] {
+                        insist(async || groups.run_jobs_now(JOBS, JobFilter::state(state)).await)
+                            .await;
+                    }
                     insist(async || groups.resume_queue(JOBS).await).await;
                 }
                 2 => {

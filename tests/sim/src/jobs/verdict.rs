@@ -66,6 +66,10 @@ impl Run {
         let partitions = self.client.describe_topic(JOBS).await?.partitions;
         let mut listed = BTreeMap::new();
         for jobs in groups.list_jobs(JOBS, None, None, JOB_COUNT).await? {
+            ensure!(
+                jobs.cause.is_some() == (jobs.state == JobState::Parked),
+                "exactly the parked jobs have a cause, but not in {jobs:?}"
+            );
             // Those that always fail change between the two.
             let state = if jobs.state == JobState::Running {
                 JobState::Retrying

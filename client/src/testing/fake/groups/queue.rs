@@ -26,6 +26,10 @@ impl Endpoint {
             let level_5 = state.groups.has_histories;
             if !level_5 {
                 proposed.ends.iter_mut().for_each(|it| it.history = None);
+                proposed
+                    .settlements
+                    .iter_mut()
+                    .for_each(|it| it.cause.clear());
             }
             let before = state.groups.groups.get(&request.group);
             let (dropped, checks) = before
@@ -70,6 +74,12 @@ impl Endpoint {
             ..Default::default()
         };
         let done = |state: &mut State| {
+            if request.action() == v1::QueueAction::Schedule && !state.groups.has_histories {
+                return Err(v1::Error::new(
+                    v1::ErrorCode::InvalidArgument,
+                    "the action is unknown",
+                ));
+            }
             let reply = state.reply_to(Command::ControlJobs(ControlJobs {
                 request: Some(request.clone()),
                 now_ms: env::unix_ms(),
