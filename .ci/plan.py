@@ -12,8 +12,9 @@ ROOT = Path(__file__).resolve().parent.parent
 PROGRAMS = ("qute-broker-daemon", "qute-cli")
 MANUAL = (":(glob)*.md", "docs")
 FLIGHTS = "tests/data/flights.tsv.xz"
+PYTHON_SUITES = ("tests/deploy", "tests/frameworks", "tests/kafka", "tests/python", "client/python/tests")
 # What no Rust code reads, except for tests that .ci/run has too.
-NOT_RUST = (*MANUAL, ".ci/*.py", ".ci/run", "tests/deploy", "tests/kafka", "tests/python", "client/python/tests")
+NOT_RUST = (*MANUAL, ".ci/*.py", ".ci/run", *PYTHON_SUITES)
 RUST = Inputs((".",), without=NOT_RUST)
 SIMULATION = Inputs((".ci/parts/seeds",), ("qute-sim",), without=("tests/sim/faults",))
 CONSOLE = Inputs(("tests/console", "cli/console/web", "tests/data"), PROGRAMS)
@@ -52,7 +53,7 @@ def suite(name: str, command: str, inputs: Inputs, *needs: Part) -> Part:
 
 def release() -> list[Part]:
     kafka = Inputs(("tests/kafka", "tests/data"), PROGRAMS)
-    python = also(kafka, "client/python", "deploy", "examples/python-jobs", "docs/PYTHON.md")
+    python = also(kafka, "client/python", "deploy", "examples/python-jobs", "docs/PYTHON.md", "docs/PYTHON-JOBS.md")
     # pip installs the last commit, so a pass says nothing about uncommitted changes.
     installed = ".cargo Cargo.toml Cargo.lock rust-toolchain.toml client proto"
     committed = replace(python, probe=f"git diff HEAD -- {installed}; git status --porcelain -- {installed}")
@@ -95,6 +96,12 @@ def release() -> list[Part]:
             for it in ("3.10", "3.14")
         ),
         suite("wheel/git", "client/python/tests/as-user git -k 'test_flights or test_package'", committed),
+        suite(
+            "frameworks",
+            'TEST_QUTE_WHEEL=$(echo "$TARGET_DIR"/packages/*.whl) tests/frameworks/run',
+            also(python, "tests/frameworks"),
+            PACKAGES,
+        ),
         Part("mixed/test", "tests/mixed-releases", RUST, (previous,)),
     ]
 

@@ -18,6 +18,9 @@ NOT_RUN_HERE = {
     "KAFKA#The way back": "needs Kafka; tests/kafka/programs/run runs this block",
     "PROTOCOL#Python": "needs PyPI; tests/python/run takes the same steps",
     "PYTHON#Install": "takes minutes; .ci/release installs the wheel, and from the source",
+    "PYTHON-JOBS#Django": "needs PyPI; tests/frameworks/run runs these blocks",
+    "PYTHON-JOBS#FastAPI": "needs PyPI; tests/frameworks/run runs these blocks",
+    "PYTHON-JOBS#Flask": "needs PyPI; tests/frameworks/run runs these blocks",
     "RELIABILITY#Commands": "takes hours; .ci/soak",
     "SIMULATION#Simulation tests for your handlers": "cargo's commands: the example's own tests run both variants",
 }

@@ -15,10 +15,11 @@ POSTGRES_PORT = 27432
 
 class Postgres:
     def __init__(self, cluster: Cluster, data: str) -> None:
+        self.host = cluster.hosts[0]
         self._cluster = cluster
         self._data = data
         self._programs = max(Path("/usr/lib/postgresql").glob("*/bin/initdb")).parent
-        self._address = ["-h", cluster.hosts[0], "-p", str(POSTGRES_PORT)]
+        self._address = ["-h", self.host, "-p", str(POSTGRES_PORT)]
         self._server: Process | None = None
         self._owner = []
         if os.geteuid() == 0:

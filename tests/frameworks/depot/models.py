@@ -1,0 +1,11 @@
+from django.db import models
+
+
+class Order(models.Model):
+    number = models.IntegerField(primary_key=True)
+
+
+class Shipment(models.Model):
+    """A repeated job makes a second row."""
+
+    number = models.IntegerField()
