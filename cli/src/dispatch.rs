@@ -37,10 +37,10 @@ pub(crate) fn log_filter(command: &Command) -> Option<&'static str> {
         Command::Agent(_) => "warn",
         Command::Kafka(_) => "warn,qute_kafka=info",
         Command::Table(_) | Command::Topic(Topic::Compact(_)) => "off,qute_client::table=warn",
-        Command::Archive(_)
-        | Command::Failover(_)
-        | Command::Partition(Partition::Recreate(_))
-        | Command::Queue(_) => "off",
+        Command::Archive(_) | Command::Failover(_) | Command::Partition(Partition::Recreate(_)) => {
+            "off"
+        }
+        Command::Queue(_) => "off,qute_client::produce::delay=warn",
         // All else that the client has to say it says in its errors.
         _ => {
             "off,qute_client::produce::delay=warn,qute_client::fetch::order=warn,qute_archive::history=warn"

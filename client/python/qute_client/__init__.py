@@ -43,6 +43,7 @@ from ._errors import (
 )
 from ._native import DeadLetter, Record
 from ._outgoing import NewRecord
+from ._queues import JobFilter, Jobs, JobsChanged, JobState, QueueStatus
 from ._record import Batch
 from ._results import Partition, RunReport, Topic, Written
 
@@ -66,6 +67,10 @@ __all__ = [
     "Headers",
     "Internal",
     "Invalid",
+    "JobFilter",
+    "JobState",
+    "Jobs",
+    "JobsChanged",
     "MaybeWritten",
     "NewRecord",
     "NotEmpty",
@@ -74,6 +79,7 @@ __all__ = [
     "OutOfRange",
     "Partition",
     "Position",
+    "QueueStatus",
     "QuteError",
     "Record",
     "Recreated",

@@ -7,11 +7,13 @@ from datetime import datetime
 from threading import get_ident
 from typing import TYPE_CHECKING
 
+from . import _queues
 from ._arguments import Data, Duration, Headers, count, seconds
 from ._base import BaseClient, preserving
 from ._consumer import Consumer
 from ._native import check_topic
 from ._outgoing import UNSET, NewRecord, extras, json_value
+from ._queues import JobFilter, Jobs, JobsChanged, JobState, QueueStatus
 from ._results import Topic, Written, topic_of
 from ._settings import topic_config
 from ._unflushed import latest
@@ -146,6 +148,41 @@ class Client(BaseClient[Consumer]):
     def delete_topic(self, name: str) -> None:
         """Delete a topic with all its records, or raise `NotFound`."""
         finish(self._native.delete_topic(check_topic("name", name)))
+
+    def queue_status(self, queue: str) -> QueueStatus:
+        """Count a queue's jobs. Like the other calls for queues, it raises `NotFound` until a worker has joined."""
+        return _queues.status_of(finish(_queues.named(self._native, queue).status()))
+
+    def list_jobs(self, queue: str, *, state: JobState | None = None, limit: int | None = None) -> list[Jobs]:
+        """Return the unfinished jobs by partition and offset: all of them, or the first `limit` items."""
+        return [_queues.jobs_of(it) for it in finish(_queues.listing(self._native, queue, state, limit))]
+
+    def cancel_jobs(self, queue: str, jobs: JobFilter) -> JobsChanged:
+        """Finish jobs without running them. Running ones are left alone.
+
+        Args:
+            queue: The name of the queue.
+            jobs: A state such as "scheduled", an item of `list_jobs`, `(topic, written)` with the result of `send`,
+                or `(topic, partition, offset)`.
+        """
+        call = _queues.named(self._native, queue).change(_queues.selection(jobs), cancels=True)
+        return JobsChanged(*finish(call))
+
+    def run_jobs_now(self, queue: str, jobs: JobFilter) -> JobsChanged:
+        """End the delay or back-off of jobs, which are selected as in `cancel_jobs`.
+
+        A parked job begins again with its first attempt. If it is not due, it becomes scheduled.
+        """
+        call = _queues.named(self._native, queue).change(_queues.selection(jobs), cancels=False)
+        return JobsChanged(*finish(call))
+
+    def pause_queue(self, queue: str) -> None:
+        """Start no more jobs until `resume_queue`. Running jobs and producers go on."""
+        finish(_queues.named(self._native, queue).set_paused(True))
+
+    def resume_queue(self, queue: str) -> None:
+        """End a pause."""
+        finish(_queues.named(self._native, queue).set_paused(False))
 
     def close(self, timeout: Duration = 10) -> None:
         """Deliver what is enqueued, or raise `Undelivered`, and close all consumers. Later calls raise `Closed`."""

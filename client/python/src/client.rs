@@ -13,6 +13,7 @@ use crate::consumer::Consumer;
 use crate::error::{Error, Result};
 use crate::flushes::Flushes;
 use crate::outgoing::{self, Extras, LastTopic};
+use crate::queues::Queue;
 use crate::settings::{ClientSettings, ConsumerSettings, Seconds};
 
 #[pyclass(frozen, module = "qute_client._native")]
@@ -194,6 +195,13 @@ impl Client {
 
     fn delete_topic(&self, name: String) -> Result<Call> {
         self.spawn(|it| async move { Ok(it.client.delete_topic(&name).await?) })
+    }
+
+    fn queue(&self, name: &str) -> Queue {
+        Queue {
+            connector: Arc::clone(&self.connector),
+            name: name.into(),
+        }
     }
 
     fn consumer(&self, settings: ConsumerSettings) -> Consumer {

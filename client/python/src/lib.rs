@@ -22,6 +22,7 @@
 //! | `flushes.rs` | the failures that a flush or a close has taken from other callers |
 //! | `reader.rs` | opening and polling a consumer |
 //! | `run.rs`, `jobs.rs` | a run, and the records on their way to its handlers |
+//! | `queues.rs` | the status and the control of a queue's jobs |
 //! | `testing.rs` | the cluster in memory |
 //!
 //! Invariants:
@@ -43,6 +44,7 @@ mod jobs;
 mod log;
 mod outgoing;
 mod process;
+mod queues;
 mod reader;
 mod record;
 mod run;
@@ -72,6 +74,7 @@ mod _native {
         log::{close_log, log_debug, log_warning, poll_log},
         outgoing::{check_group, check_topic, to_bytes},
         process::{forks, shut_down},
+        queues::Queue,
         record::{DeadLetter, Record},
         run::Run,
         testing::Cluster,

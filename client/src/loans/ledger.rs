@@ -140,6 +140,8 @@ pub(crate) struct Ledger {
     share: RetryShare,
     /// Those that are not confirmed, the oldest first: the partition, the grant and the offsets.
     settlements: Vec<(PartitionId, u64, Range<u64>, Outcome)>,
+    /// Of those that park a record, by the value that `confirmed` has once they are stored.
+    causes: BTreeMap<u64, String>,
     /// Counts the settlements that are stored or lost.
     pub(crate) confirmed: u64,
     /// Acknowledgements were lost, and the program has not gone on since.

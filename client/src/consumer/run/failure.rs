@@ -26,6 +26,7 @@ impl Run {
             return self.park(
                 &delivery,
                 attempts == delivery.attempt,
+                cause.message().to_owned(),
                 failed(&delivery, cause.into(), attempts),
             );
         };
@@ -104,7 +105,12 @@ impl Run {
             return self.schedule.done(job, now);
         };
         let Some(to) = &self.dead_letters else {
-            self.park(delivery, true, failed(delivery, error, attempts));
+            self.park(
+                delivery,
+                true,
+                error.to_string(),
+                failed(delivery, error, attempts),
+            );
             return self.schedule.done(job, now);
         };
         warn_of_letter(delivery, attempts, &error);
@@ -143,6 +149,7 @@ impl Run {
             self.park(
                 delivery,
                 job.attempts.count > 0,
+                format!("its dead letter was not stored: {}", error.cause()),
                 not_set_aside(error.into(), delivery),
             );
         }
@@ -150,10 +157,10 @@ impl Run {
     }
 
     /// The record can be neither done nor a dead letter. In a queue, it takes no further worker.
-    fn park(&mut self, delivery: &Delivery, was_attempted: bool, error: Error) {
+    fn park(&mut self, delivery: &Delivery, was_attempted: bool, cause: String, error: Error) {
         let is_parked = delivery
             .loan()
-            .and_then(|(loans, id)| loans.park(id, delivery.offset, was_attempted));
+            .and_then(|(loans, id)| loans.park(id, delivery.offset, was_attempted, &cause));
         if is_parked == Some(true) {
             qute_env::reached("queue.job_parked");
             self.report.parked += 1;

@@ -16,8 +16,9 @@ function nameOf({ topic, partition, offset, jobs }: Jobs): string {
   return `${topic ?? "(deleted)"}/${partition}@${offset}${jobs > 1 ? `-${offset + jobs - 1}` : ""}`;
 }
 
-function when({ member, due_ms, since_ms }: Jobs): string {
+function when({ member, parked_by, due_ms, since_ms }: Jobs): string {
   const since = since_ms === null ? "" : `since ${time(since_ms)}`;
+  if (parked_by) return `by ${parked_by.slice(0, 8)} ${since}`;
   return member ? `on ${member.slice(0, 8)} ${since}` : due_ms === null ? since : `due ${time(due_ms)}`;
 }
 
@@ -30,6 +31,7 @@ const COLUMNS: Column<Jobs>[] = [
   { title: "State", sort: (it) => it.state, cell: (it) => <Badge state={it.state} /> },
   numbers("Attempts", (it) => it.attempts),
   numbers("Crashes", (it) => it.crashes),
+  { title: "Cause", class: "prose", sort: (it) => it.cause, cell: (it) => it.cause },
   {
     title: "Time",
     class: "tight",
@@ -57,12 +59,19 @@ function Changing({
 }: Props & Action & { onClose: (result?: VNode) => void }): VNode {
   const [name, setName] = useState("name" in choice ? choice.name : "");
   const [confirm, setConfirm] = useState("");
-  const changing = useChange(cancels ? "cancel_jobs" : "run_jobs_now", ({ changed, running }) =>
+  const freesParked = !cancels && ("name" in choice || choice.state === "parked");
+  const changing = useChange(cancels ? "cancel_jobs" : "run_jobs_now", ({ changed, running, delayed }) =>
     onClose(
       <p class={changed > 0 && running === 0 ? "note ok" : "note"} role="status">
-        {cancels ? `Cancelled ${counted(changed, "job")}.` : `Made ${counted(changed, "job")} due now.`}
+        {cancels
+          ? `Cancelled ${counted(changed, "job")}.`
+          : `Made ${counted(freesParked ? Math.max(0, changed - delayed) : changed, "job")} due now.`}
         {running > 0 && ` Left ${counted(running, "running job")} alone.`}
-        {changed + running === 0 && " There is no such unfinished job."}
+        {delayed > 0 &&
+          (freesParked
+            ? ` Scheduled ${counted(delayed, "job")} for later.`
+            : ` Left ${counted(delayed, "delayed job")} alone.`)}
+        {changed + running + delayed === 0 && " There is no such unfinished job."}
       </p>,
     ),
   );
@@ -81,6 +90,10 @@ function Changing({
       {"state" in choice ? (
         <p>
           This takes all {choice.state} jobs, at present {count(queue[choice.state])}.
+          {choice.state === "ready" &&
+            " That count includes delayed jobs that no worker has seen yet, which are left alone."}
+          {choice.state === "scheduled" &&
+            " It also takes delayed jobs that count as ready because no worker has seen them."}
         </p>
       ) : (
         <Field label="Job, or range of jobs" value={name} onInput={setName} />
@@ -88,7 +101,8 @@ function Changing({
       <p>
         {cancels
           ? "Cancelled jobs never run, and their records stay in the topic. Running jobs are left alone."
-          : "They are due at once. Parked jobs begin again with their first attempt."}
+          : "They are due at once. Parked jobs begin again with their first attempt, and keep a delay."}
+        {"name" in choice && " A job that is listed as ready may be a delayed one that no worker has seen yet."}
         {!cancels && queue.paused && " None starts until the queue is resumed."}
       </p>
       {needsName && <Confirmation name={group} value={confirm} onInput={setConfirm} />}
@@ -104,7 +118,9 @@ export function JobList({ group, queue, isReadOnly }: Props & { isReadOnly: bool
   const watched = useWatch("jobs", { group, state: state ?? null });
   const buttons = (choice: JobChoice, run: string, cancel: string): VNode => (
     <>
-      <button onClick={() => setAction({ cancels: false, choice })}>{run}</button>{" "}
+      {("name" in choice || choice.state !== "ready") && (
+        <button onClick={() => setAction({ cancels: false, choice })}>{run}</button>
+      )}{" "}
       <button onClick={() => setAction({ cancels: true, choice })}>{cancel}</button>
     </>
   );
