@@ -77,6 +77,12 @@ def wrap(handler: Callable[[Record], object], around: Around | None) -> Callable
     return wrapped
 
 
+def log_failure(record: Record, verdict: Verdict, error: BaseException) -> None:
+    level = logging.WARNING if verdict.pause is None else logging.INFO
+    place = record.attempt, record.topic, record.partition, record.offset
+    emit(logger, level, "attempt %d at %s/%d offset %d has failed", *place, exc_info=error)
+
+
 class Outcomes:
     """Settles the jobs of a run."""
 
@@ -123,10 +129,8 @@ class Outcomes:
         if isinstance(error, Unusable):
             self.refuse_handler(job, str(error))
             return
-        record, verdict = job.record, Verdict.of(error)
-        level = logging.WARNING if verdict.pause is None else logging.INFO
-        place = record.attempt, record.topic, record.partition, record.offset
-        emit(logger, level, "attempt %d at %s/%d offset %d has failed", *place, exc_info=error)
+        verdict = Verdict.of(error)
+        log_failure(job.record, verdict, error)
         for leaf in leaves(error):
             if isinstance(leaf, SystemExit | KeyboardInterrupt):
                 self._stop(leaf)

@@ -6,19 +6,28 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from types import FrameType
+from typing import Protocol
 
-from ._native import Run, log_warning
+from ._native import log_warning
 
 SIGNALS = signal.SIGINT, signal.SIGTERM
 
+
+class Stoppable(Protocol):
+    """A run, or what stands for one in the worker program."""
+
+    def stop(self) -> None: ...
+    def abort(self) -> None: ...
+
+
 # The runs, and whether each has had a signal. Only the main thread changes this.
-_runs: dict[Run, bool] = {}
+_runs: dict[Stoppable, bool] = {}
 # The signal masks of the threads that are forking.
 _masks: dict[int, set[int]] = {}
 
 
 @contextmanager
-def stopping(run: Run) -> Iterator[None]:
+def stopping(run: Stoppable) -> Iterator[None]:
     """Have signals stop the run. Runs may overlap in any order."""
     if threading.current_thread() is not threading.main_thread():
         yield

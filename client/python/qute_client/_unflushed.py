@@ -49,6 +49,8 @@ latest: ContextVar[Caller] = ContextVar("caller", default=NOBODY)
 # The clients to which the running handler has enqueued without a flush.
 of_handler: ContextVar[dict[Client, "Callers"]] = ContextVar("unflushed")
 
+# The open clients that were used without a job's context, which the threads that a handler starts do not inherit.
+_outside_jobs: WeakValueDictionary[int, "Callers"] = WeakValueDictionary()
 _callers: WeakKeyDictionary[object, Caller] = WeakKeyDictionary()
 _loops: WeakValueDictionary[int, asyncio.AbstractEventLoop] = WeakValueDictionary()
 
@@ -85,8 +87,9 @@ def begin_job() -> None:
 
 
 def flushes() -> Iterator[Call[tuple[()]]]:
-    """Flush what the running handler has left. Finish each call before taking the next."""
-    for callers in list(of_handler.get().values()):
+    """Flush what the running handler may have left. Finish each call before taking the next."""
+    outside = [callers for it in _outside_jobs.valuerefs() if (callers := it())]
+    for callers in {*of_handler.get().values(), *outside}:
         with callers.flushing() as call:
             if call:
                 yield call
@@ -133,6 +136,8 @@ class Callers:
             self._unflushed.setdefault(failures, 0)
             self._unflushed[failures] += 1
         of_handler.get({})[self._client] = self
+        if of_handler.get(None) is None:
+            _outside_jobs[id(self)] = self
         caller.rounds = this_round, *caller.rounds[: ROUNDS_MAX - 1]
         latest.set(caller)
 
@@ -154,6 +159,7 @@ class Callers:
     @contextmanager
     def closing(self) -> Iterator[Call[tuple[()]] | None]:
         """Give a call to finish after a close, which raises what another flush has taken from the caller."""
+        _outside_jobs.pop(id(self), None)
         caller, failures = _current(), self._note_failures()
         counts = self._counts.setdefault(caller, Counts(failures))
         with self._reporting(counts, failures, None):

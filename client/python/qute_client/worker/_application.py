@@ -1,0 +1,78 @@
+"""What the main process and its children both do: import the names of the command line, log, and make the consumer."""
+
+import importlib
+import logging
+from operator import attrgetter
+from typing import Any
+
+from .._base import BaseClient, ConsumerT
+from ._options import Options
+
+LOG_FORMAT = "%(asctime)s %(levelname)s [%(process)d] %(name)s: %(message)s"
+
+logger = logging.getLogger("qute_client.worker")
+
+
+class Failed(Exception):
+    """The worker cannot go on."""
+
+    def __init__(self, reason: str, status: int = 1) -> None:
+        super().__init__(reason)
+        self.status = status
+
+    @staticmethod
+    def of(error: Exception) -> "Failed":
+        if isinstance(error, Failed):
+            return error
+        # That is how the package refuses arguments.
+        return Failed(str(error), 2 if isinstance(error, TypeError | ValueError) else 1)
+
+
+def load(reference: str) -> Any:
+    name, attributes = reference.split(":")
+    try:
+        module = importlib.import_module(name)
+    except Exception as error:
+        if isinstance(error, ModuleNotFoundError) and f"{name}.".startswith(f"{error.name}."):
+            raise Failed(f"cannot find {reference}: {error}", 2) from None
+        logger.exception("the import of %s has failed", name)
+        raise Failed(f"cannot import {reference}: {error!r}") from None
+    try:
+        return attrgetter(attributes)(module)
+    except AttributeError as error:
+        raise Failed(f"cannot find {reference}: {error}", 2) from None
+
+
+def set_up(options: Options) -> None:
+    if options.setup:
+        function = load(options.setup)
+        try:
+            function()
+        except Exception as error:
+            logger.exception("the setup has failed")
+            raise Failed(f"{options.setup} has raised {error!r}") from None
+
+
+def configure_logging(options: Options) -> None:
+    """Call this after the application's imports, so that its own configuration wins."""
+    logging.basicConfig(level=options.log_level.upper(), format=LOG_FORMAT)
+    # By default, `dictConfig` disables all loggers that exist, and the application had no way to come first.
+    for name, it in list(logging.root.manager.loggerDict.items()):
+        if name.partition(".")[0] == "qute_client" and isinstance(it, logging.Logger):
+            it.disabled = False
+
+
+def consumer_of(client: BaseClient[ConsumerT], options: Options) -> ConsumerT:
+    return client.consumer(
+        options.topic,
+        queue=options.queue,
+        group=options.group,
+        slots=options.slots,
+        session_timeout=options.session_timeout,
+        periodic=options.periodic and load(options.periodic),
+    )
+
+
+def announce(options: Options) -> None:
+    source = f"group {options.group}" if options.group else f"queue {options.queue}"
+    logger.info("%s is ready for the %s, %d at a time", options.handler, source, options.threads or options.processes)

@@ -1,0 +1,118 @@
+"""The command line of the worker."""
+
+import argparse
+import os
+import re
+from collections.abc import Sequence
+from typing import Any, TypeAlias
+
+from .._native import SLOTS_MAX, VERSION
+
+Options: TypeAlias = argparse.Namespace
+
+# A container may see all cores of a large host, and have memory for few processes.
+DEFAULT_PROCESSES_MAX = 8
+BACKOFF_FIRST_S = 0.1
+UNITS_S = {"ms": 0.001, "": 1, "s": 1, "m": 60, "h": 3600, "d": 86400}
+
+
+def parse(argv: Sequence[str] | None, prog: str) -> Options:
+    parser = argparse.ArgumentParser(
+        prog,
+        usage="%(prog)s MODULE:FUNCTION --topic TOPIC [options]",
+        description="Call a Python function for each job, with retries and dead letters.",
+        epilog="A TIME is seconds, or has a unit: 500ms, 30s, 5m, 1h, 2d. Credentials come from QUTE_CLIENT_*.",
+        allow_abbrev=False,
+    )
+    _declare(parser)
+    options = parser.parse_args(argv)
+    if options.group is not None:
+        if not options.dead_letters:
+            parser.error("--group needs --dead-letters, because a group cannot park a record that is given up")
+        if options.threads:
+            parser.error("--group needs --processes, because a group would repeat a crashing record for ever")
+    elif options.queue is None:
+        if len(options.topic) > 1:
+            parser.error("several topics need --queue or --group")
+        options.queue = options.topic[0]
+    if options.threads and options.jobs_per_process:
+        parser.error("--jobs-per-process cannot be combined with --threads")
+    if not options.threads and not options.processes:
+        options.processes = min(len(os.sched_getaffinity(0)), DEFAULT_PROCESSES_MAX)
+    if (options.threads or options.processes) > SLOTS_MAX:
+        parser.error(f"a worker runs {SLOTS_MAX} jobs at a time at most")
+    return options
+
+
+def _declare(parser: argparse.ArgumentParser) -> None:
+    kinds: dict[str, Any] = {"N": _count, "TIME": _seconds, "MODULE:NAME": _reference, "FILE": os.path.abspath}
+
+    def add(group: Any, flags: str, value: str, text: str, **more: Any) -> None:
+        text += " [default: %(default)s]" if "default" in more else ""
+        group.add_argument(*flags.split(), metavar=value, type=kinds.get(value), help=text, **more)
+
+    parser.add_argument("handler", metavar="MODULE:FUNCTION", type=_reference, help="takes a Record; may be async")
+    parser.add_argument("-V", "--version", action="version", version=f"qute-worker {VERSION}")
+
+    group = parser.add_argument_group("jobs")
+    add(group, "-b --bootstrap", "HOST:PORT,..", "brokers [default: $QUTE_BOOTSTRAP, or 127.0.0.1:7700]")
+    add(group, "-t --topic", "TOPIC", "the topic of the jobs; may be repeated", action="append", required=True)
+    either = group.add_mutually_exclusive_group()
+    add(either, "-q --queue", "QUEUE", "the queue to join [default: the topic's name]")
+    add(either, "-g --group", "GROUP", "join a consumer group instead, which keeps the order of each key")
+    add(group, "--slots", "N", "how many jobs to hold, with those that wait [default: as many as can run]")
+    add(group, "--rate-limit", "RATE", "how many jobs this worker may start, such as 10/s")
+    add(group, "--periodic", "MODULE:NAME", "a list of qute_client.Periodic")
+
+    group = parser.add_argument_group("handlers")
+    either = group.add_mutually_exclusive_group()
+    add(either, "--processes", "N", f"each runs one job at a time [default: the cores, up to {DEFAULT_PROCESSES_MAX}]")
+    add(either, "--threads", "N", "use threads of one process instead; for an async handler, tasks")
+    add(group, "--jobs-per-process", "N", "replace a process after so many jobs")
+    add(group, "--setup", "MODULE:NAME", "a function that every process calls first, also the main one")
+    add(group, "--around", "MODULE:NAME", "a function that takes a job, and returns a context manager for it")
+
+    group = parser.add_argument_group("failures")
+    add(group, "--dead-letters", "TOPIC", "where jobs go that are given up; without it, they are parked")
+    add(group, "--attempts-max", "N", "give up a job after so many attempts")
+    add(group, "--retry-for", "TIME", "give up a job that has failed for so long [default: 1h]")
+    add(group, "--backoff-max", "TIME", "the longest pause between two attempts", default="10s")
+    add(group, "--attempt-timeout", "TIME", "how long one attempt may take [default: 5m]")
+    add(group, "--crashes-max", "N", "give up a job after so many workers have died with it [default: 3]")
+    add(group, "--session-timeout", "TIME", "how long the jobs of a silent worker wait for it [default: 10s]")
+
+    group = parser.add_argument_group("operation")
+    add(group, "--start-timeout", "TIME", "how long a process may take to import the handler", default="2m")
+    add(group, "--stop-timeout", "TIME", "how long running jobs may go on after SIGTERM", default="25s")
+    add(group, "--liveness-file", "FILE", "touch this file every second while the worker works")
+    levels = ["debug", "info", "warning", "error"]
+    add(group, "--log-level", "LEVEL", "one of %(choices)s", choices=levels, default="info")
+
+
+def run_settings(options: Options) -> dict[str, Any]:
+    """The arguments of `Consumer.run`."""
+    same = "dead_letters", "attempts_max", "retry_for", "attempt_timeout", "stop_timeout", "crashes_max", "rate_limit"
+    return {name: getattr(options, name) for name in same} | {
+        "concurrency": options.threads or options.processes,
+        "backoff": (min(BACKOFF_FIRST_S, options.backoff_max), options.backoff_max),
+        "order_by": None,
+        "keep_going": options.group is None,
+    }
+
+
+def _count(text: str) -> int:
+    if not text.isdecimal() or not int(text):
+        raise argparse.ArgumentTypeError(f"{text!r} is not a whole number above 0")
+    return int(text)
+
+
+def _seconds(text: str) -> float:
+    if not (parts := re.fullmatch(r"(\d+(?:\.\d+)?)(ms|[smhd]?)", text)):
+        raise argparse.ArgumentTypeError(f"{text!r} is not a time such as 500ms, 30s or 5m")
+    return float(parts[1]) * UNITS_S[parts[2]]
+
+
+def _reference(text: str) -> str:
+    if not re.fullmatch(r"[\w-]+(\.[\w-]+)*:\w+(\.\w+)*", text):
+        raise argparse.ArgumentTypeError(f"{text!r} is not a module and a name, such as shop.jobs:resize")
+    return text
