@@ -73,10 +73,11 @@ def jobs(cluster: Cluster, options: argparse.Namespace) -> None:
         return rate
 
     rounds = in_turn(options.rounds, CASES, measure)
-    head(f"{options.workers} worker processes", "jobs a second", "Qute's ratio to it", "with `concurrency=1`")
+    titles = "Qute's ratio to it", "with `concurrency=1`", "with `qute-worker`"
+    head(f"{options.workers} worker processes", "jobs a second", *titles)
     for case in CASES:
-        ratios = [f"{median(it[ours] / it[case] for it in rounds):.1f}" for ours in CASES[:2]]
-        row(case.title, f"{median(it[case] for it in rounds):,.0f}", *(["", ""] if case.system == "Qute" else ratios))
+        ratios = [f"{median(it[ours] / it[case] for it in rounds):.1f}" for ours in CASES[: len(titles)]]
+        row(case.title, f"{median(it[case] for it in rounds):,.0f}", *([""] * len(titles) if case.is_qute else ratios))
 
 
 def records(cluster: Cluster, options: argparse.Namespace) -> None:

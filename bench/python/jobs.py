@@ -22,10 +22,16 @@ class Case:
     # One program starts all worker processes.
     is_pool: bool = False
 
+    @property
+    def is_qute(self) -> bool:
+        return issubclass(queues.SYSTEMS[self.system], queues.Qute)
+
 
 CASES = [
     Case("Qute, 16 threads (default)", "Qute", "", 50_000),
     Case("Qute, `concurrency=1`", "Qute", "1", 5000),
+    Case("`qute-worker`", "qute-worker", "", 5000, is_pool=True),
+    Case("`qute-worker --slots 16`", "qute-worker", "--slots=16", 10_000, is_pool=True),
     Case("Celery, `prefork` (default)", "Celery", "--pool=prefork", 1500, is_pool=True),
     Case("Celery, `solo`", "Celery", "--pool=solo", 2000),
     Case("Celery, 16 `threads`", "Celery", "--pool=threads --concurrency=16", 2000),
@@ -47,7 +53,7 @@ class Servers:
         self._redis = redis.Redis.from_url(self._url)
 
     def jobs_per_s(self, case: Case, name: str, jobs: int, processes: int) -> float:
-        address = self._cluster.seeds[0] if case.system == "Qute" else self._url
+        address = self._cluster.seeds[0] if case.is_qute else self._url
         # Filling is not measured, so it need not wait for the disk.
         self._redis.config_set("appendfsync", "everysec")
         queues.SYSTEMS[case.system](address, name).fill(jobs)
@@ -55,7 +61,8 @@ class Servers:
 
         times = Times.create(self._cluster.directory / name, jobs)
         command = [sys.executable, queues.__file__, case.system, address, name, *case.settings.split()]
-        commands = [[*command, f"--concurrency={processes}"]] if case.is_pool else [command] * processes
+        size = "--processes" if case.is_qute else "--concurrency"
+        commands = [[*command, f"{size}={processes}"]] if case.is_pool else [command] * processes
         workers = [self._cluster.start("worker", it) for it in commands]
 
         def are_running() -> bool:

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import celery
 import qute_client
+import qute_client.worker
 import redis
 import rq
 
@@ -25,6 +26,21 @@ class Qute:
     def work(self, *settings: str) -> None:
         jobs = self._client.consumer(self._name, queue=self._name)
         jobs.run(lambda job: empty_job.run(*job.json()), concurrency=int(settings[0]) if settings else None)
+
+
+class QuteWorker(Qute):
+    def __init__(self, address: str, name: str) -> None:
+        super().__init__(address, name)
+        self._flags = [f"--bootstrap={address}", f"--topic={name}"]
+
+    def work(self, *settings: str) -> None:
+        sys.exit(qute_client.worker.main(["queues:handle", *self._flags, *settings]))
+
+
+def handle(job: qute_client.Record) -> None:
+    """The processes of `qute-worker` are no forks, so each maps the file itself."""
+    empty_job.times = empty_job.times or empty_job.Times(Path(job.topic).resolve())
+    empty_job.run(*job.json())
 
 
 class Celery:
@@ -54,7 +70,7 @@ class RQ:
         getattr(rq, settings[0])([self._queue], connection=self._queue.connection).work(logging_level="WARNING")
 
 
-SYSTEMS: dict[str, type[Qute | Celery | RQ]] = {"Qute": Qute, "Celery": Celery, "RQ": RQ}
+SYSTEMS: dict[str, type[Qute | Celery | RQ]] = {"Qute": Qute, "qute-worker": QuteWorker, "Celery": Celery, "RQ": RQ}
 
 if __name__ == "__main__":
     system, address, name, *settings = sys.argv[1:]
