@@ -273,6 +273,7 @@
 //!
 //! | feature | enables |
 //! | --- | --- |
+//! | `cron` | `Schedule::cron`: [periodic jobs](Periodic) by cron expression, with `croner` and `jiff` |
 //! | `json` | values as JSON, by `serde` and `serde_json` |
 //! | `metrics` | [`ClientStats`] in the `metrics` facade (0.24) |
 //! | `opentelemetry` | `otel`: OpenTelemetry spans for sends and handlers |
@@ -350,7 +351,7 @@ pub use client::{Client, shutdown_signal};
 pub use config::{Bootstrap, ClientConfig, Tls};
 pub use consumer::{
     Ack, Batch, Consumer, ConsumerBuilder, ConsumerControl, Delivery, Event, OrderBy, OutOfRange,
-    ReadError, RunEnd, RunPolicy, RunReport, Topics,
+    Periodic, ReadError, RunEnd, RunPolicy, RunReport, Schedule, Topics,
 };
 #[doc(hidden)]
 pub use consumer::{LateHandler, Stall};

@@ -121,6 +121,18 @@ pub(crate) struct WorkOptions {
     /// Fail if the next offset does not exist, or if a partition has lost records that were read
     #[arg(long)]
     pub(crate) fail_on_loss: bool,
+
+    /// With -q: store a job with the value NAME at each tick, as in sweep=5m or 'report=0 3 * * *'; repeatable
+    #[arg(long, value_name = "NAME=SCHEDULE", conflicts_with_all = ["group", "end"])]
+    pub(crate) periodic: Vec<String>,
+
+    /// The time zone of the cron expressions of --periodic, such as Europe/Paris [default: UTC]
+    #[arg(long, value_name = "ZONE", requires = "periodic", conflicts_with_all = ["group", "end"])]
+    pub(crate) time_zone: Option<String>,
+
+    /// Store all missed ticks up to this age; the latest one is stored at any age [default: 1m]
+    #[arg(long, value_name = "DURATION", requires = "periodic", conflicts_with_all = ["group", "end"], value_parser = duration::parse)]
+    pub(crate) catch_up: Option<Duration>,
 }
 
 impl WorkOptions {

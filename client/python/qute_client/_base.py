@@ -11,6 +11,7 @@ from ._arguments import Data, Duration, Position, Topics, optional
 from ._errors import QuteError
 from ._native import Call, Waker, check_group, check_topic
 from ._outgoing import NewRecord, fields_of
+from ._periodic import Periodic, declarations
 from ._record import Batch
 from ._settings import Compression, KafkaPartitioner, OrderBy, OutOfRangePolicy, Path
 from ._unflushed import Callers
@@ -168,6 +169,7 @@ class BaseClient(Generic[ConsumerT]):
         until: Position | None = None,
         out_of_range: OutOfRangePolicy | None = None,
         slots: int | None = None,
+        periodic: Iterable[Periodic] | None = None,
         instance: str | None = None,
         session_timeout: Duration | None = None,
         commit_interval: Duration | None = None,
@@ -187,6 +189,7 @@ class BaseClient(Generic[ConsumerT]):
             out_of_range: Whether to go on at the "nearest" offset (the default) or "fail" if one does not exist.
                 If a partition has lost records that were read, "nearest" goes back to the loss, with a warning.
             slots: How many records a worker of a queue holds. Default 16, and for `run` its concurrency.
+            periodic: Jobs that a worker of a queue stores by their schedules, while it is open.
             instance: A stable name, by which a restarted member of a group gets its partitions back.
             session_timeout: How long a member may be out of contact. Slow handlers do not count. Default 10 s.
             commit_interval: How often acknowledged offsets are committed. Default 1 s.
@@ -202,6 +205,7 @@ class BaseClient(Generic[ConsumerT]):
             **optional(_settings.positions, start_at=start_at),
             **optional(check.choice(OutOfRangePolicy), out_of_range=out_of_range),
             **optional(check.integer(1, _native.SLOTS_MAX), slots=slots),
+            **optional(declarations, periodic=periodic),
             **optional(check.text, instance=instance),
             **optional(check.positive_seconds, session_timeout=session_timeout),
             **optional(check.seconds, commit_interval=commit_interval, revoke_timeout=revoke_timeout),
@@ -211,6 +215,8 @@ class BaseClient(Generic[ConsumerT]):
         for name in "group", "until", "instance":
             if queue and settings[name] is not None:
                 raise ValueError(f"{name} cannot be combined with queue")
+        if settings["periodic"] and not queue:
+            raise ValueError("only a queue has periodic jobs")
         if slots and not queue:
             raise ValueError("only a queue has slots")
         if (group or queue) and not isinstance(selected[0], str):

@@ -11,6 +11,8 @@ use qute_client::{
     Position, ProducerConfig, RunPolicy, TopicTemplate, Topics,
 };
 
+use crate::periodic::PeriodicJob;
+
 /// Calls the builder's method of the same name for each setting that is given.
 macro_rules! apply {
     ($builder:ident, $settings:ident: $($name:ident),+) => {
@@ -132,6 +134,7 @@ pub(crate) struct ConsumerSettings {
     until: Option<TaggedPosition>,
     out_of_range: Option<String>,
     slots: Option<usize>,
+    periodic: Option<Vec<PeriodicJob>>,
     instance: Option<String>,
     session_timeout: Option<Seconds>,
     commit_interval: Option<Seconds>,
@@ -150,6 +153,9 @@ impl ConsumerSettings {
             "fail" => OutOfRange::Fail,
             _ => OutOfRange::Nearest,
         });
+        for job in self.periodic.into_iter().flatten() {
+            builder = builder.periodic(job.0);
+        }
         for (partition, position) in self.start_at.into_iter().flatten() {
             builder = builder.start_at(partition, position.into());
         }

@@ -14,6 +14,7 @@
 //! | `stream.rs` | decoding and interceptors |
 //! | `delivery.rs` | records with their acknowledgement, batches, events, errors |
 //! | `run/` | handlers: order by key, retries, dead letters |
+//! | `periodic/` | jobs that the workers of a queue store by a schedule |
 //! | `control.rs` | pause, resume, seek and progress, from any task |
 //! | `barriers.rs` | asking how far the sources of added partitions are |
 //! | `shutdown.rs` | closing, from any task |
@@ -24,6 +25,7 @@ mod barriers;
 mod builder;
 mod control;
 mod delivery;
+mod periodic;
 mod run;
 mod shutdown;
 mod source;
@@ -50,6 +52,7 @@ use crate::partitions::Partitions;
 pub use builder::{ConsumerBuilder, OutOfRange};
 pub use control::ConsumerControl;
 pub use delivery::{Ack, Batch, Delivery, Event, ReadError};
+pub use periodic::{Periodic, Schedule};
 pub use run::{LateHandler, OrderBy, RunEnd, RunPolicy, RunReport, Stall};
 use shutdown::Shutdown;
 use stream::RecordStream;

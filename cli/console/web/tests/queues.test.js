@@ -165,3 +165,11 @@ test("read-only console lists jobs and dead letters without their buttons", asyn
   }
   server.kill();
 });
+
+test("periodic job shows its last tick", async ({ page, address, cluster }) => {
+  await cluster.run("topic create chores --partitions 1");
+  const worker = work(cluster, "chores", "--periodic sweep=1s", "true");
+  await open(page, address, "groups/chores");
+  await expect(rows(page, "Schedules")).toHaveText([/^sweepokevery 1s20\d\d-/]);
+  worker.kill();
+});

@@ -3,12 +3,14 @@
 //! | file | holds |
 //! | --- | --- |
 //! | `report.rs` | what is printed |
+//! | `periodic.rs` | how a periodic job is shown |
 //! | `condition.rs` | what needs attention in a queue (pure) |
 //! | `retention.rs` | which queues retention does not wait for, and which groups hold it up |
 //! | `dead_letters.rs` | in which topics dead letters wait |
 
 pub(super) mod condition;
 pub(super) mod dead_letters;
+mod periodic;
 pub(super) mod report;
 pub(super) mod retention;
 

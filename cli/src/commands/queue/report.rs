@@ -6,6 +6,7 @@ use qute_client::group::{Jobs, QueueStatus};
 use serde::Serialize;
 
 use super::condition::Condition;
+use super::periodic::PeriodicJob;
 use crate::output::{Report, shortened, shown};
 use crate::text::duration::rounded;
 use crate::text::time::shown_time;
@@ -38,6 +39,8 @@ pub struct Status {
     pub detailed: bool,
     /// As `topic/partition`.
     pub offline: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub periodic: Vec<PeriodicJob>,
 }
 
 impl From<&QueueStatus> for Status {
@@ -65,6 +68,7 @@ impl From<&QueueStatus> for Status {
             paused: it.paused_for.is_some(),
             full: it.is_full,
             detailed: it.is_detailed,
+            periodic: it.periodic.iter().map(PeriodicJob::from).collect(),
             offline: it.offline.iter().map(ToString::to_string).collect(),
         }
     }
@@ -105,6 +109,7 @@ impl Status {
             ("cancelled", self.cancelled),
         ];
         lines.extend(totals.map(|(name, jobs)| (name, jobs.to_string(), String::new())));
+        lines.extend(self.periodic.iter().map(PeriodicJob::line));
         lines
     }
 }

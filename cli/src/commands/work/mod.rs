@@ -6,12 +6,14 @@
 //! | `input.rs` | its environment and standard input |
 //! | `stderr.rs` | its standard error |
 //! | `process.rs` | process groups and reaping |
+//! | `periodic.rs` | the periodic jobs that the flags declare |
 //! | `queue_end.rs` | when a queue is empty |
 //! | `ending.rs` | the summary and the exit code |
 
 mod ending;
 mod input;
 mod job;
+mod periodic;
 mod process;
 mod queue_end;
 mod stderr;
@@ -178,6 +180,7 @@ async fn open(
             return Err(CommandError::usage(message));
         }
     }
+    let periodic = periodic::declared(&args.topic, options)?;
     let client = connect(global).await?;
     // A group would wait for a topic that is only misspelled.
     for topic in [&args.topic]
@@ -196,6 +199,9 @@ async fn open(
     }
     if let Some(queue) = &args.queue {
         builder = builder.queue(queue);
+    }
+    for job in periodic {
+        builder = builder.periodic(job);
     }
     if options.fail_on_loss {
         builder = builder.out_of_range(OutOfRange::Fail);

@@ -6,6 +6,7 @@ import { Dialog } from "../parts/dialog";
 import { Figures, Message } from "../parts/states";
 import type { Condition, QueueStatus } from "../shapes";
 import { useState, type VNode } from "../ui";
+import { PeriodicTable } from "./periodic";
 
 const NOTES: Record<Condition, (queue: QueueStatus) => string> = {
   full: () => "The queue is full: it starts no new jobs until unfinished ones are done or cancelled.",
@@ -62,6 +63,7 @@ export function QueueFigures({ queue }: { queue: QueueStatus }): VNode {
           }),
         }}
       />
+      {queue.periodic && <PeriodicTable jobs={queue.periodic} />}
     </>
   );
 }
