@@ -260,6 +260,7 @@ impl Broker {
             Arc::clone(cluster.directory()),
             cluster.metadata().clone(),
             Arc::clone(&clock),
+            cluster::Calls::new(cluster.peers().dial()),
             group_limits(&config),
         );
         let groups_api = GroupsApi::new(cluster.clone(), coordinators.clone());

@@ -15,7 +15,10 @@ use qute_proto::internal::{
     ReportResponse,
 };
 use qute_proto::v1::groups_client::GroupsClient;
-use qute_proto::v1::{FetchOffsetsRequest, FetchOffsetsResponse};
+use qute_proto::v1::log_client::LogClient;
+use qute_proto::v1::{
+    FetchOffsetsRequest, FetchOffsetsResponse, ListOffsetsRequest, ListOffsetsResponse,
+};
 use qute_raft::Dial;
 use tonic::transport::{Channel, Endpoint};
 
@@ -111,6 +114,21 @@ impl Calls {
     ) -> Result<FetchOffsetsResponse, CallError> {
         let mut client = GroupsClient::new(self.channel(address)?);
         let outcome = tokio::time::timeout(deadline, client.fetch_offsets(request)).await;
+        self.answer(address, deadline, outcome)
+    }
+
+    /// Asks a broker for offsets of the partitions that it leads.
+    ///
+    /// # Errors
+    /// No answer within the deadline.
+    pub async fn list_offsets(
+        &self,
+        address: &str,
+        request: ListOffsetsRequest,
+        deadline: Duration,
+    ) -> Result<ListOffsetsResponse, CallError> {
+        let mut client = LogClient::new(self.channel(address)?);
+        let outcome = tokio::time::timeout(deadline, client.list_offsets(request)).await;
         self.answer(address, deadline, outcome)
     }
 

@@ -164,7 +164,9 @@ impl Group {
         reservation_ms.saturating_sub(vacant_ms)
     }
 
-    pub(super) fn value_bytes(&self) -> usize {
+    /// The size of the values of its entries.
+    #[must_use]
+    pub fn value_bytes(&self) -> usize {
         self.entries.as_ref().map_or(0, |it| it.value_bytes)
     }
 

@@ -116,7 +116,8 @@ impl Group {
     }
 
     /// The approximate size in memory.
-    pub(super) fn bytes(&self) -> usize {
+    #[must_use]
+    pub fn bytes(&self) -> usize {
         let queue = self.queue().map_or(0, Queue::bytes);
         size_of::<Self>()
             + self.members.bytes()

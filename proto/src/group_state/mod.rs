@@ -47,7 +47,7 @@ mod queue;
 mod refusal;
 mod tasks;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -433,9 +433,14 @@ impl Groups {
         at: AppliedAt,
         changed: &mut Vec<Arc<str>>,
     ) {
+        let listed = BTreeSet::from_iter(sweep.expired_groups.iter().map(String::as_str));
         self.edit_all(changed, |name, group| {
-            if !group.is_kept_by(name, sweep) {
-                group.remove_expired_offsets(sweep.retention_ms, at);
+            if !group.is_kept_by(name, sweep) && group.is_idle(sweep.retention_ms, at) {
+                if sweep.spares_unlisted && !listed.contains(name) {
+                    group.void_entries(at);
+                } else {
+                    group.remove_expired_offsets(sweep.retention_ms, at);
+                }
             }
             !group.is_unused()
         });

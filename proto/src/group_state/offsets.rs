@@ -212,12 +212,14 @@ impl Group {
             || self.partitions.committed() > 0 && (sweep.keeps_work && is_work() || is_named())
     }
 
-    /// Removes the expired offsets and entries of a group that has had no members for the retention time.
+    /// Whether the group has had no members for the retention time.
+    pub(super) fn is_idle(&self, retention_ms: u64, at: AppliedAt) -> bool {
+        self.members.is_empty() && at.time_ms.saturating_sub(self.empty_since_ms) >= retention_ms
+    }
+
+    /// Removes the expired offsets and entries of an idle group.
     pub(super) fn remove_expired_offsets(&mut self, retention_ms: u64, at: AppliedAt) {
         let is_expired = |since_ms: u64| at.time_ms.saturating_sub(since_ms) >= retention_ms;
-        if !self.members.is_empty() || !is_expired(self.empty_since_ms) {
-            return;
-        }
         let is_kept = |partition: &PartitionState| {
             partition
                 .committed()

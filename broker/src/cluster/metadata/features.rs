@@ -11,7 +11,7 @@
 //! | 2 | moving replicas |
 //! | 3 | replacing a failed replica of `__cluster`; after a forced recovery, ending renewals, skipping replica ids, and even targets; judging copies by the leader's report; tokens that overlap; queues, conditional appends and marks |
 //! | 4 | recreating a lost partition; the setting `replicas` of `__groups`; comparing replaced replicas; the lending policies, parked jobs and control of queues; retention that waits for groups; `cleanup=compact`; sources, fences and barriers of added partitions |
-//! | 5 | first offsets and copies; `auto_compact`, `history_ms`, `partitioner`, `require_keys`, links of snapshot topics, and changes of single `retention_groups`; fingerprints of queues, and grants that follow the time; the settings `kafka.*` and refused topics; tasks; entries of groups; topic names that begin with `__` |
+//! | 5 | first offsets and copies; `auto_compact`, `history_ms`, `partitioner`, `require_keys`, links of snapshot topics, and changes of single `retention_groups`; fingerprints of queues, and grants that follow the time; the settings `kafka.*` and refused topics; tasks; entries of groups; offsets that last as long as their records; the setting `dead_letters`; topic names that begin with `__` |
 
 use qute_proto::ids::BrokerId;
 use qute_proto::v1::{Error, ErrorCode};
@@ -59,6 +59,8 @@ pub const PARKED_JOBS: u32 = 5;
 pub const TASKS: u32 = 5;
 /// From this level on, groups store entries.
 pub const GROUP_ENTRIES: u32 = 5;
+/// From this level on, an idle group keeps its offsets while their records exist.
+pub const IDLE_GROUPS: u32 = 5;
 /// From this level on, the name of an ordinary topic can begin with two underscores.
 pub const UNDERSCORE_NAMES: u32 = 5;
 /// From this level on, topics keep the configs of Kafka's clients, and refused creations are noted.

@@ -2,21 +2,25 @@
 //! have been deleted.
 //!
 //! S29: which groups never expire follows from the feature level and the settings of topics, so
-//! nothing expires without a confirmed view.
+//! nothing expires without a confirmed view. A partition whose leader does not answer counts as having its records.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::Duration;
 
 use qute_env::Threshold;
 use qute_proto::group_state::{Group, Groups, PartitionState};
+use qute_proto::ids::PartitionId;
 use qute_proto::internal::groups_command::Command;
 use qute_proto::internal::{SelectiveSweep, SweepOffsets};
 use tokio::time::{Instant, MissedTickBehavior};
 
-use super::deleted_topics;
+use super::idle_groups::{self, Capacity, Plan};
 use super::partition::Coordinator;
+use super::{deleted_topics, log_bounds};
 use crate::cluster::metadata::features;
 use crate::cluster::metadata::view::ClusterView;
+use crate::consumer_groups::replica::STATE_BYTES_NEW_MAX;
 
 const PERIOD_MIN: Duration = Duration::from_millis(200);
 const PERIOD_MAX: Threshold<Duration> = Threshold::new(
@@ -26,6 +30,10 @@ const PERIOD_MAX: Threshold<Duration> = Threshold::new(
 );
 /// Expired offsets are looked for so many times within the retention time.
 const RUNS_PER_RETENTION: u32 = 10;
+/// How often the limits are looked at while idle groups may take up room.
+const ROOM_INTERVAL: Duration = Duration::from_secs(2);
+/// Expired groups in one command.
+const GROUPS_MAX: usize = 1000;
 
 /// Runs until it is dropped.
 pub(super) async fn run(coordinator: &Coordinator) {
@@ -35,11 +43,17 @@ pub(super) async fn run(coordinator: &Coordinator) {
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut deletions = coordinator.context.directory.topics.deletions();
     deleted_topics::remove(coordinator).await;
+    let mut has_idle_groups = true;
     loop {
         tokio::select! {
             _ = ticker.tick() => {
-                remove_expired_offsets(coordinator, retention).await;
+                has_idle_groups = remove_expired_offsets(coordinator).await.unwrap_or(true);
                 deleted_topics::remove(coordinator).await;
+            }
+            () = tokio::time::sleep(ROOM_INTERVAL), if has_idle_groups => {
+                if capacity(coordinator).is_nearly_used(coordinator.read(Groups::totals)) {
+                    has_idle_groups = remove_expired_offsets(coordinator).await.unwrap_or(true);
+                }
             }
             Ok(()) = deletions.changed() => deleted_topics::remove(coordinator).await,
         }
@@ -60,54 +74,130 @@ fn has_expired(group: &Group, is_expired: impl Fn(u64) -> bool) -> bool {
         && (has_no_offsets || partitions.any(|(_, one)| !is_kept(one)))
 }
 
-/// The sweep under this view, without its retention time. `None` if it would have no effect, so that the log gets no entry.
-fn needed_sweep(groups: &Groups, view: &ClusterView, cutoff_ms: u64) -> Option<SelectiveSweep> {
+/// One broker can come to coordinate all partitions of `__groups`, so each has an equal share of `groups_max`.
+fn capacity(coordinator: &Coordinator) -> Capacity {
+    let partitions = coordinator.context.metadata.view().groups_partitions.max(1);
+    Capacity {
+        groups: coordinator.context.limits.groups_max / partitions as usize,
+        bytes: STATE_BYTES_NEW_MAX,
+    }
+}
+
+/// The sweep under this view, without its retention time and its expired groups.
+fn sweep_under(groups: &Groups, view: &ClusterView) -> SelectiveSweep {
     let named = view
         .topics
         .values()
         .flat_map(|it| &it.settings.retention_groups);
     let named: BTreeSet<_> = named.filter(|name| groups.get(name).is_some()).collect();
-    let sweep = SelectiveSweep {
+    SelectiveSweep {
         retention_ms: u64::MAX,
         keeps_work: view.feature_level >= features::RETENTION_GROUPS,
         kept_groups: named.into_iter().cloned().collect(),
-    };
-    let is_needed = groups.iter_after("").any(|(name, group)| {
-        has_expired(group, |since_ms| since_ms <= cutoff_ms) && !group.is_kept_by(name, &sweep)
-    });
-    is_needed.then_some(sweep)
+        spares_unlisted: view.feature_level >= features::IDLE_GROUPS,
+        expired_groups: Vec::new(),
+    }
 }
 
-async fn remove_expired_offsets(coordinator: &Coordinator, retention: Duration) {
-    let retention_ms = u64::try_from(retention.as_millis()).unwrap_or(u64::MAX);
-    let clock = &coordinator.context.clock;
-    let Some(cutoff_ms) = clock.confirmed().and_then(|it| it.cutoff_ms(retention_ms)) else {
-        return;
+/// The groups that are old enough to expire, and that the sweep does not exempt.
+fn idle<'a>(
+    groups: &'a Groups,
+    sweep: &SelectiveSweep,
+    cutoff_ms: u64,
+) -> Vec<(&'a str, &'a Group)> {
+    let all = groups.iter_after("").map(|(name, group)| (&**name, group));
+    all.filter(|(name, group)| {
+        has_expired(group, |since_ms| since_ms <= cutoff_ms) && !group.is_kept_by(name, sweep)
+    })
+    .collect()
+}
+
+/// The partitions whose bounds decide about idle groups. `None` if no group is idle.
+fn partitions_to_ask(coordinator: &Coordinator, cutoff_ms: u64) -> Option<BTreeSet<PartitionId>> {
+    let view = coordinator.context.metadata.view();
+    coordinator.read(|groups| {
+        let sweep = sweep_under(groups, &view);
+        let idle = idle(groups, &sweep, cutoff_ms);
+        let mut partitions = BTreeSet::new();
+        if sweep.spares_unlisted {
+            for (_, group) in &idle {
+                partitions.extend(idle_groups::old_offsets(group, cutoff_ms).map(|(id, _)| id));
+            }
+        }
+        (!idle.is_empty()).then_some(partitions)
+    })
+}
+
+fn plan_sweep(
+    coordinator: &Coordinator,
+    view: &ClusterView,
+    logs: &BTreeMap<PartitionId, Range<u64>>,
+    cutoff_ms: u64,
+) -> (SelectiveSweep, Plan) {
+    let has_records = |id: PartitionId, offset: u64| {
+        let topic = view.topics_by_id.get(&id.topic);
+        view.feature_level >= features::IDLE_GROUPS
+            && topic.is_some_and(|it| it.partitions.len() > id.partition as usize)
+            && logs
+                .get(&id)
+                .is_none_or(|log| idle_groups::is_position(offset, log))
     };
-    let metadata = &coordinator.context.metadata;
-    let sweep_by =
-        |view: &ClusterView| coordinator.read(|groups| needed_sweep(groups, view, cutoff_ms));
-    if sweep_by(&metadata.view()).is_none() {
-        return;
+    let capacity = capacity(coordinator);
+    coordinator.read(|groups| {
+        let sweep = sweep_under(groups, view);
+        let idle = idle(groups, &sweep, cutoff_ms);
+        let plan = idle_groups::plan(idle, groups.totals(), capacity, cutoff_ms, &has_records);
+        (sweep, plan)
+    })
+}
+
+/// Returns whether idle groups are left, or `None` if the sweep was not possible. One without an effect gets no log entry.
+async fn remove_expired_offsets(coordinator: &Coordinator) -> Option<bool> {
+    let context = &coordinator.context;
+    let retention_ms =
+        u64::try_from(context.limits.offsets_retention.as_millis()).unwrap_or(u64::MAX);
+    let cutoff_ms = context.clock.confirmed()?.cutoff_ms(retention_ms)?;
+    let Some(partitions) = partitions_to_ask(coordinator, cutoff_ms) else {
+        return Some(false);
+    };
+    let logs = Box::pin(log_bounds::ask(context, partitions)).await;
+    let confirmed = context.metadata.confirmed_view().await.ok()?;
+    let (mut sweep, plan) = plan_sweep(coordinator, confirmed.current()?, &logs, cutoff_ms);
+    let mut names = plan.expired;
+    names.extend_from_slice(&plan.evicted);
+    let mut is_needed = plan.has_values || !names.is_empty();
+    while is_needed {
+        confirmed.current()?;
+        if sweep.spares_unlisted {
+            sweep.expired_groups = names.split_off(names.len().saturating_sub(GROUPS_MAX));
+        }
+        // S29: the command counts back from the time of its entry, which a wrong clock may have raised.
+        let last_ms = coordinator.replica.group().log().last_time_ms();
+        let entry_ms = context.clock.now_ms().max(last_ms);
+        sweep.retention_ms = retention_ms.max(entry_ms.saturating_sub(cutoff_ms));
+        if let Err(refused) = coordinator.command(command_of(&sweep)).await {
+            tracing::debug!(error = refused.message, "expired offsets were not removed");
+            return None;
+        }
+        is_needed = sweep.spares_unlisted && !names.is_empty();
     }
-    let confirmed = metadata.confirmed_view().await.ok();
-    let Some(sweep) = confirmed.and_then(|it| sweep_by(it.current()?)) else {
-        return;
-    };
-    // S29: the command counts back from the time of its entry, which a wrong clock may have raised.
-    let log = coordinator.replica.group().log();
-    let entry_ms = clock.now_ms().max(log.last_time_ms());
-    let retention_ms = retention_ms.max(entry_ms.saturating_sub(cutoff_ms));
-    let command = match sweep.keeps_work {
-        true => Command::SelectiveSweep(SelectiveSweep {
-            retention_ms,
-            ..sweep
-        }),
+    if let Some(example) = plan.evicted.first() {
+        tracing::warn!(
+            groups = plan.evicted.len(),
+            example = example.as_str(),
+            "idle groups have lost their offsets to make room for others, although their records exist: delete unused groups, or raise `groups_max`"
+        );
+    }
+    Some(plan.keeps_any)
+}
+
+fn command_of(sweep: &SelectiveSweep) -> Command {
+    match sweep.keeps_work {
+        true => Command::SelectiveSweep(sweep.clone()),
         // S25: below feature level 4, no topic names a group either.
-        false => Command::Sweep(SweepOffsets { retention_ms }),
-    };
-    if let Err(refused) = coordinator.command(command).await {
-        tracing::debug!(error = refused.message, "expired offsets were not removed");
+        false => Command::Sweep(SweepOffsets {
+            retention_ms: sweep.retention_ms,
+        }),
     }
 }
 

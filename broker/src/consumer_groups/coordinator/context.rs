@@ -10,9 +10,11 @@ use qute_proto::ids::PartitionId;
 use qute_proto::v1::{self, ErrorCode};
 
 use crate::clock::Clock;
+use crate::cluster::Calls;
 use crate::cluster::metadata::Metadata;
 use crate::consumer_groups::machine::GroupsState;
 use crate::directory::Directory;
+use crate::replicas::Replicas;
 use qute_raft::Refused;
 
 /// The limits that the broker's configuration sets.
@@ -24,13 +26,15 @@ pub struct GroupLimits {
     pub members_max: usize,
     /// Committed offsets of one group.
     pub offsets_max: usize,
-    /// How long the offsets of a group without members are kept.
+    /// How long the offsets of a group without members are kept at least.
     pub offsets_retention: Duration,
     /// The shortest session timeout that a member may ask for.
     pub session_timeout_min: Duration,
 }
 
 pub(super) struct CoordinatorContext {
+    pub(super) replicas: Replicas,
+    pub(super) calls: Calls,
     pub(super) limits: GroupLimits,
     pub(super) directory: Arc<Directory>,
     pub(super) metadata: Metadata,

@@ -28,6 +28,8 @@
 //! | `entries` | writing the entries of groups |
 //! | `misplaced` | the steps of a migration |
 //! | `cleanup` | the periodic removal of expired offsets and deleted topics |
+//! | `idle_groups` | which idle groups keep their offsets; pure |
+//! | `log_bounds` | asks leaders which records exist |
 //! | `deleted_topics` | takes deleted topics out of groups and assignments |
 
 pub mod assignment_request;
@@ -36,8 +38,10 @@ mod context;
 mod deleted_topics;
 mod driver;
 mod entries;
+mod idle_groups;
 mod lending;
 mod limits;
+mod log_bounds;
 pub mod member_session;
 mod misplaced;
 mod offsets;
@@ -66,6 +70,7 @@ pub use partition::Coordinator;
 
 use super::replica::{GroupReplica, partition_id};
 use crate::clock::Clock;
+use crate::cluster::Calls;
 use crate::cluster::metadata::Metadata;
 use crate::directory::Directory;
 use crate::replicas::Replicas;
@@ -99,11 +104,14 @@ impl Coordinators {
         directory: Arc<Directory>,
         metadata: Metadata,
         clock: Arc<dyn Clock>,
+        calls: Calls,
         limits: GroupLimits,
     ) -> Self {
         let coordinators = Self {
-            replicas,
+            replicas: replicas.clone(),
             context: Arc::new(CoordinatorContext {
+                replicas,
+                calls,
                 limits,
                 directory,
                 metadata,

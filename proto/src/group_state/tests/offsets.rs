@@ -297,6 +297,7 @@ fn finished_work_is_remembered_from_level_4_until_its_topic_is_deleted() {
             retention_ms: 1,
             keeps_work: true,
             kept_groups: vec!["named".to_owned()],
+            ..SelectiveSweep::default()
         })
     };
     for (name, metadata, is_kept) in [

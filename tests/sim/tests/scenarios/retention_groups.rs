@@ -333,6 +333,7 @@ fn transform_keeps_its_group_from_expiry_and_from_other_members() -> Result<()> 
         drop(ordinary);
 
         cluster.read("t", |it| it.group("control")).await?;
+        cluster.run("topic trim t --before end").await?;
         sleep(RUN).await;
         assert_eq!(
             client.groups().list().await?.len(),

@@ -12,6 +12,8 @@ use crate::harness::*;
 const TOPIC: &str = "t";
 const PARTITIONS: u32 = 3;
 const PACE: std::time::Duration = std::time::Duration::from_millis(2);
+/// Longer than the retention of offsets in these tests.
+const IDLE: std::time::Duration = std::time::Duration::from_secs(4);
 
 async fn write(cluster: &Cluster, rounds: u64) -> Result<()> {
     let writer = Writer::start(&cluster.bootstrap(), TOPIC, PARTITIONS, PACE);
@@ -34,7 +36,8 @@ async fn commit(crew: &Crew, offset: u64) -> Result<()> {
 }
 
 #[test]
-fn offsets_of_a_group_without_members_expire_and_those_of_a_living_one_stay() -> Result<()> {
+fn offsets_of_an_idle_group_expire_with_their_records_and_those_of_a_living_one_stay() -> Result<()>
+{
     scenario(async |world| {
         let cluster = Cluster::prepare(&world, 3);
         cluster.set("group_offsets_retention_ms", "2000");
@@ -53,7 +56,9 @@ fn offsets_of_a_group_without_members_expire_and_those_of_a_living_one_stay() ->
         let offsets = living.wait_committed(&written).await?;
 
         commit(&idle, 5).await?;
+        sleep(IDLE).await;
         ensure!(idle.offsets().await? == all_at(5));
+        cluster.run("topic trim t --before 6").await?;
         poll::until_true("the offsets to expire", LONG, async || {
             Ok(idle.offsets().await?.is_empty())
         })
@@ -63,11 +68,57 @@ fn offsets_of_a_group_without_members_expire_and_those_of_a_living_one_stay() ->
         // Those of the living one are older.
         ensure!(living.offsets().await? == offsets);
         member.leave().await?;
+        // S29: a leader that does not answer may have the records.
+        cluster.run("topic trim t --before end -p 1 -p 2").await?;
+        let leader = cluster.describe_topic(TOPIC).await?.partitions[0].leader;
+        let leader = cluster.place_of(leader.context("no leader")?)?;
+        cluster.machines[leader].kill();
+        sleep(2 * IDLE).await;
+        cluster.start_some(leader..leader + 1).await?;
+        ensure!(living.offsets().await? == offsets);
+        cluster.run("topic trim t --before end").await?;
         poll::until_true("the group to expire", LONG, async || {
             let listed = living.client.groups().list().await?;
             Ok(listed.is_empty())
         })
         .await?;
+        cluster.stop().await
+    })
+}
+
+#[test]
+fn throw_away_groups_neither_exhaust_the_limit_nor_displace_a_reused_group() -> Result<()> {
+    scenario(async |world| {
+        let cluster = Cluster::prepare(&world, 1);
+        cluster.set("group_offsets_retention_ms", "2000");
+        // Each partition of `__groups` keeps idle groups while it has no more than two groups.
+        cluster.set("groups_max", "64");
+        cluster.start_all().await?;
+        cluster.create_topic(TOPIC, 1, 1).await?;
+        cluster.produce(TOPIC, "a\n").await?;
+        for unread in [1, 0] {
+            ensure!(cluster.read(TOPIC, |it| it.group("monthly")).await?.len() == unread);
+        }
+        let groups = cluster.client().await?.groups();
+        for round in 0..5 {
+            for home in 0..16 {
+                let name = (0..1000)
+                    .map(|number| format!("once-{round}-{number}"))
+                    .find(|it| qute_client::partition_of(it.as_bytes(), 16) == home)
+                    .context("no name")?;
+                groups
+                    .commit(&name, vec![OffsetCommit::new(TOPIC, 0, 1)])
+                    .await?;
+            }
+            sleep(IDLE).await;
+        }
+        assert_eq!(groups.list().await?.len(), 32);
+        ensure!(
+            cluster
+                .read(TOPIC, |it| it.group("monthly"))
+                .await?
+                .is_empty()
+        );
         cluster.stop().await
     })
 }
