@@ -118,6 +118,15 @@ impl DeadLetter {
     }
 }
 
+impl Record {
+    /// Whether it was made as a dead letter for its topic, and is no copy of one.
+    pub(crate) fn is_dead_letter(&self) -> bool {
+        self.headers.iter().any(|header| {
+            header.name == WRITTEN_TO && header.value.as_deref() == Some(self.topic.as_bytes())
+        })
+    }
+}
+
 impl ConsumedRecord {
     /// Returns the origin and error of a dead letter; `None` for other records.
     #[must_use]

@@ -54,6 +54,10 @@ pub const HISTORY_MS: &str = "history_ms";
 #[doc(hidden)]
 pub const REQUIRE_KEYS: &str = "require_keys";
 
+/// The topic setting that says whether its records are dead letters: `auto`, `true` or `false`.
+#[doc(hidden)]
+pub const DEAD_LETTERS: &str = "dead_letters";
+
 /// The topic setting that names the partitioner of all its writers.
 #[doc(hidden)]
 pub const PARTITIONER: &str = "partitioner";
@@ -81,6 +85,13 @@ pub fn auto_compacts(
 #[must_use]
 pub fn auto_compact(config: &BTreeMap<String, String>) -> Option<bool> {
     config.get(AUTO_COMPACT).map(|it| it == "true")
+}
+
+/// The value of [`DEAD_LETTERS`], unless it is `auto`.
+#[doc(hidden)]
+#[must_use]
+pub fn has_dead_letters(config: &BTreeMap<String, String>) -> Option<bool> {
+    config.get(DEAD_LETTERS)?.parse().ok()
 }
 
 /// Whether the settings of a topic have `cleanup=compact`.

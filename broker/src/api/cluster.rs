@@ -13,6 +13,7 @@ use prost::Message as _;
 use qute_proto::access::Resource;
 use qute_proto::batch::{BATCH_BYTES_MAX, RECORD_BYTES_MAX, UNCOMPRESSED_BYTES_MAX};
 use qute_proto::ids::ClusterId;
+use qute_proto::topic::{DEAD_LETTERS, has_dead_letters};
 use qute_proto::v1::cluster_server::{self, ClusterServer};
 use qute_proto::v1::{
     self, AddPartitionsRequest, AddPartitionsResponse, AlterTopicRequest, AlterTopicResponse,
@@ -457,13 +458,38 @@ impl ClusterApi {
         }))
     }
 
+    /// Whether the request only sets `dead_letters=true`, and overrules no operator. Whoever writes the letters may do that.
+    fn registers_dead_letters(&self, request: &AlterTopicRequest) -> bool {
+        let mut registration = AlterTopicRequest {
+            name: request.name.clone(),
+            topic_id: request.topic_id.clone(),
+            ..Default::default()
+        };
+        registration
+            .set
+            .insert(DEAD_LETTERS.to_owned(), true.to_string());
+        let view = self.cluster.view();
+        let present = view
+            .topic(&request.name)
+            .and_then(|it| has_dead_letters(&it.config));
+        *request == registration && present != Some(false)
+    }
+
     async fn alter_topic(
         &self,
         request: Request<AlterTopicRequest>,
     ) -> Result<Response<AlterTopicResponse>, Status> {
         let rights = Rights::of(&request)?;
         let request = request.into_inner();
-        let allowed = rights.check(v1::Operation::Alter, Resource::Topic(&request.name));
+        let resource = Resource::Topic(&request.name);
+        let allowed = if self.registers_dead_letters(&request)
+            && rights.allow(v1::Operation::Write, resource)
+        {
+            rights.note_change(v1::Operation::Alter, resource);
+            Ok(())
+        } else {
+            rights.check(v1::Operation::Alter, resource)
+        };
         rights.name_object(|| objects::settings(&request));
         if request.validate_only {
             rights.forget_change();

@@ -18,6 +18,7 @@ const SETTINGS_HELP: &str = "Settings:\n  \
     history_ms        how long a table keeps every record, also for Kafka's consumers; or off\n  \
     partitioner       of all writers: ranges, murmur2 (Java), crc32 (librdkafka), remainder; or auto\n  \
     require_keys      true or false: whether the Kafka gateway refuses records without a key\n  \
+    dead_letters      true, false or auto: whether `qute doctor` counts its records as dead letters\n  \
     durability        disk\n  \
     timestamp         create\n  \
     retention_ms      how long records are kept: a duration (7d), or -1 for no limit\n  \

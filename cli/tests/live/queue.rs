@@ -390,9 +390,23 @@ async fn dead_letters_are_reported_until_they_are_redriven() {
         )
         .await;
     }
-    assert_has(&warnings(&cluster).await, &["in-dead\t2 dead letters"]);
+    assert_has(
+        &warnings(&cluster).await,
+        &[
+            "in-dead\t2 dead letters",
+            "failed\t2 dead letters",
+            "letters expire after",
+        ],
+    );
+    ok(&cluster, "topic alter failed --set dead_letters=false").await;
+    ok(
+        &cluster,
+        "work in -g failed -e --dead-letters failed -- false",
+    )
+    .await;
     ok(&cluster, "redrive in-dead --execute").await;
     assert_eq!(warnings(&cluster).await, "");
+    ok(&cluster, "topic alter failed --unset dead_letters").await;
     ok(
         &cluster,
         "group reset qute-redrive --topic failed --to start --execute",

@@ -10,6 +10,7 @@
 //!
 //! All waiting ends with the record's deadline, which counts from the call, or with the producer.
 
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +18,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use qute_env::random::random;
 use qute_proto::batch::{BatchError, RecordRef};
-use qute_proto::ids::ProducerId;
+use qute_proto::ids::{ProducerId, TopicId};
 use qute_proto::topic::can_be_queue;
 use tokio::task::coop;
 use tokio::time::{Instant, timeout_at};
@@ -58,6 +59,8 @@ pub(super) struct Inner {
     pub(super) lookups: Lookups,
     pub(super) stamps: SpareStamps,
     delay_warnings: Mutex<WarningLimit>,
+    /// Limits the attempts to register each dead-letter topic.
+    pub(super) registrations: Mutex<BTreeMap<TopicId, WarningLimit>>,
     pub(super) tasks: TaskTracker,
     /// Nothing is accepted any more.
     pub(super) closing: CancellationToken,
@@ -122,6 +125,7 @@ impl Inner {
             lookups: Lookups::default(),
             stamps: SpareStamps::default(),
             delay_warnings: Mutex::default(),
+            registrations: Mutex::default(),
             tasks: TaskTracker::new(),
             closing: CancellationToken::new(),
             stop,

@@ -15,6 +15,7 @@
 //! | `streams.rs` | whether a producer has its own streams, or shares those of its client |
 //! | `turns.rs` | per broker, which partitions wait and collect more records while it is busy (pure) |
 //! | `conditional.rs` | batches with a condition, which take a way of their own |
+//! | `dead_letter_topics.rs` | registers the topics that get dead letters |
 //! | `result.rs` | tickets, and failures that no ticket reports |
 //!
 //! The path of a record: [`Producer::enqueue`] chooses the partition, waits for buffer space and encodes the record into
@@ -27,6 +28,7 @@ mod accept;
 mod buffer;
 pub(crate) mod conditional;
 mod config;
+pub(crate) mod dead_letter_topics;
 mod kafka_partitioner;
 mod queue;
 mod result;

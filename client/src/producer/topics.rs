@@ -176,6 +176,9 @@ impl TopicQueues {
             return Err(Error::batch(&BatchError::RecordTooLarge { size, max }));
         }
         producer.check_delay(&record.record, topic)?;
+        if !record.record.headers.is_empty() {
+            producer.note_dead_letter(&record.record, topic);
+        }
         let count = topic.partitions();
         let given = record.record.partition;
         let keys = &topic.key_ranges;

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use qute_proto::partition::Partitioner;
 use qute_proto::topic::{
-    AUTO_COMPACT, HISTORY_MS, KAFKA_PREFIX, PARTITIONER, REQUIRE_KEYS, auto_compact, is_compacted,
-    log_retention_ms,
+    AUTO_COMPACT, DEAD_LETTERS, HISTORY_MS, KAFKA_PREFIX, PARTITIONER, REQUIRE_KEYS, auto_compact,
+    is_compacted, log_retention_ms,
 };
 
 use super::metadata::{self, AGENTS_LEVEL};
@@ -71,6 +71,7 @@ impl Consent {
         config.retain(|key, _| self.can_be_given() || !key.starts_with(KAFKA_PREFIX));
         if !self.can_be_given() {
             config.retain(|key, _| key != HISTORY_MS && key != REQUIRE_KEYS && key != PARTITIONER);
+            config.remove(DEAD_LETTERS);
             let kept_ms = log_retention_ms(exported);
             if kept_ms != log_retention_ms(&config) {
                 config.extend(kept_ms.map(|it| ("retention_ms".to_owned(), it.to_string())));
@@ -97,6 +98,7 @@ mod tests {
             ("retention_ms", "5"),
             (HISTORY_MS, "9"),
             (REQUIRE_KEYS, "true"),
+            (DEAD_LETTERS, "true"),
             (PARTITIONER, "crc32"),
         ];
         let table = BTreeMap::from(settings.map(|(key, value)| (key.to_owned(), value.to_owned())));

@@ -107,6 +107,17 @@ fn each_feature_needs_its_rules() -> Result<()> {
     alice(TRANSFORM).run()?.ok()?;
     assert_eq!(qute(&cluster, "consume out -e").run()?.text(), "A\n");
 
+    // A writer may register a dead-letter topic, and change nothing else.
+    let register = "topic alter out --set dead_letters=true";
+    alice(register).run()?.ok()?;
+    alice(&format!("{register} --set retention_ms=30d"))
+        .run()?
+        .expect(1)?;
+    qute(&cluster, "topic alter out --set dead_letters=false")
+        .run()?
+        .ok()?;
+    alice(register).run()?.expect(1)?;
+
     // A letter that she may not write back waits, and holds up no other.
     cluster.create_topic("dead", 1, 1)?;
     for topic in ["in", "out"] {

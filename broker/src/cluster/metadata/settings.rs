@@ -13,6 +13,7 @@
 //! | `auto_compact` | `true`, `false` | in agents; brokers delete the snapshots of such a table after it |
 //! | `history_ms` | a duration, `off` | yes: the log of a table is kept at least so long; also in compactors and gateways |
 //! | `partitioner` | `auto`, `ranges`, `murmur2`, `crc32`, `remainder` | in producers; brokers refuse growth in order for the last three |
+//! | `dead_letters` | `auto`, `true`, `false` | in `qute doctor` and the exporter |
 //! | `require_keys` | `true`, `false` | in gateways |
 //! | `retention_ms`, `retention_bytes` | a duration or size, -1 for no limit | yes |
 //! | `retention_groups` | up to 8 groups, with commas | yes: age deletes only what they have committed |
@@ -26,8 +27,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use qute_env::Threshold;
 use qute_proto::partition::Partitioner;
 use qute_proto::topic::{
-    AUTO_COMPACT, CLEANUP_COMPACT, COMPACT_GROUP, HISTORY_MS, KAFKA_PREFIX, PARTITIONER,
-    REQUIRE_KEYS, RETENTION_GROUPS, RETENTION_GROUPS_MAX, history_ms, is_compacted,
+    AUTO_COMPACT, CLEANUP_COMPACT, COMPACT_GROUP, DEAD_LETTERS, HISTORY_MS, KAFKA_PREFIX,
+    PARTITIONER, REQUIRE_KEYS, RETENTION_GROUPS, RETENTION_GROUPS_MAX, history_ms, is_compacted,
     log_retention_ms,
 };
 
@@ -55,12 +56,19 @@ const KAFKA_BYTES_MAX: usize = 4096;
 pub const OF_LEVEL_4: [&str; 2] = [BATCH_BYTES, RETENTION_GROUPS];
 
 /// The same for the next feature level.
-pub const OF_LEVEL_5: [&str; 4] = [AUTO_COMPACT, HISTORY_MS, PARTITIONER, REQUIRE_KEYS];
+pub const OF_LEVEL_5: [&str; 5] = [
+    AUTO_COMPACT,
+    DEAD_LETTERS,
+    HISTORY_MS,
+    PARTITIONER,
+    REQUIRE_KEYS,
+];
 
-const KEYS: [&str; 15] = [
+const KEYS: [&str; 16] = [
     AUTO_COMPACT,
     BATCH_BYTES,
     "cleanup",
+    DEAD_LETTERS,
     "durability",
     HISTORY_MS,
     PARTITIONER,
@@ -180,6 +188,7 @@ pub fn defaults(segment_bytes: u64, auto_compact: bool) -> BTreeMap<&'static str
         (AUTO_COMPACT, auto_compact.to_string()),
         (BATCH_BYTES, limit(None)),
         ("cleanup", "delete".to_owned()),
+        (DEAD_LETTERS, AUTOMATIC.to_owned()),
         ("durability", "disk".to_owned()),
         (HISTORY_MS, OFF.to_owned()),
         (PARTITIONER, AUTOMATIC.to_owned()),
@@ -340,6 +349,8 @@ fn normal_value(key: &str, value: &str) -> Result<String, SettingsError> {
         PARTITIONER => Err(bad(
             "auto, ranges, murmur2 (Java), crc32 (librdkafka) or remainder",
         )),
+        DEAD_LETTERS if matches!(value, AUTOMATIC | "true" | "false") => Ok(value.to_owned()),
+        DEAD_LETTERS => Err(bad("`auto`, `true` or `false`")),
         HISTORY_MS if value == OFF || value == "0" => Ok(value.to_owned()),
         HISTORY_MS => within(duration_ms(value), 0, u64::MAX, "a duration or `off`"),
         AUTO_COMPACT | REQUIRE_KEYS if value == "true" || value == "false" => Ok(value.to_owned()),
@@ -478,6 +489,7 @@ mod tests {
             ("history_ms", "-1"),
             ("partitioner", "murmur3"),
             ("require_keys", "1"),
+            ("dead_letters", "jobs-dead"),
             ("kafka.flush.ms", "1\n"),
             ("segment_ms", "1"),
             ("batch_bytes", "1023"),

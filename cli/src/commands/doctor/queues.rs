@@ -10,6 +10,7 @@ use qute_proto::topic::{RETENTION_GROUPS_MAX, retention_groups};
 
 use super::gather::WorkFindings;
 use super::report::{Check, fail, ok, warn};
+use crate::args::REDRIVE_GROUP;
 use crate::commands::queue::condition::Condition;
 use crate::commands::queue::retention::Retention;
 use crate::text::counted;
@@ -51,12 +52,14 @@ pub(super) fn all(work: &WorkFindings, topics: &[TopicDescription]) -> Vec<Check
         let advice = format!(
             "`qute redrive {topic}` shows the causes, and --execute writes the records back"
         );
-        warn(
-            "dead-letters",
-            topic,
-            format!("{} not redriven", counted(*letters, "dead letter")),
-            advice,
-        )
+        let described = topics.iter().find(|it| it.name == *topic);
+        let age_ms = described.and_then(|it| Retention::of(it).age_limit_ms(REDRIVE_GROUP));
+        let expiry = age_ms.map_or_else(String::new, |ms| {
+            let age = rounded(Duration::from_millis(ms));
+            format!("; without {REDRIVE_GROUP} in retention_groups, letters expire after {age}")
+        });
+        let message = format!("{} not redriven{expiry}", counted(*letters, "dead letter"));
+        warn("dead-letters", topic, message, advice)
     }));
     checks
 }

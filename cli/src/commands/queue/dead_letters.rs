@@ -4,6 +4,7 @@ use futures::future::join_all;
 use qute_client::group::CommittedOffset;
 use qute_client::{Client, OffsetSpec, Result, TopicDescription};
 use qute_operations::redrive;
+use qute_proto::topic::has_dead_letters;
 
 use crate::args::REDRIVE_GROUP;
 
@@ -28,7 +29,8 @@ pub async fn waiting(
                 .iter()
                 .filter(|it| it.partition.topic_id == topic.id),
         );
-        if !commits.is_empty() || is_named_for_dead_letters(&topic.name) {
+        let is_likely = !commits.is_empty() || is_named_for_dead_letters(&topic.name);
+        if has_dead_letters(&topic.config).unwrap_or(is_likely) {
             calls.push(count(client, topic, commits));
         }
     }
@@ -59,7 +61,7 @@ async fn count(
     Ok((topic.name.clone(), letters))
 }
 
-/// Before its first redrive, nothing else marks a topic.
+/// Earlier releases register no topic.
 fn is_named_for_dead_letters(topic: &str) -> bool {
     let name = topic.to_ascii_lowercase();
     let words = Vec::from_iter(name.split(['-', '.', '_']));

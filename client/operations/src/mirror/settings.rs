@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use qute_client::TopicChanges;
 use qute_client::raw::Consent;
+use qute_proto::topic::DEAD_LETTERS;
 use tokio::time::Instant;
 
 use super::Mirroring;
@@ -45,6 +46,8 @@ pub(super) fn carried(mut settings: Settings) -> Settings {
     settings.remove("replicas");
     // These groups commit in the source, so the copy would keep its records for ever.
     settings.remove("retention_groups");
+    // Producers register a topic in each cluster, which is neither a change to follow nor an override.
+    settings.retain(|key, value| key != DEAD_LETTERS || value != "true");
     settings
 }
 

@@ -60,7 +60,7 @@ use crate::error::{Code, Error, Result};
 use crate::loans::RunTerms;
 use crate::net::until;
 use crate::partitions::Partitions;
-use crate::producer::{Producer, ProducerConfig};
+use crate::producer::{Producer, ProducerConfig, dead_letter_topics};
 use crate::record::ConsumedRecord;
 use crate::retry::HandlerError;
 use crate::trace::{self, WarningLimit};
@@ -324,7 +324,10 @@ impl Run {
     async fn open_dead_letters(&mut self) -> Result<()> {
         if let Some(topic) = &self.policy.dead_letters {
             let shared = &self.consumer.shared;
-            find_topic(shared, topic).await?;
+            let found = find_topic(shared, topic).await?;
+            if let Some(call) = dead_letter_topics::registration(shared, &found) {
+                call.await;
+            }
             let client = Client {
                 shared: Arc::clone(shared),
             };
