@@ -14,6 +14,9 @@ use crate::interrupt::Interrupt;
 use crate::output::{self, Report, say};
 use crate::text::counted;
 
+/// The JSON output has all groups.
+const GROUPS_NAMED_MAX: usize = 20;
+
 /// Runs the command for all dead letters.
 ///
 /// # Errors
@@ -56,6 +59,7 @@ pub(crate) async fn run_with(
         ));
     }
     output::print(&report, global.output)?;
+    name_groups(&report);
     let others = match report.passed_over {
         0 => String::new(),
         count => format!("; {count} more will wait"),
@@ -71,6 +75,31 @@ pub(crate) async fn run_with(
     let last = problems.next_back();
     problems.for_each(say);
     last.map_or(Ok(Exit::Done), Err)
+}
+
+fn name_groups(report: &Redriven) {
+    let Some(by_topic) = &report.groups else {
+        return say(
+            "warning: every group of these topics gets the records, and the groups could not be looked up",
+        );
+    };
+    for (topic, groups) in by_topic {
+        let named = groups.iter().take(GROUPS_NAMED_MAX);
+        let names = Vec::from_iter(named.map(|it| it.escape_debug().to_string())).join(", ");
+        let more = if groups.len() > GROUPS_NAMED_MAX {
+            ", ..."
+        } else {
+            ""
+        };
+        match groups.len() {
+            1 => say(format_args!(
+                "note: group {names} gets the records in {topic}"
+            )),
+            count => say(format_args!(
+                "warning: {count} groups get the records in {topic}, even those that have handled them before: {names}{more}"
+            )),
+        }
+    }
 }
 
 /// Runs a request until its end or a signal.

@@ -590,3 +590,63 @@ async fn import_and_mirror_mark_dead_letters_of_level_3_as_copies() {
         }
     }
 }
+
+#[tokio::test]
+async fn deleting_a_topic_names_its_unfinished_jobs_and_no_others() {
+    let cluster = with_queue().await;
+    ok(
+        &cluster,
+        "topic create other --partitions 1 --config retention_groups=later",
+    )
+    .await;
+    produce(&cluster, "other", 1).await;
+    ok(&cluster, "group reset q --topic other --to start --execute").await;
+    ok(&cluster, "topic delete other")
+        .await
+        .says("queue q loses 1 unfinished job with this topic: 1 ready")
+        .says("retention keeps 1 record for group later");
+    ok(&cluster, "topic delete in")
+        .await
+        .says("5 unfinished jobs with this topic: 2 ready, 1 scheduled, 1 retrying, 1 parked");
+    cluster.create_topic("in", 1).await.unwrap();
+    let again = ok(&cluster, "topic delete in").await;
+    assert!(!again.err.contains("unfinished"), "{}", again.err);
+}
+
+#[tokio::test]
+async fn group_in_place_of_a_queue_and_the_reverse_warn_once() {
+    let cluster = with_topics(&["in"]).await;
+    produce(&cluster, "in --delay 1h", 2).await;
+    let early = ok(&cluster, "work in -g g -e -- true").await;
+    assert_eq!(early.err.matches("before it is due").count(), 1);
+    for warnings in [1, 0] {
+        let worked = ok(&cluster, "work in -q g -e -- true").await;
+        assert_eq!(worked.err.matches("into a queue").count(), warnings);
+    }
+}
+
+#[tokio::test]
+async fn letter_of_a_producer_registers_its_topic_and_a_redrive_names_the_groups() {
+    let cluster = with_topics(&["in", "failed"]).await;
+    produce(&cluster, "in", 1).await;
+    let client = cluster.client().await.unwrap();
+    let mut member = client.consumer("in").group("billing").open().await.unwrap();
+    let record = within("a record", member.next()).await.unwrap().unwrap();
+    let letter = qute_client::DeadLetter::to("failed").record(&record, &"no", 1);
+    let producer = client.producer(Default::default()).unwrap();
+    producer.send(letter).await.unwrap();
+    within("the registration", async {
+        while !warnings(&cluster).await.contains("failed\t1 dead letter") {}
+    })
+    .await;
+    for (group, topic) in [("audit", "in"), ("unrelated", "failed")] {
+        ok(
+            &cluster,
+            &format!("group reset {group} --topic {topic} --to end --execute"),
+        )
+        .await;
+    }
+    let plan = ok(&cluster, "redrive failed --output json").await;
+    assert_eq!(plan.json()["groups"], json!({"in": ["audit", "billing"]}));
+    plan.says("handled them before: audit, billing");
+}

@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::barriers::BarrierPoll;
+use super::mistaken_kind::{self, DueWarning};
 use super::periodic::{self, Periodic, Scheduler};
 use super::shutdown::Shutdown;
 use super::source::Source;
@@ -68,6 +69,7 @@ pub struct ConsumerBuilder {
     nearest_replica: bool,
     hooks: Hooks,
     runs_hooks: bool,
+    warns_of_due_times: bool,
     proof: Option<Arc<Proof>>,
     archive: Option<Arc<dyn ArchiveReader>>,
     keeps_key_order: bool,
@@ -103,6 +105,7 @@ impl ConsumerBuilder {
             nearest_replica: false,
             hooks: Hooks::default(),
             runs_hooks: true,
+            warns_of_due_times: true,
             proof: None,
             archive: None,
             keeps_key_order: true,
@@ -178,6 +181,13 @@ impl ConsumerBuilder {
     /// Adds an interceptor. See [`Interceptor`] for the order.
     pub fn interceptor(mut self, interceptor: impl Interceptor) -> Self {
         self.hooks.install(interceptor);
+        self
+    }
+
+    /// For a member that copies records with their due times, and so needs no warning that it gets them early.
+    #[doc(hidden)]
+    pub fn ignore_due_times(mut self) -> Self {
+        self.warns_of_due_times = false;
         self
     }
 
@@ -344,11 +354,13 @@ impl ConsumerBuilder {
         let partitions = Arc::clone(source.partitions());
         let in_use = Arc::new(TopicsInUse::new(&shared.routing));
         let mut schedulers = Vec::new();
+        let mut converts_group = false;
         let (session, on_view) = match &self.group {
             Some(group) => {
                 let config = self.prepare_member(group, &in_use).await?;
                 if self.is_queue {
                     require_level(&shared, group, "a queue").await?;
+                    converts_group = mistaken_kind::had_consumers(&shared, group).await;
                     schedulers = Scheduler::prepare(&shared, group, &self.periodic).await?;
                 }
                 let session = Session::spawn(&shared, &partitions, config);
@@ -403,8 +415,11 @@ impl ConsumerBuilder {
             false => Hooks::default(),
         };
         let stats = Arc::clone(&shared.stats);
+        let due_warning = DueWarning {
+            group: self.group.clone().filter(|_| self.warns_of_due_times),
+        };
         let consumer = Consumer {
-            stream: RecordStream::new(source, hooks, stats, mode.acknowledges),
+            stream: RecordStream::new(source, hooks, stats, mode.acknowledges, due_warning),
             shared,
             partitions,
             group: self.group.clone(),
@@ -425,6 +440,9 @@ impl ConsumerBuilder {
                 .shared
                 .runtime
                 .spawn(closed.run_until_cancelled_owned(scheduler.run()));
+        }
+        if converts_group && let Some(group) = &self.group {
+            mistaken_kind::warn_of_new_queue(group);
         }
         Ok(consumer)
     }

@@ -17,6 +17,7 @@
 //! | `periodic/` | jobs that the workers of a queue store by a schedule |
 //! | `control.rs` | pause, resume, seek and progress, from any task |
 //! | `barriers.rs` | asking how far the sources of added partitions are |
+//! | `mistaken_kind.rs` | warnings for a group in place of a queue, and the reverse |
 //! | `shutdown.rs` | closing, from any task |
 //!
 //! Where each partition stands is in [`Partitions`] alone.
@@ -25,6 +26,7 @@ mod barriers;
 mod builder;
 mod control;
 mod delivery;
+mod mistaken_kind;
 mod periodic;
 mod run;
 mod shutdown;

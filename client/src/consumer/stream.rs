@@ -13,6 +13,7 @@ use qute_proto::batch::{BatchError, Record, Records};
 use tokio::time::Sleep;
 
 use super::delivery::{Batch, Delivery, Event, Origin, ReadError};
+use super::mistaken_kind::DueWarning;
 use super::source::Source;
 use crate::env;
 use crate::error::{Code, Error};
@@ -53,6 +54,7 @@ pub(super) struct RecordStream {
     hooks: Hooks,
     stats: Arc<Stats>,
     acknowledges: bool,
+    due_warning: DueWarning,
     hand: Option<Hand>,
     /// Ends when the next returned record is due.
     retry: Option<std::pin::Pin<Box<Sleep>>>,
@@ -113,12 +115,19 @@ impl Hand {
 }
 
 impl RecordStream {
-    pub(super) fn new(source: Source, hooks: Hooks, stats: Arc<Stats>, acknowledges: bool) -> Self {
+    pub(super) fn new(
+        source: Source,
+        hooks: Hooks,
+        stats: Arc<Stats>,
+        acknowledges: bool,
+        due_warning: DueWarning,
+    ) -> Self {
         Self {
             source,
             hooks,
             stats,
             acknowledges,
+            due_warning,
             hand: None,
             retry: None,
         }
@@ -343,6 +352,7 @@ impl RecordStream {
     }
 
     fn deliver_record(&mut self, record: ConsumedRecord) -> Option<Delivery> {
+        self.due_warning.check(&record);
         let offset = record.offset;
         let delivered = offset..offset + 1;
         if !self.deliver(&[delivered], offset + 1) {
@@ -369,6 +379,7 @@ impl RecordStream {
                         Some(last) if last.end == offset => last.end += 1,
                         _ => ranges.push(offset..offset + 1),
                     }
+                    self.due_warning.check(&record);
                     records.push(record);
                 }
                 Decoded::Refused if records.is_empty() => {

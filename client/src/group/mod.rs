@@ -5,6 +5,7 @@
 //! | --- | --- |
 //! | `describe.rs` | listings and descriptions |
 //! | `lag.rs` | consumer lag |
+//! | `readers.rs` | the groups of each topic |
 //! | `reset.rs` | offset resets: plan, preview, execute |
 //! | `commit.rs` | commits without membership |
 //! | `status.rs` | the counts of a queue's jobs |
@@ -19,6 +20,7 @@ mod jobs;
 pub(crate) mod kafka;
 mod lag;
 mod periodic;
+mod readers;
 mod reset;
 mod saved;
 mod status;

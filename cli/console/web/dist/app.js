@@ -1,315 +1,317 @@
-var K={kind:"disconnected",message:"The console's server does not answer."},Ce;function xe(){return Ce??=Gt().then(e=>(e instanceof Z||(Ce=void 0),e))}async function Gt(){
+var K={kind:"disconnected",message:"The console's server does not answer."},Ce;function xe(){return Ce??=Ht().then(e=>(e instanceof Z||(Ce=void 0),e))}async function Ht(){
 let e=localStorage.getItem("token");try{let t={authorization:`Bearer ${e}`},n=await fetch("/api/socket",{method:"POST",headers:t,signal:AbortSignal.timeout(1e4)});
 if(!n.ok)return await n.json();let r=new WebSocket(`ws://${location.host}/api/socket`,["qute",`token.${e}`]),s=setTimeout(()=>r.close(),1e4);return await new Promise(
 i=>r.onopen=r.onclose=i),clearTimeout(s),r.readyState===WebSocket.OPEN?new Z(r):K}catch{return K}}var Z=class{constructor(t){this.wire=t;t.onmessage=({data:n})=>this.
 receive(JSON.parse(n)),t.onclose=()=>this.close(),this.expectMessage()}wire;calls=new Map;lastId=0;silence;call(t,n,r,s){return new Promise(i=>{let l=++this.lastId,
 c=JSON.stringify({id:l,verb:t,body:n});if(r.aborted||this.wire.readyState!==WebSocket.OPEN)return i({failure:K});if(new TextEncoder().encode(c).length>8388608)return i(
-{failure:{kind:"other",message:"The request is larger than 8 MiB, and was not sent."}});let u=f=>{this.calls.delete(l),r.removeEventListener("abort",p),i(f)},p=()=>{
-this.wire.send(JSON.stringify({id:l,verb:"cancel"})),u({failure:K})};r.addEventListener("abort",p),this.calls.set(l,f=>f.end?u(f):s?.(f)),this.wire.send(c)})}receive(t){
+{failure:{kind:"other",message:"The request is larger than 8 MiB, and was not sent."}});let d=m=>{this.calls.delete(l),r.removeEventListener("abort",f),i(m)},f=()=>{
+this.wire.send(JSON.stringify({id:l,verb:"cancel"})),d({failure:K})};r.addEventListener("abort",f),this.calls.set(l,m=>m.end?d(m):s?.(m)),this.wire.send(c)})}receive(t){
 if(t.id===0&&this.calls.size===0)return this.close();this.expectMessage(),t.end||this.wire.send(JSON.stringify({id:t.id,verb:"next"})),this.calls.get(t.id)?.(t)}expectMessage(){
 clearTimeout(this.silence),this.silence=setTimeout(()=>this.close(),25e3)}close(){Ce=void 0,clearTimeout(this.silence),this.wire.onmessage=this.wire.onclose=null,
-this.wire.close();for(let t of this.calls.values())t({failure:K,end:!0})}};var Ht=12e4;function _e(e="#/"){let t=/^#token=(\w+)$/.exec(location.hash)?.[1];return t===void 0?!1:(localStorage.setItem("token",t),history.replaceState(null,
-"",e),!0)}async function Qe(e,t,n,r){if(r.aborted)return!1;let s=({data:c,failure:u})=>{u?n.failure(u):c!==void 0&&n.data(c)},i=await xe(),l=i instanceof Z?await i.
-call("watch",{view:e,...t},r,s):{failure:i};return r.aborted||s(l),l.failure!==K}async function ze(e,t){let n=p=>({failure:{...p,hint:"Nothing was changed."}}),
+this.wire.close();for(let t of this.calls.values())t({failure:K,end:!0})}};var Ut=12e4;function _e(e="#/"){let t=/^#token=(\w+)$/.exec(location.hash)?.[1];return t===void 0?!1:(localStorage.setItem("token",t),history.replaceState(null,
+"",e),!0)}async function Qe(e,t,n,r){if(r.aborted)return!1;let s=({data:c,failure:d})=>{d?n.failure(d):c!==void 0&&n.data(c)},i=await xe(),l=i instanceof Z?await i.
+call("watch",{view:e,...t},r,s):{failure:i};return r.aborted||s(l),l.failure!==K}async function ze(e,t){let n=f=>({failure:{...f,hint:"Nothing was changed."}}),
 [r,s]=[AbortSignal.timeout(1e4),Date.now()+1e4],i=await xe();if(!(i instanceof Z))return n(i);if((await i.call("ping",{},r)).failure||Date.now()>s)return n(K);let l={
-change:e,...t},{data:c,failure:u}=await i.call("change",l,AbortSignal.timeout(Ht));return u===K?{failure:{...u,hint:"The change may have been made, or still go \
-on."}}:u?{failure:u}:{done:c}}var B=[],Re=new Map;function qe(e){let t=new Map,n=(r,s)=>{let i=Re.get(r)??B.map(()=>null);i.push(s)>90&&i.shift(),t.set(r,i)};n("in cluster",e.in_per_s),n("ou\
+change:e,...t},{data:c,failure:d}=await i.call("change",l,AbortSignal.timeout(Ut));return d===K?{failure:{...d,hint:"The change may have been made, or still go \
+on."}}:d?{failure:d}:{done:c}}var B=[],Re=new Map;function qe(e){let t=new Map,n=(r,s)=>{let i=Re.get(r)??B.map(()=>null);i.push(s)>90&&i.shift(),t.set(r,i)};n("in cluster",e.in_per_s),n("ou\
 t cluster",e.out_per_s);for(let r of e.topics)n(`in topic ${r.name}`,r.in_per_s),n(`out topic ${r.name}`,r.out_per_s);for(let r of e.groups)n(`lag group ${r.name}`,
 r.lag);B.push(Date.now()/1e3)>90&&B.shift(),Re=t}function D(e){return Re.get(e)??B.map(()=>null)}function Ee(e){let[t,n]=[D(`lag group ${e}`),B.at(-1)??0],r=B.flatMap(
-(l,c)=>{let u=t[c];return u!=null&&n-l<=30?[{at:l,lag:u}]:[]}),s=r.at(-1);if(s?.lag===0)return 0;if(!s||r.length<2)return null;let i=r.reduce((l,c)=>c.lag>l.lag?
+(l,c)=>{let d=t[c];return d!=null&&n-l<=30?[{at:l,lag:d}]:[]}),s=r.at(-1);if(s?.lag===0)return 0;if(!s||r.length<2)return null;let i=r.reduce((l,c)=>c.lag>l.lag?
 c:l);return i.lag>s.lag?1e3*s.lag*(s.at-i.at)/(i.lag-s.lag):1/0}var oe,Ye=[];function $e(e){try{return e()}catch(t){reportError(t)}}var me=class{constructor(t){this.onChange=t}onChange;cells=[];cleanups=new Map;hasChanged=!1;run(t){
 this.hasChanged=!1,oe={state:this,hooksCalled:0};let n=$e(t);return oe=void 0,n}dispose(){this.onChange=void 0;for(let t of this.cleanups.values())t&&$e(t)}};function Ze(){
 Ye.splice(0).forEach($e)}function Pe(e){if(!oe)throw new Error("a hook was called outside of a component");return[oe.state.cells[oe.hooksCalled++]??={current:e},
-oe.state]}function W(e){return Pe(e)[0]}function m(e){let[t,n]=Pe(e),r=s=>{let i=t.current;t.current=typeof s=="function"?s(i):s,!Object.is(i,t.current)&&(n.hasChanged=
+oe.state]}function W(e){return Pe(e)[0]}function h(e){let[t,n]=Pe(e),r=s=>{let i=t.current;t.current=typeof s=="function"?s(i):s,!Object.is(i,t.current)&&(n.hasChanged=
 !0,n.onChange?.())};return[t.current,r]}function se(e,t){let n=W(null);return n.current?.inputs.every((r,s)=>Object.is(r,t[s]))||(n.current={value:e(),inputs:t}),
-n.current.value}function F(e,t){let[n,{cleanups:r}]=Pe(null),s=()=>{let i=r.get(n);r.delete(n),i?.(),r.set(n,e())};se(()=>Ye.push(s),t)}var Ut="http://www.w3.org/2000/svg",Jt=["input","select","textarea"];function et(e,t){return document.createElementNS(e==="svg"?Ut:t.namespaceURI,e)}function tt(e,t,n){
-for(let r in{...t,...n}){let s=n[r];(r==="value"||r==="checked")&&Jt.includes(e.localName)?Reflect.get(e,r)!==s&&Reflect.set(e,r,s??""):r!=="children"&&s!==t[r]&&
-(r==="ref"?Object.assign(s??{},{current:e}):r.startsWith("on")?Reflect.set(e,r.toLowerCase(),s):Kt(e,r.replace("tabIndex","tabindex"),s))}}function Kt(e,t,n){let r=t.
+n.current.value}function F(e,t){let[n,{cleanups:r}]=Pe(null),s=()=>{let i=r.get(n);r.delete(n),i?.(),r.set(n,e())};se(()=>Ye.push(s),t)}var Jt="http://www.w3.org/2000/svg",Kt=["input","select","textarea"];function et(e,t){return document.createElementNS(e==="svg"?Jt:t.namespaceURI,e)}function tt(e,t,n){
+for(let r in{...t,...n}){let s=n[r];(r==="value"||r==="checked")&&Kt.includes(e.localName)?Reflect.get(e,r)!==s&&Reflect.set(e,r,s??""):r!=="children"&&s!==t[r]&&
+(r==="ref"?Object.assign(s??{},{current:e}):r.startsWith("on")?Reflect.set(e,r.toLowerCase(),s):Xt(e,r.replace("tabIndex","tabindex"),s))}}function Xt(e,t,n){let r=t.
 startsWith("aria-")||t==="spellcheck";n==null?e.removeAttribute(t):typeof n=="boolean"&&!r?e.toggleAttribute(t,n):e.setAttribute(t,String(n))}function ot(e,t){for(let n in t)
 n.startsWith("on")&&Reflect.set(e,n.toLowerCase(),null)}function nt(e,t){let n=e.firstChild;for(let r of t)r===n||r.contains(document.activeElement)?n=r.nextSibling:
-e.insertBefore(r,n)}var q=class{constructor(t,n,r){this.type=t;this.props=n;this.key=r}type;props;key},o=(e,t,n)=>new q(e,t,n),a=o,b=({children:e})=>e;var rt="#text";function Xt(e){return e instanceof q?e:Array.isArray(e)?new q(b,{children:e}):e==null||typeof e=="boolean"?void 0:new q(rt,{text:String(e)})}var Ve=class e{constructor(t,n){
+e.insertBefore(r,n)}var q=class{constructor(t,n,r){this.type=t;this.props=n;this.key=r}type;props;key},o=(e,t,n)=>new q(e,t,n),a=o,b=({children:e})=>e;var rt="#text";function Qt(e){return e instanceof q?e:Array.isArray(e)?new q(b,{children:e}):e==null||typeof e=="boolean"?void 0:new q(rt,{text:String(e)})}var Ve=class e{constructor(t,n){
 this.markParent=t;this.node=n}markParent;node;vnode;state;output;children=new Map;isMarked=!1;mark=()=>{this.isMarked||(this.isMarked=!0,this.markParent())};update(t,n){
 let[r,{type:s,props:i}]=[this.vnode,t];if(!(t===r&&!this.isMarked))if([this.vnode,this.isMarked]=[t,!1],typeof s=="function")this.state??=new me(this.mark),(t!==
 r||this.state.hasChanged)&&(this.output=this.state.run(()=>s(i))),this.updateChildren(this.output,n);else if(s===rt)i.text!==r?.props.text&&((this.node??=new Text).
 nodeValue=i.text);else{let l=this.node??=et(s,n);this.updateChildren(i.children,l),nt(l,this.childNodes()),tt(l,r?.props??{},i)}}updateChildren(t,n){let r=this.
-children;this.children=new Map,(Array.isArray(t)?t:[t]).forEach((s,i)=>{let l=Xt(s);if(!l)return;let c=l.key===void 0||this.children.has(`${l.key}`)?i:`${l.key}`,
-u=r.get(c);u?.vnode?.type===l.type?r.delete(c):u=new e(this.mark),this.children.set(c,u),u.update(l,n)});for(let s of r.values()){s.dispose();for(let i of s.node?
+children;this.children=new Map,(Array.isArray(t)?t:[t]).forEach((s,i)=>{let l=Qt(s);if(!l)return;let c=l.key===void 0||this.children.has(`${l.key}`)?i:`${l.key}`,
+d=r.get(c);d?.vnode?.type===l.type?r.delete(c):d=new e(this.mark),this.children.set(c,d),d.update(l,n)});for(let s of r.values()){s.dispose();for(let i of s.node?
 [s.node]:s.childNodes())i.remove()}}childNodes(){return[...this.children.values()].flatMap(t=>t.node??t.childNodes())}dispose(){this.state?.dispose(),this.node&&
 this.vnode&&ot(this.node,this.vnode.props);for(let t of this.children.values())t.dispose()}};function Oe(e,t){let n=new Ve(()=>queueMicrotask(r),t),r=()=>{n.update(
-new q(t.localName,{children:e}),t),Ze()};r()}var Qt=1e3;function zt(){let[e,t]=m(!document.hidden);return F(()=>{let n=()=>t(!document.hidden);return document.addEventListener("visibilitychange",n),()=>document.
-removeEventListener("visibilitychange",n)},[]),e}function E(e,t,{once:n=!1,each:r}={}){let s=JSON.stringify(t),[i,l]=m({}),[c,u]=m(0),p=zt()||n,f=W(r);f.current=
-r,F(()=>{if(t===null||!p)return;let h=new AbortController,g=w=>l(S=>({...S.key===s&&S,...w,key:s})),C={data(w){f.current?.(w),l({key:s,data:w})},failure:w=>g({failure:w})};
-return(async()=>{for(;!await Qe(e,t,C,h.signal)&&!n&&!h.signal.aborted;)await new Promise(w=>setTimeout(w,Qt));h.signal.aborted||g({hasEnded:!0})})(),()=>h.abort()},
-[e,s,c,p]);let d=()=>{l({}),u(h=>h+1)};return{...i.key===s&&i,retry:d}}function O(e,t){let[n,r]=m({isBusy:!1}),s=W(!1);return{...n,run:l=>{s.current||(s.current=
-!0,r({isBusy:!0}),ze(e,l).then(c=>{s.current=!1,r({isBusy:!1,failure:"failure"in c?c.failure:void 0}),"done"in c&&t(c.done)}))}}}var qt=new Intl.NumberFormat("en",{maximumFractionDigits:0});function v(e){return e==null?"\u2013":qt.format(e||0)}function x(e,t){return`${v(e)} ${t}${e===1?"":
+new q(t.localName,{children:e}),t),Ze()};r()}var zt=1e3;function qt(){let[e,t]=h(!document.hidden);return F(()=>{let n=()=>t(!document.hidden);return document.addEventListener("visibilitychange",n),()=>document.
+removeEventListener("visibilitychange",n)},[]),e}function E(e,t,{once:n=!1,each:r}={}){let s=JSON.stringify(t),[i,l]=h({}),[c,d]=h(0),f=qt()||n,m=W(r);m.current=
+r,F(()=>{if(t===null||!f)return;let p=new AbortController,g=w=>l(S=>({...S.key===s&&S,...w,key:s})),C={data(w){m.current?.(w),l({key:s,data:w})},failure:w=>g({failure:w})};
+return(async()=>{for(;!await Qe(e,t,C,p.signal)&&!n&&!p.signal.aborted;)await new Promise(w=>setTimeout(w,zt));p.signal.aborted||g({hasEnded:!0})})(),()=>p.abort()},
+[e,s,c,f]);let u=()=>{l({}),d(p=>p+1)};return{...i.key===s&&i,retry:u}}function O(e,t){let[n,r]=h({isBusy:!1}),s=W(!1);return{...n,run:l=>{s.current||(s.current=
+!0,r({isBusy:!0}),ze(e,l).then(c=>{s.current=!1,r({isBusy:!1,failure:"failure"in c?c.failure:void 0}),"done"in c&&t(c.done)}))}}}var Yt=new Intl.NumberFormat("en",{maximumFractionDigits:0});function v(e){return e==null?"\u2013":Yt.format(e||0)}function x(e,t){return`${v(e)} ${t}${e===1?"":
 "s"}`}function G(e){return e==null?"\u2013":`${e>0&&e<10?e.toFixed(1):v(e)}/s`}function j(e){if(e==null)return"\u2013";let t=Math.min(4,Math.floor(Math.log2(Math.
-max(e,1))/10));return`${(e/1024**t).toFixed(t&&1)} ${["B","KiB","MiB","GiB","TiB"][t]}`}function I(e){if(e==null)return"\u2013";let t=Math.round(e/1e3);return t<
+max(e,1))/10));return`${(e/1024**t).toFixed(t&&1)} ${["B","KiB","MiB","GiB","TiB"][t]}`}function A(e){if(e==null)return"\u2013";let t=Math.round(e/1e3);return t<
 100?`${t} s`:t<6e3?`${Math.round(t/60)} min`:t<172800?`${(t/3600).toFixed(1)} h`:`${v(t/86400)} days`}function X(e){let t=new Date(e);return Number.isNaN(t.getTime())?
 String(e):t.toISOString()}function Me(e){return e.replace(/^[+-]?[1-9]\d{0,2}(,\d{3})+(?![\d,])/,t=>t.replaceAll(",",""))}function fe(e){return Me(e.trim()).replace(
 /^\d{4}-/,"@$&")}function Le(e){return typeof e=="string"?new TextEncoder().encode(e):Uint8Array.from(atob(e.base64),t=>t.charCodeAt(0))}function De(e){return Array.
-from(e,t=>t.toString(16).padStart(2,"0")).join(" ")}var Yt=new Intl.NumberFormat("en",{notation:"compact",maximumSignificantDigits:3}),[Zt,st,ne,he,eo,to]=[170,12,144,48,30,90],oo=[1,2,5,10,15,30,60,120,300,900,3600,
-21600],no=20,ro=30;function ie({values:e}){let t=e.slice(-ro).filter(s=>s!==null),n=Math.max(1,...t),r=t.map((s,i)=>`${90*i/(t.length-1||1)},${19-18*s/n}`);return o(
-"svg",{class:"spark",viewBox:"0 0 90 20","aria-hidden":"true",children:o("polyline",{points:r.join(" ")})})}var so=new Intl.DateTimeFormat("en-GB",{timeStyle:"m\
-edium"}),it=e=>so.format(1e3*e);function at(e,t,n){let r=Math.ceil(e/n);return Array.from({length:Math.floor(t/n)-r+1},(s,i)=>(r+i)*n)}function io(e){let t=10**
-Math.floor(Math.log10(e));return t*([1,2,5].find(n=>n*t>=e)??10)}function ao({points:e,marked:t}){let[n,r]=["",""];e.forEach((i,l)=>{if(!i)return;let[c,u,p]=[i.
-join(),!e[l-1],!e[l+1]];n+=u?`M${c}h0`:`L${c}`,r+=`${u?`M${i[0]},${ne}`:""}L${c}${p?`V${ne}`:""}`});let s=e[t];return a(b,{children:[o("path",{class:"area",d:r}),
-o("path",{class:"line",d:n}),s&&o("circle",{cx:s[0],cy:s[1],r:4})]})}function re({title:e,lines:t}){let n=W(null),[r,s]=m(0),[i,l]=m(),[c,u]=m({});F(()=>{let N=new ResizeObserver(
-([z])=>s(z?.contentRect.width??0));return n.current&&N.observe(n.current),()=>N.disconnect()},[]);let[p,f]=[Object.entries(t),Math.max(1,r-he-eo)],d=Math.max(0,
-...B),h=Math.min(d-no,...B),g=1.1*Math.max(1,...p.flatMap(([N,z])=>c[N]?[]:z.map(Number))),C=N=>he+f*(N-h)/(d-h),w=N=>ne-(ne-st)*N/g,S=(d-h)*to/f,T=at(h,d,oo.find(
-N=>N>=S)??S),y=at(0,g,io(g/5)),L=N=>`M${C(N)},${st}V${ne}`,Q=i===void 0?[]:B.map(N=>Math.abs(C(N)-i)),pe=Q.indexOf(Math.min(...Q)),Je=B.at(pe)??d;return a("figu\
-re",{ref:n,class:"card graph",children:[o("figcaption",{children:e}),a("svg",{role:"img","aria-label":e,height:Zt,onPointerMove:N=>l(N.clientX-N.currentTarget.getBoundingClientRect().
-left),onPointerLeave:()=>l(void 0),children:[o("path",{class:"grid",d:[...T.map(L),...y.map(N=>`M${he},${w(N)}h${f}`)].join("")}),T.map(N=>o("text",{class:"time",
-x:C(N),y:ne+18,children:it(N)})),y.map(N=>o("text",{class:"value",x:he-8,y:w(N)+4,children:Yt.format(N)})),pe>=0&&o("path",{class:"cursor",d:L(Je)}),p.map(([N,z],Ne)=>o(
-"g",{class:`series-${Ne}`,children:!c[N]&&o(ao,{points:B.map((Wt,Ke)=>z[Ke]==null?null:[C(Wt),w(z[Ke])]),marked:pe})}))]}),a("div",{class:"bar legend",children:[
-o("span",{class:"faint",children:it(Je)}),p.map(([N,z],Ne)=>a("button",{class:`series-${Ne}`,"aria-pressed":!c[N],onClick:()=>u({...c,[N]:!c[N]}),children:[N,":\
- ",v(z.at(pe))]}))]})]})}var lo={denied:"Denied",not_found:"Not found",other:"Failed",disconnected:"Disconnected",token:"No valid token"};function ge({children:e}){return o("p",{class:"\
+from(e,t=>t.toString(16).padStart(2,"0")).join(" ")}var Zt=new Intl.NumberFormat("en",{notation:"compact",maximumSignificantDigits:3}),[eo,st,ne,he,to,oo]=[170,12,144,48,30,90],no=[1,2,5,10,15,30,60,120,300,900,3600,
+21600],ro=20,so=30;function ie({values:e}){let t=e.slice(-so).filter(s=>s!==null),n=Math.max(1,...t),r=t.map((s,i)=>`${90*i/(t.length-1||1)},${19-18*s/n}`);return o(
+"svg",{class:"spark",viewBox:"0 0 90 20","aria-hidden":"true",children:o("polyline",{points:r.join(" ")})})}var io=new Intl.DateTimeFormat("en-GB",{timeStyle:"m\
+edium"}),it=e=>io.format(1e3*e);function at(e,t,n){let r=Math.ceil(e/n);return Array.from({length:Math.floor(t/n)-r+1},(s,i)=>(r+i)*n)}function ao(e){let t=10**
+Math.floor(Math.log10(e));return t*([1,2,5].find(n=>n*t>=e)??10)}function lo({points:e,marked:t}){let[n,r]=["",""];e.forEach((i,l)=>{if(!i)return;let[c,d,f]=[i.
+join(),!e[l-1],!e[l+1]];n+=d?`M${c}h0`:`L${c}`,r+=`${d?`M${i[0]},${ne}`:""}L${c}${f?`V${ne}`:""}`});let s=e[t];return a(b,{children:[o("path",{class:"area",d:r}),
+o("path",{class:"line",d:n}),s&&o("circle",{cx:s[0],cy:s[1],r:4})]})}function re({title:e,lines:t}){let n=W(null),[r,s]=h(0),[i,l]=h(),[c,d]=h({});F(()=>{let N=new ResizeObserver(
+([z])=>s(z?.contentRect.width??0));return n.current&&N.observe(n.current),()=>N.disconnect()},[]);let[f,m]=[Object.entries(t),Math.max(1,r-he-to)],u=Math.max(0,
+...B),p=Math.min(u-ro,...B),g=1.1*Math.max(1,...f.flatMap(([N,z])=>c[N]?[]:z.map(Number))),C=N=>he+m*(N-p)/(u-p),w=N=>ne-(ne-st)*N/g,S=(u-p)*oo/m,T=at(p,u,no.find(
+N=>N>=S)??S),y=at(0,g,ao(g/5)),L=N=>`M${C(N)},${st}V${ne}`,Q=i===void 0?[]:B.map(N=>Math.abs(C(N)-i)),pe=Q.indexOf(Math.min(...Q)),Je=B.at(pe)??u;return a("figu\
+re",{ref:n,class:"card graph",children:[o("figcaption",{children:e}),a("svg",{role:"img","aria-label":e,height:eo,onPointerMove:N=>l(N.clientX-N.currentTarget.getBoundingClientRect().
+left),onPointerLeave:()=>l(void 0),children:[o("path",{class:"grid",d:[...T.map(L),...y.map(N=>`M${he},${w(N)}h${m}`)].join("")}),T.map(N=>o("text",{class:"time",
+x:C(N),y:ne+18,children:it(N)})),y.map(N=>o("text",{class:"value",x:he-8,y:w(N)+4,children:Zt.format(N)})),pe>=0&&o("path",{class:"cursor",d:L(Je)}),f.map(([N,z],Ne)=>o(
+"g",{class:`series-${Ne}`,children:!c[N]&&o(lo,{points:B.map((Gt,Ke)=>z[Ke]==null?null:[C(Gt),w(z[Ke])]),marked:pe})}))]}),a("div",{class:"bar legend",children:[
+o("span",{class:"faint",children:it(Je)}),f.map(([N,z],Ne)=>a("button",{class:`series-${Ne}`,"aria-pressed":!c[N],onClick:()=>d({...c,[N]:!c[N]}),children:[N,":\
+ ",v(z.at(pe))]}))]})]})}var co={denied:"Denied",not_found:"Not found",other:"Failed",disconnected:"Disconnected",token:"No valid token"};function ge({children:e}){return o("p",{class:"\
 empty",children:o(U,{text:e})})}function U({text:e}){return o("bdi",{children:e.split(/`([^`]+)`/).map((t,n)=>n%2?o("code",{children:t}):t)})}function ae({failure:e,
-children:t}){return e?a("div",{class:"alert",role:"alert",children:[o("strong",{children:lo[e.kind]})," ",o(U,{text:e.message}),e.hint&&o("div",{class:"faint",children:o(
+children:t}){return e?a("div",{class:"alert",role:"alert",children:[o("strong",{children:co[e.kind]})," ",o(U,{text:e.message}),e.hint&&o("div",{class:"faint",children:o(
 U,{text:e.hint})}),t]}):null}function P({watched:{data:e,failure:t,hasEnded:n,retry:r},isFrame:s,children:i}){let l=t?.kind==="disconnected"&&!s&&!n,c=t&&n?void 0:
 e;return a(b,{children:[o(ae,{failure:l?void 0:t,children:n?o("button",{onClick:r,children:"Try again"}):a("div",{class:"faint",children:["Trying again.",c&&" W\
 hat is shown is out of date."]})}),c!==void 0&&o("div",{class:t&&!l?"stale":void 0,children:i(c)}),c===void 0&&!t&&o("p",{class:"empty",role:"status",children:"\
-Loading\u2026"})]})}var co={alive:"ok",stable:"ok",ok:"ok",live:"ok",paused:"warn",waiting:"warn",suspect:"warn",draining:"warn",rebalancing:"warn",warn:"warn",
+Loading\u2026"})]})}var uo={alive:"ok",stable:"ok",ok:"ok",live:"ok",paused:"warn",waiting:"warn",suspect:"warn",draining:"warn",rebalancing:"warn",warn:"warn",
 running:"ok",retrying:"warn",parked:"warn",working:"ok",late:"fail",failing:"fail",full:"fail",stalled:"fail",dropped:"fail",dead:"fail",fail:"fail"};function H({
-state:e}){return o("span",{class:`badge ${co[e]??""}`,children:e})}function J({of:e}){return o("dl",{class:"figures",children:Object.entries(e).map(([t,n])=>a("\
-div",{children:[o("dt",{children:t}),o("dd",{children:n})]}))})}var be=100,Fe=8,uo=new Intl.Collator("en",{numeric:!0});function k(e,t,n=v){return{title:e,cell:r=>n(t(r)),sort:t,class:"number"}}function V({text:e,href:t}){let n=[
+state:e}){return o("span",{class:`badge ${uo[e]??""}`,children:e})}function J({of:e}){return o("dl",{class:"figures",children:Object.entries(e).map(([t,n])=>a("\
+div",{children:[o("dt",{children:t}),o("dd",{children:n})]}))})}var be=100,Fe=8,po=new Intl.Collator("en",{numeric:!0});function k(e,t,n=v){return{title:e,cell:r=>n(t(r)),sort:t,class:"number"}}function V({text:e,href:t}){let n=[
 ...e],r=t?"a":"span";return n.length<=2*Fe?o(r,{href:t,children:e}):a(r,{class:"shortened",href:t,title:e,"aria-label":t&&e,children:[o("span",{children:n.slice(
-0,-Fe).join("")}),n.slice(-Fe).join("")]})}function po(e,t){return typeof e=="string"&&typeof t=="string"?uo.compare(e,t):Number(e??-1)-Number(t??-1)}function R({
-name:e,rows:t,columns:n,id:r,empty:s}){let[i,l]=m({title:"",sign:1}),[c,u]=m(0);if(t.length===0)return o(ge,{children:s});let p=n.find(S=>S.title===i.title)?.sort,
-f=p?t.toSorted((S,T)=>i.sign*po(p(S),p(T))):t,d=Math.min(c,Math.floor((t.length-1)/be)),[h,g]=[d*be,Math.min((d+1)*be,t.length)],C=({title:S,class:T})=>{l({title:S,
-sign:S===i.title?-i.sign:T==="number"?-1:1}),u(0)},w=i.sign>0?"ascending":"descending";return a("div",{class:"table",children:[a("table",{"aria-label":e,children:[
+0,-Fe).join("")}),n.slice(-Fe).join("")]})}function mo(e,t){return typeof e=="string"&&typeof t=="string"?po.compare(e,t):Number(e??-1)-Number(t??-1)}function R({
+name:e,rows:t,columns:n,id:r,empty:s}){let[i,l]=h({title:"",sign:1}),[c,d]=h(0);if(t.length===0)return o(ge,{children:s});let f=n.find(S=>S.title===i.title)?.sort,
+m=f?t.toSorted((S,T)=>i.sign*mo(f(S),f(T))):t,u=Math.min(c,Math.floor((t.length-1)/be)),[p,g]=[u*be,Math.min((u+1)*be,t.length)],C=({title:S,class:T})=>{l({title:S,
+sign:S===i.title?-i.sign:T==="number"?-1:1}),d(0)},w=i.sign>0?"ascending":"descending";return a("div",{class:"table",children:[a("table",{"aria-label":e,children:[
 o("thead",{children:o("tr",{children:n.map(S=>o("th",{class:S.class,"aria-sort":S.title===i.title?w:void 0,children:S.sort?o("button",{type:"button",onClick:()=>C(
-S),children:S.title}):S.title}))})}),o("tbody",{children:f.slice(h,g).map(S=>o("tr",{children:n.map(T=>o("td",{class:T.class,children:T.cell(S)}))},r(S)))})]}),
-t.length>be&&a("div",{class:"bar pages",children:[a("span",{class:"faint",children:[v(h+1)," to ",v(g)," of ",v(t.length)]}),o("button",{type:"button",disabled:d===
-0,onClick:()=>u(d-1),children:"Previous"}),o("button",{type:"button",disabled:g===t.length,onClick:()=>u(d+1),children:"Next"})]})]})}function je(){let[e="",t]=location.hash.replace(/^#\/?/,"").split("?");try{return{path:e.split("/").map(decodeURIComponent),query:new URLSearchParams(t)}}catch{
+S),children:S.title}):S.title}))})}),o("tbody",{children:m.slice(p,g).map(S=>o("tr",{children:n.map(T=>o("td",{class:T.class,children:T.cell(S)}))},r(S)))})]}),
+t.length>be&&a("div",{class:"bar pages",children:[a("span",{class:"faint",children:[v(p+1)," to ",v(g)," of ",v(t.length)]}),o("button",{type:"button",disabled:u===
+0,onClick:()=>d(u-1),children:"Previous"}),o("button",{type:"button",disabled:g===t.length,onClick:()=>d(u+1),children:"Next"})]})]})}function je(){let[e="",t]=location.hash.replace(/^#\/?/,"").split("?");try{return{path:e.split("/").map(decodeURIComponent),query:new URLSearchParams(t)}}catch{
 return{path:[e],query:new URLSearchParams}}}function _(e,t={}){let n=new URLSearchParams(Object.entries(t).filter(([,r])=>r)).toString();return`#/${e.map(encodeURIComponent).
-join("/")}${n&&`?${n}`}`}function Y(e){return _(["topics",e.topic,"records",e.partition,e.offset])}var lt=(e,t)=>t===null?null:Math.max(0,e.now_ms-t),ct=e=>e==null?"never":`${I(e)} ago`,ut=({state:e})=>+(e==="late"||e==="failing"),mo=[{title:"Task",sort:e=>e.
+join("/")}${n&&`?${n}`}`}function Y(e){return _(["topics",e.topic,"records",e.partition,e.offset])}var lt=(e,t)=>t===null?null:Math.max(0,e.now_ms-t),ct=e=>e==null?"never":`${A(e)} ago`,dt=({state:e})=>+(e==="late"||e==="failing"),fo=[{title:"Task",sort:e=>e.
 id,cell:e=>o(V,{text:e.id,href:_(["groups",e.group])})},{title:"State",sort:e=>e.state,cell:e=>o(H,{state:e.state})},{title:"Runner",sort:e=>e.runner,cell:e=>o(
-V,{text:e.runner})},k("Every",e=>e.interval_ms,I),k("Last success",e=>lt(e,e.last_success_ms),ct),k("Behind",e=>e.behind_ms,I),{title:"Records behind",class:"nu\
+V,{text:e.runner})},k("Every",e=>e.interval_ms,A),k("Last success",e=>lt(e,e.last_success_ms),ct),k("Behind",e=>e.behind_ms,A),{title:"Records behind",class:"nu\
 mber",sort:e=>e.pending_records,cell:e=>`${e.count_complete?"":"at least "}${v(e.pending_records)}`},k("Failing topics",e=>e.failing_topics_total),{title:"Last \
-error",class:"prose",cell:e=>e.last_error&&o("bdi",{children:`${ct(lt(e,e.last_error_ms))}: ${e.last_error}`})}];function dt({tasks:e}){return o(R,{name:"Tasks",
-rows:e.toSorted((t,n)=>ut(n)-ut(t)),columns:mo,id:t=>`${t.group}
-${t.id}`,empty:"No task was found. `qute agent` records its compactions, archives and mirrors here."})}function fo({broker:e,cluster:t}){let n=t?.disks[e.id],{leads:r=0,holds:s=0}=t?.replicas?.[e.id]??{};return a("article",{class:`card broker ${e.state}`,"aria-la\
+error",class:"prose",cell:e=>e.last_error&&o("bdi",{children:`${ct(lt(e,e.last_error_ms))}: ${e.last_error}`})}];function ut({tasks:e}){return o(R,{name:"Tasks",
+rows:e.toSorted((t,n)=>dt(n)-dt(t)),columns:fo,id:t=>`${t.group}
+${t.id}`,empty:"No task was found. `qute agent` records its compactions, archives and mirrors here."})}function ho({broker:e,cluster:t}){let n=t?.disks[e.id],{leads:r=0,holds:s=0}=t?.replicas?.[e.id]??{};return a("article",{class:`card broker ${e.state}`,"aria-la\
 bel":e.name,children:[a("div",{class:"bar",children:[o("h4",{class:"grow",children:e.name}),e.controller&&o("span",{class:"badge",children:"controller"}),o(H,{state:e.
 state})]}),o("div",{class:"faint mono",children:e.address}),o("div",{title:"With those of the internal topic __groups",children:t?.replicas?`leads ${v(r)} of ${x(
 s,"replica")}`:"replicas unknown"}),n&&o("progress",{"aria-label":"Disk in use",value:n.total_bytes-n.available_bytes,max:n.total_bytes}),o("div",{class:"faint",
 children:n?`${j(n.available_bytes)} free of ${j(n.total_bytes)}`:"disk unknown"})]})}function pt({checks:e}){return o("ul",{class:"checks",children:e.map(t=>a("\
 li",{children:[o(H,{state:t.status}),a("div",{children:[o("strong",{children:t.check})," ",t.subject,": ",o(U,{text:t.message}),t.advice&&a("div",{class:"faint",
-children:["What to do: ",o(U,{text:t.advice})]})]})]}))})}function ho({checks:e}){let t=n=>e.filter(r=>r.status===n);return a("section",{"aria-label":"Findings",
+children:["What to do: ",o(U,{text:t.advice})]})]})]}))})}function go({checks:e}){let t=n=>e.filter(r=>r.status===n);return a("section",{"aria-label":"Findings",
 class:"card",children:[o(pt,{checks:[...t("fail"),...t("warn")]}),a("details",{children:[a("summary",{children:[v(t("ok").length)," of ",x(e.length,"check")," a\
-re ok"]}),o(pt,{checks:t("ok")})]})]})}function mt({partition:e}){return Number(/^__(cluster|groups)(\/|$)/.test(e))}function go({partition:{led:e,behind:t,copies:n}}){
+re ok"]}),o(pt,{checks:t("ok")})]})]})}function mt({partition:e}){return Number(/^__(cluster|groups)(\/|$)/.test(e))}function bo({partition:{led:e,behind:t,copies:n}}){
 return a(b,{children:[!e&&o("div",{children:"has no leader"}),t.length>0&&a("div",{children:["not in-sync: ",t.join(", ")]}),n.map(r=>a("div",{class:"bar",children:[
 o("progress",{"aria-label":`Copy to ${r.broker}`,value:r.copied_bytes,max:r.total_bytes||1}),j(r.copied_bytes)," of ",j(r.total_bytes)," copied to ",r.broker]}))]})}
 function ft({overview:e}){let t=E("cluster",{}),n=e.brokers.toSorted((i,l)=>i.name.localeCompare(l.name,"en",{numeric:!0})),r=[...new Set(n.map(i=>i.rack))].sort(),
 s=n.filter(i=>i.state!=="dead"&&i.state!=="suspect");return a(b,{children:[o("h1",{children:"Cluster"}),o(J,{of:{"Brokers alive":n.length>0?`${s.length} of ${n.
 length}`:v(null),Topics:v(e.topics.length),Groups:v(e.groups.length||(e.trouble.length>0?null:0)),Written:G(e.in_per_s),Committed:G(e.out_per_s)}}),o("h2",{children:"\
 Brokers"}),o("div",{class:"racks",children:r.map(i=>a("section",{"aria-label":`Rack ${i}`,children:[r.some(Boolean)&&o("h3",{children:i?`Rack ${i}`:"No rack"}),
-o("div",{class:"brokers",children:n.filter(l=>l.rack===i).map(l=>o(fo,{broker:l,cluster:t.data},l.id))})]}))}),o(P,{watched:t,children:({checks:i,tasks:l,unsettled:c})=>a(
-b,{children:[o("h2",{children:"Findings"}),o(ho,{checks:i}),o("h2",{children:"Moves and replicas"}),o(R,{name:"Moves and replicas",rows:c.toSorted((u,p)=>p.copies.
-length-u.copies.length||mt(u)-mt(p)),id:u=>u.partition,empty:"No replica is reported as moving or behind.",columns:[{title:"Partition",cell:u=>o(V,{text:u.partition}),
-sort:u=>u.partition},{title:"State",cell:u=>o(go,{partition:u})}]}),o("h2",{children:"Tasks"}),o(dt,{tasks:l})]})}),o("h2",{children:"Traffic"}),o(re,{title:"Re\
-cords a second",lines:{written:D("in cluster"),committed:D("out cluster")}})]})}function M({title:e,action:t,dismissal:n="Cancel",isReady:r=!0,isDangerous:s,changing:i,onSubmit:l,onClose:c,children:u}){let p=W(null);return F(()=>{let d=p.current;
-return d?.showModal(),()=>d?.close()},[]),o("dialog",{ref:p,onClose:()=>i?.isBusy?p.current?.showModal():c(),"aria-label":e,children:a("form",{onSubmit:d=>{d.preventDefault(),
-l()},children:[o("h2",{children:e}),u,o(ae,{failure:i?.failure}),a("div",{class:"bar end",children:[o("button",{type:"button",disabled:i?.isBusy,onClick:c,children:n}),
-o("button",{class:s?"danger":"primary",disabled:!r||i?.isBusy,children:i?.isBusy?"Working\u2026":t})]})]})})}function A({label:e,children:t}){let[n,r]=m(!1);return a(
+o("div",{class:"brokers",children:n.filter(l=>l.rack===i).map(l=>o(ho,{broker:l,cluster:t.data},l.id))})]}))}),o(P,{watched:t,children:({checks:i,tasks:l,unsettled:c})=>a(
+b,{children:[o("h2",{children:"Findings"}),o(go,{checks:i}),o("h2",{children:"Moves and replicas"}),o(R,{name:"Moves and replicas",rows:c.toSorted((d,f)=>f.copies.
+length-d.copies.length||mt(d)-mt(f)),id:d=>d.partition,empty:"No replica is reported as moving or behind.",columns:[{title:"Partition",cell:d=>o(V,{text:d.partition}),
+sort:d=>d.partition},{title:"State",cell:d=>o(bo,{partition:d})}]}),o("h2",{children:"Tasks"}),o(ut,{tasks:l})]})}),o("h2",{children:"Traffic"}),o(re,{title:"Re\
+cords a second",lines:{written:D("in cluster"),committed:D("out cluster")}})]})}function M({title:e,action:t,dismissal:n="Cancel",isReady:r=!0,isDangerous:s,changing:i,onSubmit:l,onClose:c,children:d}){let f=W(null);return F(()=>{let u=f.current;
+return u?.showModal(),()=>u?.close()},[]),o("dialog",{ref:f,onClose:()=>i?.isBusy?f.current?.showModal():c(),"aria-label":e,children:a("form",{onSubmit:u=>{u.preventDefault(),
+l()},children:[o("h2",{children:e}),d,o(ae,{failure:i?.failure}),a("div",{class:"bar end",children:[o("button",{type:"button",disabled:i?.isBusy,onClick:c,children:n}),
+o("button",{class:s?"danger":"primary",disabled:!r||i?.isBusy,children:i?.isBusy?"Working\u2026":t})]})]})})}function I({label:e,children:t}){let[n,r]=h(!1);return a(
 b,{children:[o("button",{onClick:()=>r(!0),children:e}),n&&t(()=>r(!1))]})}function $({label:e,onInput:t,rows:n,...r}){return a("label",{children:[o("span",{children:e}),
 o(n?"textarea":"input",{...r,rows:n,autocomplete:"off",spellcheck:!1,onInput:l=>t(l.currentTarget.value)})]})}function ee({name:e,...t}){return o($,{label:a(b,{
-children:["Type ",o("code",{children:e})," to confirm"]}),...t})}function ve({kind:e,name:t,warning:n,onClose:r}){let[s,i]=m(""),l=E("deletion_warnings",e==="to\
+children:["Type ",o("code",{children:e})," to confirm"]}),...t})}function ve({kind:e,name:t,warning:n,onClose:r}){let[s,i]=h(""),l=E("deletion_warnings",e==="to\
 pic"?{topic:t}:null,{once:!0}),c=O(`delete_${e}`,()=>location.assign(_([`${e}s`])));return a(M,{title:`Delete ${e}`,action:"Delete",isDangerous:!0,isReady:s===t,
 changing:c,onSubmit:()=>c.run(e==="topic"?{topic:t,confirm:s}:{group:t,confirm:s}),onClose:r,children:[a("p",{children:[e==="topic"?"All its records are deleted\
-.":"Its committed offsets are deleted."," This cannot be undone."]}),n&&o("p",{class:"note",children:n}),l.data?.map(u=>a("p",{class:"note",children:["Warning: ",
-u,"."]})),o(ee,{name:t,value:s,onInput:i})]})}var bo=10;function ye({title:e,rows:t,trouble:n,action:r,children:s}){let[i,l]=m(""),c=`Search ${e.toLowerCase()}`;return a(b,{children:[a("div",{class:"bar tit\
-le",children:[o("h1",{class:"grow",children:e}),o("input",{type:"search","aria-label":c,placeholder:"Search",value:i,onInput:u=>l(u.currentTarget.value)}),r]}),
-n.length>0&&a("details",{class:"note",children:[a("summary",{children:["Figures may be missing: ",x(n.length,"problem")]}),n.slice(0,bo).map(u=>o("div",{children:u}))]}),
-s(t.filter(u=>u.name.toLowerCase().includes(i.trim().toLowerCase())))]})}function Ie(e,t){if(t?.conditions.includes("failing"))return"jobs fail";let n=Ee(e);return n===0?t&&t.retrying+t.parked>0?"jobs remain":"caught up":/^qute-(compact$|archive)/.
-test(e)?"next round":n===1/0?"not falling":I(n)}function ht({state:e,jobs:t}){return t?.conditions.length?t.conditions:[e]}function Ae({group:e}){return o("span",
-{class:"bar",children:ht(e).map(t=>o(H,{state:t}))})}var vo=[{title:"Group",sort:e=>e.name,cell:e=>a(b,{children:[o(V,{text:e.name,href:_(["groups",e.name])}),"\
- ",e.is_queue&&o("span",{class:"badge",children:"queue"})]})},{title:"State",sort:e=>ht(e).join(),cell:e=>o(Ae,{group:e})},k("Members",e=>e.members),k("Lag",e=>e.
-lag),{title:"",class:"tight",cell:e=>o(ie,{values:D(`lag group ${e.name}`)})},k("Lag in time",e=>e.lag_ms,I),{title:"Gone in",class:"number",sort:e=>Ee(e.name),
-cell:e=>Ie(e.name,e.jobs)}];function Be({rows:e,empty:t}){return o(R,{name:"Groups",rows:e,columns:vo,id:n=>n.name,empty:t})}function gt({overview:{groups:e,trouble:t}}){
+.":"Its committed offsets are deleted."," This cannot be undone."]}),n&&o("p",{class:"note",children:n}),l.data?.map(d=>a("p",{class:"note",children:["Warning: ",
+d,"."]})),o(ee,{name:t,value:s,onInput:i})]})}var vo=10;function ye({title:e,rows:t,trouble:n,action:r,children:s}){let[i,l]=h(""),c=`Search ${e.toLowerCase()}`;return a(b,{children:[a("div",{class:"bar tit\
+le",children:[o("h1",{class:"grow",children:e}),o("input",{type:"search","aria-label":c,placeholder:"Search",value:i,onInput:d=>l(d.currentTarget.value)}),r]}),
+n.length>0&&a("details",{class:"note",children:[a("summary",{children:["Figures may be missing: ",x(n.length,"problem")]}),n.slice(0,vo).map(d=>o("div",{children:d}))]}),
+s(t.filter(d=>d.name.toLowerCase().includes(i.trim().toLowerCase())))]})}function Ae(e,t){if(t?.conditions.includes("failing"))return"jobs fail";let n=Ee(e);return n===0?t&&t.retrying+t.parked>0?"jobs remain":"caught up":/^qute-(compact$|archive)/.
+test(e)?"next round":n===1/0?"not falling":A(n)}function ht({state:e,jobs:t}){return t?.conditions.length?t.conditions:[e]}function Ie({group:e}){return o("span",
+{class:"bar",children:ht(e).map(t=>o(H,{state:t}))})}var yo=[{title:"Group",sort:e=>e.name,cell:e=>a(b,{children:[o(V,{text:e.name,href:_(["groups",e.name])}),"\
+ ",e.is_queue&&o("span",{class:"badge",children:"queue"})]})},{title:"State",sort:e=>ht(e).join(),cell:e=>o(Ie,{group:e})},k("Members",e=>e.members),k("Lag",e=>e.
+lag),{title:"",class:"tight",cell:e=>o(ie,{values:D(`lag group ${e.name}`)})},k("Lag in time",e=>e.lag_ms,A),{title:"Gone in",class:"number",sort:e=>Ee(e.name),
+cell:e=>Ae(e.name,e.jobs)}];function Be({rows:e,empty:t}){return o(R,{name:"Groups",rows:e,columns:yo,id:n=>n.name,empty:t})}function gt({overview:{groups:e,trouble:t}}){
 let n=e.length>0?"No group matches.":"There is no group or queue that you may see.";return o(ye,{title:"Groups and queues",rows:e,trouble:t,children:r=>o(Be,{rows:r,
 empty:n})})}var bt=["ready","running","scheduled","retrying","parked"];function we({topic:e,partition:t,offset:n,jobs:r}){return`${e??"(deleted)"}/${t}@${n}${r>1?`-${n+r-1}`:
-""}`}function yo({member:e,due_ms:t,since_ms:n}){let r=n===null?"":`since ${X(n)}`;return e?`on ${e.slice(0,8)} ${r}`:t===null?r:`due ${X(t)}`}var vt=[{title:"J\
+""}`}function wo({member:e,due_ms:t,since_ms:n}){let r=n===null?"":`since ${X(n)}`;return e?`on ${e.slice(0,8)} ${r}`:t===null?r:`due ${X(t)}`}var vt=[{title:"J\
 ob",sort:we,cell:e=>o(V,{text:we(e),href:e.topic?Y({...e,topic:e.topic}):void 0})},{title:"State",sort:e=>e.state,cell:e=>o(H,{state:e.state})},k("Attempts",e=>e.
-attempts),k("Crashes",e=>e.crashes),{title:"Time",class:"tight",sort:e=>e.due_ms??e.since_ms,cell:e=>o("span",{class:"faint",children:yo(e)})}];function wo({group:e,
-queue:t,cancels:n,choice:r,onClose:s}){let[i,l]=m("name"in r?r.name:""),[c,u]=m(""),p=O(n?"cancel_jobs":"run_jobs_now",({changed:d,running:h})=>s(a("p",{class:d>
-0&&h===0?"note ok":"note",role:"status",children:[n?`Cancelled ${x(d,"job")}.`:`Made ${x(d,"job")} due now.`,h>0&&` Left ${x(h,"running job")} alone.`,d+h===0&&
-" There is no such unfinished job."]}))),f=n&&("state"in r||/@.*-/.test(i));return a(M,{title:n?"Cancel jobs":"Run jobs now",action:n?"Cancel jobs":"Run now",dismissal:"\
-Back",isDangerous:n,isReady:!f||c===e,changing:p,onSubmit:()=>p.run({group:e,jobs:"state"in r?r:{name:i.trim()},confirm:c}),onClose:()=>s(),children:["state"in r?
+attempts),k("Crashes",e=>e.crashes),{title:"Time",class:"tight",sort:e=>e.due_ms??e.since_ms,cell:e=>o("span",{class:"faint",children:wo(e)})}];function So({group:e,
+queue:t,cancels:n,choice:r,onClose:s}){let[i,l]=h("name"in r?r.name:""),[c,d]=h(""),f=O(n?"cancel_jobs":"run_jobs_now",({changed:u,running:p})=>s(a("p",{class:u>
+0&&p===0?"note ok":"note",role:"status",children:[n?`Cancelled ${x(u,"job")}.`:`Made ${x(u,"job")} due now.`,p>0&&` Left ${x(p,"running job")} alone.`,u+p===0&&
+" There is no such unfinished job."]}))),m=n&&("state"in r||/@.*-/.test(i));return a(M,{title:n?"Cancel jobs":"Run jobs now",action:n?"Cancel jobs":"Run now",dismissal:"\
+Back",isDangerous:n,isReady:!m||c===e,changing:f,onSubmit:()=>f.run({group:e,jobs:"state"in r?r:{name:i.trim()},confirm:c}),onClose:()=>s(),children:["state"in r?
 a("p",{children:["This takes all ",r.state," jobs, at present ",v(t[r.state]),"."]}):o($,{label:"Job, or range of jobs",value:i,onInput:l}),a("p",{children:[n?"\
 Cancelled jobs never run, and their records stay in the topic. Running jobs are left alone.":"They are due at once. Parked jobs begin again with their first att\
-empt.",!n&&t.paused&&" None starts until the queue is resumed."]}),f&&o(ee,{name:e,value:c,onInput:u})]})}function yt({group:e,queue:t,isReadOnly:n}){let[r,s]=m(),
-[i,l]=m(),[c,u]=m(),p=E("jobs",{group:e,state:r??null}),f=(g,C,w)=>a(b,{children:[o("button",{onClick:()=>l({cancels:!1,choice:g}),children:C})," ",o("button",{
-onClick:()=>l({cancels:!0,choice:g}),children:w})]}),d={title:"",class:"tight",cell:g=>g.topic&&g.state!=="running"&&f({name:we(g)},"Run now","Cancel")},h=g=>{l(
-void 0),u(g)};return a("section",{"aria-label":"Jobs",class:"jobs",children:[a("div",{class:"bar",children:[o("h2",{children:"Jobs"}),a("select",{"aria-label":"\
+empt.",!n&&t.paused&&" None starts until the queue is resumed."]}),m&&o(ee,{name:e,value:c,onInput:d})]})}function yt({group:e,queue:t,isReadOnly:n}){let[r,s]=h(),
+[i,l]=h(),[c,d]=h(),f=E("jobs",{group:e,state:r??null}),m=(g,C,w)=>a(b,{children:[o("button",{onClick:()=>l({cancels:!1,choice:g}),children:C})," ",o("button",{
+onClick:()=>l({cancels:!0,choice:g}),children:w})]}),u={title:"",class:"tight",cell:g=>g.topic&&g.state!=="running"&&m({name:we(g)},"Run now","Cancel")},p=g=>{l(
+void 0),d(g)};return a("section",{"aria-label":"Jobs",class:"jobs",children:[a("div",{class:"bar",children:[o("h2",{children:"Jobs"}),a("select",{"aria-label":"\
 State of jobs",value:r??"",onChange:({currentTarget:g})=>s(bt.find(C=>C===g.value)),children:[o("option",{value:"",children:"all unfinished"}),bt.map(g=>o("opti\
 on",{value:g,children:g}))]}),a("span",{class:"grow faint",children:["So far ",v(t.finished)," finished, ",v(t.cancelled)," cancelled and ",v(t.dropped)," ","dr\
-opped."]}),!n&&r&&r!=="running"&&t[r]>0&&f({state:r},"Run all now","Cancel all")]}),i&&o(wo,{group:e,queue:t,...i,onClose:h}),c,o(P,{watched:p,children:({rows:g,
-has_more:C})=>a(b,{children:[o(R,{name:"Jobs",rows:g,id:we,empty:`There is no ${r??"unfinished"} job.`,columns:n?vt:[...vt,d]}),C&&a("p",{class:"faint",children:[
-"These are the first ",v(g.length)," rows. ",o("code",{children:"qute queue jobs"})," lists more."]})]})})]})}var So={full:()=>"The queue is full: it starts no new jobs until unfinished ones are done or cancelled.",paused:()=>"The queue is paused: no job starts until it\
+opped."]}),!n&&r&&r!=="running"&&t[r]>0&&m({state:r},"Run all now","Cancel all")]}),i&&o(So,{group:e,queue:t,...i,onClose:p}),c,o(P,{watched:f,children:({rows:g,
+has_more:C})=>a(b,{children:[o(R,{name:"Jobs",rows:g,id:we,empty:`There is no ${r??"unfinished"} job.`,columns:n?vt:[...vt,u]}),C&&a("p",{class:"faint",children:[
+"These are the first ",v(g.length)," rows. ",o("code",{children:"qute queue jobs"})," lists more."]})]})})]})}var ko={full:()=>"The queue is full: it starts no new jobs until unfinished ones are done or cancelled.",paused:()=>"The queue is paused: no job starts until it\
  is resumed.",stalled:e=>e.workers===0?"Jobs wait, and no worker is running.":"Jobs wait, and none is being finished.",failing:e=>`Failing: ${x(e.failing,"job")}\
-, the oldest for ${I(e.oldest_failing_ms)}. The workers' logs have the errors.`,parked:()=>"Parked jobs could be neither done nor made dead letters. They wait u\
+, the oldest for ${A(e.oldest_failing_ms)}. The workers' logs have the errors.`,parked:()=>"Parked jobs could be neither done nor made dead letters. They wait u\
 ntil you run or cancel them.",dropped:e=>`Retention or a trim has deleted ${x(e.dropped,"unfinished job")}. The topic setting \`retention_groups\` makes retention\
- wait for a queue.`};function le(e,t,n){return a(b,{children:[v(e)," ",n!==null&&a("small",{class:"faint age",children:[t," ",I(n)]})]})}function wt({queue:e}){
-let t=e.conditions.map(n=>So[n](e));return e.offline.length>0&&t.push(`New jobs in ${x(e.offline.length,"offline partition")} are not counted.`),e.detailed||t.push(
+ wait for a queue.`};function le(e,t,n){return a(b,{children:[v(e)," ",n!==null&&a("small",{class:"faint age",children:[t," ",A(n)]})]})}function wt({queue:e}){
+let t=e.conditions.map(n=>ko[n](e));return e.offline.length>0&&t.push(`New jobs in ${x(e.offline.length,"offline partition")} are not counted.`),e.detailed||t.push(
 "Below feature level 4, retrying jobs count as scheduled or ready, and jobs cannot be listed or changed."),a(b,{children:[t.length>0&&o("div",{class:"note",children:t.
 map(n=>o("div",{children:o(U,{text:n})}))}),o(J,{of:{Ready:le(e.ready,"oldest",e.oldest_ready_ms),Running:le(e.running,"oldest",e.oldest_running_ms),Scheduled:le(
 e.scheduled,"next in",e.next_due_in_ms),...e.detailed&&{Retrying:le(e.retrying,"oldest",e.oldest_retrying_ms),Parked:le(e.parked,"oldest",e.oldest_parked_ms)}}})]})}
-function St({group:e,isPaused:t,onClose:n}){let[r]=m(t),s=O(r?"resume_queue":"pause_queue",n),i=r?"Resume":"Pause";return o(M,{title:`${i} queue`,action:i,changing:s,
+function St({group:e,isPaused:t,onClose:n}){let[r]=h(t),s=O(r?"resume_queue":"pause_queue",n),i=r?"Resume":"Pause";return o(M,{title:`${i} queue`,action:i,changing:s,
 onSubmit:()=>s.run({group:e}),onClose:n,children:o("p",{children:r?"Workers get jobs again.":"Workers get no further jobs. Running jobs and producers go on."})})}function kt(e){let t=r=>e.reduce((s,i)=>s+(i[r]??0),0),n=x(t("dropped_jobs"),"unfinished job");return e.some(r=>r.repeated_jobs!==void 0)?`drops ${n} and repeat\
-s ${x(t("repeated_jobs"),"finished job")}`:`drops up to ${n} and repeats all from there on`}function ko(e){if(e.dropped_jobs!==void 0)return kt([e]);let{from:t,
+s ${x(t("repeated_jobs"),"finished job")}`:`drops up to ${n} and repeats all from there on`}function To(e){if(e.dropped_jobs!==void 0)return kt([e]);let{from:t,
 to:n,clamped:r}=e,s=t===null||n===null?null:n-t,i=s===null?"":s>0?`skips ${v(s)}`:s<0?`repeats ${v(-s)}`:"same offset";return r?`${i} (nearest offset)`:i}function Tt({
-group:e,topics:t,onClose:n}){let[r,s]=m({to:"start",topic:""}),[i,l]=m(!1),[c,u]=m(""),[p,f]=m(!1),d=E("reset_plan",i?{group:e,to:fe(r.to),topic:r.topic||null}:
-null,{once:!0}),h=O("reset",n),g=d.data?.moves,C=g?.some(T=>T.member!==null)??!1,w=T=>{s({...r,...T}),l(!1),u(""),f(!1),d.retry()};return F(()=>h.failure&&w({}),
-[h.failure]),a(M,{title:"Reset offsets",action:g?"Reset":"Show the plan",isDangerous:!!g,isReady:!g||c===e&&(p||!C),changing:h,onSubmit:()=>{if(!g)return l(!0);
-h.run({group:e,moves:g.filter(T=>T.topic!==null),force:p&&C,confirm:c})},onClose:n,children:[o($,{label:"To: start, end, an offset, +N, -N, @-1h or @2026-01-31",
+group:e,topics:t,onClose:n}){let[r,s]=h({to:"start",topic:""}),[i,l]=h(!1),[c,d]=h(""),[f,m]=h(!1),u=E("reset_plan",i?{group:e,to:fe(r.to),topic:r.topic||null}:
+null,{once:!0}),p=O("reset",n),g=u.data?.moves,C=g?.some(T=>T.member!==null)??!1,w=T=>{s({...r,...T}),l(!1),d(""),m(!1),u.retry()};return F(()=>p.failure&&w({}),
+[p.failure]),a(M,{title:"Reset offsets",action:g?"Reset":"Show the plan",isDangerous:!!g,isReady:!g||c===e&&(f||!C),changing:p,onSubmit:()=>{if(!g)return l(!0);
+p.run({group:e,moves:g.filter(T=>T.topic!==null),force:f&&C,confirm:c})},onClose:n,children:[o($,{label:"To: start, end, an offset, +N, -N, @-1h or @2026-01-31",
 value:r.to,onInput:T=>w({to:T})}),a("label",{children:[o("span",{children:"Topic"}),a("select",{value:r.topic,onChange:T=>w({topic:T.currentTarget.value}),children:[
-o("option",{value:"",children:"all that it reads"}),t.map(T=>o("option",{value:T,children:T}))]})]}),i&&o(P,{watched:d,children:({moves:T})=>o(R,{name:"Plan",rows:T,
+o("option",{value:"",children:"all that it reads"}),t.map(T=>o("option",{value:T,children:T}))]})]}),i&&o(P,{watched:u,children:({moves:T})=>o(R,{name:"Plan",rows:T,
 id:y=>`${y.topic}/${y.partition}`,empty:"There is nothing to reset.",columns:[{title:"Partition",class:"tight",cell:y=>o(V,{text:`${y.topic}/${y.partition}`})},
-k("From",y=>y.from),k("To",y=>y.to),{title:"Effect",cell:ko}]})}),g?.some(T=>T.dropped_jobs)&&a("p",{class:"note",children:["In all, this ",kt(g),". Dropped job\
-s never run, even scheduled ones."]}),C&&a("label",{class:"check",children:[o("input",{type:"checkbox",checked:p,onChange:T=>f(T.currentTarget.checked)}),"Membe\
-rs are running: restart them at the new offsets"]}),g&&o(ee,{name:e,value:c,onInput:u})]})}var To="Without this group, the next redrive writes all dead letters back, also those that were redriven before.",No="The queue forgets which jobs are finished \
-or cancelled, so the next worker can run them again.",Nt=e=>o("code",{children:e?.slice(0,8)});function Co({group:e}){return o(R,{name:"Members",rows:e.members,
+k("From",y=>y.from),k("To",y=>y.to),{title:"Effect",cell:To}]})}),g?.some(T=>T.dropped_jobs)&&a("p",{class:"note",children:["In all, this ",kt(g),". Dropped job\
+s never run, even scheduled ones."]}),C&&a("label",{class:"check",children:[o("input",{type:"checkbox",checked:f,onChange:T=>m(T.currentTarget.checked)}),"Membe\
+rs are running: restart them at the new offsets"]}),g&&o(ee,{name:e,value:c,onInput:d})]})}var No="Without this group, the next redrive writes all dead letters back, also those that were redriven before.",Co="The queue forgets which jobs are finished \
+or cancelled, so the next worker can run them again.",Nt=e=>o("code",{children:e?.slice(0,8)});function xo({group:e}){return o(R,{name:"Members",rows:e.members,
 id:t=>t.id,empty:"No member is running.",columns:[{title:"Member",cell:t=>Nt(t.id)},{title:"Client",sort:t=>t.client,cell:t=>o("bdi",{children:t.client})},{title:"\
 Instance",sort:t=>t.instance,cell:t=>o("bdi",{children:t.instance})},{title:"Holds",cell:t=>t.held===void 0?o("bdi",{children:t.claims.join(", ")||"nothing"}):x(
-t.held,"record")}]})}function xo({group:e}){let t=n=>`${n.topic??n.topic_id}/${n.partition}`;return o(R,{name:"Partitions",rows:e.partitions,id:n=>`${n.topic_id}\
+t.held,"record")}]})}function _o({group:e}){let t=n=>`${n.topic??n.topic_id}/${n.partition}`;return o(R,{name:"Partitions",rows:e.partitions,id:n=>`${n.topic_id}\
 /${n.partition}`,empty:"The group has no partitions.",columns:[{title:"Partition",sort:t,cell:n=>{let r={partition:`${n.partition}`,from:`${n.committed??"start"}`};
 return n.topic?o(V,{text:t(n),href:_(["topics",n.topic,"records"],r)}):`${t(n)} (deleted)`}},k("Committed",n=>n.committed),k("End",n=>n.high_watermark),k("Lag",
-n=>n.lag),k("Lag in time",n=>n.lag_ms,I),{title:e.queue?"Watched by":"Member",cell:n=>Nt(n.member)}]})}function _o({topics:e}){let t=e.filter(s=>/dead|dl[qt]|fail/i.
-test(s)),[n,r]=m(t[0]??e[0]??"");return a("div",{class:"bar",children:[o("select",{"aria-label":"Topic of dead letters",value:n,onChange:s=>r(s.currentTarget.value),
+n=>n.lag),k("Lag in time",n=>n.lag_ms,A),{title:e.queue?"Watched by":"Member",cell:n=>Nt(n.member)}]})}function Ro({topics:e}){let t=e.filter(s=>/dead|dl[qt]|fail/i.
+test(s)),[n,r]=h(t[0]??e[0]??"");return a("div",{class:"bar",children:[o("select",{"aria-label":"Topic of dead letters",value:n,onChange:s=>r(s.currentTarget.value),
 children:[...new Set([...t,...e])].map(s=>o("option",{value:s,children:s}))}),o("a",{class:"button",href:_(["topics",n,"dead-letters"]),children:"Show dead lett\
-ers"})]})}function Ct({name:e,overview:t}){let n=E("group",{group:e}),r=t.groups.find(f=>f.name===e),{state:s,queue:i,jobs:l,partitions:c=[]}=n.data??{},u=e.startsWith(
-"qute-redrive")&&c.length>0,p=[...new Set(c.flatMap(f=>f.topic??[]))];return a(b,{children:[a("div",{class:"bar title",children:[o("h1",{children:e}),i&&o("span",
-{class:"badge",children:"queue"}),s&&o(Ae,{group:{state:s,jobs:l}}),o("span",{class:"grow"}),!t.read_only&&s&&a(b,{children:[l?.detailed&&o(A,{label:l.paused?"R\
-esume queue":"Pause queue",children:f=>o(St,{group:e,isPaused:l.paused,onClose:f})}),o(A,{label:"Reset offsets",children:f=>o(Tt,{group:e,topics:p,onClose:f})}),
-o(A,{label:"Delete group",children:f=>o(ve,{kind:"group",name:e,warning:u?To:i&&No,onClose:f})})]})]}),o(P,{watched:n,children:f=>a(b,{children:[u&&o("p",{class:"\
-note",children:"This group remembers which dead letters were redriven. It has lag while others wait."}),l&&o(wt,{queue:l}),o(J,{of:{Lag:v(r?.lag),"Lag in time":I(
-r?.lag_ms),"Gone in":Ie(e,l),[i?"Finished":"Committed"]:G(r?.out_per_s),...i&&{Suspects:v(i.suspects)}}}),l?.detailed&&o(yt,{group:e,queue:l,isReadOnly:t.read_only}),
-o(re,{title:"Lag in records",lines:{lag:D(`lag group ${e}`)}}),o("h2",{children:"Members"}),o(Co,{group:f}),o("h2",{children:"Partitions"}),o(xo,{group:f}),o("h\
-2",{children:"Dead letters"}),o(_o,{topics:u?p:t.topics.map(d=>d.name)})]})})]})}function ce(e){return x(e.reduce((t,n)=>t+n.records,0),"dead letter")}function ue({topic:e,selection:t,onDone:n,onClose:r,children:s}){let[i,l]=m(""),c=O("redri\
-ve",u=>{r(),n(u)});return a(M,{title:"Redrive",action:"Redrive",changing:c,onSubmit:()=>c.run({topic:e,to:i.trim()||null,selection:t}),onClose:r,children:[o("p",
-{children:s}),o("p",{children:"All groups of a topic see what is written back to it. The redrive goes on if you close this tab."}),o($,{label:"To topic",placeholder:"\
-where each came from",value:i,onInput:l})]})}function Se({causes:e,kept:t,missing:n}){return a("div",{class:t.length+n.length>0?"note":"note ok",role:"status",children:[
-"Wrote ",ce(e)," back.",n.length>0&&" This record was redriven before, or is deleted.",t.map(r=>a("div",{children:[x(r.records,"dead letter")," (",r.letters.join(
-", ").replaceAll(":"," / "),r.records>r.letters.length&&", \u2026",") cannot go to ",o("bdi",{children:r.topic}),", and will wait:"," ",o(U,{text:r.reason})]}))]})}var Ro="(other errors)";function xt({topic:e,isReadOnly:t}){let n=E("dead_letters",{topic:e},{once:!0}),[r,s]=m(),[i,l]=m(),u={topic:e,onDone:p=>{l(p),n.retry()},
-onClose:()=>s(void 0)};return a(b,{children:[i&&o(Se,{...i}),o(P,{watched:n,children:({causes:p,skipped:f})=>a(b,{children:[a("div",{class:"bar status",children:[
-a("span",{class:"grow faint",children:[ce(p)," to redrive",f>0&&`, beside ${x(f,"other record")}`,"."]}),o("a",{class:"button",href:_(["topics",e,"records"]),children:"\
-Show the records"}),!t&&p.length>0&&o("button",{onClick:()=>s("all"),children:"Redrive all"})]}),r==="all"&&a(ue,{...u,selection:{},children:["This writes ",ce(
-p)," back, and any that have come since."]}),typeof r=="object"&&a(ue,{...u,selection:{origins:[r.topic],errors:[r.error]},children:["This writes ",ce([r])," of\
- ",o("bdi",{children:r.topic})," back, and any that have come since with the same error: ",o("bdi",{class:"mono",children:r.error})]}),o(R,{name:"Dead letters",
-rows:p,id:d=>`${d.topic} ${d.error}`,empty:"No dead letter waits in this topic.",columns:[{title:"From topic",sort:d=>d.topic,cell:d=>o(V,{text:d.topic,href:_([
-"topics",d.topic])})},k("Records",d=>d.records),{title:"Error",class:"prose",sort:d=>d.error,cell:d=>o("bdi",{children:d.error})},{title:"First",cell:d=>o("a",{
-href:_(["topics",e,"records",...d.first.split(":")]),children:d.first.replace(":"," / ")})},{title:"",class:"tight",cell:d=>!t&&d.error!==Ro&&o("button",{onClick:()=>s(
-d),children:"Redrive these"})}]})]})})]})}function Eo(e){let t=e.indexOf("=");return t<0?{name:e,value:null}:{name:e.slice(0,t),value:e.slice(t+1)}}function _t({topic:e,onClose:t}){let[n,r]=m({key:"",value:"",
+ers"})]})}function Ct({name:e,overview:t}){let n=E("group",{group:e}),r=t.groups.find(m=>m.name===e),{state:s,queue:i,jobs:l,partitions:c=[]}=n.data??{},d=e.startsWith(
+"qute-redrive")&&c.length>0,f=[...new Set(c.flatMap(m=>m.topic??[]))];return a(b,{children:[a("div",{class:"bar title",children:[o("h1",{children:e}),i&&o("span",
+{class:"badge",children:"queue"}),s&&o(Ie,{group:{state:s,jobs:l}}),o("span",{class:"grow"}),!t.read_only&&s&&a(b,{children:[l?.detailed&&o(I,{label:l.paused?"R\
+esume queue":"Pause queue",children:m=>o(St,{group:e,isPaused:l.paused,onClose:m})}),o(I,{label:"Reset offsets",children:m=>o(Tt,{group:e,topics:f,onClose:m})}),
+o(I,{label:"Delete group",children:m=>o(ve,{kind:"group",name:e,warning:d?No:i&&Co,onClose:m})})]})]}),o(P,{watched:n,children:m=>a(b,{children:[d&&o("p",{class:"\
+note",children:"This group remembers which dead letters were redriven. It has lag while others wait."}),l&&o(wt,{queue:l}),o(J,{of:{Lag:v(r?.lag),"Lag in time":A(
+r?.lag_ms),"Gone in":Ae(e,l),[i?"Finished":"Committed"]:G(r?.out_per_s),...i&&{Suspects:v(i.suspects)}}}),l?.detailed&&o(yt,{group:e,queue:l,isReadOnly:t.read_only}),
+o(re,{title:"Lag in records",lines:{lag:D(`lag group ${e}`)}}),o("h2",{children:"Members"}),o(xo,{group:m}),o("h2",{children:"Partitions"}),o(_o,{group:m}),o("h\
+2",{children:"Dead letters"}),o(Ro,{topics:d?f:t.topics.map(u=>u.name)})]})})]})}var xt=20;function ce(e){return x(e.reduce((t,n)=>t+n.records,0),"dead letter")}function de({topic:e,selection:t,readers:n=[],onDone:r,onClose:s,children:i}){let[
+l,c]=h(""),d=O("redrive",f=>{s(),r(f)});return a(M,{title:"Redrive",action:"Redrive",changing:d,onSubmit:()=>d.run({topic:e,to:l.trim()||null,selection:t}),onClose:s,
+children:[o("p",{children:i}),o("p",{children:"All groups of a topic see what is written back to it. The redrive goes on if you close this tab."}),l.trim()===""&&
+n.map(([f,m])=>a("p",{class:m.length>1?"note":void 0,children:[o("bdi",{children:f})," is read by ",x(m.length,"group"),":"," ",o("bdi",{children:m.slice(0,xt).
+join(", ")}),m.length>xt&&", \u2026"]})),o($,{label:"To topic",placeholder:"where each came from",value:l,onInput:c})]})}function Se({causes:e,kept:t,missing:n}){
+return a("div",{class:t.length+n.length>0?"note":"note ok",role:"status",children:["Wrote ",ce(e)," back.",n.length>0&&" This record was redriven before, or is \
+deleted.",t.map(r=>a("div",{children:[x(r.records,"dead letter")," (",r.letters.join(", ").replaceAll(":"," / "),r.records>r.letters.length&&", \u2026",") canno\
+t go to ",o("bdi",{children:r.topic}),", and will wait:"," ",o(U,{text:r.reason})]}))]})}var Eo="(other errors)";function _t({topic:e,isReadOnly:t}){let n=E("dead_letters",{topic:e},{once:!0}),[r,s]=h(),[i,l]=h(),c=m=>{l(m),n.retry()},d=Object.entries(
+n.data?.groups??{}),f={topic:e,onDone:c,onClose:()=>s(void 0)};return a(b,{children:[i&&o(Se,{...i}),o(P,{watched:n,children:({causes:m,skipped:u})=>a(b,{children:[
+a("div",{class:"bar status",children:[a("span",{class:"grow faint",children:[ce(m)," to redrive",u>0&&`, beside ${x(u,"other record")}`,"."]}),o("a",{class:"but\
+ton",href:_(["topics",e,"records"]),children:"Show the records"}),!t&&m.length>0&&o("button",{onClick:()=>s("all"),children:"Redrive all"})]}),r==="all"&&a(de,{
+...f,selection:{},readers:d,children:["This writes ",ce(m)," back, and any that have come since."]}),typeof r=="object"&&a(de,{...f,selection:{origins:[r.topic],
+errors:[r.error]},readers:d.filter(([p])=>p===r.topic),children:["This writes ",ce([r])," of ",o("bdi",{children:r.topic})," back, and any that have come since \
+with the same error: ",o("bdi",{class:"mono",children:r.error})]}),o(R,{name:"Dead letters",rows:m,id:p=>`${p.topic} ${p.error}`,empty:"No dead letter waits in \
+this topic.",columns:[{title:"From topic",sort:p=>p.topic,cell:p=>o(V,{text:p.topic,href:_(["topics",p.topic])})},k("Records",p=>p.records),{title:"Error",class:"\
+prose",sort:p=>p.error,cell:p=>o("bdi",{children:p.error})},{title:"First",cell:p=>o("a",{href:_(["topics",e,"records",...p.first.split(":")]),children:p.first.
+replace(":"," / ")})},{title:"",class:"tight",cell:p=>!t&&p.error!==Eo&&o("button",{onClick:()=>s(p),children:"Redrive these"})}]})]})})]})}function $o(e){let t=e.indexOf("=");return t<0?{name:e,value:null}:{name:e.slice(0,t),value:e.slice(t+1)}}function Rt({topic:e,onClose:t}){let[n,r]=h({key:"",value:"",
 headers:"",partition:""}),s=O("produce",({partition:l,offset:c})=>{t(),c!==null&&location.assign(Y({topic:e,partition:l,offset:c}))}),i={key:n.key||null,value:n.
 value,headers:n.headers.split(`
-`).filter(Boolean).map(Eo),partition:n.partition?Number(n.partition):null};return a(M,{title:"Produce a record",action:"Produce",changing:s,onSubmit:()=>s.run({
+`).filter(Boolean).map($o),partition:n.partition?Number(n.partition):null};return a(M,{title:"Produce a record",action:"Produce",changing:s,onSubmit:()=>s.run({
 topic:e,record:i}),onClose:t,children:[o($,{label:"Key",placeholder:"none",value:n.key,onInput:l=>r({...n,key:l})}),o($,{label:"Value",rows:6,value:n.value,onInput:l=>r(
 {...n,value:l})}),o($,{label:"Headers",rows:2,placeholder:"name=value, one on each line",value:n.headers,onInput:l=>r({...n,headers:l})}),o($,{label:"Partition",
-placeholder:"a number; by its key if empty",pattern:"\\d{1,9}",value:n.partition,onInput:l=>r({...n,partition:l})})]})}var Rt=200,$o=4096;function Et(e){return typeof e=="string"&&!/(?![\t\n\r])\p{Cc}|^[\t\n\r]+$/u.test(e)?e:void 0}function te({bytes:e}){if(e===null||e==="")return o(
-"i",{class:"faint",children:e===null?"none":"empty"});let t=Et(e);return t?o("bdi",{class:"mono",children:t}):o("span",{class:"mono binary",children:De(Le(e))})}
-var de=class{constructor(t){this.source=t}source};function Po(e){let t=(n,r,s)=>typeof r=="number"&&s?.source?new de(s.source):r;try{return/^\s*[[{]/.test(e)?JSON.
-parse(e,t):void 0}catch{return}}function $t({name:e,value:t,depth:n}){let r=typeof t!="object"||t===null||t instanceof de,s=r?[]:Object.entries(t),[i,l]=m(n===0||
-n<3&&s.length<=12),[c,u]=m(Rt),p=e!==void 0&&a("bdi",{class:"name",children:[e,": "]});return r?a("div",{children:[p,o("bdi",{class:typeof t=="string"?"string":
-"literal",children:t instanceof de?t.source:JSON.stringify(t)})]}):a("details",{open:i,onToggle:f=>l(f.currentTarget.open),children:[a("summary",{children:[p,o(
-"span",{class:"faint",children:Array.isArray(t)?`[${v(s.length)}]`:`{${v(s.length)}}`})]}),i&&s.slice(0,c).map(([f,d])=>o($t,{name:f,value:d,depth:n+1})),s.length>
-c&&o("button",{onClick:()=>u(c+Rt),children:"Show more"})]})}function Vo({bytes:e}){let[t,n]=m($o),r=[];for(let s=0;s<Math.min(t,e.length);s+=16){let i=e.subarray(
+placeholder:"a number; by its key if empty",pattern:"\\d{1,9}",value:n.partition,onInput:l=>r({...n,partition:l})})]})}var Et=200,Po=4096;function $t(e){return typeof e=="string"&&!/(?![\t\n\r])\p{Cc}|^[\t\n\r]+$/u.test(e)?e:void 0}function te({bytes:e}){if(e===null||e==="")return o(
+"i",{class:"faint",children:e===null?"none":"empty"});let t=$t(e);return t?o("bdi",{class:"mono",children:t}):o("span",{class:"mono binary",children:De(Le(e))})}
+var ue=class{constructor(t){this.source=t}source};function Vo(e){let t=(n,r,s)=>typeof r=="number"&&s?.source?new ue(s.source):r;try{return/^\s*[[{]/.test(e)?JSON.
+parse(e,t):void 0}catch{return}}function Pt({name:e,value:t,depth:n}){let r=typeof t!="object"||t===null||t instanceof ue,s=r?[]:Object.entries(t),[i,l]=h(n===0||
+n<3&&s.length<=12),[c,d]=h(Et),f=e!==void 0&&a("bdi",{class:"name",children:[e,": "]});return r?a("div",{children:[f,o("bdi",{class:typeof t=="string"?"string":
+"literal",children:t instanceof ue?t.source:JSON.stringify(t)})]}):a("details",{open:i,onToggle:m=>l(m.currentTarget.open),children:[a("summary",{children:[f,o(
+"span",{class:"faint",children:Array.isArray(t)?`[${v(s.length)}]`:`{${v(s.length)}}`})]}),i&&s.slice(0,c).map(([m,u])=>o(Pt,{name:m,value:u,depth:n+1})),s.length>
+c&&o("button",{onClick:()=>d(c+Et),children:"Show more"})]})}function Oo({bytes:e}){let[t,n]=h(Po),r=[];for(let s=0;s<Math.min(t,e.length);s+=16){let i=e.subarray(
 s,s+16),l=String.fromCharCode(...i).replace(/[^ -~]/g,".");r.push(`${s.toString(16).padStart(6,"0")}  ${De(i).padEnd(47)}  ${l}`)}return a(b,{children:[o("pre",
 {children:r.join(`
-`)}),e.length>t&&o("button",{onClick:()=>n(4*t),children:"Show more"})]})}function We({title:e,bytes:t}){let n=se(()=>typeof t=="string"?Po(t):void 0,[t]),r=se(
-()=>Le(t??""),[t]),s=[...n?["Tree"]:[],...typeof t=="string"?["Text"]:[],"Hex"],[i,l]=m(n||Et(t)?s[0]:"Hex");return a("section",{"aria-label":e,children:[a("div",
+`)}),e.length>t&&o("button",{onClick:()=>n(4*t),children:"Show more"})]})}function We({title:e,bytes:t}){let n=se(()=>typeof t=="string"?Vo(t):void 0,[t]),r=se(
+()=>Le(t??""),[t]),s=[...n?["Tree"]:[],...typeof t=="string"?["Text"]:[],"Hex"],[i,l]=h(n||$t(t)?s[0]:"Hex");return a("section",{"aria-label":e,children:[a("div",
 {class:"bar",children:[o("h2",{children:e}),o("span",{class:"faint grow",children:r.length>0&&j(r.length)}),r.length>0&&s.map(c=>o("button",{"aria-pressed":c===
-i,onClick:()=>l(c),children:c}))]}),o("div",{class:"card mono bytes",children:r.length===0?o(te,{bytes:t}):i==="Tree"?o($t,{value:n,depth:0}):i==="Text"&&typeof t==
-"string"?o("pre",{children:t}):o(Vo,{bytes:r})})]})}function Oo({name:e,value:t}){return e==="qute-deliver-at"&&typeof t=="string"&&/^\d{1,15}$/.test(t)?a("span",{children:[X(Number(t))," ",a("span",{class:"faint\
- mono",children:["(",t,")"]})]}):o(te,{bytes:t})}function Pt({topic:e,partition:t,offset:n,isReadOnly:r}){let s={topic:e,partition:t,offset:n},[i,l]=m(),c=E("re\
-cord",s,{once:!0}),u=_(["topics",s.topic,"records"],{partition:`${s.partition}`,from:`${s.offset}`});return o(P,{watched:c,children:({key:p,value:f,headers:d,dead_letter:h,
-timestamp_ms:g,broker_time_ms:C})=>a(b,{children:[o(J,{of:{Partition:s.partition,Offset:o("a",{href:u,children:s.offset}),Stored:o("small",{children:X(C)}),"Pro\
-ducer's timestamp":o("small",{children:X(g)})}}),h&&a("p",{class:"note",children:["Dead letter of"," ",a("a",{href:Y(h),children:[h.topic," ",h.partition," / ",
-h.offset]})," ","after ",x(h.attempts,"attempt"),": ",o("bdi",{children:h.error})]}),h&&!r&&o(A,{label:"Redrive this record",children:w=>o(ue,{topic:e,selection:{
-records:[[t,n]]},onDone:l,onClose:w,children:"This writes the record back, unless it was redriven before."})}),i&&o(Se,{...i}),o(We,{title:"Key",bytes:p}),o(We,
-{title:"Value",bytes:f}),o("h2",{children:"Headers"}),o(R,{name:"Headers",rows:[...d.entries()],id:([w])=>w,empty:"The record has no headers.",columns:[{title:"\
-Name",cell:([,w])=>o(te,{bytes:w.name})},{title:"Value",cell:([,w])=>o(Oo,{...w})}]})]})})}var Mo=100,Lo={key:"whole key",text:"text anywhere",json:"JSON field"};function Ot({rows:e,empty:t}){let n=s=>`${s.partition} / ${s.offset}`,r={title:"Error",class:"\
+i,onClick:()=>l(c),children:c}))]}),o("div",{class:"card mono bytes",children:r.length===0?o(te,{bytes:t}):i==="Tree"?o(Pt,{value:n,depth:0}):i==="Text"&&typeof t==
+"string"?o("pre",{children:t}):o(Oo,{bytes:r})})]})}function Mo({name:e,value:t}){return e==="qute-deliver-at"&&typeof t=="string"&&/^\d{1,15}$/.test(t)?a("span",{children:[X(Number(t))," ",a("span",{class:"faint\
+ mono",children:["(",t,")"]})]}):o(te,{bytes:t})}function Vt({topic:e,partition:t,offset:n,isReadOnly:r}){let s={topic:e,partition:t,offset:n},[i,l]=h(),c=E("re\
+cord",s,{once:!0}),d=_(["topics",s.topic,"records"],{partition:`${s.partition}`,from:`${s.offset}`});return o(P,{watched:c,children:({key:f,value:m,headers:u,dead_letter:p,
+timestamp_ms:g,broker_time_ms:C})=>a(b,{children:[o(J,{of:{Partition:s.partition,Offset:o("a",{href:d,children:s.offset}),Stored:o("small",{children:X(C)}),"Pro\
+ducer's timestamp":o("small",{children:X(g)})}}),p&&a("p",{class:"note",children:["Dead letter of"," ",a("a",{href:Y(p),children:[p.topic," ",p.partition," / ",
+p.offset]})," ","after ",x(p.attempts,"attempt"),": ",o("bdi",{children:p.error})]}),p&&!r&&o(I,{label:"Redrive this record",children:w=>o(de,{topic:e,selection:{
+records:[[t,n]]},onDone:l,onClose:w,children:"This writes the record back, unless it was redriven before."})}),i&&o(Se,{...i}),o(We,{title:"Key",bytes:f}),o(We,
+{title:"Value",bytes:m}),o("h2",{children:"Headers"}),o(R,{name:"Headers",rows:[...u.entries()],id:([w])=>w,empty:"The record has no headers.",columns:[{title:"\
+Name",cell:([,w])=>o(te,{bytes:w.name})},{title:"Value",cell:([,w])=>o(Mo,{...w})}]})]})})}var Lo=100,Do={key:"whole key",text:"text anywhere",json:"JSON field"};function Mt({rows:e,empty:t}){let n=s=>`${s.partition} / ${s.offset}`,r={title:"Error",class:"\
 wide",cell:s=>o("bdi",{title:s.dead_letter?.error,children:s.dead_letter?.error})};return o("div",{class:"records",children:o(R,{name:"Records",rows:e,id:n,empty:t,
 columns:[{title:"Partition / offset",class:"tight",cell:s=>o("a",{href:Y(s),children:n(s)})},{title:"Stored",class:"tight",cell:s=>o("span",{class:"faint",children:X(
 s.broker_time_ms)})},{title:"Key",class:"tight",cell:s=>o("div",{class:"key",children:o(te,{bytes:s.key})})},{title:"Value",class:"wide",cell:s=>o(te,{bytes:s.value})},
-...e.some(s=>s.dead_letter)?[r]:[],{title:"Size",class:"number",cell:s=>j(s.value_bytes)}]})})}function Mt({reason:e}){return e?a("p",{class:"note",children:["W\
-aiting: ",e]}):null}function Lt({partitions:e=[]}){return e.length===0?null:a("p",{class:"note",children:[e.length===1?`Partition ${e.join()} is offline, so its`:
-`Partitions ${e.join(", ")} are offline, so their`," ","records are not shown."]})}var Vt={rows:[],skipped:0,count:0};function Do(e){let[t,n]=m(Vt),[r,s]=m(),l=E(
-"tail",e,{each:({records:c,skipped:u,is_first:p})=>n(f=>{let d=p?Vt:f,h=[...c.toReversed(),...d.rows].sort((C,w)=>w.broker_time_ms-C.broker_time_ms),g=f.count+u+
-(p?0:c.length);return{rows:h.slice(0,Mo),skipped:d.skipped+u,count:g}})});return o(P,{watched:l,children:({waiting:c,offline:u})=>a(b,{children:[a("div",{class:"\
+...e.some(s=>s.dead_letter)?[r]:[],{title:"Size",class:"number",cell:s=>j(s.value_bytes)}]})})}function Lt({reason:e}){return e?a("p",{class:"note",children:["W\
+aiting: ",e]}):null}function Dt({partitions:e=[]}){return e.length===0?null:a("p",{class:"note",children:[e.length===1?`Partition ${e.join()} is offline, so its`:
+`Partitions ${e.join(", ")} are offline, so their`," ","records are not shown."]})}var Ot={rows:[],skipped:0,count:0};function Fo(e){let[t,n]=h(Ot),[r,s]=h(),l=E(
+"tail",e,{each:({records:c,skipped:d,is_first:f})=>n(m=>{let u=f?Ot:m,p=[...c.toReversed(),...u.rows].sort((C,w)=>w.broker_time_ms-C.broker_time_ms),g=m.count+d+
+(f?0:c.length);return{rows:p.slice(0,Lo),skipped:u.skipped+d,count:g}})});return o(P,{watched:l,children:({waiting:c,offline:d})=>a(b,{children:[a("div",{class:"\
 bar status",children:[o(H,{state:r?"paused":c||l.failure?"waiting":"live"}),a("span",{class:"grow faint",children:[r?`New since the pause: ${x(t.count-r.count,"\
 record")}.`:"Newest first.",!r&&t.skipped>0&&` Skipped ${x(t.skipped,"record")} that came too fast to show.`]}),o("button",{onClick:()=>s(r?void 0:t),children:r?
-"Resume":"Pause"})]}),o(Lt,{partitions:u}),o(Mt,{reason:c}),o(Ot,{rows:(r??t).rows,empty:"No records yet. New ones appear here."})]})})}function Fo(e){return Array.
-from(e.matchAll(/(\d+):(\d*)/g),([,t,n])=>[Number(t),n?Number(n):null])}function jo({onTurn:e,...t}){let[n,r]=m(!1),[s,i]=m(),l=S=>i(T=>{let y=[...T?.records??[],
+"Resume":"Pause"})]}),o(Dt,{partitions:d}),o(Lt,{reason:c}),o(Mt,{rows:(r??t).rows,empty:"No records yet. New ones appear here."})]})})}function jo(e){return Array.
+from(e.matchAll(/(\d+):(\d*)/g),([,t,n])=>[Number(t),n?Number(n):null])}function Ao({onTurn:e,...t}){let[n,r]=h(!1),[s,i]=h(),l=S=>i(T=>{let y=[...T?.records??[],
 ...S.records];return y.sort((L,Q)=>L.broker_time_ms-Q.broker_time_ms||L.partition-Q.partition||L.offset-Q.offset),{...S,records:t.backwards?y.slice(-S.limit):y.
-slice(0,S.limit)}}),{failure:c,hasEnded:u}=E("scan",n?null:t,{once:!0,each:l}),{records:p=[],scanned:f=0,total:d=0,previous:h,next:g}=s??{},C=!n&&!u&&!c,w=t.search?
-`Found ${x(p.length,"record")} in ${v(f)} of ${v(d)}${t.next?" further ones":""}`:x(p.length,"record");return a(b,{children:[o(ae,{failure:c}),(s||!c)&&a("div",
-{class:"bar status",children:[C&&o("progress",{"aria-label":"Progress",value:f,max:d||1}),o("span",{class:"grow faint",role:"status",children:n?`Cancelled. ${w}`:
-s?w:"Loading\u2026"}),C&&o("button",{onClick:()=>r(!0),children:"Cancel"}),h&&!t.search&&o("button",{onClick:()=>e(h,!0),children:"Earlier records"}),g&&o("butt\
-on",{onClick:()=>e(g,!1),children:t.search?"Search on":"Later records"})]}),o(Lt,{partitions:s?.offline}),o(Mt,{reason:C?s?.waiting:null}),(p.length>0||u&&!c)&&
-o(Ot,{rows:p,empty:t.search?"No record matches.":`There are no records ${t.backwards?"before that":"from there on"}.`})]})}function Io({topic:e,query:t,partitions:n,
-onRepeat:r}){let[s,i]=m({partition:"",from:"",in:"key",text:"",...Object.fromEntries(t)});return a("form",{class:"bar question",onSubmit:c=>{c.preventDefault();
-let[,u=s.partition,p=s.from]=/^\s*(\d+) *\/ *([\d,]+)\s*$/.exec(s.from)??[],f=fe(p)||(s.text?"":"start"),d=_(["topics",e,"records"],{...s,at:"",before:"",partition:u,
-from:f,in:s.text&&s.in});d===location.hash?r():location.assign(d)},children:[a("label",{children:[o("span",{children:"Partition"}),a("select",{value:s.partition,
-onChange:c=>i({...s,partition:c.currentTarget.value}),children:[o("option",{value:"",children:"all"}),Array.from({length:n},(c,u)=>o("option",{value:`${u}`,children:u}))]})]}),
+slice(0,S.limit)}}),{failure:c,hasEnded:d}=E("scan",n?null:t,{once:!0,each:l}),{records:f=[],scanned:m=0,total:u=0,previous:p,next:g}=s??{},C=!n&&!d&&!c,w=t.search?
+`Found ${x(f.length,"record")} in ${v(m)} of ${v(u)}${t.next?" further ones":""}`:x(f.length,"record");return a(b,{children:[o(ae,{failure:c}),(s||!c)&&a("div",
+{class:"bar status",children:[C&&o("progress",{"aria-label":"Progress",value:m,max:u||1}),o("span",{class:"grow faint",role:"status",children:n?`Cancelled. ${w}`:
+s?w:"Loading\u2026"}),C&&o("button",{onClick:()=>r(!0),children:"Cancel"}),p&&!t.search&&o("button",{onClick:()=>e(p,!0),children:"Earlier records"}),g&&o("butt\
+on",{onClick:()=>e(g,!1),children:t.search?"Search on":"Later records"})]}),o(Dt,{partitions:s?.offline}),o(Lt,{reason:C?s?.waiting:null}),(f.length>0||d&&!c)&&
+o(Mt,{rows:f,empty:t.search?"No record matches.":`There are no records ${t.backwards?"before that":"from there on"}.`})]})}function Io({topic:e,query:t,partitions:n,
+onRepeat:r}){let[s,i]=h({partition:"",from:"",in:"key",text:"",...Object.fromEntries(t)});return a("form",{class:"bar question",onSubmit:c=>{c.preventDefault();
+let[,d=s.partition,f=s.from]=/^\s*(\d+) *\/ *([\d,]+)\s*$/.exec(s.from)??[],m=fe(f)||(s.text?"":"start"),u=_(["topics",e,"records"],{...s,at:"",before:"",partition:d,
+from:m,in:s.text&&s.in});u===location.hash?r():location.assign(u)},children:[a("label",{children:[o("span",{children:"Partition"}),a("select",{value:s.partition,
+onChange:c=>i({...s,partition:c.currentTarget.value}),children:[o("option",{value:"",children:"all"}),Array.from({length:n},(c,d)=>o("option",{value:`${d}`,children:d}))]})]}),
 o($,{label:"From offset or time",placeholder:"1200, -10, @-1h, @2026-01-31",value:s.from,onInput:c=>i({...s,from:c})}),a("label",{children:[o("span",{children:"\
-Search by"}),o("select",{value:s.in,onChange:c=>i({...s,in:c.currentTarget.value}),children:Object.entries(Lo).map(([c,u])=>o("option",{value:c,children:u}))})]}),
+Search by"}),o("select",{value:s.in,onChange:c=>i({...s,in:c.currentTarget.value}),children:Object.entries(Do).map(([c,d])=>o("option",{value:c,children:d}))})]}),
 o($,{label:"Search for",placeholder:s.in==="json"?"customer.id = 42":void 0,value:s.text,onInput:c=>i({...s,text:c})}),o("button",{class:"primary",children:"Fin\
-d"}),o("a",{class:"button",href:_(["topics",e,"records"],{partition:s.partition}),children:"Live tail"})]})}function Dt({topic:e,query:t,partitions:n}){let[r,s]=m(
-0),[i,l,c]=[t.get("partition"),t.get("from"),t.get("text")],[u,p]=[t.get("before")??t.get("at"),t.get("in")],f=(g,C)=>{let w={at:"",before:"",[C?"before":"at"]:g.
-map(S=>S.join(":")).join()};location.assign(_(["topics",e,"records"],{...Object.fromEntries(t),...w}))},d={topic:e,partition:i?Number(i):null},h=c?{in:p==="text"||
-p==="json"?p:"key",text:c}:null;return a("div",{children:[o(Io,{topic:e,query:t,partitions:n,onRepeat:()=>s(r+1)}),l||h?o(jo,{...d,from:l??"start",search:h,next:u?
-Fo(u):null,backwards:!h&&t.has("before"),onTurn:f},r):o(Do,{...d})]},t.toString())}var Ft="no limit",Ao={day:86400000n,h:3600000n,min:60000n,s:1000n,ms:1n},Bo={TiB:2n**40n,TB:10n**12n,GiB:2n**30n,GB:10n**9n,MiB:2n**20n,MB:10n**6n,KiB:1024n,B:1n};
-function Ge(e){return Object.entries(e.endsWith("_ms")?Ao:e.includes("bytes")?Bo:{})}function ke(e,t){if(t==="-1"&&Ge(e).length>0)return Ft;let n=/^[1-9]\d*$/.test(
+d"}),o("a",{class:"button",href:_(["topics",e,"records"],{partition:s.partition}),children:"Live tail"})]})}function Ft({topic:e,query:t,partitions:n}){let[r,s]=h(
+0),[i,l,c]=[t.get("partition"),t.get("from"),t.get("text")],[d,f]=[t.get("before")??t.get("at"),t.get("in")],m=(g,C)=>{let w={at:"",before:"",[C?"before":"at"]:g.
+map(S=>S.join(":")).join()};location.assign(_(["topics",e,"records"],{...Object.fromEntries(t),...w}))},u={topic:e,partition:i?Number(i):null},p=c?{in:f==="text"||
+f==="json"?f:"key",text:c}:null;return a("div",{children:[o(Io,{topic:e,query:t,partitions:n,onRepeat:()=>s(r+1)}),l||p?o(Ao,{...u,from:l??"start",search:p,next:d?
+jo(d):null,backwards:!p&&t.has("before"),onTurn:m},r):o(Fo,{...u})]},t.toString())}var jt="no limit",Bo={day:86400000n,h:3600000n,min:60000n,s:1000n,ms:1n},Wo={TiB:2n**40n,TB:10n**12n,GiB:2n**30n,GB:10n**9n,MiB:2n**20n,MB:10n**6n,KiB:1024n,B:1n};
+function Ge(e){return Object.entries(e.endsWith("_ms")?Bo:e.includes("bytes")?Wo:{})}function ke(e,t){if(t==="-1"&&Ge(e).length>0)return jt;let n=/^[1-9]\d*$/.test(
 t)&&Ge(e).find(([,s])=>BigInt(t)%s===0n);if(!n)return t;let r=BigInt(t)/n[1];return`${r.toLocaleString("en")} ${n[0]}${n[0]==="day"&&r>1?"s":""}`}function He(e,t){
-let n=t.trim();return Ge(e).length===0?n:n===Ft?"-1":Me(n)}function Te(e){let t=n=>{let[r="",...s]=n.split("=");return[r.trim(),He(r.trim(),s.join("="))]};return Object.
+let n=t.trim();return Ge(e).length===0?n:n===jt?"-1":Me(n)}function Te(e){let t=n=>{let[r="",...s]=n.split("=");return[r.trim(),He(r.trim(),s.join("="))]};return Object.
 fromEntries(e.split(`
-`).filter(n=>n.trim()).map(t))}function Wo({topic:e,settings:t,onClose:n}){let[r]=m(Object.fromEntries(t.map(y=>[y.name,y.source==="default"?"":ke(y.name,y.value)]))),[s,i]=m(r),[l,c]=m(""),[
-u,p]=m(""),f=O("alter_topic",n),d=Object.entries(s).filter(([y,L])=>L.trim()!==r[y]),h={...Te(l),...Object.fromEntries(d.map(([y,L])=>[y,He(y,L)||null]))},g=Object.
-keys(h),C=g.some(y=>y.startsWith("retention_")||y==="replicas"||y==="auto_compact"),w=g.includes("partitioner"),S=C||w,T=y=>ke(y,t.find(L=>L.name===y)?.default??
-"");return a(M,{title:"Edit settings",action:"Save",isDangerous:S,isReady:g.length>0&&(!S||u===e),changing:f,onSubmit:()=>f.run({topic:e,settings:h,confirm:u}),
+`).filter(n=>n.trim()).map(t))}function Go({topic:e,settings:t,onClose:n}){let[r]=h(Object.fromEntries(t.map(y=>[y.name,y.source==="default"?"":ke(y.name,y.value)]))),[s,i]=h(r),[l,c]=h(""),[
+d,f]=h(""),m=O("alter_topic",n),u=Object.entries(s).filter(([y,L])=>L.trim()!==r[y]),p={...Te(l),...Object.fromEntries(u.map(([y,L])=>[y,He(y,L)||null]))},g=Object.
+keys(p),C=g.some(y=>y.startsWith("retention_")||y==="replicas"||y==="auto_compact"),w=g.includes("partitioner"),S=C||w,T=y=>ke(y,t.find(L=>L.name===y)?.default??
+"");return a(M,{title:"Edit settings",action:"Save",isDangerous:S,isReady:g.length>0&&(!S||d===e),changing:m,onSubmit:()=>m.run({topic:e,settings:p,confirm:d}),
 onClose:n,children:[o("p",{class:"faint",children:"Write values such as 30 days, 10 GiB or no limit. An empty field has the default."}),o("div",{class:"fields",
 children:Object.entries(s).map(([y,L])=>o($,{label:y,placeholder:T(y),value:L,onInput:Q=>i({...s,[y]:Q})}))}),t.every(y=>y.default===null)&&o($,{label:"Other se\
 ttings, one on each line",rows:2,placeholder:"retention_ms=30d",value:l,onInput:c}),C&&o("p",{class:"note",children:"A lower limit deletes records or replicas w\
 ithin moments. So can compaction."}),w&&o("p",{class:"note",children:"Stored records stay where they are. If another partitioner has placed them, their keys los\
-e their order, and in a table an old value can outlive its deletion."}),S&&o(ee,{name:e,value:u,onInput:p})]})}function jt({topic:e,settings:t,isReadOnly:n}){return a(
-"section",{"aria-label":"Settings",children:[a("div",{class:"bar",children:[o("h2",{class:"grow",children:"Settings"}),!n&&o(A,{label:"Edit settings",children:r=>o(
-Wo,{topic:e,settings:t,onClose:r})})]}),o(R,{name:"Settings",rows:t,id:r=>r.name,empty:"The topic has none of its own, and you may not see the defaults.",columns:[
+e their order, and in a table an old value can outlive its deletion."}),S&&o(ee,{name:e,value:d,onInput:f})]})}function At({topic:e,settings:t,isReadOnly:n}){return a(
+"section",{"aria-label":"Settings",children:[a("div",{class:"bar",children:[o("h2",{class:"grow",children:"Settings"}),!n&&o(I,{label:"Edit settings",children:r=>o(
+Go,{topic:e,settings:t,onClose:r})})]}),o(R,{name:"Settings",rows:t,id:r=>r.name,empty:"The topic has none of its own, and you may not see the defaults.",columns:[
 {title:"Setting",cell:r=>o("code",{children:r.name})},{title:"Value",cell:r=>o("bdi",{class:"mono",title:r.value,children:ke(r.name,r.value)})},{title:"Source",
-cell:r=>o("span",{class:r.source==="default"?"faint":"",children:r.source})}]})]})}var Go={"":"Overview",records:"Records","dead-letters":"Dead letters"};function Ue({log_start_offset:e,high_watermark:t}){return e===null||t===null?null:t-e}function Ho({
+cell:r=>o("span",{class:r.source==="default"?"faint":"",children:r.source})}]})]})}var Ho={"":"Overview",records:"Records","dead-letters":"Dead letters"};function Ue({log_start_offset:e,high_watermark:t}){return e===null||t===null?null:t-e}function Uo({
 partition:e}){return a("div",{class:"bar",children:[e.leader===null&&o("span",{class:"badge fail",children:"no leader"}),e.replicas.map(t=>{let n=t.state==="dea\
 d"?"dead":t.role!=="voter"?t.role:t.in_step===!1?"behind":"",r=n||(t.broker===e.leader?"leader":"");return a("span",{class:`badge ${n==="dead"?"fail":n?"warn":r&&
-"ok"}`,children:[t.name||t.address||t.broker,r&&` \xB7 ${r}`]})})]})}function Uo({name:e,overview:t}){let n=E("topic",{topic:e}),r=t.topics.find(s=>s.name===e);
-return o(P,{watched:n,children:({partitions:s,settings:i,sizes:l})=>{let c=s.reduce((d,h)=>d+(l[h.partition]??NaN),0),u=s.map(Ue).filter(d=>d!==null),[p,f]=[Math.
-max(0,...u),u.reduce((d,h)=>d+h,0)];return a(b,{children:[o(J,{of:{Records:v(u.length>0?f:null),Size:j(Number.isNaN(c)?null:c),Partitions:v(s.length),"Skew (max\
- / mean)":f>0?`${(p*u.length/f).toFixed(2)}\xD7`:v(null),Written:G(r?.in_per_s),Committed:G(r?.out_per_s)}}),o(re,{title:"Records a second",lines:{written:D(`in\
- topic ${e}`),committed:D(`out topic ${e}`)}}),o("h2",{children:"Partitions"}),o(R,{name:"Partitions",rows:s,id:d=>d.partition,empty:"There are none.",columns:[
-{title:"Partition",sort:d=>d.partition,cell:d=>o("a",{href:_(["topics",e,"records"],{partition:`${d.partition}`}),children:d.partition})},k("Start",d=>d.log_start_offset),
-k("End",d=>d.high_watermark),k("Records",Ue),k("Size",d=>l[d.partition],j),{title:"Share",cell:d=>o("progress",{"aria-label":"Share",value:Ue(d)??0,max:p||1})},
-{title:"Replicas",cell:d=>o(Ho,{partition:d})}]}),o("h2",{children:"Groups"}),o(Be,{rows:t.groups.filter(d=>d.topics.includes(e)),empty:"No group reads this top\
-ic."}),o(jt,{topic:e,settings:i,isReadOnly:t.read_only})]})}})}function It({name:e,route:t,overview:n}){let[,,r="",s,i]=t.path;return a(b,{children:[a("div",{class:"\
-bar title",children:[o("h1",{class:"grow",children:e}),!n.read_only&&n.topics.some(l=>l.name===e)&&a(b,{children:[o(A,{label:"Produce a record",children:l=>o(_t,
-{topic:e,onClose:l})}),o(A,{label:"Delete topic",children:l=>o(ve,{kind:"topic",name:e,onClose:l})})]})]}),o("nav",{class:"tabs","aria-label":"Topic",children:Object.
-entries(Go).map(([l,c])=>o("a",{href:_(["topics",e,l]),"aria-current":l===r?"page":void 0,children:c}))}),r==="records"?/^\d+\/\d+$/.test(`${s}/${i}`)?o(Pt,{topic:e,
-partition:Number(s),offset:Number(i),isReadOnly:n.read_only},t.path.join()):o(Dt,{topic:e,query:t.query,partitions:n.topics.find(l=>l.name===e)?.partitions??0}):
-r==="dead-letters"?o(xt,{topic:e,isReadOnly:n.read_only}):o(Uo,{name:e,overview:n})]})}function At({onClose:e}){let[t,n]=m({name:"",partitions:"",replicas:"",settings:""}),r=t.name.trim(),s=O("create_topic",()=>location.assign(_(["topics",r]))),[i,
+"ok"}`,children:[t.name||t.address||t.broker,r&&` \xB7 ${r}`]})})]})}function Jo({name:e,overview:t}){let n=E("topic",{topic:e}),r=t.topics.find(s=>s.name===e);
+return o(P,{watched:n,children:({partitions:s,settings:i,sizes:l})=>{let c=s.reduce((u,p)=>u+(l[p.partition]??NaN),0),d=s.map(Ue).filter(u=>u!==null),[f,m]=[Math.
+max(0,...d),d.reduce((u,p)=>u+p,0)];return a(b,{children:[o(J,{of:{Records:v(d.length>0?m:null),Size:j(Number.isNaN(c)?null:c),Partitions:v(s.length),"Skew (max\
+ / mean)":m>0?`${(f*d.length/m).toFixed(2)}\xD7`:v(null),Written:G(r?.in_per_s),Committed:G(r?.out_per_s)}}),o(re,{title:"Records a second",lines:{written:D(`in\
+ topic ${e}`),committed:D(`out topic ${e}`)}}),o("h2",{children:"Partitions"}),o(R,{name:"Partitions",rows:s,id:u=>u.partition,empty:"There are none.",columns:[
+{title:"Partition",sort:u=>u.partition,cell:u=>o("a",{href:_(["topics",e,"records"],{partition:`${u.partition}`}),children:u.partition})},k("Start",u=>u.log_start_offset),
+k("End",u=>u.high_watermark),k("Records",Ue),k("Size",u=>l[u.partition],j),{title:"Share",cell:u=>o("progress",{"aria-label":"Share",value:Ue(u)??0,max:f||1})},
+{title:"Replicas",cell:u=>o(Uo,{partition:u})}]}),o("h2",{children:"Groups"}),o(Be,{rows:t.groups.filter(u=>u.topics.includes(e)),empty:"No group reads this top\
+ic."}),o(At,{topic:e,settings:i,isReadOnly:t.read_only})]})}})}function It({name:e,route:t,overview:n}){let[,,r="",s,i]=t.path;return a(b,{children:[a("div",{class:"\
+bar title",children:[o("h1",{class:"grow",children:e}),!n.read_only&&n.topics.some(l=>l.name===e)&&a(b,{children:[o(I,{label:"Produce a record",children:l=>o(Rt,
+{topic:e,onClose:l})}),o(I,{label:"Delete topic",children:l=>o(ve,{kind:"topic",name:e,onClose:l})})]})]}),o("nav",{class:"tabs","aria-label":"Topic",children:Object.
+entries(Ho).map(([l,c])=>o("a",{href:_(["topics",e,l]),"aria-current":l===r?"page":void 0,children:c}))}),r==="records"?/^\d+\/\d+$/.test(`${s}/${i}`)?o(Vt,{topic:e,
+partition:Number(s),offset:Number(i),isReadOnly:n.read_only},t.path.join()):o(Ft,{topic:e,query:t.query,partitions:n.topics.find(l=>l.name===e)?.partitions??0}):
+r==="dead-letters"?o(_t,{topic:e,isReadOnly:n.read_only}):o(Jo,{name:e,overview:n})]})}function Bt({onClose:e}){let[t,n]=h({name:"",partitions:"",replicas:"",settings:""}),r=t.name.trim(),s=O("create_topic",()=>location.assign(_(["topics",r]))),[i,
 l]=[Number(t.partitions)||null,Number(t.replicas)||null];return a(M,{title:"Create a topic",action:"Create",isReady:r!=="",changing:s,onSubmit:()=>s.run({topic:r,
 partitions:i,replicas:l,settings:Te(t.settings)}),onClose:e,children:[o($,{label:"Name",value:t.name,onInput:c=>n({...t,name:c})}),o($,{label:"Partitions",placeholder:"\
 the cluster's default",pattern:"[1-9]\\d{0,8}",value:t.partitions,onInput:c=>n({...t,partitions:c})}),a("label",{children:[o("span",{children:"Replicas"}),a("se\
 lect",{value:t.replicas,onChange:c=>n({...t,replicas:c.currentTarget.value}),children:[o("option",{value:"",children:"automatic"}),["1","3","5","7"].map(c=>o("o\
 ption",{value:c,children:c}))]})]}),o($,{label:"Settings, one on each line",rows:3,placeholder:`retention_ms=30d
-retention_bytes=10GiB`,value:t.settings,onInput:c=>n({...t,settings:c})})]})}var Jo=[{title:"Topic",sort:e=>e.name,cell:e=>a(b,{children:[o(V,{text:e.name,href:_(["topics",e.name])})," ",e.leaderless>0&&a("span",{class:"badge fail",children:[
+retention_bytes=10GiB`,value:t.settings,onInput:c=>n({...t,settings:c})})]})}var Ko=[{title:"Topic",sort:e=>e.name,cell:e=>a(b,{children:[o(V,{text:e.name,href:_(["topics",e.name])})," ",e.leaderless>0&&a("span",{class:"badge fail",children:[
 v(e.leaderless)," without a leader"]})]})},k("Partitions",e=>e.partitions),k("Records",e=>e.records),k("Size",e=>e.bytes,j),k("Written",e=>e.in_per_s,G),{title:"",
 class:"tight",cell:e=>o(ie,{values:D(`in topic ${e.name}`)})},k("Committed",e=>e.out_per_s,G),{title:"",class:"tight",cell:e=>o(ie,{values:D(`out topic ${e.name}`)})},
-k("Largest lag",e=>e.lag)];function Bt({overview:{topics:e,trouble:t,read_only:n}}){let r=new Map(E("sizes",{}).data),s=!n&&o(A,{label:"Create a topic",children:l=>o(
-At,{onClose:l})}),i=e.length>0?"No topic matches.":"There is no topic that you may see. `qute topic create NAME` makes one.";return o(ye,{title:"Topics",rows:e.
-map(l=>({...l,bytes:r.get(l.name)})),trouble:t,action:s,children:l=>o(R,{name:"Topics",rows:l,columns:Jo,id:c=>c.name,empty:i})})}var Ko={cluster:"Cluster",topics:"Topics",groups:"Groups"};function Xo({route:e,overview:t}){let[n,r]=e.path;return n==="topics"?r?o(It,{name:r,route:e,overview:t},
-r):o(Bt,{overview:t}):n==="groups"?r?o(Ct,{name:r,overview:t},r):o(gt,{overview:t}):n==="cluster"||!n?o(ft,{overview:t}):o(ge,{children:"There is no such page."})}
-function Qo(){let[e,t]=m(localStorage.getItem("theme")??"light dark");return F(()=>{document.documentElement.style.colorScheme=e,localStorage.setItem("theme",e)},
+k("Largest lag",e=>e.lag)];function Wt({overview:{topics:e,trouble:t,read_only:n}}){let r=new Map(E("sizes",{}).data),s=!n&&o(I,{label:"Create a topic",children:l=>o(
+Bt,{onClose:l})}),i=e.length>0?"No topic matches.":"There is no topic that you may see. `qute topic create NAME` makes one.";return o(ye,{title:"Topics",rows:e.
+map(l=>({...l,bytes:r.get(l.name)})),trouble:t,action:s,children:l=>o(R,{name:"Topics",rows:l,columns:Ko,id:c=>c.name,empty:i})})}var Xo={cluster:"Cluster",topics:"Topics",groups:"Groups"};function Qo({route:e,overview:t}){let[n,r]=e.path;return n==="topics"?r?o(It,{name:r,route:e,overview:t},
+r):o(Wt,{overview:t}):n==="groups"?r?o(Ct,{name:r,overview:t},r):o(gt,{overview:t}):n==="cluster"||!n?o(ft,{overview:t}):o(ge,{children:"There is no such page."})}
+function zo(){let[e,t]=h(localStorage.getItem("theme")??"light dark");return F(()=>{document.documentElement.style.colorScheme=e,localStorage.setItem("theme",e)},
 [e]),a("select",{"aria-label":"Theme",value:e,onChange:n=>t(n.currentTarget.value),children:[o("option",{value:"light dark",children:"System"}),o("option",{value:"\
-light",children:"Light"}),o("option",{value:"dark",children:"Dark"})]})}function zo(){let[e,t]=m(je()),n=W(null),r=E("overview",{},{each:qe});return F(()=>{addEventListener(
+light",children:"Light"}),o("option",{value:"dark",children:"Dark"})]})}function qo(){let[e,t]=h(je()),n=W(null),r=E("overview",{},{each:qe});return F(()=>{addEventListener(
 "hashchange",({oldURL:s})=>_e(s)?location.reload():t(je()))},[]),F(()=>{document.title=`${e.path[1]??(e.path[0]||"cluster")} \xB7 Qute`,document.activeElement===
 document.body&&history.length>1&&n.current?.focus({preventScroll:!0})},[e]),a(b,{children:[a("header",{children:[a("strong",{class:"brand",children:[o("img",{src:"\
-/icon.svg",alt:""})," Qute"]}),o("nav",{"aria-label":"Sections",children:Object.entries(Ko).map(([s,i])=>o("a",{href:_([s]),"aria-current":(e.path[0]||"cluster")===
+/icon.svg",alt:""})," Qute"]}),o("nav",{"aria-label":"Sections",children:Object.entries(Xo).map(([s,i])=>o("a",{href:_([s]),"aria-current":(e.path[0]||"cluster")===
 s?"page":void 0,children:i}))}),o("span",{class:"faint target",children:r.data?.target}),r.data?.principal&&o("span",{class:"badge",children:r.data.principal}),
-r.data?.read_only&&o("span",{class:"badge warn",children:"read-only"}),o(Qo,{})]}),o("main",{ref:n,tabIndex:-1,children:o(P,{watched:r,isFrame:!0,children:s=>o(
-Xo,{route:e,overview:s})})})]})}_e();Oe(o(zo,{}),document.body.appendChild(document.createElement("div")));
+r.data?.read_only&&o("span",{class:"badge warn",children:"read-only"}),o(zo,{})]}),o("main",{ref:n,tabIndex:-1,children:o(P,{watched:r,isFrame:!0,children:s=>o(
+Qo,{route:e,overview:s})})})]})}_e();Oe(o(qo,{}),document.body.appendChild(document.createElement("div")));

@@ -257,6 +257,7 @@ export interface DeadLetters {
   causes: Cause[];
   kept: { topic: string; reason: string; records: number; letters: string[] }[];
   missing: string[];
+  groups: Record<string, string[]> | null;
 }
 
 export interface Search {

@@ -80,6 +80,7 @@ test("queue shows what workers hold, and its dead letters are redriven once", as
   await screenshot(page, "dead-letters");
   for (const file of ["mended", "end"]) writeFileSync(`${cluster.dir}/${file}`, "");
   await button(page, "Redrive all").click();
+  await expect(page.getByRole("dialog")).toContainText("jobs is read by");
   await button(page.getByRole("dialog"), "Redrive").click();
   await expect(page.getByText("Wrote 2 dead letters back")).toBeVisible();
   await expect(page.getByText("No dead letter waits")).toBeVisible();

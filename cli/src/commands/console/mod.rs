@@ -34,7 +34,7 @@ use qute_operations::redrive::Selection;
 use serde::Serialize;
 use tokio::sync::mpsc;
 
-use super::topic::copies;
+use super::topic::deletion;
 use crate::args::{self, Global, Output};
 use crate::connection::{config_for, connect_with, explain, failure};
 use crate::exit::{CommandError, Exit};
@@ -157,7 +157,7 @@ impl Backend {
                 } => self.record(&topic, partition, offset).await,
                 View::ResetPlan { group, to, topic } => self.reset_plan(&group, &to, topic).await,
                 View::DeletionWarnings { topic } => {
-                    json(copies::before_delete(&self.client, &topic).await)
+                    json(deletion::warnings(&self.client, &topic).await)
                 }
                 View::DeadLetters { topic } => {
                     self.redrive(topic, None, Selection::default(), false).await

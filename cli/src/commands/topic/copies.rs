@@ -61,14 +61,7 @@ async fn find(client: &Client, name: &str) -> qute_client::Result<Vec<Progress>>
     let mut found = Vec::new();
     for group in &visible | &awaited {
         let own = Vec::from_iter(tasks.iter().filter(|it| it.group == group));
-        let by_name = GROUP_PREFIXES
-            .into_iter()
-            .find(|(prefix, _)| group.starts_with(*prefix));
-        let Some(kind) = own
-            .first()
-            .map(|it| it.kind)
-            .or(by_name.map(|(_, kind)| kind))
-        else {
+        let Some(kind) = own.first().map(|it| it.kind).or(kind_by_name(group)) else {
             continue;
         };
         let mut offsets = Vec::new();
@@ -92,6 +85,11 @@ async fn find(client: &Client, name: &str) -> qute_client::Result<Vec<Progress>>
         }
     }
     Ok(found)
+}
+
+pub(super) fn kind_by_name(group: &str) -> Option<Kind> {
+    let mut prefixes = GROUP_PREFIXES.into_iter();
+    prefixes.find_map(|(prefix, kind)| group.starts_with(prefix).then_some(kind))
 }
 
 /// A task can be meant to take a topic that it has not found yet.
@@ -123,7 +121,7 @@ pub(super) fn warnings(copies: Option<&[Progress]>, deleted: &[(u32, Range<u64>)
 }
 
 /// The warnings for all records of a topic.
-pub(crate) async fn before_delete(client: &Client, name: &str) -> Vec<String> {
+pub(super) async fn before_delete(client: &Client, name: &str) -> Vec<String> {
     let checked = async {
         let copies = of(client, name).await?;
         if copies.is_empty() {

@@ -1,6 +1,7 @@
 //! `qute topic create|list|describe|alter|config|add-partitions|trim|delete`. Settings are in `settings`.
 
-pub(crate) mod copies;
+mod copies;
+pub(crate) mod deletion;
 mod growth;
 mod settings;
 mod table_warnings;
@@ -131,8 +132,7 @@ pub async fn described_topic(
 async fn delete(name: &str, global: &Global) -> Result<Exit, CommandError> {
     checked(name)?;
     let (target, client) = connect_to(global).await?;
-    // The offsets of groups are deleted with their topic.
-    let warnings = copies::before_delete(&client, name).await;
+    let warnings = deletion::warnings(&client, name).await;
     let deleting = client.delete_topic(name);
     if let Err(error) = waiting(format!("deleting topic {name}"), deleting).await {
         return Err(explain(&client, &error).await);

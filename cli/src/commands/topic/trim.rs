@@ -134,11 +134,15 @@ fn report(trimmed: &[Trimmed], dry_run: bool) {
     }
 }
 
-async fn queues_of(client: &Client, topic: &str) -> Result<Queues, Error> {
+pub(super) async fn queues_of(client: &Client, topic: &str) -> Result<Queues, Error> {
     let admin = client.groups();
     let mut queues = admin.list().await?;
     queues.retain(|it| it.queue.is_some());
-    let commits = join_all(queues.iter().map(|it| admin.offsets(&it.group))).await;
+    let mut calls = Vec::new();
+    for queue in &queues {
+        calls.push(admin.offsets(&queue.group));
+    }
+    let commits = join_all(calls).await;
     let mut found = Queues::new();
     for (queue, commits) in queues.into_iter().zip(commits) {
         let own = commits?

@@ -31,6 +31,7 @@ pub(super) async fn open(
         .source
         .consumer(topics)
         .group(&mirroring.group)
+        .ignore_due_times()
         .instance(super::instance(mirroring.options))
         .start(mirroring.first.get())
         .buffer_bytes(BUFFER_BYTES);

@@ -18,6 +18,7 @@ mod report;
 mod selection;
 mod writer;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -37,6 +38,8 @@ use writer::Writer;
 
 /// After a stop, the writes in flight and their commit take this long at most. So does giving up the lock.
 const STOP_LIMIT: Duration = Duration::from_secs(10);
+/// A coordinator that is down delays the report no longer.
+const GROUPS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// One run.
 #[derive(Clone, Debug)]
@@ -127,7 +130,11 @@ async fn redrive(
         let _ = lock.close(STOP_LIMIT).await;
     }
     match ended {
-        Ok(()) => Ok(writer.report),
+        Ok(()) => {
+            let mut report = writer.report;
+            report.groups = groups_of(client, &report.causes).await;
+            Ok(report)
+        }
         Err(mut error) => {
             if request.execute {
                 error.message = format!("{} (after {})", error.message, writer.report.written());
@@ -135,6 +142,23 @@ async fn redrive(
             Err(error)
         }
     }
+}
+
+/// The groups of the destinations, apart from Qute's own, which only copy or compact records.
+async fn groups_of(
+    client: &Client,
+    causes: &[Cause],
+) -> Option<BTreeMap<String, BTreeSet<String>>> {
+    if causes.is_empty() {
+        return Some(BTreeMap::new());
+    }
+    let admin = client.groups();
+    let mut by_topic = timeout(GROUPS_TIMEOUT, admin.by_topic()).await.ok()?.ok()?;
+    by_topic.retain(|topic, groups| {
+        groups.retain(|group| !group.starts_with("qute-"));
+        !groups.is_empty() && causes.iter().any(|cause| cause.topic == *topic)
+    });
+    Some(by_topic)
 }
 
 /// Joins a group under a stable name, for which another run on the same topic has to wait.

@@ -1,5 +1,7 @@
 //! What a redrive has done, or would do. Scripts depend on the JSON shape.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use serde::Serialize;
 
 use super::selection::Letter;
@@ -43,6 +45,8 @@ pub struct Redriven {
     pub kept: Vec<Kept>,
     /// Selected records that are no waiting dead letters.
     pub missing: Vec<String>,
+    /// By destination, the groups that get the letters. `None` if they could not be looked up.
+    pub groups: Option<BTreeMap<String, BTreeSet<String>>>,
 }
 
 /// As `--record` takes it.

@@ -20,6 +20,7 @@ export function DeadLettersTab({ topic, isReadOnly }: { topic: string; isReadOnl
     setDone(redriven);
     watched.retry();
   };
+  const readers = Object.entries(watched.data?.groups ?? {});
   const dialog = { topic, onDone, onClose: () => choose(undefined) };
   return (
     <>
@@ -37,12 +38,16 @@ export function DeadLettersTab({ topic, isReadOnly }: { topic: string; isReadOnl
               {!isReadOnly && causes.length > 0 && <button onClick={() => choose("all")}>Redrive all</button>}
             </div>
             {chosen === "all" && (
-              <Redrive {...dialog} selection={{}}>
+              <Redrive {...dialog} selection={{}} readers={readers}>
                 This writes {letters(causes)} back, and any that have come since.
               </Redrive>
             )}
             {typeof chosen === "object" && (
-              <Redrive {...dialog} selection={{ origins: [chosen.topic], errors: [chosen.error] }}>
+              <Redrive
+                {...dialog}
+                selection={{ origins: [chosen.topic], errors: [chosen.error] }}
+                readers={readers.filter(([origin]) => origin === chosen.topic)}
+              >
                 This writes {letters([chosen])} of <bdi>{chosen.topic}</bdi> back, and any that have come since with the
                 same error: <bdi class="mono">{chosen.error}</bdi>
               </Redrive>

@@ -7,6 +7,8 @@ import { Message } from "../parts/states";
 import type { DeadLetters, Selection } from "../shapes";
 import { useState, type Children, type VNode } from "../ui";
 
+const GROUPS_NAMED_MAX = 20;
+
 export function letters(causes: DeadLetters["causes"]): string {
   return counted(
     causes.reduce((sum, it) => sum + it.records, 0),
@@ -17,13 +19,15 @@ export function letters(causes: DeadLetters["causes"]): string {
 interface Props {
   topic: string;
   selection: Selection;
+  /** The topics that the letters came from, each with its groups. */
+  readers?: [string, string[]][];
   onDone: (done: DeadLetters) => void;
   onClose: () => void;
   /** Says what is selected. */
   children: Children;
 }
 
-export function Redrive({ topic, selection, onDone, onClose, children }: Props): VNode {
+export function Redrive({ topic, selection, readers = [], onDone, onClose, children }: Props): VNode {
   const [to, setTo] = useState("");
   const redriving = useChange("redrive", (done) => {
     onClose();
@@ -39,6 +43,14 @@ export function Redrive({ topic, selection, onDone, onClose, children }: Props):
     >
       <p>{children}</p>
       <p>All groups of a topic see what is written back to it. The redrive goes on if you close this tab.</p>
+      {to.trim() === "" &&
+        readers.map(([origin, groups]) => (
+          <p class={groups.length > 1 ? "note" : undefined}>
+            <bdi>{origin}</bdi> is read by {counted(groups.length, "group")}:{" "}
+            <bdi>{groups.slice(0, GROUPS_NAMED_MAX).join(", ")}</bdi>
+            {groups.length > GROUPS_NAMED_MAX && ", …"}
+          </p>
+        ))}
       <Field label="To topic" placeholder="where each came from" value={to} onInput={setTo} />
     </Dialog>
   );

@@ -117,7 +117,7 @@ export function Deletion({
   onClose: () => void;
 }): VNode {
   const [confirm, setConfirm] = useState("");
-  const copies = useWatch("deletion_warnings", kind === "topic" ? { topic: name } : null, { once: true });
+  const losses = useWatch("deletion_warnings", kind === "topic" ? { topic: name } : null, { once: true });
   const deleting = useChange(`delete_${kind}`, () => location.assign(link([`${kind}s`])));
   return (
     <Dialog
@@ -134,7 +134,7 @@ export function Deletion({
         undone.
       </p>
       {warning && <p class="note">{warning}</p>}
-      {copies.data?.map((it) => (
+      {losses.data?.map((it) => (
         <p class="note">Warning: {it}.</p>
       ))}
       <Confirmation name={name} value={confirm} onInput={setConfirm} />
