@@ -67,14 +67,24 @@ impl Scope {
     /// With the present end, a request that is repeated takes no newer job.
     fn offsets_in(&self, partition: &PartitionLag) -> Offsets {
         let end = partition.bounds.map_or(u64::MAX, |it| it.high_watermark);
-        (key(&partition.partition), self.offsets.start..end.min(self.offsets.end))
+        (
+            key(&partition.partition),
+            self.offsets.start..end.min(self.offsets.end),
+        )
     }
 
-    fn request(&self, action: QueueAction, state: Option<JobState>, jobs: &[Offsets]) -> v1::ControlQueueRequest {
+    fn request(
+        &self,
+        action: QueueAction,
+        state: Option<JobState>,
+        jobs: &[Offsets],
+    ) -> v1::ControlQueueRequest {
         let jobs = jobs.iter().filter(|(_, offsets)| !offsets.is_empty());
         v1::ControlQueueRequest {
             state: state.map_or(0, JobState::to_wire),
-            ranges: jobs.map(|(id, offsets)| job_range(*id, offsets.clone())).collect(),
+            ranges: jobs
+                .map(|(id, offsets)| job_range(*id, offsets.clone()))
+                .collect(),
             ..control(&self.queue.listing.group, action)
         }
     }
@@ -124,14 +134,22 @@ impl GroupAdmin {
         Ok(result)
     }
 
-    fn change_jobs<'a>(&'a self, queue: &'a str, action: QueueAction, filter: JobFilter) -> BoxFuture<'a, Result<JobsChanged>> {
+    fn change_jobs<'a>(
+        &'a self,
+        queue: &'a str,
+        action: QueueAction,
+        filter: JobFilter,
+    ) -> BoxFuture<'a, Result<JobsChanged>> {
         Box::pin(async move {
             let scope = self.scope_of(queue, filter).await?;
             let result = match (action, scope.state) {
-                (_, Some(JobState::Running)) | (QueueAction::Cancel, None | Some(JobState::Parked)) => {
+                (_, Some(JobState::Running))
+                | (QueueAction::Cancel, None | Some(JobState::Parked)) => {
                     self.send_bounds(&scope, action, true).await?
                 }
-                (QueueAction::RunNow, Some(JobState::Ready)) => self.send_bounds(&scope, action, false).await?,
+                (QueueAction::RunNow, Some(JobState::Ready)) => {
+                    self.send_bounds(&scope, action, false).await?
+                }
                 _ => {
                     // The list then follows forks, and a missing right shows before a long read.
                     self.send_bounds(&scope, action, false).await?;
@@ -154,21 +172,35 @@ impl GroupAdmin {
             Selection::State(state) => (Some(state), 0..u64::MAX),
             Selection::Offsets(TopicPartition { topic, partition }, offsets) => {
                 partitions.retain(|it| {
-                    it.partition.topic.as_ref() == Some(&topic) && it.partition.partition == partition
+                    it.partition.topic.as_ref() == Some(&topic)
+                        && it.partition.partition == partition
                 });
                 if partitions.is_empty() {
-                    let message = format!("queue `{name}` does not read this partition, or no worker has begun to");
+                    let message = format!(
+                        "queue `{name}` does not read this partition, or no worker has begun to"
+                    );
                     return Err(Error::new(Code::UnknownPartition, message).at(&topic, partition));
                 }
                 (None, offsets)
             }
         };
         self.measure_ends(partitions.iter_mut().collect()).await;
-        Ok(Scope { queue, topics, partitions, state, offsets })
+        Ok(Scope {
+            queue,
+            topics,
+            partitions,
+            state,
+            offsets,
+        })
     }
 
     /// Tells the coordinator of the records that no worker has reported. With `changes_all`, it changes the whole scope too.
-    async fn send_bounds(&self, scope: &Scope, action: QueueAction, changes_all: bool) -> Result<JobsChanged> {
+    async fn send_bounds(
+        &self,
+        scope: &Scope,
+        action: QueueAction,
+        changes_all: bool,
+    ) -> Result<JobsChanged> {
         let mut result = JobsChanged::default();
         for partitions in scope.partitions.chunks(SLOTS_MAX) {
             let mut jobs = Vec::new();
@@ -201,7 +233,9 @@ impl GroupAdmin {
                 let mut request = scope.request(QueueAction::Schedule, None, &jobs);
                 request.due_ms = due_ms;
                 let part = self.control(request).await;
-                result.changed += part.map_err(|error| not_scheduled(error, result.changed))?.changed;
+                result.changed += part
+                    .map_err(|error| not_scheduled(error, result.changed))?
+                    .changed;
             }
         }
         with_left(result, left, "were")
@@ -222,12 +256,16 @@ impl GroupAdmin {
         let mut selected = Vec::new();
         let mut doubtful = Vec::new();
         let visited = self.visit_jobs(request, usize::MAX, |id, offsets, jobs| {
-            let Some(covered) = covered.get(&id) else { return };
+            let Some(covered) = covered.get(&id) else {
+                return;
+            };
             let offsets = offsets.start.max(covered.start)..offsets.end.min(covered.end);
             let state = JobState::from_wire(jobs.state());
             let may_be_delayed = match state {
                 JobState::Ready | JobState::Retrying => jobs.due_ms == 0,
-                JobState::Parked => scope.state != Some(JobState::Scheduled) && jobs.attempts <= jobs.crashes,
+                JobState::Parked => {
+                    scope.state != Some(JobState::Scheduled) && jobs.attempts <= jobs.crashes
+                }
                 JobState::Running | JobState::Scheduled => false,
             };
             if may_be_delayed {
@@ -238,7 +276,11 @@ impl GroupAdmin {
         });
         let now_ms = visited.await?.time_ms;
         if scope.state.is_none() {
-            selected.extend(covered.into_iter().flat_map(|named| without(named, &doubtful)));
+            selected.extend(
+                covered
+                    .into_iter()
+                    .flat_map(|named| without(named, &doubtful)),
+            );
         }
         let mut times = self.due_times(&scope.topics, doubtful, now_ms).await;
         if scope.state == Some(JobState::Scheduled) {
@@ -289,7 +331,9 @@ fn count((_, offsets): &Offsets) -> u64 {
 fn append(all: &mut Vec<Offsets>, (id, offsets): Offsets) {
     match all.last_mut() {
         _ if offsets.is_empty() => {}
-        Some((last_id, last)) if (*last_id, last.end) == (id, offsets.start) => last.end = offsets.end,
+        Some((last_id, last)) if (*last_id, last.end) == (id, offsets.start) => {
+            last.end = offsets.end
+        }
         _ => all.push((id, offsets)),
     }
 }

@@ -38,7 +38,11 @@ impl DueTimes {
     fn push(&mut self, id: PartitionId, offset: u64, delayed_until_ms: Option<u64>) {
         let last = match delayed_until_ms {
             None => self.due.last_mut(),
-            Some(due_ms) => self.delayed.last_mut().filter(|it| it.1 == due_ms).map(|it| &mut it.0),
+            Some(due_ms) => self
+                .delayed
+                .last_mut()
+                .filter(|it| it.1 == due_ms)
+                .map(|it| &mut it.0),
         };
         if let Some((_, offsets)) = last.filter(|it| (it.0, it.1.end) == (id, offset)) {
             offsets.end += 1;
@@ -82,7 +86,12 @@ impl Window {
 
 impl GroupAdmin {
     /// Reads these jobs, which are in order. A partition that cannot be read does not stop the others.
-    pub(super) async fn due_times(&self, topics: &TopicsById, jobs: Vec<Offsets>, now_ms: u64) -> DueTimes {
+    pub(super) async fn due_times(
+        &self,
+        topics: &TopicsById,
+        jobs: Vec<Offsets>,
+        now_ms: u64,
+    ) -> DueTimes {
         let mut times = DueTimes::default();
         let mut failed = BTreeSet::new();
         let mut window: Option<Window> = None;
@@ -110,14 +119,24 @@ impl GroupAdmin {
     }
 
     /// The result has the first of these offsets.
-    async fn read_window(&self, topics: &TopicsById, id: PartitionId, offsets: Range<u64>) -> Result<Window> {
+    async fn read_window(
+        &self,
+        topics: &TopicsById,
+        id: PartitionId,
+        offsets: Range<u64>,
+    ) -> Result<Window> {
         let Some(topic) = topics.get(id.topic) else {
-            return Err(Error::new(Code::UnknownTopic, "their topic is deleted, or the caller may not see it"));
+            return Err(Error::new(
+                Code::UnknownTopic,
+                "their topic is deleted, or the caller may not see it",
+            ));
         };
         let request = ReadOnce(RangeRequest {
             id,
             offset: offsets.start,
-            credit_bytes: (offsets.end - offsets.start).saturating_mul(JOB_BYTES).min(READ_BYTES_MAX),
+            credit_bytes: (offsets.end - offsets.start)
+                .saturating_mul(JOB_BYTES)
+                .min(READ_BYTES_MAX),
             stays_open: false,
             seen: None,
         });
@@ -126,7 +145,10 @@ impl GroupAdmin {
         let error = match self.shared.routing.ask(&leader, deadline, request).await {
             Ok(batches) => match Window::decode(id, batches.unwrap_or_default()) {
                 Ok(window) if window.get(id, offsets.start).is_some() => return Ok(window),
-                Ok(_) => Error::new(Code::Protocol, "the broker sent other records than it was asked for"),
+                Ok(_) => Error::new(
+                    Code::Protocol,
+                    "the broker sent other records than it was asked for",
+                ),
                 Err(error) => Error::batch(&error),
             },
             Err(failed) => failed.error,

@@ -9,13 +9,17 @@
 //! | `reset.rs` | offset resets: plan, preview, execute |
 //! | `commit.rs` | commits without membership |
 //! | `status.rs` | the counts of a queue's jobs |
-//! | `jobs.rs` | listing, running and cancelling jobs; pauses |
+//! | `jobs.rs` | listing jobs; pauses |
+//! | `change.rs` | running and cancelling jobs |
+//! | `due_times.rs` | the due times that a coordinator does not know |
 //! | `periodic.rs` | the status of periodic jobs |
 //! | `kafka.rs` | what shows that Kafka's clients use a group |
 //! | `saved.rs` | the state of a queue, for backups |
 
+mod change;
 mod commit;
 mod describe;
+mod due_times;
 mod jobs;
 pub(crate) mod kafka;
 mod lag;
@@ -34,12 +38,13 @@ use qute_proto::ids::TopicId;
 use qute_proto::v1;
 use tokio::time::Instant;
 
+pub use change::JobFilter;
 pub use commit::OffsetCommit;
 pub use describe::{
     AssignorName, CommittedOffset, GroupDescription, GroupListing, GroupMember, GroupPartition,
     GroupState, HeldClaim, QueueSummary, SubscribedTopic,
 };
-pub use jobs::{JobFilter, JobState, Jobs, JobsChanged};
+pub use jobs::{JobState, Jobs, JobsChanged};
 pub use lag::{GroupLag, PartitionLag};
 pub use periodic::PeriodicStatus;
 pub use qute_proto::ids::{MemberId, PartitionId};

@@ -59,6 +59,8 @@ export interface Jobs {
   due_ms: number | null;
   since_ms: number | null;
   member: string | null;
+  cause: string | null;
+  parked_by: string | null;
 }
 
 export type JobChoice = { state: JobState } | { name: string };
@@ -66,6 +68,7 @@ export type JobChoice = { state: JobState } | { name: string };
 export interface JobsChanged {
   changed: number;
   running: number;
+  delayed: number;
 }
 
 export interface GroupRow {
