@@ -119,11 +119,14 @@ impl DeadLetter {
 }
 
 impl Record {
-    /// Whether it was made as a dead letter for its topic, and is no copy of one.
+    /// Whether it was made as a dead letter for its topic. A copy is none, and neither is a record that returns to its origin.
     pub(crate) fn is_dead_letter(&self) -> bool {
-        self.headers.iter().any(|header| {
-            header.name == WRITTEN_TO && header.value.as_deref() == Some(self.topic.as_bytes())
-        })
+        let has_own_topic = |name: &str| {
+            self.headers.iter().any(|header| {
+                header.name == name && header.value.as_deref() == Some(self.topic.as_bytes())
+            })
+        };
+        has_own_topic(DEAD_LETTER_IN) && !has_own_topic(TOPIC)
     }
 }
 
@@ -242,6 +245,14 @@ mod tests {
         let copy = read(redriven.copy_to("next.orders"));
         let again = read(DeadLetter::to("dead").record(&copy, &"two", 2));
         assert_eq!(again.dead_letter_origin().unwrap().topic, "next.orders");
+    }
+
+    #[test]
+    fn copy_and_return_to_the_origin_are_no_dead_letters() {
+        let letter = |topic: &str| DeadLetter::to(topic).record(&failed(), &"one", 1);
+        assert!(letter("dead").is_dead_letter());
+        assert!(!letter("orders").is_dead_letter());
+        assert!(!read(letter("dead")).copy_to("audit").is_dead_letter());
     }
 
     #[test]
