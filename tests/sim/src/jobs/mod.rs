@@ -1,6 +1,7 @@
 //! A queue that is left alone with bad jobs, outages, trims and retention. Only poison jobs kill its workers, so the fate of each job
 //! is known exactly.
 
+mod limits;
 mod verdict;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -128,7 +129,9 @@ pub(crate) async fn run(world: &Arc<World>) -> Result<BTreeMap<String, u64>> {
         sleep(Duration::from_millis(200)).await;
     }
     tokio::try_join!(run.produce(), run.cause_outages(), run.operate())?;
-    run.judge().await
+    let mut counts = run.judge().await?;
+    counts.extend(Box::pin(run.try_limits()).await?);
+    Ok(counts)
 }
 
 impl Run {

@@ -13,7 +13,7 @@ use super::{DEAD, JOB_COUNT, JOBS, Kind, Run};
 /// After the last outage. One slot needs about a minute for all jobs, and each poison job costs three session timeouts.
 const DONE_WITHIN: Duration = Duration::from_mins(4);
 
-async fn in_time<T>(check: impl AsyncFn() -> Result<T>) -> Result<T> {
+pub(super) async fn in_time<T>(check: impl AsyncFn() -> Result<T>) -> Result<T> {
     let deadline = Instant::now() + DONE_WITHIN;
     loop {
         match check().await {
@@ -46,10 +46,10 @@ impl Run {
         Ok(counts)
     }
 
-    async fn dead_letters(&self) -> Result<BTreeSet<usize>> {
+    pub(super) async fn dead_letters(&self, topic: &str) -> Result<BTreeSet<usize>> {
         let mut letters = self
             .client
-            .consumer(DEAD)
+            .consumer(topic)
             .start(Position::Start)
             .until(Position::End)
             .open()
@@ -62,7 +62,7 @@ impl Run {
     }
 
     async fn compare(&self) -> Result<BTreeMap<String, u64>> {
-        let (groups, letters) = (self.client.groups(), self.dead_letters().await?);
+        let (groups, letters) = (self.client.groups(), self.dead_letters(DEAD).await?);
         let partitions = self.client.describe_topic(JOBS).await?.partitions;
         let mut listed = BTreeMap::new();
         for jobs in groups.list_jobs(JOBS, None, None, JOB_COUNT).await? {
