@@ -84,7 +84,7 @@ class Drill:
     def is_finished(self):
         status = self.client.queue_status("tasks")
         assert not status.parked
-        return not (status.ready or status.running or status.retrying or status.scheduled)
+        return not (status.ready or status.running or status.retrying or status.scheduled or status.offline)
 
 
 @pytest.mark.timeout(1200)

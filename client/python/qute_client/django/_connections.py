@@ -4,7 +4,6 @@ import threading
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from types import TracebackType
-from typing import TypeAlias
 
 from asgiref.sync import ThreadSensitiveContext, sync_to_async
 from django.core.cache import close_caches
@@ -14,7 +13,6 @@ from django.db.transaction import TransactionManagementError
 
 from .. import Record
 
-_Kind: TypeAlias = type[BaseException] | None
 
 _thread = threading.local()
 
@@ -29,14 +27,18 @@ class around_job:
         self._blocking = _in_thread()
         self._blocking.__enter__()
 
-    def __exit__(self, kind: _Kind, error: BaseException | None, traceback: TracebackType | None) -> None:
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
         self._blocking.__exit__(kind, error, traceback)
 
     async def __aenter__(self) -> None:
         self._awaited = _in_task()
         await self._awaited.__aenter__()
 
-    async def __aexit__(self, kind: _Kind, error: BaseException | None, traceback: TracebackType | None) -> None:
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
         await self._awaited.__aexit__(kind, error, traceback)
 
 
