@@ -43,7 +43,8 @@ from ._errors import (
 )
 from ._native import DeadLetter, Record
 from ._outgoing import NewRecord
-from ._queues import JobFilter, Jobs, JobsChanged, JobState, QueueStatus
+from ._periodic import Periodic
+from ._queues import JobFilter, Jobs, JobsChanged, JobState, PeriodicStatus, QueueStatus
 from ._record import Batch
 from ._results import Partition, RunReport, Topic, Written
 
@@ -78,6 +79,8 @@ __all__ = [
     "NotWritten",
     "OutOfRange",
     "Partition",
+    "Periodic",
+    "PeriodicStatus",
     "Position",
     "QueueStatus",
     "QuteError",

@@ -13,6 +13,19 @@ JobState: TypeAlias = Literal["ready", "running", "scheduled", "retrying", "park
 
 
 @dataclass(frozen=True)
+class PeriodicStatus:
+    """A periodic job. It is `late` if no worker has run it for a minute, and `error` says why a tick is not stored."""
+
+    name: str
+    topic: str
+    schedule: str
+    last_tick: datetime | None
+    next_tick: datetime | None
+    late: bool
+    error: str | None
+
+
+@dataclass(frozen=True)
 class QueueStatus:
     """The counts of a queue's jobs.
 
@@ -31,6 +44,7 @@ class QueueStatus:
         oldest_ready: How long the oldest ready job has waited.
         next_due: The time until the next scheduled job is due.
         offline: Partitions whose leaders did not answer, so that their newest jobs are not counted.
+        periodic: Its periodic jobs, by name.
     """
 
     ready: int
@@ -47,6 +61,7 @@ class QueueStatus:
     oldest_ready: timedelta | None
     next_due: timedelta | None
     offline: tuple[str, ...]
+    periodic: tuple[PeriodicStatus, ...]
 
 
 @dataclass(frozen=True)
@@ -119,6 +134,9 @@ def status_of(fields: dict[str, Any]) -> QueueStatus:
         if fields[name] is not None:
             fields[name] = timedelta(seconds=min(fields[name], check.SECONDS_MAX))
     fields["offline"] = tuple(fields["offline"])
+    for job in fields["periodic"]:
+        job.update(last_tick=time_of(job["last_tick"]), next_tick=time_of(job["next_tick"]))
+    fields["periodic"] = tuple(PeriodicStatus(**job) for job in fields["periodic"])
     return QueueStatus(**fields)
 
 

@@ -15,7 +15,7 @@
 //! | `call.rs` | a future that Python polls |
 //! | `error.rs` | errors as exceptions |
 //! | `log.rs` | log lines on their way to Python |
-//! | `settings.rs`, `outgoing.rs` | Python's arguments as Rust's settings and records |
+//! | `settings.rs`, `outgoing.rs`, `periodic.rs` | Python's arguments as Rust's settings and records |
 //! | `connection.rs` | when a client connects, to which cluster, and how it ends |
 //! | `client.rs`, `consumer.rs`, `record.rs` | the calls of clients, consumers and received records |
 //! | `backlog.rs` | the order of records that wait to be accepted |
@@ -43,6 +43,7 @@ mod flushes;
 mod jobs;
 mod log;
 mod outgoing;
+mod periodic;
 mod process;
 mod queues;
 mod reader;
@@ -73,6 +74,7 @@ mod _native {
         jobs::Job,
         log::{close_log, log_debug, log_warning, poll_log},
         outgoing::{check_group, check_topic, to_bytes},
+        periodic::check_periodic,
         process::{forks, shut_down},
         queues::Queue,
         record::{DeadLetter, Record},

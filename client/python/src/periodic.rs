@@ -27,11 +27,21 @@ fn read(settings: &Bound<'_, PyAny>) -> PyResult<Periodic> {
     let (name, (value, key, extras)) = (declared.name, declared.fields);
     let schedule = match declared.every {
         Some(interval) => Schedule::every(interval.0),
-        None => Schedule::cron(&declared.cron.unwrap_or_default(), declared.zone.as_deref().unwrap_or("UTC")),
+        None => Schedule::cron(
+            &declared.cron.unwrap_or_default(),
+            declared.zone.as_deref().unwrap_or("UTC"),
+        ),
     };
-    let schedule = schedule.map_err(|error| PyValueError::new_err(format!("periodic job {name:?}: {}", error.message())))?;
-    let job = Periodic::new(name, schedule, record(declared.topic, &value, &key, extras)?);
-    job.check().map_err(|error| PyValueError::new_err(error.message().to_owned()))?;
+    let schedule = schedule.map_err(|error| {
+        PyValueError::new_err(format!("periodic job {name:?}: {}", error.message()))
+    })?;
+    let job = Periodic::new(
+        name,
+        schedule,
+        record(declared.topic, &value, &key, extras)?,
+    );
+    job.check()
+        .map_err(|error| PyValueError::new_err(error.message().to_owned()))?;
     Ok(match declared.catch_up {
         Some(age) => job.catch_up(age.0),
         None => job,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pyo3::prelude::*;
-use qute_client::group::{JobFilter, JobState, Jobs};
+use qute_client::group::{JobFilter, JobState, Jobs, PeriodicStatus};
 
 use crate::call::Call;
 use crate::connection::Connector;
@@ -45,6 +45,7 @@ impl Queue {
                 oldest_ready: status.oldest_ready.as_ref().map(Duration::as_secs_f64),
                 next_due: status.next_due.as_ref().map(Duration::as_secs_f64),
                 offline: status.offline.iter().map(ToString::to_string).collect(),
+                periodic: status.periodic.into_iter().map(periodic_fields).collect(),
             })
         })
     }
@@ -120,6 +121,31 @@ struct StatusFields {
     oldest_ready: Option<f64>,
     next_due: Option<f64>,
     offline: Vec<String>,
+    periodic: Vec<PeriodicFields>,
+}
+
+/// The same for `PeriodicStatus`. Times are Unix milliseconds.
+#[derive(IntoPyObject)]
+struct PeriodicFields {
+    name: String,
+    topic: String,
+    schedule: String,
+    last_tick: Option<u64>,
+    next_tick: Option<u64>,
+    late: bool,
+    error: Option<String>,
+}
+
+fn periodic_fields(job: PeriodicStatus) -> PeriodicFields {
+    PeriodicFields {
+        name: job.name,
+        topic: job.topic,
+        schedule: job.schedule,
+        last_tick: job.last_tick_ms,
+        next_tick: job.next_tick_ms,
+        late: job.is_late,
+        error: job.error,
+    }
 }
 
 /// The same for `Jobs`. Times are Unix milliseconds.

@@ -1,6 +1,7 @@
 """Periodic jobs. The tests of the Rust client have their rules."""
 
 import re
+import runpy
 
 import pytest
 
@@ -33,10 +34,10 @@ def test_wrong_declaration_is_named_at_once(settings, error, cause):
         Periodic("report", "jobs", **settings)
 
 
-def test_declarations_of_the_manual_are_taken(qute_cluster):
+def test_declarations_of_the_manual_are_taken(qute_cluster, tmp_path):
     section = (ROOT / "docs/PYTHON-JOBS.md").read_text().split("\n## Periodic jobs\n")[1]
-    names = {"__name__": "shop"}
-    exec(re.search(r"```python\n(.*?)```", section, re.DOTALL)[1], names)
+    (tmp_path / "shop.py").write_text(re.search(r"```python\n(.*?)```", section, re.DOTALL)[1])
+    names = runpy.run_path(tmp_path / "shop.py")
     qute_cluster.create_topic("jobs")
     with names["Client"]() as client, client.consumer("jobs", queue="shop", periodic=names["PERIODIC"]):
         assert [it.name for it in client.queue_status("shop").periodic] == ["report", "sweep"]

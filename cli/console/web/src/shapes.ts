@@ -45,6 +45,16 @@ export interface QueueStatus extends Record<JobState, number> {
   /** False below feature level 4. */
   detailed: boolean;
   offline: string[];
+  periodic?: PeriodicJob[];
+}
+
+export interface PeriodicJob {
+  name: string;
+  schedule: string;
+  state: "ok" | "late" | "failing";
+  last_tick_ms: number | null;
+  next_tick_ms: number | null;
+  error: string | null;
 }
 
 /** Consecutive jobs with the same state and history. */
