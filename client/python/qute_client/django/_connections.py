@@ -13,7 +13,6 @@ from django.db.transaction import TransactionManagementError
 
 from .. import Record
 
-
 _thread = threading.local()
 
 
