@@ -121,7 +121,7 @@ impl Run {
         *step = Step::DeadLetter(Box::new(letter.clone()));
         job.attempts.backoff = None;
         // A letter waits neither for the slots of late handlers nor for a turn.
-        match self.late.is_empty() && self.pace.is_none() {
+        match self.late.is_empty() && self.policy.late_handlers.is_none() && self.pace.is_none() {
             true => self.schedule.retry(job, now),
             false => self.write_letter(job, letter),
         }

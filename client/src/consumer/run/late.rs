@@ -150,7 +150,8 @@ impl Run {
 
     /// Neither starts nor borrows records for the slots of late handlers.
     pub(super) fn withhold_slots(&mut self) {
-        let slots = self.late.len();
+        let counted = self.policy.late_handlers.as_ref();
+        let slots = self.late.len() + counted.map_or(0, |it| *it.0.borrow());
         self.schedule.withheld = slots;
         if let Some(loans) = self.consumer.stream.source.loans() {
             loans.with(|it| it.withhold(slots));

@@ -266,6 +266,10 @@ impl Run {
             opened = async { self.open_dead_letters().await?; self.open_outlet().await } => opened?,
         }
         self.take_collected();
+        let mut late_count = self.policy.late_handlers.as_ref().map(|it| it.0.clone());
+        if late_count.is_some() {
+            self.withhold_slots();
+        }
         while self.is_running() {
             self.start();
             if !self.is_running() {
@@ -287,6 +291,7 @@ impl Run {
                     Ok(Some((late, error))) => self.on_overdue(late, error),
                     _ => self.withhold_slots(),
                 },
+                Some(Ok(())) = OptionFuture::from(late_count.as_mut().map(|it| it.changed())) => self.withhold_slots(),
                 () = partitions.leased(), if !partitions.has_lease() => {}
                 event = poll_fn(|cx| stream.poll_event(cx, wanted, may_end)) => match event {
                     Some(event) => {

@@ -1,8 +1,10 @@
 //! How handlers are called, and what follows a failure. Pure.
 
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::schedule::Attempts;
@@ -28,6 +30,7 @@ pub struct RunPolicy {
     pub(super) dead_letters: Option<Arc<str>>,
     pub(super) crashes_max: u32,
     pub(super) cancels_when_lost: bool,
+    pub(super) late_handlers: Option<Arc<AssertUnwindSafe<watch::Receiver<usize>>>>,
     /// Between two starts, under a rate limit.
     pub(super) interval: Option<Duration>,
 }
@@ -90,6 +93,7 @@ impl Default for RunPolicy {
             attempts_max: u32::MAX,
             keeps_going: false,
             cancels_when_lost: false,
+            late_handlers: None,
             interval: None,
         }
     }
@@ -191,6 +195,16 @@ impl RunPolicy {
     #[must_use]
     pub fn cancel_when_lost(mut self, cancels: bool) -> Self {
         self.cancels_when_lost = cancels;
+        self
+    }
+
+    /// For handlers that go on after their future is dropped, as threads do: so many of them still occupy a slot.
+    /// It stays for released programs. New ones return a `LateHandler`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn late_handlers(mut self, count: watch::Receiver<usize>) -> Self {
+        // The wrapper keeps the policy unwind-safe.
+        self.late_handlers = Some(Arc::new(AssertUnwindSafe(count)));
         self
     }
 

@@ -147,3 +147,16 @@ async fn worker_that_keeps_going_ends_only_with_its_last_slot() {
         assert_eq!(client.groups().queue_status(GROUP).await.unwrap().parked, 2);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn late_handlers_that_the_program_counts_keep_their_slots() {
+    let (_cluster, client) = cluster(&[("a", "good")]).await;
+    let (late, count) = watch::channel(1);
+    let policy = RunPolicy::default().concurrency(1).late_handlers(count);
+    let seen = Seen::default();
+    let (_run, _stop) = spawn(worker(&client).await, policy, handler(&seen, None));
+    sleep(5 * SECOND).await;
+    assert!(seen.all().is_empty());
+    late.send_replace(0);
+    timeout(10 * SECOND, seen.wait_for(1)).await.unwrap();
+}
