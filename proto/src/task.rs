@@ -224,12 +224,13 @@ pub fn record(stored: Option<Task>, report: &TaskReport, now_ms: u64) -> Task {
     let mut task = match stored.filter(|it| it.topic_id == report.topic_id) {
         Some(mut task) => {
             rewind(&mut task, now_ms);
+            if report.outcome() == TaskOutcome::Expected {
+                merge_ticks(&mut task, report);
+                return task;
+            }
             let is_replaced =
                 report.outcome() != TaskOutcome::Started && !has_same_schedule(&task, report);
-            if report.outcome() == TaskOutcome::Expected
-                || is_replaced
-                || is_outdated(&task, report, event_ms)
-            {
+            if is_replaced || is_outdated(&task, report, event_ms) {
                 return task;
             }
             task
@@ -269,6 +270,15 @@ pub fn has_same_schedule(task: &Task, report: &TaskReport) -> bool {
     })
 }
 
+/// A job that returns from another cluster must not take the ticks that it had there for missed ones.
+fn merge_ticks(task: &mut Task, report: &TaskReport) {
+    if let (Some(stored), Some(carried)) = (&mut task.periodic, &report.periodic) {
+        stored.last_tick_ms = stored.last_tick_ms.max(carried.last_tick_ms);
+        stored.since_ms = stored.since_ms.max(carried.since_ms);
+        stored.is_restored = true;
+    }
+}
+
 fn periodic_after(task: &Task, report: &TaskReport, now_ms: u64) -> Option<v1::PeriodicJob> {
     let mut job = report.periodic.clone()?;
     job.is_restored = report.outcome() == TaskOutcome::Expected;
@@ -278,7 +288,7 @@ fn periodic_after(task: &Task, report: &TaskReport, now_ms: u64) -> Option<v1::P
         job.since_ms = stored.since_ms;
         if !has_same_schedule(task, report) {
             // The old schedule was served until then, so the new one has missed no earlier tick.
-            job.since_ms = task.last_progress_ms;
+            job.since_ms = stored.since_ms.max(task.last_progress_ms);
         } else if job.next_tick_ms <= job.last_tick_ms {
             job.next_tick_ms = stored.next_tick_ms;
         }

@@ -304,3 +304,52 @@ async fn group_of_kafka_goes_on_in_the_snapshot_of_a_copied_table() {
         assert_eq!(offsets[0].offset, offset, "{group}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn periodic_job_gets_the_ticks_that_a_failover_has_missed() {
+    use qute_client::{Periodic, Record, Schedule};
+
+    let (source, copy) = tokio::join!(one(), one());
+    let work_until = async |cluster: &Cluster, topic: &str, end_ms: i64| {
+        let schedule = Schedule::every(std::time::Duration::from_secs(1)).unwrap();
+        let job =
+            Periodic::new("report", schedule, Record::to(topic)).catch_up(std::time::Duration::MAX);
+        let client = cluster.client().await.unwrap();
+        let mut worker = client
+            .consumer(topic)
+            .queue("q")
+            .periodic(job)
+            .open()
+            .await
+            .unwrap();
+        let mut tick_ms = 0;
+        while tick_ms <= end_ms {
+            let tick = within("a tick", worker.next()).await.unwrap().unwrap();
+            tick_ms = tick.timestamp_ms;
+            tick.ack();
+        }
+        worker.close(LIMIT).await.unwrap();
+    };
+    source.create_topic("jobs", 1).await.unwrap();
+    work_until(&source, "jobs", 0).await;
+    ok(
+        &source,
+        &format!("mirror jobs -e --prefix dr. --to {}", copy.bootstrap()),
+    )
+    .await;
+    source.stop().await;
+    // The outage has to cover a tick.
+    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    ok(&copy, "failover --execute").await;
+    work_until(&copy, "dr.jobs", qute_env::time::unix_ms().cast_signed()).await;
+
+    let records = ok(&copy, "consume dr.jobs -o start -e --output json")
+        .await
+        .json();
+    let records = records.as_array().unwrap().iter();
+    let ticks = Vec::from_iter(records.map(|it| it["timestamp_ms"].as_u64().unwrap()));
+    assert!(
+        ticks.len() >= 3 && ticks.windows(2).all(|it| it[1] == it[0] + 1000),
+        "{ticks:?}"
+    );
+}

@@ -48,6 +48,16 @@ impl GroupAdmin {
     /// finished.
     #[doc(hidden)]
     pub async fn save_queue(&self, queue: &GroupDescription) -> Result<Option<SavedQueue>> {
+        let saved = self.save_queue_and_tasks(queue).await?;
+        Ok(saved.map(|(queue, _)| queue))
+    }
+
+    /// As [`Self::save_queue`], and also returns the tasks of its periodic jobs.
+    #[doc(hidden)]
+    pub async fn save_queue_and_tasks(
+        &self,
+        queue: &GroupDescription,
+    ) -> Result<Option<(SavedQueue, Vec<v1::Task>)>> {
         let mut partitions = BTreeMap::new();
         for committed in &queue.offsets {
             let id = key(&committed.partition);
@@ -73,10 +83,13 @@ impl GroupAdmin {
             }
         });
         match visited.await {
-            Ok(page) => Ok(Some(SavedQueue {
-                is_paused: page.paused_since_ms > 0,
-                partitions,
-            })),
+            Ok(page) => {
+                let saved = SavedQueue {
+                    is_paused: page.paused_since_ms > 0,
+                    partitions,
+                };
+                Ok(Some((saved, page.periodic)))
+            }
             Err(error) if is_below_level_4(&error) => Ok(None),
             Err(error) => Err(error),
         }

@@ -133,3 +133,21 @@ fn task_that_does_not_fit_its_group_is_refused() {
         assert_eq!(check(group, &report).is_ok(), is_valid, "{id}");
     }
 }
+
+#[test]
+fn periodic_job_that_returns_from_another_cluster_keeps_the_later_tick() {
+    let ticked = |outcome: TaskOutcome, minute: u64| TaskReport {
+        id: "periodic/report".to_owned(),
+        periodic: Some(v1::PeriodicJob {
+            last_tick_ms: minute * MINUTE,
+            ..Default::default()
+        }),
+        ..report(outcome)
+    };
+    let mut task = record(None, &ticked(Succeeded, 1), MINUTE);
+    for (outcome, minute) in [(Expected, 8), (Expected, 5), (Started, 0)] {
+        task = record(Some(task), &ticked(outcome, minute), 9 * MINUTE);
+    }
+    let job = task.periodic.unwrap();
+    assert_eq!((job.last_tick_ms, job.is_restored), (8 * MINUTE, true));
+}

@@ -5,8 +5,10 @@
 //! | `plan.rs` | the position of each group in each partition |
 //! | `translate.rs` | from offsets of the original to those of the copy (pure) |
 //! | `repeats.rs` | which records outside of runs are repeats |
+//! | `periodic.rs` | the periodic jobs of queues |
 //! | `report.rs` | what is returned |
 
+mod periodic;
 mod plan;
 mod repeats;
 mod report;
@@ -72,12 +74,15 @@ async fn carry_all(
     let (mut all, mut failed) = (Vec::new(), 0_u64);
     for (group, targets) in plan {
         let mut rows = Vec::from_iter(targets.iter().map(|it| row(&group, it)));
+        let periodic = periodic::reports(&targets);
         if let Err(error) = carry(client, &group, targets, &mut rows, options, observer).await {
             observer.warn(format_args!("group {group} is not set: {}", error.message));
             rows.iter_mut()
                 .filter(|it| it.action == Action::Set)
                 .for_each(|it| it.action = Action::Fail);
             failed += 1;
+        } else if options.execute {
+            periodic::register(client, &group, &periodic, observer).await;
         }
         all.append(&mut rows);
     }

@@ -12,7 +12,7 @@ use super::{Options, repeats};
 use crate::error::{Error, failure};
 use crate::history;
 use crate::mirror::is_own_group;
-use crate::mirror::state::links::{self, Link, LinkKey};
+use crate::mirror::state::links::{self, Link, LinkKey, SavedPeriodic};
 use crate::mirror::state::positions::{self, Kind, Place, PositionKey, Positions};
 use crate::mirror::state::runs::{self, Pair, Run, RunKey, Runs};
 use crate::mirror::state::{is_state, map::Map};
@@ -31,6 +31,8 @@ pub(super) struct Target {
     pub(super) is_in_snapshot: bool,
     pub(super) log_end: u64,
     pub(super) saved_at_ms: Option<u64>,
+    /// The group's periodic jobs whose ticks go to this partition.
+    pub(super) periodic: Vec<SavedPeriodic>,
 }
 
 /// By group.
@@ -269,6 +271,8 @@ async fn add_copy(
                     &unknown,
                 ),
             };
+            let periodic = originals.iter().flat_map(|it| &it.link.periodic);
+            let periodic = periodic.filter(|it| partition == 0 && it.queue == *group);
             plan.entry(group.clone()).or_default().push(Target {
                 topic: copy.name.clone(),
                 id: PartitionId {
@@ -281,6 +285,7 @@ async fn add_copy(
                 is_in_snapshot: freed.is_some(),
                 log_end: log.end,
                 saved_at_ms,
+                periodic: periodic.cloned().collect(),
             });
         }
     }

@@ -17,6 +17,7 @@ use super::Mirroring;
 use super::attempt::Attempt;
 use super::errors::of_source;
 use super::own_groups::is_own_commit;
+use super::state::links::SavedPeriodic;
 use super::state::map::{Changes, read_range};
 use super::state::positions::{self, Entry, Kind, Place, PositionKey, Positions};
 use crate::error::{Error, failure};
@@ -40,6 +41,16 @@ struct ReadGroup {
     seen: Vec<Seen>,
     /// Its name, if it belongs to Kafka's clients.
     kafka_name: Option<String>,
+    /// Its periodic jobs, each with its topic.
+    periodic: Vec<(String, SavedPeriodic)>,
+}
+
+/// What the links keep of all groups.
+#[derive(Default)]
+struct ForLinks {
+    kafka_groups: BTreeSet<String>,
+    /// By the name of the original.
+    periodic: BTreeMap<String, Vec<SavedPeriodic>>,
 }
 
 /// An input of a transform is finished in the copy only when its results are there. So its positions wait until the mirror has
@@ -90,10 +101,10 @@ pub(super) async fn save(attempt: &Attempt<'_>, memory: &mut Memory) -> Result<b
         return Ok(false);
     }
     let time_ms = unix_ms(qute_env::time::wall_clock());
-    let (mut read, of_kafka) = read_groups(mirroring, &verified, &memory.redrives)
+    let (mut read, for_links) = read_groups(mirroring, &verified, &memory.redrives)
         .await
         .map_err(|error| of_source(&error))?;
-    Box::pin(save_kafka_groups(attempt, &verified, &read, &of_kafka)).await?;
+    Box::pin(save_links(attempt, &verified, &read, for_links)).await?;
     let mut lags = mirroring.lags().await?;
     // The groups of a deleted topic keep their last positions.
     lags.retain(|it| it.partition.topic.is_some() && ids.contains(&it.partition.topic_id));
@@ -139,18 +150,27 @@ pub(super) async fn save(attempt: &Attempt<'_>, memory: &mut Memory) -> Result<b
     Ok(is_idle)
 }
 
-/// A failover has to know which groups read the snapshot of a table.
-async fn save_kafka_groups(
+/// A failover has to know which groups read the snapshot of a table, and how far periodic jobs have come.
+async fn save_links(
     attempt: &Attempt<'_>,
     topics: &BTreeSet<TopicId>,
     read: &Positions,
-    of_kafka: &BTreeSet<String>,
+    mut found: ForLinks,
 ) -> Result<(), Error> {
     let originals = Rc::clone(&attempt.latest.borrow());
     for topic in originals.values().map(|it| &it.topic) {
-        if topics.contains(&topic.id) && is_compacted(&topic.config) {
+        if !topics.contains(&topic.id) {
+            continue;
+        }
+        let periodic = found.periodic.remove(&topic.name).unwrap_or_default();
+        attempt
+            .copies
+            .change_link(&topic.name, &|link| link.periodic.clone_from(&periodic))
+            .await?;
+        if is_compacted(&topic.config) {
             let id = topic.id.to_string();
-            let readers = positions::groups(read, &id).filter_map(|(name, _)| of_kafka.get(name));
+            let readers =
+                positions::groups(read, &id).filter_map(|(name, _)| found.kafka_groups.get(name));
             let readers = BTreeSet::from_iter(readers.cloned());
             attempt
                 .copies
@@ -221,12 +241,11 @@ fn changes(
         .collect()
 }
 
-/// Also returns the groups of Kafka's clients.
 async fn read_groups(
     mirroring: &Mirroring<'_>,
     topics: &BTreeSet<TopicId>,
     redrives: &Redrives,
-) -> qute_client::Result<(Positions, BTreeSet<String>)> {
+) -> qute_client::Result<(Positions, ForLinks)> {
     let listed = mirroring.source.groups().list().await?;
     let names = listed
         .iter()
@@ -236,7 +255,7 @@ async fn read_groups(
         .map(|name| read_group(mirroring, name, topics, redrives))
         .buffered(GROUPS_AT_ONCE);
     let (mut all, mut all_seen) = (Positions::new(), Vec::new());
-    let mut of_kafka = BTreeSet::new();
+    let mut for_links = ForLinks::default();
     while let Some(group) = groups.next().await {
         match group {
             Err(error) if error.code() == "unknown_group" => {}
@@ -247,12 +266,15 @@ async fn read_groups(
                 let group = group?;
                 all.extend(group.positions);
                 all_seen.extend(group.seen);
-                of_kafka.extend(group.kafka_name);
+                for_links.kafka_groups.extend(group.kafka_name);
+                for (topic, job) in group.periodic {
+                    for_links.periodic.entry(topic).or_default().push(job);
+                }
             }
         }
     }
     cut_at_forks(&mirroring.source, &mut all, &all_seen).await;
-    Ok((all, of_kafka))
+    Ok((all, for_links))
 }
 
 /// S38: a group that has not run since a fork has finished none of the records from there on. A partition without a leader keeps
@@ -288,10 +310,10 @@ async fn read_group(
         .offsets
         .retain(|it| topics.contains(&it.partition.topic_id));
     let is_queue = group.listing.queue.is_some();
-    let mut queue = match is_queue && !group.offsets.is_empty() {
+    let (mut queue, tasks) = match is_queue && !group.offsets.is_empty() {
         true => source
             .groups()
-            .save_queue(&group)
+            .save_queue_and_tasks(&group)
             .await?
             .unwrap_or_default(),
         false => Default::default(),
@@ -338,6 +360,10 @@ async fn read_group(
         positions: read,
         seen,
         kafka_name,
+        periodic: tasks
+            .into_iter()
+            .filter_map(|it| SavedPeriodic::of(name, it))
+            .collect(),
     })
 }
 

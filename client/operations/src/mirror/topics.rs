@@ -208,6 +208,7 @@ impl<'a> Copies<'a> {
                     .cloned(),
                 seeds: stored.map(|it| it.seeds.clone()).unwrap_or_default(),
                 kafka_groups: stored.map(|it| it.kafka_groups.clone()).unwrap_or_default(),
+                periodic: stored.map(|it| it.periodic.clone()).unwrap_or_default(),
             };
             vec![(key.clone(), Some(link))]
         });

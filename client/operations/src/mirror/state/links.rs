@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use qute_client::TopicDescription;
+use qute_proto::{task, v1};
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -34,6 +35,37 @@ pub(crate) struct Link {
     /// The groups of Kafka's clients that read a table. Earlier releases ignore them here, and would refuse them among the positions.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) kafka_groups: BTreeSet<String>,
+    /// The periodic jobs whose ticks go to the original. They are here for the same reason.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) periodic: Vec<SavedPeriodic>,
+}
+
+/// The task of a periodic job in the source.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SavedPeriodic {
+    pub(crate) queue: String,
+    pub(crate) name: String,
+    /// The time between the task's reports.
+    pub(crate) interval_ms: u64,
+    pub(crate) schedule: String,
+    pub(crate) since_ms: u64,
+    pub(crate) last_tick_ms: u64,
+}
+
+impl SavedPeriodic {
+    /// Also returns the topic of its ticks.
+    pub(crate) fn of(queue: &str, stored: v1::Task) -> Option<(String, Self)> {
+        let job = stored.periodic?;
+        let saved = Self {
+            queue: queue.to_owned(),
+            name: task::split_id(&stored.id)?.1.to_owned(),
+            interval_ms: stored.interval_ms,
+            schedule: job.schedule,
+            since_ms: job.since_ms,
+            last_tick_ms: job.last_tick_ms,
+        };
+        Some((stored.target, saved))
+    }
 }
 
 /// Tells the settings that a copy has from its original from those of an operator.
