@@ -156,6 +156,10 @@ fn topic<'a>(command: Topic, global: &'a Global, listen: impl Listen + 'a) -> Ru
             commands::topic::trim::run(&name, before, before_timestamp, partitions, dry_run, global)
                 .await
         }),
+        Topic::Released(Extended(
+            TopicCommand::Delete { name },
+            TopicOptions::Delete { dry_run: true },
+        )) => Box::pin(async move { commands::topic::preview_delete(&name, global).await }),
         Topic::Released(Extended(command, _)) => Box::pin(commands::topic::run(command, global)),
         Topic::Compact(args) => Box::pin(commands::table::compact(args, global, listen)),
     }

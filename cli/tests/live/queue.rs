@@ -605,6 +605,14 @@ async fn deleting_a_topic_names_its_unfinished_jobs_and_no_others() {
         .await
         .says("queue q loses 1 unfinished job with this topic: 1 ready")
         .says("retention keeps 1 record for group later");
+    call(&cluster, "topic delete other --dry-run")
+        .await
+        .expect(1);
+    let preview = ok(&cluster, "topic delete in --dry-run --output json").await;
+    assert_has(
+        preview.json()["warnings"][0].as_str().unwrap(),
+        &["5 unfinished jobs"],
+    );
     ok(&cluster, "topic delete in")
         .await
         .says("5 unfinished jobs with this topic: 2 ready, 1 scheduled, 1 retrying, 1 parked");

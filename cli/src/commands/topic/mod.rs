@@ -153,6 +153,39 @@ async fn delete(name: &str, global: &Global) -> Result<Exit, CommandError> {
     }
 }
 
+pub(crate) async fn preview_delete(name: &str, global: &Global) -> Result<Exit, CommandError> {
+    checked(name)?;
+    let (_, client) = connect_to(global).await?;
+    described_topic(&client, name).await?;
+    let warnings = deletion::warnings(&client, name).await;
+    for warning in &warnings {
+        say(format_args!("warning: {warning}"));
+    }
+    say(format_args!(
+        "nothing was changed: without --dry-run, this deletes topic {name}"
+    ));
+    match global.output {
+        Output::Json | Output::Jsonl => output::print(&DeletionPreview { warnings }, global.output),
+        Output::Table | Output::Raw => Ok(Exit::Done),
+    }
+}
+
+/// What a deletion would lose, for programs.
+#[derive(Serialize)]
+struct DeletionPreview {
+    warnings: Vec<String>,
+}
+
+impl Report for DeletionPreview {
+    fn headings(&self) -> Vec<&'static str> {
+        vec![]
+    }
+
+    fn rows(&self) -> Vec<Vec<String>> {
+        self.warnings.iter().map(|it| vec![it.clone()]).collect()
+    }
+}
+
 /// What was deleted, for programs.
 #[derive(Serialize)]
 struct Deleted<'a> {
