@@ -2,6 +2,7 @@
 //! is known exactly.
 
 mod limits;
+mod periodic;
 mod verdict;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -130,7 +131,7 @@ pub(crate) async fn run(world: &Arc<World>) -> Result<BTreeMap<String, u64>> {
     }
     tokio::try_join!(run.produce(), run.cause_outages(), run.operate())?;
     let mut counts = run.judge().await?;
-    counts.extend(Box::pin(run.try_limits()).await?);
+    counts.extend(Box::pin(run.with_periodic_job(Box::pin(run.try_limits()))).await?);
     Ok(counts)
 }
 
