@@ -19,7 +19,7 @@ use crate::routing::{Answering, Destination, RoutedRequest};
 /// What a report says about its task.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
-    /// The task should be running, as a restore knows from its backup. An existing task stays as it is.
+    /// The task should be running, as a restore knows from its backup. An existing task only learns of later ticks.
     Expected,
     /// A runner has taken the task on. It says so once, not for each round.
     Started,
