@@ -9,7 +9,7 @@ from . import _arguments as check
 from . import _settings
 from ._arguments import Duration, Position, Topics
 from ._base import BaseBatches, BaseConsumer, preserving
-from ._handlers import Around, check_around, check_handler, wrap
+from ._handlers import Around, check_around, check_handler
 from ._native import Record
 from ._record import Batch
 from ._results import RunReport
@@ -92,7 +92,7 @@ class Consumer(BaseConsumer):
             crashes_max: In a queue, a job fails permanently once so many workers have died with it. Default 3.
             rate_limit: The most attempts that this run starts, evenly spaced, such as "10/s", "100/m" or "1/2s".
             around: Takes the record, and returns a context manager, in which the handler is called.
-                Each job begins without context variables, so set them here.
+                Jobs inherit only the context variables with immutable values, so set the others here.
             liveness_file: A file that is touched each second while the run works, also while the brokers are away.
             handle_signals: In the main thread, SIGINT and SIGTERM act as `stop`, and a second Ctrl-C raises at once.
                 Pass False if the process does not end with the run.
@@ -119,7 +119,7 @@ class Consumer(BaseConsumer):
             crashes_max=crashes_max,
             rate_limit=rate_limit,
         )
-        return run_in_threads(run, wrap(handler, around), handle_signals, liveness_file)
+        return run_in_threads(run, handler, around, handle_signals, liveness_file)
 
     def commit(self) -> None:
         """Commit what is acknowledged now. Raise `Fenced` if acknowledgements were lost with a session or a partition."""

@@ -1,12 +1,12 @@
 """Calls the handler of a blocking run in threads. They are daemons, so one that never returns cannot hold up the exit."""
 
-import contextvars
 import threading
 from collections.abc import Callable
 from contextlib import suppress
 
 from ._arguments import SECONDS_MAX
-from ._handlers import Outcomes
+from ._context import inherit
+from ._handlers import Around, Outcomes, wrap
 from ._native import Job, Record, Run, Waker
 from ._results import RunReport
 from ._settings import Path
@@ -15,9 +15,10 @@ from ._watchdog import Finding, Watchdog, stack_of
 
 
 def run_in_threads(
-    run: Run, handler: Callable[[Record], object], handle_signals: bool, liveness_file: Path | None
+    run: Run, handler: Callable[[Record], object], around: Around | None, handle_signals: bool, liveness_file: Path | None
 ) -> RunReport:
-    outcomes = Outcomes(run)
+    context, around = inherit(around, is_async=False)
+    outcomes, handler = Outcomes(run), wrap(handler, around)
     running: dict[int, tuple[Record, int]] = {}
 
     def attempt(job: Job) -> None:
@@ -44,8 +45,7 @@ def run_in_threads(
         with suppress(EOFError):
             while True:
                 while job := run.poll_job(waker):
-                    # With a copy of the caller's context, all jobs would share its database session.
-                    contextvars.Context().run(attempt, job)
+                    context.copy().run(attempt, job)
                 waker.park(SECONDS_MAX)
 
     threads = [threading.Thread(target=work, name=f"qute-handler-{it}", daemon=True) for it in range(run.concurrency)]

@@ -3,14 +3,16 @@
 import asyncio
 import builtins
 import contextvars
+import decimal
 import sys
 import time
 from contextlib import asynccontextmanager, contextmanager
 
+import flask
 import pytest
 from child import fill, next_job
 
-from apis import stored
+from apis import Asyncio, stored
 from cluster import until
 from qute_client import GiveUp, RetryAfter, aio
 from qute_client._verdict import Verdict
@@ -27,17 +29,34 @@ def work(api, qute, client, topic):
     return work
 
 
-def test_jobs_see_the_context_of_neither_the_caller_nor_each_other(work):
+def test_jobs_inherit_settings_but_no_session_and_nothing_of_each_other(api, work, caplog):
+    tenant, pool, seen = contextvars.ContextVar("tenant"), contextvars.ContextVar("pool"), []
+
+    def handle(job):
+        seen.append((tenant.get(), decimal.getcontext().prec, session.get(), pool.get(None)))
+        tenant.set("of a job")
+
+    def caller():
+        tenant.set("acme")
+        decimal.getcontext().prec = 5
+        session.set(type("Session", (), {"rollback": id})())
+        pool.set([])
+        work("ab", handle, attempts_max=1)
+
+    contextvars.Context().run(caller)
+    assert seen == [("acme", 5, None, [] if isinstance(api, Asyncio) else None)] * 2
+    assert "'session'], whose objects they would share" in caplog.text
+
+
+def test_each_job_of_a_flask_command_has_its_own_application_context(work):
     seen = []
 
     def handle(job):
-        seen.append(session.get())
-        session.set("of a job")
+        seen.append((flask.current_app.name, flask.g.setdefault("session", job.text())))
 
-    caller = contextvars.Context()
-    caller.run(session.set, "of the caller")
-    caller.run(work, "ab", handle)
-    assert seen == [None, None]
+    with flask.Flask(__name__).app_context():
+        work("ab", handle, attempts_max=1)
+    assert seen == [(__name__, "a"), (__name__, "b")]
 
 
 def test_hook_shares_the_context_and_the_outcome_of_its_job(work, client, dead_letters):

@@ -2,6 +2,7 @@
 
 import asyncio
 import ctypes
+import decimal
 import logging.config
 import os
 import signal
@@ -23,6 +24,7 @@ while Path("slow").exists():
 client = qute_client.Client(linger=60)
 other_client = qute_client.Client(linger=60)
 loops = set()
+decimal.getcontext().prec = 5
 
 
 def say(*words):
@@ -30,6 +32,7 @@ def say(*words):
 
 
 def handle(job):
+    assert decimal.getcontext().prec == 5
     match kind := job.key.decode():
         case "die":
             if not os.fork():  # The fork keeps the socket open.

@@ -16,7 +16,7 @@ from .._record import Batch
 from .._results import RunReport
 from .._settings import OrderBy, Path
 from .._wait import Expired
-from ._tasks import Around, Tasks, wrap
+from ._tasks import Around, Tasks
 from ._wait import TimeSliced, finish, wait
 
 if TYPE_CHECKING:
@@ -99,7 +99,7 @@ class Consumer(BaseConsumer, TimeSliced):
             crashes_max: In a queue, a job fails permanently once so many workers have died with it. Default 3.
             rate_limit: The most attempts that this run starts, evenly spaced, such as "10/s", "100/m" or "1/2s".
             around: Takes the record, and returns a context manager, plain or async, in which the handler is called.
-                Each job begins without context variables, so set them here.
+                Jobs inherit no context variable that holds a database session, so set it here.
             liveness_file: A file that is touched each second while the run works, also while the brokers are away.
             handle_signals: In the main thread, SIGINT and SIGTERM act as `stop`, and a second Ctrl-C raises at once.
                 Pass False if the process does not end with the run.
@@ -126,7 +126,7 @@ class Consumer(BaseConsumer, TimeSliced):
             crashes_max=crashes_max,
             rate_limit=rate_limit,
         )
-        return await Tasks(run, wrap(handler, around)).run(handle_signals, liveness_file)
+        return await Tasks(run, handler, around).run(handle_signals, liveness_file)
 
     async def commit(self) -> None:
         """Commit what is acknowledged now. Raise `Fenced` if acknowledgements were lost with a session or a partition."""

@@ -1,7 +1,6 @@
 """Calls the handler of an asyncio run, in a task for each job."""
 
 import asyncio
-import contextvars
 import inspect
 import sys
 import threading
@@ -11,6 +10,7 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager, Asyn
 from functools import partial
 from typing import Any, TypeAlias
 
+from .._context import inherit
 from .._handlers import Outcomes, Unusable, context_manager
 from .._native import Call, Job, Record, Run, Waker
 from .._results import RunReport
@@ -46,9 +46,10 @@ def wrap(handler: Handler, around: Around | None) -> Handler:
 
 
 class Tasks:
-    def __init__(self, run: Run, handler: Handler) -> None:
+    def __init__(self, run: Run, handler: Handler, around: Around | None) -> None:
         self._run = run
-        self._handler = handler
+        self._context, around = inherit(around, is_async=True)
+        self._handler = wrap(handler, around)
         self._outcomes = Outcomes(run)
         self._tasks: dict[int, asyncio.Task[None]] = {}
         self._records: dict[int, Record] = {}
@@ -74,8 +75,7 @@ class Tasks:
         with suppress(EOFError):
             while job := self._run.poll_job(waker):
                 self._records[job.id] = job.record
-                # With a copy of the caller's context, all jobs would share its database session.
-                self._tasks[job.id] = contextvars.Context().run(self._loop.create_task, self._attempt(job))
+                self._tasks[job.id] = self._context.run(self._loop.create_task, self._attempt(job))
                 self._tasks[job.id].add_done_callback(partial(self._on_done, job))
         for late in self._run.take_late():
             if task := self._tasks.get(late):

@@ -14,7 +14,6 @@ import socket
 import sys
 from collections.abc import Coroutine
 from contextlib import suppress
-from contextvars import Context
 from typing import Any, TypeVar
 
 from .. import aio
@@ -51,7 +50,7 @@ def main() -> None:
             handler = Handler(options)
             configure_logging(options)
             if options.threads:
-                _run(channel, handler, options)
+                handler.context.run(_run, channel, handler, options)
             else:
                 _serve(channel, handler)
         except (Failed, QuteError, OSError, TypeError, ValueError) as error:
@@ -80,7 +79,7 @@ def _serve(channel: Channel, handler: Handler) -> None:
     with stopping(Stop()):
         channel.send(("ready",))
         while True:
-            channel.send(("done", Context().run(attempt, Record._make(*channel.receive()))))
+            channel.send(("done", handler.context.copy().run(attempt, Record._make(*channel.receive()))))
 
 
 def _run(channel: Channel, handler: Handler, options: Options) -> None:

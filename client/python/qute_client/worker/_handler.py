@@ -13,6 +13,7 @@ from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import Any
 
 from .. import _unflushed
+from .._context import inherit
 from .._handlers import check_around, check_handler, wrap
 from .._native import Record, forks
 from .._verdict import leaves
@@ -36,6 +37,7 @@ class Handler:
         except TypeError as error:
             raise Failed(f"{options.around}: {error}", 2) from None
         self.is_async = any(map(inspect.iscoroutinefunction, [self._function, type(self._function).__call__]))
+        self.context, around = inherit(around, is_async=self.is_async)
         self._wrapped: Callable[[Record], Any]
         self._wrapped = _tasks.wrap(self._await_body, around) if self.is_async else wrap(self._call_body, around)
 
