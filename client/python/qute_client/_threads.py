@@ -15,7 +15,11 @@ from ._watchdog import Finding, Watchdog, stack_of
 
 
 def run_in_threads(
-    run: Run, handler: Callable[[Record], object], around: Around | None, handle_signals: bool, liveness_file: Path | None
+    run: Run,
+    handler: Callable[[Record], object],
+    around: Around | None,
+    handle_signals: bool,
+    liveness_file: Path | None,
 ) -> RunReport:
     context, around = inherit(around, is_async=False)
     outcomes, handler = Outcomes(run), wrap(handler, around)
@@ -49,7 +53,7 @@ def run_in_threads(
                 waker.park(SECONDS_MAX)
 
     threads = [threading.Thread(target=work, name=f"qute-handler-{it}", daemon=True) for it in range(run.concurrency)]
-    with outcomes.running(handle_signals), Watchdog(run, liveness_file, examine).watching():
+    with outcomes.running(handle_signals), Watchdog(run, liveness_file, examine).watching(may_exit=handle_signals):
         for thread in threads:
             thread.start()
         report = finish(run.start())

@@ -52,11 +52,12 @@ class Watchdog:
         self._can_touch = True
 
     @contextmanager
-    def watching(self) -> Iterator[None]:
+    def watching(self, *, may_exit: bool) -> Iterator[None]:
+        """Pass `may_exit` only if the process ends with the run, which a test or a web server does not."""
         if self._file:
             self._file.touch()
-        if threading.current_thread() is threading.main_thread():
-            self._run.set_in_main_thread()
+        if may_exit and threading.current_thread() is threading.main_thread():
+            self._run.allow_exit()
         thread = threading.Thread(target=self._watch, name="qute-watchdog", daemon=True)
         try:
             thread.start()

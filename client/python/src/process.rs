@@ -167,15 +167,21 @@ pub(crate) fn is_exiting() -> bool {
     IS_EXITING.load(Relaxed)
 }
 
-/// Closes all clients, also future ones. Returns `None` if there is nothing to wait for.
-#[pyfunction]
-pub(crate) fn shut_down() -> Option<Call> {
+/// Closes all clients, also future ones. Returns the tasks that do so, which have a time limit.
+pub(crate) fn close_clients() -> Option<&'static TaskTracker> {
     IS_EXITING.store(true, Relaxed);
     let process = Process::started()?;
     process.exiting.cancel();
     process.closers.close();
-    Some(Call::inline(async {
-        process.closers.wait().await;
+    Some(&process.closers)
+}
+
+/// [`close_clients`] as a call. Returns `None` if there is nothing to wait for.
+#[pyfunction]
+pub(crate) fn shut_down() -> Option<Call> {
+    let closers = close_clients()?;
+    Some(Call::inline(async move {
+        closers.wait().await;
         Ok(())
     }))
 }

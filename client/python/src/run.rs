@@ -14,7 +14,7 @@ use crate::call::Call;
 use crate::connection::Connector;
 use crate::error::{Error, Result};
 use crate::jobs::{Job, Jobs};
-use crate::process::Local;
+use crate::process::{Local, close_clients};
 use crate::reader::Reader;
 use crate::waker::Waker;
 
@@ -27,7 +27,7 @@ struct Shared {
     policy: RunPolicy,
     jobs: Arc<Jobs>,
     has_beat: AtomicBool,
-    is_in_main_thread: AtomicBool,
+    may_exit: AtomicBool,
     aborted: CancellationToken,
 }
 
@@ -52,7 +52,7 @@ impl Shared {
         let Some((_, (topic, partition, offset))) = self.jobs.late().into_iter().next() else {
             return Ok(report?);
         };
-        if self.is_in_main_thread.load(Relaxed) {
+        if self.may_exit.load(Relaxed) {
             tokio::spawn(Arc::clone(&self).exit_if_stuck());
         }
         report?;
@@ -94,6 +94,10 @@ impl Shared {
             );
         }
         if !late.is_empty() {
+            // Jobs that are acknowledged may have left records in a buffer.
+            if let Some(closers) = close_clients() {
+                closers.wait().await;
+            }
             exit_at_once();
         }
     }
@@ -136,7 +140,7 @@ impl Run {
             policy,
             jobs,
             has_beat: AtomicBool::new(false),
-            is_in_main_thread: AtomicBool::new(false),
+            may_exit: AtomicBool::new(false),
             aborted: CancellationToken::new(),
         };
         Self {
@@ -196,8 +200,8 @@ impl Run {
     }
 
     /// Lets the run end the process if a handler keeps the caller from taking its error.
-    fn set_in_main_thread(&self) -> Result<()> {
-        self.shared.get()?.is_in_main_thread.store(true, Relaxed);
+    fn allow_exit(&self) -> Result<()> {
+        self.shared.get()?.may_exit.store(true, Relaxed);
         Ok(())
     }
 

@@ -162,6 +162,7 @@ def test_hanging_thread_takes_one_slot_is_named_and_becomes_a_dead_letter(client
     assert "offset 1 is stuck" in caplog.text and "in wait_for_the_bank" in caplog.text
 
 
+@pytest.mark.release
 def test_handler_that_blocks_the_loop_ends_the_process_and_harms_no_other_job(cluster, client, topic, dead_letters):
     fill(client, topic, ["waiting", "blocking"])
 
@@ -171,6 +172,8 @@ def test_handler_that_blocks_the_loop_ends_the_process_and_harms_no_other_job(cl
                 time.sleep(3600)  # noqa: ASYNC251
             await asyncio.Future()
 
+        writer = Client(linger=60, create_topics=1)
+        writer.enqueue(f"{topic}-out", "buffered")
         policy = {"attempt_timeout": 0.5, "stop_timeout": 0, "attempts_max": 1, "keep_going": True}
         asyncio.run(aio.Client().consumer(topic, queue=topic).run(handle, dead_letters=dead_letters, **policy))
 
@@ -178,6 +181,24 @@ def test_handler_that_blocks_the_loop_ends_the_process_and_harms_no_other_job(cl
     assert "offset 1 is stuck" in log and "time.sleep(3600)" in log and "the process exits" in log
     assert list(errors(client, dead_letters)) == ["blocking"]
     assert next_job(client, topic) == ("waiting", 1)
+    assert texts(stored(client, f"{topic}-out")) == ["buffered"]
+
+
+@pytest.mark.release
+def test_run_without_signals_never_exits_its_host(cluster, client, topic):
+    fill(client, topic, ["blocking"])
+
+    def program():
+        async def handle(job):
+            time.sleep(8)  # noqa: ASYNC251
+
+        consumer = aio.Client().consumer(topic, queue=topic)
+        try:
+            asyncio.run(consumer.run(handle, attempt_timeout=0.2, stop_timeout=0, handle_signals=False))
+        except Timeout:
+            print("raised")
+
+    assert run(cluster, program).lines() == ["raised"]
 
 
 def test_shutdown_of_the_loop_settles_no_job(cluster, client, topic):

@@ -107,7 +107,7 @@ class Consumer(BaseConsumer, TimeSliced):
         Raises:
             HandlerFailed: A record has failed permanently, and there is no `dead_letters`.
             Timeout: A handler could not be stopped, so the process should end; or the last commit took too long.
-                If a handler keeps the main thread from raising it, the process exits with status 1.
+                With `handle_signals`, the process exits with 1 if a handler keeps the main thread from raising it.
         """
         check_handler(handler, is_async=True)
         check_around(around)

@@ -61,7 +61,7 @@ class Tasks:
     async def run(self, handle_signals: bool, liveness_file: Path | None) -> RunReport:
         watchdog = Watchdog(self._run, liveness_file, self._examine, self._call_soon)
         try:
-            with self._outcomes.running(handle_signals), watchdog.watching():
+            with self._outcomes.running(handle_signals), watchdog.watching(may_exit=handle_signals):
                 return RunReport(**await wait(partial(self._poll, self._run.start())))
         except GeneratorExit:
             self._tasks.clear()  # The loop is gone, and nothing can be awaited.

@@ -85,7 +85,7 @@ def _serve(channel: Channel, handler: Handler) -> None:
 def _run(channel: Channel, handler: Handler, options: Options) -> None:
     client: Any = (aio.Client if handler.is_async else Client)(options.bootstrap)
     consumer = consumer_of(client, options)
-    settings = run_settings(options) | {"liveness_file": options.liveness_file, "handle_signals": False}
+    settings = run_settings(options) | {"liveness_file": options.liveness_file}
     with stopping(Stop(consumer.stop)):
         channel.send(("ready",))
         announce(options)

@@ -108,7 +108,7 @@ class Pool:
     def _serve(self) -> RunReport:
         # This thread touches the liveness file, which so shows that the pool works, too.
         touches: deque[Callable[[], None]] = deque(maxlen=1)
-        with Watchdog(self._run, self._options.liveness_file, call_soon=touches.append).watching():
+        with Watchdog(self._run, self._options.liveness_file, call_soon=touches.append).watching(may_exit=False):
             announce(self._options)
             call, waker = self._run.start(), self._wakeups.waker(0)
             while (report := call.poll(waker)) is None:
