@@ -5,7 +5,8 @@ the failure to a flush that names a lower count. This module chooses that count,
 
 - each caller that had enqueued and not flushed;
 - while such callers remain, each caller that existed at the time, since they may be its children, as with `gather`;
-- a child that only flushes, as with `wait_for`. It acts for the caller whose context it has inherited.
+- a child that only flushes, as with `wait_for`. It acts for the caller whose context it has inherited, and for the
+  tasks that await it.
 
 Each hears of it once. There is no lock, which a forked child could inherit.
 """
@@ -78,6 +79,23 @@ def _all() -> list[Caller]:
     return [_caller_of(it) for it in (*threading.enumerate(), *tasks)]
 
 
+def _awaiting(caller: Caller) -> list[Caller]:
+    """Find who awaits a task that has never enqueued: directly, in `gather`, or in `wait_for` before Python 3.12.
+
+    asyncio has no public call for that before 3.14, so each attribute may be missing.
+    """
+    if caller.loop is None or caller.rounds:
+        return []
+    task = caller.owner()
+    callbacks = getattr(task, "_callbacks", None) or ()
+    futures = {task, *(it for call, _ in callbacks for it in getattr(call, "args", ()) if asyncio.isfuture(it))}
+    return [
+        _caller_of(it)
+        for it in asyncio.all_tasks(caller.loop)
+        if (awaited := getattr(it, "_fut_waiter", None)) in futures or task in getattr(awaited, "_children", ())
+    ]
+
+
 def begin_job() -> None:
     """Make the running thread or task a new caller, which the failures of earlier jobs do not concern."""
     owner = _running()
@@ -86,13 +104,10 @@ def begin_job() -> None:
     of_handler.set({})
 
 
-def flushes() -> Iterator[Call[tuple[()]]]:
-    """Flush what the running handler may have left. Finish each call before taking the next."""
+def left_by_handler() -> set["Callers"]:
+    """Return the clients in which the running handler may have left records."""
     outside = [callers for it in _outside_jobs.valuerefs() if (callers := it())]
-    for callers in {*of_handler.get().values(), *outside}:
-        with callers.flushing() as call:
-            if call:
-                yield call
+    return {*of_handler.get().values(), *outside}
 
 
 @dataclass(slots=True)
@@ -145,16 +160,18 @@ class Callers:
     def flushing(self) -> Iterator[Call[tuple[()]] | None]:
         """Begin a flush."""
         caller, parent, failures = _current(), latest.get(), self._note_failures()
-        if parent is NOBODY and caller not in self._counts:
+        # One that existed at the failure hears of it by itself.
+        is_new = caller not in self._counts
+        parents = _awaiting(caller) if is_new and self._is_unreported(failures) else []
+        if is_new and parent is NOBODY and not any(it in self._counts for it in parents):
             self._warn_of_earlier(failures)
         counts = self._counts.setdefault(caller, Counts(failures))
-        since = self._since(counts, failures)
-        acts_for = None
         if counts.enqueued is None and parent not in (caller, NOBODY):
-            acts_for = self._counts.setdefault(parent, Counts(failures))
-            since = min(since, max(self._since(acts_for, failures), acts_for.delegated))
+            parents.append(parent)
+        acts_for = [self._counts.setdefault(it, Counts(failures)) for it in parents]
+        inherited = [max(self._since(it, failures), it.delegated) for it in acts_for]
         with self._reporting(counts, failures, acts_for):
-            yield self._client.flush(since)
+            yield self._client.flush(min([self._since(counts, failures), *inherited]))
 
     @contextmanager
     def closing(self) -> Iterator[Call[tuple[()]] | None]:
@@ -162,7 +179,7 @@ class Callers:
         _outside_jobs.pop(id(self), None)
         caller, failures = _current(), self._note_failures()
         counts = self._counts.setdefault(caller, Counts(failures))
-        with self._reporting(counts, failures, None):
+        with self._reporting(counts, failures, []):
             yield None if counts.enqueued is None else self._client.flush(max(counts.enqueued, counts.delegated))
 
     def _since(self, counts: Counts, failures: int) -> int:
@@ -175,14 +192,16 @@ class Callers:
         return any(callers and enqueued < failures for enqueued, callers in self._unflushed.copy().items())
 
     @contextmanager
-    def _reporting(self, counts: Counts, failures: int, acts_for: Counts | None) -> Iterator[None]:
+    def _reporting(self, counts: Counts, failures: int, acts_for: list[Counts]) -> Iterator[None]:
         """A flush that is interrupted has reported nothing, and does not count."""
         was_unflushed = of_handler.get({}).pop(self._client, None)
         self.round = object()
         try:
             yield
         except Undelivered:
-            self._reported(counts, self._note_failures(), acts_for)
+            failures = self._note_failures()
+            awaiting = [self._counts[it] for it in _awaiting(_current()) if it in self._counts]
+            self._reported(counts, failures, acts_for + awaiting)
             raise
         except BaseException:
             if was_unflushed:
@@ -190,12 +209,12 @@ class Callers:
             raise
         self._reported(counts, failures, acts_for)
 
-    def _reported(self, counts: Counts, failures: int, acts_for: Counts | None) -> None:
+    def _reported(self, counts: Counts, failures: int, acts_for: list[Counts]) -> None:
         if counts.enqueued is not None:
             self._unflushed[counts.enqueued] -= 1
         counts.flushed, counts.enqueued = failures, None
-        if acts_for:
-            acts_for.delegated = failures
+        for parent in acts_for:
+            parent.delegated = failures
 
     def _note_failures(self) -> int:
         """Count the failed flushes. After a new one, note who exists, since no caller says when it begins."""

@@ -41,15 +41,20 @@ pub(crate) struct Connection {
     pub(crate) client: Client,
     pub(crate) producer: Producer,
     pub(crate) backlog: Arc<Backlog>,
-    /// The running closes, which may have taken failures from the producer.
+    /// The running closes, which may have taken failures from the producer. A reopened client keeps the tracker.
     pub(crate) closing: TaskTracker,
+    is_closed: AtomicBool,
     redirect_epoch: u64,
     _in_use: DropGuard,
 }
 
 impl Connection {
     /// Does not wait for the network.
-    fn open(config: ClientConfig, producing: ProducerConfig) -> Result<Arc<Self>> {
+    fn open(
+        config: ClientConfig,
+        producing: ProducerConfig,
+        closing: TaskTracker,
+    ) -> Result<Arc<Self>> {
         let (process, delivery_timeout) = (Process::current()?, producing.delivery_timeout);
         // After a fork, the calling thread's random generator is a copy, and would repeat the parent's producer ids.
         let making = process.runtime.spawn(async {
@@ -67,7 +72,8 @@ impl Connection {
             process,
             client,
             producer,
-            closing: TaskTracker::new(),
+            closing,
+            is_closed: AtomicBool::new(false),
             redirect_epoch: REDIRECT_EPOCH.load(Relaxed),
             _in_use: unused.drop_guard(),
         });
@@ -139,8 +145,10 @@ impl Connector {
 
     /// Has a closed client connect anew at its next use.
     pub(crate) fn reopen(&self) {
-        if self.is_closed.swap(false, Relaxed) {
-            *lock(&self.connection) = None;
+        if self.is_closed.swap(false, Relaxed)
+            && let Some(connection) = self.existing()
+        {
+            connection.is_closed.store(true, Relaxed);
         }
     }
 
@@ -173,11 +181,14 @@ impl Connector {
 
     pub(crate) fn connect(&self) -> Result<Arc<Connection>> {
         self.check_open()?;
-        if let Some(connection) = self.existing()
-            && (self.has_own_bootstrap || connection.redirect_epoch == REDIRECT_EPOCH.load(Relaxed))
-        {
-            return Ok(connection);
-        }
+        let current = self.existing().filter(|it| {
+            self.has_own_bootstrap || it.redirect_epoch == REDIRECT_EPOCH.load(Relaxed)
+        });
+        let closing = match current {
+            Some(closed) if closed.is_closed.load(Relaxed) => closed.closing.clone(),
+            Some(connection) => return Ok(connection),
+            None => TaskTracker::new(),
+        };
         let mut config = self.config.clone();
         if !self.has_own_bootstrap
             && let Some(bootstrap) = lock(&REDIRECT).clone()
@@ -191,7 +202,7 @@ impl Connector {
                 "the cluster in memory does not survive a fork",
             ));
         }
-        let connection = Connection::open(config, self.producing.clone())?;
+        let connection = Connection::open(config, self.producing.clone(), closing)?;
         *lock(&self.connection) = Some(Local::new(Arc::clone(&connection)));
         Ok(connection)
     }

@@ -2,7 +2,7 @@
 //! failure is kept here, and `_unflushed.py` decides who else hears of it.
 
 use std::error::Error as _;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use qute_client::Undelivered;
@@ -21,8 +21,8 @@ pub(crate) struct Flushes {
 #[derive(Default)]
 struct Failures {
     count: u64,
-    /// With its connection, because it does not concern a forked child or the next test.
-    last: Option<(Error, Weak<Connection>)>,
+    /// With [`Connection::closing`], because it does not concern a forked child or the next test.
+    last: Option<(Error, TaskTracker)>,
 }
 
 impl Flushes {
@@ -66,17 +66,17 @@ impl Flushes {
         }))
     }
 
-    fn add(&self, error: Error, connection: &Arc<Connection>) {
+    fn add(&self, error: Error, connection: &Connection) {
         let mut failures = lock(&self.failures);
         failures.count += 1;
-        failures.last = Some((error, Arc::downgrade(connection)));
+        failures.last = Some((error, connection.closing.clone()));
     }
 
-    fn check(&self, connection: &Arc<Connection>, since: u64) -> Result<()> {
+    fn check(&self, connection: &Connection, since: u64) -> Result<()> {
         let failures = lock(&self.failures);
         match &failures.last {
             Some((error, of))
-                if failures.count > since && of.as_ptr() == Arc::as_ptr(connection) =>
+                if failures.count > since && TaskTracker::ptr_eq(of, &connection.closing) =>
             {
                 Err(error.clone())
             }

@@ -1,11 +1,16 @@
 """A failure that one flush has taken also reaches the others whom it may concern, once, and nobody else."""
 
 import asyncio
+from argparse import Namespace
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from weakref import WeakValueDictionary
 
 import pytest
 
-from qute_client import Client, Undelivered, aio
+from cluster import until
+from qute_client import Client, QuteError, Undelivered, aio, testing
+from qute_client.worker._handler import Handler
 
 SETTINGS = {"delivery_timeout": 0.5}
 
@@ -71,7 +76,7 @@ def test_another_tasks_flush_hides_no_failure():
     asyncio.run(main())
 
 
-@pytest.mark.parametrize("in_child", ["enqueue", "flush", "both, in a handler"])
+@pytest.mark.parametrize("in_child", ["enqueue", "flush", "both", "both, in a handler"])
 def test_tasks_hear_of_failures_through_their_children(qute_cluster, in_child):
     client, enqueued, results = aio.Client(**SETTINGS), [], []
     turn, all_enqueued = asyncio.Lock(), asyncio.Event()
@@ -85,7 +90,9 @@ def test_tasks_hear_of_failures_through_their_children(qute_cluster, in_child):
         async with turn:
             for _ in range(2):
                 flush = client.flush()
-                results.append(await fails_async(flush if in_child == "enqueue" else asyncio.create_task(flush)))
+                if in_child != "enqueue":
+                    flush = asyncio.wait_for(asyncio.create_task(flush), 60)
+                results.append(await fails_async(flush))
 
     async def main():
         await asyncio.gather(handle(0), handle(1))
@@ -109,3 +116,27 @@ def test_a_job_does_not_inherit_the_failures_of_its_thread(qute_cluster):
 
     qute_cluster.drain(client.consumer("jobs", queue="w"), handle, concurrency=1)
     assert results == [True, False]
+
+
+def test_reopening_hides_no_failure():
+    client = Client(**SETTINGS)
+    client.enqueue("out")
+    assert in_thread(fails, client.close)
+    with client:
+        client.list_topics()
+        assert fails(client.flush)
+
+
+def test_the_workers_failed_flush_does_not_fail_the_next_job(qute_cluster, monkeypatch):
+    def is_connected():
+        with suppress(QuteError):
+            return client.send("jobs")
+
+    client = Client(delivery_timeout=1)
+    monkeypatch.setattr("qute_client._unflushed._outside_jobs", WeakValueDictionary())
+    monkeypatch.setattr("qute_client.worker._handler.load", lambda _: lambda job: client.enqueue(job.topic))
+    handler = Handler(Namespace(handler="shop:handle", around=None))
+    assert in_thread(fails, lambda: handler.call(testing.record(topic="out")))
+    qute_cluster.lose_answers(0, stored=False)
+    until("the client has connected again", is_connected)
+    in_thread(handler.call, testing.record(topic="jobs"))

@@ -48,8 +48,10 @@ class Handler:
         except BaseException as error:
             _replace_exit(error)
             raise
-        for call in _unflushed.flushes():
-            finish(call)
+        for callers in _unflushed.left_by_handler():
+            with callers.flushing() as call:
+                if call:
+                    finish(call)
 
     async def call_async(self, record: Record) -> None:
         _unflushed.begin_job()
@@ -58,8 +60,10 @@ class Handler:
         except BaseException as error:
             _replace_exit(error)
             raise
-        for call in _unflushed.flushes():
-            await _wait.finish(call)
+        for callers in _unflushed.left_by_handler():
+            with callers.flushing() as call:
+                if call:
+                    await _wait.finish(call)
 
     def _call_body(self, record: Record) -> None:
         with self._fork_guard:
