@@ -1,5 +1,6 @@
 """The cluster in memory, and the fixture `qute_cluster`."""
 
+import asyncio
 import time
 from datetime import datetime, timezone
 from decimal import Decimal
@@ -114,6 +115,25 @@ def test_timeouts_and_delays_pass_while_the_clock_is_frozen(api, qute_cluster):
         with pytest.raises(qute_client.Timeout):
             qute_cluster.drain(client.consumer("jobs", queue="w"), id, timeout=0.2)
     assert int(qute_cluster.records("jobs")[0].header("qute-deliver-at")) > time.time() * 1000
+
+
+@pytest.mark.release
+def test_a_cancelled_run_ends_while_the_clock_is_frozen(qute_cluster):
+    async def main():
+        async def handle(job):
+            try:
+                running.cancel()
+                await asyncio.Future()
+            finally:
+                await asyncio.sleep(3600)
+
+        running = asyncio.create_task(qute_client.aio.Client().consumer("jobs", queue="w").run(handle, stop_timeout=0))
+        await asyncio.wait([running])
+        assert running.cancelled()
+
+    qute_cluster.client(create_topics=1).send("jobs")
+    with freeze_time("2001-01-01"):
+        asyncio.run(main())
 
 
 def test_json_takes_ids_times_and_decimals(qute_cluster):

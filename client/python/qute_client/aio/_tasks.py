@@ -15,6 +15,7 @@ from .._handlers import Outcomes, Unusable, context_manager
 from .._native import Call, Job, Record, Run, Waker
 from .._results import RunReport
 from .._settings import Path
+from .._wait import Expired
 from .._watchdog import Finding, Watchdog, stack_of
 from ._wait import wait
 
@@ -69,7 +70,8 @@ class Tasks:
         finally:
             self._is_running = False
             if cancelled := [task for task in self._tasks.values() if task.cancel()]:
-                await asyncio.wait(cancelled, timeout=self._run.grace)
+                with suppress(Expired):
+                    await wait(lambda _: all(it.done() for it in cancelled) or None, self._run.grace, cancelled)
 
     def _poll(self, call: Call[dict[str, Any]], waker: Waker) -> dict[str, Any] | None:
         with suppress(EOFError):

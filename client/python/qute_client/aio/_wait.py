@@ -6,6 +6,7 @@ A future only says when to poll again, and never carries a result. So a cancella
 import asyncio
 import itertools
 import math
+from collections.abc import Iterable
 from typing import TypeVar
 from weakref import WeakValueDictionary
 
@@ -42,14 +43,16 @@ class Wakeups:
 _wakeups: WeakValueDictionary[int, Wakeups] = WeakValueDictionary()
 
 
-async def wait(poll: Poll[T], timeout: float = math.inf) -> T:
-    """Return the poll's result, or raise `Expired`."""
+async def wait(poll: Poll[T], timeout: float = math.inf, tasks: Iterable[asyncio.Task[None]] = ()) -> T:
+    """Return the poll's result, or raise `Expired`. It also polls whenever one of the tasks has ended."""
     forwarder.on_wait()
     loop = asyncio.get_running_loop()
     if (wakeups := _wakeups.get(id(loop))) is None:
         wakeups = _wakeups[id(loop)] = Wakeups(loop)
     token = next(wakeups.tokens)
     waker = wakeups.socket.waker(token)
+    for task in tasks:
+        task.add_done_callback(lambda _: wakeups.wake(token))
     # The loop's own timers stand still while a test has stopped the clock.
     timer = start_timer(timeout) if 0 < timeout < math.inf else None
     try:
