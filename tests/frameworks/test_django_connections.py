@@ -97,6 +97,15 @@ def test_open_transaction_fails_its_job_and_no_other(drain, qute_cluster):
     assert sorted(it.number for it in Shipment.objects.all()) == list(range(1, 12))
 
 
+def test_open_transaction_fails_an_async_job():
+    async def attempt():
+        async with around_job(testing.record()):
+            await sync_to_async(transaction.atomic().__enter__)()
+
+    with pytest.raises(transaction.TransactionManagementError, match="left a transaction open"):
+        asyncio.run(attempt())
+
+
 def test_transaction_of_a_test_case_stays_open():
     job = testing.record(json=1)
     with transaction.atomic():

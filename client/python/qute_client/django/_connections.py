@@ -43,8 +43,7 @@ class around_job:
 
 @contextmanager
 def _in_thread() -> Iterator[None]:
-    # A transaction that is open already belongs to the caller, such as a `TestCase`.
-    borrowed = [it for it in connections.all(initialized_only=True) if it.in_atomic_block]
+    borrowed = _borrowed()
     _clean_up(borrowed)
     try:
         yield
@@ -53,22 +52,33 @@ def _in_thread() -> Iterator[None]:
         close_caches()
         if threading.current_thread() is not threading.main_thread():
             _CloseWithThread.update()
-    if uncommitted:
-        raise TransactionManagementError(f"the job has left a transaction open in the database {uncommitted[0]!r}")
+    _refuse(uncommitted)
 
 
 @asynccontextmanager
 async def _in_task() -> AsyncIterator[None]:
     # As under ASGI, the ORM gets a thread for this job alone. Otherwise all jobs would share one connection.
     async with ThreadSensitiveContext():
+        borrowed = await sync_to_async(_borrowed)()
         try:
             yield
         finally:
-            await sync_to_async(connections.close_all)()
+            uncommitted = await sync_to_async(_clean_up)(borrowed, closes_all=True)
             await sync_to_async(close_caches)()
+    _refuse(uncommitted)
 
 
-def _clean_up(borrowed: list[BaseDatabaseWrapper]) -> list[str]:
+def _borrowed() -> list[BaseDatabaseWrapper]:
+    """A transaction that is open before the job belongs to the caller, such as a `TestCase`."""
+    return [it for it in connections.all(initialized_only=True) if it.in_atomic_block]
+
+
+def _refuse(uncommitted: list[str]) -> None:
+    if uncommitted:
+        raise TransactionManagementError(f"the job has left a transaction open in the database {uncommitted[0]!r}")
+
+
+def _clean_up(borrowed: list[BaseDatabaseWrapper], *, closes_all: bool = False) -> list[str]:
     """Return the aliases of the databases in which this has rolled a transaction back."""
     uncommitted = []
     for connection in connections.all(initialized_only=True):
@@ -79,7 +89,10 @@ def _clean_up(borrowed: list[BaseDatabaseWrapper]) -> list[str]:
             uncommitted.append(connection.alias)
             del connections[connection.alias]
         connection.queries_log.clear()
-        connection.close_if_unusable_or_obsolete()
+        if closes_all or connection.in_atomic_block:
+            connection.close()
+        else:
+            connection.close_if_unusable_or_obsolete()
     return uncommitted
 
 
