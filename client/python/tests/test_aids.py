@@ -62,6 +62,7 @@ def test_an_assertion_can_stand_for_a_passing_failure(drain, attempts, limit):
     assert drain(handle, attempts_max=limit, backoff=(0, 0)).handled == 1
 
 
+@pytest.mark.short("blocking")
 def test_a_timeout_names_the_handlers_exception(drain):
     with pytest.raises(Timeout) as raised:
         drain(lambda _: 1 / 0, timeout=1)

@@ -10,6 +10,7 @@ from cluster import ROOT, until
 from qute_client import Periodic
 
 
+@pytest.mark.short("asyncio")
 def test_two_workers_store_each_tick_once(api, cluster, client, topic):
     settings = {"queue": topic, "periodic": [Periodic("sweep", topic, json=[1], headers={"a": "b"}, every=1)]}
     with api.client(cluster.bootstrap) as other, other.consumer(topic, **settings), client.consumer(topic, **settings):

@@ -143,7 +143,7 @@ def test_blocked_loop_costs_no_attempt_of_a_job_that_has_not_begun(cluster, clie
     assert attempts == {"blocking": 1, "0": 1, "1": 1, "2": 1}
 
 
-@pytest.mark.parametrize("kind", ["group", "queue"])
+@pytest.mark.parametrize("kind", [pytest.param("group", marks=pytest.mark.release), "queue"])
 def test_hanging_thread_takes_one_slot_is_named_and_becomes_a_dead_letter(client, topic, dead_letters, kind, caplog):
     fill(client, topic, ["healthy", "hanging"])
     began, over = [], threading.Event()

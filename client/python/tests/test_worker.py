@@ -164,13 +164,9 @@ def test_process_that_dies_before_reading_costs_no_attempt(start, send, cluster,
     assert "while it was idle" in worker.log()
 
 
+@long
 @pytest.mark.parametrize(
-    "kind, handler",
-    [
-        ("wait", "shop:handle"),
-        pytest.param("wait", "shop:handle_async", marks=long),
-        pytest.param("die", "shop:handle", marks=long),
-    ],
+    "kind, handler", [("wait", "shop:handle"), ("wait", "shop:handle_async"), ("die", "shop:handle")]
 )
 def test_bad_job_in_a_thread_gets_the_process_replaced(start, send, client, dead_letters, kind, handler):
     send(kind, "good")
