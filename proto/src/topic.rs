@@ -222,7 +222,7 @@ pub enum TopicNameError {
     },
     /// The name of an internal topic of Qute or Kafka, or one that begins with `__qute`.
     #[error(
-        "the names of Qute's and Kafka's internal topics are reserved, and so are those beginning with __qute"
+        "topic names beginning with __qute, and those of Qute's and Kafka's internal topics, are reserved for the cluster itself"
     )]
     Reserved,
 }
