@@ -2195,6 +2195,11 @@ pub struct SelectiveSweep {
     pub keeps_work: bool,
     #[prost(string, repeated, tag = "3")]
     pub kept_groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Feature level 5: only `expired_groups` lose offsets. Other idle groups lose only the values of their entries.
+    #[prost(bool, tag = "4")]
+    pub spares_unlisted: bool,
+    #[prost(string, repeated, tag = "5")]
+    pub expired_groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Topics that have been deleted: their claims, targets, offsets and tasks go.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2295,6 +2300,9 @@ pub struct QueueState {
     /// The member that gets no loans until it can take a suspect alone.
     #[prost(bytes = "bytes", tag = "6")]
     pub draining: ::prost::bytes::Bytes,
+    /// Feature level 5. The one that was used last is at the end.
+    #[prost(message, repeated, tag = "10")]
+    pub causes: ::prost::alloc::vec::Vec<super::super::v1::ParkingCause>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct QueueLane {
@@ -2359,6 +2367,9 @@ pub struct QueueSpan {
     pub lost_by: ::prost::bytes::Bytes,
     #[prost(uint64, tag = "13")]
     pub lost_epoch: u64,
+    /// Feature level 5: why it is parked.
+    #[prost(uint32, tag = "14")]
+    pub cause_id: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GroupsReply {

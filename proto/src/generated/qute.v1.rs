@@ -4123,6 +4123,9 @@ pub struct Settlement {
     pub end: u64,
     #[prost(uint64, tag = "5")]
     pub grant: u64,
+    /// Why the records are parked. It is cut to 200 bytes, and ignored below feature level 5.
+    #[prost(string, tag = "12")]
+    pub cause: ::prost::alloc::string::String,
     #[prost(oneof = "settlement::Outcome", tags = "6, 7, 8, 9, 10, 11")]
     pub outcome: ::core::option::Option<settlement::Outcome>,
 }
@@ -4290,6 +4293,19 @@ pub struct Jobs {
     /// The worker of running jobs.
     #[prost(bytes = "bytes", tag = "7")]
     pub member_id: ::prost::bytes::Bytes,
+    /// Of parked jobs: the id of their ParkingCause, which the queue may have forgotten. 0: none.
+    #[prost(uint32, tag = "8")]
+    pub cause_id: u32,
+}
+/// Why a worker has parked jobs.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ParkingCause {
+    #[prost(uint32, tag = "1")]
+    pub id: u32,
+    #[prost(string, tag = "2")]
+    pub text: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub member_id: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DescribeQueueRequest {
@@ -4310,6 +4326,9 @@ pub struct DescribeQueueRequest {
     /// The offsets below those at which partitions have begun, or begun anew. The coordinator sets it.
     #[prost(message, repeated, tag = "6")]
     pub unused: ::prost::alloc::vec::Vec<JobRange>,
+    /// Asks only for `periodic` and `time_ms`, also of a group that is missing or no queue.
+    #[prost(bool, tag = "20")]
+    pub periodic_only: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JobCount {
@@ -4359,6 +4378,12 @@ pub struct DescribeQueueResponse {
     pub failing: u64,
     #[prost(uint64, tag = "13")]
     pub failing_since_ms: u64,
+    /// Of the listed jobs in topics that the caller may read.
+    #[prost(message, repeated, tag = "20")]
+    pub causes: ::prost::alloc::vec::Vec<ParkingCause>,
+    /// Its tasks of the kind periodic, by id.
+    #[prost(message, repeated, tag = "30")]
+    pub periodic: ::prost::alloc::vec::Vec<Task>,
 }
 /// What a queue has done at feature level 4. Times are cluster time, or 0.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4387,7 +4412,7 @@ pub struct ControlQueueRequest {
     /// 4,096 at most, which do not overlap.
     #[prost(message, repeated, tag = "3")]
     pub ranges: ::prost::alloc::vec::Vec<JobRange>,
-    /// Only the jobs in this state.
+    /// Only the jobs in this state. Brokers read no due times, so READY includes delayed jobs that no worker has seen.
     #[prost(enumeration = "JobState", tag = "4")]
     pub state: i32,
     /// As in DescribeQueueRequest. Offsets beyond the known end are not changed.
@@ -4402,6 +4427,9 @@ pub struct ControlQueueRequest {
     /// Their `history` covers what is changed or restored; 4,096 at most. Ignored below feature level 5.
     #[prost(message, repeated, tag = "8")]
     pub ends: ::prost::alloc::vec::Vec<PartitionEnd>,
+    /// With SCHEDULE: a cluster time for each of `ranges`.
+    #[prost(uint64, repeated, tag = "9")]
+    pub due_ms: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ControlQueueResponse {
@@ -4416,13 +4444,13 @@ pub struct ControlQueueResponse {
 /// What a runner says about a task. Texts that are too long are cut, and none may contain a secret.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TaskReport {
-    /// `archive/GROUP`, `backup/GROUP` or `mirror/NAME`; `lag/NAME` in the group `qute-agent`; `compact/TABLE` in `qute-compact`.
+    /// `archive/GROUP`, `backup/GROUP`, `mirror/NAME` or `periodic/NAME`; `lag/NAME` in the group `qute-agent`; `compact/TABLE` in `qute-compact`.
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
     /// Of the table; empty for the other kinds.
     #[prost(bytes = "bytes", tag = "2")]
     pub topic_id: ::prost::bytes::Bytes,
-    /// The archive's URL, or the mirror's destination.
+    /// The archive's URL, the mirror's destination, or the topic of a periodic job.
     #[prost(string, tag = "3")]
     pub target: ::prost::alloc::string::String,
     /// The regular expressions that select its topics and leave some out. If one exceeds 4 KiB, neither is stored.
@@ -4452,6 +4480,27 @@ pub struct TaskReport {
     /// Their number, if the list leaves some out.
     #[prost(uint32, tag = "13")]
     pub failures_total: u32,
+    /// For the kind periodic. A report with another schedule or target than the task's counts only with STARTED.
+    #[prost(message, optional, tag = "14")]
+    pub periodic: ::core::option::Option<PeriodicJob>,
+}
+/// Times are cluster time in Unix milliseconds, or 0.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeriodicJob {
+    /// Brokers only compare it.
+    #[prost(string, tag = "1")]
+    pub schedule: ::prost::alloc::string::String,
+    /// The schedule has no ticks up to this time. In a report, it counts only for a new task, and 0 means now.
+    #[prost(uint64, tag = "2")]
+    pub since_ms: u64,
+    /// The last tick that is known to be stored. It never falls.
+    #[prost(uint64, tag = "3")]
+    pub last_tick_ms: u64,
+    #[prost(uint64, tag = "4")]
+    pub next_tick_ms: u64,
+    /// The last tick is that of a backup, so the topic can have later ones without a mark. The coordinator sets it.
+    #[prost(bool, tag = "5")]
+    pub is_restored: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FailedTopic {
@@ -4513,6 +4562,8 @@ pub struct Task {
     pub failures: ::prost::alloc::vec::Vec<TopicFailure>,
     #[prost(uint32, tag = "20")]
     pub failures_total: u32,
+    #[prost(message, optional, tag = "21")]
+    pub periodic: ::core::option::Option<PeriodicJob>,
 }
 /// A topic that fails while its task goes on.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4771,6 +4822,8 @@ pub enum QueueAction {
     /// For a group without members, which is created or made a queue: within each of `ranges`, only `restored` are unfinished. A
     /// range that begins at 0 replaces its partition's state, and any other one has to begin where the last one has ended.
     Restore = 5,
+    /// From feature level 5: the parked jobs of each range begin again with their first attempt, at its time in `due_ms`.
+    Schedule = 6,
 }
 impl QueueAction {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -4785,6 +4838,7 @@ impl QueueAction {
             Self::RunNow => "QUEUE_ACTION_RUN_NOW",
             Self::Cancel => "QUEUE_ACTION_CANCEL",
             Self::Restore => "QUEUE_ACTION_RESTORE",
+            Self::Schedule => "QUEUE_ACTION_SCHEDULE",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -4796,6 +4850,7 @@ impl QueueAction {
             "QUEUE_ACTION_RUN_NOW" => Some(Self::RunNow),
             "QUEUE_ACTION_CANCEL" => Some(Self::Cancel),
             "QUEUE_ACTION_RESTORE" => Some(Self::Restore),
+            "QUEUE_ACTION_SCHEDULE" => Some(Self::Schedule),
             _ => None,
         }
     }
@@ -4804,7 +4859,7 @@ impl QueueAction {
 #[repr(i32)]
 pub enum TaskOutcome {
     Unspecified = 0,
-    /// The task should be running, as a restore knows from its backup. An existing task stays as it is.
+    /// The task should be running, as a restore knows from its backup. An existing task only learns of later ticks.
     Expected = 1,
     /// A runner has taken the task on. It says so once, not for each round.
     Started = 2,
