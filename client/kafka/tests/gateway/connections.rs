@@ -136,6 +136,8 @@ fn bad_request_closes_only_its_connection_after_the_earlier_answers() -> Result<
             kafka.closed().await?;
             until_closed(rig, reason, count).await?;
             ping(&mut bystander).await?;
+            // Each reason gets one warning a second.
+            sleep(SECOND).await;
         }
         assert!(rig.gateways[0].host.log().contains("EndTxn is not offered"));
         assert!(rig.gateways[0].host.log().contains("uses HTTP or gRPC"));

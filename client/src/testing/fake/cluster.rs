@@ -258,6 +258,7 @@ impl Cluster for Endpoint {
                 [
                     "batch_bytes",
                     CLEANUP,
+                    "partitioner",
                     "retention_bytes",
                     "record_bytes_max",
                     "retention_groups",
@@ -268,7 +269,7 @@ impl Cluster for Endpoint {
             };
             let is_grown = topic.1.iter().any(|it| it.source.is_some());
             let accepted = request.set.iter().all(|(key, value)| match key.as_str() {
-                "retention_groups" => true,
+                "partitioner" | "retention_groups" => true,
                 CLEANUP => value == "delete" || value == CLEANUP_COMPACT && !is_grown,
                 _ => value == "-1" || value.parse::<u64>().is_ok(),
             });
