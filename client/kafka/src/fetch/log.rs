@@ -13,7 +13,6 @@ use qute_client::raw::{self, Code};
 use qute_proto::batch::BatchError;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::queue::is_scarce;
 use crate::budget::{Budget, Reservation};
 use crate::context::Context;
 use crate::error::{Resource, ResponseError, kafka_error};
@@ -29,6 +28,11 @@ const STALLED_READ: Duration = Duration::from_secs(1);
 const SLOW_READ: Duration = Duration::from_secs(5);
 
 pub(super) type Result<T> = std::result::Result<T, Failure>;
+
+/// Whether memory should be left to requests that wait.
+pub(super) fn is_scarce(budget: &Budget) -> bool {
+    budget.used() > budget.capacity() / 4 * 3
+}
 
 /// Why a partition is not read.
 #[derive(Debug, thiserror::Error)]

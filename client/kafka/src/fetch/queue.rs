@@ -10,14 +10,10 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::item::Item;
+use super::log::is_scarce;
 use super::split::Splitter;
 use crate::budget::{Budget, Reservation};
 use crate::error::ResponseError;
-
-/// Whether memory should be left to requests that wait.
-pub(super) fn is_scarce(budget: &Budget) -> bool {
-    budget.used() > budget.capacity() / 4 * 3
-}
 
 pub(super) struct Queue {
     pub(super) state: Mutex<State>,

@@ -23,8 +23,8 @@ use tracing::warn;
 
 use super::answer::{Part, TOPIC_IDS_SINCE, Wanted, answer};
 use super::cursor::Cursor;
-use super::log::{Failure, READ_BYTES_MAX, READ_BYTES_MIN, Result};
-use super::queue::{Queue, is_scarce};
+use super::log::{Failure, READ_BYTES_MAX, READ_BYTES_MIN, Result, is_scarce};
+use super::queue::Queue;
 use super::read_ahead;
 use super::split::{BATCH_BYTES_MAX, Splitter};
 use super::table::Load;

@@ -9,7 +9,8 @@ use tokio::time::Instant;
 use super::classic;
 use super::codec::{Reader, Writer};
 use super::consumer::Consumer;
-use super::protocol::{Encoded, Group, Restore};
+use super::group::Group;
+use super::protocol::{Encoded, Restore};
 use crate::budget::Budget;
 
 /// Kafka's name of the state without members.

@@ -17,8 +17,8 @@ use qute_client::raw;
 use qute_proto::ids::MemberId;
 use tracing::warn;
 
-use super::consumer::refresh_classic_topics;
 use super::entries::PROTOCOL_TYPE_BYTES_MAX;
+use super::heartbeat::refresh_classic_topics;
 use super::profile::{PROTOCOLS_MAX, SESSION_TIMEOUTS};
 use super::protocol::{Joined, Profile, Sender};
 use super::{Groups, Outcome, check_name, code, each, existing_topics, group_error, reserve, text};

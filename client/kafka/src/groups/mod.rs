@@ -6,11 +6,13 @@
 //! | --- | --- |
 //! | `mod.rs` | which groups this gateway holds, and who may enter them |
 //! | `held/` | one such group: its Qute member, its storage, its timers, and its move to another gateway |
+//! | `group.rs` | a group under either protocol (pure) |
 //! | `protocol.rs` | the interface of the rebalance protocols |
 //! | `classic/`, `profile.rs` | the classic protocol, and what its members say about themselves (pure) |
-//! | `consumer/` | the consumer protocol, with ConsumerGroupHeartbeat and ConsumerGroupDescribe |
+//! | `consumer/` | the consumer protocol, with ConsumerGroupDescribe |
 //! | `entries.rs`, `codec.rs` | the stored form of a group (pure) |
 //! | `members.rs` | FindCoordinator, JoinGroup, SyncGroup, Heartbeat, LeaveGroup |
+//! | `heartbeat/` | ConsumerGroupHeartbeat, and looking up topics and patterns with a member's rights |
 //! | `commit.rs` | OffsetCommit |
 //! | `committed.rs` | reading offsets within the memory |
 //! | `resets.rs` | which commits without a member would undo a reset |
@@ -25,6 +27,8 @@ mod committed;
 mod consumer;
 mod describe;
 mod entries;
+mod group;
+mod heartbeat;
 mod held;
 mod members;
 mod offsets;
@@ -54,8 +58,8 @@ use crate::context::{Context, Shared};
 use crate::error::{Resource, ResponseError, kafka_error};
 use crate::gateways::{self, Gateways};
 use entries::{EMPTY, Header};
+use group::Group;
 use held::{Held, Visit};
-use protocol::Group;
 use resets::ResetReaders;
 
 /// So many groups or topics of one request are asked for at a time.

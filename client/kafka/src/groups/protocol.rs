@@ -1,7 +1,6 @@
 //! What `Held` needs of a rebalance protocol. A protocol does no I/O: it gets the time, and answers at once or through channels.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::{Deref, DerefMut};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,8 +8,6 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::Outcome;
-use super::classic::{self, Classic};
-use super::consumer::{self, Consumer};
 use crate::budget::Reservation;
 
 /// A channel that closes without an answer means NOT_COORDINATOR.
@@ -119,97 +116,4 @@ pub(super) trait Protocol {
     fn heartbeat(&mut self, sender: Sender<'_>, now: Instant) -> Outcome<()>;
     /// LeaveGroup. A tool removes a static member by its instance and an empty id.
     fn leave(&mut self, id: &str, instance: Option<&str>, now: Instant) -> Outcome<()>;
-}
-
-/// A group under its present protocol.
-#[derive(Debug)]
-pub(super) enum Group {
-    Classic(Classic),
-    Consumer(Consumer),
-}
-
-impl Group {
-    /// A group without members.
-    pub(super) fn empty(group_type: &str, restore: &Restore<'_>) -> Self {
-        if group_type == consumer::GROUP_TYPE {
-            return Self::Consumer(Consumer::empty(restore.generation));
-        }
-        Self::Classic(Classic::empty(
-            restore.initial_delay,
-            restore.generation,
-            restore.protocol_type,
-        ))
-    }
-
-    /// `None` if the bytes are malformed or contradict each other, or if there is no memory.
-    pub(super) fn decode(
-        group_type: &str,
-        encoded: &Encoded,
-        restore: &Restore<'_>,
-    ) -> Option<Self> {
-        match group_type {
-            classic::GROUP_TYPE => Classic::decode(encoded, restore).map(Self::Classic),
-            consumer::GROUP_TYPE => Consumer::decode(encoded, restore).map(Self::Consumer),
-            _ => None,
-        }
-    }
-
-    pub(super) fn as_classic(&self) -> Option<&Classic> {
-        match self {
-            Self::Classic(classic) => Some(classic),
-            Self::Consumer(_) => None,
-        }
-    }
-
-    pub(super) fn as_consumer(&self) -> Option<&Consumer> {
-        match self {
-            Self::Classic(_) => None,
-            Self::Consumer(consumer) => Some(consumer),
-        }
-    }
-
-    /// A group without members takes the protocol of the first one.
-    pub(super) fn prepare_classic_join(&mut self, initial_delay: Duration) {
-        if self
-            .as_consumer()
-            .is_some_and(|it| it.grace_period().is_zero())
-        {
-            *self = Self::Classic(Classic::empty(
-                initial_delay,
-                self.generation(),
-                self.protocol_type(),
-            ));
-        }
-    }
-
-    /// Advances the protocol, and changes to the other one if the members call for it.
-    pub(super) fn settle(&mut self, initial_delay: Duration, now: Instant) {
-        if let Self::Consumer(consumer) = self {
-            consumer.expire(now);
-            if let Some(classic) = consumer.downgrade(initial_delay, now) {
-                *self = Self::Classic(classic);
-            }
-        }
-        self.advance(now);
-    }
-}
-
-impl Deref for Group {
-    type Target = dyn Protocol;
-
-    fn deref(&self) -> &Self::Target {
-        match self {
-            Self::Classic(classic) => classic,
-            Self::Consumer(consumer) => consumer,
-        }
-    }
-}
-
-impl DerefMut for Group {
-    fn deref_mut(&mut self) -> &mut Self::Target {
-        match self {
-            Self::Classic(classic) => classic,
-            Self::Consumer(consumer) => consumer,
-        }
-    }
 }

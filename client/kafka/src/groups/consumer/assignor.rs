@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use qute_proto::ids::{PartitionId, TopicId};
 
-pub(super) type Partitions = BTreeSet<PartitionId>;
+pub(in crate::groups) type Partitions = BTreeSet<PartitionId>;
 
 /// The form that partitions have in messages and entries.
-pub(super) fn by_topic<'a>(
+pub(in crate::groups) fn by_topic<'a>(
     partitions: impl IntoIterator<Item = &'a PartitionId>,
 ) -> BTreeMap<TopicId, Vec<i32>> {
     let mut topics = BTreeMap::<_, Vec<_>>::new();
@@ -21,7 +21,7 @@ pub(super) fn by_topic<'a>(
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Assignor {
+pub(in crate::groups) enum Assignor {
     /// Evens out the members' numbers of partitions, and moves few of them.
     Uniform,
     /// Splits each topic into ranges, so that the partitions of a key in topics of equal size have one owner.
@@ -41,7 +41,7 @@ impl Assignor {
         }
     }
 
-    pub(super) fn named(name: &str) -> Option<Self> {
+    pub(in crate::groups) fn named(name: &str) -> Option<Self> {
         [Self::Uniform, Self::Range]
             .into_iter()
             .find(|it| it.name() == name)

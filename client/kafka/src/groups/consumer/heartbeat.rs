@@ -21,26 +21,26 @@ const COMMIT_VERSION_MIN: i16 = 9;
 
 /// A field that is `None` has not changed since the last heartbeat.
 #[derive(Debug, Default)]
-pub(super) struct Heartbeat {
-    pub(super) client_id: String,
-    pub(super) host: String,
-    pub(super) peer: Option<SocketAddr>,
-    pub(super) rack: Option<String>,
-    pub(super) rebalance_timeout: Option<Duration>,
-    pub(super) names: Option<BTreeSet<String>>,
-    pub(super) pattern: Option<String>,
-    pub(super) assignor: Option<Assignor>,
-    pub(super) owned: Option<Partitions>,
+pub(in crate::groups) struct Heartbeat {
+    pub(in crate::groups) client_id: String,
+    pub(in crate::groups) host: String,
+    pub(in crate::groups) peer: Option<SocketAddr>,
+    pub(in crate::groups) rack: Option<String>,
+    pub(in crate::groups) rebalance_timeout: Option<Duration>,
+    pub(in crate::groups) names: Option<BTreeSet<String>>,
+    pub(in crate::groups) pattern: Option<String>,
+    pub(in crate::groups) assignor: Option<Assignor>,
+    pub(in crate::groups) owned: Option<Partitions>,
     /// The gateway adds these two: the pattern that it has resolved, with its topics, and the topics that it has looked up.
-    pub(super) matched: Option<(String, BTreeSet<String>)>,
-    pub(super) found: Found,
+    pub(in crate::groups) matched: Option<(String, BTreeSet<String>)>,
+    pub(in crate::groups) found: Found,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Reply {
-    pub(super) epoch: i32,
+pub(in crate::groups) struct Reply {
+    pub(in crate::groups) epoch: i32,
     /// `None` if it has not changed.
-    pub(super) assignment: Option<Partitions>,
+    pub(in crate::groups) assignment: Option<Partitions>,
 }
 
 impl Heartbeat {
@@ -69,7 +69,7 @@ impl Heartbeat {
 }
 
 impl Consumer {
-    pub(super) fn consumer_heartbeat(
+    pub(in crate::groups) fn consumer_heartbeat(
         &mut self,
         sender: Sender<'_>,
         heartbeat: Heartbeat,

@@ -13,10 +13,10 @@ use crate::groups::protocol::Profile;
 
 /// What the heartbeats of a member have asked for. A classic member has its topics in its profile instead.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Subscription {
-    pub(super) names: BTreeSet<String>,
+pub(in crate::groups) struct Subscription {
+    pub(in crate::groups) names: BTreeSet<String>,
     /// Empty if there is none.
-    pub(super) pattern: String,
+    pub(in crate::groups) pattern: String,
     /// The topics that match the pattern and that this member may describe.
     pub(super) matched: BTreeSet<String>,
     pub(super) assignor: Option<Assignor>,

@@ -23,7 +23,7 @@ use crate::groups::{MEMBER_BYTES, Outcome};
 
 impl Consumer {
     /// Takes the members of a classic group, or leaves it as it is if they are no plain consumers.
-    pub(super) fn upgrade(
+    pub(in crate::groups) fn upgrade(
         classic: &mut Classic,
         reserve: Reserve<'_>,
         now: Instant,

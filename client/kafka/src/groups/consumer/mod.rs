@@ -17,8 +17,7 @@
 //! | `heartbeat.rs` | what members of this protocol ask (pure) |
 //! | `mixed.rs`, `embedded.rs` | classic members in such a group, and the change of protocols (pure) |
 //! | `stored.rs` | the entries (pure) |
-//! | `topics.rs`, `pattern.rs` | looking up topics and patterns with a member's rights |
-//! | `requests.rs`, `describe.rs` | ConsumerGroupHeartbeat, ConsumerGroupDescribe |
+//! | `describe.rs` | ConsumerGroupDescribe |
 
 mod assignor;
 mod describe;
@@ -28,12 +27,9 @@ mod member;
 mod mixed;
 #[cfg(test)]
 mod model;
-mod pattern;
-mod requests;
 mod stored;
 #[cfg(test)]
 mod tests;
-mod topics;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -42,35 +38,38 @@ use qute_proto::ids::TopicId;
 use tokio::time::Instant;
 
 use super::Outcome;
+use super::protocol::Profile;
 use crate::budget::Reservation;
 use crate::error::ResponseError;
-use assignor::{Assignor, Partitions, Subscriber};
+use assignor::Subscriber;
+pub(super) use assignor::{Assignor, Partitions, by_topic};
+pub(super) use heartbeat::{Heartbeat, Reply};
 use member::Member;
-pub(super) use topics::refresh_classic_topics;
+pub(super) use member::Subscription;
 
 pub(super) const GROUP_TYPE: &str = "consumer";
 
 /// In this protocol, the coordinator chooses both times. They are Kafka's defaults.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(45);
-const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
+pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 
-const JOIN_EPOCH: i32 = 0;
+pub(super) const JOIN_EPOCH: i32 = 0;
 const LEAVE_EPOCH: i32 = -1;
 /// A static member leaves with this epoch, and keeps its partitions for a successor until its session ends.
-const STATIC_LEAVE_EPOCH: i32 = -2;
+pub(super) const STATIC_LEAVE_EPOCH: i32 = -2;
 
 /// The memory of a partition in the sets of its member, and that of a topic's name besides its text.
 const PARTITION_BYTES: usize = 128;
 const NAME_BYTES: usize = 64;
 
-type Reserve<'a> = &'a dyn Fn(usize) -> Outcome<Reservation>;
+pub(super) type Reserve<'a> = &'a dyn Fn(usize) -> Outcome<Reservation>;
 /// What lookups have found, by name. `None`: the topic does not exist.
-type Found = BTreeMap<String, Option<Topic>>;
+pub(super) type Found = BTreeMap<String, Option<Topic>>;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Topic {
-    id: TopicId,
-    partitions: u32,
+pub(super) struct Topic {
+    pub(super) id: TopicId,
+    pub(super) partitions: u32,
 }
 
 impl Topic {
@@ -132,7 +131,15 @@ impl Consumer {
         }
     }
 
-    fn topic(&self, name: &str) -> Option<Topic> {
+    pub(super) fn subscription_of(&self, id: &str) -> Option<&Subscription> {
+        self.members.get(id).map(|it| &it.subscription)
+    }
+
+    pub(super) fn profile_of(&self, id: &str) -> Option<&Profile> {
+        self.members.get(id).map(|it| &it.profile)
+    }
+
+    pub(super) fn topic(&self, name: &str) -> Option<Topic> {
         self.topics.get(name).map(|it| it.0)
     }
 
@@ -145,7 +152,7 @@ impl Consumer {
     }
 
     /// Notes new, grown, recreated and deleted topics. One that finds no memory is tried again at the next heartbeat.
-    fn update_topics(&mut self, found: Found, reserve: Reserve<'_>) {
+    pub(super) fn update_topics(&mut self, found: Found, reserve: Reserve<'_>) {
         let mut added = BTreeMap::new();
         for (name, topic) in found {
             let Some(topic) = topic else {

@@ -5,10 +5,10 @@ use qute_proto::ids::PartitionId;
 use uuid::Uuid;
 
 use super::heartbeat::Heartbeat;
-use super::requests::apply;
 use super::*;
 use crate::groups::classic::Classic;
-use crate::groups::protocol::{Encoded, Group, Profile, Restore, Sender};
+use crate::groups::group::Group;
+use crate::groups::protocol::{Encoded, Profile, Restore, Sender};
 use crate::groups::subscription;
 
 const T: TopicId = TopicId(Uuid::from_u128(7));
@@ -113,13 +113,9 @@ impl Rig {
             .into(),
             ..Heartbeat::default()
         };
-        let reply = apply(
-            &mut self.group,
-            sender(id, epoch),
-            heartbeat,
-            &unlimited,
-            self.now,
-        )?;
+        let reply =
+            self.group
+                .consumer_heartbeat(sender(id, epoch), heartbeat, &unlimited, self.now)?;
         self.pass(Duration::ZERO);
         let assigned = reply.assignment.into_iter().flatten();
         Ok((reply.epoch, assigned.map(|it| it.partition).collect()))
@@ -314,14 +310,10 @@ fn short_heartbeat_on_a_new_connection_gets_the_answer_that_was_lost() {
             peer: Some(std::net::SocketAddr::from(([127, 0, 0, 1], port))),
             ..Heartbeat::default()
         };
-        let reply = apply(
-            &mut rig.group,
-            sender("b", epoch),
-            heartbeat,
-            &unlimited,
-            rig.now,
-        )
-        .unwrap();
+        let reply = rig
+            .group
+            .consumer_heartbeat(sender("b", epoch), heartbeat, &unlimited, rig.now)
+            .unwrap();
         assert_eq!((reply.epoch, reply.assignment.as_ref()), (4, expected));
     }
 }

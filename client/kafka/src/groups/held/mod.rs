@@ -32,7 +32,8 @@ use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use super::entries::Header;
-use super::protocol::{Answer, Group, Sender};
+use super::group::Group;
+use super::protocol::{Answer, Sender};
 use super::{Outcome, WAIT_TIMEOUT, refusal};
 use crate::context::{Caller, Context, Shared};
 use crate::error::ResponseError;

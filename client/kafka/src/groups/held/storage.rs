@@ -15,7 +15,7 @@ use crate::error::ResponseError;
 use crate::groups::committed::Committed;
 use crate::groups::consumer::Consumer;
 use crate::groups::entries::{self, Header};
-use crate::groups::protocol::Group;
+use crate::groups::group::Group;
 use crate::groups::{Outcome, existing_topics, group_error, refusal, refuse_transform};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(200);

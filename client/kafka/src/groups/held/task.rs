@@ -9,7 +9,7 @@ use tracing::warn;
 use super::Held;
 use crate::error::ResponseError;
 use crate::gateways::Gateways;
-use crate::groups::protocol::Group;
+use crate::groups::group::Group;
 
 /// How long members that are not stored have to commit before the group moves. They send a heartbeat every 3 s by default.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(4);

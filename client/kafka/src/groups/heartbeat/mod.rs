@@ -1,23 +1,25 @@
 //! ConsumerGroupHeartbeat.
 
+mod pattern;
+mod topics;
+
 use std::time::Duration;
 
 use kafka_protocol::messages::consumer_group_heartbeat_response::{Assignment, TopicPartitions};
 use kafka_protocol::messages::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
 use qute_proto::ids::{MemberId, PartitionId, TopicId};
-use tokio::time::Instant;
 use tracing::warn;
 
-use super::assignor::{Assignor, Partitions, by_topic};
-use super::heartbeat::{Heartbeat, Reply};
-use super::{
-    Consumer, HEARTBEAT_INTERVAL, JOIN_EPOCH, Reserve, STATIC_LEAVE_EPOCH, pattern, topics,
+use super::consumer::{
+    Assignor, HEARTBEAT_INTERVAL, Heartbeat, JOIN_EPOCH, Partitions, Reply, STATIC_LEAVE_EPOCH,
+    by_topic,
 };
+use super::held::Visit;
+use super::protocol::Sender;
+use super::{Groups, Outcome, listing, reserve, text};
 use crate::context::Context;
 use crate::error::{ResponseError, message};
-use crate::groups::held::Visit;
-use crate::groups::protocol::{Group, Sender};
-use crate::groups::{Groups, Outcome, listing, reserve, text};
+pub(super) use topics::refresh_classic_topics;
 
 impl Groups {
     pub(crate) async fn consumer_group_heartbeat(
@@ -67,28 +69,14 @@ impl Groups {
         let known = match sender.generation {
             ..JOIN_EPOCH => None,
             JOIN_EPOCH => Some(Default::default()),
-            _ => visit.read(|it| {
-                Some(
-                    it.as_consumer()?
-                        .members
-                        .get(sender.id)?
-                        .subscription
-                        .clone(),
-                )
-            }),
+            _ => visit.read(|it| it.as_consumer()?.subscription_of(sender.id).cloned()),
         };
         let topics = match known {
             Some(known) => Box::pin(topics::resolve(cx, &visit, &known, &mut heartbeat)).await?,
             None => Vec::new(),
         };
         let served = visit.serve(|group, now| {
-            apply(
-                group,
-                sender,
-                heartbeat,
-                &|bytes| reserve(cx, name, bytes),
-                now,
-            )
+            group.consumer_heartbeat(sender, heartbeat, &|bytes| reserve(cx, name, bytes), now)
         });
         let reply = served.await;
         // Without the claims, a reset before the first commit would go unnoticed.
@@ -118,25 +106,6 @@ impl Groups {
             listing(cx, name).await?;
         }
         entered
-    }
-}
-
-/// A join changes a classic group to this protocol. A member that was removed before the group became classic is told to join.
-pub(super) fn apply(
-    group: &mut Group,
-    sender: Sender<'_>,
-    heartbeat: Heartbeat,
-    reserve: Reserve<'_>,
-    now: Instant,
-) -> Outcome<Reply> {
-    if sender.generation == JOIN_EPOCH
-        && let Group::Classic(classic) = group
-    {
-        *group = Group::Consumer(Consumer::upgrade(classic, reserve, now)?);
-    }
-    match group {
-        Group::Consumer(consumer) => consumer.consumer_heartbeat(sender, heartbeat, reserve, now),
-        Group::Classic(_) => Err(ResponseError::UnknownMemberId),
     }
 }
 

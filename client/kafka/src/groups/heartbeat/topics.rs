@@ -11,13 +11,12 @@ use qute_client::raw::{self, ListedTopic};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::heartbeat::Heartbeat;
-use super::member::Subscription;
-use super::{Found, HEARTBEAT_INTERVAL, Topic, pattern};
+use super::pattern;
 use crate::context::Context;
 use crate::error::ResponseError;
+use crate::groups::consumer::{Found, HEARTBEAT_INTERVAL, Heartbeat, Subscription, Topic};
+use crate::groups::group::Group;
 use crate::groups::held::Held;
-use crate::groups::protocol::Group;
 use crate::groups::{Outcome, WAIT_TIMEOUT, each, reserve, topic_error};
 
 /// It is longer than a lookup waits for a silent controller, and much shorter than a session. The next heartbeat asks for the rest.
@@ -82,7 +81,7 @@ pub(in crate::groups) async fn refresh_classic_topics(
     id: &str,
 ) {
     let hints = held.read(|group| {
-        let names = group.as_consumer()?.members.get(id)?.profile.topics();
+        let names = group.as_consumer()?.profile_of(id)?.topics();
         Some(BTreeMap::from_iter(
             names.into_iter().map(|it| (it.to_owned(), cached(cx, it))),
         ))
