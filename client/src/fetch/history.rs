@@ -161,7 +161,11 @@ impl Fetcher {
         let Some(seen) = self.unproven(id) else {
             return true;
         };
-        let check = answer.history();
+        // A fingerprint that matches any record proves nothing.
+        let check = match seen == Fingerprint::upper_bound(seen.offset, u64::MAX) {
+            true => HistoryCheck::Unverifiable,
+            false => answer.history(),
+        };
         if check == HistoryCheck::Passed || self.starts_as_loaded(id, answer.log_start_offset) {
             self.prove(id);
             return true;

@@ -38,22 +38,24 @@ pub struct Cut {
     /// The first offset that has not been read.
     pub offset: u64,
     /// The broker time of the record before it. It differs if the log has lost that record and used its offset again.
+    /// It is 0 if a conversion, a restore or an accepted loss has found that record deleted.
     pub time_ms: u64,
 }
 
 impl Cut {
     /// Of the record before it. Neither records nor snapshots have the checksum.
+    /// Without a time it matches any record, since leaders also compare deleted ones until they are purged.
     pub(super) fn seen(self) -> Option<Fingerprint> {
-        Some(Fingerprint::new(
-            self.offset.checked_sub(1)?,
-            self.time_ms,
-            None,
-        ))
+        let offset = self.offset.checked_sub(1)?;
+        Some(match self.time_ms {
+            0 => Fingerprint::upper_bound(offset, u64::MAX),
+            time_ms => Fingerprint::new(offset, time_ms, None),
+        })
     }
 
-    /// The same, unless the time is unknown, as it can be after an accepted loss.
+    /// The same, unless the time is unknown.
     pub(super) fn known(self) -> Option<Fingerprint> {
-        self.seen().filter(|it| it.broker_time_ms > 0)
+        self.seen().filter(|it| !it.is_upper_bound)
     }
 }
 

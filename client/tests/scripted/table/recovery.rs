@@ -127,6 +127,32 @@ async fn table_loads_nothing_after_a_reconnection_and_stops_after_a_loss_below_t
 }
 
 #[tokio::test(start_paused = true)]
+async fn table_whose_cut_has_no_time_causes_no_fork_and_notices_a_loss() {
+    for is_older in [false, true] {
+        let mut rig = Rig::with_broker(is_older).await;
+        rig.fake.change(|state| state.clock_ms = Some(7));
+        rig.write("a=1 b=1").await;
+        rig.partition(PRICES, |it| it.log_start = 2);
+        within(rig.client.compactor(PRICES).accept_loss(true).compact())
+            .await
+            .unwrap();
+        let table = rig.open().await.unwrap();
+        within(table.caught_up()).await.unwrap();
+        tick().await;
+        // Unlike the fake, a broker compares it with the deleted record.
+        let subscribed = rig.fake.state.lock().fetch.subscribed.clone();
+        let seen = subscribed.last().unwrap().1.seen.unwrap();
+        assert!(seen.offset == 1 && seen.matches(7, 0), "{seen}");
+
+        rig.disconnect().await;
+        rig.recover(0, "x=1 y=1 z=1").await;
+        rig.reconnect();
+        let error = within(table.caught_up()).await.unwrap_err();
+        assert_eq!(error.code(), "table_incomplete");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn compactor_that_reads_across_a_loss_saves_no_lost_record() {
     for is_older in [false, true] {
         let mut rig = Rig::with_broker(is_older).await;
