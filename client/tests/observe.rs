@@ -17,11 +17,13 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use parking_lot::Mutex;
+use qute_client::raw::tasks::{self, Kind, Outcome, PeriodicJob, Report};
 use qute_client::testing::Cluster;
 use qute_client::testing::fake::{Fake, Produce, TOPIC, error, not_leader};
 use qute_client::trace::{CONNECTION, FETCH, GROUP, METADATA, PRODUCE};
 use qute_client::{
-    Client, ClientConfig, ConsumedRecord, Position, ProducerConfig, Record, RunPolicy,
+    Client, ClientConfig, ConsumedRecord, Consumer, Periodic, Position, ProducerConfig, Record,
+    RunPolicy, Schedule,
 };
 use qute_proto::v1::ErrorCode;
 use tracing::field::{Field, Visit};
@@ -400,4 +402,55 @@ async fn member_that_cannot_reach_its_coordinator_warns_with_the_cause() {
         cause.is_some_and(|it| it.contains("refused")),
         "{warnings:?}"
     );
+}
+
+async fn daily_worker(client: &Client, queue: &str, topic: &str, name: &str) -> Consumer {
+    let schedule = Schedule::every(Duration::from_secs(86_400)).unwrap();
+    let job = Periodic::new(name, schedule, Record::to(topic));
+    let worker = client.consumer(topic).queue(queue).periodic(job);
+    let worker = worker.open().await.unwrap();
+    tokio::time::sleep(Duration::from_secs(11)).await;
+    worker
+}
+
+#[tokio::test(start_paused = true)]
+async fn periodic_name_that_another_queue_uses_in_the_topic_warns() {
+    let (recorder, _recording) = record();
+    let cluster = Cluster::new().topic("jobs", 1).topic("other", 1);
+    let client = cluster.client();
+    let _workers = [
+        daily_worker(&client, "a", "jobs", "report").await,
+        daily_worker(&client, "b", "other", "report").await,
+        daily_worker(&client, "c", "jobs", "sweep").await,
+        daily_worker(&client, "d", "jobs", "report").await,
+    ];
+    let message = "another queue declares this periodic job in the same topic, \
+                   so they suppress each other's ticks: rename or remove one";
+    let warnings = recorder.named(GROUP, message);
+    assert_eq!(warnings.len(), 1, "{warnings:?}");
+    assert_eq!(warnings[0].fields["other_queue"], "\"a\"");
+}
+
+#[tokio::test(start_paused = true)]
+async fn restored_periodic_job_with_a_changed_schedule_warns_once() {
+    let (recorder, _recording) = record();
+    let cluster = Cluster::new().topic("jobs", 1);
+    let client = cluster.client();
+    let message = "a periodic job has got a new schedule during a restore or failover, \
+                   and skips the ticks of the outage: send the job yourself if it has missed one";
+    for (name, schedule, warnings) in [("same", "every 1d", 0), ("changed", "every 2d", 1)] {
+        let saved = Report {
+            target: "jobs".to_owned(),
+            outcome: Outcome::Expected,
+            periodic: Some(PeriodicJob {
+                schedule: schedule.to_owned(),
+                since_ms: 1,
+                ..PeriodicJob::default()
+            }),
+            ..Report::new(Kind::Periodic, name, "test", Duration::from_secs(20))
+        };
+        tasks::report(&client, name, &[saved]).await.unwrap();
+        let _worker = daily_worker(&client, name, "jobs", name).await;
+        assert_eq!(recorder.named(GROUP, message).len(), warnings);
+    }
 }

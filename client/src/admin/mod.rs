@@ -13,6 +13,7 @@
 //! | `leaders.rs` | who leads partitions, and the feature level |
 //! | `offsets.rs` | offsets by position or time, from the leaders |
 //! | `queue_ends.rs` | the ends and forks that are reported to a queue |
+//! | `tasks.rs` | the tasks of one coordinator |
 //! | `timestamps.rs` | the record of a timestamp, in the batch that a leader has found |
 
 mod access;
@@ -26,6 +27,7 @@ mod missing_leaders;
 mod offsets;
 mod queue_ends;
 mod readiness;
+mod tasks;
 mod timestamps;
 mod topics;
 
@@ -48,6 +50,7 @@ pub(crate) use offsets::{
 };
 pub(crate) use queue_ends::{check_of, poll_ends};
 pub use readiness::UnreadyBroker;
+pub(crate) use tasks::list_tasks;
 
 impl Client {
     /// Asks the leader of `__cluster`, wherever it is.

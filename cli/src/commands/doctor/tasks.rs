@@ -1,5 +1,8 @@
 //! The checks of repeated tasks. Pure.
 
+use std::collections::BTreeMap;
+
+use qute_client::raw::tasks::Task;
 use qute_operations::tasks::{Kind, State, Status, Survey};
 
 use super::report::{Check, NAMED_MAX, listed, ok, warn};
@@ -36,8 +39,33 @@ pub(super) fn all(survey: &Survey) -> Vec<Check> {
         checks.extend(rounds(status));
         checks.extend(failing_topics(status));
     }
+    checks.extend(periodic_conflicts(survey.tasks.iter().map(|it| &it.task)));
     checks.extend(compactions(tables));
     checks
+}
+
+/// Periodic jobs of one name in one topic share the mark of their last tick.
+fn periodic_conflicts<'a>(tasks: impl Iterator<Item = &'a Task>) -> Vec<Check> {
+    let mut jobs = BTreeMap::<(String, &str), Vec<String>>::new();
+    for task in tasks.filter(|it| it.kind == Kind::Periodic && !it.is_late) {
+        let queues = jobs.entry((task.id(), task.target.as_str())).or_default();
+        queues.push(task.group.escape_debug().to_string());
+    }
+    jobs.retain(|_, queues| queues.len() > 1);
+    let checks = jobs.into_iter().map(|((id, topic), queues)| {
+        let message = format!(
+            "the queues {} declare it in topic {}, and suppress each other's ticks",
+            listed(&queues),
+            quoted(topic)
+        );
+        warn(
+            "task",
+            &id,
+            message,
+            "give the jobs different names, or declare it in one queue only",
+        )
+    });
+    checks.collect()
 }
 
 /// The common cause of late tasks: no agent has reported anything for three rounds of one of them.
@@ -179,4 +207,21 @@ fn compactions(mut tables: Vec<&Status>) -> Vec<Check> {
 
 fn ids(tasks: &[&Status]) -> String {
     listed(&Vec::from_iter(tasks.iter().map(|it| it.task.id())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn periodic_name_conflicts_only_within_a_topic() {
+        let tasks = [("a", "jobs"), ("b", "other"), ("c", "jobs")].map(|(queue, topic)| Task {
+            kind: Kind::Periodic,
+            group: queue.to_owned(),
+            target: topic.to_owned(),
+            ..Task::default()
+        });
+        assert!(periodic_conflicts(tasks[..2].iter()).is_empty());
+        assert_eq!(periodic_conflicts(tasks.iter()).len(), 1);
+    }
 }

@@ -12,7 +12,9 @@
 //! | `schedule.rs`, `cron.rs` | when the ticks are, and which one is due (pure) |
 //! | `ticks.rs` | storing a tick, and finding restored ones |
 //! | `scheduler.rs` | a worker's rounds and reports |
+//! | `conflicts.rs` | the warning of a name that another queue uses |
 
+mod conflicts;
 #[cfg(feature = "cron")]
 mod cron;
 mod schedule;

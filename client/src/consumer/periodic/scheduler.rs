@@ -6,14 +6,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{BoxFuture, join_all};
+use futures::future::{BoxFuture, join, join_all};
 use qute_proto::task::{self, Kind};
 use qute_proto::v1::{self, TaskOutcome};
 use tokio::time::{Instant, sleep_until};
 use tracing::warn;
 
-use super::Periodic;
 use super::ticks::done_ms;
+use super::{Periodic, conflicts};
 use crate::client::Shared;
 use crate::env;
 use crate::error::{Code, Error, ErrorKind, Result};
@@ -90,7 +90,9 @@ impl Scheduler {
 
     /// Never ends. It may be dropped at any time.
     pub(in crate::consumer) fn run(mut self) -> BoxFuture<'static, ()> {
-        Box::pin(async move {
+        let jobs = self.jobs.iter().map(|it| it.job.clone()).collect();
+        let check = conflicts::check(Arc::clone(&self.shared), Arc::clone(&self.queue), jobs);
+        let rounds: BoxFuture<'static, ()> = Box::pin(async move {
             let mut warnings = WarningLimit::default();
             loop {
                 let next = self.round().await.unwrap_or_else(|error| {
@@ -101,6 +103,9 @@ impl Scheduler {
                 });
                 sleep_until(next).await;
             }
+        });
+        Box::pin(async move {
+            join(rounds, check).await;
         })
     }
 
@@ -205,6 +210,12 @@ impl Declared {
                 warn!(target: trace::GROUP, job = &*self.job.name, schedule = ?stored.schedule, "a later worker has declared another schedule or topic for a periodic job: this worker stores no ticks while that one runs");
             }
             return (None, ROUND_MS);
+        }
+        // Nothing tells how long the other cluster has served the old schedule, so catching up could repeat its work.
+        let begins_here =
+            stored.since_ms >= task.first_report_ms && stored.since_ms > stored.last_tick_ms;
+        if stored.is_restored && begins_here && !self.state.is_restored {
+            warn!(target: trace::GROUP, job = &*self.job.name, last_tick_ms = stored.last_tick_ms, since_ms = stored.since_ms, "a periodic job has got a new schedule during a restore or failover, and skips the ticks of the outage: send the job yourself if it has missed one");
         }
         self.state.clone_from(&stored);
         let result = self.job.store_due(shared, &mut self.state, now_ms).await;

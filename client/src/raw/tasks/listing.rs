@@ -1,6 +1,5 @@
 //! What the coordinators know of tasks.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
@@ -8,12 +7,11 @@ use qute_proto::ids::TopicId;
 use qute_proto::task::{Kind, split_id};
 use qute_proto::v1;
 pub use qute_proto::v1::TopicFailure;
-use tokio::time::Instant;
 
+use crate::admin::list_tasks;
 use crate::client::Client;
 use crate::env;
-use crate::error::{Code, Error, Result};
-use crate::routing::{Destination, Topic};
+use crate::error::{Error, Result};
 
 /// A task as its coordinator knows it. Times are cluster time, in Unix milliseconds.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -147,10 +145,15 @@ pub fn list_within(client: &Client, limit: Duration) -> BoxFuture<'_, Listing> {
                 return listing;
             }
         };
-        let lists = (0..topic.partitions()).map(|it| list_partition(client, &topic, it, deadline));
+        let lists =
+            (0..topic.partitions()).map(|it| list_tasks(&client.shared, &topic, it, deadline));
         for result in join_all(lists).await {
             match result {
-                Ok(tasks) => listing.tasks.extend(tasks),
+                Ok(tasks) => listing.tasks.extend(
+                    tasks
+                        .into_iter()
+                        .filter_map(|(it, now_ms)| Task::from_wire(it, now_ms)),
+                ),
                 Err(error) => listing.error = Some(error),
             }
         }
@@ -159,49 +162,4 @@ pub fn list_within(client: &Client, limit: Duration) -> BoxFuture<'_, Listing> {
             .sort_by(|a, b| (a.kind, &a.name, &a.group).cmp(&(b.kind, &b.name, &b.group)));
         listing
     })
-}
-
-async fn list_partition(
-    client: &Client,
-    topic: &Arc<Topic>,
-    partition: u32,
-    deadline: Instant,
-) -> Result<Vec<Task>> {
-    let coordinator = Destination::Leader(Arc::clone(topic), partition);
-    let routing = &client.shared.routing;
-    let mut tasks = Vec::new();
-    let mut after = (String::new(), String::new());
-    loop {
-        let (after_group, after_id) = after.clone();
-        let request = v1::ListTasksRequest {
-            partition,
-            after_group,
-            after_id,
-        };
-        let page = match routing.ask(&coordinator, deadline, request).await {
-            // The broker is older than the call, so the cluster is below feature level 5.
-            Err(failed) if failed.error.exact() == Code::Protocol && tasks.is_empty() => {
-                return Ok(tasks);
-            }
-            answer => answer?,
-        };
-        let last = page.tasks.last();
-        let last = last.and_then(|it| Some((it.group.clone(), it.task.as_ref()?.id.clone())));
-        let now_ms = page.now_ms;
-        tasks.extend(
-            page.tasks
-                .into_iter()
-                .filter_map(|it| Task::from_wire(it, now_ms)),
-        );
-        if !page.more {
-            return Ok(tasks);
-        }
-        let repeated = || {
-            Error::new(
-                Code::Protocol,
-                "the coordinator lists the same tasks repeatedly",
-            )
-        };
-        after = last.filter(|it| *it > after).ok_or_else(repeated)?;
-    }
 }
