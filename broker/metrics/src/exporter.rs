@@ -24,7 +24,7 @@ declare! {
         ROUND_SECONDS: Sampled Gauge = "qute_exporter_round_seconds";
     }
     "Exporter: queues" {
-        /// unfinished jobs that are `ready`, `running`, `scheduled`, `retrying` or `parked`. This metric and the next seven need feature level 4
+        /// unfinished jobs that are `ready`, `running`, `scheduled`, `retrying` or `parked`. A delayed job is `ready` until a worker has seen it. This metric and the next seven need feature level 4
         QUEUE_JOBS: Sampled Gauge = "qute_queue_jobs" [group, state];
         /// how long the oldest job has been due (`ready`), with its worker (`running`), failing (`retrying`) or `parked`; 0 without one
         QUEUE_OLDEST: Sampled Gauge = "qute_queue_oldest_job_seconds" [group, state];

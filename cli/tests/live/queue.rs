@@ -141,8 +141,11 @@ async fn all_tools_agree_on_the_jobs_of_a_queue_without_workers() {
     }
     assert_has(
         ok(&cluster, "queue describe q").await.text(),
-        &["stalled", "next in 1h 5"],
+        &["stalled", "next in 1h 5", "count as ready"],
     );
+    ok(&cluster, "queue jobs q --state scheduled")
+        .await
+        .says("listed as ready");
     let listed = ok(&cluster, "queue jobs q --output raw").await;
     assert_has(
         listed.text(),
@@ -161,6 +164,7 @@ async fn all_tools_agree_on_the_jobs_of_a_queue_without_workers() {
         &warnings(&cluster).await,
         &[
             "it has no worker",
+            "count as ready",
             "1 job parked",
             "--set retention_groups=q`",
         ],
@@ -603,7 +607,7 @@ async fn deleting_a_topic_names_its_unfinished_jobs_and_no_others() {
     ok(&cluster, "group reset q --topic other --to start --execute").await;
     ok(&cluster, "topic delete other")
         .await
-        .says("queue q loses 1 unfinished job with this topic: 1 ready")
+        .says("queue q loses 1 unfinished job with this topic: 1 ready (unseen delayed jobs count as ready)")
         .says("retention keeps 1 record for group later");
     call(&cluster, "topic delete other --dry-run")
         .await

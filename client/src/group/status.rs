@@ -19,7 +19,7 @@ use crate::routing::Destination;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct QueueStatus {
-    /// Jobs that wait for a worker and their first attempt.
+    /// Jobs that wait for a worker and their first attempt, including delayed ones that no worker has seen yet.
     pub ready: u64,
     /// Jobs that workers hold.
     pub running: u64,

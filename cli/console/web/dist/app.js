@@ -161,9 +161,9 @@ let t=e.conditions.map(n=>Co[n](e));return e.offline.length>0&&t.push(`New jobs 
 "Below feature level 4, retrying jobs count as scheduled or ready, and jobs cannot be listed or changed."),a(b,{children:[t.length>0&&o("div",{class:"note",children:t.
 map(n=>o("div",{children:o(J,{text:n})}))}),o(K,{of:{Ready:le(e.ready,"oldest",e.oldest_ready_ms),Running:le(e.running,"oldest",e.oldest_running_ms),Scheduled:le(
 e.scheduled,"next in",e.next_due_in_ms),...e.detailed&&{Retrying:le(e.retrying,"oldest",e.oldest_retrying_ms),Parked:le(e.parked,"oldest",e.oldest_parked_ms)}}}),
-e.periodic&&o(St,{jobs:e.periodic})]})}function Tt({group:e,isPaused:t,onClose:n}){let[r]=h(t),s=O(r?"resume_queue":"pause_queue",n),i=r?"Resume":"Pause";return o(
-M,{title:`${i} queue`,action:i,changing:s,onSubmit:()=>s.run({group:e}),onClose:n,children:o("p",{children:r?"Workers get jobs again.":"Workers get no further j\
-obs. Running jobs and producers go on."})})}function Nt(e){let t=r=>e.reduce((s,i)=>s+(i[r]??0),0),n=N(t("dropped_jobs"),"unfinished job");return e.some(r=>r.repeated_jobs!==void 0)?`drops ${n} and repeat\
+e.ready>0&&o("p",{children:"Delayed jobs count as ready until a worker has seen them."}),e.periodic&&o(St,{jobs:e.periodic})]})}function Tt({group:e,isPaused:t,
+onClose:n}){let[r]=h(t),s=O(r?"resume_queue":"pause_queue",n),i=r?"Resume":"Pause";return o(M,{title:`${i} queue`,action:i,changing:s,onSubmit:()=>s.run({group:e}),
+onClose:n,children:o("p",{children:r?"Workers get jobs again.":"Workers get no further jobs. Running jobs and producers go on."})})}function Nt(e){let t=r=>e.reduce((s,i)=>s+(i[r]??0),0),n=N(t("dropped_jobs"),"unfinished job");return e.some(r=>r.repeated_jobs!==void 0)?`drops ${n} and repeat\
 s ${N(t("repeated_jobs"),"finished job")}`:`drops up to ${n} and repeats all from there on`}function xo(e){if(e.dropped_jobs!==void 0)return Nt([e]);let{from:t,
 to:n,clamped:r}=e,s=t===null||n===null?null:n-t,i=s===null?"":s>0?`skips ${v(s)}`:s<0?`repeats ${v(-s)}`:"same offset";return r?`${i} (nearest offset)`:i}function Ct({
 group:e,topics:t,onClose:n}){let[r,s]=h({to:"start",topic:""}),[i,l]=h(!1),[c,d]=h(""),[f,m]=h(!1),u=$("reset_plan",i?{group:e,to:fe(r.to),topic:r.topic||null}:

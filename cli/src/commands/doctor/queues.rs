@@ -12,6 +12,7 @@ use super::gather::WorkFindings;
 use super::report::{Check, fail, ok, warn};
 use crate::args::REDRIVE_GROUP;
 use crate::commands::queue::condition::Condition;
+use crate::commands::queue::report::with_ready_note;
 use crate::commands::queue::retention::Retention;
 use crate::text::counted;
 use crate::text::duration::rounded;
@@ -92,12 +93,13 @@ fn counts(status: &QueueStatus) -> String {
         parked,
         ..
     } = status;
-    match status.is_detailed {
+    let counts = match status.is_detailed {
         true => format!(
             "{ready} ready, {running} running, {scheduled} scheduled, {retrying} retrying, {parked} parked"
         ),
         false => format!("{ready} ready, {running} running, {scheduled} scheduled or retrying"),
-    }
+    };
+    with_ready_note(counts, *ready)
 }
 
 fn fullness(name: &str, summary: QueueSummary, status: &QueueStatus) -> Option<Check> {

@@ -105,6 +105,11 @@ impl Queue<'_> {
                 "note: delayed jobs are listed as ready until a worker has seen them; `cancel --state ready` leaves them, but a range of offsets takes them",
             );
         }
+        if state == Some(JobState::Scheduled) {
+            say(
+                "note: delayed jobs that no worker has seen are listed as ready, but `cancel` and `run-now` take them with --state scheduled",
+            );
+        }
         if jobs.len() > limit {
             say("note: there are more jobs; --limit shows more, and --state those of one state");
         }

@@ -11,6 +11,16 @@ use crate::output::{Report, shortened, shown};
 use crate::text::duration::rounded;
 use crate::text::time::shown_time;
 
+/// Adds to a text with the number of ready jobs what that number can hide. Only workers read due times.
+pub(crate) fn with_ready_note(text: String, ready: u64) -> String {
+    const NOTE: &str = "unseen delayed jobs count as ready";
+    match ready {
+        0 => text,
+        _ if text.is_empty() => NOTE.to_owned(),
+        _ => format!("{text} ({NOTE})"),
+    }
+}
+
 /// A [`QueueStatus`], with its durations in milliseconds.
 #[derive(Clone, Debug, Serialize)]
 pub struct Status {
@@ -87,10 +97,11 @@ impl Status {
             let remark = ms.map(|ms| format!("{label} {}", rounded(Duration::from_millis(ms))));
             (name, jobs.to_string(), remark.unwrap_or_default())
         };
+        let (name, ready, age) = count("ready", self.ready, "oldest", self.oldest_ready_ms);
         let mut lines = vec![
             ("condition", condition, String::new()),
             ("workers", self.workers.to_string(), String::new()),
-            count("ready", self.ready, "oldest", self.oldest_ready_ms),
+            (name, ready, with_ready_note(age, self.ready)),
             count("running", self.running, "oldest", self.oldest_running_ms),
         ];
         if !self.detailed {

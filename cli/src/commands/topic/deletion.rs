@@ -10,6 +10,7 @@ use tokio::time::timeout;
 
 use super::copies;
 use super::trim::queues_of;
+use crate::commands::queue::report::with_ready_note;
 use crate::text::counted;
 
 /// Deleting is the way out of a full disk, so no step waits longer.
@@ -59,6 +60,7 @@ async fn of_queue(admin: &GroupAdmin, queue: &str, topic: &str) -> Option<String
     };
     let present = STATES.into_iter().zip(counts).filter(|(_, jobs)| *jobs > 0);
     let states = Vec::from_iter(present.map(|(state, jobs)| format!("{jobs} {state}"))).join(", ");
+    let states = with_ready_note(states, counts[0]);
     let jobs = counted(counts.iter().sum::<u64>(), "unfinished job");
     (!states.is_empty()).then(|| format!("queue {queue} loses {jobs} with this topic: {states}"))
 }

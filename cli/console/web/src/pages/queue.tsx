@@ -63,6 +63,7 @@ export function QueueFigures({ queue }: { queue: QueueStatus }): VNode {
           }),
         }}
       />
+      {queue.ready > 0 && <p>Delayed jobs count as ready until a worker has seen them.</p>}
       {queue.periodic && <PeriodicTable jobs={queue.periodic} />}
     </>
   );
