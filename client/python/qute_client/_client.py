@@ -101,7 +101,8 @@ class Client(BaseClient[Consumer]):
         """Wait for all enqueued records, and raise `Undelivered` if some have failed.
 
         If it returns, the records of the calling thread or task are stored, and so are those that others have enqueued
-        for it. A failure can also be that of an unrelated thread or task.
+        for it. A failure can also be that of an unrelated thread or task. In a pool's thread, enqueue and flush in one
+        call: a flush for another caller in between can take the failure.
         """
         with self._callers.flushing() as call:
             if call:

@@ -28,7 +28,7 @@ def inherit(around: Hook | None, *, is_async: bool) -> tuple[Context, Hook | Non
     context, application, withheld = Context(), None, set()
     for variable, value in copy_context().items():
         name = variable.name
-        if variable is _unflushed.latest or variable is _unflushed.of_handler:
+        if variable in (_unflushed.latest, _unflushed.job, _unflushed.of_handler):
             continue
         if name == "flask.app_ctx" or (name == "quart.app_ctx" and is_async):
             application = value.app

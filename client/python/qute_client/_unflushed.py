@@ -6,7 +6,8 @@ the failure to a flush that names a lower count. This module chooses that count,
 - each caller that had enqueued and not flushed;
 - while such callers remain, each caller that existed at the time, since they may be its children, as with `gather`;
 - a child that only flushes, as with `wait_for`. It acts for the caller whose context it has inherited, and for the
-  tasks that await it.
+  tasks that await it;
+- a pool's thread that flushes in a job's context. Without that context it could act for anybody, so it only warns.
 
 Each hears of it once. There is no lock, which a forked child could inherit.
 """
@@ -47,6 +48,8 @@ NOBODY = Caller(Caller)
 
 # Who has last enqueued or begun a job in this context, or in the one that it was copied from.
 latest: ContextVar[Caller] = ContextVar("caller", default=NOBODY)
+# The job of this context. Unlike `latest`, no enqueue in a pool's thread replaces it.
+job: ContextVar[Caller] = ContextVar("job", default=NOBODY)
 # The clients to which the running handler has enqueued without a flush.
 of_handler: ContextVar[dict[Client, "Callers"]] = ContextVar("unflushed")
 
@@ -101,6 +104,7 @@ def begin_job() -> None:
     owner = _running()
     _callers[owner] = Caller(owner)
     latest.set(_current())
+    job.set(_current())
     of_handler.set({})
 
 
@@ -166,12 +170,20 @@ class Callers:
         if is_new and parent is NOBODY and not any(it in self._counts for it in parents):
             self._warn_of_earlier(failures)
         counts = self._counts.setdefault(caller, Counts(failures))
-        if counts.enqueued is None and parent not in (caller, NOBODY):
+        # What a thread has enqueued can be for somebody else.
+        if (caller.thread or counts.enqueued is None) and parent not in (caller, NOBODY):
             parents.append(parent)
         acts_for = [self._counts.setdefault(it, Counts(failures)) for it in parents]
         inherited = [max(self._since(it, failures), it.delegated) for it in acts_for]
+        if caller.thread and job.get() not in (caller, NOBODY):
+            # The thread may have enqueued for this job, and raised the failure to another.
+            of_job = self._counts.setdefault(job.get(), Counts(failures))
+            acts_for.append(of_job)
+            inherited.append(max(of_job.flushed, of_job.delegated))
         with self._reporting(counts, failures, acts_for):
             yield self._client.flush(min([self._since(counts, failures), *inherited]))
+        if job.get() is NOBODY and caller.thread not in (None, threading.main_thread().ident):
+            self._warn_of_pool(failures)
 
     @contextmanager
     def closing(self) -> Iterator[Call[tuple[()]] | None]:
@@ -232,5 +244,15 @@ class Callers:
             message = (
                 "enqueued records have failed before this task or thread began, so its flush does not raise that: "
                 "call flush in the one that has started the enqueues"
+            )
+            emit(logging.getLogger("qute_client"), logging.WARNING, message)
+
+    def _warn_of_pool(self, failures: int) -> None:
+        if self._warned < failures:
+            self._warned = failures
+            message = (
+                "enqueued records have failed, and only an earlier flush has raised that. If this thread flushes for "
+                "others, as with run_in_executor, to_thread or sync_to_async, their records may be lost: "
+                "enqueue and flush in one call to the pool, or use send or qute_client.aio"
             )
             emit(logging.getLogger("qute_client"), logging.WARNING, message)

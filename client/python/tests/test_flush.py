@@ -4,6 +4,8 @@ import asyncio
 from argparse import Namespace
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from contextvars import copy_context
+from threading import Barrier
 from weakref import WeakValueDictionary
 
 import pytest
@@ -116,6 +118,33 @@ def test_a_job_does_not_inherit_the_failures_of_its_thread(qute_cluster):
 
     qute_cluster.drain(client.consumer("jobs", queue="w"), handle, concurrency=1)
     assert results == [True, False]
+
+
+def test_a_pool_that_flushes_for_unknown_callers_warns_once(caplog):
+    client = Client(**SETTINGS)
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(client.enqueue, "out").result()
+        assert [pool.submit(fails, client.flush).result() for _ in range(3)] == [True, False, False]
+    assert caplog.text.count("flushes for others") == 1
+
+
+@pytest.mark.parametrize("keeps_context", [False, True], ids=["as to_thread", "as sync_to_async"])
+def test_jobs_that_share_a_pools_thread_each_hear_of_a_failure(qute_cluster, keeps_context):
+    client, all_enqueued, results = Client(**SETTINGS), Barrier(2, timeout=60), []
+
+    def handle(job):
+        context = copy_context()
+
+        def in_pool(*call):
+            return pool.submit((context if keeps_context else copy_context()).run, *call).result()
+
+        in_pool(client.enqueue, "out")
+        all_enqueued.wait()
+        results.append([in_pool(fails, client.flush) for _ in range(2)])
+
+    with ThreadPoolExecutor(1) as pool:
+        qute_cluster.drain(client.consumer("jobs", queue="w"), handle, concurrency=2)
+    assert results == [[True, False]] * 2
 
 
 def test_reopening_hides_no_failure():
