@@ -124,12 +124,17 @@ async fn main() -> Result<()> {
     for (carrier, flights) in &table {
         println!("{carrier} {flights:>6}");
     }
+    let mut expected = BTreeMap::<String, u64>::new();
+    for line in flights.lines() {
+        *expected.entry(carrier(line)?.to_owned()).or_default() += 1;
+    }
+    ensure!(table == expected, "the table is not that of the file");
     let published = CARRIERS.map(|(carrier, flights)| (carrier.to_owned(), flights));
-    ensure!(
-        table == published.into(),
-        "the table is not the published one"
-    );
-    println!("as published");
+    if table == BTreeMap::from(published) {
+        println!("as published");
+    } else {
+        println!("as in the file");
+    }
     client.groups().delete(&group).await?;
     playground.close().await;
     Ok(())
@@ -219,11 +224,7 @@ impl Pipeline {
                 continue;
             }
             let value = record.value.as_deref().unwrap_or_default();
-            let columns = std::str::from_utf8(value)?;
-            let carrier = columns
-                .split(',')
-                .nth(9)
-                .context("a flight without a carrier")?;
+            let carrier = carrier(std::str::from_utf8(value)?)?;
             *state.carriers.entry(carrier.to_owned()).or_default() += 1;
             state.next = record.offset + 1;
             self.counted.fetch_add(1, Ordering::Relaxed);
@@ -246,6 +247,11 @@ impl Pipeline {
             ..Counts::default()
         }))
     }
+}
+
+fn carrier(flight: &str) -> Result<&str> {
+    let column = flight.split(',').nth(9);
+    column.context("a flight without a carrier")
 }
 
 async fn farthest(client: &Client, counts: &str) -> Result<BTreeMap<u32, Counts>> {

@@ -58,6 +58,9 @@ async fn write(producer: Producer) -> qute_client::Result<()> {
             .value(vec![0; 200]);
         // The ticket is dropped: the record is still delivered and counted.
         let _ticket = producer.enqueue(record).await?;
+        if number.is_multiple_of(100) {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
     }
     Ok(())
 }

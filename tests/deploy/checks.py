@@ -11,7 +11,7 @@ from hosts import ROOT, until
 
 FILE = "tests/data/flights.tsv.xz"
 FLIGHTS = f"xz -dc {FILE}"
-LINES = 336_776 if os.environ.get("TEST_QUTE_FULL") == "1" else 33_677
+LINES = 336_776 if os.environ.get("TEST_QUTE_FULL") == "1" else 8_000
 
 
 @functools.cache

@@ -17,10 +17,11 @@ def run(*words):
 
 
 def until(what, condition, seconds=120):
-    end = time.monotonic() + seconds
+    began = time.monotonic()
     while not (result := condition()):
-        assert time.monotonic() < end, f"timed out: {what}"
-        time.sleep(0.2)
+        waited = time.monotonic() - began
+        assert waited < seconds, f"timed out: {what}"
+        time.sleep(min(0.2 + waited / 4, 1))
     return result
 
 

@@ -1,5 +1,7 @@
 //! Each record byte is written once per replica: into the segment that consumers read.
 
+use std::io::Read as _;
+
 use anyhow::{Result, ensure};
 use qute_client::{Client, ProducerConfig, Record};
 use qute_e2e::cluster::Cluster;
@@ -47,15 +49,10 @@ fn produce(cluster: &Cluster) -> Result<()> {
     Runtime::new()?.block_on(async {
         let client = Client::connect(&cluster.bootstrap()).await?;
         let producer = client.producer(config)?;
-        let mut state = 1_u64;
-        for _ in 0..RECORDS {
-            let mut value = Vec::new();
-            for _ in 0..VALUE_BYTES {
-                state = state
-                    .wrapping_mul(6_364_136_223_846_793_005)
-                    .wrapping_add(1);
-                value.push(b'!' + ((state >> 33) % 90) as u8);
-            }
+        let mut noise = vec![0; usize::try_from(RECORDS * VALUE_BYTES)?];
+        std::fs::File::open("/dev/urandom")?.read_exact(&mut noise)?;
+        for value in noise.chunks(usize::try_from(VALUE_BYTES)?) {
+            let value = value.to_vec();
             let _ticket = producer.enqueue(Record::to("t").value(value)).await?;
         }
         producer.close(wait::LONG).await?;

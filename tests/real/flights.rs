@@ -24,9 +24,9 @@ fn feed(
     fed: &AtomicUsize,
     wanted: &AtomicUsize,
 ) -> Result<()> {
-    const TICK: Duration = Duration::from_millis(10);
+    let tick = Duration::from_millis(qute_e2e::sized(30, 10));
 
-    for chunk in lines.chunks(lines.len() / 3300) {
+    for chunk in lines.chunks(lines.len() / qute_e2e::sized(1100, 3300)) {
         wait::until_true("the next fault", PRODUCE_LIMIT, || {
             Ok(fed.load(Ordering::Relaxed) < wanted.load(Ordering::Relaxed) + lines.len() / 5)
         })?;
@@ -36,7 +36,7 @@ fn feed(
             .write_all(&bytes)
             .context("qute produce stopped reading")?;
         if fed.fetch_add(chunk.len(), Ordering::Relaxed) >= wanted.load(Ordering::Relaxed) {
-            wait::rest_until(Instant::now() + TICK);
+            wait::rest_until(Instant::now() + tick);
         }
     }
     Ok(())

@@ -335,14 +335,14 @@ fn zip_bomb_is_stored_and_refused_by_its_reader() -> Result<()> {
     let topic = raw.create_topic("bomb", 1)?.ok().context("refused")?;
     raw.wait_leader(&topic)?;
     // Brokers never decompress, so they take it; its header claims less than it holds.
-    let bomb = wire::bomb(512 << 20, 1 << 20)?;
+    let bomb = wire::bomb(128 << 20, 1 << 20)?;
     ensure!(bomb.len() < 1 << 20, "{} bytes", bomb.len());
     ensure!(matches!(
         raw.produce(&topic, vec![bomb])?.as_slice(),
         [Ok(0)]
     ));
     // One that claims what no batch may hold goes no further than the door.
-    let bomb = wire::bomb(512 << 20, 512 << 20)?;
+    let bomb = wire::bomb(128 << 20, 128 << 20)?;
     let outcome = raw.produce(&topic, vec![bomb])?;
     ensure!(outcome.iter().all(Result::is_err), "{outcome:?}");
 

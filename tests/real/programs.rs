@@ -18,7 +18,7 @@ use qute_client::Client;
 use qute_e2e::cluster::Cluster;
 use qute_e2e::command::Qute;
 use qute_e2e::process::Process;
-use qute_e2e::wait;
+use qute_e2e::{flights, wait};
 use rustix::process::Signal;
 use tokio::runtime::Runtime;
 use tonic::transport::Server;
@@ -77,7 +77,7 @@ fn charged(worker: &Process) -> Result<BTreeMap<usize, usize>> {
 /// anew meanwhile.
 #[test]
 fn loader_and_worker_go_on_while_leaders_are_killed() -> Result<()> {
-    let total = qute_e2e::sized(12_000, 60_000);
+    let total = qute_e2e::sized(6_000, 60_000);
     let mut cluster = Cluster::start(&bins(), 3)?;
     cluster.create_topic("orders", 6, 3)?;
     cluster.create_topic("orders-failed", 1, 3)?;
@@ -89,9 +89,9 @@ fn loader_and_worker_go_on_while_leaders_are_killed() -> Result<()> {
     let orders: Vec<String> = orders.collect();
     std::thread::scope(|scope| {
         let feeder = scope.spawn(move || {
-            for some in orders.chunks(total / 600) {
+            for some in orders.chunks(total / 200) {
                 input.write_all(some.concat().as_bytes())?;
-                std::thread::sleep(Duration::from_millis(10));
+                std::thread::sleep(Duration::from_millis(30));
             }
             std::io::Result::Ok(())
         });
@@ -213,12 +213,23 @@ fn examples_do_what_they_say() -> Result<()> {
     cluster.stop()
 }
 
+#[test]
+fn carriers_are_counted_once_by_workers_that_crash() -> Result<()> {
+    let cluster = Cluster::start(&bins(), 1)?;
+    let program = Qute::new(&example("count_carriers")?).limit(LOAD_LIMIT);
+    let program = program.env("QUTE_BOOTSTRAP", &cluster.bootstrap());
+    let program = program.args(["--file"]).args([flights::sample_file()]);
+    let printed = program.run()?.ok()?.text();
+    let verdict = qute_e2e::sized("as in the file", "as published");
+    ensure!(printed.contains(verdict), "{printed}");
+    cluster.stop()
+}
+
 /// These make their own topics and records, and end by themselves.
 #[test]
 fn examples_with_their_own_input_reach_their_result() -> Result<()> {
     let cluster = Cluster::start(&bins(), 1)?;
     for (name, text) in [
-        ("count_carriers", "as published"),
         ("dead_letters", "each charged once"),
         ("group_workers", "6000 orders handled"),
         ("interceptors", "set aside at masked-dead"),

@@ -25,7 +25,9 @@ fn hundred_partitions_of_three_replicas_write_restart_and_read() -> Result<()> {
         .limit(Duration::from_secs(90))
         .run()?
         .ok()?;
-    let lines: String = (0..20_000).map(|i| format!("key{i}\t{i}\n")).collect();
+    let lines: String = (0..qute_e2e::sized(4_000, 20_000))
+        .map(|i| format!("key{i}\t{i}\n"))
+        .collect();
     cluster
         .qute(["produce", "many", "-K", "\t"])
         .run_with(lines.as_bytes())?

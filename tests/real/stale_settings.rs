@@ -1,7 +1,7 @@
 //! Retention deletes nothing by settings that are out of date or unknown (S29).
 
 use anyhow::{Result, ensure};
-use qute_client::{Client, ProducerConfig, Record, TopicSpec};
+use qute_client::{Client, ProducerConfig, Record, TopicChanges, TopicSpec};
 use qute_e2e::cluster::Cluster;
 use qute_e2e::wait;
 use tokio::runtime::Runtime;
@@ -48,11 +48,9 @@ fn s29_settings_that_a_restart_replays_delete_nothing() -> Result<()> {
     }
     // The replicas begin to open while these entries are replayed.
     for number in 0..100 {
-        alter(
-            &cluster,
-            "control",
-            &format!("retention_ms={}d", 1 + number),
-        )?;
+        let changes =
+            TopicChanges::new().set("retention_ms", (86_400_000_u64 + number).to_string());
+        runtime.block_on(client.alter_topic("control", changes))?;
     }
     alter(&cluster, "kept", "retention_bytes=-1")?;
     runtime.block_on(fill(&client, "kept", 48, 3))?;

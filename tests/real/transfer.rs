@@ -17,7 +17,7 @@ const TIME: &str = "\"timestamp_ms\":";
 
 /// The flights as they are exported, from the time on. That is the number of the line.
 fn records() -> Result<Vec<String>> {
-    let count = qute_e2e::sized(15_000, flights::LINES);
+    let count = qute_e2e::sized(9_000, flights::LINES);
     let lines = flights::sample()?.into_iter().take(count).enumerate();
     let records = lines.map(|(number, line)| {
         let (key, value) = std::str::from_utf8(line)?

@@ -4,7 +4,7 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes};
 use futures::{StreamExt, stream};
 use prost::Message as _;
 use prost_types::FileDescriptorSet;
@@ -50,15 +50,13 @@ pub fn silent_connections(address: &str, count: usize) -> Result<Vec<TcpStream>>
 /// When a call does not end.
 pub async fn huge_requests(address: &str) -> Result<()> {
     let channel = connect(address).await?;
-    for path in public_calls()? {
-        for field in 1..=8_u8 {
-            let mut request = BytesMut::with_capacity(REQUEST_BYTES);
-            while request.len() < REQUEST_BYTES {
-                request.put_slice(&[field << 3 | 2, 0].repeat(4096));
-            }
+    let paths = public_calls()?;
+    for field in 1..=8_u8 {
+        let request = Bytes::from([field << 3 | 2, 0].repeat(REQUEST_BYTES / 2));
+        for path in &paths {
             let mut client = tonic::client::Grpc::new(channel.clone());
             client.ready().await?;
-            let request = tonic::Request::new(stream::iter([request.freeze()]));
+            let request = tonic::Request::new(stream::iter([request.clone()]));
             let call = client.streaming(request, path.clone(), Plain);
             let answered = async {
                 // It may be refused or not.

@@ -6,7 +6,7 @@
 
 use std::collections::HashMap;
 use std::io::BufReader;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -15,6 +15,12 @@ use anyhow::{Context, Result, bail, ensure};
 pub const LINES: usize = 336_776;
 /// Size when unpacked.
 pub const SIZE_BYTES: usize = 33_399_479;
+
+const FILE: &str = "flights.tsv.xz";
+/// A file of its own, because an unoptimized program takes seconds to unpack the whole one.
+const SAMPLE_FILE: &str = "flights-sample.tsv.xz";
+
+type Unpacked = OnceLock<Result<Vec<u8>, String>>;
 
 /// The published number of flights by carrier.
 pub const CARRIERS: [(&str, usize); 16] = [
@@ -49,20 +55,30 @@ pub const KEYS: [(&str, usize); 4] = [
 /// # Errors
 /// When it can't be read, or is not the file that was published.
 pub fn text() -> Result<&'static [u8]> {
-    static TEXT: OnceLock<std::result::Result<Vec<u8>, String>> = OnceLock::new();
-    match TEXT.get_or_init(|| unpack().map_err(|error| format!("{error:#}"))) {
+    static TEXT: Unpacked = OnceLock::new();
+    let text = unpack_once(&TEXT, &path(FILE))?;
+    ensure!(text.len() == SIZE_BYTES, "{} bytes unpacked", text.len());
+    Ok(text)
+}
+
+fn path(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("data")
+        .join(name)
+}
+
+fn unpack_once(text: &'static Unpacked, path: &Path) -> Result<&'static [u8]> {
+    match text.get_or_init(|| unpack(path).map_err(|error| format!("{error:#}"))) {
         Ok(text) => Ok(text),
         Err(error) => bail!("flights data: {error}"),
     }
 }
 
-fn unpack() -> Result<Vec<u8>> {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("data/flights.tsv.xz");
-    let file = std::fs::File::open(&path).with_context(|| path.display().to_string())?;
-    let mut text = Vec::with_capacity(SIZE_BYTES);
+fn unpack(path: &Path) -> Result<Vec<u8>> {
+    let file = std::fs::File::open(path).with_context(|| path.display().to_string())?;
+    let mut text = Vec::new();
     lzma_rs::xz_decompress(&mut BufReader::new(file), &mut text)
         .with_context(|| path.display().to_string())?;
-    ensure!(text.len() == SIZE_BYTES, "{} bytes unpacked", text.len());
     Ok(text)
 }
 
@@ -71,20 +87,27 @@ fn unpack() -> Result<Vec<u8>> {
 /// # Errors
 /// As [`text`].
 pub fn lines() -> Result<Vec<&'static [u8]>> {
-    first(usize::MAX)
+    split(text()?)
 }
 
-/// The first tenth of the lines, or all of them at [full size](crate::full_size).
+/// The first twentieth of the lines, or all of them at [full size](crate::full_size).
 ///
 /// # Errors
 /// As [`text`].
 pub fn sample() -> Result<Vec<&'static [u8]>> {
-    first(crate::sized(LINES / 10, LINES))
+    static TEXT: Unpacked = OnceLock::new();
+    split(unpack_once(&TEXT, &sample_file())?)
 }
 
-fn first(count: usize) -> Result<Vec<&'static [u8]>> {
-    let lines = std::str::from_utf8(text()?)?.lines();
-    Ok(lines.take(count).map(str::as_bytes).collect())
+/// The packed file with the lines of [`sample`].
+#[must_use]
+pub fn sample_file() -> PathBuf {
+    path(crate::sized(SAMPLE_FILE, FILE))
+}
+
+fn split(text: &[u8]) -> Result<Vec<&[u8]>> {
+    let lines = std::str::from_utf8(text)?.lines();
+    Ok(lines.map(str::as_bytes).collect())
 }
 
 /// The key of a line.
@@ -171,6 +194,7 @@ mod tests {
             *keys.entry(key(line)).or_insert(0) += 1;
         }
         assert_eq!(lines.len(), LINES);
+        assert!(lines.starts_with(&sample().unwrap()));
         let published = CARRIERS.map(|(name, count)| (name.as_bytes(), count));
         assert_eq!(carriers, published.into());
         for (name, count) in KEYS {

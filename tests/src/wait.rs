@@ -9,7 +9,9 @@ use anyhow::{Context, Result, bail};
 pub const LONG: Duration = Duration::from_secs(60);
 
 const PAUSE_MIN: Duration = Duration::from_millis(20);
-const PAUSE_MAX: Duration = Duration::from_millis(250);
+/// The longest pause at the beginning of a wait. The limit then grows with the wait.
+const EARLY_PAUSE_MAX: Duration = Duration::from_millis(250);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Asks `check` again and again until it answers `Some`.
 ///
@@ -22,7 +24,7 @@ pub fn until<T>(
     within: Duration,
     mut check: impl FnMut() -> Result<Option<T>>,
 ) -> Result<T> {
-    let deadline = Instant::now() + within;
+    let began = Instant::now();
     loop {
         let asked = Instant::now();
         let last = match check() {
@@ -30,7 +32,7 @@ pub fn until<T>(
             Ok(None) => None,
             Err(error) => Some(error),
         };
-        if Instant::now() >= deadline {
+        if began.elapsed() >= within {
             let waited = format!("waited {within:?} in vain for: {what}");
             return match last {
                 Some(error) => Err(error).context(waited),
@@ -38,7 +40,10 @@ pub fn until<T>(
             };
         }
         // A check that starts a program would otherwise take a core from the brokers that it waits for.
-        std::thread::park_timeout((2 * asked.elapsed()).clamp(PAUSE_MIN, PAUSE_MAX));
+        let took = asked.elapsed();
+        let early = (took * 2).clamp(PAUSE_MIN, EARLY_PAUSE_MAX);
+        let late = (took * 8).min(began.elapsed() / 5).min(PAUSE_MAX);
+        std::thread::park_timeout(early.max(late));
     }
 }
 

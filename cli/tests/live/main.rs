@@ -150,14 +150,16 @@ async fn example(name: &str, args: &[String]) -> Output {
 
 /// Runs a command again and again until it prints JSON that is as expected.
 async fn until(cluster: &Cluster, args: &[&str], is_expected: impl Fn(&serde_json::Value) -> bool) {
-    let end = Instant::now() + Duration::from_secs(60);
+    let began = Instant::now();
+    let end = began + Duration::from_secs(60);
     loop {
         let output = run(cluster, &[args, &["--output", "json"]].concat()).await;
         if output.code == 0 && is_expected(&output.json()) {
             return;
         }
         assert!(Instant::now() < end, "{args:?} still gives {output:?}");
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        let pause = Duration::from_millis(100) + began.elapsed() / 4;
+        tokio::time::sleep(pause.min(Duration::from_secs(1))).await;
     }
 }
 

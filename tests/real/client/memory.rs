@@ -46,11 +46,13 @@ async fn slow_reader_of_64_compressed_partitions_stays_within_its_bytes() -> Res
             .linger(std::time::Duration::from_millis(50));
         let producer = client.producer(config)?;
         let mut tickets = Vec::new();
+        let mut values = vec![vec![b'x'; VALUE_BYTES]; VALUES_EACH];
+        for value in &mut values {
+            value[..NOISE_BYTES].fill_with(rand::random);
+        }
         for partition in 0..PARTITIONS {
-            for _ in 0..VALUES_EACH {
-                let mut value = vec![b'x'; VALUE_BYTES];
-                value[..NOISE_BYTES].fill_with(rand::random);
-                let record = Record::to(TOPIC).partition(partition).value(value);
+            for value in &values {
+                let record = Record::to(TOPIC).partition(partition).value(value.clone());
                 tickets.push(producer.enqueue(record).await?);
             }
         }

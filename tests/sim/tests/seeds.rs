@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::process::Command;
 
+use qute_e2e::sized;
 use qute_sim::batch::{Batch, Totals};
 use qute_sim::seed::{SeedRange, SeedReport};
 
@@ -30,13 +31,16 @@ fn pass(range: SeedRange, seeds: Range<u64>) -> Totals {
 
 #[test]
 fn fixed_seeds_violate_nothing() {
-    let totals = pass(SeedRange::General, 1..3);
-    assert!(totals.counts["records.acknowledged"] > 0, "{totals}");
+    // Seed 2 is long, and gives work to no further checker.
+    for seeds in [1..2, sized(3, 2)..4] {
+        let totals = pass(SeedRange::General, seeds);
+        assert!(totals.counts["records.acknowledged"] > 0, "{totals}");
+    }
 }
 
 #[test]
 fn queue_that_is_left_alone_does_its_good_jobs_and_counts_all() {
-    let totals = pass(SeedRange::Queue, 0..2);
+    let totals = pass(SeedRange::Queue, 0..sized(1, 2));
     assert!(totals.counts["jobs.finished"] > 0, "{totals}");
 }
 
@@ -51,7 +55,7 @@ fn archive_outlasts_faults_and_restores_a_lost_cluster() {
 
 #[test]
 fn tables_equal_their_oracle_while_compactors_are_killed() {
-    let totals = pass(SeedRange::Table, 0..2);
+    let totals = pass(SeedRange::Table, 0..sized(1, 2));
     assert!(totals.counts["tables.compactors_killed"] > 0, "{totals}");
 }
 
@@ -69,7 +73,7 @@ fn failover_to_a_copy_passes_no_unfinished_record() {
 
 #[test]
 fn kafka_clients_lose_and_skip_nothing_while_gateways_fail() {
-    let totals = pass(SeedRange::Kafka, 0..2);
+    let totals = pass(SeedRange::Kafka, sized(1, 0)..2);
     assert!(totals.counts["kafka.acknowledged"] > 0, "{totals}");
     for checker in ["owners", "epochs", "replaced", "owned_in_the_end"] {
         assert!(
