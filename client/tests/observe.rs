@@ -428,7 +428,7 @@ async fn periodic_name_that_another_queue_uses_in_the_topic_warns() {
                    so they suppress each other's ticks: rename or remove one";
     let warnings = recorder.named(GROUP, message);
     assert_eq!(warnings.len(), 1, "{warnings:?}");
-    assert_eq!(warnings[0].fields["other_queue"], "\"a\"");
+    assert_eq!(warnings[0].fields["other_queue"], "a");
 }
 
 #[tokio::test(start_paused = true)]

@@ -527,7 +527,8 @@ async fn running_producers_follow_the_partitioner_of_the_topic_unless_the_progra
     ] {
         let changes = TopicChanges::new().set("partitioner", name);
         admin.alter_topic(TOPIC, changes).await.unwrap();
-        fake::tick().await;
+        // A topic is watched only a moment after its first use.
+        tokio::time::sleep(Duration::from_secs(1)).await;
         for (producer, partition) in producers.iter().zip(expected) {
             let written = producer.send(Record::to(TOPIC).key("foobar")).await;
             assert_eq!(written.unwrap().partition, partition, "{name}");
