@@ -92,7 +92,7 @@ class Consumer(BaseConsumer):
             crashes_max: In a queue, a job fails permanently once so many workers have died with it. Default 3.
             rate_limit: The most attempts that this run starts, evenly spaced, such as "10/s", "100/m" or "1/2s".
             around: Takes the record, and returns a context manager, in which the handler is called.
-                Jobs inherit only the context variables with immutable values, so set the others here.
+                With it, jobs inherit only the context variables with immutable values, so set the others here.
             liveness_file: A file that is touched each second while the run works, also while the brokers are away.
             handle_signals: In the main thread, SIGINT and SIGTERM act as `stop`, and a second Ctrl-C raises at once.
                 Pass False if the process does not end with the run.

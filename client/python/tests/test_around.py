@@ -4,15 +4,17 @@ import asyncio
 import builtins
 import contextvars
 import decimal
+import sqlite3
 import sys
 import time
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, closing, contextmanager, nullcontext
+from types import SimpleNamespace
 
 import flask
 import pytest
 from child import fill, next_job
 
-from apis import Asyncio, stored
+from apis import stored
 from cluster import until
 from qute_client import GiveUp, RetryAfter, aio
 from qute_client._verdict import Verdict
@@ -29,7 +31,7 @@ def work(api, qute, client, topic):
     return work
 
 
-def test_jobs_inherit_settings_but_no_session_and_nothing_of_each_other(api, work, caplog):
+def test_jobs_inherit_settings_but_no_session_and_nothing_of_each_other(work, caplog):
     tenant, pool, seen = contextvars.ContextVar("tenant"), contextvars.ContextVar("pool"), []
 
     def handle(job):
@@ -44,8 +46,27 @@ def test_jobs_inherit_settings_but_no_session_and_nothing_of_each_other(api, wor
         work("ab", handle, attempts_max=1)
 
     contextvars.Context().run(caller)
-    assert seen == [("acme", 5, None, [] if isinstance(api, Asyncio) else None)] * 2
+    assert seen == [("acme", 5, None, [])] * 2
     assert "'session'], whose objects they would share" in caplog.text
+
+
+@pytest.mark.parametrize("around", [None, nullcontext])
+def test_threads_share_objects_only_without_a_hook_and_without_a_session(client, topic, caplog, around):
+    seen = []
+
+    def caller(**objects):
+        variables = [contextvars.ContextVar(name) for name in objects]
+        for variable in variables:
+            variable.set(objects[variable.name])
+        consumer = client.consumer(topic, group=topic, until="end")
+        consumer.run(lambda _: seen.extend(it.name for it in variables if it.get(None)), around=around)
+
+    fill(client, topic, "a")
+    with closing(sqlite3.connect(":memory:")) as db:
+        holders = {"registry": {"default": db}, "state": SimpleNamespace(db=db)}
+        contextvars.Context().run(caller, pool=SimpleNamespace(idle=[db]), settings={"tenant": "acme"}, **holders)
+    assert seen == ([] if around else ["pool", "settings"])
+    assert ("share the objects in the context variables ['pool', 'settings']" in caplog.text) == (around is None)
 
 
 def test_each_job_of_a_flask_command_has_its_own_application_context(work):
@@ -131,6 +152,23 @@ if sys.version_info >= (3, 11):
         assert verdict(OSError("a"), GiveUp("b")) == ("GiveUp: b; OSError: a", True, None)
         assert verdict(OSError("a"), OSError("a")) == ("OSError: a", False, None)
         assert verdict(RetryAfter(1), OSError(), RetryAfter(600)).pause == 600
+
+    def test_child_of_a_task_group_gives_its_job_up(cluster, client, topic, dead_letters):
+        async def child():
+            raise GiveUp("no such user")
+
+        async def handle(job):
+            async with asyncio.TaskGroup() as group:
+                group.create_task(child())
+
+        async def main():
+            async with aio.Client(cluster.bootstrap) as qute:
+                consumer = qute.consumer(topic, group=topic, until="end")
+                return await consumer.run(handle, attempts_max=5, dead_letters=dead_letters)
+
+        fill(client, topic, "a")
+        assert asyncio.run(main()).failed_attempts == 1
+        assert stored(client, dead_letters)[0].dead_letter.error == "GiveUp: no such user"
 
 
 def test_rate_limit_spaces_the_jobs(work):
