@@ -662,3 +662,20 @@ async fn letter_of_a_producer_registers_its_topic_and_a_redrive_names_the_groups
     assert_eq!(plan.json()["groups"], json!({"in": ["audit", "billing"]}));
     plan.says("handled them before: audit, billing");
 }
+
+#[tokio::test]
+async fn worker_keeps_its_rate_limit_and_stores_ticks() {
+    let cluster = with_topics(&["in"]).await;
+    produce(&cluster, "in", 3).await;
+    let line = "work in -q q --rate-limit 1/1h --periodic sweep=1s -- true";
+    let words = Vec::from_iter(line.split(' '));
+    let _worker = qute(&cluster, &words).spawn().unwrap();
+    until(&cluster, &DESCRIBE, |it| {
+        it["finished"] == 1
+            && it["ready"].as_u64() > Some(2)
+            && it["periodic"][0]["last_tick_ms"].is_u64()
+    })
+    .await;
+    let described = ok(&cluster, "queue describe q").await;
+    assert_has(described.text(), &["sweep", "every 1s; last tick"]);
+}

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use qute_client::group::PeriodicStatus;
-use qute_client::{Client, ClientConfig, ConsumedRecord, Periodic, Record, Schedule};
+use qute_client::group::{JobState, PeriodicStatus};
+use qute_client::{Client, ClientConfig, ConsumedRecord, Periodic, Record, RunPolicy, Schedule};
 use qute_env::random::rng;
 use qute_env::time::unix_ms;
 use qute_sim::world::net::CallFault;
@@ -13,6 +13,7 @@ use qute_sim::world::{Host, Process};
 use rand::RngExt as _;
 
 use crate::harness::*;
+use crate::recovery::set_feature_level_max;
 
 const YEAR_MS: i64 = 365 * 86_400_000;
 
@@ -178,6 +179,33 @@ fn yearly_tick_outlasts_its_record_and_doctor_names_a_job_that_has_stopped() -> 
         cluster.machines[0].host.step_clock(-YEAR_MS);
         status_when(&client, "the clock's error", |it| it.error.is_some()).await?;
         worker.kill();
+        cluster.stop().await
+    })
+}
+
+#[test]
+fn s25_level_4_refuses_a_periodic_job_and_stores_no_cause_of_a_parked_one() -> Result<()> {
+    scenario(async |world| {
+        set_feature_level_max("4");
+        let cluster = Cluster::start(&world, 1).await?;
+        cluster.create_topic("jobs", 1, 1).await?;
+        let refused = work(&cluster.bootstrap(), 1000).await;
+        let refused = refused.err().context("declared at level 4")?.to_string();
+        ensure!(refused.contains("feature level 5"), "{refused}");
+        ensure!(cluster.read("jobs", |it| it).await?.is_empty());
+
+        cluster.produce("jobs", "a\n").await?;
+        let client = cluster.client().await?;
+        let worker = client.consumer("jobs").queue("q").open().await?;
+        let policy = RunPolicy::default().attempts_max(1);
+        let reject = |_: ConsumedRecord| std::future::ready(Err::<(), _>(std::fmt::Error));
+        let ended = worker.run(policy, reject, std::future::pending()).await;
+        ensure!(ended.is_err());
+        let parked = client
+            .groups()
+            .list_jobs("q", Some(JobState::Parked), None, 9)
+            .await?;
+        ensure!(parked.len() == 1 && parked[0].cause.is_none(), "{parked:?}");
         cluster.stop().await
     })
 }
