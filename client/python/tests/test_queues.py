@@ -6,7 +6,7 @@ import runpy
 import pytest
 
 import qute_client
-from cluster import ROOT
+from cluster import ROOT, until
 from qute_client import JobsChanged
 
 
@@ -55,3 +55,14 @@ def test_the_manual_shows_the_output_of_its_program(qute_cluster, capsys, tmp_pa
     (tmp_path / "sample.py").write_text(program)
     runpy.run_path(tmp_path / "sample.py")
     assert capsys.readouterr().out == output
+
+
+def test_dead_letter_in_its_own_topic_is_warned_of(qute_cluster, caplog):
+    def reject_first(job):
+        if job.offset == 0:
+            raise qute_client.GiveUp("no")
+
+    with qute_cluster.client(create_topics=1) as client:
+        client.send("jobs")
+        qute_cluster.drain(client.consumer("jobs", queue="w"), reject_first, dead_letters="jobs")
+    until("the warning is logged", lambda: "choose another topic for dead letters" in caplog.text)

@@ -267,3 +267,26 @@ def test_flags_of_the_manual_exist(capsys):
         main(["--help"])
     flags = re.compile(r"--\w[\w-]+").findall
     assert set(flags(MANUAL)) <= set(flags(capsys.readouterr().out))
+
+
+def test_dead_letters_need_another_topic(capsys):
+    with pytest.raises(SystemExit, match="2"):
+        main(["shop:handle", "-t", "a", "-t", "b", "-q", "shop", "--dead-letters=b"])
+    assert "names a topic that is read" in capsys.readouterr().err
+
+
+def test_failed_start_is_logged_although_the_setup_disables_loggers(start, tmp_path):
+    (tmp_path / "ticks.py").write_text("1 / 0")
+    worker = start("--processes=1 --setup=shop:set_up --periodic=ticks:ALL")
+    assert worker.wait() == 1
+    assert re.search("Traceback.*the worker ends: cannot import ticks:ALL", worker.log(), re.DOTALL)
+
+
+@pytest.mark.parametrize("level", ["INFO", "CRITICAL"])
+def test_logger_with_its_own_handler_prints_once(start, tmp_path, level):
+    handlers = {"own": {"class": "logging.StreamHandler", "level": level}}
+    config = {"version": 1, "handlers": handlers, "loggers": {"qute_client": {"handlers": ["own"]}}}
+    (tmp_path / "logs.py").write_text(f"import logging.config\ndef set_up(): logging.config.dictConfig({config})")
+    worker = start("--processes=1 --setup=logs:set_up", "missing:handle")
+    assert worker.wait() == 2
+    assert worker.log().count("the worker ends") == 1

@@ -12,7 +12,7 @@ import sys
 from collections.abc import Sequence
 
 from .._errors import QuteError
-from ._application import Failed, logger, set_up
+from ._application import Failed, configure_logging, logger, set_up
 from ._options import parse
 from ._pool import run_pool
 from ._supervisor import supervise
@@ -34,6 +34,7 @@ def main(argv: Sequence[str] | None = None, prog: str | None = None) -> int:
         set_up(options)
         (supervise if options.threads else run_pool)(options)
     except (Failed, QuteError, OSError, TypeError, ValueError) as error:
+        configure_logging(options)
         logger.error("the worker ends: %s", error)
         return Failed.of(error).status
     except KeyboardInterrupt:

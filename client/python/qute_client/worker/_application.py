@@ -2,6 +2,7 @@
 
 import importlib
 import logging
+import sys
 from operator import attrgetter
 from typing import Any
 
@@ -35,6 +36,7 @@ def load(reference: str) -> Any:
     except Exception as error:
         if isinstance(error, ModuleNotFoundError) and f"{name}.".startswith(f"{error.name}."):
             raise Failed(f"cannot find {reference}: {error}", 2) from None
+        _enable_loggers()
         logger.exception("the import of %s has failed", name)
         raise Failed(f"cannot import {reference}: {error!r}") from None
     try:
@@ -49,13 +51,31 @@ def set_up(options: Options) -> None:
         try:
             function()
         except Exception as error:
+            _enable_loggers()
             logger.exception("the setup has failed")
             raise Failed(f"{options.setup} has raised {error!r}") from None
 
 
 def configure_logging(options: Options) -> None:
     """Call this after the application's imports, so that its own configuration wins."""
-    logging.basicConfig(level=options.log_level.upper(), format=LOG_FORMAT)
+    handler = logging.StreamHandler()
+    handler.addFilter(_is_unprinted)
+    logging.basicConfig(level=options.log_level.upper(), format=LOG_FORMAT, handlers=[handler])
+    _enable_loggers()
+
+
+def _is_unprinted(record: logging.LogRecord) -> bool:
+    """A logger below the root may write to standard error itself, as Django's does with `DEBUG`."""
+    source = logging.getLogger(record.name)
+    while source.parent:
+        for it in source.handlers:
+            if getattr(it, "stream", None) is sys.stderr and record.levelno >= it.level and it.filter(record):
+                return False
+        source = source.parent
+    return True
+
+
+def _enable_loggers() -> None:
     # By default, `dictConfig` disables all loggers that exist, and the application had no way to come first.
     for name, it in list(logging.root.manager.loggerDict.items()):
         if name.partition(".")[0] == "qute_client" and isinstance(it, logging.Logger):

@@ -35,6 +35,8 @@ def parse(argv: Sequence[str] | None, prog: str) -> Options:
         if len(options.topic) > 1:
             parser.error("several topics need --queue or --group")
         options.queue = options.topic[0]
+    if options.dead_letters in options.topic:
+        parser.error("--dead-letters names a topic that is read, so a bad job would return for ever")
     if options.threads and options.jobs_per_process:
         parser.error("--jobs-per-process cannot be combined with --threads")
     if not options.threads and not options.processes:

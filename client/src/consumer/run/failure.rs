@@ -31,6 +31,7 @@ impl Run {
             );
         };
         warn_of_letter(&delivery, attempts, &cause);
+        warn_of_loop(&delivery, self.policy.dead_letters.as_deref());
         let letter = Letter {
             record: to.topic.record(&delivery, &cause, attempts),
             producer: to.unchanged.clone(),
@@ -114,6 +115,7 @@ impl Run {
             return self.schedule.done(job, now);
         };
         warn_of_letter(delivery, attempts, &error);
+        warn_of_loop(delivery, self.policy.dead_letters.as_deref());
         let letter = Letter {
             record: to.topic.record(delivery, &error, attempts),
             producer: to.producer.clone(),
@@ -210,4 +212,12 @@ fn failed(record: &ConsumedRecord, error: HandlerError, attempts: u32) -> Error 
     failed
         .with_offset(record.offset)
         .with_record(record.clone())
+}
+
+/// It is no error, because a handler may treat its own dead letters differently.
+fn warn_of_loop(record: &ConsumedRecord, dead_letters: Option<&str>) {
+    let topic: &str = &record.topic;
+    if dead_letters == Some(topic) {
+        warn!(target: trace::GROUP, topic, "a dead letter goes to the topic that it came from, so it can return for ever: choose another topic for dead letters");
+    }
 }
