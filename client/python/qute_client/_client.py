@@ -147,7 +147,7 @@ class Client(BaseClient[Consumer]):
         return topic_of(finish(self._native.grow_topic(check_topic("name", name), count("partitions", partitions))))
 
     def delete_topic(self, name: str) -> None:
-        """Delete a topic with all its records, or raise `NotFound`."""
+        """Delete a topic with all its records, also unfinished jobs, or raise `NotFound`."""
         finish(self._native.delete_topic(check_topic("name", name)))
 
     def queue_status(self, queue: str) -> QueueStatus:

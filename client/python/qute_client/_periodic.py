@@ -1,5 +1,7 @@
 """The declaration of a periodic job. The Rust client keeps its schedule."""
 
+from datetime import tzinfo
+
 from . import _arguments as check
 from . import _native
 from ._arguments import Data, Duration, Headers, optional
@@ -16,7 +18,7 @@ class Periodic:
         topic: A topic that the worker reads. It, `value`, `json` and `headers` are as in `send`.
         every: Tick at each multiple of this interval since 1970 in UTC. It is a second at least.
         cron: Tick by this expression of five fields, such as "30 2 * * MON-FRI".
-        zone: The time zone of `cron`, such as "Europe/Paris". Default "UTC".
+        zone: The time zone of `cron`, such as "Europe/Paris" or its `ZoneInfo`. Default "UTC".
         catch_up: Up to this age, all missed ticks are stored. The latest one is stored at any age. Default 60 s.
     """
 
@@ -32,7 +34,7 @@ class Periodic:
         headers: Headers | None = None,
         every: Duration | None = None,
         cron: str | None = None,
-        zone: str | None = None,
+        zone: str | tzinfo | None = None,
         catch_up: Duration | None = None,
     ) -> None:
         if (every is None) == (cron is None):
@@ -44,7 +46,7 @@ class Periodic:
             "topic": _native.check_topic("topic", topic),
             "fields": fields_of(NewRecord(value, json=json, headers=headers)),
             **optional(check.seconds, every=every, catch_up=catch_up),
-            **optional(check.text, cron=cron, zone=zone),
+            **optional(check.text, cron=cron, zone=str(zone) if isinstance(zone, tzinfo) else zone),
         }
         _native.check_periodic(self._settings)
 

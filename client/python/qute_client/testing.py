@@ -146,7 +146,8 @@ class Cluster:
             finally:
                 consumer.stop()
 
-        with _limited(group, limit), ThreadPoolExecutor(1) as pool:
+        hint = "" if skip_delays else "; a queue's delays and back-offs take their real time without skip_delays=True"
+        with _limited(group, limit, hint), ThreadPoolExecutor(1) as pool:
             watching = pool.submit(watch)
             try:
                 yield
@@ -184,8 +185,8 @@ class Cluster:
 
 
 @contextmanager
-def _limited(group: str, timeout: float) -> Iterator[None]:
+def _limited(group: str, timeout: float, hint: str = "") -> Iterator[None]:
     try:
         yield
     except Expired:
-        raise Timeout(f"{group} has not finished its records within {timeout} s") from None
+        raise Timeout(f"{group} has not finished its records within {timeout} s{hint}") from None

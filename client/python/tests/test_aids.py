@@ -64,6 +64,6 @@ def test_an_assertion_can_stand_for_a_passing_failure(drain, attempts, limit):
 
 @pytest.mark.short("blocking")
 def test_a_timeout_names_the_handlers_exception(drain):
-    with pytest.raises(Timeout) as raised:
+    with pytest.raises(Timeout, match="skip_delays") as raised:
         drain(lambda _: 1 / 0, timeout=1)
     assert isinstance(raised.value.__cause__, ZeroDivisionError)

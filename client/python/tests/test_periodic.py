@@ -2,6 +2,7 @@
 
 import re
 import runpy
+from zoneinfo import ZoneInfo
 
 import pytest
 
@@ -42,3 +43,9 @@ def test_declarations_of_the_manual_are_taken(qute_cluster, tmp_path):
     qute_cluster.create_topic("jobs")
     with names["Client"]() as client, client.consumer("jobs", queue="shop", periodic=names["PERIODIC"]):
         assert [it.name for it in client.queue_status("shop").periodic] == ["report", "sweep"]
+
+
+def test_zone_can_be_a_zoneinfo(client, topic):
+    job = Periodic("report", topic, cron="@daily", zone=ZoneInfo("Asia/Tokyo"))
+    with client.consumer(topic, queue=topic, periodic=[job]):
+        assert client.queue_status(topic).periodic[0].schedule == "@daily in Asia/Tokyo"

@@ -151,7 +151,7 @@ class Client(BaseClient[Consumer], TimeSliced):
         )
 
     async def delete_topic(self, name: str) -> None:
-        """Delete a topic with all its records, or raise `NotFound`."""
+        """Delete a topic with all its records, also unfinished jobs, or raise `NotFound`."""
         await finish(self._native.delete_topic(check_topic("name", name)))
 
     async def queue_status(self, queue: str) -> QueueStatus:

@@ -6,6 +6,9 @@ use jiff::{Timestamp, ZonedDateTime};
 
 use crate::error::{Error, Result};
 
+/// The parser does not say which field it has refused.
+const RANGES: &str = "the fields are minute 0-59, hour 0-23, day 1-31, month 1-12 or JAN-DEC, and weekday 0-7 or SUN-SAT";
+
 #[derive(Debug, Clone)]
 pub(super) struct Cron {
     pattern: croner::Cron,
@@ -31,7 +34,7 @@ impl Cron {
             .fixed_time_rule(FixedTimeRule::NoWildcard);
         let pattern = parser.build().parse(&fields);
         let cron = Self {
-            pattern: pattern.map_err(|error| wrong(&format!("is wrong: {error}")))?,
+            pattern: pattern.map_err(|error| wrong(&format!("is wrong: {error} ({RANGES})")))?,
             zone: zone(zone_name)?,
             text: format!("{fields} in {zone_name}"),
         };
@@ -129,5 +132,7 @@ mod tests {
         }
         let error = Cron::new("@daily", "Europe/Pariss").unwrap_err();
         assert!(error.message().contains("Pariss"));
+        let error = Cron::new("0 24 * * *", "UTC").unwrap_err();
+        assert!(error.message().contains("hour 0-23"));
     }
 }
