@@ -222,10 +222,12 @@ fn candidates<'a>(
             voters.insert(new.id);
         }
     }
-    let candidates = registered.filter_map(|broker| {
+    let candidates = view.brokers.values().filter_map(|broker| {
         let condition = condition(broker);
         let rank = match (voters.contains(&broker.id), broker.drain == Drain::Replicas) {
-            (true, _) if condition.is_lost => VoterRank::LostVoter,
+            // A founder votes before it has registered, and keeps the vote until another broker can take it.
+            (true, _) if condition.is_lost || !broker.registered => VoterRank::LostVoter,
+            (false, _) if !broker.registered => return None,
             (true, true) => VoterRank::DrainedVoter,
             (true, false) if condition.is_alive => VoterRank::Voter,
             (true, false) => VoterRank::AbsentVoter,
@@ -417,6 +419,15 @@ mod tests {
         assert_eq!(example.voters(), [1, 3, 4]);
         example.condition(4).is_new = true;
         assert_eq!(example.voters(), [1, 2, 3], "nobody can take its place yet");
+    }
+
+    #[test]
+    fn founder_that_registers_late_keeps_its_vote() {
+        for (brokers, voters) in [(3, [1, 2, 3]), (4, [1, 3, 4])] {
+            let mut example = Example::new(brokers, 3);
+            example.broker(2).registered = false;
+            assert_eq!(example.voters(), voters);
+        }
     }
 
     #[test]
