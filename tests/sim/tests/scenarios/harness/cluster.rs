@@ -66,7 +66,7 @@ impl Cluster {
     ) -> Result<Output> {
         let words = [&["qute", "-b", bootstrap], words.as_ref()].concat();
         let line = words.join(" ");
-        let running = match words.contains(&"recreate") {
+        let running = match words.contains(&"recreate") || words.contains(&"queue") {
             true => qute_cli::run_line_captured(&line, tokio::sync::watch::channel(false).1),
             false => qute_cli::run_captured(qute_cli::args::Cli::read(words)?),
         };
