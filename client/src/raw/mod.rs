@@ -97,6 +97,16 @@ pub fn cluster_id(client: &Client) -> Option<ClusterId> {
     client.shared.routing.view().cluster_id
 }
 
+/// Like [`cluster_id`], but waits for it. A greeting is no substitute, because a broker that is starting names no cluster.
+///
+/// # Errors
+/// If no broker of a formed cluster answers in time.
+pub async fn await_cluster_id(client: &Client) -> Result<ClusterId> {
+    let deadline = env::deadline(client.config().call_timeout);
+    client.shared.routing.first_view(deadline).await?;
+    cluster_id(client).ok_or_else(|| Error::new(Code::Protocol, "the metadata name no cluster"))
+}
+
 /// The cluster's feature level as it was last heard; 0 from releases that do not know level 5.
 #[must_use]
 pub fn feature_level(client: &Client) -> u32 {

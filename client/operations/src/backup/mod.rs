@@ -218,10 +218,9 @@ async fn read_cluster(
     allows_unread: bool,
     notes: &mut Vec<Notice>,
 ) -> qute_client::Result<ClusterBackup> {
-    let info = client.cluster_info().await?;
-    let id = info
-        .cluster_id
-        .map_or_else(String::new, |id| id.to_string());
+    let id = qute_client::raw::await_cluster_id(client)
+        .await?
+        .to_string();
     let mut backup = ClusterBackup::new(id, now());
     let topics = client.list_topics().await?;
     let consent = Consent::of(client).await?;

@@ -329,15 +329,12 @@ async fn prepare<'a>(
     options.check()?;
     let selection = options.selection()?;
     let id = async |client: &Client| {
-        client
-            .greeting(None)
+        qute_client::raw::await_cluster_id(client)
             .await
-            .map(|it| it.cluster_id)
             .map_err(|error| failure(&error))
     };
     let (from, to) = (id(&source).await?, id(&destination).await?);
-    let to = to.ok_or_else(|| Error::failed("the destination has not formed a cluster yet"))?;
-    let is_same = from == Some(to);
+    let is_same = from == to;
     let is_own_copy = |name: &String| {
         options
             .topics
@@ -372,7 +369,7 @@ async fn prepare<'a>(
         .group
         .clone()
         .unwrap_or_else(|| format!("mirror-{}{to}", options.prefix));
-    let source_id = from.map_or_else(String::new, |it| it.to_string());
+    let source_id = from.to_string();
     Ok(Mirroring {
         options,
         observer,
@@ -406,4 +403,27 @@ async fn prepare<'a>(
         missed: Cell::new(0),
         has_had_partitions: Cell::new(false),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use qute_client::testing::fake::{Fake, TOPIC};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn state_topic_is_the_same_while_a_broker_is_starting() {
+        let fake = Fake::start(1, 1).await;
+        let client = fake.client().await;
+        let mut options = Options::new(vec![TOPIC.to_owned()]);
+        options.prefix = "copy.".to_owned();
+        let notices = |_: crate::observer::Notice| {};
+        let mut names = Vec::new();
+        for is_starting in [false, true] {
+            fake.state.lock().greets_without_cluster = is_starting;
+            let prepared = prepare(client.clone(), client.clone(), &options, &notices).await;
+            names.push(prepared.unwrap().state_topic.clone());
+        }
+        assert_eq!(names[0], names[1]);
+    }
 }

@@ -16,13 +16,10 @@ pub(super) async fn check(
     backup: &mut ClusterBackup,
     observer: &dyn Observer,
 ) -> Result<(), Error> {
-    let info = client
-        .cluster_info()
+    let present = qute_client::raw::await_cluster_id(client)
         .await
         .map_err(|error| failure(&error))?;
-    let is_same_cluster = info
-        .cluster_id
-        .is_some_and(|it| it.to_string() == backup.cluster_id);
+    let is_same_cluster = present.to_string() == backup.cluster_id;
     for (name, topic) in present_topics(client, observer).await? {
         let log = backup.logs.get(&name);
         let is_original = log.map_or(is_same_cluster, |it| it.topic_id == topic.id.to_string());

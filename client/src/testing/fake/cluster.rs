@@ -17,7 +17,10 @@ impl Cluster for Endpoint {
     ) -> Result<Response<v1::HelloResponse>, Status> {
         let state = self.fake.state.lock();
         Ok(Response::new(v1::HelloResponse {
-            cluster_id: state.cluster_id.to_wire(),
+            cluster_id: match state.greets_without_cluster {
+                true => Vec::new().into(),
+                false => state.cluster_id.to_wire(),
+            },
             broker_id: self.broker,
             limits: state.limits,
             ..Default::default()

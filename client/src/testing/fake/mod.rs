@@ -137,6 +137,8 @@ pub struct State {
     pub configs: HashMap<String, HashMap<String, String>>,
     /// The answer to the next alteration is lost.
     pub cut_alter: bool,
+    /// As a broker that is starting.
+    pub greets_without_cluster: bool,
     /// So many partitions more, which somebody else adds right after that.
     pub added_elsewhere: usize,
     /// What brokers that are cut off from the others believe.
@@ -226,6 +228,7 @@ impl Fake {
             cut_add: false,
             configs: HashMap::new(),
             cut_alter: false,
+            greets_without_cluster: false,
             added_elsewhere: 0,
             old_views: BTreeMap::new(),
             flip_bit_in_fetch: false,
