@@ -20,6 +20,7 @@ Who = TypeVar("Who")
 Figures = TypeVar("Figures")
 
 CLIENTS = {"blocking": "with_qute.py", "asyncio": "with_asyncio.py", "confluent-kafka": "with_confluent.py"}
+RATIOS = [("asyncio", "blocking"), ("blocking", "confluent-kafka")]
 VERBS = {
     "enqueue": "writing",
     "records": "reading by record",
@@ -87,9 +88,9 @@ def records(cluster: Cluster, options: argparse.Namespace) -> None:
         for verb in verbs:
             rates = [{client: it[client][verb]["records_per_s"] for client in CLIENTS} for it in rounds]
             medians = [f"{median(it[client] for it in rates):,.0f}" for client in CLIENTS]
-            ratio = median(it["blocking"] / it["confluent-kafka"] for it in rates)
-            rows.append([f"{size}, {VERBS[verb]}", *medians, f"{ratio:.2f}"])
-    head("records a second", *CLIENTS, "blocking to confluent-kafka")
+            ratios = [f"{median(it[one] / it[other] for it in rates):.2f}" for one, other in RATIOS]
+            rows.append([f"{size}, {VERBS[verb]}", *medians, *ratios])
+    head("records a second", *CLIENTS, *map(" to ".join, RATIOS))
     for cells in rows:
         row(*cells)
 

@@ -15,6 +15,7 @@ Each hears of it once. There is no lock, which a forked child could inherit.
 import asyncio
 import logging
 import os
+import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -29,6 +30,11 @@ from ._native import Call, Client
 
 # A caller can alternate between so many clients without a lookup for each record.
 ROUNDS_MAX = 4
+
+# The running task of a loop. Before Python 3.12, `current_task` takes four times as long as the lookup that it wraps.
+task_of: Callable[[asyncio.AbstractEventLoop | None], object] = (
+    asyncio.current_task if sys.version_info >= (3, 12) else vars(asyncio.tasks)["_current_tasks"].get
+)
 
 
 class Caller:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from asyncio import current_task
 from collections.abc import Iterable, Mapping
 from datetime import datetime
 from typing import TYPE_CHECKING
@@ -16,7 +15,7 @@ from .._outgoing import UNSET, NewRecord, extras, json_value
 from .._queues import JobFilter, Jobs, JobsChanged, JobState, QueueStatus
 from .._results import Topic, Written, topic_of
 from .._settings import topic_config
-from .._unflushed import latest
+from .._unflushed import latest, task_of
 from ._consumer import Consumer
 from ._wait import TimeSliced, finish
 
@@ -90,7 +89,7 @@ class Client(BaseClient[Consumer], TimeSliced):
         if json is not UNSET:
             value = json_value(value, json)
         caller = latest.get()
-        if self._callers.round not in caller.rounds or current_task(caller.loop) is not caller.owner():
+        if self._callers.round not in caller.rounds or task_of(caller.loop) is not caller.owner():
             self._callers.begin()
         rest = None
         if not (headers is None and partition is None and timestamp is None and delay is None and deliver_at is None):
