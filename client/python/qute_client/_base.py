@@ -1,5 +1,7 @@
 """What the blocking and the asyncio classes share: they check arguments and begin calls here, and then wait."""
 
+from __future__ import annotations
+
 import logging
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
