@@ -20,6 +20,8 @@ def line(record):
     return f"{record.partition}\t{record.offset}\t{record.key.decode()}\t{record.text()}"
 
 
+# With asyncio, each of the flights takes a run of the loop.
+@pytest.mark.timeout(600)
 @pytest.mark.short("blocking")
 def test_flights_go_to_and_from_rust_through_the_kill_of_a_leader(api, replicated_cluster):
     cluster, half = replicated_cluster, len(FLIGHTS) // 2
