@@ -218,6 +218,8 @@ async fn read_cluster(
     allows_unread: bool,
     notes: &mut Vec<Notice>,
 ) -> qute_client::Result<ClusterBackup> {
+    // A caller without the right to describe the cluster is refused before any warning.
+    client.cluster_info().await?;
     let id = qute_client::raw::await_cluster_id(client)
         .await?
         .to_string();
