@@ -21,6 +21,8 @@ NOT_RUN_HERE = {
     "PYTHON-JOBS#Django": "needs PyPI; tests/frameworks/run runs these blocks",
     "PYTHON-JOBS#FastAPI": "needs PyPI; tests/frameworks/run runs these blocks",
     "PYTHON-JOBS#Flask": "needs PyPI; tests/frameworks/run runs these blocks",
+    "PYTHON-JOBS#Periodic jobs": "needs the wheel; client/python/tests/test_periodic.py runs this block",
+    "PYTHON-JOBS#Status and control": "needs the wheel; client/python/tests/test_queues.py runs this block",
     "PYTHON-JOBS#The worker program": "needs the wheel; client/python/tests/test_worker.py runs this block",
     "RELIABILITY#Commands": "takes hours; .ci/soak",
     "SIMULATION#Simulation tests for your handlers": "cargo's commands: the example's own tests run both variants",
