@@ -12,7 +12,7 @@
 use std::future::poll_fn;
 use std::io;
 use std::sync::{Arc, Weak};
-use std::task::{Poll, Waker};
+use std::task::{Poll, Wake, Waker};
 use std::thread::JoinHandle;
 use std::time::Instant;
 
@@ -83,6 +83,16 @@ impl Wakeup {
             Some(until) => _ = tokio::time::timeout_at(until.into(), notified).await,
             None => notified.await,
         }
+    }
+}
+
+impl Wake for Wakeup {
+    fn wake(self: Arc<Self>) {
+        self.notify();
+    }
+
+    fn wake_by_ref(self: &Arc<Self>) {
+        self.notify();
     }
 }
 

@@ -90,6 +90,14 @@ impl Preallocation {
         self.inner.lock().quiet_flushes_left = QUIET_FLUSHES.get();
     }
 
+    /// Whether a flush batch that is alone in its pass would have no zeros, because of a recent busy pass. It counts as a quiet one.
+    pub(crate) fn is_suspended(&self) -> bool {
+        let mut inner = self.inner.lock();
+        let is_suspended = inner.quiet_flushes_left > 0;
+        inner.quiet_flushes_left = inner.quiet_flushes_left.saturating_sub(1);
+        is_suspended
+    }
+
     /// The flusher is about to write up to `end`. Returns how many of those bytes need new blocks,
     /// and whether the background thread should preallocate more.
     pub(crate) fn claim(&self, end: u64) -> (u64, bool) {

@@ -78,6 +78,62 @@ fn is_journaling(fs: &SimFs, log: &Log) -> bool {
 }
 
 #[test]
+fn lone_appends_use_the_journal_after_a_shared_pass_until_their_log_has_been_alone_for_long() {
+    let fs = SimFs::new(1);
+    let config = StoreConfig {
+        journal_segments_min: 2,
+        ..config(&fs)
+    };
+    let store = Store::open(config).unwrap();
+    let logs = [1, 2].map(|replica| store.create_log(key(replica), one_segment()).unwrap());
+    assert!(!is_journaling(&fs, &logs[0]));
+    wait_until("a shared pass", || {
+        let (sender, synced) = mpsc::channel();
+        for log in &logs {
+            let (entry, sender) = (batch(1, log.next_index(), vec![1; 8]), sender.clone());
+            log.enqueue(vec![entry], move |it| sender.send(it).unwrap())
+                .unwrap();
+        }
+        logs[0].flusher().wake();
+        synced.iter().take(2).for_each(Result::unwrap);
+        version(&fs) == b"2\n"
+    });
+    assert!(is_journaling(&fs, &logs[0]));
+    fill(&logs[0], 1, 64, 8);
+    assert!(!is_journaling(&fs, &logs[0]));
+    assert!(is_journaling(&fs, &logs[1]));
+
+    let written = logs.each_ref().map(|log| content(log));
+    let store = open(&fs.crash());
+    let found =
+        [1, 2].map(|replica| content(&store.open_log(key(replica), one_segment()).unwrap()));
+    assert_eq!(found, written);
+}
+
+#[test]
+fn journal_file_grows_in_few_steps_while_its_records_are_small() {
+    let fs = SimFs::new(1);
+    let config = StoreConfig {
+        journal_segments_min: 1,
+        preallocate: true,
+        ..config(&fs)
+    };
+    let store = Store::open(config).unwrap();
+    let log = store.create_log(key(1), one_segment()).unwrap();
+    let lengths = (0..200).map(|_| {
+        fill(&log, 1, 1, 200);
+        let file = fs.open(Path::new("/data/journal/1.log"));
+        file.unwrap().len().unwrap()
+    });
+    let lengths = std::collections::BTreeSet::from_iter(lengths);
+    assert!(lengths.len() <= 10, "{lengths:?}");
+    assert!(lengths.last() <= Some(&crate::format::journal::FILE_BYTES.get()));
+    let store = journaled(&fs.crash());
+    let reopened = store.open_log(key(1), one_segment()).unwrap();
+    assert_eq!(content(&reopened), content(&log));
+}
+
+#[test]
 fn journal_goes_on_after_any_operation_without_file_handle_or_space() {
     // At once, because each of them pauses.
     std::thread::scope(|scope| {

@@ -32,6 +32,7 @@ use super::sync_pool::SyncPool;
 use super::write_back::WriteBack;
 use super::write_buffers::WriteBuffers;
 use crate::error::Error;
+use crate::segment::preallocation::Preallocation;
 use crate::worker::{Next, Worker};
 
 /// Commit marks are written this often, unless other records take them along.
@@ -55,6 +56,9 @@ pub(crate) struct Flusher {
     journal: Journal,
     write_back: WriteBack,
     buffers: WriteBuffers,
+    /// Looked up once.
+    sync_seconds: metrics::Histogram,
+    syncs: metrics::Counter,
 }
 
 /// Lets every log do what it can, with one sync for all of them.
@@ -135,6 +139,8 @@ impl Flusher {
             journal,
             write_back: WriteBack::default(),
             buffers: WriteBuffers::default(),
+            sync_seconds: qute_metrics::broker::STORAGE_SYNC_SECONDS.with([]),
+            syncs: qute_metrics::broker::STORAGE_SYNCS.with([]),
         }
     }
 
@@ -231,15 +237,11 @@ impl Flusher {
             }
             self.progress.step();
         }
-        if self.journal.is_busy_pass(small.len()) {
-            for log in small.iter().filter_map(|slot| self.logs.get(slot)) {
-                log.core.preallocation.note_busy_pass();
-            }
-        }
-        let is_journaled = self.write_journal(&small, bytes).unwrap_or_else(|error| {
-            self.journal.write_failed(&error);
-            false
-        });
+        let is_journaled = self.prefers_journal(&small)
+            && self.write_journal(&small, bytes).unwrap_or_else(|error| {
+                self.journal.write_failed(&error);
+                false
+            });
         if is_journaled {
             (pass.journaled, pass.journaled_bytes) = (small, bytes);
         } else {
@@ -247,6 +249,18 @@ impl Flusher {
         }
         // A vote waits for the data of its own log only. After the loss of a broker, many logs vote while others write.
         self.write_records(&pass.ready, false, pass.is_closed);
+    }
+
+    /// Whether the small flush batches of these logs are synced more cheaply in the journal: they are many, or their segments have no
+    /// preallocated blocks, because they have been among many lately.
+    fn prefers_journal(&self, slots: &[u64]) -> bool {
+        let logs = slots.iter().filter_map(|slot| self.logs.get(slot));
+        let mut preallocations = logs.map(|log| &log.core.preallocation);
+        if self.journal.is_busy_pass(slots.len()) {
+            preallocations.for_each(Preallocation::note_busy_pass);
+            return true;
+        }
+        preallocations.any(Preallocation::is_suspended)
     }
 
     /// Writes the marks that have waited for the sync, and goes on with the next pass.
@@ -341,10 +355,8 @@ impl Flusher {
             }
         });
         pass.has_synced = true;
-        qute_metrics::broker::STORAGE_SYNC_SECONDS
-            .with([])
-            .record(monotonic() - started);
-        qute_metrics::broker::STORAGE_SYNCS.increment(pass.syncs);
+        self.sync_seconds.record(monotonic() - started);
+        self.syncs.increment(pass.syncs);
         for slot in &pass.journaled {
             if let Some(log) = self.logs.get_mut(slot).filter(|it| it.has_much_unwritten()) {
                 // Without space, it is tried again with the next frames, and before the journal is freed.
@@ -374,10 +386,10 @@ impl Flusher {
         true
     }
 
-    /// Writes the next frames of these logs into the journal, if that is quicker and it has space. Returns whether it did.
+    /// Writes the next frames of these logs into the journal, if it can take them. Returns whether it did.
     fn write_journal(&mut self, slots: &[u64], bytes: u64) -> Result<bool, Error> {
         if slots.is_empty()
-            || !self.journal.is_useful(slots.len(), bytes)
+            || !self.journal.can_take(slots.len(), bytes)
             || !self.journal.begin_record(slots.len(), bytes)?
         {
             return Ok(false);

@@ -27,7 +27,7 @@ const SPARE_LIFETIME: Threshold<Duration> = Threshold::new(
 const SPARES_MAX: Threshold<usize> = Threshold::new("log.spares_max", 4, &[1]);
 
 pub(crate) struct Jobs {
-    preallocates: bool,
+    pub(super) preallocates: bool,
     inner: Mutex<Inner>,
     pub wakeup: Arc<Wakeup>,
 }

@@ -50,6 +50,8 @@ pub(super) struct OpenLog {
     /// The last handle is gone. What cannot be written now is given up.
     is_closing: bool,
     pub is_closed: bool,
+    /// Looked up once.
+    counted_bytes: metrics::Counter,
 }
 
 /// Frames for the active segment, or for the one that they start.
@@ -88,6 +90,7 @@ impl OpenLog {
             pause: None,
             is_closing: false,
             is_closed: false,
+            counted_bytes: qute_metrics::broker::STORAGE_WRITTEN_BYTES.with([]),
         }
     }
 
@@ -242,7 +245,7 @@ impl OpenLog {
 
     fn end_next(&mut self) {
         let bytes = self.next.bytes();
-        qute_metrics::broker::STORAGE_WRITTEN_BYTES.increment(bytes);
+        self.counted_bytes.increment(bytes);
         self.written_bytes += bytes;
         self.next.frames.clear();
         self.next.is_in_journal = false;

@@ -80,19 +80,22 @@ pub(crate) struct Queue {
 struct Inner {
     ops: Vec<Op>,
     commits: BTreeMap<ReplicaKey, LogPosition>,
+    /// The flusher has been woken for `ops`.
+    is_notified: bool,
     is_closed: bool,
 }
 
 impl Queue {
     fn push(&self, op: Op) -> Result<(), Error> {
+        let is_append = matches!(op, Op::Log(_, LogOp::Append { .. }));
         let mut inner = self.inner.lock();
         if inner.is_closed {
             return Err(Error::Closed);
         }
         inner.ops.push(op);
-        let is_first = inner.ops.len() == 1;
+        let notifies = !is_append && !std::mem::replace(&mut inner.is_notified, true);
         drop(inner);
-        if is_first {
+        if notifies {
             self.wakeup.notify();
         }
         Ok(())
@@ -102,6 +105,7 @@ impl Queue {
         self.push(Op::Open(core, Box::new(writer)))
     }
 
+    /// For an append, the caller wakes the flusher.
     pub(crate) fn log(&self, core: &LogCore, op: LogOp) -> Result<(), Error> {
         self.push(Op::Log(core.slot, op))
     }
@@ -141,6 +145,7 @@ impl Queue {
     /// Takes all operations, and says whether the queue is closed.
     pub(super) fn take(&self) -> (Vec<Op>, bool) {
         let mut inner = self.inner.lock();
+        inner.is_notified = false;
         (std::mem::take(&mut inner.ops), inner.is_closed)
     }
 

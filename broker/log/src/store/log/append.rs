@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::task::Waker;
 
 use bytes::Bytes;
 
@@ -58,6 +59,27 @@ impl Log {
     /// appended and `done` is not called. [`Error::Invariant`] when a leader's entry has another
     /// base offset than it gets here: the replicas differ, so this one has failed.
     pub fn append(
+        &self,
+        entries: Vec<LogEntry>,
+        done: impl FnOnce(Result<(), Error>) + Send + 'static,
+    ) -> Result<(), Error> {
+        self.enqueue(entries, done)?;
+        self.queue.wakeup.notify();
+        Ok(())
+    }
+
+    /// Wakes the flusher, which all logs of the store share.
+    #[must_use]
+    pub fn flusher(&self) -> Waker {
+        Arc::clone(&self.queue.wakeup).into()
+    }
+
+    /// As [`append`](Self::append), but the caller has to wake the [`flusher`](Self::flusher). So the entries of many logs can
+    /// get into one fsync.
+    ///
+    /// # Errors
+    /// As [`append`](Self::append).
+    pub fn enqueue(
         &self,
         mut entries: Vec<LogEntry>,
         done: impl FnOnce(Result<(), Error>) + Send + 'static,

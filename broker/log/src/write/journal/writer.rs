@@ -36,6 +36,12 @@ pub(crate) const JOURNALED_BYTES_MAX: Threshold<u32> =
 /// The ballast doubles until a file has so many of its steps. Each step takes an fsync.
 const BALLAST_STEPS: u64 = 8;
 
+/// A record that makes its file grow is followed by as many zeros as the file has bytes, up to these. The fsyncs of the next records
+/// then allocate no blocks.
+static ZEROS: [u8; 128 << 10] = [0; 128 << 10];
+/// Larger records get none, because too few of them would use the blocks.
+const PREALLOCATING_RECORD_BYTES_MAX: usize = 16 << 10;
+
 /// Belongs to the flusher's thread.
 pub(crate) struct Journal {
     disk: Arc<Disk>,
@@ -59,6 +65,8 @@ pub(crate) struct Journal {
     has_dir: bool,
     /// Set from a temporary failure until the next record is synced.
     pause: Option<Pause>,
+    /// Looked up once.
+    syncs: metrics::Counter,
 }
 
 struct AddedBatch {
@@ -72,6 +80,8 @@ struct JournalFile {
     file: Arc<dyn File>,
     nonce: u64,
     pos: u64,
+    /// Blocks exist up to here.
+    len: u64,
     /// Its header on disk says that it is empty.
     is_emptied: bool,
     /// They have to be synced before the file is used again.
@@ -106,6 +116,7 @@ impl Journal {
             requests_write_back: false,
             has_dir: false,
             pause: None,
+            syncs: qute_metrics::broker::STORAGE_JOURNAL_SYNCS.with([]),
         }
     }
 
@@ -121,10 +132,9 @@ impl Journal {
         segments >= self.segments_min
     }
 
-    /// Whether to write so many bytes of so many segments into the journal.
-    pub(crate) fn is_useful(&self, segments: usize, bytes: u64) -> bool {
-        self.is_busy_pass(segments)
-            && fits_record(segments, bytes)
+    /// Whether so many bytes of so many segments can be written into the journal now.
+    pub(crate) fn can_take(&self, segments: usize, bytes: u64) -> bool {
+        fits_record(segments, bytes)
             && !self.is_kept()
             && self.pause.is_none_or(|pause| pause.until <= monotonic())
     }
@@ -226,13 +236,24 @@ impl Journal {
     }
 
     pub(crate) fn write_record(&mut self) -> Result<(), Error> {
-        let current = self.current.as_ref().ok_or(Error::Closed)?;
+        let current = self.current.as_mut().ok_or(Error::Closed)?;
         seal_record(&mut self.record, current.nonce, self.sequence + 1)
             .at("write", &current.path)?;
-        let written = current
-            .file
-            .write_all_at(&mut [IoSlice::new(&self.record)], current.pos);
-        written.at("write", &current.path)
+        let end = current.pos + self.record.len() as u64;
+        let preallocates = self.jobs.preallocates
+            && end > current.len
+            && self.record.len() <= PREALLOCATING_RECORD_BYTES_MAX
+            && self.disk.space.is_ample(FILE_BYTES.get());
+        let zeros = if preallocates {
+            current.zeros_behind(end)
+        } else {
+            &[]
+        };
+        let mut slices = [IoSlice::new(&self.record), IoSlice::new(zeros)];
+        let written = current.file.write_all_at(&mut slices, current.pos);
+        written.at("write", &current.path)?;
+        current.len = current.len.max(end + zeros.len() as u64);
+        Ok(())
     }
 
     /// Syncs the record. Returns its flush batches, in the order in which they were added.
@@ -240,7 +261,7 @@ impl Journal {
         let current = self.current.as_mut().ok_or(Error::Closed)?;
         let record = Bytes::from(std::mem::take(&mut self.record));
         current.file.sync_data().at("sync", &current.path)?;
-        qute_metrics::broker::STORAGE_JOURNAL_SYNCS.increment(1);
+        self.syncs.increment(1);
         // Only now: the next record takes the place and the sequence of one that could not be written.
         current.pos += record.len() as u64;
         self.sequence += 1;
@@ -313,7 +334,8 @@ impl Journal {
             None if !self.disk.space.is_ample(FILE_BYTES.get()) => return Ok(false),
             None => self.create()?,
         };
-        let next = JournalFile::begin(path, file, self.sequence + 1)?;
+        let len = self.previous.as_ref().map_or(0, |free| free.len);
+        let next = JournalFile::begin(path, file, len, self.sequence + 1)?;
         self.previous = self.current.replace(next);
         if let Some(previous) = &self.previous {
             self.is_previous_free = false;
@@ -395,7 +417,7 @@ fn blocks_for(bytes: u64, segments: usize) -> u64 {
 
 impl JournalFile {
     /// The file is new or emptied. The header is synced with the first record.
-    fn begin(path: PathBuf, file: Arc<dyn File>, sequence: u64) -> Result<Self, Error> {
+    fn begin(path: PathBuf, file: Arc<dyn File>, len: u64, sequence: u64) -> Result<Self, Error> {
         let header = FileHeader::new(sequence);
         file.write_all_at(&mut [IoSlice::new(&header.encode())], 0)
             .at("write", &path)?;
@@ -404,9 +426,19 @@ impl JournalFile {
             file,
             nonce: header.nonce,
             pos: FILE_HEADER as u64,
+            len,
             is_emptied: false,
             segments: Arc::default(),
         })
+    }
+
+    /// The zeros behind a record that ends at `end`. The first one has none, because a replay tells a file that was never synced by
+    /// its length.
+    fn zeros_behind(&self, end: u64) -> &'static [u8] {
+        let has_records = self.pos > FILE_HEADER as u64;
+        let bytes = end.min(FILE_BYTES.get().saturating_sub(end)) * u64::from(has_records);
+        let wanted = usize::try_from(bytes).ok();
+        wanted.and_then(|it| ZEROS.get(..it)).unwrap_or(&ZEROS)
     }
 
     /// The space that its replay can need. Frames that are written back count too: a power cut frees their blocks.
