@@ -25,6 +25,7 @@
 //! so the broker answers what it already has with the original offset (S11, S12).
 
 mod accept;
+mod answer_times;
 mod buffer;
 pub(crate) mod conditional;
 mod config;

@@ -14,7 +14,6 @@
 
 mod answers;
 
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,6 +28,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::accept::Inner;
+use super::answer_times::AnswerTimes;
 use super::queue::{Body, PartitionQueue, ProducerBatch};
 use super::stream::{Permit, ProduceEvent, ProduceStream};
 use super::streams::StreamChoice;
@@ -46,10 +46,6 @@ const SILENCE_MAX: Duration = Duration::from_secs(1);
 const COMPRESSED_INLINE_BYTES: Threshold<usize> =
     Threshold::new("client.compressed_inline_bytes", 16 * 1024, &[256]);
 
-/// While a batch has no answer, one that is not full waits for more records, for half of the time that answers take, within
-/// these limits. Small batches would keep all brokers so busy that each of them took longer.
-const IN_FLIGHT_LINGER: RangeInclusive<Duration> =
-    Duration::from_millis(1)..=Duration::from_millis(50);
 /// A batch waits no longer for its turn at a busy broker. After 900 ms without a write, a leader first has to confirm itself.
 const TURN_WAIT_MAX: Duration = Duration::from_millis(800);
 
@@ -68,8 +64,7 @@ pub(super) struct PartitionWriter {
     compressing: Option<Compressing>,
     window: SendWindow<ProducerBatch>,
     route: Route<Arc<ProduceStream>>,
-    /// How long answers take, on average over the last ones.
-    answer_time: Duration,
+    answer_times: AnswerTimes,
     /// How long the open batch waits at least for more records.
     linger_min: Duration,
     out_of_order: u32,
@@ -114,7 +109,7 @@ impl PartitionWriter {
             codec: producer.config.compression,
             compressing: None,
             window: SendWindow::new(producer.config.in_flight_max),
-            answer_time: Duration::ZERO,
+            answer_times: AnswerTimes::default(),
             linger_min: Duration::ZERO,
             out_of_order: 0,
             asked: false,
@@ -245,7 +240,7 @@ impl PartitionWriter {
                 TURN_WAIT_MAX.min(self.delivery_timeout / 4)
             }
             _ if self.window.is_empty() => Duration::ZERO,
-            _ => (self.answer_time / 2).clamp(*IN_FLIGHT_LINGER.start(), *IN_FLIGHT_LINGER.end()),
+            _ => self.answer_times.linger(),
         }
     }
 
@@ -317,6 +312,7 @@ impl PartitionWriter {
                 self.heard();
                 self.asked = false;
                 self.queue.end_turn_wait();
+                self.answer_times = AnswerTimes::default();
                 self.route.open(stream, leader);
             }
             NextRoute::Wait { until, why } => {

@@ -38,11 +38,9 @@ impl PartitionWriter {
                 if let Some(batch) = self.window.acknowledge(key) {
                     self.route.succeeded(self.shared.connections.budget());
                     self.out_of_order = 0;
-                    let answer_time = batch.answer_time().unwrap_or_default();
-                    self.answer_time = match self.answer_time {
-                        Duration::ZERO => answer_time,
-                        average => (average * 3 + answer_time) / 4,
-                    };
+                    if let Some(took) = batch.answer_time() {
+                        self.answer_times.note(took);
+                    }
                     if is_stale
                         && self
                             .newest()
