@@ -203,12 +203,15 @@ fn main() -> ExitCode {
 }
 
 /// Leaves one core to the flusher and the kernel, unless `TOKIO_WORKER_THREADS` is set. With as many workers as cores, each record
-/// wakes workers that find nothing to do, and they displace the flusher.
+/// wakes workers that find nothing to do, and they displace the flusher. A single worker has the scheduler for one thread, which
+/// costs less.
 fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     if std::env::var_os("TOKIO_WORKER_THREADS").is_none() {
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        builder.worker_threads(cores.max(2) - 1);
+        match std::thread::available_parallelism().map_or(1, usize::from) {
+            ..=2 => builder = tokio::runtime::Builder::new_current_thread(),
+            cores => _ = builder.worker_threads(cores - 1),
+        }
     }
     builder.enable_all().build()
 }
