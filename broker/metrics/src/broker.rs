@@ -59,6 +59,12 @@ declare! {
         PARTITION_PREALLOCATED_BYTES: Sampled Gauge = "qute_partition_preallocated_bytes" [topic, partition];
         /// log entries from leaders that did not match their checksum: refused, and sent again; should be 0
         RAFT_CORRUPT_ENTRIES: Counter Counter = "qute_raft_corrupt_entries_total";
+        /// messages on the streams between brokers, without those that only show that this broker is alive
+        RAFT_PEER_MESSAGES: Counter Counter = "qute_raft_peer_messages_sent_total";
+        /// requests and answers in those messages
+        RAFT_PEER_FRAMES: Counter Counter = "qute_raft_peer_frames_sent_total";
+        /// polls of the tasks of partitions: Raft, replication, applying and the append queue
+        RAFT_TASK_POLLS: Counter Counter = "qute_raft_task_polls_total";
     }
     "Calls and connections" {
         /// how long a gRPC call took. `Log/Produce`: each batch, from its arrival to its result. `Log/Fetch`: each read of the

@@ -154,7 +154,10 @@ pub(crate) fn append_request_from_wire(
 /// How a follower has handled an append. The leader knows which entries that refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AppendOutcome {
-    Success,
+    Success {
+        /// Nothing on the follower waits for the commit.
+        commit_may_wait: bool,
+    },
     PartialSuccess(Option<LogId>),
     Conflict,
     HigherVote(Vote),
@@ -162,9 +165,9 @@ pub(crate) enum AppendOutcome {
 
 impl AppendOutcome {
     /// openraft takes an append whole or not at all.
-    pub(crate) fn of(result: &AppendResult<TypeConfig>) -> Self {
+    pub(crate) fn of(result: &AppendResult<TypeConfig>, commit_may_wait: bool) -> Self {
         match result {
-            Ok(_) => Self::Success,
+            Ok(_) => Self::Success { commit_may_wait },
             Err(AppendError::Conflict { .. }) => Self::Conflict,
             Err(AppendError::HigherVote(vote)) => Self::HigherVote(*vote),
         }
@@ -185,8 +188,9 @@ pub(crate) fn append_answer_to_wire(answer: &AppendAnswer) -> internal::AppendRe
     let mut wire = internal::AppendResponse::default();
     match answer {
         AppendAnswer::Refused(reason) => wire.refused.clone_from(reason),
-        AppendAnswer::Handled(AppendOutcome::Success) => {
+        AppendAnswer::Handled(AppendOutcome::Success { commit_may_wait }) => {
             wire.set_outcome(Outcome::Success);
+            wire.commit_may_wait = *commit_may_wait;
         }
         AppendAnswer::Handled(AppendOutcome::PartialSuccess(upto)) => {
             wire.set_outcome(Outcome::PartialSuccess);
@@ -210,7 +214,9 @@ pub(crate) fn append_answer_from_wire(bytes: Bytes) -> Result<AppendAnswer, Deco
         return Ok(AppendAnswer::Refused(wire.refused));
     }
     let response = match wire.outcome() {
-        Outcome::Success => AppendOutcome::Success,
+        Outcome::Success => AppendOutcome::Success {
+            commit_may_wait: wire.commit_may_wait,
+        },
         Outcome::PartialSuccess => AppendOutcome::PartialSuccess(wire.log_id.map(log_id_from_wire)),
         Outcome::Conflict => AppendOutcome::Conflict,
         Outcome::HigherVote => AppendOutcome::HigherVote(vote_from_wire(wire.vote)?),

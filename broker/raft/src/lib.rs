@@ -61,4 +61,6 @@ pub use storage::{
     AppliedMark, GroupSpec, LogUse, OpenError, RestoreError, StateMachine, UnknownCommand,
     recovered_tail,
 };
-pub use types::{Admission, Applied, GroupId, MEMBERS_MAX, ReplicaNode, tell};
+pub use types::{
+    Admission, Applied, GroupId, JoinError, JoinHandle, MEMBERS_MAX, ReplicaNode, tell,
+};

@@ -93,7 +93,7 @@ async fn serve_connection(
     let mut connection = pin!(connection);
     let ended = tokio::select! {
         ended = &mut connection => ended,
-        () = closing.cancelled() => {
+        () = qute_env::seldom(closing.cancelled()) => {
             connection.as_mut().graceful_shutdown();
             connection.await
         }

@@ -108,7 +108,7 @@ impl Connection {
             socket,
             received: io::Cursor::new(received),
             // It stays ready for every later read and write.
-            closed: Box::pin(futures::future::maybe_done(closed)),
+            closed: Box::pin(qute_env::seldom(futures::future::maybe_done(closed))),
             info: ConnectionInfo {
                 caller,
                 login: Arc::default(),

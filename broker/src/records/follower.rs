@@ -23,7 +23,7 @@ use super::replica::{Chunk, Replica};
 use qute_raft::Refused;
 
 impl Replica {
-    /// Whether this replica can serve as a follower now.
+    /// Whether this replica can serve as a follower now. The caller counts as a reader, for which commits do not wait.
     ///
     /// # Errors
     /// [`Refused::NotLeader`] if it leads (as a follower it serves nobody then);
@@ -35,6 +35,7 @@ impl Replica {
         if self.leadership().is_local {
             return Err(Refused::NotLeader(None).into());
         }
+        self.group().note_reader();
         if self.group().hears_leader() {
             Ok(())
         } else {

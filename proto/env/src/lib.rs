@@ -33,10 +33,12 @@ pub mod facts;
 pub mod net;
 pub mod random;
 pub mod rate;
+mod seldom;
 pub mod simulation;
 pub mod task;
 mod threshold;
 pub mod time;
 
+pub use seldom::{Seldom, seldom};
 pub use simulation::reached;
 pub use threshold::Threshold;

@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use std::panic::Location;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::SystemTime;
 
@@ -17,6 +18,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 thread_local! {
     static CURRENT: RefCell<Option<Arc<dyn Process>>> = const { RefCell::new(None) };
 }
+
+/// Whether any thread has ever entered a process. Production asks often, and this is cheaper than the thread's local.
+static IS_USED: AtomicBool = AtomicBool::new(false);
 
 /// What a simulated system call returns that takes time.
 pub type Pending<T> = Pin<Box<dyn Future<Output = T> + Send>>;
@@ -95,17 +99,20 @@ pub fn enter<T>(process: Arc<dyn Process>, work: impl FnOnce() -> T) -> T {
             CURRENT.set(self.0.take());
         }
     }
+    IS_USED.store(true, Ordering::Relaxed);
     let _leave = Leave(CURRENT.replace(Some(process)));
     work()
 }
 
 /// Whether the caller runs in a simulated process, where it must neither start a thread nor wait for one.
 #[must_use]
+#[inline]
 pub fn is_active() -> bool {
     with(|_| ()).is_some()
 }
 
 /// Marks a rare path. Simulations count how often each one is taken; elsewhere this does nothing.
+#[inline]
 pub fn reached(path: &'static str) {
     with(|process| process.reached(path));
 }
@@ -123,7 +130,17 @@ pub(crate) fn current() -> Option<Arc<dyn Process>> {
 }
 
 /// `None` outside of a simulation, and so also in the destructors of a thread's locals.
+#[inline]
 pub(crate) fn with<T>(call: impl FnOnce(&Arc<dyn Process>) -> T) -> Option<T> {
+    if IS_USED.load(Ordering::Relaxed) {
+        with_current(call)
+    } else {
+        None
+    }
+}
+
+#[cold]
+fn with_current<T>(call: impl FnOnce(&Arc<dyn Process>) -> T) -> Option<T> {
     let called = CURRENT.try_with(|current| current.borrow().as_ref().map(call));
     called.ok().flatten()
 }

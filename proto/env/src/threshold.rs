@@ -31,6 +31,7 @@ impl<T: Copy> Threshold<T> {
     }
 
     /// The value in the current process.
+    #[inline]
     pub fn get(&self) -> T {
         let chosen = simulation::with(|process| process.threshold(self.name, self.small.len()));
         let small = chosen.flatten().and_then(|index| self.small.get(index));

@@ -253,6 +253,9 @@ pub struct AppendResponse {
     /// Space or back-pressure: retry later (S4).
     #[prost(string, tag = "4")]
     pub refused: ::prost::alloc::string::String,
+    /// With SUCCESS: nothing on the follower waits for the commit, so the leader may tell it later.
+    #[prost(bool, tag = "5")]
+    pub commit_may_wait: bool,
 }
 /// Nested message and enum types in `AppendResponse`.
 pub mod append_response {
@@ -677,6 +680,8 @@ pub enum FrameKind {
     /// Asks any replica of the group for a committed entry (S35). Payloads: `LogId`, `CommittedEntry`.
     CommittedEntryRequest = 22,
     CommittedEntryResponse = 23,
+    /// The sender's replica has a new reader, and asks its leader what is committed. No payload; a heartbeat is the response.
+    CommitWanted = 24,
 }
 impl FrameKind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -709,6 +714,7 @@ impl FrameKind {
             Self::AgeResponse => "FRAME_KIND_AGE_RESPONSE",
             Self::CommittedEntryRequest => "FRAME_KIND_COMMITTED_ENTRY_REQUEST",
             Self::CommittedEntryResponse => "FRAME_KIND_COMMITTED_ENTRY_RESPONSE",
+            Self::CommitWanted => "FRAME_KIND_COMMIT_WANTED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -738,6 +744,7 @@ impl FrameKind {
             "FRAME_KIND_AGE_RESPONSE" => Some(Self::AgeResponse),
             "FRAME_KIND_COMMITTED_ENTRY_REQUEST" => Some(Self::CommittedEntryRequest),
             "FRAME_KIND_COMMITTED_ENTRY_RESPONSE" => Some(Self::CommittedEntryResponse),
+            "FRAME_KIND_COMMIT_WANTED" => Some(Self::CommitWanted),
             _ => None,
         }
     }

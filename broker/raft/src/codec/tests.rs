@@ -204,7 +204,8 @@ fn append_request_with_too_many_entries_is_refused() {
 #[test]
 fn append_answers_that_travel_arrive_unchanged() {
     let answers = [
-        AppendAnswer::Handled(AppendOutcome::Success),
+        AppendAnswer::Handled(AppendOutcome::of(&Ok(None), false)),
+        AppendAnswer::Handled(AppendOutcome::of(&Ok(None), true)),
         AppendAnswer::Handled(AppendOutcome::PartialSuccess(None)),
         AppendAnswer::Handled(AppendOutcome::PartialSuccess(Some(log_id(3, 4)))),
         AppendAnswer::Handled(AppendOutcome::Conflict),

@@ -112,11 +112,12 @@ impl Dispatcher {
         let content = match kind {
             FrameKind::AppendRequest => match read_append(&open.handle, from, frame.append) {
                 Err(error) => return refuse(reply, &error),
-                Ok(request) if frame.in_order || !request.entries.is_empty() => {
-                    open.inbound.push(request, prev_checksum, reply);
+                Ok((request, commit_may_wait)) if frame.in_order || !request.entries.is_empty() => {
+                    open.inbound
+                        .push(request, prev_checksum, commit_may_wait, reply);
                     return None;
                 }
-                Ok(request) => RequestContent::Heartbeat(request),
+                Ok((request, _)) => RequestContent::Heartbeat(request),
             },
             FrameKind::VoteRequest => RequestContent::Vote(frame.payload),
             FrameKind::PreVoteRequest => RequestContent::PreVote(frame.payload),
@@ -125,6 +126,7 @@ impl Dispatcher {
             FrameKind::ReadEntriesRequest => RequestContent::ReadEntries(frame.payload),
             FrameKind::CommittedEntryRequest => RequestContent::CommittedEntry(frame.payload),
             FrameKind::OwnReplicaRequest => RequestContent::OwnReplica(from, frame.payload),
+            FrameKind::CommitWanted => RequestContent::CommitWanted,
             _ => return refuse(reply, &"not a request"),
         };
         let Some(permit) = self.handling.begin(id, kind) else {
@@ -205,11 +207,12 @@ fn refuse(reply: Reply, reason: &dyn std::fmt::Display) -> Option<PeerRequest> {
     None
 }
 
+/// Also returns whether the next commit may wait.
 fn read_append(
     replica: &RaftReplica,
     from: BrokerId,
     wire: Option<AppendRequest>,
-) -> Result<AppendEntriesRequest<TypeConfig>, String> {
+) -> Result<(AppendEntriesRequest<TypeConfig>, bool), String> {
     let append = wire.ok_or(DecodeError::Missing("append"));
     let append = append.and_then(codec::append_request_from_wire);
     if let Err(error @ DecodeError::Corrupt { .. }) = &append {
@@ -219,9 +222,9 @@ fn read_append(
             "a log entry changed on its way here: the leader sends it again"
         );
     }
-    let request = append.map_err(|error| error.to_string())?;
-    replica.check_append(&request)?;
-    Ok(request)
+    let mut request = append.map_err(|error| error.to_string())?;
+    let commit_may_wait = replica.check_append(&mut request)?;
+    Ok((request, commit_may_wait))
 }
 
 /// A request that is handled in a task.

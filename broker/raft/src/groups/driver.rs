@@ -97,6 +97,7 @@ pub(super) async fn run(table: Weak<Table>, peers: Peers, elections: Arc<Electio
         }
         if is_pass && passes.is_multiple_of(PASSES_PER_LOOK) {
             for led in replicas.iter().filter(|replica| replica.is_leader()) {
+                led.report_sync();
                 led.check_progress();
                 led.check_quorum(&driver.alive);
             }

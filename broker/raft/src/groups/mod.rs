@@ -31,7 +31,7 @@ use crate::recovery::{AgeStore, KnownReplicas, Surveys, lost_brokers};
 use crate::repair::{RepairError, Repairer};
 use crate::replica::{BuiltReplica, OpenReplica, RaftReplica, ask_for_replica};
 use crate::storage::{GroupSpec, OpenError, StateMachine};
-use crate::types::GroupId;
+use crate::types::{GroupId, Shards};
 
 struct Inner {
     store: Store,
@@ -40,6 +40,7 @@ struct Inner {
     ages: Arc<AgeStore>,
     table: Arc<Table>,
     elections: Arc<Elections>,
+    shards: Shards,
 }
 
 /// The replicas that are open on this broker. Cheap to clone; all clones are the same.
@@ -60,6 +61,7 @@ impl RaftGroups {
             peers: peers.clone(),
             table: Arc::default(),
             elections: Arc::default(),
+            shards: Shards::new(),
         });
         peers.spawn(driver::run(
             Arc::downgrade(&inner.table),
@@ -113,10 +115,11 @@ impl RaftGroups {
             peers,
             surveys,
             elections,
+            shards,
             ..
         } = &*self.inner;
         Box::pin(BuiltReplica::new(
-            store, peers, surveys, elections, spec, state,
+            store, peers, surveys, elections, shards, spec, state,
         ))
     }
 

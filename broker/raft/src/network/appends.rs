@@ -7,9 +7,7 @@
 //! - when its input ends, its output ends once all answers are in;
 //! - after an answer that is not a plain success it ends.
 //!
-//! After each commit, openraft hands over an append without entries that tells the follower. Where records are written all the time,
-//! the next entries follow at once and tell it, too, so such an append waits for them for a moment. Otherwise, it would be half of
-//! all messages. On a busy connection it waits longer, because each group then gets its next entries later.
+//! An append that only tells the follower what is committed waits for entries that do it, too ([`super::commit_delay`]).
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -23,11 +21,12 @@ use openraft::RPCTypes;
 use openraft::entry::RaftEntry;
 use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use prost::Message as _;
-use qute_env::Threshold;
+use qute_env::{Threshold, seldom};
 use qute_proto::internal::PeerFrame;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::client::{ReplicaClient, RpcError, check_term, malformed, refused};
+use super::commit_delay::CommitDelay;
 use crate::codec::{self, AppendAnswer, AppendOutcome};
 use crate::peer::{PeerConnection, PendingAnswer, RequestError, Traffic, Urgency};
 use crate::storage::checksum_of;
@@ -35,15 +34,6 @@ use crate::types::{DecodeError, LogId, TypeConfig, Vote};
 
 /// A follower that has not answered an append for this long has lost it.
 const APPEND_DEADLINE: Duration = Duration::from_secs(5);
-
-/// For so long, an append that only tells the follower what is committed waits for entries that do it, too.
-const COMMIT_DELAY: Duration = Duration::from_millis(2);
-
-/// A connection with so many unanswered requests is busy.
-const BUSY_REQUESTS: Threshold<usize> = Threshold::new("raft.busy_requests", 16, &[1]);
-/// On a busy connection, a commit waits so many times as long as the last answer took, but no longer than this.
-const BUSY_COMMIT_FACTOR: u32 = 16;
-const BUSY_COMMIT_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// Unanswered appends of one group, so that one group does not fill the connection.
 const IN_FLIGHT_MAX: Threshold<usize> = Threshold::new("raft.appends_in_flight_max", 64, &[4, 16]);
@@ -62,19 +52,20 @@ pub(super) fn append_stream<S>(
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
 {
-    let stopped = client.network.stopped.clone().cancelled_owned();
+    let stopped = seldom(client.network.stopped.clone().cancelled_owned());
+    let connection = client.connection(client.appends);
     let session = Session {
         answer_wait: match client.appends {
             // A busy follower answers late, and repeats would keep it busy.
             Traffic::Control => heartbeat_wait * 2_u32.pow(client.timeouts.min(2)),
             Traffic::Data => APPEND_DEADLINE,
         },
-        connection: client.connection(client.appends),
+        commit_delay: CommitDelay::new(connection.created_at),
+        connection,
         client,
         input: Some(input),
         sent: None,
         commit: None,
-        commit_delay: COMMIT_DELAY,
         timer: None,
         in_flight: VecDeque::new(),
         bytes: 0,
@@ -86,14 +77,6 @@ where
         Some((answer, session))
     })
     .take_until(stopped)
-}
-
-/// How long the next commit waits, by an append that has just been answered and was sent `behind` so many requests.
-fn commit_delay(behind: usize, sent_at: Instant) -> Duration {
-    match behind >= BUSY_REQUESTS.get() {
-        true => (sent_at.elapsed() * BUSY_COMMIT_FACTOR).clamp(COMMIT_DELAY, BUSY_COMMIT_DELAY_MAX),
-        false => COMMIT_DELAY,
-    }
 }
 
 /// An append on its way.
@@ -115,10 +98,10 @@ struct Session<'s, S> {
     input: Option<S>,
     /// The last entry that was sent.
     sent: Option<LogId>,
-    /// An append without entries, and until when it waits for one with entries.
+    /// An append without entries, and since when it waits for one with entries.
     commit: Option<(AppendEntriesRequest<TypeConfig>, Instant)>,
-    commit_delay: Duration,
-    /// For the commit and for the oldest answer. It is kept, because moving it to a later time costs next to nothing.
+    commit_delay: CommitDelay,
+    /// For the commit and for the oldest answer. It is kept, and may end early: setting it for each append would cost more.
     timer: Option<Pin<Box<Sleep>>>,
     in_flight: VecDeque<InFlight>,
     bytes: usize,
@@ -165,9 +148,8 @@ where
                     return Some(answer);
                 }
                 StreamStep::Input(Some(request)) if self.only_commits(&request) => {
-                    let due = self.commit.take().map(|(_, due)| due);
-                    let due = due.unwrap_or_else(|| Instant::now() + self.commit_delay);
-                    self.commit = Some((request, due));
+                    let since = self.commit.take().map(|(_, since)| since);
+                    self.commit = Some((request, since.unwrap_or_else(Instant::now)));
                     None
                 }
                 StreamStep::Input(Some(request)) => {
@@ -221,15 +203,21 @@ where
             return Poll::Ready(None);
         }
         let commit_due = self.commit.as_ref().filter(|_| has_room);
-        let commit_due = commit_due.map(|(_, due)| *due);
+        let wanted = &self.client.network.commit_wanted;
+        let commit_due = commit_due.map(|(_, since)| self.commit_delay.due(*since, wanted));
         let Some(due) = answer_due.into_iter().chain(commit_due).min() else {
             return Poll::Pending;
         };
         let timer = self.timer.get_or_insert_with(|| Box::pin(sleep_until(due)));
-        if timer.deadline() != due {
+        if due < timer.deadline() {
             timer.as_mut().reset(due);
         }
-        timer.as_mut().poll(context).map(|()| {
+        let mut polled = timer.as_mut().poll(context);
+        if polled.is_ready() && due != timer.deadline() {
+            timer.as_mut().reset(due);
+            polled = timer.as_mut().poll(context);
+        }
+        polled.map(|()| {
             Some(match answer_due == Some(due) {
                 true => StreamStep::Answer(Err(RequestError::Timeout)),
                 false => StreamStep::CommitDue,
@@ -281,7 +269,6 @@ where
             return Err(self.fail(RequestError::Timeout));
         };
         self.bytes -= append.answer.frame_bytes;
-        self.commit_delay = commit_delay(append.answer.behind, append.sent_at);
         let answer = match answer {
             Ok(frame) => codec::append_answer_from_wire(frame.payload),
             Err(error) => {
@@ -310,8 +297,17 @@ where
                 return Err(malformed(&error));
             }
         };
+        if let Some(last) = append.last
+            && self.client.appends == Traffic::Data
+        {
+            let is_voter = || !self.client.is_for_learner();
+            let syncs = &self.client.network.leader_syncs;
+            syncs.on_answer(last.index + 1, is_voter);
+        }
         match response {
-            AppendOutcome::Success => {
+            AppendOutcome::Success { commit_may_wait } => {
+                self.commit_delay
+                    .on_answer(append.answer.behind, append.sent_at, commit_may_wait);
                 self.client.acknowledged = append.last.map(|last| (append.vote, last));
                 Ok(Ok(append.last))
             }
@@ -361,21 +357,5 @@ where
         }
         self.client
             .error(RPCTypes::AppendEntries, error, self.answer_wait)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn commit_waits_longer_only_on_a_busy_connection_and_a_second_at_most() {
-        let (sent_at, ms) = (Instant::now(), Duration::from_millis);
-        assert_eq!(commit_delay(16, sent_at), ms(2));
-        tokio::time::advance(ms(10)).await;
-        assert_eq!(commit_delay(15, sent_at), ms(2));
-        assert_eq!(commit_delay(16, sent_at), ms(160));
-        tokio::time::advance(ms(4000)).await;
-        assert_eq!(commit_delay(16, sent_at), ms(1000));
     }
 }

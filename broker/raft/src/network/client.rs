@@ -13,9 +13,11 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::ballot::Ballot;
+use super::commit_delay::CommitWanted;
 use super::followers::{BackPressure, IsVoter, NeededFrom};
 use crate::codec;
 use crate::peer::{PeerConnection, Peers, RequestError, Traffic, Urgency, is_credible};
+use crate::storage::LeaderSyncs;
 use crate::types::{DecodeError, GroupId, LogId, ReplicaNode, TypeConfig, Vote};
 
 /// A late vote still counts, and asking again would only add to the voter's load.
@@ -39,8 +41,10 @@ pub struct Network {
     pub(crate) ballot: Arc<Ballot>,
     /// Cancelled once Raft has stopped. Its streams hold the log for as long as they wait for answers.
     pub(crate) stopped: CancellationToken,
-    /// Followers may learn a moment later what is committed.
+    /// Followers may learn later what is committed.
     pub(crate) delays_commits: bool,
+    pub(crate) commit_wanted: Arc<CommitWanted>,
+    pub(crate) leader_syncs: Arc<LeaderSyncs>,
 }
 
 impl Network {

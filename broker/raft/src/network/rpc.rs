@@ -217,6 +217,8 @@ mod tests {
             ballot: Arc::default(),
             stopped: Default::default(),
             delays_commits: true,
+            commit_wanted: Arc::default(),
+            leader_syncs: Arc::default(),
         };
         let node = ReplicaNode {
             broker: BrokerId(2),

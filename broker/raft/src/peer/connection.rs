@@ -79,6 +79,7 @@ struct UnansweredRequest {
 pub(crate) struct PeerConnection {
     pub(super) peer: BrokerId,
     pub(super) traffic: Traffic,
+    pub(crate) created_at: Instant,
     // Held for one map operation or one push, never across an await.
     requests: Mutex<Requests>,
     state: watch::Sender<State>,
@@ -94,6 +95,7 @@ impl PeerConnection {
         Arc::new(Self {
             peer,
             traffic,
+            created_at: Instant::now(),
             requests: Mutex::default(),
             state: watch::Sender::new(State::Opening),
             in_flight: Arc::new(Semaphore::new(IN_FLIGHT_BYTES_MAX.get())),
@@ -224,7 +226,7 @@ impl PeerConnection {
     }
 
     /// Sends a frame that has no answer; `false` if there is no connection.
-    pub(super) fn notify(&self, frame: PeerFrame) -> bool {
+    pub(crate) fn notify(&self, frame: PeerFrame) -> bool {
         let bytes = frame.encoded_len();
         let requests = self.requests.lock();
         requests

@@ -54,6 +54,8 @@ pub(super) struct FrameQueue {
     // Held to push, take or count, never across an await.
     state: Mutex<State>,
     changed: Notify,
+    messages: metrics::Counter,
+    frames: metrics::Counter,
 }
 
 impl FrameQueue {
@@ -61,6 +63,8 @@ impl FrameQueue {
         Self {
             state: Mutex::default(),
             changed: Notify::new(),
+            messages: qute_metrics::broker::RAFT_PEER_MESSAGES.with([]),
+            frames: qute_metrics::broker::RAFT_PEER_FRAMES.with([]),
         }
     }
 
@@ -164,6 +168,8 @@ impl FrameQueue {
             bytes += size;
             message.frames.push(frame);
         }
+        self.messages.increment(1);
+        self.frames.increment(message.frames.len() as u64);
         state.bytes -= bytes;
         state.is_busy = message.frames.len() > 1 && state.frames.is_empty();
         // The remaining frames did not fit, and need not wait for others.

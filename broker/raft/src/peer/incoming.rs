@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures::stream::StreamExt;
 use futures::{Stream, TryStream};
 use prost::Message;
+use qute_env::seldom;
 use qute_proto::ids::BrokerId;
 use qute_proto::internal::{FrameKind, PeerFrame, PeerHello, PeerMessage};
 use tokio::time::Instant;
@@ -112,17 +113,17 @@ async fn serve<S>(
         peers.connect_now(peer.broker);
         tokio::select! {
             () = read(&peers, &mut inbound, &queue, &peer, &receiver) => {}
-            () = peer.superseded.cancelled() => {
+            () = seldom(peer.superseded.cancelled()) => {
                 tracing::warn!(peer = %peer.broker, "another process has taken over the id of a broker");
             }
-            () = context.ages.outdated.cancelled() => {}
-            () = complain(&peers, &queue, peer.broker) => {}
+            () = seldom(context.ages.outdated.cancelled()) => {}
+            () = seldom(complain(&peers, &queue, peer.broker)) => {}
         }
         context.known.lost(&peer);
     };
     tokio::select! {
         () = served => {}
-        () = context.shutdown.cancelled() => {}
+        () = seldom(context.shutdown.cancelled()) => {}
     }
     queue.close();
 }

@@ -10,14 +10,16 @@
 //! It owns the stream; everybody else uses [`PeerConnection`]. A refusal by the peer is shown and tried again, whatever
 //! its code.
 
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{Stream, StreamExt as _};
+use qute_env::seldom;
 use qute_proto::internal::peer_client::PeerClient;
 use qute_proto::internal::{FrameKind, PeerHello, PeerMessage};
 use rand::RngExt;
-use tokio::time::Instant;
+use tokio::time::{Instant, Sleep};
 use tonic::transport::{Channel, Endpoint};
 
 use super::clock::wall_ms;
@@ -124,8 +126,8 @@ async fn connect_and_serve(connection: &Arc<PeerConnection>, context: &Arc<Conte
     };
     let end = tokio::select! {
         biased;
-        () = context.shutdown.cancelled() => End::Shutdown,
-        () = context.ages.outdated.cancelled() => {
+        () = seldom(context.shutdown.cancelled()) => End::Shutdown,
+        () = seldom(context.ages.outdated.cancelled()) => {
             End::Refused("this data directory is a copy or an old backup".to_owned())
         }
         end = work => end,
@@ -236,22 +238,28 @@ fn outbound(
         ..Default::default()
     };
     let last_sent = Instant::now();
-    futures::stream::unfold(
-        (Some(first), queue, last_sent),
-        move |(first, queue, mut last_sent)| async move {
-            if let Some(first) = first {
-                return Some((first, (None, queue, last_sent)));
+    // It is set again only when it ends, because a timer for each message would cost more.
+    let timer = Box::pin(tokio::time::sleep_until(last_sent + interval));
+    let state = (queue, last_sent, last_sent, timer);
+    let next = move |(queue, mut last_frames, last_sent, mut timer): Outbound| async move {
+        let mut message = loop {
+            tokio::select! {
+                biased;
+                message = queue.next(&mut last_frames) => break message?,
+                () = &mut timer => match last_sent + interval {
+                    due if due > timer.deadline() => timer.as_mut().reset(due),
+                    _ => break PeerMessage::default(),
+                },
             }
-            let next = queue.next(&mut last_sent);
-            let mut message = match tokio::time::timeout(interval, next).await {
-                Ok(message) => message?,
-                Err(_elapsed) => PeerMessage::default(),
-            };
-            message.time_ms = wall_ms();
-            Some((message, (None, queue, last_sent)))
-        },
-    )
+        };
+        message.time_ms = wall_ms();
+        Some((message, (queue, last_frames, Instant::now(), timer)))
+    };
+    futures::stream::iter([first]).chain(futures::stream::unfold(state, next))
 }
+
+/// The queue, when the last frames and the last message have left, and the timer for an empty message.
+type Outbound = (Arc<FrameQueue>, Instant, Instant, Pin<Box<Sleep>>);
 
 async fn serve(
     connection: &PeerConnection,
@@ -263,10 +271,11 @@ async fn serve(
         peer = %connection.peer, traffic = ?connection.traffic,
         protocol_version = peer.protocol_version, "connected to a peer"
     );
+    let mut superseded = pin!(seldom(peer.superseded.cancelled()));
     let end = loop {
         let message = tokio::select! {
             message = inbound.message() => message,
-            () = peer.superseded.cancelled() => {
+            () = &mut superseded => {
                 break End::Broken("another process has taken over its broker id".to_owned());
             }
         };

@@ -17,13 +17,14 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::config::LEASE;
 use super::leadership::{Leadership, LeadershipWatch};
 use super::state::{
-    Agreement, Contact, PreferredLeader, Progress, RETIRED, Reversions, SyncWatch, UncommittedTail,
+    Agreement, Contact, LazyCommits, PreferredLeader, Progress, RETIRED, Reversions, SyncWatch,
+    UncommittedTail,
 };
-use crate::network::{BackPressure, Ballot, NeededFrom};
+use crate::network::{BackPressure, Ballot, CommitWanted, NeededFrom};
 use crate::peer::Peers;
 use crate::recovery::{LogEnd, Survey};
-use crate::storage::{AppliedMark, LogUse, Raft};
-use crate::types::{GroupId, Metrics, log_id_at};
+use crate::storage::{AppliedMark, LeaderSyncs, LogUse, Raft};
+use crate::types::{GroupId, JoinHandle, Metrics, Shard, log_id_at, spawn};
 
 pub(super) struct Inner {
     pub(super) id: GroupId,
@@ -43,6 +44,11 @@ pub(super) struct Inner {
     pub(super) progress: Mutex<Progress>,
     pub(super) back_pressure: Arc<BackPressure>,
     pub(super) ballot: Arc<Ballot>,
+    pub(super) lazy_commits: Mutex<LazyCommits>,
+    pub(super) commit_wanted: Arc<CommitWanted>,
+    pub(super) leader_syncs: Arc<LeaderSyncs>,
+    /// `None` for a log of commands, whose state machine can take long.
+    pub(super) shard: Option<Shard>,
     pub(super) sync_watch: Mutex<SyncWatch>,
     /// Ends the streams of appends.
     pub(super) stopped: CancellationToken,
@@ -136,6 +142,23 @@ impl RaftReplica {
         // A panic was reported where it occurred.
         let _ = self.raft().shutdown().await;
         self.inner.stopped.cancel();
+    }
+
+    /// Starts a task beside those of Raft, with which it shares a thread. It must not block.
+    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+        self.in_shard(|| spawn(task))
+    }
+
+    pub(super) fn in_shard<T>(&self, work: impl FnOnce() -> T) -> T {
+        match &self.inner.shard {
+            Some(shard) => shard.enter(work),
+            None => work(),
+        }
+    }
+
+    /// Tells Raft of an fsync whose report waits for a follower.
+    pub(crate) fn report_sync(&self) {
+        self.inner.leader_syncs.release();
     }
 
     /// Runs a task until Raft stops, at most. Closing the replica waits for it, so it may hold a handle.

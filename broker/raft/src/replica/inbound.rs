@@ -5,22 +5,23 @@
 //! append starts it, and it ends when the queue is empty and everything is answered.
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
 
-use futures::StreamExt;
-use futures::stream::FuturesOrdered;
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use openraft::raft::AppendEntriesRequest;
 use parking_lot::Mutex;
 use qute_env::Threshold;
 use qute_log::{EntryKind, Log, LogEntry, NoRoom, Reservation};
-use tokio::sync::Notify;
 use tokio_util::sync::DropGuard;
 
 use super::state::Agreement;
 use crate::codec::{AppendAnswer, AppendOutcome};
 use crate::peer::Reply;
 use crate::storage::Raft;
-use crate::types::{Entry, LogId, TypeConfig, log_id};
+use crate::types::{Entry, LogId, Shard, TypeConfig, log_id};
 
 /// Bytes that may wait in front of one replica: twice what its leader may have unanswered.
 const QUEUED_BYTES_MAX: usize = 16 << 20;
@@ -31,6 +32,7 @@ const HANDED_OVER_MAX: Threshold<usize> = Threshold::new("raft.unsynced_appends_
 struct QueuedAppend {
     request: AppendEntriesRequest<TypeConfig>,
     prev_checksum: Option<u32>,
+    commit_may_wait: bool,
     bytes: usize,
     reply: Reply,
 }
@@ -40,6 +42,8 @@ struct InboundQueue {
     jobs: VecDeque<QueuedAppend>,
     bytes: usize,
     running: bool,
+    /// The task, if it waits for the next append.
+    task: Option<Waker>,
 }
 
 /// See the module header.
@@ -49,7 +53,7 @@ pub(crate) struct Inbound {
     agreement: Arc<Agreement>,
     // Short: push and pop. Never held across an await.
     queue: Mutex<InboundQueue>,
-    pushed: Notify,
+    shard: Option<Shard>,
     _closed: Option<Arc<DropGuard>>,
 }
 
@@ -58,6 +62,7 @@ impl Inbound {
         raft: Raft,
         log: Arc<Log>,
         agreement: Arc<Agreement>,
+        shard: Option<Shard>,
         closed: Option<Arc<DropGuard>>,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -65,7 +70,7 @@ impl Inbound {
             log,
             agreement,
             queue: Mutex::default(),
-            pushed: Notify::new(),
+            shard,
             _closed: closed,
         })
     }
@@ -75,6 +80,7 @@ impl Inbound {
         self: &Arc<Self>,
         request: AppendEntriesRequest<TypeConfig>,
         prev_checksum: Option<u32>,
+        commit_may_wait: bool,
         reply: Reply,
     ) {
         let payload_bytes = |entry: &Entry| entry.0.payload.len();
@@ -89,77 +95,95 @@ impl Inbound {
         queue.jobs.push_back(QueuedAppend {
             request,
             prev_checksum,
+            commit_may_wait,
             bytes,
             reply,
         });
-        let start = !queue.running;
-        queue.running = true;
+        let (is_running, task) = (
+            std::mem::replace(&mut queue.running, true),
+            queue.task.take(),
+        );
         drop(queue);
-        if start {
+        if let Some(task) = task {
+            task.wake();
+        }
+        if !is_running {
             // Unconstrained: an append that is told to wait for the next turn of the scheduler
             // could be overtaken. The loop waits by itself at each step.
-            qute_env::task::spawn(tokio::task::unconstrained(Arc::clone(self).run()));
-        } else {
-            self.pushed.notify_one();
+            let task = tokio::task::unconstrained(Arc::clone(self).run());
+            match &self.shard {
+                Some(shard) => shard.spawn(task.boxed()),
+                None => drop(qute_env::task::spawn(task)),
+            }
         }
     }
 
     async fn run(self: Arc<Self>) {
-        let mut handed_over = FuturesOrdered::new();
-        loop {
-            let mut handed = false;
-            while handed_over.len() < HANDED_OVER_MAX.get() {
-                let Some(job) = self.pop() else { break };
-                handed = true;
-                // S35: openraft takes entries with the same term and index as equal.
-                let agreed = match self.last_shared(&job) {
-                    Some((id, checksum)) => self.agreement.check_content(id, checksum).await,
-                    None => self.agreement.check(),
-                };
-                if let Err(difference) = agreed {
-                    job.reply.fail(&difference);
-                    continue;
-                }
-                // S4: before openraft sees the entries. The leader sends refused ones again.
-                let space = match self.reserve(&job.request.entries) {
-                    Ok(space) => space,
-                    Err(full) => {
-                        qute_env::reached("raft.follower_full");
-                        job.reply.append(&AppendAnswer::Refused(full.to_string()));
-                        continue;
-                    }
-                };
-                handed_over.push_back(async {
-                    let result = self.raft.append_entries(job.request).await;
-                    drop(space);
-                    (result, job.reply)
-                });
-            }
-            if handed_over.is_empty() {
-                if handed {
-                    continue;
-                }
-                if self.stop() {
-                    return;
-                }
+        let mut handed_over = VecDeque::new();
+        while let Some(job) = poll_fn(|context| self.poll_next(&mut handed_over, context)).await {
+            // S35: openraft takes entries with the same term and index as equal.
+            let agreed = match self.last_shared(&job) {
+                // Boxed: few appends repeat an entry.
+                Some((id, checksum)) => Box::pin(self.agreement.check_content(id, checksum)).await,
+                None => self.agreement.check(),
+            };
+            if let Err(difference) = agreed {
+                job.reply.fail(&difference);
                 continue;
             }
-            let has_room = handed_over.len() < HANDED_OVER_MAX.get();
-            let done = tokio::select! {
-                // First: this is also what hands the newest appends over, in order.
-                biased;
-                done = handed_over.next() => done,
-                () = self.pushed.notified(), if has_room => None,
-            };
-            if let Some((result, reply)) = done {
-                match result {
-                    Ok(response) => {
-                        reply.append(&AppendAnswer::Handled(AppendOutcome::of(&response)))
-                    }
-                    Err(error) => reply.fail(&error),
+            // S4: before openraft sees the entries. The leader sends refused ones again.
+            let space = match self.reserve(&job.request.entries) {
+                Ok(space) => space,
+                Err(full) => {
+                    qute_env::reached("raft.follower_full");
+                    job.reply.append(&AppendAnswer::Refused(full.to_string()));
+                    continue;
                 }
+            };
+            let mut answered = self.append(job, space).boxed();
+            // The first poll hands it over, so the order is that of the queue.
+            if futures::poll!(&mut answered).is_pending() {
+                handed_over.push_back(answered);
             }
         }
+    }
+
+    async fn append(&self, job: QueuedAppend, space: Option<Reservation>) {
+        let result = self.raft.append_entries(job.request).await;
+        drop(space);
+        match result {
+            Ok(response) => {
+                let outcome = AppendOutcome::of(&response, job.commit_may_wait);
+                job.reply.append(&AppendAnswer::Handled(outcome));
+            }
+            Err(error) => job.reply.fail(&error),
+        }
+    }
+
+    /// Answers the oldest appends, and takes the next one once there is room. `None`: there is nothing to do, and the task ends.
+    fn poll_next(
+        &self,
+        handed_over: &mut VecDeque<BoxFuture<'_, ()>>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<QueuedAppend>> {
+        while handed_over
+            .pop_front_if(|oldest| oldest.poll_unpin(context).is_ready())
+            .is_some()
+        {}
+        if handed_over.len() >= HANDED_OVER_MAX.get() {
+            return Poll::Pending;
+        }
+        let mut queue = self.queue.lock();
+        if let Some(job) = queue.jobs.pop_front() {
+            queue.bytes -= job.bytes;
+            return Poll::Ready(Some(job));
+        }
+        if handed_over.is_empty() {
+            (queue.running, queue.task) = (false, None);
+            return Poll::Ready(None);
+        }
+        queue.task = Some(context.waker().clone());
+        Poll::Pending
     }
 
     /// The last entry of an append that the log has already, with the leader's checksum.
@@ -171,21 +195,6 @@ impl Inbound {
         prev.into_iter().chain(entries).rfind(|(id, _)| {
             id.index < next_index && self.log.term_at(id.index) == Some(id.leader_id)
         })
-    }
-
-    fn pop(&self) -> Option<QueuedAppend> {
-        let mut queue = self.queue.lock();
-        let job = queue.jobs.pop_front()?;
-        queue.bytes -= job.bytes;
-        Some(job)
-    }
-
-    /// True if there is nothing to do: the task ends.
-    fn stop(&self) -> bool {
-        let mut queue = self.queue.lock();
-        let stop = queue.jobs.is_empty();
-        queue.running = !stop;
-        stop
     }
 
     /// S4: reserves space for what of an append is not in the log yet.

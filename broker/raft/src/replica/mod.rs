@@ -7,6 +7,7 @@
 //! | `read_index`, `proposal`, `members` | what a leader does: confirm itself, write, change the members |
 //! | `step_down`, `election`, `campaign`, `transfer`, `stall`, `check_quorum` | who leads |
 //! | `sync_state` | reports: quorum, in-sync |
+//! | `commits` | how soon followers learn what is committed |
 //! | `purge`, `retention` | purges of logs of commands, and of records |
 //! | `reversion`, `replacement` | replicas that have lost entries; new replicas of `__cluster` |
 //! | `restored`, `comparison` | replicas from a snapshot; replicas that differ |
@@ -15,6 +16,7 @@
 
 mod campaign;
 mod check_quorum;
+mod commits;
 mod comparison;
 mod config;
 mod election;

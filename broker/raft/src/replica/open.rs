@@ -22,13 +22,13 @@ use super::leadership::ignore_leader_contacts;
 use super::proposal::IN_FLIGHT_BYTES_MAX;
 use super::purge;
 use super::reversion::load_reversions;
-use super::state::{Agreement, Contact, RETIRED};
+use super::state::{Agreement, Contact, LazyCommits, RETIRED};
 use crate::network::{Ballot, Elections, IsVoter, Network};
 use crate::peer::Peers;
 use crate::recovery::{Surveys, write_first_entry, write_origin};
 use crate::repair::Repairer;
 use crate::storage::{GroupSpec, LogStore, LogUse, Machine, OpenError, Raft, StateMachine};
-use crate::types::tell;
+use crate::types::{Shards, tell};
 
 /// A replica that is told to stop and does not is left behind after this.
 const CLOSE_DEADLINE: Duration = Duration::from_secs(10);
@@ -80,6 +80,7 @@ impl BuiltReplica {
         peers: &Peers,
         surveys: &Arc<Surveys>,
         elections: &Arc<Elections>,
+        shards: &Shards,
         spec: GroupSpec,
         state: Box<dyn StateMachine>,
     ) -> Result<Self, OpenError> {
@@ -126,13 +127,15 @@ impl BuiltReplica {
 
         // A new replica has its first entry at most.
         let is_reopened = log.next_index() > 1;
-        let network = network(peers, elections, spec, &log);
+        let network = network(peers, elections, spec, &log, &log_store);
         let Network {
             needed_from,
             back_pressure,
             is_voter,
             ballot,
             stopped,
+            commit_wanted,
+            leader_syncs,
             ..
         } = network.clone();
         let raft = Raft::build(spec.replica.0, config, network, log_store, machine)
@@ -146,10 +149,12 @@ impl BuiltReplica {
         ignore_leader_contacts(&raft);
 
         let agreement = Agreement::new(store, &log);
+        let shard = (spec.log_use == LogUse::Records).then(|| shards.next());
         let inbound = Inbound::new(
             raft.clone(),
             Arc::clone(&log),
             Arc::clone(&agreement),
+            shard.clone(),
             hold(),
         );
         let handle = RaftReplica {
@@ -157,6 +162,10 @@ impl BuiltReplica {
                 id: spec.id,
                 replica: spec.replica,
                 raft,
+                lazy_commits: Mutex::new(LazyCommits::new(log.next_index())),
+                commit_wanted,
+                leader_syncs,
+                shard,
                 log,
                 applied: watched.applied,
                 peers: peers.clone(),
@@ -194,7 +203,7 @@ impl BuiltReplica {
     /// Starts Raft and the tasks of the replica.
     pub(crate) fn run(self) -> RaftReplica {
         let replica = self.open.handle;
-        replica.raft().run();
+        replica.in_shard(|| replica.raft().run());
         replica.resume_reversion();
         if self.has_new_origin {
             // The driver would notice it up to five seconds later.
@@ -214,7 +223,13 @@ impl BuiltReplica {
     }
 }
 
-fn network(peers: &Peers, elections: &Arc<Elections>, spec: GroupSpec, log: &Arc<Log>) -> Network {
+fn network(
+    peers: &Peers,
+    elections: &Arc<Elections>,
+    spec: GroupSpec,
+    log: &Arc<Log>,
+    store: &LogStore,
+) -> Network {
     Network {
         peers: peers.clone(),
         group: spec.id,
@@ -227,6 +242,8 @@ fn network(peers: &Peers, elections: &Arc<Elections>, spec: GroupSpec, log: &Arc
         stopped: CancellationToken::new(),
         // Every broker acts on `__cluster` as soon as it knows what is committed.
         delays_commits: spec.log_use == LogUse::Records,
+        commit_wanted: Arc::default(),
+        leader_syncs: Arc::clone(&store.leader_syncs),
     }
 }
 

@@ -34,14 +34,15 @@ pub(crate) enum RequestContent {
     ReadEntries(Bytes),
     CommittedEntry(Bytes),
     OwnReplica(BrokerId, Bytes),
+    CommitWanted,
 }
 
 impl RaftReplica {
-    /// Checks an append, and notes what it tells about the leader.
+    /// Checks an append, and notes what it tells about the leader. Returns whether the next commit may wait.
     pub(crate) fn check_append(
         &self,
-        request: &AppendEntriesRequest<TypeConfig>,
-    ) -> Result<(), String> {
+        request: &mut AppendEntriesRequest<TypeConfig>,
+    ) -> Result<bool, String> {
         let term = request.vote.leader_id.term;
         check_term(self, term)?;
         self.check_leader(term)?;
@@ -52,7 +53,9 @@ impl RaftReplica {
             .check_leader(request.vote, ids.chain(request.leader_commit))?;
         tell(self.log().key(), || Fact::Heard { term });
         self.heard_leader(term);
-        self.heard_commit(request).map_err(text)
+        let commit_may_wait = self.pace_commit(request);
+        self.heard_commit(request).map_err(text)?;
+        Ok(commit_may_wait)
     }
 
     /// Returns the payload of the answer, or why there is none.
@@ -88,6 +91,10 @@ async fn answer(replica: &RaftReplica, content: RequestContent) -> Result<Bytes,
         RequestContent::ReadEntries(request) => repair::answer(replica.log(), request).await,
         RequestContent::OwnReplica(from, request) => {
             replacement::answer(replica, from, request).await
+        }
+        RequestContent::CommitWanted => {
+            replica.tell_commit().await;
+            Ok(Bytes::new())
         }
         RequestContent::Heartbeat(request) => answer_heartbeat(replica, request).await,
         RequestContent::Vote(payload) => {
@@ -177,7 +184,7 @@ async fn answer_heartbeat(
 ) -> Result<Bytes, String> {
     let acknowledged = request.prev_log_id;
     let result = replica.raft().append_entries(request).await.map_err(text)?;
-    let outcome = AppendOutcome::of(&result);
+    let outcome = AppendOutcome::of(&result, false);
     if let (AppendOutcome::Conflict, Some(lost)) = (outcome, acknowledged) {
         replica.note_reversion(lost.index);
     }
@@ -189,7 +196,7 @@ async fn answer_heartbeat(
         .sync_watch
         .lock()
         .look(synced_end..log.next_index());
-    if outcome == AppendOutcome::Success && waited > HEARTBEAT_DEADLINE {
+    if result.is_ok() && waited > HEARTBEAT_DEADLINE {
         return Err("the replica waits for an fsync".to_owned());
     }
     let answer = AppendAnswer::Handled(outcome);

@@ -16,6 +16,7 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds, RangeInclusive};
 use std::sync::Arc;
+use std::task::Waker;
 use std::time::Duration;
 
 use futures::Stream;
@@ -28,10 +29,11 @@ use qute_log::{EntryKind, Log, LogEntry, VoteRecord};
 use tokio_util::sync::DropGuard;
 
 use super::forced_members::Recovery;
+use super::leader_syncs::LeaderSyncs;
 use super::recovered_tail::note_recovered_tail;
 use crate::types::{
     Entry, LogId, TypeConfig, Vote, decode_membership, described, log_id, log_id_at, position,
-    tell, vote,
+    tell, vote, wake_after_round,
 };
 
 /// Bytes of one read for replication, at most (but never less than one entry).
@@ -49,6 +51,8 @@ pub struct LogStore {
     /// Whether a segment begins with an entry.
     begins_segment: fn(&LogEntry) -> bool,
     recovery: Recovery,
+    flusher: Waker,
+    pub(crate) leader_syncs: Arc<LeaderSyncs>,
     // Dropped last of all: the log may then be opened again.
     _closed: Option<Arc<DropGuard>>,
 }
@@ -61,6 +65,8 @@ impl LogStore {
         closed: Option<Arc<DropGuard>>,
     ) -> Self {
         Self {
+            flusher: log.flusher(),
+            leader_syncs: Arc::default(),
             log,
             begins_segment,
             recovery,
@@ -242,6 +248,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             voted_for: Some(vote.leader_id.replica),
             committed: vote.committed,
         };
+        self.leader_syncs.on_vote();
         self.log.save_vote(record).await.map_err(io::Error::other)?;
         tell(self.log.key(), || Fact::Voted {
             term: record.term,
@@ -281,6 +288,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             tell(key, || Fact::Appended(described(entry)));
         }
         let next_index = entries.last().map(|last| last.index + 1);
+        let held = self.leader_syncs.on_append(&entries);
+        let held = held.map(|first_index| (first_index, Arc::clone(&self.leader_syncs)));
         if let Some(first) = entries.iter().position(self.begins_segment) {
             let others = entries.split_off(first);
             let before = std::mem::replace(&mut entries, others);
@@ -288,14 +297,18 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             self.log.append(before, |_| {}).map_err(io::Error::other)?;
             self.log.roll();
         }
-        self.log
-            .append(entries, move |result| {
-                if let (Ok(()), Some(next_index)) = (&result, next_index) {
-                    tell(key, || Fact::Synced { next_index });
-                }
-                callback.io_completed(result.map_err(io::Error::other));
-            })
-            .map_err(io::Error::other)
+        let done = move |result: Result<(), qute_log::Error>| {
+            if let (Ok(()), Some(next_index)) = (&result, next_index) {
+                tell(key, || Fact::Synced { next_index });
+            }
+            match (result, held) {
+                (Ok(()), Some((first_index, syncs))) => syncs.on_synced(first_index, callback),
+                (result, _) => callback.io_completed(result.map_err(io::Error::other)),
+            }
+        };
+        self.log.enqueue(entries, done).map_err(io::Error::other)?;
+        wake_after_round(&self.flusher);
+        Ok(())
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {

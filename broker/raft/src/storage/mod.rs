@@ -14,6 +14,7 @@
 mod checkpoint;
 mod checksum;
 mod forced_members;
+mod leader_syncs;
 mod log_store;
 mod machine;
 mod recovered_tail;
@@ -25,6 +26,7 @@ mod state_machine;
 pub(crate) use checkpoint::{Checkpoint, check_snapshot};
 pub(crate) use checksum::checksum_of;
 pub(crate) use forced_members::{Recovery, has_quorum, is_forced, is_left};
+pub(crate) use leader_syncs::LeaderSyncs;
 pub(crate) use log_store::LogStore;
 pub use machine::AppliedMark;
 pub(crate) use machine::{Machine, Raft};

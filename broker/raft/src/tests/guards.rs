@@ -57,6 +57,8 @@ async fn played_network() -> (Cluster, Network, ReplicaNode) {
         ballot: Arc::default(),
         stopped: Default::default(),
         delays_commits: true,
+        commit_wanted: Arc::default(),
+        leader_syncs: Arc::default(),
     };
     (cluster, network, ReplicaNode { broker })
 }

@@ -3,6 +3,7 @@
 
 mod cluster;
 mod commands;
+mod commits;
 mod conformance;
 mod elections;
 mod failures;

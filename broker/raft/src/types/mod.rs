@@ -25,4 +25,5 @@ pub(crate) use membership::{
     stored_membership_from_wire, stored_membership_to_wire,
 };
 pub(crate) use quorum::{Alive, is_alive, is_majority, is_quorum};
-pub(crate) use runtime::MetricsReceiver;
+pub use runtime::{JoinError, JoinHandle};
+pub(crate) use runtime::{MetricsReceiver, Shard, Shards, spawn, wake_after_round};

@@ -21,8 +21,8 @@ use std::time::Duration;
 use futures::future::{Fuse, FusedFuture};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
-use qute_env::Threshold;
 use qute_env::collections::HashMap;
+use qute_env::{Threshold, seldom};
 use qute_proto::ids::{PartitionId, TopicId};
 use qute_proto::v1;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
@@ -160,8 +160,8 @@ pub(super) async fn run(
     let counters = BatchCounters::new();
     // Of the batch that is being admitted.
     let mut arrived = Instant::now();
-    let mut stopped = pin!(shared.stop.cancelled());
-    let mut closed = pin!(answers.closed());
+    let mut stopped = pin!(seldom(shared.stop.cancelled()));
+    let mut closed = pin!(seldom(answers.closed()));
     while open || unanswered.count > 0 || !unsent.is_empty() || !admitting.is_terminated() {
         let is_full = unanswered.count + unsent.len() >= UNANSWERED_MAX.get();
         let may_read = open && !is_full && admitting.is_terminated();

@@ -38,12 +38,14 @@ mod queue;
 mod steps;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
 
 use futures::future::{BoxFuture, OptionFuture};
 use futures::{StreamExt as _, stream};
 use parking_lot::Mutex;
+use qute_env::seldom;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
@@ -95,10 +97,11 @@ impl AppendWorker {
         stall_check.set_missed_tick_behavior(MissedTickBehavior::Delay);
         self.on_leadership(leadership.current());
         // Kept from one pass to the next: each new wait would register itself again.
-        let mut stopped = pin!(stop.cancelled());
+        let mut stopped = pin!(seldom(stop.cancelled()));
         let mut changes = pin!(stream::unfold(leadership, async |mut watch| {
             Some((watch.changed().await?, watch))
         }));
+        let mut next_change = seldom(poll_fn(|context| changes.poll_next_unpin(context)));
         // Each pass does what the state allows, and then waits for one event.
         loop {
             match self.in_flight.state() {
@@ -122,7 +125,7 @@ impl AppendWorker {
                 },
                 Some(is_leader) = OptionFuture::from(self.confirmation.as_mut()) =>
                     self.on_confirmation(is_leader),
-                change = changes.next() => match change {
+                change = &mut next_change => match change {
                     Some(now) => self.on_leadership(now),
                     None => break,
                 },

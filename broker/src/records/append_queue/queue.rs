@@ -10,7 +10,6 @@ use parking_lot::Mutex;
 use qute_env::Threshold;
 use qute_proto::ids::Offset;
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -22,7 +21,7 @@ use super::{AppendWorker, Condition};
 use crate::clock::Clock;
 use crate::records::error::Error;
 use crate::records::machine::RecordsState;
-use qute_raft::{RaftReplica, Refused};
+use qute_raft::{JoinHandle, RaftReplica, Refused};
 
 /// Batches that wait for the worker. The group's admission also limits their bytes.
 const QUEUE_BATCHES_MAX: Threshold<usize> =
@@ -99,7 +98,7 @@ impl AppendQueue {
             confirmed_until: None,
             is_busy: false,
         };
-        let worker = qute_env::task::spawn(worker.run(stop.clone()));
+        let worker = raft.spawn(worker.run(stop.clone()));
         Self {
             raft,
             batches,

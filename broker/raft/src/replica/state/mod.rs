@@ -3,6 +3,7 @@
 mod agreement;
 mod catch_up;
 mod contact;
+mod lazy_commits;
 mod preferred;
 mod progress;
 mod reversions;
@@ -11,6 +12,7 @@ mod tail;
 
 pub(crate) use agreement::Agreement;
 pub(crate) use contact::{Contact, SILENCE_MAX};
+pub(crate) use lazy_commits::LazyCommits;
 pub(crate) use preferred::PreferredLeader;
 pub(crate) use progress::Progress;
 pub(crate) use reversions::{RETIRED, Reversions, Stage};

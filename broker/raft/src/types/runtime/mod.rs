@@ -1,6 +1,8 @@
-//! openraft's runtime: the timers of tokio, the tasks and random numbers of `qute-env`, and channels that suit many replicas.
+//! openraft's runtime: the timers of tokio, the random numbers of `qute-env`, and tasks and channels that suit many replicas.
 
+mod join;
 mod mpsc;
+mod shard;
 mod watch;
 
 use std::io;
@@ -8,9 +10,11 @@ use std::time::Duration;
 
 use openraft::{AsyncRuntime, OptionalSend};
 use openraft_rt_tokio::{TokioInstant, TokioMutex, TokioOneshot, TokioRuntime};
-use tokio::task::{JoinError, JoinHandle};
 use tokio::time::{Sleep, Timeout};
 
+pub(crate) use join::spawn;
+pub use join::{JoinError, JoinHandle};
+pub(crate) use shard::{Shard, Shards, wake_after_round};
 pub(crate) use watch::Receiver as MetricsReceiver;
 
 /// Only openraft's test suites make a value of it. Replicas run on the runtime of their caller.
@@ -36,7 +40,7 @@ impl AsyncRuntime for Runtime {
     where
         F: Future<Output: OptionalSend + 'static> + OptionalSend + 'static,
     {
-        qute_env::task::spawn(future)
+        spawn(future)
     }
 
     fn spawn_blocking<F, T>(work: F) -> impl Future<Output = io::Result<T>> + Send
@@ -49,7 +53,7 @@ impl AsyncRuntime for Runtime {
     }
 
     fn is_panic(error: &JoinError) -> bool {
-        error.is_panic()
+        *error == JoinError::Panicked
     }
 
     fn thread_rng() -> Self::ThreadLocalRng {

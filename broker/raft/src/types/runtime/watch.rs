@@ -1,16 +1,18 @@
 //! The watch channel of openraft.
 //!
 //! A replica has about twenty of them, and each event of its Raft instance writes to several, mostly while nobody waits. tokio's is
-//! made for many receivers: each change locks eight lists of waiters. This one has one list.
+//! made for many receivers: each change locks eight lists of waiters. This one has one list, in which a receiver keeps its
+//! place from one wait to the next.
 
-use std::pin::pin;
+use std::future::poll_fn;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll, Waker, ready};
 
 use openraft::async_runtime::watch::{self, RecvError, SendError};
-use parking_lot::{RwLock, RwLockReadGuard};
-use tokio::sync::Notify;
-use tokio::task::coop::cooperative;
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
+use slab::Slab;
+use tokio::task::coop;
 
 pub struct Watch;
 
@@ -22,9 +24,25 @@ struct Shared<T> {
     version: AtomicU64,
     senders: AtomicUsize,
     receivers: AtomicUsize,
-    changed: Notify,
+    waiters: Mutex<Slab<Waiter>>,
     /// Whether a new value counts as a change.
     filter: OnceLock<Filter<T>>,
+}
+
+struct Waiter {
+    waker: Waker,
+    /// It has not been woken since it was polled. It may have given up the wait, and is then woken once in vain.
+    is_waiting: bool,
+}
+
+impl<T> Shared<T> {
+    fn wake_receivers(&self) {
+        for (_, waiter) in self.waiters.lock().iter_mut() {
+            if std::mem::take(&mut waiter.is_waiting) {
+                waiter.waker.wake_by_ref();
+            }
+        }
+    }
 }
 
 pub struct Sender<T>(Arc<Shared<T>>);
@@ -32,6 +50,8 @@ pub struct Sender<T>(Arc<Shared<T>>);
 pub struct Receiver<T> {
     shared: Arc<Shared<T>>,
     seen: u64,
+    /// Its place among the waiters, once it has waited.
+    key: Option<usize>,
 }
 
 impl watch::Watch for Watch {
@@ -45,7 +65,7 @@ impl watch::Watch for Watch {
             version: AtomicU64::new(0),
             senders: AtomicUsize::new(1),
             receivers: AtomicUsize::new(0),
-            changed: Notify::new(),
+            waiters: Mutex::default(),
             filter: OnceLock::new(),
         });
         let receiver = Receiver::new(&shared, 0);
@@ -76,7 +96,7 @@ impl<T: Send + Sync> watch::WatchSender<Watch, T> for Sender<T> {
         }
         self.0.version.fetch_add(1, Ordering::SeqCst);
         drop(value);
-        self.0.changed.notify_waiters();
+        self.0.wake_receivers();
         true
     }
 
@@ -99,7 +119,7 @@ impl<T> Clone for Sender<T> {
 impl<T> Drop for Sender<T> {
     fn drop(&mut self) {
         if self.0.senders.fetch_sub(1, Ordering::SeqCst) == 1 {
-            self.0.changed.notify_waiters();
+            self.0.wake_receivers();
         }
     }
 }
@@ -110,6 +130,7 @@ impl<T> Receiver<T> {
         Self {
             shared: Arc::clone(shared),
             seen,
+            key: None,
         }
     }
 
@@ -119,28 +140,39 @@ impl<T> Receiver<T> {
         let _ = self.shared.filter.set(counts);
     }
 
-    async fn wait_for_change(&mut self) -> Result<(), RecvError> {
-        loop {
-            // It gets every notification from here on.
-            let notified = pin!(self.shared.changed.notified());
-            // Before the version: the last change precedes the end.
-            let is_closed = self.shared.senders.load(Ordering::SeqCst) == 0;
-            let version = self.shared.version.load(Ordering::SeqCst);
-            if version != self.seen {
-                self.seen = version;
-                return Ok(());
-            }
-            if is_closed {
-                return Err(RecvError(()));
-            }
-            notified.await;
+    fn poll_changed(&mut self, context: &mut Context<'_>) -> Poll<Result<(), RecvError>> {
+        // Locked first: a change that is not seen here wakes the waiter.
+        let mut waiters = self.shared.waiters.lock();
+        // Before the version: the last change precedes the end.
+        let is_closed = self.shared.senders.load(Ordering::SeqCst) == 0;
+        let version = self.shared.version.load(Ordering::SeqCst);
+        if version != self.seen || is_closed {
+            drop(waiters);
+            ready!(coop::poll_proceed(context)).made_progress();
+            let has_changed = std::mem::replace(&mut self.seen, version) != version;
+            return Poll::Ready(has_changed.then_some(()).ok_or(RecvError(())));
         }
+        let new = || Waiter {
+            waker: context.waker().clone(),
+            is_waiting: true,
+        };
+        match self.key.and_then(|key| waiters.get_mut(key)) {
+            Some(waiter) if waiter.waker.will_wake(context.waker()) => waiter.is_waiting = true,
+            Some(waiter) => {
+                let replaced = std::mem::replace(waiter, new());
+                drop(waiters);
+                // Outside the lock: a waker can own a receiver.
+                drop(replaced);
+            }
+            None => self.key = Some(waiters.insert(new())),
+        }
+        Poll::Pending
     }
 }
 
 impl<T: Send + Sync> watch::WatchReceiver<Watch, T> for Receiver<T> {
-    async fn changed(&mut self) -> Result<(), RecvError> {
-        cooperative(self.wait_for_change()).await
+    fn changed(&mut self) -> impl Future<Output = Result<(), RecvError>> + Send {
+        poll_fn(|context| self.poll_changed(context))
     }
 
     fn borrow_watched(&self) -> RwLockReadGuard<'_, T> {
@@ -164,5 +196,10 @@ impl<T> Clone for Receiver<T> {
 impl<T> Drop for Receiver<T> {
     fn drop(&mut self) {
         self.shared.receivers.fetch_sub(1, Ordering::Relaxed);
+        if let Some(key) = self.key {
+            let waiter = self.shared.waiters.lock().try_remove(key);
+            // Outside the lock, as above.
+            drop(waiter);
+        }
     }
 }
