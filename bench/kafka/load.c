@@ -1,9 +1,10 @@
-// The loads of `qute bench` with librdkafka, on a topic of six partitions. It prints the same JSON fields.
+// The loads of `qute bench` with librdkafka. It prints the same JSON fields.
 //
-//   load produce|consume|end-to-end TOPIC RECORDS WARMUP RATE KEYS PROPERTY=VALUE..
+//   load [-c IN_FLIGHT] [-d SECONDS] produce|consume|end-to-end TOPIC RECORDS WARMUP RATE KEYS PROPERTY=VALUE..
 //
-// RATE 0 is as fast as possible, and KEYS 0 is without keys. `end-to-end` needs an empty topic.
-// Latency counts from when a record was due.
+// RATE 0 is as fast as possible, and KEYS 0 is without keys. Reading needs a topic of six partitions, and `end-to-end`
+// an empty one. With -d, `produce` ends so long after its warm-up, even if it has written fewer than RECORDS.
+// At a rate, latency counts from when a record was due, and otherwise from the call.
 
 #include <librdkafka/rdkafka.h>
 #include <pthread.h>
@@ -12,13 +13,15 @@
 #include <stdlib.h>
 #include <string.h>
 #include <time.h>
+#include <unistd.h>
 
-enum { PARTITIONS = 6, VALUE_BYTES = 1024, IN_FLIGHT = 4096, DEADLINE_MS = 30000 };
+enum { PARTITIONS = 6, VALUE_BYTES = 1024, NOISE_VALUES = 4096, DEADLINE_MS = 30000 };
 
 static const char *topic_name;
 static char **properties;
-static long records, warmup, rate, keys, acknowledged, consumed;
-static double began_s, *acknowledged_s, *read_s;
+static _Atomic long records;
+static long warmup, rate, keys, consumed, in_flight_max = 4096;
+static double duration_s, began_s, *acknowledged_s, *read_s;
 static sem_t room;
 
 struct value {
@@ -58,7 +61,6 @@ static void on_delivery(rd_kafka_t *client, const rd_kafka_message_t *message, v
   (void)client, (void)unused;
   check(message->err);
   note_latency(acknowledged_s, message);
-  acknowledged++;
   sem_post(&room);
 }
 
@@ -80,32 +82,37 @@ static rd_kafka_t *open_client(rd_kafka_type_t type, rd_kafka_topic_t **topic) {
 }
 
 static void *await_deliveries(void *client) {
-  while (acknowledged < warmup + records)
-    if (!rd_kafka_poll(client, DEADLINE_MS)) fail("no record was acknowledged in time");
+  while (rd_kafka_poll(client, DEADLINE_MS)) continue;
+  fail("no record was acknowledged in time");
   return NULL;
 }
 
 static void produce(void) {
-  static struct value values[IN_FLIGHT];
+  static struct value values[NOISE_VALUES];
   for (size_t at = 0; at < sizeof values; at++) ((char *)values)[at] = (char)random();
   rd_kafka_topic_t *topic;
   pthread_t deliveries;
-  sem_init(&room, 0, IN_FLIGHT);
+  sem_init(&room, 0, in_flight_max);
   if (pthread_create(&deliveries, NULL, await_deliveries, open_client(RD_KAFKA_PRODUCER, &topic))) fail("no thread");
   double first_s = now_s();
   for (long number = 0; number < warmup + records; number++) {
-    struct value *value = &values[number % IN_FLIGHT];
+    struct value *value = &values[number % NOISE_VALUES];
+    sem_wait(&room);
     value->number = number;
     value->due_s = rate ? first_s + (double)number / rate : now_s();
     if (number == warmup) began_s = value->due_s;
+    if (number > warmup && duration_s && value->due_s >= began_s + duration_s) {
+      records = number - warmup;
+      sem_post(&room);
+      break;
+    }
     if (rate) sleep_until(value->due_s);
-    sem_wait(&room);
     long key = keys ? number % keys : 0;
     if (rd_kafka_produce(topic, RD_KAFKA_PARTITION_UA, RD_KAFKA_MSG_F_COPY, value, sizeof *value, keys ? &key : NULL,
                          keys ? sizeof key : 0, NULL))
       check(rd_kafka_last_error());
   }
-  pthread_join(deliveries, NULL);
+  for (long taken = 0; taken < in_flight_max; taken++) sem_wait(&room);
 }
 
 // Notes the latencies, unless there is no place for them.
@@ -139,10 +146,19 @@ static void print_latencies(const char *name, double *latencies_s) {
 }
 
 int main(int count, char **arguments) {
-  if (count < 8) fail("usage: load produce|consume|end-to-end TOPIC RECORDS WARMUP RATE KEYS PROPERTY=VALUE..");
+  const char *usage = "usage: load [-c N] [-d SECONDS] produce|consume|end-to-end TOPIC RECORDS WARMUP RATE KEYS PROPERTY=VALUE..";
+  for (int option; (option = getopt(count, arguments, "c:d:")) != -1;) {
+    if (option == 'c') in_flight_max = atol(optarg);
+    else if (option == 'd') duration_s = atof(optarg);
+    else fail(usage);
+  }
+  count -= optind - 1, arguments += optind - 1;
+  if (count < 8 || in_flight_max < 1) fail(usage);
   int writes = strcmp(arguments[1], "consume"), reads = strcmp(arguments[1], "produce");
+  if (reads && duration_s) fail("only `produce` takes a duration");
   topic_name = arguments[2];
-  records = atol(arguments[3]), warmup = atol(arguments[4]), rate = atol(arguments[5]), keys = atol(arguments[6]);
+  records = atol(arguments[3]);
+  warmup = atol(arguments[4]), rate = atol(arguments[5]), keys = atol(arguments[6]);
   properties = arguments + 7;
   acknowledged_s = calloc(records, sizeof(double)), read_s = calloc(records, sizeof(double));
   if (records < 1 || !acknowledged_s || !read_s) fail("the number of records is out of range");
@@ -151,7 +167,9 @@ int main(int count, char **arguments) {
   if (reads && pthread_create(&reader, NULL, consume, writes ? read_s : NULL)) fail("no thread");
   if (writes) produce();
   if (reads) pthread_join(reader, NULL);
-  printf("{\"records_per_s\": %.0f", records / (now_s() - began_s));
+  double seconds = now_s() - began_s;
+  printf("{\"records\": %ld, \"seconds\": %.4f, \"records_per_s\": %.0f", records, seconds, records / seconds);
+  if (!reads) print_latencies("latency_ms", acknowledged_s);
   if (writes && reads) {
     print_latencies("acknowledged_ms", acknowledged_s);
     print_latencies("latency_ms", read_s);
