@@ -1,0 +1,15 @@
+"""Builds of Qute and their peers under the same loads, in turn. docs/BENCH.md has the method.
+
+| module | holds |
+| --- | --- |
+| `loads` | the loads, and the result of one |
+| `machine` | the machine and its processes |
+| `client` | one measurement of running servers |
+| `librdkafka` | the client of Kafka and of Qute's gateway |
+| `qute`, `floor`, `kafka`, `nats` | the systems: each runs one load at a time |
+| `warmup` | when a JVM has stopped improving |
+| `tables` | medians and ratios, as Markdown |
+| `options` | the arguments that both programs take |
+| `turns` | the program `bench/peers/compare` |
+| `budget` | the program `bench/budget` |
+"""

@@ -1,0 +1,107 @@
+"""The loads, and the result of one. All have three servers, three replicas and values of 1 KiB."""
+
+import json
+import subprocess
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any, Literal, Protocol
+
+SERVERS = 3
+RECORD_BYTES = 1024
+KEYS = 100_000
+# For one program of a measurement. NATS takes minutes to create a thousand streams.
+DEADLINE_S = 900
+
+Figure = Literal["rate", "p50", "p99", "cpu"]
+
+
+@dataclass(frozen=True)
+class Load:
+    title: str
+    # The figures that the summary compares.
+    figures: tuple[Figure, ...] = ("rate",)
+    # Those that it meets unless others are chosen.
+    peers: tuple[str, ...] = ()
+    partitions: int = 6
+    keys: int = 0
+    # Records a second; 0 is as fast as possible.
+    rate: int = 0
+    in_flight: int = 4096
+    clients: int = 1
+    reads: bool = False
+
+    @property
+    def is_bulk(self) -> bool:
+        """Whether many records wait in one client, so that it can fill its batches."""
+        return not self.rate and self.in_flight > self.clients
+
+    @property
+    def first_records(self) -> int:
+        """Those that a new client writes while it connects. They count for the CPU time only."""
+        return self.rate // 4 if self.rate else max(2 * self.in_flight, 50)
+
+
+LOADS = {
+    "single": Load("one in flight", ("p50",), ("floor",), in_flight=1),
+    "500": Load("500 a second with keys", ("p50", "cpu"), ("floor",), keys=KEYS, rate=500),
+    "5000": Load("5,000 a second with keys", ("p50",), ("floor",), keys=KEYS, rate=5000),
+    "writers": Load("128 writers with a client each", peers=("floor",), in_flight=128, clients=128),
+    "100-partitions": Load("100 partitions with keys", partitions=100, keys=KEYS),
+    "1000-partitions": Load("1,000 partitions with keys", partitions=1000, keys=KEYS),
+    "write": Load("bulk writing", peers=("gateway", "kafka", "kafka-synced")),
+    "read": Load("bulk reading", peers=("gateway", "kafka"), reads=True),
+}
+
+
+@dataclass(frozen=True)
+class Size:
+    seconds: float
+    # The same load runs so long before, from another client.
+    warmup_s: float
+    # Written before reading begins, and then read again and again.
+    stored_records: int
+
+
+@dataclass(frozen=True)
+class Result:
+    # Records a second.
+    rate: float
+    # Milliseconds until the acknowledgement. Reading has none.
+    p50: float | None
+    p99: float | None
+    # Microseconds of all servers for a record.
+    cpu: float
+
+    @classmethod
+    def of_reports(cls, reports: Sequence[Any], cpu_s: float, first_records: int = 0) -> "Result":
+        """From the JSON of a writer, or that of each pass of a reader."""
+        if any(it.get("errors") or not it["records"] for it in reports):
+            raise RuntimeError(f"records have failed, or none was measured: {reports}")
+        records = sum(it["records"] for it in reports)
+        latency = reports[0].get("latency_ms") or {}
+        rate = records / sum(it["seconds"] for it in reports)
+        return cls(rate, latency.get("p50"), latency.get("p99"), cpu_s * 1e6 / (records + first_records))
+
+    def figure(self, name: Figure) -> float | None:
+        return {"rate": self.rate, "p50": self.p50, "p99": self.p99, "cpu": self.cpu}[name]
+
+
+class System(Protocol):
+    @property
+    def name(self) -> str: ...
+
+    def supports(self, load: Load) -> bool: ...
+
+    def measure(self, load: Load, size: Size) -> Result: ...
+
+
+def output_of(*command: object) -> str:
+    words = [str(it) for it in command]
+    done = subprocess.run(words, check=False, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=DEADLINE_S)
+    if done.returncode:
+        raise RuntimeError(f"{' '.join(words)} has ended with {done.returncode}: {done.stderr[-3000:]}")
+    return done.stdout
+
+
+def report_of(*command: object) -> Any:
+    return json.loads(output_of(*command))

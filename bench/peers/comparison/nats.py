@@ -1,0 +1,39 @@
+"""NATS JetStream, whose servers and client `bench/peers/run` has."""
+
+import math
+from dataclasses import dataclass
+
+from cluster import ROOT
+
+from .loads import RECORD_BYTES, Load, Result, Size, report_of
+
+
+@dataclass(frozen=True)
+class Nats:
+    is_synced: bool
+
+    @property
+    def name(self) -> str:
+        return "NATS, synced" if self.is_synced else "NATS, default"
+
+    def supports(self, load: Load) -> bool:
+        return True
+
+    def measure(self, load: Load, size: Size) -> Result:
+        flags = f"--only {'nats-synced' if self.is_synced else 'nats-default'} --case {case(load)}"
+        flags += f" --partitions {load.partitions} --seconds {math.ceil(size.seconds)}"
+        flags += f" --rate {load.rate}" if load.rate else ""
+        report = report_of(ROOT / "bench/peers/run", *flags.split())
+        cpu_us = report["cpu_s_per_gb"] * RECORD_BYTES / 1000
+        return Result(report["records_per_s"], report["p50"], report["p99"], cpu_us)
+
+
+def case(load: Load) -> str:
+    if load.reads:
+        return "read"
+    if load.rate:
+        return "rate"
+    if load.is_bulk:
+        # The faster of its two ways to write.
+        return "full-batches"
+    return "writers" if load.clients > 1 else "single"

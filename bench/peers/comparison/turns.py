@@ -1,0 +1,159 @@
+"""Measures builds of Qute and their peers in turn, and prints the ratios and figures as Markdown."""
+
+import argparse
+import json
+import os
+import sys
+import time
+from collections.abc import Sequence
+from contextlib import ExitStack
+from dataclasses import asdict, dataclass, field, replace
+
+from . import kafka, machine, tables, warmup
+from .floor import Floor
+from .loads import LOADS, Load, Result, Size, System
+from .nats import Nats
+from .options import add_builds, list_of
+from .qute import Qute
+
+PEERS = ("floor", "gateway", "kafka", "kafka-synced", "nats", "nats-synced")
+
+
+def parse_options() -> argparse.Namespace:
+    defaults = "".join(f"\n  {name:17}{it.title:33}{','.join(it.peers)}".rstrip(" ") for name, it in LOADS.items())
+    parser = argparse.ArgumentParser(
+        "bench/peers/compare",
+        description=__doc__,
+        epilog=f"The loads, with the peers that each meets by default:{defaults}\n\n"
+        "`gateway` is librdkafka through a gateway of each build. A load without peers is judged against the last build.\n"
+        "Each result is also a line of JSON on standard error.",
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    add_builds(parser)
+    add = parser.add_argument
+    add("--loads", type=list_of(list(LOADS)), default=list(LOADS), metavar="NAME,..", help="default: all")
+    add(
+        "--peers",
+        type=list_of(PEERS),
+        metavar="NAME,..",
+        help=f"for each load that they can run: {', '.join(PEERS)}; or ''",
+    )
+    add("--rounds", type=int, default=5, help="turns of each system (default: %(default)s)")
+    add("--seconds", type=float, default=5, help="of one measurement (default: %(default)s)")
+    add("--warmup", type=float, default=1, metavar="SECONDS", help="of the same load before it (default: %(default)s)")
+    add("--records", type=int, default=1_000_000, help="stored for reading (default: %(default)s)")
+    add(
+        "--kafka-period",
+        type=float,
+        default=60,
+        metavar="SECONDS",
+        help="of Kafka's warm-up; 0: none (default: %(default)s)",
+    )
+    add(
+        "--patience",
+        type=float,
+        default=10,
+        metavar="SECONDS",
+        help="for a quiet machine before a turn (default: %(default)s)",
+    )
+    options = parser.parse_args()
+    if len({it.name for it in options.builds}) < len(options.builds):
+        parser.error("two builds have the same name: give them as NAME=FOLDER")
+    if min(options.rounds, options.seconds, options.records) <= 0:
+        parser.error("--rounds, --seconds and --records must be above 0")
+    return options
+
+
+@dataclass
+class Run:
+    options: argparse.Namespace
+    brokers: kafka.Brokers
+    summary: list[list[str]] = field(default_factory=list)
+    details: list[str] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list)
+
+    @property
+    def size(self) -> Size:
+        return Size(self.options.seconds, self.options.warmup, self.options.records)
+
+    def peer(self, name: str) -> System:
+        if name.startswith("kafka"):
+            return kafka.Kafka(self.brokers, is_synced=name == "kafka-synced")
+        return Floor() if name == "floor" else Nats(is_synced=name == "nats-synced")
+
+    def compare(self, load: Load) -> None:
+        chosen = load.peers if self.options.peers is None else self.options.peers
+        peers = [peer for it in chosen if it != "gateway" and (peer := self.peer(it)).supports(load)]
+        clients = {"": [Qute(it) for it in self.options.builds]}
+        gateways = [Qute(it, has_gateway=True) for it in self.options.builds]
+        if "gateway" in chosen and gateways[0].supports(load):
+            clients = {"Rust client, ": clients[""], "librdkafka, ": gateways}
+        for peer in peers:
+            if isinstance(peer, kafka.Kafka):
+                self.warm(peer, load)
+        rounds = self.take_turns([*(it for builds in clients.values() for it in builds), *peers], load)
+        self.details.append(tables.details(load, rounds))
+        for client, builds in clients.items():
+            self.summary += tables.summary_rows(
+                load, rounds, client, [it.name for it in builds], [it.name for it in peers]
+            )
+
+    def warm(self, peer: kafka.Kafka, load: Load) -> None:
+        def run() -> Result:
+            # Without pauses, and with less to write before it reads, the JVMs do more of the load in a period.
+            size = replace(self.size, warmup_s=0, stored_records=self.size.stored_records // 4 + 1)
+            result = peer.measure(load, size)
+            log(load, peer, "warm-up", result)
+            return result
+
+        outcome = "**was not warmed**"
+        if self.options.kafka_period:
+            outcome = warmup.warm(run, load, self.options.kafka_period, is_first=not self.brokers.is_warm)
+        self.brokers.is_warm = True
+        self.notes.append(f"With {load.title}, {peer.name} {outcome}.")
+
+    def take_turns(self, systems: Sequence[System], load: Load) -> tables.Rounds:
+        rounds: dict[str, list[Result]] = {it.name: [] for it in systems}
+        disturbed = 0
+        for number in range(self.options.rounds):
+            # Each round begins with another system.
+            first = number % len(systems)
+            for system in [*systems[first:], *systems[:first]]:
+                disturbed += not machine.settle(self.options.patience)
+                rounds[system.name].append(system.measure(load, self.size))
+                log(load, system, number + 1, rounds[system.name][-1])
+        if disturbed:
+            self.notes.append(f"With {load.title}, **the machine was busy** before {disturbed} of the turns.")
+        return rounds
+
+    def print(self) -> None:
+        options = self.options
+        print(f"Taken on {time.strftime('%-d %B %Y')}: {machine.description()}.", end=" ")
+        print(
+            f"Rounds: {options.rounds}, with {options.seconds:g} s for each system.", *self.notes, sep="\n", end="\n\n"
+        )
+        if self.summary:
+            print(tables.table(["load", "against", *(it.name for it in options.builds)], self.summary))
+        print(*self.details, sep="\n", end="")
+
+
+def log(load: Load, system: System, turn: int | str, result: Result) -> None:
+    figures = {name: it and round(it, 3) for name, it in asdict(result).items()}
+    print(json.dumps({"load": load.title, "system": system.name, "round": turn, **figures}), file=sys.stderr)
+
+
+def main() -> None:
+    options = parse_options()
+    machine.prepare()
+    # NATS's program would build Qute otherwise.
+    os.environ["QUTE_BIN"] = str(options.builds[0].folder)
+    with ExitStack() as cleanup:
+        run = Run(options, kafka.Brokers(cleanup))
+        # Also after a failure or an interruption, for the loads that are complete.
+        cleanup.callback(run.print)
+        for name in options.loads:
+            run.compare(LOADS[name])
+
+
+if __name__ == "__main__":
+    main()
