@@ -87,6 +87,11 @@ static void *await_deliveries(void *client) {
   return NULL;
 }
 
+static void await_all(void) {
+  for (long slot = 0; slot < in_flight_max; slot++) sem_wait(&room);
+  for (long slot = 0; slot < in_flight_max; slot++) sem_post(&room);
+}
+
 static void produce(void) {
   static struct value values[NOISE_VALUES];
   for (size_t at = 0; at < sizeof values; at++) ((char *)values)[at] = (char)random();
@@ -111,8 +116,13 @@ static void produce(void) {
     if (rd_kafka_produce(topic, RD_KAFKA_PARTITION_UA, RD_KAFKA_MSG_F_COPY, value, sizeof *value, keys ? &key : NULL,
                          keys ? sizeof key : 0, NULL))
       check(rd_kafka_last_error());
+    // An idempotent producer can take a second to get its id. The records that fall due meanwhile would outlast the warm-up.
+    if (!number && warmup) {
+      await_all();
+      first_s = now_s();
+    }
   }
-  for (long taken = 0; taken < in_flight_max; taken++) sem_wait(&room);
+  await_all();
 }
 
 // Notes the latencies, unless there is no place for them.
@@ -167,8 +177,7 @@ int main(int count, char **arguments) {
   if (reads && pthread_create(&reader, NULL, consume, writes ? read_s : NULL)) fail("no thread");
   if (writes) produce();
   if (reads) pthread_join(reader, NULL);
-  double seconds = now_s() - began_s;
-  printf("{\"records\": %ld, \"seconds\": %.4f, \"records_per_s\": %.0f", records, seconds, records / seconds);
+  printf("{\"records\": %ld, \"records_per_s\": %.1f", records, records / (now_s() - began_s));
   if (!reads) print_latencies("latency_ms", acknowledged_s);
   if (writes && reads) {
     print_latencies("acknowledged_ms", acknowledged_s);

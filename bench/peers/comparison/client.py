@@ -4,7 +4,7 @@ import os
 from collections.abc import Sequence
 from typing import Any, Protocol
 
-from .loads import Load, Result, Size
+from .loads import Load, Result, Size, seconds_of
 from .machine import cpu_s
 
 
@@ -38,6 +38,6 @@ def measure(client: Client, servers: Sequence[int], load: Load, size: Size) -> R
 
 def read_for(client: Client, records: int, seconds: float) -> list[Any]:
     reports: list[Any] = []
-    while sum(it["seconds"] for it in reports) < seconds:
+    while seconds_of(reports) < seconds:
         reports.append(client.read(records))
     return reports

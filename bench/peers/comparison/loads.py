@@ -79,11 +79,16 @@ class Result:
             raise RuntimeError(f"records have failed, or none was measured: {reports}")
         records = sum(it["records"] for it in reports)
         latency = reports[0].get("latency_ms") or {}
-        rate = records / sum(it["seconds"] for it in reports)
+        rate = records / seconds_of(reports)
         return cls(rate, latency.get("p50"), latency.get("p99"), cpu_s * 1e6 / (records + first_records))
 
     def figure(self, name: Figure) -> float | None:
         return {"rate": self.rate, "p50": self.p50, "p99": self.p99, "cpu": self.cpu}[name]
+
+
+def seconds_of(reports: Sequence[Any]) -> float:
+    # From the rate, because `qute-bench` rounds its seconds.
+    return float(sum(it["records"] / it["records_per_s"] for it in reports))
 
 
 class System(Protocol):
@@ -97,7 +102,9 @@ class System(Protocol):
 
 def output_of(*command: object) -> str:
     words = [str(it) for it in command]
-    done = subprocess.run(words, check=False, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=DEADLINE_S)
+    done = subprocess.run(
+        words, check=False, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=DEADLINE_S
+    )
     if done.returncode:
         raise RuntimeError(f"{' '.join(words)} has ended with {done.returncode}: {done.stderr[-3000:]}")
     return done.stdout

@@ -49,9 +49,9 @@ class Figures(unittest.TestCase):
         self.assertEqual(list(tables.summary_rows(LOADS["write"], rounds, "", ["new"], [])), [])
 
     def test_first_records_share_the_cpu_time_and_not_the_rate(self) -> None:
-        result = Result.of_reports([{"records": 300, "seconds": 2}], cpu_s=0.4, first_records=100)
+        result = Result.of_reports([{"records": 300, "records_per_s": 150}], cpu_s=0.4, first_records=100)
         self.assertEqual((result.rate, result.cpu), (150, 1000))
 
     def test_failed_records_give_no_result(self) -> None:
         with self.assertRaises(RuntimeError):
-            Result.of_reports([{"records": 300, "seconds": 2, "errors": 1}], cpu_s=1)
+            Result.of_reports([{"records": 300, "records_per_s": 150, "errors": 1}], cpu_s=1)

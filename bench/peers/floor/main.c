@@ -149,6 +149,7 @@ int main(int count, char **arguments) {
   double seconds = run_load(poll, rate, duration_s);
   double cpu_s = sum_s(clocks) - cpu_before_s;
   qsort(latencies_s, sample_count, sizeof *latencies_s, compare);
-  printf("{\"records\": %ld, \"seconds\": %.4f, \"cpu_s\": %.4f, \"latency_ms\": {\"p50\": %.3f, \"p99\": %.3f}}\n", sent,
-         seconds, cpu_s, latencies_s[sample_count / 2] * 1e3, latencies_s[sample_count * 99 / 100] * 1e3);
+  printf("{\"records\": %ld, \"records_per_s\": %.1f, \"cpu_s\": %.4f, ", sent, sent / seconds, cpu_s);
+  printf("\"latency_ms\": {\"p50\": %.3f, \"p99\": %.3f}}\n", latencies_s[sample_count / 2] * 1e3,
+         latencies_s[sample_count * 99 / 100] * 1e3);
 }
