@@ -6,10 +6,13 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::Args;
 use qute_client::{Client, ClientConfig, Compression, ErrorKind, TopicSpec};
-use qute_load::{Control, Load};
+use qute_load::{Control, Load, Report};
 use serde_json::{Value, json};
 
 use crate::client::AcknowledgingBroker;
+
+/// The field of a report that has the bytes of all values, with those of the warm-up.
+const MOVED_BYTES: &str = "moved_bytes";
 
 /// What to send and how.
 #[derive(Args, Clone, Debug)]
@@ -142,11 +145,9 @@ pub async fn produce_through(
     for _ in 0..count.get() {
         clients.push(connect(config.clone()).await?);
     }
-    let report = qute_load::produce_through(&clients, &args.load(), &Control::new()).await?;
-    if let Some(error) = &report.first_error {
-        eprintln!("{} records failed, the first: {error}", report.errors);
-    }
-    let mut report = report.to_json("produce", args.settings());
+    let control = Control::new();
+    let report = qute_load::produce_through(&clients, &args.load(), &control).await?;
+    let mut report = written_json("produce", &report, &control, args);
     report["batches"] = clients
         .iter()
         .map(|it| it.stats().batches_sent)
@@ -166,19 +167,30 @@ pub fn floor(args: &LoadArgs, clients: NonZeroUsize) -> Result<Value> {
     tokio::runtime::Runtime::new()?.block_on(produce_through(config, args, clients))
 }
 
-/// Reads a topic from its start to its end. An empty topic is filled first.
+/// Creates the topic if it is missing, and fills it if it is empty.
+///
+/// # Errors
+/// When the topic can't be read or written.
+pub async fn fill(config: ClientConfig, args: &LoadArgs) -> Result<()> {
+    let client = open(config, args).await?;
+    let first = qute_load::consume(&client, &args.topic, Some(1), &Control::new()).await?;
+    if first.records == 0 {
+        eprintln!("filling the topic");
+        qute_load::produce(&client, &args.load(), &Control::new()).await?;
+    }
+    Ok(())
+}
+
+/// Reads an existing topic from its start to its end.
 ///
 /// # Errors
 /// When the topic can't be read.
 pub async fn consume(config: ClientConfig, args: &LoadArgs) -> Result<Value> {
-    let client = open(config, args).await?;
-    let mut report = qute_load::consume(&client, &args.topic, None, &Control::new()).await?;
-    if report.records == 0 {
-        eprintln!("filling the topic");
-        qute_load::produce(&client, &args.load(), &Control::new()).await?;
-        report = qute_load::consume(&client, &args.topic, None, &Control::new()).await?;
-    }
-    Ok(report.to_json("consume", args.settings()))
+    let client = connect(config).await?;
+    let report = qute_load::consume(&client, &args.topic, None, &Control::new()).await?;
+    let mut json = report.to_json("consume", args.settings());
+    json[MOVED_BYTES] = report.bytes.into();
+    Ok(json)
 }
 
 /// Writes and reads at the same time; latency runs from a record's due time to its reading.
@@ -187,9 +199,47 @@ pub async fn consume(config: ClientConfig, args: &LoadArgs) -> Result<Value> {
 /// When the topic can't be written or read.
 pub async fn end_to_end(config: ClientConfig, args: &LoadArgs) -> Result<Value> {
     let client = open(config, args).await?;
-    let report = qute_load::end_to_end(&client, &args.load(), &Control::new()).await?;
+    let control = Control::new();
+    let report = qute_load::end_to_end(&client, &args.load(), &control).await?;
+    Ok(written_json("end-to-end", &report, &control, args))
+}
+
+fn written_json(bench: &str, report: &Report, control: &Control, args: &LoadArgs) -> Value {
     if let Some(error) = &report.first_error {
         eprintln!("{} records failed, the first: {error}", report.errors);
     }
-    Ok(report.to_json("end-to-end", args.settings()))
+    let mut json = report.to_json(bench, args.settings());
+    let record_bytes = u64::try_from(args.record_bytes).unwrap_or(u64::MAX);
+    json[MOVED_BYTES] = control.done().saturating_mul(record_bytes).into();
+    json
+}
+
+/// The megabytes of values that the run of this report has moved. They include the warm-up, as the brokers' use of the
+/// machine does.
+#[must_use]
+pub fn moved_megabytes(report: &Value) -> f64 {
+    report[MOVED_BYTES].as_f64().unwrap_or(0.0) / 1e6
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Command {
+        #[command(flatten)]
+        load: LoadArgs,
+    }
+
+    #[test]
+    fn moved_megabytes_of_a_run_with_a_warm_up_include_it() {
+        let words = "produce --record-bytes 1000 --warmup 750 --records 250";
+        let args = Command::parse_from(words.split(' ')).load;
+        let report = floor(&args, NonZeroUsize::MIN).unwrap();
+        assert_eq!(report["records"], 250);
+        let moved = moved_megabytes(&report);
+        assert!((moved - 1.0).abs() < 0.1, "{moved} MB in {report}");
+    }
 }

@@ -206,15 +206,13 @@ fn main() -> Result<()> {
             clients,
             floor: true,
         } => load::floor(&args.load, clients),
-        Command::Produce { args, clients, .. } => with_target(&args, |config, load| async move {
-            load::produce_through(config, &load, clients).await
-        }),
-        Command::Consume(args) => with_target(&args, |config, load| async move {
-            load::consume(config, &load).await
-        }),
-        Command::EndToEnd(args) => with_target(&args, |config, load| async move {
-            load::end_to_end(config, &load).await
-        }),
+        Command::Produce { args, clients, .. } => {
+            with_target(&args, load::prepare, async |config, load| {
+                load::produce_through(config, load, clients).await
+            })
+        }
+        Command::Consume(args) => with_target(&args, load::fill, load::consume),
+        Command::EndToEnd(args) => with_target(&args, load::prepare, load::end_to_end),
         Command::Readers(args) => readers::measure(&args),
         Command::Connections(args) => connections::measure(&args),
         Command::Failover {
@@ -266,24 +264,21 @@ fn main() -> Result<()> {
 }
 
 /// Opens the target, runs the load against it, and closes it.
-fn with_target<F>(
+fn with_target(
     args: &LoadCommand,
-    run: impl FnOnce(ClientConfig, LoadArgs) -> F,
-) -> Result<Value>
-where
-    F: Future<Output = Result<Value>>,
-{
+    prepare: impl AsyncFnOnce(ClientConfig, &LoadArgs) -> Result<()>,
+    run: impl AsyncFnOnce(ClientConfig, &LoadArgs) -> Result<Value>,
+) -> Result<Value> {
     let mut target = Target::open(&args.target)?;
     let config = ClientConfig::new(&target.bootstrap())?.tls(target.tls());
     let runtime = tokio::runtime::Runtime::new()?;
-    // Creating a thousand partitions takes seconds of CPU, which are no part of the load.
-    runtime.block_on(load::prepare(config.clone(), &args.load))?;
+    // Creating a thousand partitions, or filling them, takes seconds of CPU, which are no part of the load.
+    runtime.block_on(prepare(config.clone(), &args.load))?;
     let before = target.used()?;
-    let mut report = runtime.block_on(run(config, args.load.clone()))?;
+    let mut report = runtime.block_on(run(config, &args.load))?;
     if let Some(brokers) = args.target.brokers {
         report["brokers"] = brokers.into();
-        let figure = |name: &str| report[name].as_f64().unwrap_or(0.0);
-        let megabytes = figure("mb_per_s") * figure("seconds");
+        let megabytes = load::moved_megabytes(&report);
         let used = target.used()?;
         let per_batch = report["batches"]
             .as_u64()
