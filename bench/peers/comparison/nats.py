@@ -1,16 +1,23 @@
 """NATS JetStream, whose servers and client `bench/peers/run` has."""
 
 import math
+import subprocess
 from dataclasses import dataclass
 
 from cluster import ROOT
 
 from .loads import RECORD_BYTES, Load, Result, Size, report_of
 
+PROGRAM = ROOT / "bench/peers/run"
+
 
 @dataclass(frozen=True)
 class Nats:
     is_synced: bool
+
+    def __post_init__(self) -> None:
+        # This builds the program, which must not happen between two turns.
+        subprocess.run([PROGRAM, "--help"], check=True, stdout=subprocess.DEVNULL)
 
     @property
     def name(self) -> str:
@@ -23,7 +30,7 @@ class Nats:
         flags = f"--only {'nats-synced' if self.is_synced else 'nats-default'} --case {case(load)}"
         flags += f" --partitions {load.partitions} --seconds {math.ceil(size.seconds)}"
         flags += f" --rate {load.rate}" if load.rate else ""
-        report = report_of(ROOT / "bench/peers/run", *flags.split())
+        report = report_of(PROGRAM, *flags.split())
         cpu_us = report["cpu_s_per_gb"] * RECORD_BYTES / 1000
         return Result(report["records_per_s"], report["p50"], report["p99"], cpu_us)
 

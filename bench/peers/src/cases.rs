@@ -17,7 +17,7 @@ pub const FEW_PARTITIONS: u32 = 6;
 /// Different keys, where there are more partitions.
 const KEYS: u64 = 100_000;
 const TOPIC: &str = "records";
-/// Records a second of [`LoadCase::Rate`].
+/// Records a second of [`LoadCase::Rate`] in the document.
 pub const RATE: f64 = 5_000.0;
 const WRITERS: usize = 128;
 /// Records that are read at most.
@@ -62,14 +62,14 @@ impl Setup {
 }
 
 /// What is measured.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum LoadCase {
     /// As fast as possible with 4,096 records in flight.
     Full,
     /// The same, with what NATS calls fast batch publishing. Qute's client makes batches by itself.
     FullBatches,
-    /// [`RATE`] records a second.
+    /// A fixed number of records a second.
     Rate,
     /// The same, until a consumer has the record.
     EndToEnd,
@@ -77,7 +77,7 @@ pub enum LoadCase {
     Single,
     /// Reading what the others have written.
     Read,
-    /// [`WRITERS`] with connections of their own, and one record in flight each.
+    /// 128 writers with connections of their own, and one record in flight each.
     Writers,
 }
 
@@ -86,6 +86,8 @@ pub enum LoadCase {
 pub struct Size {
     pub seconds: u64,
     pub records: Option<u64>,
+    /// Records a second, where a load has a fixed rate.
+    pub rate: f64,
 }
 
 /// The figures of one load on one system.
@@ -158,7 +160,7 @@ async fn run_cases(
             continue;
         }
         load.duration = Some(Duration::from_secs(size.seconds));
-        load.rate = matches!(case, LoadCase::Rate | LoadCase::EndToEnd).then_some(RATE);
+        load.rate = matches!(case, LoadCase::Rate | LoadCase::EndToEnd).then_some(size.rate);
         (load.producers, load.concurrency) = match case {
             LoadCase::Single => (1, 1),
             LoadCase::Writers => (WRITERS, WRITERS),

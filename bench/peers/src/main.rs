@@ -10,7 +10,7 @@
 //! | [`document`] | `docs/PERFORMANCE.md`, from the results |
 //! | [`plot`] | its pictures |
 //!
-//! `bench/peers/run` builds and fetches what this needs.
+//! `bench/peers/run` builds and fetches what this needs. `bench/peers/compare` gets its figures of NATS from `--only`.
 
 mod cases;
 #[path = "../../src/disk_limit.rs"]
@@ -30,7 +30,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use clap::Parser;
 
-use crate::cases::{LoadCase, Measured, SETUPS, Size};
+use crate::cases::{FEW_PARTITIONS, LoadCase, Measured, RATE, SETUPS, Setup, Size};
 use crate::document::Machine;
 use crate::servers::{Programs, System};
 
@@ -56,6 +56,18 @@ struct Args {
     /// Compare only 128 writers on three servers, and print the figures as JSON
     #[arg(long, conflicts_with_all = ["document_only", "queues"])]
     writers: bool,
+    /// Measure only this system once, with three servers and the load of --case, and print the figures as JSON
+    #[arg(long, value_name = "SYSTEM", requires = "case", conflicts_with_all = ["document_only", "queues", "writers"])]
+    only: Option<System>,
+    /// With --only: the load
+    #[arg(long, requires = "only")]
+    case: Option<LoadCase>,
+    /// With --only: the partitions
+    #[arg(long, requires = "only", default_value_t = FEW_PARTITIONS)]
+    partitions: u32,
+    /// With --only: records a second, where the load has a fixed rate
+    #[arg(long, requires = "only", default_value_t = RATE)]
+    rate: f64,
     /// Directory of qute-broker, built for release
     #[arg(long, value_name = "DIR")]
     qute: PathBuf,
@@ -70,8 +82,21 @@ struct Args {
     docs: PathBuf,
 }
 
+impl Args {
+    fn size(&self) -> Size {
+        Size {
+            seconds: self.seconds,
+            records: self.records,
+            rate: self.rate,
+        }
+    }
+}
+
 fn main() -> Result<()> {
     let args = Args::parse();
+    if let Some((system, case)) = args.only.zip(args.case) {
+        return tokio::runtime::Runtime::new()?.block_on(measure_one(&args, system, case));
+    }
     if args.queues {
         let (limit, programs) = (Duration::from_secs(args.seconds), prepare(&args)?);
         let measured = queues::measure(args.rounds, limit, &programs, &args.data_dir);
@@ -106,9 +131,33 @@ fn prepare(args: &Args) -> Result<Programs> {
     Ok(programs)
 }
 
+async fn measure_one(args: &Args, system: System, case: LoadCase) -> Result<()> {
+    let programs = prepare(args)?;
+    let setup = Setup {
+        servers: 3,
+        partitions: args.partitions,
+    };
+    let cases = match case {
+        LoadCase::Read => vec![LoadCase::Full, case],
+        _ => vec![case],
+    };
+    let measured = cases::run(
+        system,
+        setup,
+        &cases,
+        args.size(),
+        &programs,
+        &args.data_dir,
+    )
+    .await?;
+    let last = measured.last().context("this system has no such load")?;
+    println!("{}", serde_json::to_string(last)?);
+    Ok(())
+}
+
 async fn measure_writers(args: &Args) -> Result<()> {
-    let (programs, seconds, records) = (prepare(args)?, args.seconds, args.records);
-    let (cases, size) = ([LoadCase::Writers], Size { seconds, records });
+    let programs = prepare(args)?;
+    let (cases, size) = ([LoadCase::Writers], args.size());
     for _ in 0..args.rounds {
         for system in [System::Qute, System::NatsDefault] {
             for line in
@@ -128,10 +177,7 @@ fn measure(args: &Args, results: &Path) -> Result<()> {
     std::fs::create_dir_all(args.docs.join("performance"))?;
     let mut machine = Machine::of_this_run(&programs, &args.data_dir, args.seconds)?;
     let mut lines = String::new();
-    let size = Size {
-        seconds: args.seconds,
-        records: args.records,
-    };
+    let size = args.size();
     let runtime = tokio::runtime::Runtime::new()?;
     for round in 0..args.rounds {
         let mut systems = [System::Qute, System::NatsSynced, System::NatsDefault];

@@ -11,7 +11,9 @@ use tempfile::TempDir;
 use crate::procfs;
 
 /// What is compared.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, serde::Serialize, serde::Deserialize,
+)]
 #[serde(rename_all = "kebab-case")]
 pub enum System {
     /// Acknowledges what a majority has synced.
