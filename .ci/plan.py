@@ -23,8 +23,8 @@ DEPLOY = Inputs(("tests/deploy", "tests/monitoring/install", "deploy", "examples
 # The same build as that of deploy/package.
 OPTIMIZED = Part(
     "programs",
-    "cargo build --profile dist --locked --package qute-broker-daemon --package qute-cli",
-    Inputs(crates=PROGRAMS),
+    "deploy/optimize",
+    Inputs(("deploy/optimize", "deploy/train"), PROGRAMS),
     outputs=("dist/qute", "dist/qute-broker"),
 )
 PACKAGES = Part(

@@ -1,11 +1,13 @@
 # From the root of the repository: docker build --file deploy/Dockerfile --tag qute .
 FROM docker.io/library/rust:1.95.0-bookworm AS build
+# For the training of deploy/optimize.
+RUN apt-get update && apt-get install --yes --no-install-recommends kcat
 WORKDIR /src
 COPY . .
 # The context has no .git. For `--version`, add --build-arg BUILD_QUTE_COMMIT="$(git rev-parse HEAD)".
 ARG BUILD_QUTE_COMMIT
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target \
-    cargo build --profile dist --locked --package qute-broker-daemon --package qute-cli \
+    deploy/optimize \
     && install -D --target-directory /out target/dist/qute-broker target/dist/qute
 
 FROM docker.io/library/debian:bookworm-slim
