@@ -6,6 +6,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::codec::Compressor;
 use super::header::{self, BatchHeader};
+use super::stored::Position;
 use super::{
     BATCH_BYTES_MAX, BatchError, Codec, HEADER_BYTES, ProducerStamp, RecordRef,
     UNCOMPRESSED_BYTES_MAX, varint,
@@ -172,6 +173,53 @@ pub struct UnsealedBatch {
 }
 
 impl UnsealedBatch {
+    /// A copy of a sealed batch.
+    ///
+    /// # Errors
+    /// `batch` is not a valid batch.
+    #[doc(hidden)]
+    pub fn unseal(batch: &[u8]) -> Result<Self, BatchError> {
+        let header = BatchHeader::verify(batch)?;
+        let buffer = BytesMut::from(batch);
+        Ok(Self { header, buffer })
+    }
+
+    /// One batch with the records of these uncompressed ones.
+    ///
+    /// # Errors
+    /// There are none, one is compressed or malformed, or they exceed [`BATCH_BYTES_MAX`] together.
+    #[doc(hidden)]
+    pub fn merged(parts: &[&Self]) -> Result<Self, BatchError> {
+        let mut header = parts.first().ok_or(BatchError::Empty)?.header;
+        let mut buffer = BytesMut::with_capacity(parts.iter().map(|it| it.size_bytes()).sum());
+        buffer.resize(HEADER_BYTES, 0);
+        header.record_count = 0;
+        for Self {
+            header: own,
+            buffer: bytes,
+        } in parts
+        {
+            if own.codec != Codec::None {
+                return Err(BatchError::Decompress { codec: own.codec });
+            }
+            let body = bytes.get(HEADER_BYTES..).unwrap_or_default();
+            let mut position = Position::start(own);
+            while let Some(record) = position.next(body) {
+                record?.encode(header.base_timestamp_ms, &mut buffer);
+            }
+            let (size, max) = (buffer.len(), BATCH_BYTES_MAX);
+            let body_bytes = u32::try_from(size - HEADER_BYTES)
+                .ok()
+                .filter(|_| size <= max);
+            header.body_bytes = body_bytes.ok_or(BatchError::BatchTooLarge { size, max })?;
+            header.record_count += own.record_count;
+            header.max_timestamp_ms = header.max_timestamp_ms.max(own.max_timestamp_ms);
+            header.largest_record_bytes = header.largest_record_bytes.max(own.largest_record_bytes);
+        }
+        header.uncompressed_bytes = header.body_bytes;
+        Ok(Self { header, buffer })
+    }
+
     /// A compressed copy, or `None` if `codec` would not make the batch smaller. Each thread keeps one compressor.
     ///
     /// # Errors
@@ -241,7 +289,5 @@ impl UnsealedBatch {
 /// # Errors
 /// `batch` is not a valid batch.
 pub fn reseal(batch: &[u8], producer: ProducerStamp) -> Result<Bytes, BatchError> {
-    let header = BatchHeader::verify(batch)?;
-    let buffer = BytesMut::from(batch);
-    Ok(UnsealedBatch { header, buffer }.seal(producer))
+    Ok(UnsealedBatch::unseal(batch)?.seal(producer))
 }

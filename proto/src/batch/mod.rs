@@ -28,6 +28,7 @@
 //! | `record.rs` | one record on its own: [`RecordRef`], [`Record`], [`RecordHeader`] |
 //! | `builder.rs` | [`BatchBuilder`]: records in, sealed bytes out |
 //! | `view.rs` | [`BatchView`] and [`Records`]: bytes in, records out |
+//! | `stored.rs` | the decoder of records, which borrow from their body |
 //! | `codec.rs` | the codecs |
 //! | `varint.rs` | LEB128 and zigzag |
 //! | `error.rs` | [`BatchError`] |
@@ -40,6 +41,8 @@ mod error;
 mod header;
 #[deny(clippy::indexing_slicing)]
 mod record;
+#[deny(clippy::indexing_slicing)]
+mod stored;
 #[deny(clippy::indexing_slicing)]
 #[doc(hidden)]
 pub mod varint;
@@ -54,6 +57,8 @@ pub use codec::Codec;
 pub use error::BatchError;
 pub use header::{BatchHeader, ProducerStamp};
 pub use record::{Record, RecordHeader, RecordRef};
+#[doc(hidden)]
+pub use stored::{StoredHeaders, StoredRecord};
 pub use view::{BatchView, Records};
 
 /// Bytes of the fixed header.

@@ -4,7 +4,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::{
     BatchError, DEAD_LETTER_BYTES_MAX, DEAD_LETTER_PREFIX, RECORD_BYTES_MAX, RECORD_HEADERS_MAX,
-    varint,
+    StoredRecord, varint,
 };
 
 /// A record header. The value may be absent, which is not the same as empty.
@@ -125,53 +125,25 @@ impl RecordRef<'_> {
 }
 
 impl Record {
-    /// Decodes the record that `content` holds (behind the length prefix). Slices of `body`
-    /// become key, value and header values.
-    pub(super) fn decode(
-        body: &Bytes,
-        content: &[u8],
-        offset_delta: u32,
-        base_timestamp_ms: i64,
-    ) -> Result<Self, BatchError> {
-        let bad = |what| BatchError::BadRecord {
-            record: offset_delta,
-            what,
-        };
-        let mut rest = content;
-        let delta = varint::take(&mut rest).ok_or(bad("timestamp"))?;
-        let key = take_optional(body, &mut rest).ok_or(bad("key"))?;
-        let value = take_optional(body, &mut rest).ok_or(bad("value"))?;
-        let count = varint::take(&mut rest)
-            .and_then(|count| usize::try_from(count).ok())
-            .ok_or(bad("header count"))?;
-        // Two bytes at least per header: a count beyond that allocates nothing.
-        if count > RECORD_HEADERS_MAX || count > rest.len() / 2 {
-            return Err(bad("header count"));
-        }
-        let mut headers = Vec::with_capacity(count);
-        for _ in 0..count {
-            let name = varint::take(&mut rest)
-                .and_then(|len| take_slice(&mut rest, len))
-                .and_then(|name| std::str::from_utf8(name).ok())
-                .ok_or(bad("header name"))?;
-            let value = take_optional(body, &mut rest).ok_or(bad("header value"))?;
+    /// Slices of `body`, in which the record is, become key, value and header values.
+    #[inline]
+    pub(super) fn sharing(body: &Bytes, stored: StoredRecord<'_>) -> Self {
+        // An empty slice takes no share of the body.
+        let share = |slice| body.slice_ref(slice);
+        let mut headers = Vec::with_capacity(stored.headers.len());
+        for (name, value) in stored.headers {
             headers.push(RecordHeader {
                 name: name.to_owned(),
-                value,
+                value: value.map(share),
             });
         }
-        if !rest.is_empty() {
-            return Err(bad("bytes after its end"));
-        }
-        let record = Self {
-            offset_delta,
-            timestamp_ms: base_timestamp_ms.wrapping_add(varint::unzigzag(delta)),
-            key,
-            value,
+        Self {
+            offset_delta: stored.offset_delta,
+            timestamp_ms: stored.timestamp_ms,
+            key: stored.key.map(share),
+            value: stored.value.map(share),
             headers,
-        };
-        record.as_ref().check()?;
-        Ok(record)
+        }
     }
 
     /// The same record, borrowed.
@@ -183,6 +155,16 @@ impl Record {
             value: self.value.as_deref(),
             headers: &self.headers,
         }
+    }
+}
+
+impl StoredRecord<'_> {
+    /// Appends the encoded record to a body with this base timestamp.
+    pub(super) fn encode(&self, base_timestamp_ms: i64, out: &mut BytesMut) {
+        let delta = delta(self.timestamp_ms, base_timestamp_ms);
+        varint::put(out, to_u64(varint::len(delta) + self.fields.len()));
+        varint::put(out, delta);
+        out.extend_from_slice(self.fields);
     }
 }
 
@@ -210,23 +192,4 @@ fn optional_bytes(bytes: Option<&[u8]>) -> usize {
     bytes.map_or(1, |bytes| {
         varint::len(to_u64(bytes.len()).saturating_add(1)) + bytes.len()
     })
-}
-
-fn take_slice<'a>(rest: &mut &'a [u8], len: u64) -> Option<&'a [u8]> {
-    let (slice, after) = rest.split_at_checked(usize::try_from(len).ok()?)?;
-    *rest = after;
-    Some(slice)
-}
-
-fn take_optional(body: &Bytes, rest: &mut &[u8]) -> Option<Option<Bytes>> {
-    let Some(len) = varint::take(rest)?.checked_sub(1) else {
-        return Some(None);
-    };
-    let slice = take_slice(rest, len)?;
-    // An empty slice needs no share of the batch's memory.
-    Some(Some(if slice.is_empty() {
-        Bytes::new()
-    } else {
-        body.slice_ref(slice)
-    }))
 }

@@ -440,6 +440,24 @@ fn any_codec() -> impl Strategy<Value = Codec> {
     prop_oneof![Just(Codec::None), Just(Codec::Lz4), Just(Codec::Zstd)]
 }
 
+#[test]
+fn merge_refuses_no_parts_compressed_ones_and_too_many_bytes() {
+    let mut builder = BatchBuilder::new(0);
+    let record = RecordRef {
+        timestamp_ms: 0,
+        key: None,
+        value: Some(&vec![0; RECORD_BYTES_MAX]),
+        headers: &[],
+    };
+    builder.push(&record).unwrap();
+    let large = builder.take().unwrap();
+    let compressed = large.compressed(Codec::Lz4).unwrap().unwrap();
+    assert!(UnsealedBatch::merged(&[&large; 3]).is_ok());
+    for parts in [&[][..], &[&large, &compressed], &[&large; 4]] {
+        assert!(UnsealedBatch::merged(parts).is_err());
+    }
+}
+
 proptest! {
     #[test]
     fn batch_round_trip_gives_the_same_records(
@@ -477,6 +495,27 @@ proptest! {
                 prop_assert_eq!(header.value.as_deref(), value.as_deref());
             }
         }
+    }
+
+    #[test]
+    fn merged_batch_is_that_of_all_records(
+        parts in proptest::collection::vec(proptest::collection::vec(any_record(), 1..5), 1..5),
+    ) {
+        let (mut all, mut one) = (BatchBuilder::new(BATCH_BYTES_MAX), BatchBuilder::new(BATCH_BYTES_MAX));
+        let mut batches = Vec::new();
+        for records in parts {
+            for (timestamp_ms, key, value, headers) in records {
+                let headers = headers.into_iter().map(|(name, value)| RecordHeader { name, value: value.map(Bytes::from) });
+                let headers = Vec::from_iter(headers);
+                let record = RecordRef { timestamp_ms, key: key.as_deref(), value: value.as_deref(), headers: &headers };
+                all.push(&record).unwrap();
+                one.push(&record).unwrap();
+            }
+            batches.push(one.take().unwrap());
+        }
+        batches[0] = UnsealedBatch::unseal(&batches[0].clone().seal(STAMP)).unwrap();
+        let merged = UnsealedBatch::merged(&Vec::from_iter(&batches)).unwrap();
+        prop_assert_eq!(merged.seal(ProducerStamp::NONE), all.take().unwrap().seal(ProducerStamp::NONE));
     }
 
     #[test]

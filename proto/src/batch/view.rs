@@ -1,9 +1,10 @@
 //! Bytes in, records out.
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 
 use super::header::to_usize;
-use super::{BatchError, BatchHeader, Codec, HEADER_BYTES, Record, codec, varint};
+use super::stored::Position;
+use super::{BatchError, BatchHeader, Codec, HEADER_BYTES, Record, StoredRecord, codec};
 
 /// A whole batch whose checksum has been verified. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -49,9 +50,7 @@ impl BatchView {
         };
         Ok(Records {
             body,
-            count: self.header.record_count,
-            next: 0,
-            base_timestamp_ms: self.header.base_timestamp_ms,
+            position: Position::start(&self.header),
         })
     }
 }
@@ -60,28 +59,15 @@ impl BatchView {
 #[derive(Debug, Clone)]
 pub struct Records {
     body: Bytes,
-    count: u32,
-    next: u32,
-    base_timestamp_ms: i64,
+    position: Position,
 }
 
 impl Records {
-    fn decode_next(&mut self) -> Result<Record, BatchError> {
-        let record = self.next;
-        let bad = |what| BatchError::BadRecord { record, what };
-        let mut rest: &[u8] = &self.body;
-        let content_bytes = varint::take(&mut rest)
-            .and_then(|len| usize::try_from(len).ok())
-            .ok_or(bad("length"))?;
-        let content = rest.get(..content_bytes).ok_or(bad("length"))?;
-        let record = Record::decode(&self.body, content, self.next, self.base_timestamp_ms)?;
-        let end = self.body.len() - rest.len() + content_bytes;
-        self.next += 1;
-        if self.next == self.count && end != self.body.len() {
-            return Err(bad("bytes after the last record"));
-        }
-        self.body.advance(end);
-        Ok(record)
+    /// As [`Iterator::next`], for a caller that keeps nothing of the record.
+    #[doc(hidden)]
+    #[inline]
+    pub fn next_stored(&mut self) -> Option<Result<StoredRecord<'_>, BatchError>> {
+        self.position.next(&self.body)
     }
 }
 
@@ -89,18 +75,11 @@ impl Iterator for Records {
     type Item = Result<Record, BatchError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        if self.next >= self.count {
-            return None;
-        }
-        let record = self.decode_next();
-        if record.is_err() {
-            self.count = 0;
-        }
-        Some(record)
+        let stored = self.position.next(&self.body)?;
+        Some(stored.map(|stored| Record::sharing(&self.body, stored)))
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
-        let left = to_usize(self.count.saturating_sub(self.next));
-        (0, Some(left))
+        (0, Some(to_usize(self.position.records_left())))
     }
 }

@@ -12,9 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use qute_client::raw::{AppendFailure, Pipeline};
-use qute_proto::batch::{
-    BATCH_BYTES_MAX, BatchBuilder, BatchError, BatchView, Codec, ProducerStamp,
-};
+use qute_proto::batch::{BATCH_BYTES_MAX, BatchError, ProducerStamp, UnsealedBatch};
 use qute_proto::v1::ErrorCode;
 use tokio::time::Instant;
 
@@ -26,7 +24,7 @@ use crate::context::{LaneKey, Origin};
 /// A batch that may be stored waits so long for an offline partition, because nobody would recognize its client's retry.
 const OUTCOME_WAIT_MAX: Duration = Duration::from_secs(10);
 const MERGED_BYTES_MAX: usize = 256 << 10;
-// Timestamps from another base make a record three times as long at most, so the builder is never full.
+// Timestamps from another base make a record three times as long at most, so a merged batch is never too large.
 const _: () = assert!(3 * MERGED_BYTES_MAX < BATCH_BYTES_MAX);
 
 pub(super) struct Anonymous {
@@ -233,12 +231,6 @@ fn merge<'a>(
     stamp: ProducerStamp,
 ) -> Result<Bytes, BatchError> {
     qute_env::reached("kafka.batches_merged");
-    let parts = Vec::from_iter(jobs.map(|job| job.sealed(ProducerStamp::NONE)));
-    let mut builder = BatchBuilder::for_body(parts.iter().map(Bytes::len).sum());
-    for part in parts {
-        for record in BatchView::parse(part)?.records()? {
-            builder.push(&record?.as_ref())?;
-        }
-    }
-    Ok(builder.finish(Codec::None)?.seal(stamp))
+    let parts: Vec<_> = jobs.map(Job::unsealed).collect::<Result<_, _>>()?;
+    Ok(UnsealedBatch::merged(&parts)?.seal(stamp))
 }

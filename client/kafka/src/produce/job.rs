@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kafka_protocol::protocol::StrBytes;
 use qute_client::raw::AppendFailure;
-use qute_proto::batch::{ProducerStamp, UnsealedBatch, reseal};
+use qute_proto::batch::{BatchError, ProducerStamp, UnsealedBatch, reseal};
 use qute_proto::ids::ProducerId;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -47,7 +47,7 @@ pub(super) struct Job {
     pub(super) timeout: Duration,
     /// The number of its request on its connection.
     request: u64,
-    /// Until it is first sealed.
+    /// Unless it is sealed.
     unsealed: Option<UnsealedBatch>,
     sealed: Bytes,
     /// Until it is answered.
@@ -94,6 +94,16 @@ impl Job {
             None => reseal(&self.sealed, stamp).unwrap_or_default(),
         };
         self.sealed.clone()
+    }
+
+    /// The batch without a stamp. It needs no copy unless it was sealed.
+    pub(super) fn unsealed(&mut self) -> Result<&UnsealedBatch, BatchError> {
+        let batch = match self.unsealed.take() {
+            Some(batch) => batch,
+            None => UnsealedBatch::unseal(&self.sealed)?,
+        };
+        self.sealed = Bytes::new();
+        Ok(self.unsealed.insert(batch))
     }
 
     /// The first answer counts.

@@ -2,7 +2,7 @@
 
 use bytes::{BufMut as _, BytesMut};
 use qute_client::raw;
-use qute_proto::batch::{BatchError, BatchHeader, RecordRef, varint};
+use qute_proto::batch::{BatchError, BatchHeader, RecordRef, StoredRecord, varint};
 
 use super::{CHECKED_FROM, COUNTED_FROM, Compression, FORMAT, HEADER_BYTES, compression};
 
@@ -53,17 +53,17 @@ pub(crate) fn encode_batch(
     from_offset: u64,
     format: impl Into<Format> + Copy,
 ) -> Result<(), BatchError> {
-    let (records, start) = (batch.batch.records()?, out.len());
+    let (mut records, start) = (batch.batch.records()?, out.len());
     let mut encoder = Encoder::new(out, format);
-    for (offset, record) in (batch.base_offset..).zip(records) {
+    while let Some(record) = records.next_stored() {
         match record {
-            Ok(record) if offset >= from_offset => {
-                while !encoder.push(offset, &record.as_ref()) {
+            Ok(record) => {
+                let offset = batch.base_offset + u64::from(record.offset_delta);
+                while offset >= from_offset && !encoder.push_stored(offset, &record) {
                     encoder.finish();
                     encoder = Encoder::new(out, format);
                 }
             }
-            Ok(_) => {}
             Err(error) => {
                 out.truncate(start);
                 return Err(error);
@@ -103,42 +103,71 @@ impl<'a> Encoder<'a> {
 
     /// Returns false, and adds nothing, if the record has to begin another batch.
     pub(crate) fn push(&mut self, offset: u64, record: &RecordRef<'_>) -> bool {
+        let headers = record.headers.iter();
+        let headers = headers.map(|it| (it.name.as_str(), it.value.as_deref()));
+        self.push_fields(
+            offset,
+            record.timestamp_ms,
+            record.key,
+            record.value,
+            headers,
+        )
+    }
+
+    fn push_stored(&mut self, offset: u64, record: &StoredRecord<'_>) -> bool {
+        let headers = record.headers.clone();
+        self.push_fields(
+            offset,
+            record.timestamp_ms,
+            record.key,
+            record.value,
+            headers,
+        )
+    }
+
+    fn push_fields<'r>(
+        &mut self,
+        offset: u64,
+        timestamp_ms: i64,
+        key: Option<&[u8]>,
+        value: Option<&[u8]>,
+        headers: impl ExactSizeIterator<Item = (&'r str, Option<&'r [u8]>)> + Clone,
+    ) -> bool {
         if self.records == BATCH_RECORDS_MAX {
             return false;
         }
         if self.is_empty() {
             self.out.put_bytes(0, HEADER_BYTES);
             self.base_offset = offset;
-            self.base_timestamp_ms = record.timestamp_ms;
+            self.base_timestamp_ms = timestamp_ms;
         }
         let Ok(delta) = i32::try_from(offset.wrapping_sub(self.base_offset)) else {
             return false;
         };
-        let time = record.timestamp_ms.wrapping_sub(self.base_timestamp_ms);
+        let time = timestamp_ms.wrapping_sub(self.base_timestamp_ms);
         if self.format.has_log_append_time && time != 0 {
             return false;
         }
-        let count = signed(record.headers.len());
+        let count = signed(headers.len());
         let mut length =
             1 + integer_bytes(time) + integer_bytes(delta.into()) + integer_bytes(count);
-        length += field_bytes(record.key) + field_bytes(record.value);
-        for header in record.headers {
-            length +=
-                field_bytes(Some(header.name.as_bytes())) + field_bytes(header.value.as_deref());
+        length += field_bytes(key) + field_bytes(value);
+        for (name, value) in headers.clone() {
+            length += field_bytes(Some(name.as_bytes())) + field_bytes(value);
         }
         put_integer(self.out, signed(length));
         self.out.put_u8(0);
         put_integer(self.out, time);
         put_integer(self.out, delta.into());
-        put_field(self.out, record.key);
-        put_field(self.out, record.value);
+        put_field(self.out, key);
+        put_field(self.out, value);
         put_integer(self.out, count);
-        for header in record.headers {
-            put_field(self.out, Some(header.name.as_bytes()));
-            put_field(self.out, header.value.as_deref());
+        for (name, value) in headers {
+            put_field(self.out, Some(name.as_bytes()));
+            put_field(self.out, value);
         }
         (self.records, self.last_delta) = (self.records + 1, delta);
-        self.max_timestamp_ms = self.max_timestamp_ms.max(record.timestamp_ms);
+        self.max_timestamp_ms = self.max_timestamp_ms.max(timestamp_ms);
         true
     }
 
