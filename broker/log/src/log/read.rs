@@ -1,6 +1,7 @@
 //! Reading: from the cache where it can, else from segment files, each frame checked (S7).
 //!
-//! Files are read in chunks; payloads are slices of the chunk, not copies.
+//! Small frames are read in chunks, and their payloads are slices of the chunk. A large frame is read alone, because a chunk would end
+//! within the next one, which would then be read twice.
 
 use std::sync::Arc;
 
@@ -16,6 +17,7 @@ use crate::format::index::SegmentEnd;
 use crate::fs::{at_most, is_unreadable};
 use crate::segment::file::{Readable, Seek, Segment};
 
+/// A frame with a payload of this size is large.
 const CHUNK_BYTES_MIN: Threshold<usize> = Threshold::new("log.read_chunk_bytes", 64 << 10, &[512]);
 const CHUNK_BYTES_MAX: usize = 4 << 20;
 
@@ -224,12 +226,36 @@ impl State {
 /// A file read in chunks.
 struct Chunks<'a> {
     from: &'a Readable,
+    /// The size of the next read, unless more is asked for.
     chunk: usize,
+    reads_ahead: bool,
     bytes: Bytes,
     at: u32,
 }
 
-impl Chunks<'_> {
+impl<'a> Chunks<'a> {
+    fn new(from: &'a Readable) -> Self {
+        Self {
+            from,
+            // The first read has to show only whether the frames are large.
+            chunk: CHUNK_BYTES_MIN.get() / 16,
+            reads_ahead: true,
+            bytes: Bytes::new(),
+            at: 0,
+        }
+    }
+
+    /// Sizes further reads by the frame whose header was just read, and by the bytes of payloads that are still wanted.
+    fn plan(&mut self, header: &FrameHeader, wanted_bytes: usize) {
+        let min = CHUNK_BYTES_MIN.get();
+        self.chunk = match (header.length as usize) < min {
+            true => wanted_bytes
+                .saturating_add(min / 4)
+                .clamp(min, CHUNK_BYTES_MAX),
+            false => 0,
+        };
+    }
+
     /// `len` bytes at `pos`; fewer only at the segment's end.
     fn bytes(&mut self, pos: u32, len: usize) -> std::io::Result<Bytes> {
         let left = self.from.end.pos.saturating_sub(pos) as usize;
@@ -241,11 +267,16 @@ impl Chunks<'_> {
         if let Some(from) = inside {
             return Ok(self.bytes.slice(from..from + len));
         }
-        let mut chunk = vec![0; len.max(self.chunk).min(left)];
+        let size = match self.reads_ahead {
+            // The header of the next frame comes along in any case.
+            true => self.chunk.max(len + FRAME_HEADER),
+            false => len,
+        };
+        let mut chunk = vec![0; size.min(left)];
         let read = match self.from.read_at(&mut chunk, pos) {
             // The unreadable page may lie behind what is needed: the rest of this walk does not read ahead.
             Err(error) if is_unreadable(&error) && chunk.len() > len => {
-                self.chunk = 0;
+                self.reads_ahead = false;
                 return self.bytes(pos, len);
             }
             read => read?,
@@ -274,15 +305,7 @@ fn walk(
     query: &Query<'_>,
     found: &mut FoundEntries,
 ) -> Result<(), Error> {
-    let mut chunks = Chunks {
-        from,
-        chunk: query
-            .bytes_max
-            .saturating_add(CHUNK_BYTES_MIN.get() / 4)
-            .clamp(CHUNK_BYTES_MIN.get(), CHUNK_BYTES_MAX),
-        bytes: Bytes::new(),
-        at: 0,
-    };
+    let mut chunks = Chunks::new(from);
     let mut pos = from.pos;
     // S7: only the content checksum covers index and offsets. A frame that is not read has to fit its neighbours, or a
     // flipped bit could hide it.
@@ -299,6 +322,7 @@ fn walk(
             index if index < first_index => Take::Skip,
             _ => (query.take)(&header.entry),
         };
+        chunks.plan(&header, query.bytes_max.saturating_sub(found.bytes));
         match decision {
             Take::Skip => {}
             Take::CheckAndSkip => _ = read_payload(core, segment, &mut chunks, pos, &header)?,
@@ -399,18 +423,14 @@ pub(crate) fn find_place(
 /// Position and header of a frame. S7: it is checked, because the log goes on from its index, offset and time.
 fn find_frame(core: &LogCore, segment: &Segment, index: u64) -> Result<(u32, FrameHeader), Error> {
     let from = segment.seek(core.disk.fs.as_ref(), &core.files, Seek::Index(index))?;
-    let mut chunks = Chunks {
-        from: &from,
-        chunk: CHUNK_BYTES_MIN.get(),
-        bytes: Bytes::new(),
-        at: 0,
-    };
+    let mut chunks = Chunks::new(&from);
     let mut pos = from.pos;
     while pos < from.end.pos {
         let bytes = chunks.bytes(pos, FRAME_HEADER).at("read", &segment.path)?;
         let header = FrameHeader::decode(&bytes)
             .filter(|header| header.is_placed(segment.header.nonce))
             .ok_or_else(|| damaged(core, segment, pos, "no whole frame"))?;
+        chunks.plan(&header, 0);
         if header.entry.index == index {
             read_payload(core, segment, &mut chunks, pos, &header)?;
             return Ok((pos, header));

@@ -36,6 +36,29 @@ fn log_appended_reopened_reads_the_same() {
 }
 
 #[test]
+fn large_frames_among_small_ones_are_read_from_files_without_the_next_one() {
+    const LARGE: usize = 100_000;
+    let (fs, mut config) = (SimFs::new(1), small());
+    config.segment_bytes = 4 << 20;
+    let store = open(&fs);
+    let log = store.create_log(key(1), config).unwrap();
+    for (count, bytes) in [(3, LARGE), (40, 300), (1, LARGE), (1, 1), (2, LARGE)] {
+        fill(&log, 1, count, bytes);
+    }
+    let written = content(&log);
+    drop(log);
+    close(store);
+
+    let store = open(&fs);
+    let log = store.open_log(key(1), config).unwrap();
+    assert_eq!(content(&log), written);
+    let mut read = log.read_offsets(0, 6, 5 * LARGE / 2).unwrap();
+    assert_eq!(read.len(), 2);
+    let buffer = read.remove(1).payload.try_into_mut().unwrap();
+    assert!(buffer.capacity() < LARGE + 1000, "{}", buffer.capacity());
+}
+
+#[test]
 fn read_offsets_from_the_middle_of_a_batch_begins_with_it() {
     let fs = SimFs::new(1);
     let store = open(&fs);
