@@ -18,6 +18,7 @@ use tonic::body::Body;
 use tonic::codegen::Service;
 
 use self::body::{AnswerBody, Messages};
+pub(super) use self::body::{LARGE_MESSAGE_BYTES, OwnBody, PREFIX_BYTES, Unread};
 use self::running::RunningCall;
 use super::audit::AuditEvent;
 use super::call_metrics::CallMetrics;
@@ -370,9 +371,13 @@ where
         let request = request.map(|body| Body::new(Messages::new(body, limits, arriving)));
         let answered = self.service.call(request);
         Box::pin(async move {
-            let response = answered.await?;
+            let mut response = answered.await?;
             running.end(&response);
-            Ok(response.map(|body| Body::new(AnswerBody::new(body, usage.unread.clone()))))
+            let own = response.extensions_mut().remove::<OwnBody>();
+            Ok(response.map(|body| match own {
+                Some(own) => own.into_body(),
+                None => Body::new(AnswerBody::new(body, usage.unread.clone())),
+            }))
         })
     }
 }

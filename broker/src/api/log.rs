@@ -6,6 +6,7 @@
 mod conditional;
 mod copy;
 mod fetch;
+mod fetch_body;
 mod offsets;
 mod produce;
 mod subscription;
@@ -26,9 +27,12 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use tonic::body::Body;
 use tonic::{Request, Response, Status, Streaming};
 
+use self::fetch_body::FetchBody;
 use self::traffic::{TopicTraffic, Traffic};
+use super::calls::OwnBody;
 use super::outcome::respond;
 use super::rights::Rights;
 use super::server::MESSAGE_BYTES_MAX;
@@ -181,11 +185,14 @@ impl LogService {
         let (answers, outgoing) = mpsc::channel(FETCHES_QUEUED);
         let (usage, rights) = (usage(&request), Rights::of(&request)?);
         let requests = request.into_inner();
+        let body = FetchBody::new(outgoing, usage.unread.clone());
         let run = fetch::run(Arc::clone(&self.shared), usage, rights, requests, answers);
         qute_env::task::spawn_tracked(&self.streams, run);
-        // From here on, the server counts what the client has not read.
-        let outgoing = ReceiverStream::new(outgoing).map(|queued: fetch::Queued| queued.answer);
-        Ok(Response::new(Box::pin(outgoing)))
+        let mut response = Response::new(stream::empty().boxed());
+        response
+            .extensions_mut()
+            .insert(OwnBody::new(Body::new(body)));
+        Ok(response)
     }
 
     async fn list_offsets(

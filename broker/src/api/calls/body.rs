@@ -1,10 +1,12 @@
 //! The bodies of requests and answers: they count and limit what passes through them.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
+use parking_lot::Mutex;
 use tonic::Status;
 use tonic::body::Body;
 
@@ -12,12 +14,12 @@ use super::MessageLimits;
 use crate::net::{ByteBudget, Held};
 
 /// Before each gRPC message: whether it is compressed, and its length.
-const PREFIX_BYTES: usize = 5;
+pub(in crate::api) const PREFIX_BYTES: usize = 5;
 
 /// Messages of this size follow their prefix in a frame of their own, in both directions. tonic makes space for the whole message
 /// once it has read the prefix. If it had a part of the message already, it would copy that part, make space for it twice, and keep
 /// it as long as the message.
-const LARGE_MESSAGE_BYTES: usize = 64 << 10;
+pub(in crate::api) const LARGE_MESSAGE_BYTES: usize = 64 << 10;
 
 /// The most outer fields of a request message: 10,000 partitions or names, and what travels around them. Each field takes
 /// time to decode, however few bytes it has, and the worker thread does nothing else meanwhile.
@@ -217,14 +219,28 @@ pub(super) struct AnswerBody {
     unread: ByteBudget,
 }
 
+/// In the extensions of a response: a body that is sent in place of the one that tonic encodes. It counts its frames as [`Unread`].
+#[derive(Clone)]
+pub(in crate::api) struct OwnBody(Arc<Mutex<Body>>);
+
+impl OwnBody {
+    pub(in crate::api) fn new(body: Body) -> Self {
+        Self(Arc::new(Mutex::new(body)))
+    }
+
+    pub(super) fn into_body(self) -> Body {
+        std::mem::take(&mut *self.0.lock())
+    }
+}
+
 /// Counts as unread until the server has sent it.
-struct Unread {
+pub(in crate::api) struct Unread {
     data: Bytes,
     _held: Held,
 }
 
 impl Unread {
-    fn count(data: Bytes, unread: &ByteBudget) -> Bytes {
+    pub(in crate::api) fn count(data: Bytes, unread: &ByteBudget) -> Bytes {
         let held = unread.hold(data.len());
         Bytes::from_owner(Self { data, _held: held })
     }

@@ -67,9 +67,9 @@ pub(super) struct Queued {
 }
 
 impl Queued {
-    fn last(status: Status) -> Self {
+    pub(super) fn uncounted(answer: Result<v1::FetchResponse, Status>) -> Self {
         Self {
-            answer: Err(status),
+            answer,
             _held: None,
         }
     }
@@ -147,13 +147,13 @@ pub(super) async fn run(
     while has_requests || fetcher.owes_answers() {
         tokio::select! {
             () = stop.cancelled() => {
-                let _ = answers.try_send(Queued::last(Status::unavailable("the broker is stopping")));
+                let _ = answers.try_send(Queued::uncounted(Err(Status::unavailable("the broker is stopping"))));
                 return;
             }
             request = requests.next(), if has_requests && fetcher.outbox.len() < OUTBOX_MAX.get() => match request {
                 Some(Ok(request)) => fetcher.request(request),
                 Some(Err(status)) => {
-                    fetcher.shared.send(&answers, Queued::last(status)).await;
+                    fetcher.shared.send(&answers, Queued::uncounted(Err(status))).await;
                     return;
                 }
                 None => has_requests = false,
