@@ -1,4 +1,4 @@
-//! Reads a range of one partition through a fetch stream of its own, with one subscription and one credit. So all its batches
+//! Reads a range of one partition through a fetch stream of its own, with one subscription. So all its batches
 //! are from one log, and the last one is that which reaches the credit.
 //!
 //! It is one attempt at one broker. Leaders, deadlines, retries and the check of the batches are up to the caller.
@@ -76,6 +76,16 @@ impl RangeRead {
             }
         }
         Ok(None)
+    }
+
+    /// Lets a stream that stays open go on.
+    #[cfg(feature = "raw")]
+    pub(crate) fn add_credit(&self, bytes: u64) {
+        if let Some(requests) = &self.requests {
+            let request = Some(Request::Credit(v1::Credit { bytes }));
+            // If the stream is broken, its reader hears of it.
+            let _ = requests.send(v1::FetchRequest { request });
+        }
     }
 
     /// Ends the stream in order, since HTTP/2 closes a connection on which too many streams are reset.

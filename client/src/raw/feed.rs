@@ -20,6 +20,8 @@ const CREDIT_BYTES: u64 = 4 << 20;
 /// A broker accepts about 16,000 subscriptions on a connection.
 const READERS_MAX: usize = 10_000;
 const READS_MAX: usize = 8;
+/// The streams that readers keep at one broker between their reads. They are among the 256 that it takes on a connection.
+const KEPT_STREAMS_MAX: usize = 64;
 
 /// The shared streams of one client. They end when this and their readers are dropped.
 #[derive(Default)]
@@ -48,6 +50,8 @@ pub(super) struct Feed {
     pub(super) address: Address,
     /// Limits the reads of ranges, each of which is a call.
     pub(super) reads: Arc<Semaphore>,
+    /// Limits the streams that are kept between reads. Only the first feed to a broker has places.
+    pub(super) kept: Arc<Semaphore>,
     stream: Arc<Stream>,
     _task: AbortOnDropHandle<()>,
 }
@@ -74,6 +78,9 @@ impl Feed {
         Self {
             address: Arc::clone(address),
             reads: Arc::new(Semaphore::new(READS_MAX)),
+            kept: Arc::new(Semaphore::new(
+                usize::from(lane == Lane::Fetch(1)) * KEPT_STREAMS_MAX,
+            )),
             stream,
             _task: AbortOnDropHandle::new(task),
         }

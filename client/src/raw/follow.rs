@@ -11,15 +11,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::TryFutureExt as _;
 use futures::future::BoxFuture;
-use qute_proto::batch::BatchHeader;
 use qute_proto::v1::{self, fetch_response::Response};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
-use tonic::Status;
-use tonic::transport::Channel;
 
 use super::feed::{Feed, Feeds, Subscriber, batch_bytes};
+use super::ranges::Ranges;
 use super::{Batch, Partition, Topic};
 use crate::admin::{LeaderQuery, ListedOffset, OffsetSpec, list_each_offset};
 use crate::env;
@@ -49,6 +48,8 @@ pub struct Follower {
     search: LeaderSearch,
     /// Leads to a leader that has answered.
     feed: Option<Arc<Feed>>,
+    /// The stream of the last read, if that has ended below the high watermark.
+    kept: Option<Box<Ranges>>,
     seen: Option<v1::Fingerprint>,
     fork: Option<v1::Fork>,
 }
@@ -111,6 +112,7 @@ impl Follower {
             feeds,
             search,
             feed: None,
+            kept: None,
             seen: None,
             fork: None,
         }
@@ -194,23 +196,48 @@ impl Follower {
 
     /// Reads up to the high watermark, but stops with the batch that reaches `bytes`.
     pub async fn read(&mut self, turn: &ReadTurn, mut offset: u64, bytes: u64) -> Result<Fetched> {
-        let call = self.call(turn, self.partition.range(offset, bytes.max(1), self.seen));
-        let responses = self.while_leading(call).await?;
+        let kept = self
+            .kept
+            .take()
+            .filter(|it| it.next_offset() == Some(offset));
+        let call = self.call(
+            turn,
+            kept,
+            self.partition.range(offset, bytes.max(1), self.seen),
+        );
+        let (mut ranges, responses) = self.while_leading(call).await?;
         let fetched = self.accept(responses, &mut offset)?;
         self.search.succeeded();
+        if ranges.next_offset().is_some() {
+            let free = || {
+                Arc::clone(&self.feed.as_ref()?.kept)
+                    .try_acquire_owned()
+                    .ok()
+            };
+            ranges.place = ranges.place.take().or_else(free);
+            self.kept = ranges.place.is_some().then_some(ranges);
+        }
         Ok(fetched)
     }
 
     fn call<'a>(
         &self,
         turn: &'a ReadTurn,
+        kept: Option<Box<Ranges>>,
         range: RangeRequest,
-    ) -> BoxFuture<'a, Result<Vec<Response>>> {
+    ) -> BoxFuture<'a, Result<(Box<Ranges>, Vec<Response>)>> {
         let connections = Arc::clone(&self.partition.topic.shared.connections);
         let runtime = connections.runtime.clone();
-        let send = move |channel| read_range(runtime, channel, range);
-        let deadline = env::deadline(ANSWER_TIMEOUT);
+        let send =
+            move |channel| Ranges::open(runtime, channel, range).map_ok(tonic::Response::new);
         Box::pin(async move {
+            if let Some(mut kept) = kept
+                && let Ok(Some(responses)) =
+                    timeout(ANSWER_TIMEOUT, kept.read_next(range.credit_bytes)).await
+            {
+                return Ok((kept, responses));
+            }
+            let deadline = env::deadline(ANSWER_TIMEOUT);
             Ok(connections
                 .call(&turn.address, Lane::Fetch(0), deadline, send)
                 .await?)
@@ -222,7 +249,7 @@ impl Follower {
             let mut offset = request.offset;
             let topic = &self.partition.topic;
             topic.shared.connections.check_open()?;
-            self.feed = None;
+            (self.feed, self.kept) = (None, None);
             let (_, address) = self.search.next(topic.deadline()).await?;
             let feed = self.feeds.to(&topic.shared, &address);
             let mut subscriber = feed.subscribe(request);
@@ -326,38 +353,4 @@ impl Follower {
         self.see(fetched.batches.last().map(Batch::fingerprint));
         Ok(fetched)
     }
-}
-
-/// The messages of a stream of its own, until the credit is used or the high watermark is reached.
-async fn read_range(
-    runtime: env::Runtime,
-    channel: Channel,
-    range: RangeRequest,
-) -> Result<tonic::Response<Vec<Response>>, Status> {
-    let mut read = range.open(channel).await?;
-    let mut bytes = range.credit_bytes;
-    let (mut responses, mut is_done) = (Vec::new(), false);
-    while !is_done {
-        let response = read.next().await?;
-        let response =
-            response.ok_or_else(|| Status::unavailable("the broker ended the stream"))?;
-        bytes = bytes.saturating_sub(batch_bytes(&response));
-        is_done = match &response {
-            Response::Subscribed(it) => range.offset >= it.high_watermark,
-            Response::Batches(message) => bytes == 0 || reaches_end(message),
-            Response::Error(_) | Response::Fork(_) => true,
-        };
-        responses.push(response);
-    }
-    read.close(&runtime);
-    Ok(tonic::Response::new(responses))
-}
-
-fn reaches_end(message: &v1::Batches) -> bool {
-    message.batches.last().is_some_and(|last| {
-        let header = BatchHeader::parse(&last.batch);
-        !header.is_ok_and(|it| {
-            last.base_offset.saturating_add(it.record_count.into()) < message.high_watermark
-        })
-    })
 }

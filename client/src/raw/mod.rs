@@ -12,6 +12,7 @@ mod group;
 mod login;
 mod membership;
 mod metadata;
+mod ranges;
 mod read;
 pub mod retention;
 mod rights;

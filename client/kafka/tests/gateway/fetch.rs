@@ -364,6 +364,85 @@ fn revoked_right_ends_a_waiting_fetch() -> Result<()> {
     })
 }
 
+/// Reads one batch at a time from partition 0 of `t`, until the end or an error.
+async fn read_on(kafka: &mut Connection, next: &mut i64, end: i64) -> Result<()> {
+    let reading = async {
+        while *next < end {
+            let request = fetch("t", &[(0, *next)]).with_max_bytes(1);
+            let pending = kafka.send(12, &request).await?;
+            for offset in offsets(kafka.fetched(pending).await?) {
+                assert_eq!(offset, *next);
+                *next += 1;
+            }
+        }
+        Ok(())
+    };
+    timeout(LONG, reading).await?
+}
+
+#[test]
+fn consumer_in_a_backlog_outlasts_a_restart_and_hears_of_a_trim_and_a_revoked_right() -> Result<()>
+{
+    Setup {
+        tls: true,
+        ..Setup::default()
+    }
+    .run(async |rig| {
+        rig.create_topic("t", 1).await?;
+        let token = rig.add_user("reader", &[("read", "topic:t")]).await?;
+        let (mut writer, mut next) = (rig.connect(0).await?, 0);
+        // The reads end within batches of either size.
+        for bytes in [7000, 70_000].repeat(20) {
+            writer.produce("t", 0, &Batch::of([vec![0; bytes]])).await?;
+        }
+        let mut kafka = rig.connect_as(0, &token).await?;
+        read_on(&mut kafka, &mut next, 5).await?;
+        let machine = rig.leader("t", 0).await?;
+        machine.kill();
+        machine.start()?;
+        read_on(&mut kafka, &mut next, 15).await?;
+
+        rig.client.trim("t", 0, 25).await?;
+        let read = read_on(&mut kafka, &mut next, 25).await;
+        assert_eq!(error_of(&read), Some(ResponseError::OffsetOutOfRange));
+        next = 25;
+        read_on(&mut kafka, &mut next, 27).await?;
+
+        let rule = AccessRule::allow("reader", "read", "topic:t")?;
+        rig.client.change_access(&[], &[rule]).await?;
+        sleep(5 * SOON).await;
+        let read = read_on(&mut kafka, &mut next, 35).await;
+        assert_eq!(
+            error_of(&read),
+            Some(ResponseError::TopicAuthorizationFailed)
+        );
+        Ok(())
+    })
+}
+
+#[test]
+fn more_paused_consumers_in_a_backlog_than_a_connection_has_streams_hold_up_no_other() -> Result<()>
+{
+    simulate(async |rig| {
+        rig.create_topic("t", 1).await?;
+        let mut kafka = rig.connect(0).await?;
+        for _ in 0..5 {
+            kafka.produce("t", 0, &Batch::of([vec![0; 17_000]])).await?;
+        }
+        let mut paused = try_join_all((0..300).map(|_| rig.connect(0))).await?;
+        try_join_all(
+            paused
+                .iter_mut()
+                .map(async |it| read_on(it, &mut 0, 1).await),
+        )
+        .await?;
+        let began = Instant::now();
+        read_on(&mut kafka, &mut 0, 5).await?;
+        assert!(began.elapsed() < 10 * SOON, "{:?}", began.elapsed());
+        Ok(())
+    })
+}
+
 #[test]
 fn search_goes_by_the_timestamps_of_records() -> Result<()> {
     simulate(async |rig| {
