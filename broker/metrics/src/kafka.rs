@@ -26,6 +26,8 @@ declare! {
         PRODUCE_ERRORS: Sampled Counter = "qute_kafka_produce_errors_total";
         /// records in the answers to fetches
         FETCHED: Sampled Counter = "qute_kafka_fetched_records_total";
+        /// those of them whose conversion was made for another consumer
+        SHARED: Sampled Counter = "qute_kafka_shared_records_total";
         /// partitions of fetches that were answered with an error
         FETCH_ERRORS: Sampled Counter = "qute_kafka_fetch_errors_total";
         /// groups that it coordinates
@@ -34,7 +36,7 @@ declare! {
         MEMBERS: Sampled Gauge = "qute_kafka_group_members";
         /// their rebalances
         REBALANCES: Sampled Counter = "qute_kafka_rebalances_total";
-        /// reserved bytes of the budgets `requests`, `decoded`, `produce`, `fetch_buffers`, `table_keys`, `fetch` and `groups`
+        /// reserved bytes of the budgets `requests`, `decoded`, `produce`, `fetch_buffers`, `table_keys`, `fetch`, `conversions` and `groups`
         MEMORY: Sampled Gauge = "qute_kafka_memory_bytes" [budget];
         /// each budget's share of `--memory`
         MEMORY_LIMIT: Sampled Gauge = "qute_kafka_memory_limit_bytes" [budget];

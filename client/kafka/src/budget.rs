@@ -38,6 +38,8 @@ pub(crate) struct Memory {
     pub(crate) table_keys: Budget,
     /// The answers of fetches, until they are written to the client.
     pub(crate) fetch: Budget,
+    /// Converted batches that other consumers of their partition may want. All logins share it, and nobody waits for it.
+    pub(crate) conversions: Budget,
     /// Committed offsets while they are read, at the most that they can take. No peer can hold that up. It comes on top of the parts.
     pub(crate) offsets: Budget,
     /// Members and assignments. They stay for long, so nobody waits for this budget.
@@ -61,7 +63,8 @@ impl Memory {
             stalled_reads: Budget::new(bytes / 32),
             splitting: sixteenths(1),
             table_keys: refusing(bytes / 16),
-            fetch: sixteenths(2),
+            fetch: Budget::new(bytes / 32 * 3),
+            conversions: Budget::new(bytes / 32),
             offsets: sixteenths(2),
             groups: refusing(bytes / 16),
         }
@@ -79,13 +82,14 @@ impl Memory {
             splitting: self.splitting.share(),
             table_keys: self.table_keys.share(),
             fetch: self.fetch.share(),
+            conversions: self.conversions.clone(),
             offsets: self.offsets.share(),
             groups: self.groups.share(),
         }
     }
 
     /// In their order, with their names in the metrics.
-    pub(crate) fn budgets(&self) -> [(&'static str, &Budget); 7] {
+    pub(crate) fn budgets(&self) -> [(&'static str, &Budget); 8] {
         [
             ("requests", &self.requests),
             ("decoded", &self.decoded),
@@ -93,6 +97,7 @@ impl Memory {
             ("fetch_buffers", &self.fetch_buffers),
             ("table_keys", &self.table_keys),
             ("fetch", &self.fetch),
+            ("conversions", &self.conversions),
             ("groups", &self.groups),
         ]
     }

@@ -6,8 +6,7 @@ use std::sync::Arc;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use kafka_protocol::messages::{
-    FetchResponse, ProduceResponse, SaslAuthenticateResponse, SaslHandshakeResponse,
-    ShareGroupHeartbeatResponse,
+    ProduceResponse, SaslAuthenticateResponse, SaslHandshakeResponse, ShareGroupHeartbeatResponse,
 };
 
 use crate::budget::Reservation;
@@ -25,12 +24,13 @@ const NO_SHARE_GROUPS: &str =
 pub(crate) struct Handlers {
     pub(crate) gateways: Gateways,
     pub(crate) groups: Groups,
+    pub(crate) conversions: Arc<fetch::Conversions>,
 }
 
 pub(crate) enum Outcome {
     Done(Box<dyn Response>),
     /// The answer to a Fetch, with the memory of the records in it.
-    Fetched(FetchResponse, Reservation),
+    Fetched(wire::Fetched, Reservation),
     /// A Produce request whose batches have their places in the order of their partitions.
     Submitted {
         response: BoxFuture<'static, ProduceResponse>,
@@ -53,13 +53,18 @@ impl Dispatch {
     pub(crate) fn new(handlers: &Arc<Handlers>) -> Self {
         Self {
             handlers: Arc::clone(handlers),
-            fetches: fetch::Session::default(),
+            fetches: fetch::Session::new(&handlers.conversions),
             has_warned: false,
         }
     }
 
     pub(crate) fn call<'a>(&'a mut self, cx: &'a Context, request: Request) -> Call<'a> {
-        let (Handlers { gateways, groups }, fetches) = (&*self.handlers, &mut self.fetches);
+        let (
+            Handlers {
+                gateways, groups, ..
+            },
+            fetches,
+        ) = (&*self.handlers, &mut self.fetches);
         match request {
             Request::Produce(it) => Box::pin(async move {
                 let is_answered = it.acks != 0;

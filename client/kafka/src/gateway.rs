@@ -20,6 +20,7 @@ use crate::connection::Service;
 use crate::context::{Caller, Shared};
 use crate::dispatch::Handlers;
 use crate::error::{Reason, StartError};
+use crate::fetch::Conversions;
 use crate::gateways::Gateways;
 use crate::groups::Groups;
 use crate::tls::Tls;
@@ -76,7 +77,11 @@ impl Gateway {
         let gateways = Gateways::start(&shared, &connect().await?).await?;
         let groups = Groups::new(&shared, gateways.clone());
         let service = Arc::new(Service {
-            handlers: Arc::new(Handlers { gateways, groups }),
+            handlers: Arc::new(Handlers {
+                gateways,
+                groups,
+                conversions: Conversions::new(shared.memory.conversions.clone()),
+            }),
             callers: Callers::new(&shared, stopped),
             anonymous,
             warned_at: Default::default(),

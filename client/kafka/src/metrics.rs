@@ -24,6 +24,8 @@ const REASONS: [(Reason, &str); 8] = [
 pub(crate) struct Metrics {
     pub(crate) produced_records: Count,
     pub(crate) fetched_records: Count,
+    /// Fetched records whose conversion was made for another consumer.
+    pub(crate) shared_records: Count,
     /// Batches that were answered with an error.
     pub(crate) produce_errors: Count,
     /// Partitions of fetches that were answered with an error.
@@ -69,6 +71,7 @@ impl Metrics {
         for (metric, count) in [
             (&kafka::PRODUCED, &self.produced_records),
             (&kafka::FETCHED, &self.fetched_records),
+            (&kafka::SHARED, &self.shared_records),
             (&kafka::PRODUCE_ERRORS, &self.produce_errors),
             (&kafka::FETCH_ERRORS, &self.fetch_errors),
             (&kafka::GROUPS, &self.groups),

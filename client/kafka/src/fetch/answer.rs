@@ -4,19 +4,22 @@
 
 use std::sync::Arc;
 
-use bytes::BytesMut;
+use bytes::Bytes;
 use kafka_protocol::messages::fetch_response::{FetchableTopicResponse, PartitionData};
 use kafka_protocol::messages::{FetchRequest, FetchResponse};
+use qute_proto::batch::BatchError;
 use tokio::time::Instant;
 use tracing::warn;
 
+use super::item::Item;
 use super::queue::{Queue, State};
+use super::record_set::RecordSet;
 use crate::Compression;
 use crate::budget::Reservation;
 use crate::context::Context;
 use crate::error::ResponseError;
 use crate::gateways::Gateways;
-use crate::records::Format;
+use crate::wire::Fetched;
 
 pub(super) const TOPIC_IDS_SINCE: i16 = 13;
 const ZSTD_SINCE: i16 = 10;
@@ -47,7 +50,7 @@ pub(super) async fn answer(
     gateways: &Gateways,
     request: FetchRequest,
     parts: &[Part],
-) -> (FetchResponse, Reservation) {
+) -> (Fetched, Reservation) {
     let budget = &cx.caller.memory.fetch;
     let share =
         ((budget.capacity() - budget.used()) / SHARES).clamp(SOCKET_BYTES, ANSWER_BYTES_MAX);
@@ -55,37 +58,49 @@ pub(super) async fn answer(
     // Small record sets are copied once more, into the frame.
     let memory = budget.reserve(2 * sizes.iter().sum::<usize>()).await;
     let reads_committed = request.isolation_level == READ_COMMITTED;
-    let mut parts = parts.iter().zip(sizes);
+    let mut record_sets = vec![Vec::new(); parts.len()];
+    let mut parts = parts.iter().zip(sizes).zip(&mut record_sets);
     let responses = request.topics.into_iter().map(|topic| {
-        let partitions = topic
-            .partitions
-            .iter()
-            .zip(&mut parts)
-            .map(|(asked, (part, bytes))| {
-                let mut data = PartitionData::default()
-                    .with_partition_index(asked.partition)
-                    .with_aborted_transactions(reads_committed.then(Vec::new))
-                    .with_high_watermark(-1);
-                let error = match part {
-                    Part::Wanted(wanted) => {
-                        fill(cx, gateways, wanted, bytes, reads_committed, &mut data)
+        let partitions =
+            topic
+                .partitions
+                .iter()
+                .zip(&mut parts)
+                .map(|(asked, ((part, bytes), records))| {
+                    let mut data = PartitionData::default()
+                        .with_partition_index(asked.partition)
+                        .with_aborted_transactions(reads_committed.then(Vec::new))
+                        .with_high_watermark(-1);
+                    let error = match part {
+                        Part::Wanted(wanted) => fill(
+                            cx,
+                            gateways,
+                            wanted,
+                            bytes,
+                            reads_committed,
+                            &mut data,
+                            records,
+                        ),
+                        Part::Refused(error) => Some(*error),
+                        Part::Unserved => Some(ResponseError::NotLeaderOrFollower),
+                    };
+                    if let Some(error) = error {
+                        cx.shared.metrics.fetch_errors.add(1);
+                        data.error_code = error.code();
                     }
-                    Part::Refused(error) => Some(*error),
-                    Part::Unserved => Some(ResponseError::NotLeaderOrFollower),
-                };
-                if let Some(error) = error {
-                    cx.shared.metrics.fetch_errors.add(1);
-                    data.error_code = error.code();
-                }
-                data
-            });
+                    data
+                });
         FetchableTopicResponse::default()
             .with_partitions(partitions.collect())
             .with_topic(topic.topic)
             .with_topic_id(topic.topic_id)
     });
+    let response = FetchResponse::default().with_responses(responses.collect());
     (
-        FetchResponse::default().with_responses(responses.collect()),
+        Fetched {
+            response,
+            record_sets,
+        },
         memory,
     )
 }
@@ -124,6 +139,7 @@ fn fill(
     bytes: usize,
     reads_committed: bool,
     data: &mut PartitionData,
+    records: &mut Vec<Bytes>,
 ) -> Option<ResponseError> {
     let mut state = wanted.queue.state.lock();
     state.is_wanted = false;
@@ -136,15 +152,10 @@ fn fill(
             bounds.start.cast_signed()
         };
     }
-    let mut records = BytesMut::with_capacity(bytes);
-    let format = wanted.queue.splitter.format;
-    let error = take(cx, &mut state, bytes, format, reads_committed, &mut records).err();
+    let mut set = RecordSet::new(bytes);
+    let error = take(cx, &wanted.queue, &mut state, reads_committed, &mut set).err();
+    *records = set.into_pieces();
     if !records.is_empty() {
-        // An answer keeps its buffers until it is written, and counts by its length.
-        data.records = Some(match records.len() < bytes / 4 * 3 {
-            true => records.to_vec().into(),
-            false => records.freeze(),
-        });
         wanted.queue.demand.notify_one();
         return None;
     }
@@ -168,21 +179,17 @@ fn fill(
 
 fn take(
     cx: &Context,
+    queue: &Queue,
     state: &mut State,
-    bytes: usize,
-    mut format: Format,
     reads_committed: bool,
-    out: &mut BytesMut,
+    set: &mut RecordSet,
 ) -> Result<(), ResponseError> {
-    if format.codec == Compression::Zstd && cx.version < ZSTD_SINCE {
-        format.codec = Compression::None;
-    }
     let now = Instant::now();
     while let Some(next) = state.front() {
-        if out.len() + next.encoded_bytes_max > bytes {
+        if next.encoded_bytes_max > set.room() {
             return Ok(());
         }
-        let records = next.item.encode(out, state.position, format, reads_committed).map_err(|error| {
+        let records = encode(cx, queue, &next.item, state.position, reads_committed, set).map_err(|error| {
             warn!(offset = state.position, client_id = &*cx.client_id, %error, "a stored batch cannot be decoded");
             ResponseError::CorruptMessage
         })?;
@@ -190,4 +197,31 @@ fn take(
         state.advance(now);
     }
     state.error.map_or(Ok(()), Err)
+}
+
+/// Adds the records from this offset on, and returns their number.
+fn encode(
+    cx: &Context,
+    queue: &Queue,
+    item: &Item,
+    from: u64,
+    reads_committed: bool,
+    set: &mut RecordSet,
+) -> Result<u64, BatchError> {
+    let mut format = queue.splitter.format;
+    if format.codec == Compression::Zstd && cx.version < ZSTD_SINCE {
+        format.codec = Compression::None;
+    }
+    if let Item::Log(batch) = item
+        && from <= batch.base_offset
+        && let Some(conversion) = queue.conversions.convert(batch, format)?
+    {
+        let records = batch.end() - batch.base_offset;
+        if conversion.is_reused {
+            cx.shared.metrics.shared_records.add(records);
+        }
+        set.push(conversion.bytes);
+        return Ok(records);
+    }
+    item.encode(set.buffer(), from, format, reads_committed)
 }

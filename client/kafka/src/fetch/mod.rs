@@ -11,6 +11,8 @@
 //! | --- | --- |
 //! | `session.rs` | the cursors of a connection, and when a request is answered |
 //! | `answer.rs` | which batches an answer has: byte limits and fairness |
+//! | `record_set.rs` | the bytes of one partition in an answer |
+//! | `conversions.rs` | the converted batches that the consumers of a partition share |
 //! | `cursor.rs` | the task that fills one queue |
 //! | `table/` | the snapshots of compacted topics |
 //! | `queue.rs`, `item.rs` | what waits for a request, and its encoding |
@@ -23,6 +25,7 @@
 //! On an error, kafkajs discards the whole answer and rebalances its group.
 
 mod answer;
+mod conversions;
 mod cursor;
 mod epochs;
 mod item;
@@ -30,11 +33,13 @@ mod log;
 mod offsets;
 mod queue;
 mod read_ahead;
+mod record_set;
 mod search;
 mod session;
 mod split;
 mod table;
 
+pub(crate) use conversions::Conversions;
 pub(crate) use epochs::offset_for_leader_epoch;
 pub(crate) use offsets::list_offsets;
 pub(crate) use session::Session;

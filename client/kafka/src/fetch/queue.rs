@@ -9,6 +9,7 @@ use qute_proto::v1::Fingerprint;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use super::conversions;
 use super::item::Item;
 use super::log::is_scarce;
 use super::split::Splitter;
@@ -19,6 +20,7 @@ pub(super) struct Queue {
     pub(super) state: Mutex<State>,
     /// The limit and the format of the request that has opened it.
     pub(super) splitter: Splitter,
+    pub(super) conversions: conversions::Reader,
     /// Wakes the cursor's task when a request comes, or has taken something.
     pub(super) demand: Notify,
     /// Wakes the connection's request.
@@ -99,6 +101,7 @@ impl Queue {
         seen: Option<Fingerprint>,
         read_bytes: usize,
         splitter: Splitter,
+        conversions: conversions::Reader,
         trims: u64,
         news: Arc<Notify>,
     ) -> Self {
@@ -121,6 +124,7 @@ impl Queue {
         Self {
             state: Mutex::new(state),
             splitter,
+            conversions,
             demand: Notify::new(),
             news,
         }

@@ -14,7 +14,7 @@ use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::{FetchRequest, FetchResponse};
 use parking_lot::Mutex;
 use qute_client::raw::{self, Code};
-use qute_proto::ids::TopicId;
+use qute_proto::ids::{PartitionId, TopicId};
 use qute_proto::v1::Fingerprint;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -22,6 +22,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::warn;
 
 use super::answer::{Part, TOPIC_IDS_SINCE, Wanted, answer};
+use super::conversions::Conversions;
 use super::cursor::Cursor;
 use super::log::{Failure, READ_BYTES_MAX, READ_BYTES_MIN, Result, is_scarce};
 use super::queue::Queue;
@@ -34,6 +35,7 @@ use crate::declared::has_log_append_time;
 use crate::error::ResponseError;
 use crate::gateways::{ANNOUNCEMENT, Gateways};
 use crate::records::Format;
+use crate::wire::Fetched;
 
 /// A Kafka broker has its log at hand. So a request waits this long for records that exist, whatever its own limit is.
 const READ_PATIENCE: Duration = Duration::from_secs(1);
@@ -77,8 +79,8 @@ impl Drop for Running {
 }
 
 /// See the module header.
-#[derive(Default)]
 pub(crate) struct Session {
+    conversions: Arc<Conversions>,
     slots: Arc<Slots>,
     news: Arc<Notify>,
     requests: u64,
@@ -89,19 +91,32 @@ pub(crate) struct Session {
 }
 
 impl Session {
+    pub(crate) fn new(conversions: &Arc<Conversions>) -> Self {
+        Self {
+            conversions: Arc::clone(conversions),
+            slots: Arc::default(),
+            news: Arc::default(),
+            requests: 0,
+            has_met_limit: false,
+            announced: None,
+            sweeper: None,
+        }
+    }
+
     /// The reservation covers the answer until it is written. It is cancel-safe.
     pub(crate) async fn fetch(
         &mut self,
         cx: &Context,
         gateways: &Gateways,
         request: FetchRequest,
-    ) -> (FetchResponse, Reservation) {
+    ) -> (Fetched, Reservation) {
         if request.session_epoch > 0 {
             let code = ResponseError::FetchSessionIdNotFound.code();
-            return (
-                FetchResponse::default().with_error_code(code),
-                Reservation::default(),
-            );
+            let fetched = Fetched {
+                response: FetchResponse::default().with_error_code(code),
+                record_sets: Vec::new(),
+            };
+            return (fetched, Reservation::default());
         }
         if cx.names_software && self.announces_gateway(gateways) {
             let partitions = request.topics.iter().flat_map(|it| &it.partitions);
@@ -279,6 +294,10 @@ impl Session {
                 seen,
                 read_bytes,
                 splitter,
+                self.conversions.reader(PartitionId {
+                    topic: topic.id(),
+                    partition,
+                }),
                 trims,
                 Arc::clone(&self.news),
             ));

@@ -24,6 +24,7 @@ use kafka_protocol::protocol::Encodable;
 
 use crate::error::{Close, Reason, ResponseError};
 use check::Cursor;
+pub(crate) use fetched::{Fetched, PIECE_BYTES_MIN};
 use offered::Api;
 pub(crate) use offered::{OFFERED, Request};
 pub(crate) use retired::{described_configs, listed_offsets};

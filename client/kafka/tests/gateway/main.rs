@@ -5,6 +5,7 @@
 mod access;
 mod admin;
 mod connections;
+mod conversions;
 mod failover;
 mod fetch;
 mod groups;
