@@ -460,6 +460,7 @@ impl Broker {
         if tokio::time::timeout(DRAIN_DEADLINE, streams).await.is_err() {
             tracing::warn!("some client streams did not end in time");
         }
+        self.groups.learn_commits().await;
         self.cluster.shutdown().await;
         self.replica_log.abort();
         self.replicas.shutdown().await;

@@ -197,9 +197,17 @@ fn main() -> ExitCode {
         }
     };
     let code = runtime.block_on(run(config, log));
-    // Whatever still blocks (a read of a slow disk) must not keep a stopped broker alive.
-    runtime.shutdown_timeout(std::time::Duration::from_secs(1));
+    shut_down(runtime);
     code
+}
+
+/// Whatever still blocks (a read of a slow disk) must not keep a stopped broker alive. That can be the destructor of a task, which
+/// the scheduler for one thread runs on the thread that shuts it down.
+fn shut_down(runtime: tokio::runtime::Runtime) {
+    let (sender, ended) = std::sync::mpsc::channel::<()>();
+    // Without a thread, the runtime is dropped here.
+    let _ = std::thread::Builder::new().spawn(move || drop((runtime, sender)));
+    let _ = ended.recv_timeout(std::time::Duration::from_secs(1));
 }
 
 /// Leaves one core to the flusher and the kernel, unless `TOKIO_WORKER_THREADS` is set. With as many workers as cores, each record

@@ -49,7 +49,7 @@ declare! {
         PARTITION_LEADER: Sampled Gauge = "qute_partition_leader" [topic, partition];
         /// Raft term, the leader epoch of clients
         PARTITION_TERM: Sampled Gauge = "qute_partition_term" [topic, partition];
-        /// one past the last committed offset; not for `__groups`, which has no records
+        /// one past the last committed offset, up to a second late on followers; not for `__groups`, which has no records
         PARTITION_HIGH_WATERMARK: Sampled Gauge = "qute_partition_high_watermark" [topic, partition];
         /// first readable offset; not for `__groups`
         PARTITION_LOG_START_OFFSET: Sampled Gauge = "qute_partition_log_start_offset" [topic, partition];

@@ -16,6 +16,7 @@ mod table;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::Stream;
 use futures::future::BoxFuture;
@@ -32,6 +33,8 @@ use crate::repair::{RepairError, Repairer};
 use crate::replica::{BuiltReplica, OpenReplica, RaftReplica, ask_for_replica};
 use crate::storage::{GroupSpec, OpenError, StateMachine};
 use crate::types::{GroupId, Shards};
+
+const COMMITS_WAIT_MAX: Duration = Duration::from_millis(200);
 
 struct Inner {
     store: Store,
@@ -134,6 +137,14 @@ impl RaftGroups {
         self.inner.peers.broadcast_closed(Vec::from_iter(closed));
         open.close().await;
         true
+    }
+
+    /// Lets followers catch up with commits that their leaders have let wait, so that they stop with current commit marks (S2, S35).
+    pub async fn learn_commits(&self) {
+        let replicas = self.inner.table.handles();
+        let all = futures::future::join_all(replicas.iter().map(RaftReplica::learn_commit));
+        // Entries that no quorum has are not committed, however long this waits.
+        let _ = tokio::time::timeout(COMMITS_WAIT_MAX, all).await;
     }
 
     /// Stops all replicas.

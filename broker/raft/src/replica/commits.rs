@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use super::handle::RaftReplica;
 use crate::peer::Traffic;
 use crate::storage::LogUse;
-use crate::types::TypeConfig;
+use crate::types::{LogId, TypeConfig, position};
 
 impl RaftReplica {
     /// Notes that somebody reads from this follower, or waits for its next records. A reader calls it every few seconds at least.
@@ -46,8 +46,29 @@ impl RaftReplica {
         let pace = lazy.on_append(&request.entries, request.leader_commit, applied_end, now);
         if pace.is_skipped {
             qute_env::reached("raft.commit_skipped");
-            request.leader_commit = None;
+            if let Some(commit) = request.leader_commit.take() {
+                self.mark_committed(commit);
+            }
         }
         pace.may_wait
+    }
+
+    /// S2, S35: only applying waits. The commit mark decides what counts as damage, and what is compared with the next leader.
+    fn mark_committed(&self, commit: LogId) {
+        let (log, term) = (self.log(), commit.leader_id);
+        let is_followed = log.vote().is_some_and(|it| it.committed && it.term == term);
+        if is_followed && log.term_at(commit.index) == Some(term) {
+            log.save_committed(position(commit));
+        }
+    }
+
+    /// Asks the leader for the commit, and waits until this follower has applied what it has now. It needs a deadline.
+    pub(crate) async fn learn_commit(&self) {
+        let (end, mut applied) = (self.log().next_index(), self.watch_applied());
+        if self.inner.log_use == LogUse::Records && self.applied().next_index < end {
+            self.note_reader();
+            // A replica that has stopped learns nothing any more.
+            let _ = applied.wait_for(|it| it.next_index >= end).await;
+        }
     }
 }

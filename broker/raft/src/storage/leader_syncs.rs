@@ -61,16 +61,13 @@ impl LeaderSyncs {
         report(held);
     }
 
-    /// Reports what is held.
-    pub(crate) fn release(&self) {
-        let held = self.0.lock().held.take();
-        report(held);
-    }
-
     /// Reports what is held, and holds nothing until a voter answers again.
-    pub(super) fn on_vote(&self) {
-        self.0.lock().has_other_voter = false;
-        self.release();
+    pub(crate) fn release(&self) {
+        let mut state = self.0.lock();
+        state.has_other_voter = false;
+        let held = state.held.take();
+        drop(state);
+        report(held);
     }
 }
 
@@ -112,13 +109,11 @@ mod tests {
         syncs.on_answer(3, || true);
         assert!(is_reported());
         assert!(sync(&syncs, 2)(), "the follower was quicker");
-        for end_wait in [LeaderSyncs::release, LeaderSyncs::on_vote] {
-            let mut is_reported = sync(&syncs, 3);
-            assert!(!is_reported());
-            end_wait(&syncs);
-            assert!(is_reported());
-        }
-        assert!(sync(&syncs, 4)(), "it may lead no more");
+        let mut is_reported = sync(&syncs, 3);
+        assert!(!is_reported());
+        syncs.release();
+        assert!(is_reported());
+        assert!(sync(&syncs, 4)(), "the voter may have left");
     }
 
     #[test]

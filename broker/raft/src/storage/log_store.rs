@@ -248,7 +248,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             voted_for: Some(vote.leader_id.replica),
             committed: vote.committed,
         };
-        self.leader_syncs.on_vote();
+        self.leader_syncs.release();
         self.log.save_vote(record).await.map_err(io::Error::other)?;
         tell(self.log.key(), || Fact::Voted {
             term: record.term,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use qute_proto::internal::FrameKind;
 use tokio::time::{Instant, sleep};
 
-use super::harness::{Cluster, WAIT_MAX, eventually, is_replication_by};
+use super::harness::{Cluster, WAIT_MAX, batch, eventually, is_replication_by};
 use super::paused::with_paused_clock;
 
 const MS: Duration = Duration::from_millis(1);
@@ -122,6 +122,60 @@ fn commit_that_waits_when_the_leader_stops_is_told_by_the_next_one() {
         cluster.stop(0).await;
         assert!(cluster.numbers[1].all().len() < 5);
         cluster.converged(&Vec::from_iter(0..5)).await;
+        cluster.stop_all().await;
+    });
+}
+
+#[test]
+fn s35_commit_mark_does_not_wait_with_the_applying_and_is_current_at_a_stop() {
+    with_paused_clock(async {
+        let mut cluster = written().await;
+        let follower = cluster.handle(1);
+        let unmarked =
+            || follower.log().next_index() - 1 - follower.log().committed().unwrap().index;
+        sleep(AT_ONCE).await;
+        assert!(cluster.numbers[1].all().len() < 4);
+        assert_eq!(unmarked(), 1);
+        cluster.broker(1).groups.learn_commits().await;
+        assert_eq!(unmarked(), 0);
+        drop(follower);
+        cluster.stop_all().await;
+    });
+}
+
+#[test]
+fn commit_that_is_lost_on_its_way_to_a_quiet_follower_is_told_again() {
+    with_paused_clock(async {
+        let mut cluster = written().await;
+        sleep(AT_ONCE).await;
+        let follower = cluster.broker(1);
+        follower.lose_frames(|frame| frame.append.is_some());
+        sleep(MS * 1000).await;
+        assert!(cluster.numbers[1].all().len() < 5);
+        follower.lose_frames(|_| false);
+        cluster.converged(&Vec::from_iter(0..5)).await;
+        cluster.stop_all().await;
+    });
+}
+
+#[test]
+fn leader_of_five_commits_once_a_second_follower_answers() {
+    with_paused_clock(async {
+        let mut cluster = Cluster::form(5).await;
+        cluster.lead_on(0).await;
+        write_slowly(&cluster, 0..5).await;
+        for follower in 2..5 {
+            let broker = cluster.broker(follower);
+            broker.lose_frames(|frame| is_replication_by(frame, 0));
+        }
+        let leader = cluster.handle(0);
+        let admission = leader.admit(100).await.unwrap();
+        let mut proposal = leader.propose(admission, batch(5, 100), None).unwrap();
+        sleep(MS * 100).await;
+        assert!(futures::poll!(&mut proposal).is_pending());
+        cluster.broker(2).lose_frames(|_| false);
+        assert!(proposal.await.is_ok());
+        drop(leader);
         cluster.stop_all().await;
     });
 }

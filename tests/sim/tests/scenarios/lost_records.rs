@@ -527,6 +527,29 @@ fn s38_gateway_refuses_only_the_consumers_that_have_got_lost_records() -> Result
     })
 }
 
+#[test]
+fn s38_gateway_shares_no_conversion_of_a_lost_batch() -> Result<()> {
+    scenario(async |world| {
+        let cluster = Cluster::start(&world, 1).await?;
+        let site = Site(&cluster.machines[0]);
+        let (_process, address) = start_gateway(&cluster).await?;
+        let large = |number: u64| vec![Record::to(TOPIC).value(format!("{number:05000}"))];
+        site.create(TOPIC).await?;
+        site.write(0..1).await?;
+        let snapshot = site.snapshot().await?;
+        site.send(large(1)).await?;
+        let mut behind = Connection::open(&address).await?;
+        let mut ahead = Connection::open(&address).await?;
+        ensure!(fetch(&mut behind, 0).await? == [0] && fetch(&mut ahead, 1).await? == [1]);
+
+        site.restore(&snapshot).await?;
+        site.send(large(11)).await?;
+        sleep(SETTLED).await;
+        ensure!(fetch(&mut behind, 1).await? == [11]);
+        Ok(())
+    })
+}
+
 /// The new snapshot of the table has the same cut as the lost one, and the same offsets in its own topic.
 #[test]
 fn s38_gateway_refuses_a_table_with_lost_keys_and_serves_it_anew() -> Result<()> {
