@@ -18,6 +18,11 @@ const AT_ONCE: Duration = Duration::from_millis(20);
 async fn written() -> Cluster {
     let cluster = Cluster::form(3).await;
     cluster.lead_on(0).await;
+    eventually("a connection to the leader", async || {
+        let peers = &cluster.broker(1).peers;
+        peers.is_connected(cluster.broker(0).id).then_some(())
+    })
+    .await;
     write_slowly(&cluster, 0..5).await;
     cluster
 }
