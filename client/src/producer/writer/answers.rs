@@ -39,7 +39,7 @@ impl PartitionWriter {
                     self.route.succeeded(self.shared.connections.budget());
                     self.out_of_order = 0;
                     if let Some(took) = batch.answer_time() {
-                        self.answer_times.note(took);
+                        self.answer_times.note(took, batch.bytes);
                     }
                     if is_stale
                         && self
