@@ -1,3 +1,5 @@
+//! The order of a round, and tasks that panic, spin or outlive their runtime.
+
 use std::time::Duration;
 
 use futures::future::join_all;
