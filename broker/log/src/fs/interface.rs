@@ -34,6 +34,17 @@ pub trait File: Send + Sync + 'static {
     /// Whatever the file system reports.
     fn read_at(&self, buf: &mut [u8], at: u64) -> io::Result<usize>;
 
+    /// As [`read_at`](Self::read_at), into a new buffer that need not be zeroed first.
+    ///
+    /// # Errors
+    /// Whatever the file system reports.
+    fn read_to_vec(&self, len: usize, at: u64) -> io::Result<Vec<u8>> {
+        let mut bytes = vec![0; len];
+        let read = self.read_at(&mut bytes, at)?;
+        bytes.truncate(read);
+        Ok(bytes)
+    }
+
     /// Writes all of `bufs`, one after another, at `at`. The slices may be advanced.
     ///
     /// # Errors

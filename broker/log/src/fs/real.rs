@@ -8,8 +8,9 @@ use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::Path;
 use std::sync::Arc;
 
+use rustix::buffer::spare_capacity;
 use rustix::fs::{Advice, FallocateFlags, FlockOperation, fadvise, fallocate, flock, statvfs};
-use rustix::io::pwritev;
+use rustix::io::{pread, pwritev};
 
 use super::interface::{DirEntry, File, Fs, LockGuard, Space};
 
@@ -46,6 +47,20 @@ impl File for RealFile {
             }
         }
         Ok(total)
+    }
+
+    fn read_to_vec(&self, len: usize, at: u64) -> io::Result<Vec<u8>> {
+        let mut bytes = Vec::with_capacity(len);
+        while bytes.len() < len {
+            let next = at + bytes.len() as u64;
+            match pread(&self.0, spare_capacity(&mut bytes), next) {
+                Ok(0) => break,
+                Ok(_) | Err(rustix::io::Errno::INTR) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        bytes.truncate(len);
+        Ok(bytes)
     }
 
     fn write_all_at(&self, mut bufs: &mut [IoSlice<'_>], mut at: u64) -> io::Result<()> {
@@ -173,6 +188,15 @@ impl Fs for RealFs {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn read_to_vec_stops_at_its_length_or_the_end_of_the_file() {
+        let file = RealFile(tempfile::tempfile().unwrap());
+        file.0.write_all_at(b"abcdef", 0).unwrap();
+        for (len, at, expected) in [(3, 1, "bcd"), (9, 4, "ef"), (0, 1, ""), (2, 7, "")] {
+            assert_eq!(file.read_to_vec(len, at).unwrap(), expected.as_bytes());
+        }
+    }
 
     #[test]
     fn lock_ends_although_its_file_has_a_copy() {

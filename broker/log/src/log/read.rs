@@ -272,19 +272,18 @@ impl<'a> Chunks<'a> {
             true => self.chunk.max(len + FRAME_HEADER),
             false => len,
         };
-        let mut chunk = vec![0; size.min(left)];
-        let read = match self.from.read_at(&mut chunk, pos) {
+        let size = size.min(left);
+        let chunk = match self.from.read_to_vec(size, pos) {
             // The unreadable page may lie behind what is needed: the rest of this walk does not read ahead.
-            Err(error) if is_unreadable(&error) && chunk.len() > len => {
+            Err(error) if is_unreadable(&error) && size > len => {
                 self.reads_ahead = false;
                 return self.bytes(pos, len);
             }
             read => read?,
         };
-        chunk.truncate(read);
         self.bytes = Bytes::from(chunk);
         self.at = pos;
-        Ok(self.bytes.slice(..len.min(read)))
+        Ok(self.bytes.slice(..len.min(self.bytes.len())))
     }
 }
 

@@ -73,6 +73,18 @@ impl Readable {
     pub(crate) fn read_at(&self, buf: &mut [u8], pos: u32) -> std::io::Result<usize> {
         self.unwritten.read_at(self.file.as_ref(), buf, pos)
     }
+
+    /// As [`Self::read_at`], into a new buffer.
+    pub(crate) fn read_to_vec(&self, len: usize, pos: u32) -> std::io::Result<Vec<u8>> {
+        let end = pos as usize + len;
+        if self.unwritten.start().is_none_or(|it| end <= it as usize) {
+            return self.file.read_to_vec(len, u64::from(pos));
+        }
+        let mut bytes = vec![0; len];
+        let read = self.read_at(&mut bytes, pos)?;
+        bytes.truncate(read);
+        Ok(bytes)
+    }
 }
 
 /// What a reader looks for.
