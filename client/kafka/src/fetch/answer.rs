@@ -11,6 +11,8 @@ use qute_proto::batch::BatchError;
 use tokio::time::Instant;
 use tracing::warn;
 
+use super::content::Content;
+use super::conversions::Conversion;
 use super::item::Item;
 use super::queue::{Queue, State};
 use super::record_set::RecordSet;
@@ -203,11 +205,15 @@ fn take(
 fn encode(
     cx: &Context,
     queue: &Queue,
-    item: &Item,
+    content: &Content,
     from: u64,
     reads_committed: bool,
     set: &mut RecordSet,
 ) -> Result<u64, BatchError> {
+    let item = match content {
+        Content::Read(item) => item,
+        Content::Converted { conversion, .. } => return Ok(add(cx, conversion, set)),
+    };
     let mut format = queue.splitter.format;
     if format.codec == Compression::Zstd && cx.version < ZSTD_SINCE {
         format.codec = Compression::None;
@@ -216,12 +222,16 @@ fn encode(
         && from <= batch.base_offset
         && let Some(conversion) = queue.conversions.convert(batch, format)?
     {
-        let records = batch.end() - batch.base_offset;
-        if conversion.is_reused {
-            cx.shared.metrics.shared_records.add(records);
-        }
-        set.push(conversion.bytes);
-        return Ok(records);
+        return Ok(add(cx, &conversion, set));
     }
     item.encode(set.buffer(), from, format, reads_committed)
+}
+
+/// Adds a whole batch, and returns the number of its records.
+fn add(cx: &Context, conversion: &Conversion, set: &mut RecordSet) -> u64 {
+    if conversion.is_reused {
+        cx.shared.metrics.shared_records.add(conversion.records);
+    }
+    set.push(conversion.bytes.clone());
+    conversion.records
 }

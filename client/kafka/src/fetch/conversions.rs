@@ -60,6 +60,7 @@ struct Source {
 /// A whole batch in Kafka's format.
 pub(super) struct Conversion {
     pub(super) bytes: Bytes,
+    pub(super) records: u64,
     /// It was made for another reader.
     pub(super) is_reused: bool,
 }
@@ -144,6 +145,7 @@ impl Reader {
         if header.uncompressed_bytes < SHARED_BYTES_MIN && format.codec == Compression::None {
             return Ok(None);
         }
+        let records = header.record_count.into();
         let place = (self.partition, batch.base_offset);
         let source = Source {
             broker_time_ms: batch.broker_time_ms,
@@ -153,7 +155,11 @@ impl Reader {
         let mut state = self.conversions.state.lock();
         if let Some(bytes) = state.take(place, &source) {
             let is_reused = true;
-            return Ok(Some(Conversion { bytes, is_reused }));
+            return Ok(Some(Conversion {
+                bytes,
+                records,
+                is_reused,
+            }));
         }
         let is_alone = state.other_readers(self.partition) == 0;
         drop(state);
@@ -169,7 +175,11 @@ impl Reader {
         self.conversions
             .keep(place, source, bytes.clone(), memory_bytes);
         let is_reused = false;
-        Ok(Some(Conversion { bytes, is_reused }))
+        Ok(Some(Conversion {
+            bytes,
+            records,
+            is_reused,
+        }))
     }
 }
 

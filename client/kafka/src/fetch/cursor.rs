@@ -9,6 +9,7 @@ use qute_client::raw::{self, Code};
 use tokio::time::{Instant, sleep};
 use tracing::{debug, warn};
 
+use super::content::convert_early;
 use super::item::Item;
 use super::log::{Failure, Log, Result};
 use super::queue::Queue;
@@ -240,7 +241,8 @@ impl Cursor {
         end
     }
 
-    fn push(&mut self, items: Vec<Item>, memory: Reservation) {
+    fn push(&mut self, items: Vec<Item>, mut memory: Reservation) {
+        let from = self.next;
         let mut load = self.load.lock();
         for item in &items {
             load.note(item, self.next);
@@ -248,6 +250,20 @@ impl Cursor {
         }
         drop(load);
         self.failing_since = None;
+        let budget = &self.cx.caller.memory.fetch_buffers;
+        let Queue {
+            splitter,
+            conversions,
+            ..
+        } = &*self.queue;
+        let items = convert_early(
+            items,
+            from,
+            splitter.format,
+            conversions,
+            budget,
+            &mut memory,
+        );
         self.queue.push(items, memory);
     }
 }

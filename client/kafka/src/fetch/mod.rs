@@ -16,6 +16,7 @@
 //! | `cursor.rs` | the task that fills one queue |
 //! | `table/` | the snapshots of compacted topics |
 //! | `queue.rs`, `item.rs` | what waits for a request, and its encoding |
+//! | `content.rs` | which batches are converted before a request asks for them |
 //! | `split.rs` | batches that are too large for an answer |
 //! | `read_ahead.rs` | whether queued records still exist |
 //! | `offsets.rs`, `search.rs`, `epochs.rs` | ListOffsets, its search by time, and OffsetForLeaderEpoch |
@@ -25,6 +26,7 @@
 //! On an error, kafkajs discards the whole answer and rebalances its group.
 
 mod answer;
+mod content;
 mod conversions;
 mod cursor;
 mod epochs;

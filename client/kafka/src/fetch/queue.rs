@@ -9,8 +9,8 @@ use qute_proto::v1::Fingerprint;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use super::content::Content;
 use super::conversions;
-use super::item::Item;
 use super::log::is_scarce;
 use super::split::Splitter;
 use crate::budget::{Budget, Reservation};
@@ -28,7 +28,7 @@ pub(super) struct Queue {
 }
 
 pub(super) struct Queued {
-    pub(super) item: Item,
+    pub(super) item: Content,
     pub(super) encoded_bytes_max: usize,
     /// The batches of one read share their memory, so the last of them holds it all.
     _memory: Reservation,
@@ -140,7 +140,7 @@ impl Queue {
         self.news.notify_one();
     }
 
-    pub(super) fn push(&self, items: Vec<Item>, mut memory: Reservation) {
+    pub(super) fn push(&self, items: Vec<Content>, mut memory: Reservation) {
         self.report(|state| {
             if state.items.is_empty() {
                 state.waits_since = Instant::now();
