@@ -14,17 +14,18 @@
 
 mod answers;
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use qute_env::Threshold;
 use qute_env::task::spawn_blocking;
+use qute_env::{Threshold, seldom};
 use qute_proto::batch::{Codec, ProducerStamp, UnsealedBatch};
 use qute_proto::ids::ProducerId;
 use qute_proto::v1;
 use tokio::sync::{mpsc, watch};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::accept::Inner;
@@ -36,7 +37,7 @@ use super::window::{GivenUp, Refusal, SendWindow};
 use crate::client::Shared;
 use crate::env;
 use crate::error::{Code, Error};
-use crate::net::{Address, until};
+use crate::net::Address;
 use crate::routing::{Incarnation, NextRoute, RetryCost, Route, Topic};
 
 /// A leader that accepts batches and answers none for this long may be cut off from its peers: others are asked
@@ -128,6 +129,9 @@ impl PartitionWriter {
     /// Runs until stopped, or until the topic is gone; every batch then has its result.
     pub(super) async fn run(mut self, stop: CancellationToken) {
         let queue = Arc::clone(&self.queue);
+        // Kept from one pass to the next: each new wait would register itself again, and a new timer can wake another thread.
+        let mut stopped = pin!(seldom(stop.cancelled()));
+        let mut sleep = pin!(sleep_until(env::now()));
         loop {
             self.fill();
             self.find_route();
@@ -138,9 +142,12 @@ impl PartitionWriter {
             let sends = self.window.wants_send() && !self.is_held() && !self.is_leaving_stream();
             let stream = self.route.target().filter(|_| sends).map(Arc::clone);
             let timer = self.next_timer();
+            if let Some(due) = timer.filter(|due| *due != sleep.deadline()) {
+                sleep.as_mut().reset(due);
+            }
             tokio::select! {
                 biased;
-                () = stop.cancelled() => break,
+                () = &mut stopped => break,
                 // The sender is ours: never closed.
                 Some(event) = self.events.recv() => {
                     if !self.on_event(event) {
@@ -151,7 +158,7 @@ impl PartitionWriter {
                 compressed = finished(&mut self.compressing) => self.admit_compressed(compressed),
                 () = queue.wake.notified(), if self.takes_batches() => {}
                 Ok(()) = self.views.changed(), if timer.is_some() => self.on_view(),
-                () = until(timer), if timer.is_some() => self.on_timer(),
+                () = &mut sleep, if timer.is_some() => self.on_timer(),
             }
         }
         self.withdraw();
