@@ -12,6 +12,7 @@
 //! | [`many_topics`] | the memory of a slow consumer of many topics |
 //! | [`memory`] | a broker's memory under many small batches |
 //! | [`readers`] | readers at the tail, behind it and from the start, during writing |
+//! | [`followers`] | a reader at the tail of a follower, beside one of the leader |
 //! | [`frozen`] | what a frozen broker costs the others |
 //! | [`pause`] | how soon many producers write again after a pause of their broker |
 //! | [`restart`] | how soon a broker with many records serves again |
@@ -42,6 +43,7 @@ pub mod disk;
 pub mod disk_limit;
 pub mod failing_key;
 pub mod failover;
+pub mod followers;
 pub mod frozen;
 pub mod groups;
 pub mod idle;

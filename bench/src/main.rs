@@ -12,6 +12,7 @@ use qute_bench::archive::{self, ArchiveArgs};
 use qute_bench::compaction::{self, CompactionArgs};
 use qute_bench::connections::ConnectionsArgs;
 use qute_bench::failing_key::FailingKeyArgs;
+use qute_bench::followers::{self, FollowersArgs};
 use qute_bench::frozen::FrozenArgs;
 use qute_bench::groups::{CommitsArgs, GroupsArgs};
 use qute_bench::instructions::Case;
@@ -61,6 +62,8 @@ enum Command {
     EndToEnd(LoadCommand),
     /// Read at the tail, behind it and from the start, while records are written at a steady rate
     Readers(ReadersArgs),
+    /// Read at the tail from the leader and from a follower, and measure end-to-end latency
+    Followers(FollowersArgs),
     /// Connect repeatedly, and measure the broker's CPU cost of TLS
     Connections(ConnectionsArgs),
     /// Kill leaders of a cluster of three and measure how long writing stops
@@ -213,6 +216,7 @@ fn main() -> Result<()> {
         }
         Command::Consume(args) => with_target(&args, load::fill, load::consume),
         Command::EndToEnd(args) => with_target(&args, load::prepare, load::end_to_end),
+        Command::Followers(args) => followers::measure(&args),
         Command::Readers(args) => readers::measure(&args),
         Command::Connections(args) => connections::measure(&args),
         Command::Failover {

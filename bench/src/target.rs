@@ -183,6 +183,16 @@ pub fn own(count: usize) -> Result<Cluster> {
 }
 
 fn own_encrypted(count: usize, encrypted: bool) -> Result<Cluster> {
+    let mut cluster = unstarted(count)?;
+    if encrypted {
+        cluster.encrypt()?;
+    }
+    cluster.start_all()?;
+    Ok(cluster)
+}
+
+/// As [`own`], for a caller that sets the brokers up and starts them.
+pub(crate) fn unstarted(count: usize) -> Result<Cluster> {
     let beside = std::env::current_exe()?;
     let beside = beside.parent().context("this program has no directory")?;
     let bins = Binaries {
@@ -197,10 +207,5 @@ fn own_encrypted(count: usize, encrypted: bool) -> Result<Cluster> {
         );
     }
     eprintln!("starting {count} brokers");
-    let mut cluster = Cluster::prepare(&bins, count)?;
-    if encrypted {
-        cluster.encrypt()?;
-    }
-    cluster.start_all()?;
-    Ok(cluster)
+    Cluster::prepare(&bins, count)
 }

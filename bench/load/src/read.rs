@@ -80,7 +80,8 @@ pub async fn consume(
 pub async fn end_to_end(client: &Client, load: &Load, control: &Control) -> Result<Report, Error> {
     load.check()?;
     let consumer = client.consumer(load.topic.as_str()).start(Position::End);
-    let stream = consumer.open().await?;
+    // Only a client with a rack reads from followers.
+    let stream = consumer.nearest_replica(true).open().await?;
     let schedule = Arc::new(Schedule::new(load, control.clone()));
     let (all_sent, sent) = oneshot::channel();
     let reading = tokio::spawn(read_run(stream, Arc::clone(&schedule), load.warmup, sent));

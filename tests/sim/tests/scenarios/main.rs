@@ -11,6 +11,7 @@
 //! | `gossip` | the rotation of its key |
 //! | `elections` | who leads after failures, cuts and restarts (S14) |
 //! | `check_quorum` | leaders without a quorum (S15) |
+//! | `followers` | how soon followers serve new records |
 //! | `corruption` | bytes that change between brokers (S3, S15) |
 //! | `disk` | full disks, failed syncs, lost journals (S4, S6) |
 //! | `recovery` | lost majorities (S24), and failed replicas of `__cluster` (S9) |
@@ -38,6 +39,7 @@ mod copies;
 mod corruption;
 mod disk;
 mod elections;
+mod followers;
 mod gossip;
 mod groups;
 mod growth;
