@@ -32,6 +32,8 @@ pub mod partition;
 #[doc(hidden)]
 pub mod queue;
 #[doc(hidden)]
+pub mod streaming;
+#[doc(hidden)]
 pub mod task;
 pub mod topic;
 mod unary;

@@ -2,7 +2,7 @@
 //!
 //! tonic's framing is generic over the codec, and would be compiled for each of some fifty calls, on both sides. With one
 //! codec for all of them it is compiled once. The bytes on the wire are the same. `proto/codegen` puts these items into the
-//! generated code; streams keep tonic's typed codec, which needs no allocation for each message.
+//! generated code; streams keep a typed codec, which needs no allocation for each message.
 
 use bytes::{Buf as _, Bytes};
 use prost::Message;

@@ -12,13 +12,14 @@ use std::task::{Context, Poll};
 use futures::future::BoxFuture;
 use hyper::{Request, Response};
 use qute_proto::access::Resource;
+use qute_proto::streaming::SharedBody;
 use qute_proto::v1::Operation;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::Service;
 
 use self::body::{AnswerBody, Messages};
-pub(super) use self::body::{LARGE_MESSAGE_BYTES, OwnBody, PREFIX_BYTES, Unread};
+pub(super) use self::body::{OwnBody, Unread};
 use self::running::RunningCall;
 use super::audit::AuditEvent;
 use super::call_metrics::CallMetrics;
@@ -368,8 +369,10 @@ where
             extensions.insert(rights);
         }
         let arriving = limits.is_counted.then(|| usage.arriving.clone());
-        let request = request.map(|body| Body::new(Messages::new(body, limits, arriving)));
-        let answered = self.service.call(request);
+        let (mut head, body) = request.into_parts();
+        let body = Body::new(Messages::new(body, limits, arriving));
+        let body = SharedBody::share(body, &mut head.extensions);
+        let answered = self.service.call(Request::from_parts(head, body));
         Box::pin(async move {
             let mut response = answered.await?;
             running.end(&response);

@@ -21,6 +21,7 @@ use std::sync::Arc;
 use futures::stream::{self, StreamExt};
 use qute_env::Threshold;
 use qute_proto::ids::{Offset, TopicId};
+use qute_proto::streaming::Incoming;
 use qute_proto::v1;
 use qute_proto::v1::log_server::{self, LogServer};
 use tokio::sync::{Semaphore, mpsc};
@@ -172,7 +173,7 @@ impl LogService {
     ) -> Result<Response<AnswerStream<v1::ProduceResponse>>, Status> {
         let (answers, outgoing) = mpsc::channel(ACKS_QUEUED.get());
         let (usage, rights) = (usage(&request), Rights::of(&request)?);
-        let requests = request.into_inner();
+        let requests = Incoming::of_request(request, MESSAGE_BYTES_MAX);
         let run = produce::run(Arc::clone(&self.shared), usage, rights, requests, answers);
         qute_env::task::spawn_tracked(&self.streams, run);
         Ok(Response::new(Box::pin(ReceiverStream::new(outgoing))))

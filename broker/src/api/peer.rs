@@ -16,6 +16,7 @@ use qute_proto::internal::{
     ProbeResponse, PromiseRequest, PromiseResponse, ProposeRequest, ProposeResponse,
     ReplicasDeleted, ReportRequest, ReportResponse, TargetVersion, cluster_command::Command,
 };
+use qute_proto::streaming::Incoming;
 use qute_proto::v1::{self, ErrorCode};
 use tonic::{Request, Response, Status, Streaming};
 
@@ -342,7 +343,8 @@ impl PeerApi {
         &self,
         request: Request<Streaming<PeerMessage>>,
     ) -> Result<Response<AnswerStream<PeerMessage>>, Status> {
-        let answers = self.cluster.groups().serve_stream(request.into_inner());
+        let messages = Incoming::of_request(request, MESSAGE_BYTES_MAX);
+        let answers = self.cluster.groups().serve_stream(messages);
         Ok(Response::new(answers))
     }
 

@@ -26,7 +26,7 @@ use super::calls::Limited;
 use super::rights::AccessControl;
 use crate::net::ConnectionInfo;
 
-/// Largest HTTP/2 frame, both ways: the setting that bounds throughput of large batches.
+/// Largest HTTP/2 frame that the broker accepts. Not every client would avoid larger ones on a slow network, where its pings wait for them.
 pub const FRAME_BYTES_MAX: u32 = 256 * 1024;
 /// Flow-control window of a stream.
 pub const STREAM_WINDOW_BYTES: u32 = 8 << 20;

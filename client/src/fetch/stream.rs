@@ -11,13 +11,12 @@ use qute_proto::ids::BrokerId;
 use qute_proto::v1::{self, fetch_request::Request, fetch_response::Response};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
-use tokio_stream::wrappers::UnboundedReceiverStream;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::debug;
 
 use crate::client::Shared;
 use crate::error::{Code, Error};
-use crate::net::{Address, Connections, Lane, log_client};
+use crate::net::{Address, Connections, Lane, open_fetch};
 use crate::partitions::FetchedBatch;
 use crate::partitions::credit::FetchCredit;
 use crate::stats::Stats;
@@ -194,10 +193,9 @@ impl StreamTask {
             Ok(connection) => connection,
             Err(error) => return error,
         };
-        let mut client = log_client(connection.channel());
-        let opening = client.fetch(UnboundedReceiverStream::new(outbound));
+        let opening = open_fetch(connection.channel(), outbound);
         let mut responses = match timeout(OPEN_TIMEOUT, opening).await {
-            Ok(Ok(response)) => response.into_inner(),
+            Ok(Ok(responses)) => responses,
             Ok(Err(status)) => {
                 connections.broken(&connection, &status);
                 return Error::status(&status);

@@ -266,6 +266,12 @@ impl Connections {
         let _ = self.inner.cluster.set(cluster);
     }
 
+    /// New connections may rely on what brokers of this feature level do.
+    pub(crate) fn note_feature_level(&self, level: u32) {
+        let known = &self.inner.dialer.feature_level;
+        known.fetch_max(level, Ordering::Relaxed);
+    }
+
     /// What every broker accepts, as far as they have told.
     pub(crate) fn limits(&self) -> BrokerLimits {
         self.inner.limits.common()

@@ -15,7 +15,7 @@ use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -38,6 +38,10 @@ use crate::env;
 use crate::error::{Code, EndpointFailure, Error, Result, cause_of};
 
 const MAX_FRAME_BYTES: u32 = 256 * 1024;
+/// A frame of this size holds a batch of the default size, which then needs no copy.
+const LARGE_FRAME_BYTES: u32 = 1024 * 1024;
+/// From this feature level on, all brokers send large frames only on fast streams. On a slow one, such a frame outlasts the keep-alive.
+const LARGE_FRAMES_LEVEL: u32 = 5;
 const STREAM_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 const CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 
@@ -108,6 +112,8 @@ pub(super) struct Dialer {
     tls: LastUsable<Arc<rustls::ClientConfig>>,
     token: LastUsable<String>,
     login: Mutex<Login>,
+    /// That of the cluster; 0 until a view has shown it.
+    pub(super) feature_level: AtomicU32,
 }
 
 /// What brokers have said to the client's credentials.
@@ -142,6 +148,7 @@ impl Dialer {
             tls: LastUsable::default(),
             token: LastUsable::default(),
             login: Mutex::default(),
+            feature_level: AtomicU32::new(0),
         }
     }
 
@@ -342,6 +349,10 @@ impl Dialer {
         let bad = |error: tonic::transport::Error| {
             Error::config(format!("{address} is not an address")).with_cause(&error)
         };
+        let frame_bytes = match self.feature_level.load(Ordering::Relaxed) {
+            LARGE_FRAMES_LEVEL.. => LARGE_FRAME_BYTES,
+            _ => MAX_FRAME_BYTES,
+        };
         Ok(Endpoint::from_shared(format!("http://{address}"))
             .map_err(bad)?
             .executor(qute_env::task::Executor)
@@ -353,7 +364,7 @@ impl Dialer {
             .http2_adaptive_window(false)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-            .max_frame_size(MAX_FRAME_BYTES))
+            .max_frame_size(frame_bytes))
     }
 }
 

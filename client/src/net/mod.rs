@@ -31,11 +31,17 @@ mod usage_tests;
 
 use std::sync::Arc;
 
+use futures::Stream;
+use futures::future::BoxFuture;
+use qute_proto::streaming::{self, Incoming};
+use qute_proto::v1;
 use qute_proto::v1::access_client::AccessClient;
 use qute_proto::v1::cluster_client::ClusterClient;
 use qute_proto::v1::groups_client::GroupsClient;
 use qute_proto::v1::log_client::LogClient;
+use tokio::sync::mpsc;
 use tokio::time::Instant;
+use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::transport::Channel;
 
 use crate::error::{EndpointFailure, Error, cause_of};
@@ -84,6 +90,23 @@ pub(crate) fn cluster_client(channel: Channel) -> ClusterClient<Channel> {
 
 pub(crate) fn log_client(channel: Channel) -> LogClient<Channel> {
     LogClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX)
+}
+
+/// Opens a stream of `Log.Produce`.
+pub(crate) fn open_produce(
+    channel: Channel,
+    requests: impl Stream<Item = v1::ProduceRequest> + Send + 'static,
+) -> BoxFuture<'static, tonic::Result<Incoming<v1::ProduceResponse>>> {
+    streaming::call(channel, "/qute.v1.Log/Produce", requests, MESSAGE_BYTES_MAX)
+}
+
+/// Opens a stream of `Log.Fetch`.
+pub(crate) fn open_fetch(
+    channel: Channel,
+    requests: mpsc::UnboundedReceiver<v1::FetchRequest>,
+) -> BoxFuture<'static, tonic::Result<Incoming<v1::FetchResponse>>> {
+    let requests = UnboundedReceiverStream::new(requests);
+    streaming::call(channel, "/qute.v1.Log/Fetch", requests, MESSAGE_BYTES_MAX)
 }
 
 pub(crate) fn groups_client(channel: Channel) -> GroupsClient<Channel> {

@@ -5,13 +5,13 @@
 
 use futures::future::BoxFuture;
 use qute_proto::ids::PartitionId;
+use qute_proto::streaming::Incoming;
 use qute_proto::v1::{self, fetch_request::Request, fetch_response::Response};
 use tokio::sync::mpsc;
-use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::Status;
 use tonic::transport::Channel;
-use tonic::{Status, Streaming};
 
-use super::log_client;
+use super::open_fetch;
 
 const SUBSCRIPTION_ID: u64 = 1;
 
@@ -29,7 +29,7 @@ pub(crate) struct RangeRequest {
 
 /// An open stream. Dropping it resets the stream.
 pub(crate) struct RangeRead {
-    responses: Streaming<v1::FetchResponse>,
+    responses: Incoming<v1::FetchResponse>,
     requests: Option<mpsc::UnboundedSender<v1::FetchRequest>>,
 }
 
@@ -53,8 +53,7 @@ impl RangeRequest {
         }
         let requests = self.stays_open.then_some(requests);
         Box::pin(async move {
-            let outbound = UnboundedReceiverStream::new(outbound);
-            let responses = log_client(channel).fetch(outbound).await?.into_inner();
+            let responses = open_fetch(channel, outbound).await?;
             Ok(RangeRead {
                 responses,
                 requests,

@@ -8,6 +8,7 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use qute_proto::ids::ClusterId;
 use qute_proto::v1;
+use tokio::io::AsyncReadExt as _;
 use tokio::time::Instant;
 
 use super::*;
@@ -64,6 +65,31 @@ async fn describe(connections: &Connections, address: &Address) -> crate::Result
     };
     let asked = connections.call(address, Lane::Control, deadline, ask);
     asked.await.map(drop)
+}
+
+#[tokio::test(start_paused = true)]
+async fn connection_accepts_large_frames_only_once_all_brokers_avoid_them_on_slow_networks() {
+    const PREFACE_BYTES: usize = 24;
+    const SETTINGS_MAX_FRAME_SIZE: [u8; 2] = [0, 5];
+    for (level, expected) in [(0, 256_u32 << 10), (4, 256 << 10), (5, 1 << 20)] {
+        let mut listener = env::memory::Listener::bind();
+        let address: Address = listener.address().to_string().into();
+        let connections = connections(config(&address), &Names::default());
+        connections.note_feature_level(level);
+        tokio::spawn(async move { connections.ready(&address, Lane::Fetch(0)).await.map(drop) });
+        let mut socket = futures::StreamExt::next(&mut listener)
+            .await
+            .unwrap()
+            .unwrap();
+        let mut head = [0; PREFACE_BYTES + 9];
+        socket.read_exact(&mut head).await.unwrap();
+        let mut settings = vec![0; head[PREFACE_BYTES + 2].into()];
+        socket.read_exact(&mut settings).await.unwrap();
+        let size = settings
+            .chunks(6)
+            .find_map(|it| it.strip_prefix(&SETTINGS_MAX_FRAME_SIZE));
+        assert_eq!(size, Some(&expected.to_be_bytes()[..]), "{level}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use qute_env::Threshold;
 use qute_env::collections::HashMap;
+use qute_env::{Threshold, seldom};
 use qute_proto::v1::{self, produce_response::Result as ProduceResult};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep_until, timeout};
@@ -21,7 +21,7 @@ use super::turns::{Turns, Waiter};
 use super::window::Key;
 use crate::env;
 use crate::error::Result;
-use crate::net::{Address, Connections, Lane, log_client, never_sent};
+use crate::net::{Address, Connections, Lane, never_sent, open_produce};
 use crate::trace;
 
 /// Requests between the partitions and the connection.
@@ -277,14 +277,14 @@ async fn run(
             return error.to_string();
         }
     };
-    let mut client = log_client(connection.channel());
     pending.lock().begun = true;
     let awaited = Arc::clone(pending);
     let is_awaited =
         move |it: &v1::ProduceRequest| awaited.lock().waiting.contains_key(&it.correlation_id);
-    let opening = client.produce(ReceiverStream::new(outbound).filter(is_awaited));
+    let requests = ReceiverStream::new(outbound).filter(is_awaited);
+    let opening = open_produce(connection.channel(), requests);
     let mut responses = match timeout(OPEN_TIMEOUT, opening).await {
-        Ok(Ok(response)) => response.into_inner(),
+        Ok(Ok(responses)) => responses,
         Ok(Err(status)) => {
             connections.broken(&connection, &status);
             pending.lock().begun = !never_sent(&status);
@@ -300,13 +300,14 @@ async fn run(
     connections.answered(address);
     let changed = Arc::clone(&pending.lock().changed);
     let mut stall = pin!(sleep_until(env::now()));
+    let mut retirement = pin!(seldom(retired.cancelled()));
     loop {
         let stalls_at = pending.lock().turns.stalls_at();
         if let Some(at) = stalls_at {
             stall.as_mut().reset(at);
         }
         let idle = async {
-            retired.cancelled().await;
+            retirement.as_mut().await;
             if !pending.lock().waiting.is_empty() {
                 std::future::pending().await
             }

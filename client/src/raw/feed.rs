@@ -9,12 +9,11 @@ use parking_lot::Mutex;
 use qute_env::collections::HashMap;
 use qute_proto::v1::{self, fetch_request::Request, fetch_response::Response};
 use tokio::sync::{Semaphore, mpsc};
-use tokio_stream::wrappers::UnboundedReceiverStream;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::client::Shared;
 use crate::error::{Code, Error, Result};
-use crate::net::{Address, Connections, Lane, log_client};
+use crate::net::{Address, Connections, Lane, open_fetch};
 
 const CREDIT_BYTES: u64 = 4 << 20;
 /// A broker accepts about 16,000 subscriptions on a connection.
@@ -128,9 +127,8 @@ impl Stream {
             connections.broken(&connection, &status);
             Error::status(&status)
         };
-        let mut client = log_client(connection.channel());
-        let opened = client.fetch(UnboundedReceiverStream::new(outbound)).await;
-        let mut responses = opened.map_err(broken)?.into_inner();
+        let opened = open_fetch(connection.channel(), outbound).await;
+        let mut responses = opened.map_err(broken)?;
         connections.answered(address);
         while let Some(message) = responses.message().await.map_err(broken)? {
             if let Some(response) = message.response {

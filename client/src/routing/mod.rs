@@ -174,6 +174,7 @@ impl Routing {
         if let Some(cluster) = ClusterId::from_wire(&answer.cluster_id) {
             // S28: the view has accepted it.
             self.connections.expect_cluster(cluster);
+            self.connections.note_feature_level(answer.feature_level);
         }
         *self.confirmed_at.lock() = env::now();
         if self.replace(&users, next) {

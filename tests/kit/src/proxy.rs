@@ -21,7 +21,7 @@ use crate::gate::{Flow, Gate, Gated};
 use crate::meter::Meters;
 use crate::ports::Port;
 
-/// Largest HTTP/2 frame, as brokers and clients have it.
+/// Largest HTTP/2 frame, as brokers have it.
 const FRAME_BYTES_MAX: u32 = 256 * 1024;
 /// What may wait inside the proxy per stream and per connection, each way.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;

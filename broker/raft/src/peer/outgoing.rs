@@ -16,8 +16,8 @@ use std::time::Duration;
 
 use futures::{Stream, StreamExt as _};
 use qute_env::seldom;
-use qute_proto::internal::peer_client::PeerClient;
 use qute_proto::internal::{FrameKind, PeerHello, PeerMessage};
+use qute_proto::streaming::{self, Incoming};
 use rand::RngExt;
 use tokio::time::{Instant, Sleep};
 use tonic::transport::{Channel, Endpoint};
@@ -29,6 +29,8 @@ use super::dial::{Dial, connector};
 use super::frames::FrameQueue;
 use super::identity::AcceptedPeer;
 use crate::codec::MESSAGE_BYTES_MAX;
+
+const STREAM_PATH: &str = "/qute.internal.v1.Peer/Stream";
 
 // HTTP/2 settings between brokers; the listener uses the same.
 pub(crate) const STREAM_WINDOW_BYTES: u32 = 8 << 20;
@@ -143,7 +145,7 @@ async fn open(
     address: &str,
     hello: PeerHello,
     queue: &Arc<FrameQueue>,
-) -> Result<(tonic::Streaming<PeerMessage>, AcceptedPeer), End> {
+) -> Result<(Incoming<PeerMessage>, AcceptedPeer), End> {
     let broken = |reason: &dyn std::fmt::Display| End::Broken(format!("{address}: {reason}"));
     let channel = connect(address, &context.dial).await.map_err(|error| {
         if is_refused(&error) {
@@ -152,9 +154,6 @@ async fn open(
         }
         broken(&error)
     })?;
-    let mut client = PeerClient::new(channel)
-        .max_decoding_message_size(MESSAGE_BYTES_MAX)
-        .max_encoding_message_size(MESSAGE_BYTES_MAX);
     let interval = match connection.traffic {
         Traffic::Control => HEARTBEAT_INTERVAL,
         Traffic::Data => KEEP_ALIVE_INTERVAL,
@@ -165,7 +164,8 @@ async fn open(
         ..message
     });
     let answered = tokio::time::timeout(HELLO_DEADLINE, async {
-        let mut inbound = client.stream(outbound).await?.into_inner();
+        let mut inbound: Incoming<PeerMessage> =
+            streaming::call(channel, STREAM_PATH, outbound, MESSAGE_BYTES_MAX).await?;
         let first = inbound.message().await?;
         Ok::<_, tonic::Status>((inbound, first))
     });
@@ -264,7 +264,7 @@ type Outbound = (Arc<FrameQueue>, Instant, Instant, Pin<Box<Sleep>>);
 async fn serve(
     connection: &PeerConnection,
     context: &Context,
-    mut inbound: tonic::Streaming<PeerMessage>,
+    mut inbound: Incoming<PeerMessage>,
     peer: AcceptedPeer,
 ) -> End {
     tracing::debug!(

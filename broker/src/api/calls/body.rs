@@ -7,19 +7,12 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use parking_lot::Mutex;
+use qute_proto::streaming::{CAUTIOUS_FRAME_BYTES, LARGE_MESSAGE_BYTES, PREFIX_BYTES};
 use tonic::Status;
 use tonic::body::Body;
 
 use super::MessageLimits;
 use crate::net::{ByteBudget, Held};
-
-/// Before each gRPC message: whether it is compressed, and its length.
-pub(in crate::api) const PREFIX_BYTES: usize = 5;
-
-/// Messages of this size follow their prefix in a frame of their own, in both directions. tonic makes space for the whole message
-/// once it has read the prefix. If it had a part of the message already, it would copy that part, make space for it twice, and keep
-/// it as long as the message.
-pub(in crate::api) const LARGE_MESSAGE_BYTES: usize = 64 << 10;
 
 /// The most outer fields of a request message: 10,000 partitions or names, and what travels around them. Each field takes
 /// time to decode, however few bytes it has, and the worker thread does nothing else meanwhile.
@@ -214,7 +207,7 @@ impl HttpBody for Messages {
 /// The content of a large message comes in another frame than its prefix (see [`LARGE_MESSAGE_BYTES`]).
 pub(super) struct AnswerBody {
     body: Body,
-    /// What follows the prefix that was sent last.
+    /// What is left of a large message. It counts as unread already.
     message: Option<Bytes>,
     unread: ByteBudget,
 }
@@ -270,18 +263,21 @@ impl HttpBody for AnswerBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        ready!(self.unread.poll_room(cx));
-        if let Some(message) = self.message.take() {
-            let message = Unread::count(message, &self.unread);
+        if let Some(mut message) = self.message.take() {
+            if message.len() > CAUTIOUS_FRAME_BYTES {
+                self.message = Some(message.split_off(CAUTIOUS_FRAME_BYTES));
+            }
             return Poll::Ready(Some(Ok(Frame::data(message))));
         }
+        ready!(self.unread.poll_room(cx));
         let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
         let counted = frame.map(|frame| {
-            Ok(frame?.map_data(|mut data| {
+            Ok(frame?.map_data(|data| {
+                let mut data = Unread::count(data, &self.unread);
                 if data.len() >= LARGE_MESSAGE_BYTES {
                     self.message = Some(data.split_off(PREFIX_BYTES));
                 }
-                Unread::count(data, &self.unread)
+                data
             }))
         });
         Poll::Ready(counted)
@@ -336,6 +332,8 @@ mod tests {
         let answer = |body| AnswerBody::new(body, ByteBudget::new(1 << 20));
         let sizes = frame_sizes(answer, vec![large.clone(), small.clone()]).await;
         assert_eq!(sizes, [PREFIX_BYTES, LARGE_MESSAGE_BYTES, small.len()]);
+        let sizes = frame_sizes(answer, vec![message(CAUTIOUS_FRAME_BYTES + 1)]).await;
+        assert_eq!(sizes, [PREFIX_BYTES, CAUTIOUS_FRAME_BYTES, 1]);
 
         let limits = MessageLimits {
             is_counted: false,

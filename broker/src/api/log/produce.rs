@@ -24,10 +24,11 @@ use futures::{FutureExt, StreamExt};
 use qute_env::collections::HashMap;
 use qute_env::{Threshold, seldom};
 use qute_proto::ids::{PartitionId, TopicId};
+use qute_proto::streaming::Incoming;
 use qute_proto::v1;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::Instant;
-use tonic::{Status, Streaming};
+use tonic::Status;
 
 use super::traffic::Volume;
 use super::{Shared, wire};
@@ -144,7 +145,7 @@ pub(super) async fn run(
     shared: Arc<Shared>,
     usage: Arc<Usage>,
     rights: Rights,
-    mut requests: Streaming<v1::ProduceRequest>,
+    mut requests: Incoming<v1::ProduceRequest>,
     answers: mpsc::Sender<Result<v1::ProduceResponse, Status>>,
 ) {
     let caller = rights.clone();
