@@ -58,9 +58,15 @@ fn consumers_get_the_same_bytes_from_one_conversion_and_a_seek_gets_its_own() ->
         write(rig, &sizes.map(|(fills, bytes)| batch(fills, bytes))).await?;
         let fetched = first.fetch("t", 0, 0).await?;
         assert!(second.fetch("t", 0, 0).await? == fetched);
+        assert!(seeking.fetch("t", 0, 0).await? == fetched);
         assert_eq!(fills(fetched), [0, 1, 2, 3, 4]);
-        until_metric(rig, SHARED, 4).await?;
-        assert_eq!(fills(seeking.fetch("t", 0, 1).await?), [1, 2, 3, 4]);
+        // Any of the three can be the one that converts a large batch, because that happens when it arrives.
+        until_metric(rig, SHARED, 2 * 4).await?;
+
+        write(rig, &[batch(&[5, 6], 5000)]).await?;
+        assert_eq!(fills(first.fetch("t", 0, 5).await?), [5, 6]);
+        assert_eq!(fills(seeking.fetch("t", 0, 6).await?), [6]);
+        assert_eq!(fills(seeking.fetch("t", 0, 1).await?), [1, 2, 3, 4, 5, 6]);
         drop((first, second, seeking));
         until_metric(rig, KEPT, 0).await
     })
