@@ -344,11 +344,16 @@ async fn s22_no_replica_is_deleted_in_favour_of_a_damaged_one() {
     for at in 0..3 {
         damage_for_good(&mut cluster, at).await;
     }
-    let staying = leader(&cluster, "t").await;
-    move_to(&cluster, "t", &[staying]).await.unwrap();
-    until("the leader to be the only member", || {
-        let members = raft(&cluster, staying, "t").unwrap().members();
-        members.voters.len() == 1 && members.learners.is_empty()
+    // A damaged leader steps down when nobody accepts its transfer. Another one can be elected then, and cannot hand back.
+    let staying = found("the leader to be the only member", async || {
+        let leading = leader(&cluster, "t").await;
+        let target = placement(&cluster, "t").target;
+        if !target.iter().any(|it| it.broker == id(&cluster, leading)) {
+            move_to(&cluster, "t", &[leading]).await.unwrap();
+        }
+        let members = raft(&cluster, leading, "t").unwrap().members();
+        let is_alone = members.voters.len() == 1 && members.learners.is_empty();
+        is_alone.then_some(leading)
     })
     .await;
     finish_other_moves(&cluster, staying).await;
