@@ -1,5 +1,7 @@
 //! "Ready" means that it is safe to go on to the next broker, and all signals agree about it (S30).
 
+use std::os::unix::net::UnixDatagram;
+
 use anyhow::{Context, Result, ensure};
 use qute_e2e::cluster::{Cluster, Node};
 use qute_e2e::wait;
@@ -90,5 +92,27 @@ fn s30_leader_without_a_quorum_does_not_count() -> Result<()> {
     ensure!(next()? == ServingStatus::NotServing);
     cluster.start_all()?;
     ensure!(next()? == ServingStatus::Serving);
+    cluster.stop()
+}
+
+#[test]
+fn broker_serves_and_stops_while_nobody_reads_its_notifications() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let path = directory.path().join("notify");
+    let _unread = UnixDatagram::bind(&path)?;
+    // A sender's own buffer can be full before the receiver's queue is.
+    loop {
+        let sender = UnixDatagram::unbound()?;
+        sender.set_nonblocking(true)?;
+        if sender.send_to(b"STATUS=", &path).is_err() {
+            break;
+        }
+    }
+    let mut cluster = Cluster::prepare(&bins(), 1)?;
+    let socket = format!("NOTIFY_SOCKET={}", path.display());
+    cluster.node(0)?.set_wrap(&["env", &socket]);
+    cluster.start_all()?;
+    cluster.create_topic("t", 1, 1)?;
+    produce(&cluster, 1, 10)?;
     cluster.stop()
 }

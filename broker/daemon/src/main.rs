@@ -262,7 +262,7 @@ async fn run(config: Config, log: log::Format) -> ExitCode {
         }
     };
     drop(report);
-    systemd::stopping();
+    systemd::stopping().await;
     // If the disk hangs, so does some step of an orderly stop. The runtime then closes the
     // connections, which a process with a hanging thread would keep open.
     let stopped = tokio::time::timeout(STOP_DEADLINE, broker.shutdown()).await;

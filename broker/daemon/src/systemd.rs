@@ -12,6 +12,7 @@ use tokio::time::Instant;
 const READY_WAIT_MAX: Duration = Duration::from_secs(30);
 const POLL_WHILE_STARTING: Duration = Duration::from_millis(100);
 const POLL: Duration = Duration::from_secs(2);
+const STOPPING_WAIT_MAX: Duration = Duration::from_secs(1);
 /// systemd drops a message of more than 4 KiB.
 const STATUS_CHARS_MAX: usize = 500;
 
@@ -26,20 +27,30 @@ pub(crate) async fn report(broker: &Broker) -> Infallible {
         let waits = broker.waits();
         let status = status(&waits);
         if status != reported {
-            notify(NotifyState::Status(&status));
-            reported = status;
+            reported.clone_from(&status);
+            off_runtime(move || notify(NotifyState::Status(&status))).await;
         }
         if !started && (waits.is_empty() || Instant::now() >= deadline) {
-            notify(NotifyState::Ready);
+            off_runtime(|| notify(NotifyState::Ready)).await;
             started = true;
         }
         tokio::time::sleep(if started { POLL } else { POLL_WHILE_STARTING }).await;
     }
 }
 
-pub(crate) fn stopping() {
-    notify(NotifyState::Status("stopping"));
-    notify(NotifyState::Stopping);
+pub(crate) async fn stopping() {
+    let sent = off_runtime(|| {
+        notify(NotifyState::Status("stopping"));
+        notify(NotifyState::Stopping);
+    });
+    // The broker stops even if nobody listens.
+    let _ = tokio::time::timeout(STOPPING_WAIT_MAX, sent).await;
+}
+
+/// A notification blocks while the receiver's queue is full, and the runtime may have only one thread.
+async fn off_runtime(send: impl FnOnce() + Send + 'static) {
+    // It fails only when the runtime shuts down.
+    let _ = qute_env::task::spawn_blocking(send).await;
 }
 
 /// `systemctl status` shows it until the next attempt.
