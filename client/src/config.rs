@@ -171,7 +171,7 @@ pub struct ClientConfig {
     pub call_timeout: Duration,
     /// A connection that is silent for this long plus [`Self::keep_alive_timeout`] is dead. Default 3 s.
     pub keep_alive_interval: Duration,
-    /// How long a keep-alive probe may take. Default 2 s.
+    /// How long a keep-alive probe may take. Default 2 s. On a link that has proved too slow for that, it may take a minute.
     pub keep_alive_timeout: Duration,
     /// Shortest back-off between attempts. Default 20 ms.
     pub backoff_min: Duration,

@@ -3,6 +3,8 @@
 //! It serves tonic's routes with hyper's HTTP/2 server, because tonic's own server does not take an
 //! executor. One task accepts; each connection and each call has a task of its own.
 
+mod keep_alive;
+
 use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
@@ -12,7 +14,7 @@ use futures::{Stream, StreamExt as _};
 use hyper::body::Incoming;
 use hyper::server::conn::http2;
 use hyper::{Request, Response};
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::TokioIo;
 use qute_env::task::{Executor, spawn_tracked};
 use qute_raft::Socket;
 use tokio_util::sync::CancellationToken;
@@ -22,6 +24,7 @@ use tonic::service::Routes;
 use tonic::{Status, TimeoutExpired};
 use tower::ServiceExt as _;
 
+use self::keep_alive::KeepAliveTimer;
 use super::calls::Limited;
 use super::rights::AccessControl;
 use crate::net::ConnectionInfo;
@@ -79,9 +82,11 @@ async fn serve_connection(
         request.extensions_mut().insert(info.clone());
         answer(service.clone(), request.map(Body::new))
     });
+    let timer = KeepAliveTimer::default();
+    let socket = timer.watch(socket);
     // The defaults of hyper limit the size of headers, and streams that are reset before they are served.
     let connection = http2::Builder::new(Executor)
-        .timer(TokioTimer::new())
+        .timer(timer)
         .max_frame_size(FRAME_BYTES_MAX)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)

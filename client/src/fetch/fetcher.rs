@@ -30,6 +30,8 @@ use crate::trace::{self, WarningLimit};
 /// A leader may take so many times the patience with a silent connection to answer a subscription, because it has to
 /// confirm itself first.
 const LEADER_ANSWER_PATIENCE: u32 = 3;
+/// On a slow link, a leader's answer may wait this long behind the batches of other partitions.
+const QUEUED_ANSWER_MAX: Duration = Duration::from_secs(300);
 /// How long the next attempt waits after a record that does not decode.
 const UNDECODABLE_PAUSE: Duration = Duration::from_secs(10);
 
@@ -340,6 +342,7 @@ impl Fetcher {
             stream,
             is_follower,
             leader,
+            asked_at: env::now(),
             answer_by: Some(answer_by),
         })
     }
@@ -450,24 +453,31 @@ impl Fetcher {
     }
 
     fn on_timer(&mut self) {
-        let now = env::now();
+        let (now, patience) = (env::now(), self.patience());
         self.timer = None;
         let ids: Vec<AssignmentId> = self.sources.keys().copied().collect();
         for id in ids {
             self.on_following_timer(id, now);
-            let Some(source) = self.sources.get(&id) else {
+            let Some(source) = self.sources.get_mut(&id) else {
                 continue;
             };
-            match &source.route {
+            match &mut source.route {
                 SourceRoute::Waiting { until, .. } if *until <= now => {
                     self.leave(id);
                     self.start(id);
                 }
                 SourceRoute::Subscribed(Subscription {
                     answer_by: Some(answer_by),
+                    asked_at,
+                    is_follower,
                     stream,
                     ..
                 }) if *answer_by <= now => {
+                    let may_wait = !*is_follower && now - *asked_at < QUEUED_ANSWER_MAX;
+                    if may_wait && stream.is_receiving() {
+                        *answer_by = now + patience;
+                        continue;
+                    }
                     self.shared.routing.request_refresh_elsewhere(stream.broker);
                     let cause = "the broker did not answer the subscription in time";
                     self.fail(id, &Error::new(Code::Timeout, cause));

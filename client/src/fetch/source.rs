@@ -27,6 +27,7 @@ pub(super) struct Subscription {
     pub(super) is_follower: bool,
     /// The leader that was known at that time.
     pub(super) leader: Option<Leader>,
+    pub(super) asked_at: Instant,
     /// The broker has to answer by then. `None` once it has.
     pub(super) answer_by: Option<Instant>,
 }

@@ -1,8 +1,8 @@
 //! The fetch stream to one broker: subscriptions and credit in one direction, batches in the other. It ends when the
 //! value is dropped.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use qute_env::Threshold;
@@ -16,7 +16,7 @@ use tracing::debug;
 
 use crate::client::Shared;
 use crate::error::{Code, Error};
-use crate::net::{Address, Connections, Lane, open_fetch};
+use crate::net::{Address, Connections, Lane, Link, open_fetch};
 use crate::partitions::FetchedBatch;
 use crate::partitions::credit::FetchCredit;
 use crate::stats::Stats;
@@ -69,6 +69,8 @@ pub(super) struct FetchStream {
     /// Those of all consumers that use its connection.
     connection_subscriptions: Arc<AtomicUsize>,
     is_broken: Arc<AtomicBool>,
+    /// Set once it is connected.
+    link: Arc<OnceLock<Arc<Link>>>,
     _stop: DropGuard,
 }
 
@@ -95,7 +97,9 @@ impl FetchStream {
         credit.open(id, target.share, requests.clone());
         let stop = CancellationToken::new();
         let is_broken = Arc::new(AtomicBool::new(false));
+        let link = Arc::default();
         let task = StreamTask {
+            link: Arc::clone(&link),
             id,
             address: Arc::clone(&target.address),
             lane: Lane::Fetch(target.connection),
@@ -126,6 +130,7 @@ impl FetchStream {
             requests,
             subscriptions: AtomicUsize::new(0),
             is_broken,
+            link,
             _stop: stop.drop_guard(),
         }
     }
@@ -134,6 +139,11 @@ impl FetchStream {
     pub(super) fn leads_to(&self, broker: BrokerId, address: &Address) -> bool {
         let is_broken = self.is_broken.load(Ordering::Acquire);
         self.broker == broker && self.address == *address && !is_broken
+    }
+
+    /// Whether data are arriving on its connection.
+    pub(super) fn is_receiving(&self) -> bool {
+        self.link.get().is_some_and(|link| link.is_receiving())
     }
 
     pub(super) fn has_space(&self) -> bool {
@@ -179,6 +189,7 @@ struct StreamTask {
     id: u64,
     address: Address,
     lane: Lane,
+    link: Arc<OnceLock<Arc<Link>>>,
     connections: Arc<Connections>,
     credit: Arc<FetchCredit>,
     events: mpsc::UnboundedSender<StreamEvent>,
@@ -193,6 +204,7 @@ impl StreamTask {
             Ok(connection) => connection,
             Err(error) => return error,
         };
+        self.link.get_or_init(|| Arc::clone(&connection.link));
         let opening = open_fetch(connection.channel(), outbound);
         let mut responses = match timeout(OPEN_TIMEOUT, opening).await {
             Ok(Ok(responses)) => responses,

@@ -14,23 +14,21 @@
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
-use std::task::{Context, Poll};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
-use qute_proto::NEEDS_TLS;
 use qute_proto::ids::ClusterId;
 use qute_proto::v1;
 use qute_proto::v1::cluster_client::ClusterClient;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, timeout_at};
 use tonic::transport::{Channel, Endpoint, Uri};
 
 use super::race::{STAGGER, race};
+use super::slow_links::{Link, SlowLinks};
+use super::socket::{BrokerStream, Socket};
 use super::usage::StreamPermit;
 use super::{Address, CallFailure};
 use crate::config::ClientConfig;
@@ -66,6 +64,7 @@ pub(crate) struct Connection {
     channel: Channel,
     /// Set when the socket is gone.
     closed: Arc<AtomicBool>,
+    pub(crate) link: Arc<Link>,
     /// The cluster that the broker belongs to; `None`: it has not joined one yet.
     pub(super) cluster: Option<ClusterId>,
     pub(super) limits: Option<v1::Limits>,
@@ -112,6 +111,7 @@ pub(super) struct Dialer {
     tls: LastUsable<Arc<rustls::ClientConfig>>,
     token: LastUsable<String>,
     login: Mutex<Login>,
+    slow_links: SlowLinks,
     /// That of the cluster; 0 until a view has shown it.
     pub(super) feature_level: AtomicU32,
 }
@@ -148,6 +148,7 @@ impl Dialer {
             tls: LastUsable::default(),
             token: LastUsable::default(),
             login: Mutex::default(),
+            slow_links: SlowLinks::default(),
             feature_level: AtomicU32::new(0),
         }
     }
@@ -250,14 +251,11 @@ impl Dialer {
             .await
             .map_err(|error| gone(&error))?;
         let stream = self.encrypt(stream, &target.address).await?;
-        let closed = Arc::new(AtomicBool::new(false));
-        let refusal = Arc::new(OnceLock::new());
-        let mut socket = Some(TokioIo::new(Socket {
-            stream,
-            has_read: false,
-            refusal: Arc::clone(&refusal),
-            closed: Arc::clone(&closed),
-        }));
+        let timeout = self.config.keep_alive_timeout;
+        let link = Arc::new(self.slow_links.open(&target.address, timeout));
+        let socket = Socket::new(stream, Arc::clone(&link));
+        let (closed, refusal) = (Arc::clone(&socket.closed), Arc::clone(&socket.refusal));
+        let mut socket = Some(TokioIo::new(socket));
         let hand_over = tower::service_fn(move |_: Uri| {
             let socket = socket.take();
             async move {
@@ -265,7 +263,7 @@ impl Dialer {
             }
         });
         let channel = self
-            .endpoint(&target.address)?
+            .endpoint(&target.address, &link)?
             .connect_with_connector(hand_over)
             .await
             .map_err(|error| gone(&error))?;
@@ -297,9 +295,14 @@ impl Dialer {
         *self.login() = Login::Accepted;
         let cluster = ClusterId::from_wire(&answer.cluster_id);
         check_cluster(expected, cluster)?;
+        if link.is_slow() {
+            let (address, timeout) = (&target.address, link.keep_alive_timeout());
+            tracing::warn!(%address, ?timeout, "the link to a broker is slow: this connection has a longer keep-alive timeout");
+        }
         Ok(Connection {
             channel,
             closed,
+            link,
             cluster,
             limits: answer.limits,
             _permit: None,
@@ -345,7 +348,7 @@ impl Dialer {
         self.token.or_last(token)
     }
 
-    fn endpoint(&self, address: &Address) -> Result<Endpoint> {
+    fn endpoint(&self, address: &Address, link: &Link) -> Result<Endpoint> {
         let bad = |error: tonic::transport::Error| {
             Error::config(format!("{address} is not an address")).with_cause(&error)
         };
@@ -359,7 +362,7 @@ impl Dialer {
             .user_agent(self.config.client_name.clone())
             .map_err(bad)?
             .http2_keep_alive_interval(self.config.keep_alive_interval)
-            .keep_alive_timeout(self.config.keep_alive_timeout)
+            .keep_alive_timeout(link.keep_alive_timeout())
             .keep_alive_while_idle(true)
             .http2_adaptive_window(false)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
@@ -432,89 +435,5 @@ impl fmt::Display for Target {
             write!(f, " ({})", self.socket)?;
         }
         Ok(())
-    }
-}
-
-/// A connection to a broker, encrypted or not.
-#[cfg(feature = "tls")]
-type BrokerStream =
-    tokio_util::either::Either<env::Stream, Box<tokio_rustls::client::TlsStream<env::Stream>>>;
-#[cfg(not(feature = "tls"))]
-type BrokerStream = env::Stream;
-
-/// A stream that tells when it is dropped: hyper drops it when the connection ends, by keep-alive
-/// too.
-struct Socket {
-    stream: BrokerStream,
-    has_read: bool,
-    /// Why the broker has ended the connection: it is not encrypted, or the client's certificate does not count. Callers only
-    /// learn that the connection is gone.
-    refusal: Arc<OnceLock<String>>,
-    closed: Arc<AtomicBool>,
-}
-
-impl Drop for Socket {
-    fn drop(&mut self) {
-        self.closed.store(true, Ordering::Release);
-    }
-}
-
-impl AsyncRead for Socket {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let before = buf.filled().len();
-        let read = Pin::new(&mut self.stream).poll_read(cx, buf);
-        if read.is_pending() || std::mem::replace(&mut self.has_read, true) {
-            return read;
-        }
-        let first = buf.filled().get(before..).unwrap_or_default();
-        let mut places = first.windows(NEEDS_TLS.len());
-        let refusal = match &read {
-            _ if places.any(|text| text == NEEDS_TLS.as_bytes()) => Some(
-                "the broker encrypts its connections: use qutes:// in front of its address"
-                    .to_owned(),
-            ),
-            #[cfg(feature = "tls")]
-            Poll::Ready(Err(error)) => super::tls::refusal(error),
-            _ => None,
-        };
-        if let Some(refusal) = refusal {
-            // Only the first read gets here.
-            let _ = self.refusal.set(refusal);
-        }
-        read
-    }
-}
-
-impl AsyncWrite for Socket {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(cx, buf)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bufs: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(cx, bufs)
     }
 }

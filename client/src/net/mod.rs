@@ -4,6 +4,8 @@
 //! | --- | --- |
 //! | `connections.rs` | [`Connections`]: those that are open, what is known of each address |
 //! | `dial.rs` | making one: names resolved anew, every address raced through TCP, HTTP/2 and `Hello` (S28) |
+//! | `socket.rs` | why and when a connection has ended |
+//! | `slow_links.rs` | which connections get a longer keep-alive timeout |
 //! | `race.rs` | several endpoints, the first answer; one error that names each cause |
 //! | `breaker.rs` | per address: after failures in a row calls fail at once until a probe succeeds (pure) |
 //! | `budget.rs` | per client: how many retries the successes pay for (pure) |
@@ -20,6 +22,8 @@ mod dial;
 mod limits;
 mod race;
 pub(crate) mod range_read;
+mod slow_links;
+mod socket;
 #[cfg(feature = "tls")]
 mod tls;
 mod usage;
@@ -53,6 +57,7 @@ pub(crate) use budget::Budget;
 pub(crate) use connections::{Connections, FailedCall};
 pub(crate) use dial::{Connection, Resolver, system_resolver};
 pub(crate) use race::{STAGGER, race};
+pub(crate) use slow_links::Link;
 
 /// The largest message taken from a broker.
 const MESSAGE_BYTES_MAX: usize = 64 * 1024 * 1024;

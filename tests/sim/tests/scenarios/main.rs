@@ -29,6 +29,7 @@
 //! | `growth` | kills at each step of adding partitions, and the loss of fences and sources (S36) |
 //! | `placement` | the cluster places its replicas by itself |
 //! | `outages` | the deadlines of a client without brokers |
+//! | `slow_links` | clients whose batches take longer than the keep-alive |
 //! | `groups` | consumer groups on bad days, and their gRPC service |
 
 mod agent;
@@ -57,5 +58,6 @@ mod readiness;
 mod recovery;
 mod retention;
 mod retention_groups;
+mod slow_links;
 mod snapshots;
 mod stale_views;

@@ -62,6 +62,7 @@ struct Links {
     bad: Vec<BadLink>,
     mtu_black_holes: BTreeSet<(IpAddr, IpAddr)>,
     without_power: BTreeSet<IpAddr>,
+    bytes_per_second: BTreeMap<IpAddr, u32>,
 }
 
 impl Network {
@@ -74,6 +75,17 @@ impl Network {
     /// Replaces the pairs of a sender and a receiver between which large TCP segments are lost.
     pub fn set_mtu_black_holes(&self, links: BTreeSet<(IpAddr, IpAddr)>) {
         self.links.lock().mtu_black_holes = links;
+    }
+
+    /// Limits the speed of each connection of `host`, in each direction.
+    pub fn throttle(&self, host: IpAddr, bytes_per_second: u32) {
+        let limits = &mut self.links.lock().bytes_per_second;
+        limits.insert(host, bytes_per_second);
+    }
+
+    fn bytes_per_second(&self, from: IpAddr, to: IpAddr) -> Option<u32> {
+        let limits = &self.links.lock().bytes_per_second;
+        limits.get(&from).or(limits.get(&to)).copied()
     }
 
     /// A host without power neither closes nor refuses connections.

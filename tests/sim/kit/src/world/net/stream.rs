@@ -29,6 +29,11 @@ use super::requests::Requests;
 use super::{RETRANSMISSION_MAX, RETRANSMISSION_MIN, Waiter};
 use crate::world::{Process, World};
 
+/// A throttled connection delivers a write in pieces of this size.
+const THROTTLED_SEGMENT_BYTES: usize = 4096;
+/// Linux keeps the buffer of a slow connection small.
+const THROTTLED_BUFFER_BYTES: usize = 96 << 10;
+
 enum Payload {
     Data(Bytes),
     Fin,
@@ -98,6 +103,26 @@ impl Pipe {
 
     fn send(&self, payload: Payload) {
         self.send_after(Duration::ZERO, payload);
+    }
+
+    fn send_data(&self, mut bytes: Bytes) {
+        let Some(rate) = self.world.network.bytes_per_second(self.from, self.to) else {
+            return self.send(Payload::Data(bytes));
+        };
+        while !bytes.is_empty() {
+            let piece = bytes.split_to(bytes.len().min(THROTTLED_SEGMENT_BYTES));
+            let last_due = self.state.lock().segments.back().map(|last| last.due);
+            let queued = last_due.map_or(Duration::ZERO, |due| due - Instant::now());
+            let sending = Duration::from_secs(piece.len() as u64) / rate;
+            self.send_after(queued + sending, Payload::Data(piece));
+        }
+    }
+
+    fn buffer_bytes(&self) -> usize {
+        match self.world.network.bytes_per_second(self.from, self.to) {
+            Some(_) => THROTTLED_BUFFER_BYTES,
+            None => self.world.options.socket_buffer_bytes,
+        }
     }
 
     /// Nothing gets through behind a reset, even if that is not due yet.
@@ -242,7 +267,7 @@ impl Stream {
 
     fn send(&self, bytes: Bytes) {
         let Some(hit) = self.hit_call(&bytes) else {
-            return self.output.send(Payload::Data(bytes));
+            return self.output.send_data(bytes);
         };
         self.output
             .send_after(hit.request_after, Payload::Data(bytes));
@@ -264,7 +289,7 @@ impl Stream {
         if state.is_reader_gone {
             self.input.send(Payload::Reset);
         }
-        let space = world.options.socket_buffer_bytes - state.bytes;
+        let space = self.output.buffer_bytes().saturating_sub(state.bytes);
         drop(state);
         if space == 0 {
             return Err(io::ErrorKind::WouldBlock.into());
