@@ -78,12 +78,21 @@ fn shared_conversion_obeys_each_consumers_byte_limit() -> Result<()> {
         rig.create_topic("t", 1).await?;
         let mut first = following(rig.connect(0).await?).await?;
         let mut small = following(rig.connect(0).await?).await?;
-        write(rig, &[batch(&[0, 1, 2, 3], 9000)]).await?;
+        write(rig, &[batch(&[0, 1, 2, 3], 7000)]).await?;
         first.fetch("t", 0, 0).await?;
         let request = fetch("t", &[(0, 0)]).with_max_bytes(20_000);
         let pending = small.send(12, &request).await?;
         assert_eq!(fills(small.fetched(pending).await?), [0, 1]);
-        until_metric(rig, SHARED, 0).await
+        until_metric(rig, SHARED, 0).await?;
+        assert_eq!(fills(small.fetch("t", 0, 2).await?), [2, 3]);
+
+        // Either of the two converts a large batch when it arrives, so the count of shared records can vary.
+        write(rig, &[batch(&[4, 5, 6, 7], 9000)]).await?;
+        assert_eq!(fills(first.fetch("t", 0, 4).await?), [4, 5, 6, 7]);
+        let request = fetch("t", &[(0, 4)]).with_max_bytes(20_000);
+        let pending = small.send(12, &request).await?;
+        assert_eq!(fills(small.fetched(pending).await?), [4, 5]);
+        Ok(())
     })
 }
 
