@@ -19,11 +19,18 @@ held_step() {
   local log
   log=$(mktemp -p "$steps")
   echo "== ${*:2}: writes to $log"
-  step "$@" >"$log" 2>&1 || tail -n 100 "$log" >>"$steps/failures"
+  step "$@" >"$log" 2>&1 || failure_of "$log" >>"$steps/failures"
   tee -a "$steps/output" <"$log"
 }
 
-# Repeats the end of each held step that has failed, and fails if there is one.
+# The end of a log. cargo goes on after a failed test, so each test program's panics and list of failures follow, and then the names.
+failure_of() {
+  tail -n 100 "$1"
+  sed -n '/^failures:$/,/^test result: FAILED/p' "$1" | tail -n 100
+  grep -a '^test .* \.\.\. FAILED' "$1" || true
+}
+
+# Repeats the failure of each held step that has failed, and fails if there is one.
 report_failures() {
   cat "$steps/failures"
   [[ ! -s $steps/failures ]]

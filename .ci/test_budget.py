@@ -40,3 +40,9 @@ class Budget(unittest.TestCase):
             failed = run_steps(script)
             self.assertEqual(failed.returncode, 1)
             self.assertRegex(failed.stdout, r"tests .*%  FAILED")
+
+    def test_failed_test_is_named_at_the_end_however_much_follows_it(self):
+        log = "test a::b ... FAILED\nfailures:\npanicked at a.rs\ntest result: FAILED."
+        tests = f"tests() {{ echo '{log}'; seq 500; false; }}"
+        failed = run_steps(f"{tests}; held_step tests tests >/dev/null; report_failures")
+        self.assertIn("panicked at a.rs\ntest result: FAILED.\ntest a::b ... FAILED\n", failed.stdout)
