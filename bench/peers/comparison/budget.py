@@ -80,6 +80,8 @@ def main() -> None:
     )
     add("--seconds", type=float, default=5, help="of each load (default: %(default)s)")
     options = parser.parse_args()
+    if options.seconds <= 0:
+        parser.error("--seconds must be above 0")
     machine.prepare()
     rows = []
     for load in (COUNTED_LOADS[it] for it in options.loads):
