@@ -56,9 +56,16 @@ async fn three_brokers_form_create_restart_with_other_ports_and_delete() {
     moved.ready().await;
     assert_eq!(moved.id(), id);
     let address = moved.cluster.me().client_address.clone();
+    let caught_up = MetadataRequest {
+        min_cluster_index: moved
+            .metadata(MetadataRequest::default())
+            .await
+            .cluster_index,
+        ..MetadataRequest::default()
+    };
     trio.nodes.insert(1, moved);
     for node in &trio.nodes {
-        let metadata = node.metadata(MetadataRequest::default()).await;
+        let metadata = node.metadata(caught_up.clone()).await;
         let info = metadata.brokers.iter().find(|b| b.broker_id == id).unwrap();
         assert_eq!(info.address, address);
         node.leaders("t").await;
@@ -386,6 +393,8 @@ async fn s4_replica_whose_disk_failed_is_closed_and_named() {
     let disk = SimFs::new(1);
     let mut config = StoreConfig::new("/data");
     config.fs = Arc::new(disk.clone());
+    // Beside a write of `__cluster`, the batch would be synced in the journal, which has no fault.
+    config.journal_segments_min = usize::MAX;
     let node = start_over(config, seat(), &[], 1).await;
     create_alone(&node).await;
     assert_eq!(node.cluster.health().progress().open, 1);

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use parking_lot::Mutex;
 use qute_proto::v1::cluster_client::ClusterClient;
-use qute_proto::v1::{CreateTopicRequest, MetadataRequest, TopicInfo};
+use qute_proto::v1::{self, CreateTopicRequest, ErrorCode, MetadataRequest, TopicInfo};
 use tempfile::TempDir;
 use tonic::transport::{Channel, Endpoint};
 
@@ -111,6 +111,28 @@ impl TestCluster {
             broker.is_some_and(|broker| broker.broker_id().0 == leader)
         };
         self.brokers.iter().position(is_leader)
+    }
+
+    /// The broker that leads `__cluster`, once the first broker knows one.
+    pub(super) async fn controller(&self) -> usize {
+        found("a controller", async || self.controller_seen_by(0)).await
+    }
+
+    /// The controller's answer. On a busy machine, it can change, or miss its quorum for a moment.
+    pub(super) async fn ask_controller<T>(
+        &self,
+        call: impl AsyncFn(ClusterClient<Channel>) -> tonic::Result<tonic::Response<T>>,
+        error: impl Fn(&T) -> &Option<v1::Error>,
+    ) -> T {
+        found("an answer of the controller", async || {
+            let admin = self.admin(self.controller().await).await;
+            let answer = call(admin).await.unwrap().into_inner();
+            match error(&answer).as_ref().map(v1::Error::code) {
+                Some(ErrorCode::NotLeader | ErrorCode::NotReady) => None,
+                _ => Some(answer),
+            }
+        })
+        .await
     }
 
     /// A topic with three replicas, once all of its partitions have a leader in every view.

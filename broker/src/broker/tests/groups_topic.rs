@@ -54,11 +54,10 @@ fn served(cluster: &TestCluster) -> Vec<Option<usize>> {
 }
 
 async fn all_served(cluster: &TestCluster) -> Vec<usize> {
-    until("a leader of each partition of `__groups`", || {
-        served(cluster).iter().all(Option::is_some)
+    found("a leader of each partition of `__groups`", async || {
+        served(cluster).into_iter().collect()
     })
-    .await;
-    served(cluster).into_iter().flatten().collect()
+    .await
 }
 
 /// Writes to each partition, wherever it is led. Gives the index that each command got.
@@ -93,7 +92,7 @@ async fn listed(cluster: &TestCluster, at: usize, index: u64) -> TopicInfo {
 #[tokio::test(flavor = "multi_thread")]
 async fn groups_topic_asked_for_anywhere_is_made_once_led_and_kept() {
     let mut cluster = TestCluster::start(|_, _| {}).await;
-    let leader = cluster.controller_seen_by(0).unwrap();
+    let leader = cluster.controller().await;
     let is_known = |at: usize| {
         let view = cluster.broker(at).cluster.view();
         view.topics_by_id.contains_key(&TopicId::GROUPS)
@@ -169,7 +168,7 @@ async fn groups_topic_asked_for_anywhere_is_made_once_led_and_kept() {
 #[tokio::test(flavor = "multi_thread")]
 async fn groups_topic_is_made_while_a_broker_is_down_and_it_takes_its_part_later() {
     let mut cluster = TestCluster::start(|_, _| {}).await;
-    let leader = cluster.controller_seen_by(0).unwrap();
+    let leader = cluster.controller().await;
     let (down, other) = ((leader + 1) % 3, (leader + 2) % 3);
     let id = cluster.broker(down).broker_id();
     cluster.abort(down).await;
@@ -266,7 +265,7 @@ async fn groups_topic_is_not_for_programs_to_write_read_or_change() {
     refused_by_log(&cluster, &TopicId::GROUPS.to_wire()).await;
     refused_by_log(&cluster, &TopicId::CLUSTER.to_wire()).await;
 
-    let leader = cluster.controller_seen_by(0).unwrap();
+    let leader = cluster.controller().await;
     let mut admin = cluster.admin(leader).await;
     let add = AddPartitionsRequest {
         name: GROUPS_NAME.to_owned(),

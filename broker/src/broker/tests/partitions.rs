@@ -23,6 +23,24 @@ fn request(name: &str, partitions: u32) -> AddPartitionsRequest {
     }
 }
 
+async fn add(cluster: &TestCluster, request: AddPartitionsRequest) -> v1::AddPartitionsResponse {
+    cluster
+        .ask_controller(
+            async |mut admin| admin.add_partitions(request.clone()).await,
+            |it| &it.error,
+        )
+        .await
+}
+
+async fn delete(cluster: &TestCluster, request: DeleteTopicRequest) -> v1::DeleteTopicResponse {
+    cluster
+        .ask_controller(
+            async |mut admin| admin.delete_topic(request.clone()).await,
+            |it| &it.error,
+        )
+        .await
+}
+
 fn is_led(topic: &TopicInfo, partitions: usize) -> bool {
     topic.partitions.len() == partitions && topic.partitions.iter().all(|one| one.leader != 0)
 }
@@ -37,7 +55,7 @@ async fn added_partitions_are_pushed_led_by_all_and_survive_a_restart() {
         let watch = admin.watch_metadata(WatchMetadataRequest::default()).await;
         watches.push(watch.unwrap().into_inner());
     }
-    let leader = cluster.controller_seen_by(0).unwrap();
+    let leader = cluster.controller().await;
     let follower = (leader + 1) % 3;
     let mut admin = cluster.admin(follower).await;
     let asked = admin.add_partitions(request("t", 6)).await;
@@ -48,9 +66,7 @@ async fn added_partitions_are_pushed_led_by_all_and_survive_a_restart() {
         cluster.broker(leader).broker_id().0
     );
 
-    let mut admin = cluster.admin(leader).await;
-    let asked = admin.add_partitions(request("t", 6)).await.unwrap();
-    let answer = asked.into_inner();
+    let answer = add(&cluster, request("t", 6)).await;
     let grown = answer.topic.unwrap();
     assert_eq!(grown.topic_id, topic.topic_id);
     assert_eq!(grown.partitions.len(), 6);
@@ -76,12 +92,8 @@ async fn added_partitions_are_pushed_led_by_all_and_survive_a_restart() {
         assert_eq!(leaders.len(), 3, "the new ones are not spread");
     }
     // Asked again: nothing is done.
-    let again = admin
-        .add_partitions(request("t", 6))
-        .await
-        .unwrap()
-        .into_inner();
-    assert!(again.error.is_none());
+    let again = add(&cluster, request("t", 6)).await;
+    assert_eq!(again.error, None);
     assert!(is_led(&again.topic.unwrap(), 6));
 
     cluster.abort(leader).await;
@@ -100,8 +112,6 @@ async fn added_partitions_are_pushed_led_by_all_and_survive_a_restart() {
 async fn partitions_that_can_not_be_added_are_refused_finally() {
     let cluster = TestCluster::start(|_, _| {}).await;
     cluster.create_topic("t", 3).await;
-    let leader = cluster.controller_seen_by(0).unwrap();
-    let mut admin = cluster.admin(leader).await;
     let other_id = AddPartitionsRequest {
         topic_id: TopicId::random().to_wire(),
         ..request("t", 4)
@@ -123,8 +133,7 @@ async fn partitions_that_can_not_be_added_are_refused_finally() {
         (other_id, ErrorCode::UnknownTopic, "created again"),
         (short_id, ErrorCode::InvalidArgument, "16 bytes"),
     ] {
-        let answer = admin.add_partitions(request).await.unwrap().into_inner();
-        let error = answer.error.unwrap();
+        let error = add(&cluster, request).await.error.unwrap();
         assert_eq!(error.code(), code, "{error:?}");
         assert!(error.message.contains(says), "{error:?}");
         assert_eq!(error.authoritative, code == ErrorCode::UnknownTopic);
@@ -146,7 +155,10 @@ async fn broker_opens_no_more_replicas_than_it_may() {
     })
     .await;
     let open = |at: usize| cluster.broker(at).replicas.all::<Replica>().len();
-    until("the others to open", || open(0) >= 2).await;
+    until("the others to open", || {
+        open(0) >= 2 && open(1) + open(2) >= 8
+    })
+    .await;
     assert_eq!((open(0), open(1), open(2)), (2, 4, 4));
     cluster.shutdown().await;
 }
@@ -173,14 +185,11 @@ async fn produce(cluster: &TestCluster, at: usize, topic_id: &bytes::Bytes) -> v
 async fn writes_to_a_topic_created_again_are_told_so_finally_by_every_broker() {
     let cluster = TestCluster::start(|_, _| {}).await;
     let old = cluster.create_topic("t", 1).await.topic_id;
-    let leader = cluster.controller_seen_by(0).unwrap();
     let request = DeleteTopicRequest {
         name: "t".to_owned(),
         ..Default::default()
     };
-    let mut admin = cluster.admin(leader).await;
-    let deleted = admin.delete_topic(request).await.unwrap().into_inner();
-    assert!(deleted.error.is_none());
+    assert_eq!(delete(&cluster, request).await.error, None);
     assert_ne!(cluster.create_topic("t", 1).await.topic_id, old);
     // S28: a repeated deletion names the topic that is gone, not the new one.
     let request = DeleteTopicRequest {
@@ -188,13 +197,7 @@ async fn writes_to_a_topic_created_again_are_told_so_finally_by_every_broker() {
         topic_id: old.clone(),
         with_snapshots: false,
     };
-    let refused = admin
-        .delete_topic(request)
-        .await
-        .unwrap()
-        .into_inner()
-        .error;
-    let refused = refused.unwrap();
+    let refused = delete(&cluster, request).await.error.unwrap();
     assert_eq!(refused.code(), ErrorCode::UnknownTopic);
     assert!(refused.authoritative && refused.message.contains("created again"));
     for at in 0..3 {

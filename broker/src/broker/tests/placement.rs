@@ -186,7 +186,7 @@ async fn partitions_that_only_a_lost_broker_has_block_no_replacement() {
         TestCluster::of_size(4, |_, config| config.broker_lost_after_ms = 10_000).await;
     create(&cluster, "single", 68, 1).await.unwrap();
     cluster.create_topic("t", 1).await;
-    let controller = found("a controller", async || cluster.controller_seen_by(0)).await;
+    let controller = cluster.controller().await;
     // The controller asks for reports in every fifth round.
     let overview = || cluster.broker(controller).cluster.admin().overview();
     for _ in 0..7 {

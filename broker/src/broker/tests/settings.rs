@@ -32,9 +32,13 @@ fn request(name: &str, set: &[(&str, &str)], unset: &[&str]) -> AlterTopicReques
     }
 }
 
-async fn alter(cluster: &TestCluster, at: usize, request: AlterTopicRequest) -> AlterTopicResponse {
-    let answer = cluster.admin(at).await.alter_topic(request).await;
-    answer.unwrap().into_inner()
+async fn alter(cluster: &TestCluster, request: AlterTopicRequest) -> AlterTopicResponse {
+    cluster
+        .ask_controller(
+            async |mut admin| admin.alter_topic(request.clone()).await,
+            |it| &it.error,
+        )
+        .await
 }
 
 /// Writes a record of so many bytes to partition 0, at its leader.
@@ -85,7 +89,7 @@ fn is_too_large(outcome: &Outcome) -> bool {
 async fn altered_settings_take_effect_on_open_replicas_and_survive_a_restart() {
     let mut cluster = TestCluster::start(|_, config| config.segment_bytes = 2 << 20).await;
     let topic = cluster.create_topic("t", 1).await;
-    let leader = cluster.controller_seen_by(0).unwrap();
+    let leader = cluster.controller().await;
     let follower = (leader + 1) % 3;
     let smaller = request(
         "t",
@@ -96,14 +100,13 @@ async fn altered_settings_take_effect_on_open_replicas_and_survive_a_restart() {
         ],
         &[],
     );
-    let refusal = alter(&cluster, follower, smaller.clone())
-        .await
-        .error
-        .unwrap();
+    let mut admin = cluster.admin(follower).await;
+    let refused = admin.alter_topic(smaller.clone()).await.unwrap();
+    let refusal = refused.into_inner().error.unwrap();
     assert_eq!(refusal.code(), ErrorCode::NotLeader);
     assert!(refusal.leader_hint.is_some());
 
-    let answer = alter(&cluster, leader, smaller.clone()).await;
+    let answer = alter(&cluster, smaller.clone()).await;
     let config = answer.topic.unwrap().config;
     let expected = [
         ("record_bytes_max", "100"),
@@ -124,11 +127,11 @@ async fn altered_settings_take_effect_on_open_replicas_and_survive_a_restart() {
     };
     until("the topic's segment size", || have_segments_of(1 << 20)).await;
     // Asked again: nothing is decided.
-    let again = alter(&cluster, leader, smaller).await;
+    let again = alter(&cluster, smaller).await;
     assert!(again.error.is_none() && again.topic.is_some());
 
     let unset = request("t", &[], &["record_bytes_max", "segment_bytes"]);
-    let back = alter(&cluster, leader, unset).await;
+    let back = alter(&cluster, unset).await;
     let config = back.topic.unwrap().config;
     assert_eq!(config.len(), 2, "{config:?}");
     until("the brokers' segment size", || have_segments_of(2 << 20)).await;
@@ -153,7 +156,7 @@ async fn altered_settings_take_effect_on_open_replicas_and_survive_a_restart() {
 async fn settings_that_can_not_be_altered_are_refused_finally_and_whole() {
     let cluster = TestCluster::start(|_, _| {}).await;
     let before = cluster.create_topic("t", 1).await;
-    let leader = cluster.controller_seen_by(0).unwrap();
+    let leader = cluster.controller().await;
     let stranger = AlterTopicRequest {
         topic_id: TopicId::random().to_wire(),
         ..request("t", &[("retention_ms", "1d")], &[])
@@ -196,7 +199,7 @@ async fn settings_that_can_not_be_altered_are_refused_finally_and_whole() {
         ),
         (stranger, ErrorCode::UnknownTopic, "created again"),
     ] {
-        let error = alter(&cluster, leader, request).await.error.unwrap();
+        let error = alter(&cluster, request).await.error.unwrap();
         assert_eq!(error.code(), code, "{error:?}");
         assert!(error.message.contains(says), "{error:?}");
         assert_eq!(error.authoritative, code == ErrorCode::UnknownTopic);

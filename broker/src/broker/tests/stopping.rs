@@ -39,7 +39,7 @@ async fn brokers_reach_each_other_where_clients_are_sent_elsewhere() {
 #[tokio::test(flavor = "multi_thread")]
 async fn aborted_broker_is_cut_off_at_once_and_comes_back_on_its_directory() {
     let mut cluster = TestCluster::start(|_, _| {}).await;
-    let leader = cluster.controller_seen_by(0).unwrap();
+    let leader = cluster.controller().await;
     let identity = cluster.broker(leader).broker_id();
     let mut admin = cluster.admin(leader).await;
     let watch = admin.watch_metadata(WatchMetadataRequest::default()).await;
