@@ -12,12 +12,14 @@ use std::time::Duration;
 use hyper::rt::{Sleep, Timer};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::KEEP_ALIVE_INTERVAL;
 
 /// More than pings have, and less than the smallest full TCP segment.
 const DATA_BYTES_MIN: usize = 512;
+/// A write fails when it has waited this long. After a missed ping, hyper would wait for ever to write its GOAWAY to a frozen client.
+const WRITE_WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// The timer of one connection. Its sleeps last until no data have moved for [`KEEP_ALIVE_INTERVAL`]. hyper's HTTP/2 server
 /// sleeps only for the keep-alive.
@@ -31,7 +33,7 @@ impl KeepAliveTimer {
         Watched {
             socket,
             timer: self.clone(),
-            is_full: false,
+            write_wait: None,
         }
     }
 
@@ -83,17 +85,25 @@ impl Future for KeepAliveSleep {
 pub(super) struct Watched<S> {
     socket: S,
     timer: KeepAliveTimer,
-    /// The last write had to wait.
-    is_full: bool,
+    /// Runs while the buffer is full.
+    write_wait: Option<Pin<Box<tokio::time::Sleep>>>,
 }
 
 impl<S> Watched<S> {
     /// Writes to a dead peer succeed too. Only new room in a full buffer shows that the peer has taken data.
-    fn note_write(&mut self, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
-        if self.is_full && written.is_ready() {
+    fn note_write<T>(
+        &mut self,
+        cx: &mut Context<'_>,
+        written: Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
+        if written.is_pending() {
+            let begin = || Box::pin(sleep(WRITE_WAIT_MAX));
+            ready!(self.write_wait.get_or_insert_with(begin).as_mut().poll(cx));
+            return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+        }
+        if self.write_wait.take().is_some() {
             self.timer.put_off();
         }
-        self.is_full = written.is_pending();
         written
     }
 }
@@ -120,7 +130,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Watched<S> {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.socket).poll_write(cx, bytes);
-        self.note_write(written)
+        self.note_write(cx, written)
     }
 
     fn poll_write_vectored(
@@ -129,7 +139,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Watched<S> {
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.socket).poll_write_vectored(cx, slices);
-        self.note_write(written)
+        self.note_write(cx, written)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -137,18 +147,20 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Watched<S> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.socket).poll_flush(cx)
+        let flushed = Pin::new(&mut self.socket).poll_flush(cx);
+        self.note_write(cx, flushed)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.socket).poll_shutdown(cx)
+        let ended = Pin::new(&mut self.socket).poll_shutdown(cx);
+        self.note_write(cx, ended)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
-    use tokio::time::sleep;
+    use tokio::time::timeout;
 
     use super::*;
 
@@ -185,8 +197,19 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn sleep_lasts_while_the_peer_takes_data() {
-        let slept = sleep_while_writing(true, 30).await;
-        assert_eq!(slept, 30 * STEP + KEEP_ALIVE_INTERVAL);
+        let slept = sleep_while_writing(true, 90).await;
+        assert_eq!(slept, 90 * STEP + KEEP_ALIVE_INTERVAL);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn write_to_a_frozen_peer_fails() {
+        let (ours, _theirs) = duplex(8);
+        let mut ours = KeepAliveTimer::default().watch(ours);
+        let written = timeout(WRITE_WAIT_MAX + STEP, ours.write_all(&[0; 9])).await;
+        assert_eq!(
+            written.unwrap().unwrap_err().kind(),
+            io::ErrorKind::TimedOut
+        );
     }
 
     #[tokio::test(start_paused = true)]
