@@ -11,7 +11,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use tracing::debug;
+use tracing::{debug, warn};
 
 use super::archive::ArchiveAccess;
 use super::history::Proof;
@@ -84,6 +84,7 @@ pub(crate) struct Fetcher {
     /// Topics that a broker has called deleted for certain.
     pub(super) deleted: HashSet<TopicId>,
     pub(super) tls_warnings: WarningLimit,
+    queued_warnings: WarningLimit,
     sender: mpsc::UnboundedSender<StreamEvent>,
     /// Limited by credit.
     events: mpsc::UnboundedReceiver<StreamEvent>,
@@ -114,6 +115,7 @@ impl Fetcher {
             questioned: HashSet::default(),
             deleted: HashSet::default(),
             tls_warnings: WarningLimit::default(),
+            queued_warnings: WarningLimit::default(),
             sender,
             events,
         }
@@ -476,6 +478,10 @@ impl Fetcher {
                     let may_wait = !*is_follower && now - *asked_at < QUEUED_ANSWER_MAX;
                     if may_wait && stream.is_receiving() {
                         *answer_by = now + patience;
+                        if self.queued_warnings.is_due() {
+                            let (broker, waited) = (stream.broker, now - *asked_at);
+                            warn!(target: trace::FETCH, %broker, ?waited, "a subscription is not answered while other data arrive: the link or the leader is slow");
+                        }
                         continue;
                     }
                     self.shared.routing.request_refresh_elsewhere(stream.broker);

@@ -376,7 +376,7 @@ impl Inner {
                 ?lane,
                 error = field::Empty,
             );
-            let dialling = inner.dialer.dial(&address, expected);
+            let dialling = inner.dialer.dial(&address, lane, expected);
             let dialled = dialling.instrument(span.clone()).await;
             if let Err(DialError { error, .. }) = &dialled {
                 span.record("error", field::display(error));

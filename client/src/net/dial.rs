@@ -30,7 +30,7 @@ use super::race::{STAGGER, race};
 use super::slow_links::{Link, SlowLinks};
 use super::socket::{BrokerStream, Socket};
 use super::usage::StreamPermit;
-use super::{Address, CallFailure};
+use super::{Address, CallFailure, Lane};
 use crate::config::ClientConfig;
 use crate::env;
 use crate::error::{Code, EndpointFailure, Error, Result, cause_of};
@@ -161,6 +161,7 @@ impl Dialer {
     pub(super) async fn dial(
         &self,
         address: &Address,
+        lane: Lane,
         expected: Option<ClusterId>,
     ) -> Result<Connection, DialError> {
         let began = env::now();
@@ -180,7 +181,7 @@ impl Dialer {
         let ask = |target: Target| {
             let silent = &silent;
             async move {
-                let tried = timeout_at(deadline, self.dial_one(&target, expected)).await;
+                let tried = timeout_at(deadline, self.dial_one(&target, lane, expected)).await;
                 tried.unwrap_or_else(|_| {
                     silent.store(true, Ordering::Relaxed);
                     Err(Error::new(
@@ -243,7 +244,12 @@ impl Dialer {
         }
     }
 
-    async fn dial_one(&self, target: &Target, expected: Option<ClusterId>) -> Result<Connection> {
+    async fn dial_one(
+        &self,
+        target: &Target,
+        lane: Lane,
+        expected: Option<ClusterId>,
+    ) -> Result<Connection> {
         let gone = |error: &dyn std::error::Error| {
             Error::new(Code::Unreachable, innermost(error)).with_cause(error)
         };
@@ -252,7 +258,7 @@ impl Dialer {
             .map_err(|error| gone(&error))?;
         let stream = self.encrypt(stream, &target.address).await?;
         let timeout = self.config.keep_alive_timeout;
-        let link = Arc::new(self.slow_links.open(&target.address, timeout));
+        let link = Arc::new(self.slow_links.open(&target.address, lane, timeout));
         let socket = Socket::new(stream, Arc::clone(&link));
         let (closed, refusal) = (Arc::clone(&socket.closed), Arc::clone(&socket.refusal));
         let mut socket = Some(TokioIo::new(socket));

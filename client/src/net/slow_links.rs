@@ -5,6 +5,8 @@
 //!
 //! - a connection on which data were still arriving, or
 //! - two connections in a row that had sent much. A sender cannot see its data arrive, so one may only have met an outage.
+//!
+//! Each lane has its own verdict, so the connection that watches the metadata still notices a frozen broker within seconds.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,7 +16,7 @@ use parking_lot::Mutex;
 use qute_env::collections::HashMap;
 use tokio::time::Instant;
 
-use super::Address;
+use super::{Address, Lane};
 use crate::env;
 
 const SLOW_TIMEOUT: Duration = Duration::from_secs(60);
@@ -26,6 +28,10 @@ const PROVEN_AFTER: Duration = Duration::from_secs(60);
 const DATA_BYTES_MIN: usize = 512;
 /// Less holds no ping up for long.
 const SENT_BYTES_MIN: usize = 32 << 10;
+/// A connection that has sent so much does not confirm a suspicion either. It is more than a socket's buffer holds.
+const PROVEN_BYTES: usize = 16 << 20;
+/// On a slow link, data can pause this long: TLS delivers only whole records, and lost packets are sent again late.
+const SLOW_PAUSE_MAX: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Copy, PartialEq)]
 enum Verdict {
@@ -33,21 +39,25 @@ enum Verdict {
     Slow,
 }
 
-/// The verdicts of one client, each with its end.
+/// Each with its end.
+type Verdicts = HashMap<(Address, Lane), (Verdict, Instant)>;
+
+/// The verdicts of one client.
 #[derive(Clone, Default)]
-pub(super) struct SlowLinks(Arc<Mutex<HashMap<Address, (Verdict, Instant)>>>);
+pub(super) struct SlowLinks(Arc<Mutex<Verdicts>>);
 
 impl SlowLinks {
     /// For a new connection. `timeout` is the configured one of the keep-alive.
-    pub(super) fn open(&self, address: &Address, timeout: Duration) -> Link {
+    pub(super) fn open(&self, address: &Address, lane: Lane, timeout: Duration) -> Link {
         let now = env::now();
         let mut verdicts = self.0.lock();
         verdicts.retain(|_, (_, until)| now < *until);
+        let key = (Arc::clone(address), lane);
         Link {
             all: self.clone(),
-            address: Arc::clone(address),
+            verdict: verdicts.get(&key).map(|(verdict, _)| *verdict),
+            key,
             timeout,
-            verdict: verdicts.get(address).map(|(verdict, _)| *verdict),
             opened_at: now,
             received_at: Mutex::default(),
             sent_bytes: AtomicUsize::new(0),
@@ -58,7 +68,7 @@ impl SlowLinks {
 /// What one connection shows of its link.
 pub(crate) struct Link {
     all: SlowLinks,
-    address: Address,
+    key: (Address, Lane),
     timeout: Duration,
     /// The one that held when it was opened.
     verdict: Option<Verdict>,
@@ -82,7 +92,11 @@ impl Link {
     /// Whether data are arriving, behind which an answer may wait.
     pub(crate) fn is_receiving(&self) -> bool {
         let received_at = *self.received_at.lock();
-        received_at.is_some_and(|at| env::now() - at < self.timeout)
+        let pause_max = match self.is_slow() {
+            true => self.timeout.max(SLOW_PAUSE_MAX),
+            false => self.timeout,
+        };
+        received_at.is_some_and(|at| env::now() - at < pause_max)
     }
 
     pub(super) fn received(&self, bytes: usize) {
@@ -101,8 +115,9 @@ impl Link {
     pub(super) fn timed_out(&self) {
         let now = env::now();
         let age = now - self.opened_at;
-        let has_sent = self.sent_bytes.load(Ordering::Relaxed) >= SENT_BYTES_MIN;
-        let is_second = self.verdict.is_some() && age < PROVEN_AFTER;
+        let sent_bytes = self.sent_bytes.load(Ordering::Relaxed);
+        let has_sent = sent_bytes >= SENT_BYTES_MIN;
+        let is_second = self.verdict.is_some() && age < PROVEN_AFTER && sent_bytes < PROVEN_BYTES;
         let verdict = if age < self.timeout {
             // A dial that was given up.
             return;
@@ -114,7 +129,7 @@ impl Link {
             return;
         };
         let mut verdicts = self.all.0.lock();
-        verdicts.insert(Arc::clone(&self.address), (verdict, now + VERDICT_LASTS));
+        verdicts.insert(self.key.clone(), (verdict, now + VERDICT_LASTS));
     }
 }
 
@@ -127,7 +142,7 @@ mod tests {
     const TIMEOUT: Duration = Duration::from_secs(2);
 
     fn open(links: &SlowLinks) -> Link {
-        links.open(&"a:1".into(), TIMEOUT)
+        links.open(&"a:1".into(), Lane::Produce, TIMEOUT)
     }
 
     async fn time_out_sending(links: &SlowLinks, after: Duration) {
@@ -145,8 +160,12 @@ mod tests {
         link.received(DATA_BYTES_MIN);
         link.timed_out();
         assert_eq!(open(&links).keep_alive_timeout(), SLOW_TIMEOUT);
-        assert!(!links.open(&"b:1".into(), TIMEOUT).is_slow());
+        assert!(!links.open(&"b:1".into(), Lane::Produce, TIMEOUT).is_slow());
+        assert!(!links.open(&"a:1".into(), Lane::Control, TIMEOUT).is_slow());
+        let slow = open(&links);
+        slow.received(DATA_BYTES_MIN);
         sleep(VERDICT_LASTS).await;
+        assert!(slow.is_receiving());
         assert_eq!(open(&links).keep_alive_timeout(), TIMEOUT);
     }
 
@@ -161,6 +180,17 @@ mod tests {
             link.timed_out();
             assert!(!open(&links).is_slow());
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn two_outages_of_a_fast_sender_make_no_slow_link() {
+        let links = SlowLinks::default();
+        time_out_sending(&links, 2 * TIMEOUT).await;
+        let link = open(&links);
+        link.sent(PROVEN_BYTES);
+        sleep(2 * TIMEOUT).await;
+        link.timed_out();
+        assert!(!open(&links).is_slow());
     }
 
     #[tokio::test(start_paused = true)]

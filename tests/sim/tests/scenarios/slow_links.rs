@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use qute_client::Position;
 use qute_sim::world::MAIN_HOST;
 
 use crate::harness::*;
@@ -46,6 +47,47 @@ fn consumer_gets_large_batches_of_all_partitions() -> Result<()> {
         // The bytes alone take 93 s, so hardly any were sent twice.
         let seconds = began.elapsed().as_secs();
         ensure!((90..120).contains(&seconds), "{seconds} s");
+        Ok(())
+    })
+}
+
+/// Restarts the leader, and then moves the partition to these brokers, each in the middle of a batch.
+async fn restart_and_move(cluster: &Cluster, to: &str) -> Result<()> {
+    tokio::time::sleep(Duration::from_secs(25)).await;
+    let leader = cluster.place_of(cluster.busiest_leader("t").await?)?;
+    cluster.machines[leader].kill();
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    cluster.machines[leader].start()?;
+    tokio::time::sleep(Duration::from_secs(25)).await;
+    cluster
+        .run(&format!("partition move t 0 --to {to}"))
+        .await?;
+    Ok(())
+}
+
+#[test]
+fn large_batches_arrive_once_across_a_restart_and_a_move() -> Result<()> {
+    scenario(async |world| {
+        let cluster = Cluster::start(&world, 4).await?;
+        cluster.create_topic("t", 1, 3).await?;
+        world.network.throttle(MAIN_HOST, BYTES_PER_SECOND);
+        let (lines, timeout) = (lines(), Duration::from_secs(300));
+        let produce = cluster.produce_within(timeout, "t", &lines);
+        tokio::try_join!(produce, restart_and_move(&cluster, "b0,b1,b2"))?;
+
+        let consume = async {
+            let consumer = cluster.client().await?.consumer("t").start(Position::Start);
+            let mut consumer = consumer.until(Position::End).open().await?;
+            let mut text = String::new();
+            while let Some(delivery) = tokio::time::timeout(timeout, consumer.next()).await? {
+                let delivery = delivery?;
+                text += std::str::from_utf8(delivery.value.as_deref().unwrap_or_default())?;
+                text.push('\n');
+                delivery.ack();
+            }
+            ensure_each_once(&text)
+        };
+        tokio::try_join!(consume, restart_and_move(&cluster, "b1,b2,b3"))?;
         Ok(())
     })
 }
