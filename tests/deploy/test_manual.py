@@ -5,7 +5,9 @@ import re
 from pathlib import Path
 
 from checks import LINES, put_flights
+from hosts import ROOT
 from manual import BLOCKS
+from transcripts import read_transcript
 
 STOP_BROKERS = "pkill --ns $$ --nslist pid '^qute-broker'; while pgrep '^qute-broker'; do sleep 0.2; done"
 NOT_RUN_HERE = {
@@ -37,7 +39,9 @@ def test_every_block_has_a_test_or_a_reason():
 def test_three_brokers_by_hand(boot):
     (host,) = boot("laptop")
     put_flights(host)
-    output = host.sh("".join(BLOCKS["README#Three brokers by hand"]).replace("-n 100000", f"-n {LINES // 3}"))
+    tutorial = [command for command, _ in read_transcript(ROOT / "docs/TUTORIAL.md")]
+    start = tutorial[: tutorial.index("qute cluster brokers")]
+    output = host.sh("\n".join([*start, *BLOCKS["README#With real data"]]).replace("-n 100000", f"-n {LINES // 3}"))
     assert f"\n{LINES}\n" in output and "planners" in output
     monitoring = BLOCKS["MONITORING#Prometheus and Grafana"][0].replace("agent &", "agent & echo $! > agent.pid")
     host.start(f"exec 2> monitoring.log\n{monitoring}")
@@ -61,7 +65,7 @@ def test_three_brokers_by_hand(boot):
     host.sh("kill $(cat agent.pid)")
 
     host.sh(STOP_BROKERS)
-    host.sh("rm -rf /var/lib/qute; mv data/b0 /var/lib/qute")
+    host.sh("rm -rf /var/lib/qute; mv b0 /var/lib/qute")
     host.sh("".join(BLOCKS["OPERATIONS#When most replicas are lost for good"]))
     host.start("qute-broker --name b0 --data-dir /var/lib/qute 2>> b0.log")
     host.until("echo again | qute produce orders")
