@@ -33,7 +33,7 @@ mod socket;
 mod tests;
 
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use axum::Router;
@@ -45,7 +45,7 @@ use tokio::sync::mpsc;
 pub use call::{Answer, Call, Change, Failure, FailureKind, PlannedMove, Scan, Search, View};
 pub use protocol::Protocol;
 
-/// A port on loopback, and the token for it.
+/// A port that browsers reach on loopback, and the token for it.
 #[derive(Debug)]
 pub struct Console {
     listener: TcpListener,
@@ -59,9 +59,18 @@ impl Console {
     /// # Errors
     /// The port is taken or not allowed.
     pub async fn bind(port: u16) -> io::Result<Self> {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await?;
+        Self::bind_published((Ipv4Addr::LOCALHOST, port).into(), None).await
+    }
+
+    /// Listens on `address` in a container, whose host publishes the port on its loopback: as `host_port`, or else under the same number.
+    /// Requests still need the token, and a `Host` that names loopback.
+    ///
+    /// # Errors
+    /// The port is taken or not allowed.
+    pub async fn bind_published(address: SocketAddr, host_port: Option<u16>) -> io::Result<Self> {
+        let listener = TcpListener::bind(address).await?;
         Ok(Self {
-            port: listener.local_addr()?.port(),
+            port: host_port.unwrap_or(listener.local_addr()?.port()),
             listener,
             // 122 bits from the operating system's generator.
             token: uuid::Uuid::new_v4().simple().to_string().into(),

@@ -1,12 +1,13 @@
 //! `qute kafka`: runs a gateway for Kafka's clients, with its HTTP port.
 
 use std::convert::Infallible;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::StatusCode;
 use qute_client::ErrorKind;
-use qute_kafka::{Certificate, Config, Gateway, Monitor, StartError};
+use qute_kafka::{Address, Certificate, Config, Gateway, Monitor, StartError};
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio_util::sync::CancellationToken;
 
@@ -58,19 +59,30 @@ pub(crate) async fn run(
             page(&monitor, path)
         }));
     }
-    serve(gateway, global.output, &interrupt).await
+    let address = gateway.address().to_string();
+    serve(gateway, address, global.output, &interrupt).await
 }
 
-/// The gateway of `qute dev --kafka`.
+/// The gateway of `qute dev --kafka`, and the address that it advertises. For port 0, that is the bound address.
 pub(super) async fn bind_for_dev(
     args: &DevKafka,
+    listen: SocketAddr,
+    advertised: Address,
     target: &Target,
     global: &Global,
-) -> Result<Gateway, CommandError> {
+) -> Result<(Gateway, String), CommandError> {
     let mut config = Config::new(config_for(target, global)?);
-    config.listen.set_port(args.kafka_port);
+    config.listen = listen;
+    // `qute dev` has refused to leave loopback without --insecure.
+    config.insecure = !listen.ip().is_loopback();
     config.default_partitions = args.kafka_partitions;
-    bind(config, target, "--kafka-port").await
+    let advertised = (listen.port() != 0).then_some(advertised);
+    if let Some(address) = &advertised {
+        config.gateways.insert(config.id, address.clone());
+    }
+    let gateway = bind(config, target, "--kafka-port").await?;
+    let address = advertised.unwrap_or_else(|| gateway.address().into());
+    Ok((gateway, address.to_string()))
 }
 
 async fn bind(config: Config, target: &Target, port_flag: &str) -> Result<Gateway, CommandError> {
@@ -84,13 +96,14 @@ async fn bind(config: Config, target: &Target, port_flag: &str) -> Result<Gatewa
     })
 }
 
-/// Serves until a signal has come and the gateway has stopped.
+/// Serves until a signal has come and the gateway has stopped. It prints `address` once the gateway is ready.
 pub(super) async fn serve(
     gateway: Gateway,
+    address: String,
     output: Output,
     interrupt: &Interrupt,
 ) -> Result<Exit, CommandError> {
-    let (address, monitor) = (gateway.address().to_string(), gateway.monitor());
+    let monitor = gateway.monitor();
     let announcing = async {
         while monitor.ready().is_err() {
             tokio::time::sleep(READINESS_INTERVAL).await;

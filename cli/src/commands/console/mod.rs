@@ -69,20 +69,22 @@ pub async fn run(
     global: &Global,
     interrupt: &Interrupt,
 ) -> Result<Exit, CommandError> {
-    serve(args, Target::resolve(global)?, global, interrupt).await
+    let target = Target::resolve(global)?;
+    let console = Console::bind(args.port).await.map_err(|error| {
+        CommandError::error(format!("can't listen on 127.0.0.1:{}: {error}", args.port))
+            .hint("choose another port with --port")
+    })?;
+    serve(console, args, target, global, interrupt).await
 }
 
-/// The same for these brokers. After a signal, it waits for the changes that have begun; a redrive commits what it has written.
+/// Serves a bound console for these brokers. After a signal, it waits for the changes that have begun; a redrive commits what it has written.
 pub(super) async fn serve(
+    console: Console,
     args: &args::Console,
     target: Target,
     global: &Global,
     interrupt: &Interrupt,
 ) -> Result<Exit, CommandError> {
-    let console = Console::bind(args.port).await.map_err(|error| {
-        CommandError::error(format!("can't listen on 127.0.0.1:{}: {error}", args.port))
-            .hint("choose another port with --port")
-    })?;
     let config = config_for(&target, global)?;
     let quick = config
         .clone()

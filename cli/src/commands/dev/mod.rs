@@ -3,6 +3,14 @@
 //! Broker i keeps its data in `<data dir>/broker-<i>`, so that the same command finds the same
 //! cluster again. Standard output gets one line, `ready <bootstrap list>`, once every broker
 //! serves, and one more for each of `--kafka` and `--console`; SIGINT or SIGTERM stops them all in order.
+//!
+//! | file | holds |
+//! | --- | --- |
+//! | `addresses.rs` | where the servers listen, and what clients are told (pure) |
+//! | `relay.rs` | makes the advertised addresses work inside a container too |
+
+mod addresses;
+mod relay;
 
 use std::path::Path;
 use std::time::Duration;
@@ -17,9 +25,8 @@ use crate::exit::{CommandError, Exit};
 use crate::interrupt::Interrupt;
 use crate::output::{print_text, say};
 use crate::target::{Target, TargetOrigin};
+use addresses::{Addresses, HTTP_PORT_OFFSET};
 
-/// How far HTTP ports are from the gRPC ones.
-const HTTP_PORT_OFFSET: u16 = 80;
 /// How long the brokers may take to form the cluster, without `--timeout`.
 const FORM_TIMEOUT: Duration = Duration::from_secs(60);
 const CONSOLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -38,6 +45,9 @@ pub(crate) async fn run_with(
     global: &Global,
     interrupt: &Interrupt,
 ) -> Result<Exit, CommandError> {
+    let addresses = Addresses::new(args, options)?;
+    // They outlast the gateway and the agent, which still call the brokers while they stop.
+    let _relays = relay::start(addresses.relays()).await?;
     let (data_dir, temporary) = match &args.data_dir {
         Some(dir) => (dir.clone(), None),
         None => {
@@ -52,18 +62,27 @@ pub(crate) async fn run_with(
         }
     };
     let brokers = tokio::select! {
-        brokers = start_all(configs(args, &data_dir)) => brokers?,
+        brokers = start_all(configs(args, &addresses, &data_dir)) => brokers?,
         () = interrupt.wait() => return Ok(Exit::Done),
     };
     let timeout = global.timeout.unwrap_or(FORM_TIMEOUT);
     let serving = async {
+        let forming = async {
+            if options.network.advertise_host.is_some() {
+                for broker in &brokers {
+                    relay::check_reach(broker.address()).await?;
+                }
+            }
+            form(&brokers, timeout, global.output).await
+        };
         tokio::select! {
-            formed = form(&brokers, timeout, global.output) => formed?,
+            formed = forming => formed?,
             () = interrupt.wait() => return Ok(Exit::Done),
         };
         let console = async {
             if args.console {
-                return serve_console(&brokers, global, interrupt).await;
+                let port = options.console_port.unwrap_or(0);
+                return serve_console(port, &addresses, &brokers, global, interrupt).await;
             }
             interrupt.wait().await;
             Ok(Exit::Done)
@@ -78,8 +97,11 @@ pub(crate) async fn run_with(
         if !options.kafka.kafka {
             return Ok(tokio::try_join!(console, agent)?.0);
         }
-        let gateway = super::kafka::bind_for_dev(&options.kafka, &target, global).await?;
-        let gateway = super::kafka::serve(gateway, global.output, interrupt);
+        let port = options.kafka.kafka_port;
+        let (listen, advertised) = (addresses.listen(port), addresses.advertised(port));
+        let (gateway, address) =
+            super::kafka::bind_for_dev(&options.kafka, listen, advertised, &target, global).await?;
+        let gateway = super::kafka::serve(gateway, address, global.output, interrupt);
         Ok(tokio::try_join!(gateway, console, agent)?.1)
     };
     let ended = tokio::select! {
@@ -99,15 +121,21 @@ pub(crate) async fn run_with(
 }
 
 /// The settings of each broker.
-fn configs(args: &Dev, data_dir: &Path) -> Vec<Config> {
-    let address = |port: u16| format!("127.0.0.1:{port}");
-    let seeds: Vec<String> = (0..args.brokers).map(|i| address(args.port + i)).collect();
+fn configs(args: &Dev, addresses: &Addresses, data_dir: &Path) -> Vec<Config> {
+    let own = |port: u16| addresses.own(port).to_string();
+    let seeds: Vec<String> = (0..args.brokers).map(|i| own(args.port + i)).collect();
     let config = |i: u16| {
+        let port = args.port + i;
         let mut config = Config {
             name: format!("dev-{i}"),
             data_dir: data_dir.join(format!("broker-{i}")),
-            listen: address(args.port + i),
-            http: address(args.port + HTTP_PORT_OFFSET + i),
+            listen: addresses.listen(port).to_string(),
+            advertise: addresses.advertised(port).to_string(),
+            // The brokers reach each other directly, whatever the host publishes.
+            advertise_peers: own(port),
+            gossip: own(port),
+            http: addresses.listen(port + HTTP_PORT_OFFSET).to_string(),
+            insecure: addresses.is_exposed(),
             ..Config::default()
         };
         // A broker without seeds is a cluster of one.
@@ -195,16 +223,24 @@ fn target(brokers: &[Broker]) -> Result<Target, CommandError> {
 }
 
 async fn serve_console(
+    port: u16,
+    addresses: &Addresses,
     brokers: &[Broker],
     global: &Global,
     interrupt: &Interrupt,
 ) -> Result<Exit, CommandError> {
+    let listen = addresses.console_listen(port);
+    let console = qute_console::Console::bind_published(listen, addresses.host_port(port)).await;
+    let console = console.map_err(|error| {
+        CommandError::error(format!("can't listen on {listen} for the console: {error}"))
+            .hint("choose another port with --console-port")
+    })?;
     let args = Console {
-        port: 0,
+        port,
         read_only: false,
         interval: CONSOLE_INTERVAL,
     };
-    super::console::serve(&args, target(brokers)?, global, interrupt).await
+    super::console::serve(console, &args, target(brokers)?, global, interrupt).await
 }
 
 async fn any_fatal(brokers: &[Broker]) -> CommandError {
@@ -222,18 +258,20 @@ async fn any_fatal(brokers: &[Broker]) -> CommandError {
 mod tests {
     use super::*;
 
-    fn args(brokers: u16) -> Dev {
-        Dev {
+    fn configs_of(brokers: u16) -> Vec<Config> {
+        let args = Dev {
             brokers,
             data_dir: None,
             port: 7700,
             console: false,
-        }
+        };
+        let addresses = Addresses::new(&args, &DevOptions::default()).unwrap();
+        configs(&args, &addresses, Path::new("d"))
     }
 
     #[test]
     fn single_broker_has_no_seeds() {
-        let configs = configs(&args(1), Path::new("d"));
+        let configs = configs_of(1);
         assert_eq!(configs.len(), 1);
         assert_eq!(configs[0].seeds, Vec::<String>::new());
         assert_eq!(configs[0].expect, 0);
@@ -242,7 +280,7 @@ mod tests {
 
     #[test]
     fn brokers_get_consecutive_ports_and_directories_of_their_own() {
-        let configs = configs(&args(3), Path::new("d"));
+        let configs = configs_of(3);
         assert_eq!(configs[2].listen, "127.0.0.1:7702");
         assert_eq!(configs[2].http, "127.0.0.1:7782");
         assert_eq!(configs[2].data_dir, Path::new("d/broker-2"));
@@ -252,6 +290,7 @@ mod tests {
                 ["127.0.0.1:7700", "127.0.0.1:7701", "127.0.0.1:7702"]
             );
             assert_eq!(config.expect, 3);
+            assert!(!config.insecure);
             config.check().unwrap();
         }
     }
