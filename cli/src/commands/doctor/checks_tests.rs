@@ -11,7 +11,6 @@ use qute_client::{
 };
 
 use super::super::gather::{Answer, WorkFindings};
-use super::super::reach::is_loopback;
 use super::super::report::Status;
 use super::*;
 use crate::port::PortOwner;
@@ -163,6 +162,20 @@ fn edit_view(findings: &mut Findings, change: impl Fn(&mut ClusterInfo)) {
         if let Ok(status) = &mut answer.outcome {
             change(&mut status.view);
         }
+    }
+}
+
+#[test]
+fn insecure_broker_fails_unless_it_advertises_loopback() {
+    let text = "it runs with --insecure: plaintext clients have full access";
+    let mut status = status(1);
+    for (address, expected) in [("h1:1", Status::Fail), ("127.0.0.1:1", Status::Warn)] {
+        status.view.brokers[0].address = address.to_owned();
+        let check = fault(&status, text, &status.view);
+        assert_eq!(check.status, expected);
+        assert!(check.advice.unwrap().contains("`qute cert`"));
+        let other = fault(&status, "its journal is off", &status.view);
+        assert_eq!(other.status, Status::Fail);
     }
 }
 
