@@ -80,6 +80,7 @@ def release() -> list[Part]:
         Part("semver", ".ci/parts/semver", RUST, is_background=True),
         PACKAGES,
         suite("packages/test", "tests/deploy/run --packages", DEPLOY, PACKAGES),
+        suite("containers", "tests/deploy/run-podman", also(DEPLOY, ".dockerignore")),
         suite("kafka/clients", "tests/kafka/run", also(kafka, "bench/kafka", "tests/console")),
         suite("kafka/suites", "tests/kafka/suites/run", kafka),
         suite("kafka/programs", "tests/kafka/programs/run", also(kafka, "docs/KAFKA.md", "examples/from-kafka")),

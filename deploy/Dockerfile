@@ -17,10 +17,12 @@ RUN groupadd --gid 10001 qute \
 # For archives in S3.
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 COPY --from=build /out/ /usr/local/bin/
+COPY --chmod=755 deploy/entrypoint /usr/local/bin/qute-entrypoint
 # A number, so that Kubernetes can check runAsNonRoot.
 USER 10001:10001
 # The default data directory is a folder in here, which the broker creates with its own mode.
 WORKDIR /var/lib/qute
 VOLUME /var/lib/qute
-EXPOSE 7700/tcp 7700/udp 7780/tcp
-ENTRYPOINT ["qute-broker"]
+# Only `dev` serves the last two: the console, and Kafka's clients.
+EXPOSE 7700/tcp 7700/udp 7780/tcp 7791/tcp 9092/tcp
+ENTRYPOINT ["qute-entrypoint"]

@@ -6,6 +6,8 @@ name: qute
 
 x-member: &member
   network_mode: service:network
+  # Docker derives this from the line above, and podman-compose does not.
+  depends_on: [network]
   restart: unless-stopped
 
 x-qute: &qute
@@ -19,8 +21,6 @@ x-qute: &qute
 x-broker: &broker
   <<: *qute
   stop_grace_period: 40s
-  ulimits:
-    nofile: 65536
   environment:
     QUTE_SEEDS: 127.0.0.1:7700,127.0.0.1:7701,127.0.0.1:7702
     QUTE_EXPECT: "3"

@@ -9,7 +9,8 @@ from manual import BLOCKS
 
 # With it, hosts install the packages of deploy/package. Without it, they get the debug programs.
 HAS_PACKAGES = "TEST_QUTE_PACKAGES" in os.environ
-collect_ignore = [] if HAS_PACKAGES else ["test_packages.py"]
+# The script run-podman names its file itself.
+collect_ignore = ["test_podman.py"] + ([] if HAS_PACKAGES else ["test_packages.py"])
 
 
 @pytest.fixture(scope="session", autouse=True)

@@ -39,6 +39,8 @@ def start_container(host, name, environment, words):
 
 def prepare_image(host):
     host.sh(f"userdel qute; rm -rf /var/lib/qute /etc/qute /etc/qute-agent; {IMAGE['RUN']}")
+    # The last COPY is that of the entry point.
+    host.sh("install " + IMAGE["COPY"].replace("--chmod", "--mode"))
 
 
 def test_compose(boot):

@@ -15,7 +15,6 @@ NOT_RUN_HERE = {
     "BENCH#Workloads of the OpenMessaging Benchmark": "takes minutes",
     "CLIENT#Set up": ".ci/release builds a program with it",
     "CLIENT#Testing": ".ci/release builds a program with it",
-    "DEPLOY#Docker Compose": "needs a Docker engine",
     "KAFKA#Moving from Kafka": "needs Kafka; tests/kafka/programs/run runs these blocks",
     "KAFKA#The way back": "needs Kafka; tests/kafka/programs/run runs this block",
     "PROTOCOL#Python": "needs PyPI; tests/python/run takes the same steps",
