@@ -6,8 +6,8 @@ use qute_archive::Archive;
 
 use crate::args::tree::{Acl, Command, CommandLine, Partition, Topic};
 use crate::args::{
-    ClusterCommand, ClusterOptions, Extended, Global, GroupCommand, GroupOptions, TopicCommand,
-    TopicOptions,
+    AclCommand, ClusterCommand, ClusterOptions, ContextCommand, Extended, Global, GroupCommand,
+    GroupOptions, QueueCommand, QuotaCommand, TaskCommand, TopicCommand, TopicOptions, UserCommand,
 };
 use crate::exit::{CommandError, Exit};
 use crate::interrupt::{Interrupt, Listen};
@@ -49,7 +49,77 @@ pub(crate) fn log_filter(command: &Command) -> Option<&'static str> {
 }
 
 pub(crate) async fn run(line: CommandLine, overrides: Overrides) -> Result<Exit, CommandError> {
-    start(line.command, &line.global, &overrides).await
+    match line.dry_run.0 {
+        true => start_dry_run(line.command, &line.global, &overrides).await,
+        false => start(line.command, &line.global, &overrides).await,
+    }
+}
+
+/// A command gets to [`start`] only if it is named here, so one that is forgotten fails instead of making its change.
+fn start_dry_run<'a>(
+    command: Command,
+    global: &'a Global,
+    overrides: &'a Overrides,
+) -> Running<'a> {
+    use commands::{access, cert, cluster, context, group, queue, table, topic};
+    match command {
+        // These read the flag themselves.
+        Command::Topic(Topic::Released(Extended(TopicCommand::Trim { .. }, _)))
+        | Command::Cluster(Extended(ClusterCommand::Restore(_), _))
+        | Command::Partition(Partition::Recreate(_))
+        | Command::Acl(Acl::GrantAgent(_))
+        | Command::Task(TaskCommand::Forget(_))
+        // These only plan without --execute, which conflicts with the flag.
+        | Command::Group(Extended(GroupCommand::Reset(_), _))
+        | Command::Cluster(Extended(ClusterCommand::Rebalance { .. }, _))
+        | Command::Redrive(_)
+        | Command::Failover(_) => start(command, global, overrides),
+        Command::Topic(Topic::Released(Extended(TopicCommand::Alter { name, set, unset }, _))) => {
+            Box::pin(async move { topic::preview::alter(&name, set, unset, global).await })
+        }
+        Command::Topic(Topic::Released(Extended(
+            TopicCommand::AddPartitions { name, partitions },
+            TopicOptions::AddPartitions { unordered },
+        ))) => Box::pin(async move { topic::preview_growth(&name, partitions, !unordered, global).await }),
+        Command::Topic(Topic::Released(Extended(TopicCommand::Delete { name }, _))) => {
+            Box::pin(async move { topic::preview::delete(&name, global).await })
+        }
+        Command::Topic(Topic::Compact(args)) => {
+            Box::pin(async move { table::preview_compaction(&args, global).await })
+        }
+        Command::Group(Extended(GroupCommand::Delete { group }, _)) => {
+            Box::pin(async move { group::deletion::preview(&group, global).await })
+        }
+        Command::Queue(command @ QueueCommand::Cancel { .. }) => {
+            Box::pin(async move { queue::run(&command, true, global).await })
+        }
+        Command::Cluster(Extended(ClusterCommand::Remove { broker }, _)) => {
+            Box::pin(async move { cluster::preview_removal(&broker, global).await })
+        }
+        Command::Cluster(Extended(ClusterCommand::Finalize, _)) => {
+            Box::pin(cluster::preview_finalize(global))
+        }
+        Command::Cluster(Extended(ClusterCommand::Backup { file, with_access }, _)) => {
+            Box::pin(async move { cluster::preview_backup(file.as_deref(), with_access, global).await })
+        }
+        Command::User(command @ (UserCommand::Add { .. } | UserCommand::Remove { .. })) => {
+            Box::pin(access::user_with(command, true, global))
+        }
+        Command::Acl(Acl::Released(command @ AclCommand::Remove { .. })) => {
+            Box::pin(access::acl_with(command, true, global))
+        }
+        Command::Quota(command @ QuotaCommand::Set { .. }) => {
+            Box::pin(access::quota_with(command, true, global))
+        }
+        Command::Cert(command) => Box::pin(ready(cert::preview(command, global.output))),
+        Command::Context(ContextCommand::Add { name, brokers, replace, .. }) => {
+            Box::pin(ready(context::preview_add(&name, brokers, replace, global)))
+        }
+        Command::Context(ContextCommand::Remove { name }) => {
+            Box::pin(ready(context::preview_remove(&name, global.output)))
+        }
+        _ => Box::pin(ready(Err(CommandError::usage("this command has no dry run")))),
+    }
 }
 
 fn start<'a>(command: Command, global: &'a Global, overrides: &'a Overrides) -> Running<'a> {
@@ -120,7 +190,7 @@ fn start<'a>(command: Command, global: &'a Global, overrides: &'a Overrides) -> 
             Box::pin(async move { commands::archive::run(&args, global, interrupt).await })
         }
         Command::Queue(command) => {
-            Box::pin(async move { commands::queue::run(&command, global).await })
+            Box::pin(async move { commands::queue::run(&command, false, global).await })
         }
         Command::Task(command) => {
             Box::pin(async move { commands::task::run(&command, global).await })
@@ -156,10 +226,6 @@ fn topic<'a>(command: Topic, global: &'a Global, listen: impl Listen + 'a) -> Ru
             commands::topic::trim::run(&name, before, before_timestamp, partitions, dry_run, global)
                 .await
         }),
-        Topic::Released(Extended(
-            TopicCommand::Delete { name },
-            TopicOptions::Delete { dry_run: true },
-        )) => Box::pin(async move { commands::topic::preview_delete(&name, global).await }),
         Topic::Released(Extended(command, _)) => Box::pin(commands::topic::run(command, global)),
         Topic::Compact(args) => Box::pin(commands::table::compact(args, global, listen)),
     }

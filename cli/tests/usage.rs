@@ -62,7 +62,7 @@ fn signal_ends_a_command_that_only_waits() {
 #[test]
 fn usage_errors_exit_2_with_nothing_on_stdout() {
     for (args, says) in [
-        (&[][..], "Commands:"),
+        (&[][..], "Topics and records:"),
         (&["topic"], "add-partitions"),
         (&["frobnicate"], "frobnicate"),
         (&["consume", "t", "-f", "%x"], "unknown verb `%x`"),

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-/// Compact all tables and export lag; with settings, also archive, back up and mirror
+/// Compact tables and export lag; if set up, archive and mirror
 #[derive(Debug, Args)]
 #[command(
     after_help = "It needs no disk, finds new topics, and retries every failure. Several agents share the work. Where ACLs apply, \

@@ -8,7 +8,7 @@ use qute_archive::{Archive, Options};
 use crate::exit::CommandError;
 use crate::text::{duration, size};
 
-/// Archive topics in a directory or in S3, continuously; verify an archive
+/// Keep archiving topics in a directory or in S3; verify an archive
 #[derive(Debug, Args)]
 #[command(
     after_help = "Records keep their offsets. `qute consume --archive` reads them, and `qute cluster restore --archive` brings a lost \
@@ -32,7 +32,7 @@ pub(crate) struct ArchiveCommand {
     pub regex: bool,
 
     /// How often new records are archived; a lost cluster loses those since
-    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration::parse_limit)]
+    #[arg(long, visible_alias = "interval", value_name = "DURATION", default_value = "5m", value_parser = duration::parse_limit)]
     pub every: Duration,
 
     /// Exit at the end offsets seen at startup

@@ -21,6 +21,6 @@ pub struct Console {
     pub read_only: bool,
 
     /// How often the figures are renewed
-    #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = duration::parse_limit)]
+    #[arg(long, visible_alias = "every", value_name = "DURATION", default_value = "2s", value_parser = duration::parse_limit)]
     pub interval: Duration,
 }

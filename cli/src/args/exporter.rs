@@ -17,6 +17,6 @@ pub struct Exporter {
     pub listen: String,
 
     /// How often the lag is measured
-    #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = duration::parse_limit)]
+    #[arg(long, visible_alias = "every", value_name = "DURATION", default_value = "15s", value_parser = duration::parse_limit)]
     pub interval: Duration,
 }

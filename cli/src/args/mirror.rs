@@ -73,7 +73,7 @@ pub(crate) struct MirrorOptions {
     pub(crate) from_timestamp: Option<jiff::Timestamp>,
 }
 
-/// Carry the positions of groups and queues over to a mirror's copies
+/// Carry the positions of groups and queues to a mirror's copies
 #[derive(Debug, Args)]
 #[command(
     after_help = "Run it against the destination of `qute mirror`; the source is not needed. No position passes unfinished work."

@@ -6,6 +6,8 @@
 //! | --- | --- |
 //! | `tree.rs` | every command and flag; new ones go here |
 //! | `extended.rs` | how a released type gets further flags |
+//! | `dry_run.rs` | the flag `--dry-run` |
+//! | `help/` | the headings and the examples of `--help` |
 //! | `released.rs` | [`Cli`] and [`Command`], which hold a part of the tree |
 
 mod access;
@@ -18,9 +20,11 @@ mod console;
 mod consume;
 mod context;
 mod dev;
+mod dry_run;
 mod exporter;
 mod extended;
 mod group;
+mod help;
 mod kafka;
 mod man;
 mod mirror;
@@ -189,7 +193,7 @@ pub(crate) mod tests {
             let error = parse(args).unwrap_err();
             let kind = ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand;
             assert_eq!(error.kind(), kind, "{args:?}");
-            assert!(error.to_string().contains("Commands:"), "{error}");
+            assert!(error.to_string().contains("Usage:"), "{error}");
         }
     }
 

@@ -36,6 +36,9 @@ pub(crate) struct Recreate {
     #[arg(required = true, value_delimiter = ',')]
     pub partitions: Vec<u32>,
     /// Accept that their records, or the offsets of their groups, are gone
-    #[arg(long = "unsafe", required = true)]
+    #[arg(long = "unsafe", required_unless_present = "dry_run")]
     is_unsafe: bool,
+    /// Say where their replicas are, and change nothing
+    #[arg(long)]
+    pub dry_run: bool,
 }

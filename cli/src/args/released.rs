@@ -7,6 +7,7 @@ use clap::error::ErrorKind;
 use clap::{ArgMatches, Args, CommandFactory, Error, FromArgMatches, Id, Parser, Subcommand};
 use clap_complete::Shell;
 
+use super::dry_run::DryRun;
 use super::tree::{self, CommandLine};
 use super::{
     AclCommand, BenchCommand, CertCommand, ClusterCommand, Console, Consume, ContextCommand, Dev,
@@ -64,22 +65,39 @@ impl Args for Cli {
 
 impl FromArgMatches for Cli {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, Error> {
-        Ok(Self {
+        let cli = Self {
             global: Global::from_arg_matches(matches)?,
             command: Command::from_arg_matches(matches)?,
-        })
+        };
+        check_dry_run(&cli.command, matches)?;
+        Ok(cli)
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), Error> {
         self.global.update_from_arg_matches(matches)?;
-        self.command.update_from_arg_matches(matches)
+        self.command.update_from_arg_matches(matches)?;
+        check_dry_run(&self.command, matches)
     }
+}
+
+/// Refuses a `--dry-run` that the command has no field for: whoever runs that command would make the change.
+fn check_dry_run(command: &Command, matches: &ArgMatches) -> Result<(), Error> {
+    let has_field = matches!(
+        command,
+        Command::Topic(TopicCommand::Trim { .. }) | Command::Cluster(ClusterCommand::Restore(_))
+    );
+    if DryRun::from_arg_matches(matches)?.0 && !has_field {
+        let message = "`Cli` cannot hold --dry-run for this command";
+        return Err(Error::raw(ErrorKind::UnknownArgument, message));
+    }
+    Ok(())
 }
 
 impl From<Cli> for CommandLine {
     fn from(cli: Cli) -> Self {
         Self {
             global: cli.global,
+            dry_run: DryRun::default(),
             command: cli.command.into(),
         }
     }

@@ -37,7 +37,7 @@ pub(crate) struct Compact {
     pub name: String,
 
     /// Keep running, with this pause between rounds
-    #[arg(long, value_name = "DURATION", value_parser = duration::parse_limit)]
+    #[arg(long, visible_alias = "interval", value_name = "DURATION", value_parser = duration::parse_limit)]
     pub every: Option<Duration>,
 
     /// Confirm, at the first run, that plain consumers will see only the retained log

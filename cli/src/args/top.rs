@@ -21,7 +21,7 @@ pub struct Top {
     pub once: bool,
 
     /// Refresh interval
-    #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = interval)]
+    #[arg(long, visible_alias = "every", value_name = "DURATION", default_value = "1s", value_parser = interval)]
     pub interval: Duration,
 }
 

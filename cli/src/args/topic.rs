@@ -135,11 +135,6 @@ pub(crate) enum TopicOptions {
         #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = timestamp::parse_likely, conflicts_with = "before")]
         before_timestamp: Option<jiff::Timestamp>,
     },
-    Delete {
-        /// Name the unfinished jobs and uncopied records that would be lost, and delete nothing
-        #[arg(long)]
-        dry_run: bool,
-    },
 }
 
 pub(super) fn odd(text: &str) -> Result<u32, String> {

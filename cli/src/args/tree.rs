@@ -2,26 +2,23 @@
 //!
 //! | to add | write |
 //! | --- | --- |
-//! | a command | a variant at the end of [`Command`], and its arm in `dispatch.rs` |
+//! | a command | a variant at the end of [`Command`], its arm in `dispatch.rs`, and its heading and examples in `help/` |
 //! | a subcommand beside released ones | a variant of an enum that flattens them, as [`Topic`] does |
 //! | a flag of a released command | a field of its options, the second part of its [`Extended`] |
+//! | `--dry-run` | a line in `dry_run.rs`, and an arm of `start_dry_run` in `dispatch.rs` |
 
 use clap::{Parser, Subcommand};
 use clap_complete::Shell;
 
+use super::dry_run::{self, DryRun};
 use super::{
     AclCommand, Agent, ArchiveCommand, BenchCommand, CertCommand, ClusterCommand, ClusterOptions,
     Compact, Console, Consume, ConsumeOptions, ContextCommand, Dev, DevOptions, Exporter, Extended,
     Failover, Global, GrantAgent, GroupCommand, GroupOptions, Kafka, KeyOptions, Man, Mirror,
     MirrorOptions, PartitionCommand, PartitionOf, PrintTable, Produce, QueueCommand, QuotaCommand,
     Recreate, Redrive, RedriveOptions, TaskCommand, Top, TopicCommand, TopicOptions, UserCommand,
-    Work, WorkOptions,
+    Work, WorkOptions, help,
 };
-
-// Places in the help. `clap` numbers the ten global flags and then the variants, and sorts commands of one place by name.
-const BESIDE_CONSUME: usize = 14;
-const BESIDE_MIRROR: usize = 17;
-const BESIDE_GROUP: usize = 19;
 
 /// Where scripts go.
 const COMPLETION_HELP: &str = "Install:\n  \
@@ -31,6 +28,15 @@ const COMPLETION_HELP: &str = "Install:\n  \
     elvish:      qute completion elvish >> ~/.config/elvish/rc.elv\n  \
     powershell:  qute completion powershell >> $PROFILE";
 
+/// Lets an attribute below pass the finished tree through a function.
+trait Finish: Sized {
+    fn finish_with(self, finish: fn(Self) -> Self) -> Self {
+        finish(self)
+    }
+}
+
+impl Finish for clap::Command {}
+
 /// Command-line client for Qute
 #[derive(Debug, Parser)]
 #[command(
@@ -39,13 +45,19 @@ const COMPLETION_HELP: &str = "Install:\n  \
     long_version = qute_env::build::long_version(),
     arg_required_else_help = true,
     after_help = "Data goes to standard output, everything else to standard error.\n\
-                  Encrypted clusters: -b qutes://HOST,.. --tls-ca FILE; see `qute cert --help`.\n\
-                  Exit codes: 0 done, 1 error, 2 usage, 3 timeout, 4 partly delivered."
+                  Encrypted clusters: -b qutes://HOST,.. --tls-ca FILE, and --token-file FILE for a user.\n\
+                  For client certificates, see `qute cert --help`.\n\
+                  Exit codes: 0 done, 1 error, 2 usage, 3 timeout, 4 partly delivered.",
+    finish_with = dry_run::add_flags,
+    finish_with = help::add
 )]
 #[group(id = "Cli")]
 pub(crate) struct CommandLine {
     #[command(flatten)]
     pub global: Global,
+    // Reading `command` consumes the flags, so this comes first.
+    #[command(flatten)]
+    pub dry_run: DryRun,
     #[command(subcommand)]
     pub command: Command,
 }
@@ -54,7 +66,7 @@ pub(crate) struct CommandLine {
 pub(crate) enum Command {
     /// Run a local cluster in this process
     Dev(Extended<Dev, DevOptions>),
-    /// Create, list, describe, alter, grow, trim, compact and delete topics
+    /// Create, inspect, alter, grow, trim, compact and delete topics
     #[command(subcommand)]
     Topic(Topic),
     /// Set a partition's leader or move its replicas
@@ -70,7 +82,7 @@ pub(crate) enum Command {
     Redrive(Extended<Redrive, RedriveOptions>),
     /// Copy topics to another cluster, continuously
     Mirror(Extended<Mirror, MirrorOptions>),
-    /// Inspect, rebalance, back up and restore the cluster; drain brokers; finish upgrades
+    /// Inspect, balance, drain, back up, restore and upgrade a cluster
     #[command(subcommand)]
     Cluster(Extended<ClusterCommand, ClusterOptions>),
     /// List, describe, reset and delete consumer groups
@@ -102,7 +114,7 @@ pub(crate) enum Command {
     Cert(CertCommand),
     /// Print the partition that a key belongs to
     PartitionOf(Extended<PartitionOf, KeyOptions>),
-    /// Diagnose the cluster and suggest fixes; exit 0 only if no check fails
+    /// Find problems and suggest fixes; exit 0 only if no check fails
     Doctor,
     /// Print a completion script for a shell
     #[command(after_help = COMPLETION_HELP)]
@@ -112,21 +124,16 @@ pub(crate) enum Command {
     },
     /// Print the manual page of a command, or write all of them
     Man(Man),
-    #[command(display_order = BESIDE_MIRROR)]
     Archive(ArchiveCommand),
     /// Show, run and cancel the jobs of a queue; pause and resume it
-    #[command(subcommand, display_order = BESIDE_GROUP)]
+    #[command(subcommand)]
     Queue(QueueCommand),
-    #[command(display_order = BESIDE_MIRROR)]
     Failover(Failover),
-    #[command(display_order = BESIDE_CONSUME)]
     Table(PrintTable),
-    #[command(display_order = BESIDE_MIRROR)]
     Kafka(Kafka),
-    #[command(display_order = BESIDE_MIRROR)]
     Agent(Agent),
     /// List, describe and forget the tasks that the cluster expects
-    #[command(subcommand, display_order = BESIDE_GROUP)]
+    #[command(subcommand)]
     Task(TaskCommand),
 }
 

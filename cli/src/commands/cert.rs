@@ -12,8 +12,9 @@ use rcgen::{
     Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType,
 };
 
-use crate::args::{CertCommand, CertificateFiles};
+use crate::args::{CertCommand, CertificateFiles, Output};
 use crate::exit::{CommandError, Exit};
+use crate::output::preview::{Lost, Preview};
 use crate::output::say;
 
 /// By this name, a certificate is that of a broker: the default of the broker's setting `broker_names`.
@@ -24,8 +25,48 @@ const BROKER_NAME: &str = "urn:qute:broker";
 /// # Errors
 /// A name is not allowed, the CA is missing, or a file exists or cannot be written.
 pub fn run(command: CertCommand) -> Result<Exit, CommandError> {
+    let made = make_for(command)?;
+    write(&made.files, &made.name, &made.certificate, &made.key)?;
+    made.messages.iter().for_each(say);
+    Ok(Exit::Done)
+}
+
+/// The dry run makes the certificate too, so that it fails where the command would.
+pub(crate) fn preview(command: CertCommand, output: Output) -> Result<Exit, CommandError> {
+    let Made { files, name, .. } = make_for(command)?;
+    let (mut preview, mut actions) = (Preview::new(), Vec::new());
+    for file in [format!("{name}-key.pem"), format!("{name}.pem")] {
+        let path = files.path(&file);
+        if fs::symlink_metadata(&path).is_err() {
+            actions.push(format!("create {}", path.display()));
+        } else if files.replace {
+            preview.lose(Lost::File, path.display());
+            actions.push(format!("overwrite {}", path.display()));
+        } else {
+            return Err(unwritable(
+                &path,
+                &io::Error::from_raw_os_error(libc::EEXIST),
+            ));
+        }
+    }
+    preview.finish(&actions.join(" and "), output)
+}
+
+/// A certificate and its key, which are not written yet.
+struct Made {
+    files: CertificateFiles,
+    /// The names of both files begin with it.
+    name: String,
+    /// In PEM.
+    certificate: String,
+    key: KeyPair,
+    /// What is said once they are written.
+    messages: Vec<String>,
+}
+
+fn make_for(command: CertCommand) -> Result<Made, CommandError> {
     match command {
-        CertCommand::Ca { files, days } => make_ca(&files, days),
+        CertCommand::Ca { files, days } => make_ca(files, days),
         CertCommand::Broker { hosts, files, days } => {
             let name = hosts.first().cloned().unwrap_or_default();
             let mut params = CertificateParams::new(hosts).map_err(|error| refused(&error))?;
@@ -35,12 +76,12 @@ pub fn run(command: CertCommand) -> Result<Exit, CommandError> {
                 ExtendedKeyUsagePurpose::ServerAuth,
                 ExtendedKeyUsagePurpose::ClientAuth,
             ];
-            make(params, &name, &files, days)
+            make(params, name, files, days)
         }
         CertCommand::Client { name, files, days } => {
             let mut params = CertificateParams::default();
             params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-            make(params, &name, &files, days)
+            make(params, name, files, days)
         }
     }
 }
@@ -54,7 +95,7 @@ fn new_key() -> Result<KeyPair, CommandError> {
     KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(|error| refused(&error))
 }
 
-fn make_ca(files: &CertificateFiles, days: u32) -> Result<Exit, CommandError> {
+fn make_ca(files: CertificateFiles, days: u32) -> Result<Made, CommandError> {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
@@ -69,27 +110,32 @@ fn make_ca(files: &CertificateFiles, days: u32) -> Result<Exit, CommandError> {
         })?,
         _ => String::new(),
     };
-    write(files, "ca", &format!("{}{old}", certificate.pem()), &key)?;
-    say(format_args!(
+    let mut messages = vec![format!(
         "made {} and {}; the key can impersonate any principal",
         path.display(),
         files.path("ca-key.pem").display()
-    ));
+    )];
     if !old.is_empty() {
-        say(format_args!(
+        messages.push(format!(
             "the old CA is still trusted: once all certificates are renewed, delete all but the first certificate in {}",
             path.display()
         ));
     }
-    Ok(Exit::Done)
+    Ok(Made {
+        files,
+        name: "ca".to_owned(),
+        certificate: format!("{}{old}", certificate.pem()),
+        key,
+        messages,
+    })
 }
 
 fn make(
     mut params: CertificateParams,
-    name: &str,
-    files: &CertificateFiles,
+    name: String,
+    files: CertificateFiles,
     days: u32,
-) -> Result<Exit, CommandError> {
+) -> Result<Made, CommandError> {
     if name.is_empty() || name.contains(|c: char| c == '/' || c.is_control()) || name == "ca" {
         return Err(CommandError::usage(format!(
             "'{name}' cannot name a certificate"
@@ -110,18 +156,23 @@ fn make(
     };
     let ca_key = KeyPair::from_pem(&read("ca-key.pem")?).map_err(broken)?;
     let issuer = Issuer::from_ca_cert_pem(&read("ca.pem")?, ca_key).map_err(broken)?;
-    name_and_date(&mut params, name, days)?;
+    name_and_date(&mut params, &name, days)?;
     let key = new_key()?;
     let certificate = params
         .signed_by(&key, &issuer)
         .map_err(|error| refused(&error))?;
-    write(files, name, &certificate.pem(), &key)?;
-    say(format_args!(
+    let message = format!(
         "made {} and {}, valid for {days} days",
         files.path(&format!("{name}.pem")).display(),
         files.path(&format!("{name}-key.pem")).display()
-    ));
-    Ok(Exit::Done)
+    );
+    Ok(Made {
+        files,
+        name,
+        certificate: certificate.pem(),
+        key,
+        messages: vec![message],
+    })
 }
 
 fn name_and_date(

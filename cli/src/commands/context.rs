@@ -1,10 +1,12 @@
 //! `qute context add|use|list|show|remove`: saved clusters. Connects to nobody.
 
+use qute_client::Bootstrap;
 use serde::Serialize;
 
 use crate::args::{self, Global, Output};
 use crate::contexts::{self, Contexts, SavedCluster};
 use crate::exit::{CommandError, Exit};
+use crate::output::preview::{Lost, Preview};
 use crate::output::{self, Report, Tone, say};
 use crate::target::{Target, TargetOrigin};
 
@@ -100,6 +102,51 @@ pub fn run(command: args::ContextCommand, global: &Global) -> Result<Exit, Comma
             Ok(Exit::Done)
         }
     }
+}
+
+/// The dry run of `add`. It changes the contexts only in memory.
+pub(crate) fn preview_add(
+    name: &str,
+    bootstrap: Bootstrap,
+    replace: bool,
+    global: &Global,
+) -> Result<Exit, CommandError> {
+    let mut contexts = Contexts::load(&contexts::path()?)?;
+    let cluster = SavedCluster {
+        bootstrap,
+        credentials: global.credentials.absolute(),
+    };
+    let replaced = contexts
+        .get(name)
+        .ok()
+        .filter(|it| **it != cluster)
+        .cloned();
+    contexts.add(name, cluster, replace)?;
+    let mut preview = Preview::new();
+    let Some(replaced) = replaced else {
+        return preview.finish(&format!("save context {name}"), global.output);
+    };
+    preview.lose(Lost::Context, name);
+    let effect = format!(
+        "replace context {name}, which is for {}",
+        replaced.bootstrap
+    );
+    preview.finish(&effect, global.output)
+}
+
+/// The dry run of `remove`.
+pub(crate) fn preview_remove(name: &str, output: Output) -> Result<Exit, CommandError> {
+    let contexts = Contexts::load(&contexts::path()?)?;
+    let brokers = &contexts.get(name)?.bootstrap;
+    let mut preview = Preview::new();
+    preview.lose(Lost::Context, name);
+    if contexts.current() == Some(name) {
+        preview.warn("it is the current context, and none would be in use afterwards");
+    }
+    preview.finish(
+        &format!("remove context {name}, which is for {brokers}"),
+        output,
+    )
 }
 
 /// Says what was done, or prints what there is now.

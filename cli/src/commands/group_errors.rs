@@ -21,15 +21,17 @@ pub(super) async fn refused(client: &Client, group: &str, error: &Error) -> Comm
         }
         // The broker's words say how long that lasts.
         "group_not_empty" if is_only_reserved(client, group).await => {}
-        "group_not_empty" => {
-            told.message = format!("group {group} has members: nothing was changed");
-            told.hint = Some(format!(
-                "`qute group describe {group}` shows its members: stop them first"
-            ));
-        }
+        "group_not_empty" => return has_members(group),
         _ => {}
     }
     told
+}
+
+/// The refusal of a change that needs an empty group.
+pub(super) fn has_members(group: &str) -> CommandError {
+    CommandError::error(format!("group {group} has members: nothing was changed")).hint(format!(
+        "`qute group describe {group}` shows its members: stop them first"
+    ))
 }
 
 /// Whether Kafka's clients hold the group while no gateway is its member.

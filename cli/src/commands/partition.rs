@@ -4,9 +4,11 @@ use qute_client::{BrokerDescription, BrokerId, BrokerState, Client, ErrorKind, R
 use qute_proto::topic::GROUPS_NAME;
 
 use super::goal::{ASK_INTERVAL, Patience};
+use super::topic::described_topic;
 use crate::args::{Global, PartitionCommand, Recreate};
 use crate::connection::{connect, explain, explained};
 use crate::exit::{CommandError, Exit};
+use crate::output::preview::{Lost, Preview};
 use crate::output::say;
 use crate::progress::waiting;
 use crate::suggest;
@@ -74,6 +76,9 @@ pub async fn run(command: PartitionCommand, global: &Global) -> Result<Exit, Com
 
 /// Tries all partitions, and fails if any is refused.
 pub(crate) async fn recreate(args: &Recreate, global: &Global) -> Result<Exit, CommandError> {
+    if args.dry_run {
+        return preview_recreation(args, global).await;
+    }
     let (client, topic) = (&connect(global).await?, args.topic.as_str());
     let (partitions, mut refused) = (
         std::collections::BTreeSet::from_iter(&args.partitions),
@@ -91,6 +96,52 @@ pub(crate) async fn recreate(args: &Recreate, global: &Global) -> Result<Exit, C
         say(
             "note: their groups have no offsets; `qute cluster restore FILE` brings back those of a backup",
         );
+    }
+    match refused.is_empty() {
+        true => Ok(Exit::Done),
+        false => Err(CommandError::error(refused.join(". "))),
+    }
+}
+
+/// Only the controller knows whether a replica without a leader is empty or given up, so this names the brokers and leaves that open.
+async fn preview_recreation(args: &Recreate, global: &Global) -> Result<Exit, CommandError> {
+    let client = connect(global).await?;
+    let topic = described_topic(&client, &args.topic).await?;
+    let brokers = explained(&client, client.brokers().await).await?;
+    let (mut preview, mut lost, mut refused) = (Preview::new(), Vec::new(), Vec::new());
+    for number in std::collections::BTreeSet::from_iter(&args.partitions) {
+        let name = format!("{}/{number}", topic.name);
+        let Some(partition) = topic.partitions.iter().find(|it| it.partition == *number) else {
+            let message = format!("partition {name} does not exist");
+            let hint = format!("`qute topic describe {}` lists the partitions", topic.name);
+            return Err(CommandError::error(message).hint(hint));
+        };
+        if partition.high_watermark.is_some() {
+            refused.push(format!("{name} is not lost: its leader answers"));
+            continue;
+        }
+        let hosts = brokers
+            .iter()
+            .filter(|broker| partition.replicas.iter().any(|it| it.broker == broker.id));
+        let hosts = Vec::from_iter(hosts.map(|it| format!("{} ({})", it.name, it.state)));
+        preview.warn(format!(
+            "{name} has replicas on {}; it is recreated only if each of these is empty, or dead and drained or replaced",
+            hosts.join(", ")
+        ));
+        preview.lose(Lost::Partition, &name);
+        let contents = if topic.name == GROUPS_NAME {
+            Lost::Offsets
+        } else {
+            Lost::Records
+        };
+        preview.lose_many(contents, &name, None);
+        lost.push(name);
+    }
+    if !lost.is_empty() {
+        preview.finish(
+            &format!("begin {} anew, empty", lost.join(", ")),
+            global.output,
+        )?;
     }
     match refused.is_empty() {
         true => Ok(Exit::Done),

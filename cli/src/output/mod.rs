@@ -3,6 +3,7 @@
 
 pub(crate) mod capture;
 mod cluster;
+pub(crate) mod preview;
 mod topic;
 pub(crate) mod wait;
 

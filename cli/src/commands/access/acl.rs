@@ -10,6 +10,7 @@ use super::{describe, explained, warn_without_tls};
 use crate::args::{AclCommand, Global, GrantAgent, Rule};
 use crate::connection::{connect, failure};
 use crate::exit::{CommandError, Exit};
+use crate::output::preview::{Lost, Preview};
 use crate::output::{self, Report, say};
 use crate::progress::waiting;
 use crate::text::counted;
@@ -19,6 +20,15 @@ use crate::text::counted;
 /// # Errors
 /// The cluster refuses, or does not answer in time; there is no such operation or resource.
 pub async fn acl(command: AclCommand, global: &Global) -> Result<Exit, CommandError> {
+    acl_with(command, false, global).await
+}
+
+/// Only `remove` has a dry run.
+pub(crate) async fn acl_with(
+    command: AclCommand,
+    dry_run: bool,
+    global: &Global,
+) -> Result<Exit, CommandError> {
     let parse = |rule: &Rule, deny: bool| {
         let new = if deny {
             AccessRule::deny
@@ -45,6 +55,11 @@ pub async fn acl(command: AclCommand, global: &Global) -> Result<Exit, CommandEr
             if !access.rules.contains(&rule) {
                 return Err(CommandError::error(format!("there is no rule '{rule}'"))
                     .hint("`qute acl list` shows them"));
+            }
+            if dry_run {
+                let mut preview = Preview::new();
+                preview.lose(Lost::Rule, &rule);
+                return preview.finish(&format!("remove the rule '{rule}'"), global.output);
             }
             let changed = client.change_access(&[], std::slice::from_ref(&rule));
             explained(&client, waiting("removing the rule", changed).await).await?;

@@ -7,9 +7,11 @@ mod user;
 use qute_client::{AccessDescription, Client};
 
 pub use self::acl::acl;
-pub(crate) use self::acl::grant_agent;
+pub(crate) use self::acl::{acl_with, grant_agent};
 pub use self::quota::quota;
+pub(crate) use self::quota::quota_with;
 pub use self::user::user;
+pub(crate) use self::user::user_with;
 use crate::args::Global;
 use crate::connection::explained;
 use crate::exit::CommandError;

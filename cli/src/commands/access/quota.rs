@@ -4,9 +4,10 @@ use qute_client::Quota;
 use serde::Serialize;
 
 use super::{describe, explained, warn_without_tls};
-use crate::args::{Global, QuotaCommand};
+use crate::args::{Global, Output, QuotaCommand};
 use crate::connection::connect;
 use crate::exit::{CommandError, Exit};
+use crate::output::preview::{Lost, Preview};
 use crate::output::{self, Report, say};
 use crate::progress::waiting;
 
@@ -15,6 +16,15 @@ use crate::progress::waiting;
 /// # Errors
 /// The cluster refuses, or does not answer in time.
 pub async fn quota(command: QuotaCommand, global: &Global) -> Result<Exit, CommandError> {
+    quota_with(command, false, global).await
+}
+
+/// The same, or its dry run.
+pub(crate) async fn quota_with(
+    command: QuotaCommand,
+    dry_run: bool,
+    global: &Global,
+) -> Result<Exit, CommandError> {
     let client = connect(global).await?;
     let quotas = describe(&client).await?.quotas;
     let QuotaCommand::Set {
@@ -33,7 +43,7 @@ pub async fn quota(command: QuotaCommand, global: &Global) -> Result<Exit, Comma
     let mut quota = Quota::new(&principal);
     let present = quotas.into_iter().find(|it| it.principal == principal);
     let present = present.unwrap_or_else(|| quota.clone());
-    let mut dropped = Vec::new();
+    let (mut dropped, mut replaced) = (Vec::new(), Vec::new());
     for (flag, limit, given, present) in [
         ("--in", &mut quota.bytes_in, bytes_in, present.bytes_in),
         ("--out", &mut quota.bytes_out, bytes_out, present.bytes_out),
@@ -50,6 +60,11 @@ pub async fn quota(command: QuotaCommand, global: &Global) -> Result<Exit, Comma
                 .filter(|_| limit.is_none())
                 .map(|it| format!("{flag} {it}")),
         );
+        let differs = |present: &u64| limit.is_some_and(|new| new != *present);
+        replaced.extend(present.filter(differs).map(|it| format!("{flag} {it}")));
+    }
+    if dry_run {
+        return preview(&principal, &dropped, &replaced, global.output);
     }
     explained(
         &client,
@@ -69,6 +84,28 @@ pub async fn quota(command: QuotaCommand, global: &Global) -> Result<Exit, Comma
         ));
     }
     Ok(Exit::Done)
+}
+
+/// `dropped` and `replaced` are present limits, written as flags.
+fn preview(
+    principal: &str,
+    dropped: &[String],
+    replaced: &[String],
+    output: Output,
+) -> Result<Exit, CommandError> {
+    let (mut preview, mut changes) = (Preview::new(), Vec::new());
+    for (verb, limits) in [("remove", dropped), ("replace", replaced)] {
+        if !limits.is_empty() {
+            changes.push(format!("{verb} {}", limits.join(" ")));
+        }
+    }
+    if changes.is_empty() {
+        let effect = format!("set the quota of {principal}, which loses no limit");
+        return preview.finish(&effect, output);
+    }
+    preview.lose(Lost::Quota, principal);
+    let effect = format!("{} in the quota of {principal}", changes.join(" and "));
+    preview.finish(&effect, output)
 }
 
 /// A quota, as `quota list` shows it. Null: there is no limit.

@@ -7,9 +7,10 @@ use qute_client::{AccessDescription, AccessRule, Client, Quota, UserDescription}
 use serde::Serialize;
 
 use super::{RULES_AT_ONCE, describe, explained, warn_without_tls};
-use crate::args::{Global, TokenOptions, UserCommand};
+use crate::args::{Global, Output, TokenOptions, UserCommand};
 use crate::connection::connect;
 use crate::exit::{CommandError, Exit};
+use crate::output::preview::{Lost, Preview};
 use crate::output::{self, Report, say, shown};
 use crate::progress::waiting;
 use crate::text::counted;
@@ -21,6 +22,15 @@ use crate::whole_file;
 /// # Errors
 /// The cluster refuses, or does not answer in time.
 pub async fn user(command: UserCommand, global: &Global) -> Result<Exit, CommandError> {
+    user_with(command, false, global).await
+}
+
+/// The same, or its dry run.
+pub(crate) async fn user_with(
+    command: UserCommand,
+    dry_run: bool,
+    global: &Global,
+) -> Result<Exit, CommandError> {
     let client = connect(global).await?;
     match command {
         UserCommand::Add {
@@ -29,7 +39,7 @@ pub async fn user(command: UserCommand, global: &Global) -> Result<Exit, Command
             options,
         } => {
             warn_without_tls(global)?;
-            add(&client, name, valid, options, global).await
+            add(&client, name, valid, options, dry_run, global).await
         }
         UserCommand::List => {
             let users = describe(&client)
@@ -38,6 +48,9 @@ pub async fn user(command: UserCommand, global: &Global) -> Result<Exit, Command
                 .into_iter()
                 .map(ListedUser::from);
             output::print(&Vec::from_iter(users), global.output)
+        }
+        UserCommand::Remove { name, with_rules } if dry_run => {
+            preview_remove(&describe(&client).await?, &name, with_rules, global.output)
         }
         UserCommand::Remove { name, with_rules } => remove(&client, &name, with_rules).await,
     }
@@ -48,6 +61,7 @@ async fn add(
     name: String,
     valid: Option<Duration>,
     options: TokenOptions,
+    dry_run: bool,
     global: &Global,
 ) -> Result<Exit, CommandError> {
     let access = describe(client).await?;
@@ -59,6 +73,9 @@ async fn add(
     // First, because the present token must not end if the new one cannot be saved.
     if let Some(file) = &options.save {
         whole_file::check_replaceable(file).map_err(|error| not_saved(file, &error))?;
+    }
+    if dry_run {
+        return preview_add(&name, exists, &options, global.output);
     }
     let added = match options.overlap {
         Some(overlap) => {
@@ -100,6 +117,31 @@ async fn add(
     Ok(Exit::Done)
 }
 
+fn preview_add(
+    name: &str,
+    exists: bool,
+    options: &TokenOptions,
+    output: Output,
+) -> Result<Exit, CommandError> {
+    let mut preview = Preview::new();
+    let mut effect = match (exists, options.overlap) {
+        (false, _) => format!("add user {name}"),
+        (true, None) => format!("give {name} a new token, and revoke the present one at once"),
+        (true, Some(overlap)) => format!(
+            "give {name} a new token, and revoke the present one within {}",
+            humantime::format_duration(overlap)
+        ),
+    };
+    if exists {
+        preview.lose(Lost::Token, name);
+    }
+    if let Some(file) = options.save.as_ref().filter(|file| file.exists()) {
+        preview.lose(Lost::File, file.display());
+        effect += &format!("; it would overwrite {}", file.display());
+    }
+    preview.finish(&effect, output)
+}
+
 fn not_saved(file: &Path, error: &std::io::Error) -> CommandError {
     CommandError::error(format!("can't write {}: {error}", file.display()))
 }
@@ -116,7 +158,7 @@ async fn remove(client: &Client, name: &str, with_rules: bool) -> Result<Exit, C
         false => say(format_args!("there is no user {name}")),
     }
     let rules = rules_of(&access, name);
-    let has_quota = name != "*" && access.quotas.iter().any(|it| it.principal == name);
+    let has_quota = has_quota(&access, name);
     if rules.is_empty() && !has_quota {
         return Ok(Exit::Done);
     }
@@ -135,6 +177,42 @@ async fn remove(client: &Client, name: &str, with_rules: bool) -> Result<Exit, C
     }
     say(format_args!("removed {tied} of {name}"));
     Ok(Exit::Done)
+}
+
+/// A user that does not exist is no error, because its rules can still be there.
+fn preview_remove(
+    access: &AccessDescription,
+    name: &str,
+    with_rules: bool,
+    output: Output,
+) -> Result<Exit, CommandError> {
+    let (mut preview, mut removed) = (Preview::new(), Vec::new());
+    if access.users.iter().any(|it| it.name == name) {
+        preview.lose(Lost::User, name);
+        removed.push(format!("user {name}"));
+    } else {
+        preview.warn(format!("there is no user {name}"));
+    }
+    let rules = rules_of(access, name);
+    if with_rules && !rules.is_empty() {
+        removed.push(counted(rules.len(), "rule"));
+        for rule in rules {
+            preview.lose(Lost::Rule, rule);
+        }
+    }
+    if with_rules && has_quota(access, name) {
+        preview.lose(Lost::Quota, name);
+        removed.push("the quota".to_owned());
+    }
+    match removed.is_empty() {
+        true => preview.finish("remove nothing", output),
+        false => preview.finish(&format!("remove {}", removed.join(" and ")), output),
+    }
+}
+
+/// The default quota does not count.
+fn has_quota(access: &AccessDescription, name: &str) -> bool {
+    name != "*" && access.quotas.iter().any(|it| it.principal == name)
 }
 
 /// Without those for everybody.

@@ -8,6 +8,7 @@ use crate::args::Global;
 use crate::commands::operation::Terminal;
 use crate::connection::connect;
 use crate::exit::{CommandError, Exit};
+use crate::output::preview::{Lost, Preview};
 use crate::output::{self, say};
 use crate::text::counted;
 use crate::whole_file;
@@ -22,7 +23,7 @@ pub(super) async fn run(
     let Some(file) = file else {
         return output::print_text(&text);
     };
-    write(file, &text)?;
+    whole_file::replace(file, &text).map_err(|error| unwritable(file, &error))?;
     say(format_args!(
         "saved {} and the offsets of {} to {}",
         counted(backup.topics.len(), "topic"),
@@ -44,10 +45,36 @@ pub(super) async fn run(
     Ok(Exit::Done)
 }
 
-fn write(file: &Path, text: &str) -> Result<(), CommandError> {
-    let shown = file.display();
-    whole_file::replace(file, text).map_err(|error| {
-        CommandError::error(format!("can't write {shown}: {error}"))
-            .hint("name another FILE, or none to have the backup on standard output")
-    })
+/// The dry run takes the backup too, so that it fails where the command would.
+pub(crate) async fn preview(
+    file: Option<&Path>,
+    with_access: bool,
+    global: &Global,
+) -> Result<Exit, CommandError> {
+    let client = connect(global).await?;
+    let (backup, _) = backup::for_file(&client, with_access, &Terminal).await?;
+    let mut preview = Preview::new();
+    let action = match file {
+        None => "print".to_owned(),
+        Some(file) => {
+            whole_file::check_replaceable(file).map_err(|error| unwritable(file, &error))?;
+            if file.exists() {
+                preview.lose(Lost::File, file.display());
+                format!("overwrite {} with", file.display())
+            } else {
+                format!("create {} with", file.display())
+            }
+        }
+    };
+    let effect = format!(
+        "{action} a backup of {} and {}",
+        counted(backup.topics.len(), "topic"),
+        counted(backup.groups.len(), "group")
+    );
+    preview.finish(&effect, global.output)
+}
+
+fn unwritable(file: &Path, error: &std::io::Error) -> CommandError {
+    CommandError::error(format!("can't write {}: {error}", file.display()))
+        .hint("name another FILE, or none to have the backup on standard output")
 }

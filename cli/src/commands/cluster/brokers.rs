@@ -10,11 +10,12 @@ use qute_client::{
 use serde::Serialize;
 use tokio::time::Instant;
 
-use crate::args::Global;
+use crate::args::{Global, Output};
 use crate::commands::goal::{ASK_INTERVAL, Patience};
 use crate::commands::partition::{find, move_replicas};
 use crate::connection::{connect, explain, explained};
 use crate::exit::{CommandError, Exit};
+use crate::output::preview::{Lost, Preview};
 use crate::output::{self, Report, say};
 use crate::progress::waiting;
 use crate::text::counted;
@@ -68,7 +69,10 @@ pub async fn rebalance(execute: bool, global: &Global) -> Result<Exit, CommandEr
     };
     if moves.is_empty() {
         say("the replicas are spread evenly already");
-        return Ok(Exit::Done);
+        return match global.output {
+            Output::Json => output::print(&Vec::<MoveRow>::new(), global.output),
+            _ => Ok(Exit::Done),
+        };
     }
     let name = |id: &BrokerId| {
         let broker = brokers.iter().find(|broker| broker.id == *id);
@@ -260,4 +264,27 @@ pub async fn remove(broker: &str, global: &Global) -> Result<Exit, CommandError>
     }
     say(format_args!("{broker} was removed"));
     Ok(Exit::Done)
+}
+
+/// The dry run of [`remove`].
+pub(crate) async fn preview_removal(broker: &str, global: &Global) -> Result<Exit, CommandError> {
+    let client = connect(global).await?;
+    let id = find(&brokers(&client).await?, broker)?;
+    let topics = explained(&client, client.list_all_topics().await).await?;
+    let partitions = topics.iter().flat_map(|topic| &topic.partitions);
+    let hosted = partitions.filter(|it| it.replicas.iter().any(|it| it.broker == id));
+    if let replicas @ 1.. = hosted.count() {
+        return Err(CommandError::error(format!(
+            "broker {broker} has {}: drain it first",
+            counted(replicas, "replica")
+        )));
+    }
+    let mut preview = Preview::new();
+    preview.lose(Lost::Broker, broker);
+    if !explained(&client, client.can_spare_drained(id).await).await? {
+        preview.warn("`__cluster` may need its vote, and the removal waits until running brokers that are not drained have a majority");
+    }
+    let effect =
+        format!("remove broker {broker} for good, so that its data directory cannot join again");
+    preview.finish(&effect, global.output)
 }

@@ -10,18 +10,24 @@ use std::time::{Duration, Instant};
 use qute_client::{BrokerId, BrokerState, Client, ClusterInfo, Error, UnreadyBroker};
 
 use crate::args::{self, Global};
-use crate::connection::{check_cluster, config_for, connect, explain, failure, nobody_answers};
+use crate::connection::{
+    check_cluster, config_for, connect, explain, explained, failure, nobody_answers,
+};
 use crate::exit::{CommandError, Exit};
+use crate::output::preview::{Lost, Preview};
 use crate::output::{self, Broker, Cluster, Copying, NotReady, Unsettled, say};
 use crate::progress::waiting;
 use crate::target::Target;
 use crate::text::counted;
+pub(crate) use backup::preview as preview_backup;
+pub(crate) use brokers::preview_removal;
 pub(crate) use restore::{run as restore, run_from as restore_from};
 
 /// Brokers that were started a moment ago may not listen yet.
 const STARTING: Duration = Duration::from_secs(1);
 /// How often a cluster that is forming is asked.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
+const OLDER_BROKER: &str = "a broker has an older release than this `qute`, so newer features stay off; upgrade or remove it, and finalize again";
 
 /// Runs the command.
 ///
@@ -129,11 +135,34 @@ async fn finalize(global: &Global) -> Result<Exit, CommandError> {
     };
     say(format_args!("the cluster has feature level {level}"));
     if level < qute_broker::feature_level_max() {
-        say(
-            "warning: a broker has an older release than this `qute`, so newer features stay off; upgrade or remove it, and finalize again",
-        );
+        say(format_args!("warning: {OLDER_BROKER}"));
     }
     Ok(Exit::Done)
+}
+
+/// The dry run of `finalize`.
+pub(crate) async fn preview_finalize(global: &Global) -> Result<Exit, CommandError> {
+    let client = connect(global).await?;
+    let info = explained(&client, client.cluster_info().await).await?;
+    let (present, new) = (
+        info.feature_level,
+        info.feature_level_max.max(info.feature_level),
+    );
+    let mut preview = Preview::new();
+    if new < qute_broker::feature_level_max() {
+        preview.warn(OLDER_BROKER);
+    }
+    if new == present {
+        return preview.finish(
+            &format!("leave the feature level at {present}"),
+            global.output,
+        );
+    }
+    preview.lose(Lost::Downgrade, format!("feature level {present}"));
+    let effect = format!(
+        "raise the feature level from {present} to {new} for good, so that releases without that level can no longer run"
+    );
+    preview.finish(&effect, global.output)
 }
 
 /// Waits until the cluster is formed and its founding brokers are registered, up to the limit: whoever has

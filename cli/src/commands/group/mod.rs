@@ -2,8 +2,10 @@
 //!
 //! | file | holds |
 //! | --- | --- |
+//! | `deletion.rs` | `delete` and its dry run |
 //! | `report.rs` | what is printed |
 
+pub(crate) mod deletion;
 pub(super) mod report;
 
 use std::path::Path;
@@ -14,7 +16,7 @@ use qute_client::group::{OffsetMove, PartitionLag, ResetPlan, ResetTo};
 
 use super::group_errors::{refused, similar_group};
 use super::queue::report::Status;
-use crate::args::{self, Global, Output, REDRIVE_GROUP, Reset};
+use crate::args::{self, Global, Output, Reset};
 use crate::connection::{connect, failure, optional_cluster_info};
 use crate::exit::{CommandError, Exit};
 use crate::output::{self, say};
@@ -37,7 +39,7 @@ pub async fn run(command: args::GroupCommand, global: &Global) -> Result<Exit, C
         args::GroupCommand::Describe { group } => describe(&group, global).await,
         args::GroupCommand::Lag { group } => lag(&group, global).await,
         args::GroupCommand::Reset(reset) => reset_offsets(&reset, None, global).await,
-        args::GroupCommand::Delete { group } => delete(&group, global).await,
+        args::GroupCommand::Delete { group } => deletion::run(&group, global).await,
     }
 }
 
@@ -148,45 +150,6 @@ async fn note_unknown_starts(client: &Client, group: &str, lags: &[PartitionLag]
 async fn is_kafka(client: &Client, group: &str) -> bool {
     let described = client.groups().describe(group).await;
     described.is_ok_and(|it| it.is_kafka())
-}
-
-async fn delete(group: &str, global: &Global) -> Result<Exit, CommandError> {
-    let client = connect(global).await?;
-    if group == REDRIVE_GROUP {
-        warn_of_redrives(&client).await;
-    }
-    match client.groups().delete(group).await {
-        Ok(()) => {
-            say(format_args!("deleted group {group}"));
-            Ok(Exit::Done)
-        }
-        Err(error) => Err(refused(&client, group, &error).await),
-    }
-}
-
-/// Says what deleting the group of `qute redrive` does, and how to undo it.
-async fn warn_of_redrives(client: &Client) {
-    let mut commits = client
-        .groups()
-        .offsets(REDRIVE_GROUP)
-        .await
-        .unwrap_or_default();
-    commits.retain(|it| it.partition.topic.is_some());
-    if !commits.is_empty() {
-        say(format_args!(
-            "warning: without group {REDRIVE_GROUP}, the next redrive repeats the dead letters that were written back. This brings its offsets back:"
-        ));
-    }
-    for it in commits {
-        let (topic, partition) = (
-            it.partition.topic.unwrap_or_default(),
-            it.partition.partition,
-        );
-        say(format_args!(
-            "  qute group reset {REDRIVE_GROUP} --topic {topic} -p {partition} --to {} --execute",
-            it.offset
-        ));
-    }
 }
 
 pub(crate) async fn reset_offsets(

@@ -6,6 +6,7 @@
 //! | `periodic.rs` | how a periodic job is shown |
 //! | `condition.rs` | what needs attention in a queue (pure) |
 //! | `retention.rs` | which queues retention does not wait for, and which groups hold it up |
+//! | `selection.rs` | which jobs a name would cancel (pure) |
 //! | `dead_letters.rs` | in which topics dead letters wait |
 
 pub(super) mod condition;
@@ -13,6 +14,7 @@ pub(super) mod dead_letters;
 mod periodic;
 pub(super) mod report;
 pub(super) mod retention;
+mod selection;
 
 use qute_client::group::{JobFilter, JobState};
 use qute_client::{Client, OffsetSpec, Result};
@@ -25,6 +27,7 @@ use crate::output::{self, say};
 use crate::text::counted;
 use crate::text::job::JobName;
 use report::{Changed, ListedJobs, Status};
+use selection::Unfinished;
 
 #[derive(Clone, Copy)]
 enum Action {
@@ -41,8 +44,8 @@ struct Queue<'a> {
     output: Output,
 }
 
-/// Runs the command.
-pub(crate) async fn run(command: &QueueCommand, global: &Global) -> Ending {
+/// Runs the command. Only `cancel` has a dry run.
+pub(crate) async fn run(command: &QueueCommand, dry_run: bool, global: &Global) -> Ending {
     let queue = Queue {
         client: connect(global).await?,
         name: command.queue(),
@@ -54,6 +57,7 @@ pub(crate) async fn run(command: &QueueCommand, global: &Global) -> Ending {
         QueueCommand::RunNow(jobs) => queue.change(Action::RunNow, jobs).await,
         QueueCommand::Cancel { jobs, execute } => match jobs.state {
             Some(state) if !execute => queue.count(state).await,
+            _ if dry_run => queue.count_named(&jobs.jobs).await,
             _ => queue.change(Action::Cancel, jobs).await,
         },
         QueueCommand::Pause { .. } => queue.pause().await,
@@ -157,6 +161,45 @@ impl Queue<'_> {
         ));
         note_delayed(total.delayed);
         Ok(self.print(&total))
+    }
+
+    /// The dry run of cancelling named jobs. It fails for the names for which [`Self::change`] does.
+    async fn count_named(&self, names: &[JobName]) -> Result<Ending> {
+        let groups = self.client.groups();
+        let listed = groups.list_jobs(self.name, None, None, usize::MAX).await?;
+        let commits = groups.offsets(self.name).await?;
+        let mut unfinished = Unfinished::new(&listed);
+        let (mut total, mut faults) = (Changed::default(), Vec::new());
+        for name in names {
+            let is_read = commits.iter().any(|it| {
+                it.partition.topic.as_ref() == Some(&name.partition.topic)
+                    && it.partition.partition == name.partition.partition
+            });
+            let (taken, running) = unfinished.take(name);
+            total.changed += taken;
+            total.running += running;
+            if running > 0 {
+                let jobs = counted(running, "running job");
+                faults.push(format!("{name}: {jobs} would be left alone"));
+            } else if taken == 0 && !is_read {
+                faults.push(format!(
+                    "{name}: queue {} does not read this partition, or no worker has begun to",
+                    self.name
+                ));
+            } else if taken == 0 {
+                faults.push(format!("{name} {}", self.why_unchanged(name).await));
+            }
+        }
+        say(format_args!(
+            "nothing was changed: without --dry-run, this would cancel {}",
+            counted(total.changed, "job")
+        ));
+        let printed = self.print(&total);
+        if faults.is_empty() {
+            return Ok(printed);
+        }
+        let hint = format!("`qute queue jobs {}` lists the unfinished jobs", self.name);
+        Ok(Err(CommandError::error(faults.join("; ")).hint(hint)))
     }
 
     /// A job that cannot be changed does not hold up the others.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use qute_client::table::{Compaction, Outcome, Settings};
-use qute_client::{Client, ErrorKind};
+use qute_client::{Client, ErrorKind, TopicDescription};
 use qute_operations::compact::{Options, keep};
 use qute_proto::topic::{SNAPSHOT_SUFFIX, is_compacted};
 use serde::Serialize;
@@ -13,8 +13,10 @@ use tokio::sync::watch;
 
 use super::explain;
 use crate::args::{Compact, Global};
+use crate::commands::topic::expiry::{self, AgeLimit};
 use crate::connection::{connect, explained};
 use crate::exit::{CommandError, Exit};
+use crate::output::preview::Preview;
 use crate::output::{self, Report, say};
 use crate::progress::waiting;
 use crate::text::counted;
@@ -113,13 +115,28 @@ async fn repeat(
     Ok(Exit::Done)
 }
 
-/// Until its first compaction, a topic keeps every record, and programs may depend on that.
-async fn check(client: &Client, args: &Compact) -> Result<(), CommandError> {
-    let name = &args.name;
-    let settings = explained(client, client.describe_topic(name).await)
-        .await?
-        .config;
-    if !is_compacted(&settings) {
+/// The dry run. It reads no records, and so it assumes that each partition gets a snapshot.
+pub(crate) async fn preview(args: &Compact, global: &Global) -> Result<Exit, CommandError> {
+    let client = connect(global).await?;
+    let topic = compacted_topic(&client, &args.name).await?;
+    let (mut preview, present) = (Preview::new(), AgeLimit::of(&topic.config));
+    let new = present.clone().after_compaction();
+    let records = expiry::note(&mut preview, &client, &topic, &present, &new).await;
+    if args.accept_loss {
+        preview.warn("if records were lost, the table would go on with missing or stale keys");
+    }
+    let effect = format!(
+        "write the snapshots of topic {} that are due, and let retention delete {}; tables keep every key, but plain consumers do not",
+        args.name,
+        records.unwrap_or_else(|| "no further records now".to_owned())
+    );
+    preview.finish(&effect, global.output)
+}
+
+async fn compacted_topic(client: &Client, name: &str) -> Result<TopicDescription, CommandError> {
+    let topic = explained(client, client.describe_topic(name).await).await?;
+    let settings = &topic.config;
+    if !is_compacted(settings) {
         let hint = format!("`qute topic alter {name} --set cleanup=compact` changes that");
         return Err(CommandError::error(format!("topic {name} is not compacted")).hint(hint));
     }
@@ -128,6 +145,13 @@ async fn check(client: &Client, args: &Compact) -> Result<(), CommandError> {
             "warning: topic {name} has retention_ms=-1, so snapshots speed up loading but free no disk space"
         ));
     }
+    Ok(topic)
+}
+
+/// Until its first compaction, a topic keeps every record, and programs may depend on that.
+async fn check(client: &Client, args: &Compact) -> Result<(), CommandError> {
+    let name = &args.name;
+    compacted_topic(client, name).await?;
     if args.yes {
         return Ok(());
     }

@@ -9,6 +9,7 @@ use crate::args::{Compact, Global, Output, PrintTable};
 use crate::connection;
 use crate::exit::{CommandError, Exit};
 use crate::interrupt::Listen;
+pub(crate) use compact::preview as preview_compaction;
 
 pub(crate) async fn print(
     args: PrintTable,

@@ -36,6 +36,17 @@ pub(crate) async fn warnings(client: &Client, topic: &str) -> Vec<String> {
     [jobs, awaited, copies].concat()
 }
 
+/// The queues of the topic, each with the number of its unfinished jobs there, if that is known.
+pub(super) async fn unfinished_jobs(client: &Client, topic: &str) -> Vec<(String, Option<u64>)> {
+    let queues = timeout(PATIENCE, queues_of(client, topic)).await;
+    let (admin, mut found) = (client.groups(), Vec::new());
+    for (queue, _) in queues.ok().and_then(Result::ok).unwrap_or_default() {
+        let counts = timeout(PATIENCE, count_jobs(&admin, &queue, topic)).await;
+        found.push((queue, counts.ok().flatten().map(|it| it.iter().sum())));
+    }
+    found
+}
+
 async fn of_queues(client: &Client, topic: &str) -> Vec<String> {
     let Ok(Ok(queues)) = timeout(PATIENCE, queues_of(client, topic)).await else {
         return vec![

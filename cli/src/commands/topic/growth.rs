@@ -1,16 +1,20 @@
 //! `qute topic add-partitions`, and what it says about the order of keys.
 
+use qute_client::raw::{self, Consent, TopicAdmin};
 use qute_client::{Barrier, Client, ErrorKind, KeyRanges, TopicDescription};
 use qute_proto::partition::Partitioner;
 use qute_proto::topic::is_compacted;
 
 use super::{checked, described, described_topic};
 use crate::args::{Global, Output};
-use crate::connection::{connect_to, explain};
+use crate::connection::{connect_to, explain, explained};
 use crate::exit::{CommandError, Exit};
+use crate::output::preview::{Lost, Preview};
 use crate::output::{self, say};
 use crate::progress::waiting;
 use crate::text::counted;
+
+const MOST_KEYS_MOVE: &str = "half of the keys or more move to other partitions; records that are stored stay where they are";
 
 pub(crate) async fn add_partitions(
     name: &str,
@@ -44,9 +48,7 @@ pub(crate) async fn add_partitions(
     };
     if topic.partitions.len() > present.partitions.len() {
         if !has_ranges {
-            say(
-                "half of the keys or more move to other partitions; records that are stored stay where they are",
-            );
+            say(MOST_KEYS_MOVE);
         }
         tell_order(
             &topic.key_ranges,
@@ -65,6 +67,49 @@ pub(crate) async fn add_partitions(
             Ok(Exit::Done)
         }
     }
+}
+
+/// The dry run of [`add_partitions`].
+pub(crate) async fn preview_growth(
+    name: &str,
+    partitions: u32,
+    keep_order: bool,
+    global: &Global,
+) -> Result<Exit, CommandError> {
+    checked(name)?;
+    let (target, client) = connect_to(global).await?;
+    let topic = described_topic(&client, name).await?;
+    let (mut preview, place) = (Preview::new(), target.source.place());
+    let consent = explained(&client, Consent::of(&client).await).await?;
+    if let Some(admin) = TopicAdmin::new(&client, consent) {
+        let opened = explained(&client, raw::Topic::open(&client, name).await).await?;
+        explained(&client, admin.validate_growth(&opened, partitions).await).await?;
+    } else {
+        preview.warn("below feature level 5, the brokers check the number only when they add partitions, and below level 4, moved keys lose their order");
+    }
+    let Some(moving) = moving_keys(&topic.key_ranges, partitions) else {
+        let effect = format!("add no partition to topic {name}{place}");
+        return preview.finish(&effect, global.output);
+    };
+    let partitioner = Partitioner::of(&topic.config).unwrap_or_default();
+    let moving = match partitioner.can_grow_in_order() {
+        true => moving,
+        // The brokers' trial is one of unordered growth.
+        false if keep_order => {
+            let message = format!(
+                "topic {name} has partitioner={partitioner}, so its keys cannot keep their order"
+            );
+            return Err(CommandError::error(message).hint("--unordered accepts that"));
+        }
+        false => MOST_KEYS_MOVE.to_owned(),
+    };
+    if !keep_order {
+        preview.lose(Lost::KeyOrder, name);
+        preview.warn("moved keys would lose their order: consumers could read their new records before older ones");
+    }
+    let partitions = counted(partitions, "partition");
+    let effect = format!("give topic {name}{place} {partitions} for good: {moving}");
+    preview.finish(&effect, global.output)
 }
 
 async fn add(

@@ -1,8 +1,10 @@
-//! `qute topic create|list|describe|alter|config|add-partitions|trim|delete`. Settings are in `settings`.
+//! `qute topic create|list|describe|alter|config|add-partitions|trim|delete`. Settings are in `settings`, and dry runs in `preview`.
 
 mod copies;
 pub(crate) mod deletion;
+pub(crate) mod expiry;
 mod growth;
+pub(crate) mod preview;
 mod settings;
 mod table_warnings;
 pub(crate) mod trim;
@@ -19,7 +21,7 @@ use crate::exit::{CommandError, Exit};
 use crate::output::{self, Partition, Replica, Report, Topic, TopicSummary, say};
 use crate::progress::waiting;
 use crate::text::counted;
-pub(crate) use growth::add_partitions;
+pub(crate) use growth::{add_partitions, preview_growth};
 pub(super) use settings::settings_of;
 
 /// Runs the command.
@@ -150,39 +152,6 @@ async fn delete(name: &str, global: &Global) -> Result<Exit, CommandError> {
             ));
             Ok(Exit::Done)
         }
-    }
-}
-
-pub(crate) async fn preview_delete(name: &str, global: &Global) -> Result<Exit, CommandError> {
-    checked(name)?;
-    let (_, client) = connect_to(global).await?;
-    described_topic(&client, name).await?;
-    let warnings = deletion::warnings(&client, name).await;
-    for warning in &warnings {
-        say(format_args!("warning: {warning}"));
-    }
-    say(format_args!(
-        "nothing was changed: without --dry-run, this deletes topic {name}"
-    ));
-    match global.output {
-        Output::Json | Output::Jsonl => output::print(&DeletionPreview { warnings }, global.output),
-        Output::Table | Output::Raw => Ok(Exit::Done),
-    }
-}
-
-/// What a deletion would lose, for programs.
-#[derive(Serialize)]
-struct DeletionPreview {
-    warnings: Vec<String>,
-}
-
-impl Report for DeletionPreview {
-    fn headings(&self) -> Vec<&'static str> {
-        vec![]
-    }
-
-    fn rows(&self) -> Vec<Vec<String>> {
-        self.warnings.iter().map(|it| vec![it.clone()]).collect()
     }
 }
 

@@ -186,7 +186,7 @@ pub(super) async fn warn_of_groups(client: &Client, topic: &TopicDescription) {
 
 /// # Errors
 /// One setting both set and unset.
-fn changes(
+pub(super) fn changes(
     set: BTreeMap<String, String>,
     unset: Vec<String>,
 ) -> Result<TopicChanges, CommandError> {
@@ -251,7 +251,7 @@ async fn defaults(client: &Client) -> Result<BTreeMap<String, String>, CommandEr
     }
 }
 
-async fn refused(client: &Client, name: &str, error: &Error) -> CommandError {
+pub(super) async fn refused(client: &Client, name: &str, error: &Error) -> CommandError {
     let told = explain(client, error).await;
     match error.code() {
         "invalid_argument" => told.hint(format!(

@@ -30,15 +30,22 @@ fn has_compacted(topics: &[TopicDescription], name: &str) -> bool {
         .any(|it| it.name == name && is_compacted(&it.config))
 }
 
+fn lost_snapshots(topics: &[TopicDescription], name: &str) -> Option<String> {
+    let table = name.strip_suffix(SNAPSHOT_SUFFIX)?;
+    has_compacted(topics, table).then(|| {
+        format!("these are the snapshots of topic {table}; without them, its table loses the keys that have left its log")
+    })
+}
+
 fn warn_of_lost_snapshots(topics: &[TopicDescription], name: &str) {
-    if let Some(table) = name
-        .strip_suffix(SNAPSHOT_SUFFIX)
-        .filter(|it| has_compacted(topics, it))
-    {
-        say(format_args!(
-            "warning: these are the snapshots of topic {table}; without them, its table loses the keys that have left its log"
-        ));
+    if let Some(warning) = lost_snapshots(topics, name) {
+        say(format_args!("warning: {warning}"));
     }
+}
+
+/// The warning for a topic that holds the snapshots of a table.
+pub(super) async fn before_delete(client: &Client, name: &str) -> Option<String> {
+    lost_snapshots(&visible_topics(client).await, name)
 }
 
 /// Says who compacts a table.

@@ -1,0 +1,210 @@
+//! The examples that end the help of the commands. A line that begins with `#` is about the commands below it.
+//!
+//! A line has at most 78 characters, so that no terminal wraps it, and it quotes only with `'`.
+
+/// Each command with its lines.
+#[rustfmt::skip]
+pub(super) const EXAMPLES: &[(&str, &[&str])] = &[
+    ("qute", &[
+        "# Start a cluster on this machine, and go on in another terminal",
+        "qute dev",
+        "# Create a topic, write a record, and read it",
+        "qute topic create orders",
+        "echo 'first order' | qute produce orders",
+        "qute consume orders --end",
+        "# See what a command would destroy",
+        "qute topic delete orders --dry-run",
+    ]),
+    ("qute dev", &[
+        "# One broker, whose data is removed on exit",
+        "qute dev",
+        "# Three brokers that keep their data, with the console and a Kafka gateway",
+        "qute dev --brokers 3 --data-dir ./data --console --kafka",
+    ]),
+    ("qute context add", &[
+        "qute context add prod a.example:7700,b.example:7700",
+        "# An encrypted cluster, with the files that its commands need",
+        "qute context add vault qutes://v.example --tls-ca ca.pem --token-file token",
+    ]),
+    ("qute context use", &["qute context use prod"]),
+    ("qute context remove", &["qute context remove staging"]),
+    ("qute console", &[
+        "# Look at a saved cluster, and refuse all changes",
+        "qute console --context prod --read-only",
+    ]),
+    ("qute topic create", &[
+        "qute topic create orders --partitions 12 --config retention_ms=30d",
+        "# A table, which keeps the latest value of each key",
+        "qute topic create prices --config cleanup=compact",
+    ]),
+    ("qute topic describe", &["qute topic describe orders"]),
+    ("qute topic config", &["qute topic config orders retention_ms retention_bytes"]),
+    ("qute topic alter", &[
+        "# Count the records that a shorter retention would delete",
+        "qute topic alter orders --set retention_ms=1d --dry-run",
+        "# Keep records until the group billing has finished them",
+        "qute topic alter orders --set retention_groups=billing",
+    ]),
+    ("qute topic add-partitions", &[
+        "# Grow to 24 partitions in all",
+        "qute topic add-partitions orders 24",
+    ]),
+    ("qute topic trim", &[
+        "# Count the records that are older than two days",
+        "qute topic trim orders --before @-2d --dry-run",
+        "# Keep the last 1000 records of partition 0",
+        "qute topic trim orders --partition 0 --before -1000",
+    ]),
+    ("qute topic compact", &[
+        "qute topic compact prices --dry-run",
+        "# Keep running, and compact whenever enough has changed",
+        "qute topic compact prices --yes --every 10m",
+    ]),
+    ("qute topic delete", &[
+        "# See what would be lost, and then delete it",
+        "qute topic delete orders --dry-run",
+        "qute topic delete orders",
+    ]),
+    ("qute produce", &[
+        "echo 'first order' | qute produce orders --key alice",
+        "# Each line has a key, a colon and a value",
+        "qute produce orders --key-delimiter : < orders.txt",
+    ]),
+    ("qute consume", &[
+        "# Print all records with their keys, and exit",
+        r"qute consume orders --end --format '%k %v\n'",
+        "# Go on where the group billing has stopped, and wait for more",
+        "qute consume orders --group billing",
+    ]),
+    ("qute table", &[
+        "qute table prices",
+        "# Print one key, and then its changes",
+        "qute table prices apple --follow",
+    ]),
+    ("qute group describe", &["qute group describe billing"]),
+    ("qute group lag", &[
+        "qute group lag billing",
+        "# Save the offsets for `qute group reset --from-file`",
+        "qute group lag billing --output raw > offsets.txt",
+    ]),
+    ("qute group reset", &[
+        "# Show the plan for reading the last hour again, and then apply it",
+        "qute group reset billing --to @-1h",
+        "qute group reset billing --to @-1h --execute",
+    ]),
+    ("qute group delete", &["qute group delete billing --dry-run"]),
+    ("qute partition-of", &["qute partition-of alice --topic orders"]),
+    ("qute work", &[
+        "# Run four jobs at a time, and set aside those that keep failing",
+        "qute work mail --queue senders --jobs 4 --dead-letters mail.dead -- ./send",
+        "# Store the output for each record in another topic, exactly once",
+        "qute work orders --group invoicing --to invoices -- ./make-invoice",
+    ]),
+    ("qute queue describe", &["qute queue describe senders"]),
+    ("qute queue jobs", &["qute queue jobs senders --state parked"]),
+    ("qute queue run-now", &[
+        "# End the back-off of all jobs that have failed",
+        "qute queue run-now senders --state retrying",
+    ]),
+    ("qute queue cancel", &[
+        "qute queue cancel senders mail/0@17",
+        "# Count the parked jobs, and then cancel them",
+        "qute queue cancel senders --state parked --dry-run",
+        "qute queue cancel senders --state parked --execute",
+    ]),
+    ("qute queue pause", &["qute queue pause senders"]),
+    ("qute queue resume", &["qute queue resume senders"]),
+    ("qute redrive", &[
+        "# Count the dead letters by their errors",
+        "qute redrive mail.dead",
+        "# Write those with one error back",
+        "qute redrive mail.dead --cause 'timed out' --execute",
+    ]),
+    ("qute agent", &[
+        "qute agent --archive /var/backups/qute",
+        "qute agent --config agent.toml --check",
+    ]),
+    ("qute kafka", &[
+        "# Serve Kafka's clients on 127.0.0.1:9092",
+        "qute kafka",
+    ]),
+    ("qute exporter", &["qute exporter --listen 127.0.0.1:7790 --interval 30s"]),
+    ("qute archive", &[
+        "qute archive orders invoices --to s3://backups/qute --every 1m",
+        "# Check an archive for damage",
+        "qute archive --verify --to /var/backups/qute",
+    ]),
+    ("qute mirror", &[
+        "qute mirror orders invoices --to standby.example:7700",
+        "# Copy all topics that begin with shop to a saved cluster",
+        "qute mirror --regex '^shop' --to-context standby",
+    ]),
+    ("qute failover", &[
+        "# Show the positions in the mirror's destination, and then set them",
+        "qute failover --context standby",
+        "qute failover --context standby --execute",
+    ]),
+    ("qute doctor", &["qute doctor --context prod"]),
+    ("qute top", &[
+        "qute top --interval 5s",
+        "qute top --once --output json",
+    ]),
+    ("qute cluster info", &["qute cluster info --output json"]),
+    ("qute cluster rebalance", &[
+        "# Show the plan, and then move the replicas",
+        "qute cluster rebalance",
+        "qute cluster rebalance --execute",
+    ]),
+    ("qute cluster drain", &[
+        "# Before a restart",
+        "qute cluster drain b2 --for-restart",
+        "# Before `qute cluster remove`",
+        "qute cluster drain b2",
+    ]),
+    ("qute cluster undrain", &["qute cluster undrain b2"]),
+    ("qute cluster remove", &["qute cluster remove b2 --dry-run"]),
+    ("qute cluster finalize", &["qute cluster finalize --dry-run"]),
+    ("qute cluster backup", &["qute cluster backup backup.json --with-access"]),
+    ("qute cluster restore", &[
+        "# Show what the cluster lacks",
+        "qute cluster restore backup.json --dry-run",
+        "# Restore a lost cluster with its records",
+        "qute cluster restore --archive s3://backups/qute",
+    ]),
+    ("qute partition lead", &["qute partition lead orders 0 --on b2"]),
+    ("qute partition move", &["qute partition move orders 0 --to b2,b3,b4"]),
+    ("qute partition recreate", &[
+        "qute partition recreate orders 3,5 --dry-run",
+        "qute partition recreate orders 3,5 --unsafe",
+    ]),
+    ("qute task describe", &["qute task describe archive/qute-archive"]),
+    ("qute task forget", &[
+        "qute task forget archive/qute-archive --dry-run",
+        "qute task forget archive/qute-archive --yes",
+    ]),
+    ("qute bench produce", &["qute bench produce load --duration 30s --size 512"]),
+    ("qute bench consume", &["qute bench consume load"]),
+    ("qute bench end-to-end", &["qute bench end-to-end load --duration 30s --rate 1000 --keys 100"]),
+    ("qute cert ca", &["qute cert ca --dir certs"]),
+    ("qute cert broker", &["qute cert broker b1.example 10.0.0.1 --dir certs"]),
+    ("qute cert client", &["qute cert client alice --dir certs --days 90"]),
+    ("qute user add", &[
+        "qute user add shop --save shop.token",
+        "# Make a new token, and keep the present one valid for a day",
+        "qute user add shop --overlap 1d --save shop.token",
+    ]),
+    ("qute user remove", &["qute user remove shop --with-rules --dry-run"]),
+    ("qute acl add", &[
+        "qute acl add shop write topic:orders",
+        "# For all groups whose names begin with billing",
+        "qute acl add billing read 'group:billing*'",
+    ]),
+    ("qute acl remove", &["qute acl remove shop write topic:orders"]),
+    ("qute acl test", &["qute acl test shop write topic:orders"]),
+    ("qute acl grant-agent", &["qute acl grant-agent agent"]),
+    ("qute quota set", &[
+        "qute quota set shop --in 10MiB --out 20MiB",
+        "# Change one limit, and keep the others",
+        "qute quota set shop --partitions 100 --keep",
+    ]),
+];
