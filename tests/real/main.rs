@@ -9,6 +9,7 @@
 //! | `impaired` | disks of single brokers that are damaged, slow or failing |
 //! | `repair` | damaged files get back what they lack (S7) |
 //! | `recovery` | partitions that have lost most of their replicas go on (S24) |
+//! | `dry_run` | dry runs of an upgrade, and of the commands for a stopped broker |
 //! | `stale_settings` | nothing is deleted by settings that are out of date or unknown (S29) |
 //! | `readiness` | when it is safe to go on to the next broker (S30) |
 //! | `moves` | replicas go to other brokers |
@@ -55,6 +56,7 @@ mod client;
 mod connections;
 mod cost;
 mod disk;
+mod dry_run;
 mod flights;
 mod groups;
 mod identity;

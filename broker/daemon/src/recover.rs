@@ -1,5 +1,8 @@
 //! `qute-broker recover`: goes on without brokers that are lost for good.
 
+pub(crate) mod dry_run;
+mod overlay;
+
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -7,6 +10,7 @@ use clap::Args;
 use qute_broker::{RecoveryError, RecoveryOutcome, RecoveryPlan};
 
 use crate::readers::UNPROTECTED;
+use dry_run::{Mode, Row, file_system};
 
 const DANGER: &str = "\
 This is for partitions that have lost most of their replicas for good. They go on with what the other replicas have:
@@ -26,15 +30,17 @@ pub(crate) struct Recover {
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..))]
     survivors: Option<u16>,
     /// Apply the recovery; without this, do a dry run
-    #[arg(long)]
+    #[arg(long, conflicts_with = "dry_run")]
     execute: bool,
+    #[command(flatten)]
+    mode: Mode,
     /// The data directory
     dir: PathBuf,
 }
 
 impl Recover {
     pub(crate) fn run(&self) -> ExitCode {
-        if !self.is_unsafe {
+        if !self.is_unsafe && !self.mode.dry_run {
             eprintln!("{DANGER}\n\n{UNPROTECTED}");
             return ExitCode::from(2);
         }
@@ -48,13 +54,15 @@ impl Recover {
     }
 
     fn recover(&self) -> Result<(), RecoveryError> {
-        let mut plan = RecoveryPlan::new(&self.dir, &self.lost)?;
+        let mut plan = RecoveryPlan::new_on(file_system(!self.execute), &self.dir, &self.lost)?;
         if let Some(count) = self.survivors {
             plan = plan.with_survivor_count(count);
         }
-        for (group, outcome) in &plan.groups {
-            println!("{group}\t{}", describe(outcome));
-        }
+        let rows = plan
+            .groups
+            .iter()
+            .map(|(group, outcome)| row(group, outcome));
+        self.mode.print(&Vec::from_iter(rows));
         let (known, names) = (plan.survivors.len(), plan.survivors.join(", "));
         eprintln!("This broker knows these survivors: {names}.");
         match self.survivors.map(usize::from) {
@@ -68,12 +76,26 @@ impl Recover {
         }
         eprintln!("{UNPROTECTED}");
         if !self.execute {
-            eprintln!("Nothing was changed. Add --execute to go on without the lost brokers.");
+            eprintln!(
+                "Nothing was changed. With --unsafe and --execute, it goes on without the lost brokers."
+            );
             return Ok(());
         }
         plan.execute()?;
         eprintln!("Done. Do the same on each surviving broker, then start them all, in any order.");
         Ok(())
+    }
+}
+
+fn row(group: &str, outcome: &RecoveryOutcome) -> Row {
+    let end = match outcome {
+        RecoveryOutcome::Recovered { end, .. } => Some(end.0),
+        _ => None,
+    };
+    Row {
+        name: group.to_owned(),
+        text: describe(outcome),
+        offsets: vec![("end_offset", end)],
     }
 }
 

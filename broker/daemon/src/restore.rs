@@ -2,12 +2,11 @@
 
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::sync::Arc;
 
 use clap::Args;
-use qute_log::fs::RealFs;
 
 use crate::readers::UNPROTECTED;
+use crate::recover::dry_run::{Mode, Row, file_system};
 
 const DANGER: &str = "\
 This is for a data directory that you have restored from a snapshot or a backup. Each partition goes on with its longest log:
@@ -24,13 +23,15 @@ pub(crate) struct Restore {
     /// Brokers that have neither a snapshot nor a data directory, by name or id. With this, run the command on all other brokers
     #[arg(long, value_name = "BROKER,..", value_delimiter = ',')]
     lost: Vec<String>,
+    #[command(flatten)]
+    mode: Mode,
     /// The data directory
     dir: PathBuf,
 }
 
 impl Restore {
     pub(crate) fn run(&self) -> ExitCode {
-        if !self.is_unsafe {
+        if !self.is_unsafe && !self.mode.dry_run {
             eprintln!("{DANGER}\n\n{UNPROTECTED}");
             return ExitCode::from(2);
         }
@@ -41,25 +42,39 @@ impl Restore {
             );
             return ExitCode::FAILURE;
         }
-        let ends = match qute_broker::accept_restored(Arc::new(RealFs), &self.dir, &self.lost) {
+        let fs = file_system(self.mode.dry_run);
+        let ends = match qute_broker::accept_restored(fs, &self.dir, &self.lost) {
             Ok(ends) => ends,
             Err(error) => {
                 eprintln!("qute-broker: {error}");
                 return ExitCode::FAILURE;
             }
         };
-        for (partition, end) in ends {
-            match end {
+        let mut rows = Vec::new();
+        for (name, end) in ends {
+            let text = match &end {
                 // Internal topics have commands, which take no offsets.
-                Ok(_) if partition == "`__cluster`" || partition.starts_with("__groups/") => {}
-                Ok(end) => println!("{partition}\tends at offset {end}"),
-                Err(reason) => println!("{partition}\tcannot be read: {reason}"),
-            }
+                Ok(_) if name == "`__cluster`" || name.starts_with("__groups/") => continue,
+                Ok(end) => format!("ends at offset {end}"),
+                Err(reason) => format!("cannot be read: {reason}"),
+            };
+            let offsets = vec![("end_offset", end.ok().map(|end| end.0))];
+            rows.push(Row {
+                name,
+                text,
+                offsets,
+            });
         }
+        self.mode.print(&rows);
         eprintln!("{UNPROTECTED}");
-        eprintln!(
-            "Done. Do the same on each restored broker, then start all brokers, in any order."
-        );
+        match self.mode.dry_run {
+            true => eprintln!(
+                "Nothing was changed. With --unsafe in place of --dry-run, later records are lost unless another broker has them."
+            ),
+            false => eprintln!(
+                "Done. Do the same on each restored broker, then start all brokers, in any order."
+            ),
+        }
         ExitCode::SUCCESS
     }
 }
