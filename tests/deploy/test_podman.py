@@ -88,10 +88,10 @@ def greetings(host, broker, kafka):
 
 
 def check_doctor(host, brokers):
-    """It exits with 0, and explains the flag."""
-    checks = json.loads(host.sh("qute doctor --output json"))["checks"]
-    faults = [check for check in checks if check["check"] == "fault"]
-    assert [check["status"] for check in faults] == ["warn"] * brokers
+    """Only the flag fails, and it is explained."""
+    checks = json.loads(host.sh("qute doctor --output json || test $? = 1"))["checks"]
+    faults = [check for check in checks if check["status"] == "fail"]
+    assert len(faults) == brokers
     assert all("--insecure" in check["message"] and "`qute cert`" in check["advice"] for check in faults)
 
 

@@ -10,7 +10,7 @@ use qute_client::{
 
 use super::access::{certificate, hidden_topics};
 use super::gather::Findings;
-use super::reach::{bootstrap, is_loopback, one_broker};
+use super::reach::{bootstrap, one_broker};
 use super::report::{Check, fail, label, listed, named, ok, warn};
 use super::{holds, queues, restores, tables, tasks};
 use crate::target::Target;
@@ -63,7 +63,7 @@ pub(super) fn all(findings: &Findings, target: &Target) -> Vec<Check> {
     checks.extend(placement(&answered));
     let faults = answered.iter().flat_map(|status| {
         let faults = status.faults.iter();
-        faults.map(move |text| fault(status, text, view))
+        faults.map(move |text| fault(status, text))
     });
     checks.extend(faults);
     checks.extend(findings.unready.iter().map(|it| readiness(it, &answered)));
@@ -71,24 +71,16 @@ pub(super) fn all(findings: &Findings, target: &Target) -> Vec<Check> {
 }
 
 /// What a broker reports about itself.
-fn fault(status: &BrokerStatus, text: &str, view: &ClusterInfo) -> Check {
-    let name = named(status);
-    if !text.starts_with("it runs with --insecure") {
-        let advice = "the log of that broker says more; docs/OPERATIONS.md says what can be done";
-        return fail("fault", &name, text, advice);
-    }
-    let risk = "whoever reaches its port can read and delete all records";
-    let remedy = "make certificates with `qute cert`, start brokers with them, and drop --insecure (docs/ACCESS.md#certificates)";
-    // A trial in containers needs the flag for its published ports, and serves only the clients of its own machine.
-    let mut brokers = view.brokers.iter();
-    match brokers.any(|it| it.id == status.id && is_loopback(&it.address)) {
+fn fault(status: &BrokerStatus, text: &str) -> Check {
+    let advice = match text.starts_with("it runs with --insecure") {
         true => {
-            let trial = "That is fine for a trial whose ports are published on 127.0.0.1 only";
-            let advice = format!("{risk}. {trial}. For TLS, {remedy}");
-            warn("fault", &name, text, advice)
+            "whoever reaches its port can read and delete all records. That is fine for a trial whose ports are published on \
+             127.0.0.1 only. Otherwise make certificates with `qute cert`, start brokers with them, and drop --insecure \
+             (docs/ACCESS.md#certificates)"
         }
-        false => fail("fault", &name, text, format!("{risk}: {remedy}")),
-    }
+        false => "the log of that broker says more; docs/OPERATIONS.md says what can be done",
+    };
+    fail("fault", &named(status), text, advice)
 }
 
 fn readiness(broker: &UnreadyBroker, answered: &[&BrokerStatus]) -> Check {

@@ -11,6 +11,7 @@ use qute_client::{
 };
 
 use super::super::gather::{Answer, WorkFindings};
+use super::super::reach::is_loopback;
 use super::super::report::Status;
 use super::*;
 use crate::port::PortOwner;
@@ -166,17 +167,11 @@ fn edit_view(findings: &mut Findings, change: impl Fn(&mut ClusterInfo)) {
 }
 
 #[test]
-fn insecure_broker_fails_unless_it_advertises_loopback() {
+fn insecure_broker_fails_with_the_way_to_tls() {
     let text = "it runs with --insecure: plaintext clients have full access";
-    let mut status = status(1);
-    for (address, expected) in [("h1:1", Status::Fail), ("127.0.0.1:1", Status::Warn)] {
-        status.view.brokers[0].address = address.to_owned();
-        let check = fault(&status, text, &status.view);
-        assert_eq!(check.status, expected);
-        assert!(check.advice.unwrap().contains("`qute cert`"));
-        let other = fault(&status, "its journal is off", &status.view);
-        assert_eq!(other.status, Status::Fail);
-    }
+    let check = fault(&status(1), text);
+    assert_eq!(check.status, Status::Fail);
+    assert!(check.advice.unwrap().contains("`qute cert`"));
 }
 
 #[test]
