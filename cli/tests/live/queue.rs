@@ -384,6 +384,18 @@ async fn retention_that_endangers_jobs_or_waits_for_a_group_is_named() {
 }
 
 #[tokio::test]
+async fn group_of_redrives_is_not_missing_before_the_first_redrive() {
+    let cluster = with_topics(&["dead"]).await;
+    let keep = "topic alter dead --set retention_groups=qute-redrive";
+    ok(&cluster, keep).await;
+    assert_eq!(warnings(&cluster).await, "");
+    let exporter = Exporter::start(&cluster).await;
+    exporter
+        .with("qute_retention_group_missing{group=\"qute-redrive\",topic=\"dead\"} 0")
+        .await;
+}
+
+#[tokio::test]
 async fn dead_letters_are_reported_until_they_are_redriven() {
     let cluster = with_topics(&["in", "in-dead", "failed"]).await;
     produce(&cluster, "in", 2).await;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::gather::WorkFindings;
 use super::report::{Check, listed, ok, warn};
+use crate::args::REDRIVE_GROUP;
 use crate::commands::queue::retention::Hold;
 use crate::commands::task::{self, is_archive_group};
 use crate::text::counted;
@@ -57,7 +58,7 @@ fn unrecorded(group: &str, holds: &[&Hold], level: u32) -> Check {
 fn hold(hold: &Hold, is_copier: bool) -> Check {
     let Hold { topic, group, .. } = hold;
     let records = counted(hold.expired, "expired record");
-    let message = match (hold.exists, hold.expired) {
+    let message = match (!hold.is_missing(), hold.expired) {
         (true, 0) => {
             return ok(
                 "retention",
@@ -72,6 +73,7 @@ fn hold(hold: &Hold, is_copier: bool) -> Check {
     };
     let remedy = match (is_copier, hold.exists) {
         (true, _) => "its archive or mirror lacks these records: run it, and check that it selects this topic".to_owned(),
+        (false, _) if group == REDRIVE_GROUP => format!("`qute redrive {topic}` shows these dead letters"),
         (false, true) => format!("let it finish them; `qute group describe {}` shows where it stands", quoted(group)),
         (false, false) => "start that group".to_owned(),
     };

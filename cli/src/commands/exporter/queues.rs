@@ -89,7 +89,11 @@ pub(super) async fn add_topics(
     for hold in holds.iter().flatten() {
         let labels = [hold.group.as_str(), &hold.topic];
         scrape.add(&RETENTION_HELD, labels, hold.expired);
-        scrape.add(&RETENTION_GROUP_MISSING, labels, u8::from(!hold.exists));
+        scrape.add(
+            &RETENTION_GROUP_MISSING,
+            labels,
+            u8::from(hold.is_missing()),
+        );
     }
     for (topic, waiting) in letters.iter().flatten() {
         scrape.add(&DEAD_LETTERS, [topic.as_str()], waiting);

@@ -10,6 +10,8 @@ use qute_client::{
 };
 use qute_proto::topic::{COMPACT_GROUP, is_compacted, log_retention_ms, retention_groups};
 
+use crate::args::REDRIVE_GROUP;
+
 /// A broker takes 10,000 in one call.
 const QUERIES_AT_ONCE: usize = 5000;
 
@@ -76,6 +78,13 @@ pub struct Hold {
     pub expired: u64,
     /// The setting without this group.
     pub others: String,
+}
+
+impl Hold {
+    /// Whether the group should exist, and does not. That of redrives exists only once a dead letter has been redriven.
+    pub(crate) fn is_missing(&self) -> bool {
+        !self.exists && self.group != REDRIVE_GROUP
+    }
 }
 
 /// One result for each group that a topic waits for. An archive holds every topic, so requests are made for each group and
