@@ -36,11 +36,14 @@ pub(crate) async fn warnings(client: &Client, topic: &str) -> Vec<String> {
     [jobs, awaited, copies].concat()
 }
 
-/// The queues of the topic, each with the number of its unfinished jobs there, if that is known.
+/// The queues of the topic, each with the number of its unfinished jobs there, if that is known. If the queues are not
+/// known, the topic's name stands for them.
 pub(super) async fn unfinished_jobs(client: &Client, topic: &str) -> Vec<(String, Option<u64>)> {
-    let queues = timeout(PATIENCE, queues_of(client, topic)).await;
+    let Ok(Ok(queues)) = timeout(PATIENCE, queues_of(client, topic)).await else {
+        return vec![(topic.to_owned(), None)];
+    };
     let (admin, mut found) = (client.groups(), Vec::new());
-    for (queue, _) in queues.ok().and_then(Result::ok).unwrap_or_default() {
+    for (queue, _) in queues {
         let counts = timeout(PATIENCE, count_jobs(&admin, &queue, topic)).await;
         found.push((queue, counts.ok().flatten().map(|it| it.iter().sum())));
     }

@@ -144,11 +144,11 @@ async fn expired(
     )
     .map_err(|error| error.to_string())?;
     let ranges = topic.partitions.iter().filter_map(|it| {
-        let start = it
-            .log_start_offset
-            .max(before.get(&it.partition).copied())?;
+        let start = it.log_start_offset?;
+        let kept = before.get(&it.partition).map_or(start, |it| start.max(*it));
         let end = *after.get(&it.partition)?;
-        (start < end).then_some((it.partition, start..end))
+        // Records that have expired already stay with the rest of their segment, and are deleted with it.
+        (kept < end).then_some((it.partition, start..end))
     });
     Ok(ranges.collect())
 }
