@@ -209,9 +209,10 @@ async fn form(brokers: &[Broker], timeout: Duration, output: Output) -> Result<E
     })
 }
 
-/// These brokers, whatever cluster the flags or a context name.
+/// These brokers, whatever cluster the flags or a context name. An advertised address can lead to another cluster, so clients
+/// learn the cluster's id from the local ones.
 fn target(brokers: &[Broker]) -> Result<Target, CommandError> {
-    let addresses: Vec<&str> = brokers.iter().map(Broker::address).collect();
+    let addresses: Vec<&str> = brokers.iter().map(Broker::peer_address).collect();
     Ok(Target {
         bootstrap: addresses
             .join(",")
