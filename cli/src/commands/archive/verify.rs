@@ -10,7 +10,7 @@ use crate::output::{Report, print, say};
 use crate::progress::RecordProgress;
 use crate::text::counted;
 
-const REPAIR: &str = "put the named objects back from a copy, or let a running archiver replace those whose records the cluster still has; \
+const REPAIR: &str = "put the named objects back from a copy, or move damaged ones away and let the archiver store the records that the cluster still has; \
                       `qute cluster restore --archive URL --accept-loss --dry-run` shows what a new cluster would lack";
 
 #[derive(Serialize)]

@@ -96,8 +96,9 @@ impl Ending {
         #[allow(clippy::cast_precision_loss)]
         let (records_rate, bytes_rate) = (acknowledged as f64 / seconds, bytes as f64 / seconds);
         let records = counted(acknowledged, "record");
+        let bytes = counted(bytes, "byte");
         format!(
-            "{records}, {bytes} bytes in {seconds:.3} s: {records_rate:.0} records/s, {:.2} MB/s",
+            "{records}, {bytes} in {seconds:.3} s: {records_rate:.0} records/s, {:.2} MB/s",
             bytes_rate / 1e6
         )
     }
