@@ -41,7 +41,7 @@ def test_three_brokers_by_hand(boot):
     tutorial = [command for command, _ in read_transcript(ROOT / "docs/TUTORIAL.md")]
     start = tutorial[: tutorial.index("qute cluster brokers")]
     output = host.sh("\n".join([*start, *BLOCKS["README#With real data"]]).replace("-n 100000", f"-n {LINES // 3}"))
-    assert f"\n{LINES}\n" in output and "planners" in output
+    assert output.startswith(f"{LINES}\n") and "planners" in output
     monitoring = BLOCKS["MONITORING#Prometheus and Grafana"][0].replace("agent &", "agent & echo $! > agent.pid")
     host.start(f"exec 2> monitoring.log\n{monitoring}")
 

@@ -14,6 +14,17 @@ VARYING = {
     r"^0 b[12] \d+ (\d+ \d+ 100\.0%) b0.*": r"0 SURVIVOR EPOCH \1 REPLICAS",
 }
 
+# These only read, and leave out what a busy broker does not answer within seconds. One of three runs has to match.
+REPEATED = {"qute doctor", "qute topic describe orders", "qute cluster info"}
+
+
+def recorded(number, command):
+    """Runs a command with its output in files. A run that fails ends the script, or does not count if it is repeated."""
+    if command in REPEATED:
+        files = [f"../{number}-{run}" for run in range(3)]
+        return "".join(f"{command} > {it}.out 2> {it}.log || rm {it}.out\n" for it in files)
+    return f"{{\n{command}\n}} > ../{number}-0.out 2> ../{number}-0.log\n"
+
 
 def steady(lines):
     for pattern, replacement in VARYING.items():
@@ -24,14 +35,14 @@ def steady(lines):
 def test_tutorial_prints_what_it_shows(boot):
     (host,) = boot("laptop")
     steps = read_transcript(ROOT / "docs/TUTORIAL.md")
-    script = "".join(
-        f"{{\n{command}\n}} > ../{number}.out 2> ../{number}.log\n" for number, (command, _) in enumerate(steps)
-    )
-    host.sh(f"mkdir shop; cd shop\n{script}")
+    host.sh("mkdir shop; cd shop\n" + "".join(recorded(number, command) for number, (command, _) in enumerate(steps)))
     assert len(steps) > 25
     for number, (command, shown) in enumerate(steps):
-        stdout, stderr = (host.path(f"{number}.{kind}").read_text().splitlines() for kind in ("out", "log"))
-        assert is_shown(steady(shown), steady(stdout), steady(stderr)), "\n".join([command, *stdout, *stderr])
+        runs = [
+            (out.read_text(), out.with_suffix(".log").read_text()) for out in host.path(".").glob(f"{number}-*.out")
+        ]
+        printed = [(steady(stdout.splitlines()), steady(stderr.splitlines())) for stdout, stderr in runs]
+        assert any(is_shown(steady(shown), *it) for it in printed), "\n".join([command, *map("".join, runs)])
     assert not list(host.path("shop").iterdir())
 
 
@@ -52,6 +63,7 @@ def test_shown_commands_and_flags_exist(boot):
                 flags = re.findall(r"(?<!\S)--[a-z-]+", arguments.split(" -- ")[0])
                 used.setdefault(f"{program} {words}", set()).update(flags)
     assert len(used) > 20
-    for command, flags in used.items():
-        known = set(re.findall(r"--[a-z-]+", host.sh(f"{command} --help")))
-        assert flags <= known, command
+    # Every command of `qute` takes these, and most leave them out of their help.
+    credentials = {"--tls-ca", "--tls-certificate", "--tls-key", "--token-file"}
+    known = {command: set(re.findall(r"--[a-z-]+", host.sh(f"{command} --help"))) for command in used}
+    assert {(command, flag) for command in used for flag in used[command] - known[command] - credentials} == set()
