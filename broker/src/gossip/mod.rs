@@ -8,6 +8,7 @@
 //! A killed broker is suspected within two probe periods and given up [`SUSPICION`] later: about
 //! three to four seconds in all. A broker that leaves says so and is known as gone at once.
 
+mod suspicions;
 mod wire;
 
 use std::cmp::Ordering;
@@ -28,6 +29,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use crate::directory::Liveness;
+use suspicions::Suspicions;
 pub(crate) use wire::GossipCipher;
 use wire::{DATAGRAM_BYTES_MAX, PACKET_BYTES_MAX};
 pub use wire::{GossipIdentity, GossipKey};
@@ -223,6 +225,7 @@ struct Task {
     timers: BinaryHeap<Due>,
     submitted: u64,
     peers: Vec<Peer>,
+    suspicions: Suspicions,
     socket: UdpSocket,
     cipher: GossipCipher,
     published: watch::Sender<Arc<GossipMembers>>,
@@ -242,6 +245,7 @@ impl Task {
             timers: BinaryHeap::new(),
             submitted: 0,
             peers: Vec::new(),
+            suspicions: Suspicions::default(),
             socket,
             cipher: GossipCipher::new(local.cluster, local.broker, local.boot, keys),
             published: watch::Sender::new(Arc::default()),
@@ -283,7 +287,10 @@ impl Task {
                     Err(error) => self.receive_failed(&error).await,
                 },
                 () = alarm => self.fire(),
-                _ = announce.tick() => self.announce(),
+                _ = announce.tick() => {
+                    self.end_overdue_suspicions();
+                    self.announce();
+                }
             }
             self.settle().await;
         }
@@ -341,6 +348,17 @@ impl Task {
         };
         let suspect = Member::new(member_id.clone(), *incarnation, State::Suspect);
         self.foca.iter_members().all(|member| *member != suspect)
+    }
+
+    /// Declares a suspect down if no timer has done so. If it lives, it hears that with its next packet, and renews its identity.
+    fn end_overdue_suspicions(&mut self) {
+        let (members, now) = (self.foca.iter_members(), Instant::now());
+        for suspect in self.suspicions.overdue(members, now, 2 * SUSPICION) {
+            let down = std::iter::once(Member::down(suspect));
+            if let Err(error) = self.foca.apply_many(down, true, &mut self.runtime) {
+                tracing::debug!(%error, "could not end a suspicion");
+            }
+        }
     }
 
     /// Announces this broker to those it should know as alive and doesn't. A suspect may have renewed its identity, and
@@ -567,6 +585,44 @@ mod tests {
         a.announce();
         exchange(&mut a, &mut b);
         assert_eq!(liveness_of_peer(&a), Liveness::Alive);
+    }
+
+    /// Runs both tasks without a loss, as [`Task::run`] does.
+    async fn run_both(a: &mut Task, b: &mut Task, ends_suspicions: bool) {
+        let end = Instant::now() + 4 * SUSPICION;
+        while Instant::now() < end {
+            tokio::time::advance(PROBE_RTT / 2).await;
+            for task in [&mut *a, &mut *b] {
+                task.fire();
+                if ends_suspicions {
+                    task.end_overdue_suspicions();
+                }
+                task.announce();
+            }
+            exchange(a, b);
+            a.settle().await;
+            b.settle().await;
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn suspicion_ends_although_its_timer_and_its_datagrams_are_lost() {
+        use foca::Identity as _;
+
+        let [mut a, mut b] = pair().await;
+        suspect_peer(&mut a).await;
+        for _ in 0..settings().max_transmissions.get() {
+            a.foca.gossip(&mut a.runtime).unwrap();
+        }
+        a.settle().await;
+        let renewed = a.foca.identity().renew().unwrap();
+        a.foca.change_identity(renewed, &mut a.runtime).unwrap();
+
+        run_both(&mut a, &mut b, false).await;
+        assert_eq!(liveness_of_peer(&a), Liveness::Suspect);
+        run_both(&mut a, &mut b, true).await;
+        assert_eq!(liveness_of_peer(&a), Liveness::Alive);
+        assert_eq!(liveness_of_peer(&b), Liveness::Alive);
     }
 
     async fn sees(gossip: &Gossip, broker: u64, liveness: Liveness, boot: u64) {
