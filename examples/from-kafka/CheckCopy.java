@@ -12,9 +12,9 @@ import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
-import java.util.TreeSet;
 import java.util.UUID;
 import java.util.concurrent.TimeoutException;
+import java.util.function.Predicate;
 import org.apache.kafka.clients.admin.Admin;
 import org.apache.kafka.clients.admin.Config;
 import org.apache.kafka.clients.admin.ConfigEntry.ConfigSource;
@@ -82,8 +82,9 @@ final class CheckCopy {
     if (source.admin.describeCluster().clusterId().get().equals(target.admin.describeCluster().clusterId().get())) {
       refuse("Both bootstrap.servers lead to the same cluster.");
     }
-    var selected = new TreeSet<>(source.admin.listTopics().names().get());
-    selected.removeIf(it -> !topics.shouldReplicateTopic(it) || new IdentityReplicationPolicy().isInternalTopic(it));
+    var policy = new IdentityReplicationPolicy();
+    var names = source.admin.listTopics().names().get().stream().filter(it -> !policy.isMM2InternalTopic(it)).toList();
+    var selected = select("topics", names, it -> topics.shouldReplicateTopic(it) && !policy.isInternalTopic(it));
     expect(!selected.isEmpty(), "the settings select no topic");
     var copied = target.admin.listTopics().names().get();
     for (var topic : selected) {
@@ -92,12 +93,21 @@ final class CheckCopy {
       }
     }
     var listed = source.admin.listGroups(ListGroupsOptions.forConsumerGroups()).all().get();
-    for (var group : listed.stream().map(it -> it.groupId()).filter(groups::shouldReplicateGroup).sorted().toList()) {
+    for (var group : select("groups", listed.stream().map(it -> it.groupId()).toList(), groups::shouldReplicateGroup)) {
       checkGroup(group);
     }
     for (var partition : partitions.values()) {
       expect(source.end(partition.id) == partition.sourceEnd, "%s still gets records", partition.id);
     }
+  }
+
+  /** Names what the settings leave out, since no problem would ever be reported for it. */
+  private static List<String> select(String noun, List<String> names, Predicate<String> isSelected) {
+    var others = names.stream().filter(isSelected.negate()).sorted().toList();
+    if (!others.isEmpty()) {
+      System.out.printf("%s that are not copied: %s%n", noun, String.join(", ", others));
+    }
+    return names.stream().filter(isSelected).sorted().toList();
   }
 
   private boolean expect(boolean condition, String problem, Object... values) {
@@ -145,14 +155,16 @@ final class CheckCopy {
   }
 
   private void checkGroup(String group) throws Exception {
-    var offsets = new HashMap<>(source.admin.listConsumerGroupOffsets(group).partitionsToOffsetAndMetadata().get());
-    offsets.entrySet().removeIf(it -> it.getValue() == null || !partitions.containsKey(it.getKey()));
+    var offsets = source.offsets(group);
+    var copies = target.offsets(group);
+    // A trial run on the target leaves offsets where the group has read nothing in the source.
+    copies.keySet().forEach(it -> offsets.putIfAbsent(it, 0L));
+    offsets.keySet().retainAll(partitions.keySet());
     if (offsets.isEmpty()) {
       return;
     }
     var members = source.admin.describeConsumerGroups(List.of(group)).all().get().get(group).members();
     expect(members.isEmpty(), "group %s still has members", group);
-    var copies = target.admin.listConsumerGroupOffsets(group).partitionsToOffsetAndMetadata().get();
     var total = new Tally();
     for (var id : offsets.keySet()) {
       var partition = partitions.get(id);
@@ -160,8 +172,8 @@ final class CheckCopy {
       if (copy == null) {
         // MirrorMaker translates no offset of an empty partition.
         expect(partition.targetEnd == 0, "group %s has no offset for %s", group, id);
-      } else if (expect(copy.offset() <= partition.targetEnd, "group %s is beyond the end of %s", group, id)) {
-        var tally = compare(partition, offsets.get(id).offset(), copy.offset());
+      } else if (expect(copy <= partition.targetEnd, "group %s is beyond the end of %s", group, id)) {
+        var tally = compare(partition, offsets.get(id), copy);
         expect(tally.missing < 0, "group %s would skip offset %d of %s", group, tally.missing, id);
         total.add(tally);
       }
@@ -172,7 +184,7 @@ final class CheckCopy {
   private Tally compare(Partition partition, long sourceStart, long targetStart) throws Exception {
     source.open(partition.id, sourceStart, partition.sourceEnd);
     target.open(partition.id, targetStart, partition.targetEnd);
-    return partition.isCompacted ? compareKeys() : compareRecords();
+    return partition.isCompacted ? compareKeys(sourceStart > 0) : compareRecords();
   }
 
   /** The copy needs all records in their order. It has more if some were sent twice, or have expired in the source. */
@@ -191,13 +203,16 @@ final class CheckCopy {
     return tally;
   }
 
-  /** Each cluster compacts at its own times, so only the last record of a key counts. */
-  private Tally compareKeys() throws Exception {
+  /**
+   * Each cluster compacts at its own times, so only the last record of a key counts. A reader that has read earlier records
+   * needs the deletions too.
+   */
+  private Tally compareKeys(boolean needsDeletions) throws Exception {
     var tally = new Tally();
     var copies = target.lastOfEachKey();
     for (var wanted : source.lastOfEachKey().values()) {
       var found = copies.remove(wanted.key);
-      if (found == null ? wanted.hasValue : !found.content.equals(wanted.content)) {
+      if (found == null ? wanted.hasValue || needsDeletions : !found.content.equals(wanted.content)) {
         tally.missing = wanted.offset;
       } else if (wanted.hasValue) {
         tally.same++;
@@ -269,6 +284,16 @@ final class CheckCopy {
     Config config(String topic) throws Exception {
       var resource = new ConfigResource(ConfigResource.Type.TOPIC, topic);
       return admin.describeConfigs(List.of(resource)).all().get().get(resource);
+    }
+
+    Map<TopicPartition, Long> offsets(String group) throws Exception {
+      var offsets = new HashMap<TopicPartition, Long>();
+      for (var it : admin.listConsumerGroupOffsets(group).partitionsToOffsetAndMetadata().get().entrySet()) {
+        if (it.getValue() != null) {
+          offsets.put(it.getKey(), it.getValue().offset());
+        }
+      }
+      return offsets;
     }
 
     /** Unlike the consumer's end, this one includes the records behind an open transaction. */

@@ -18,6 +18,7 @@ TOPICS = {
     "prices": (3, {"cleanup.policy": "compact", "message.timestamp.after.max.ms": "60000"}),
     "emptied": (1, {"cleanup.policy": "compact,delete", "min.compaction.lag.ms": "1000"}),
     "payments": (1, {}),
+    "stock.replica": (1, {}),
 }
 
 
@@ -119,6 +120,11 @@ def spoil(source, target):
     source.commit("planners", "flights", [449, 550])
     target.commit("planners", "flights", [400, 551])
     source.commit("new", "flights", [60])
+    # As after a trial run: only the copy of the group has read this topic.
+    target.commit("new", "payments", [1])
+    # All that this group would miss is a deletion.
+    source.commit("cache", "prices", [18])
+    target.commit("cache", "prices", [len(target.read("prices")[0])])
     return {
         "topic forgotten is missing",
         "topic emptied has 1 partitions instead of 2",
@@ -129,6 +135,8 @@ def spoil(source, target):
         "group planners would skip offset 449 of flights-0",
         "group planners is beyond the end of flights-1",
         "group new has no offset for flights-0",
+        "group new would skip offset 0 of payments-0",
+        "group cache would skip offset 18 of prices-0",
     }
 
 
@@ -157,7 +165,8 @@ def test_records_configs_and_offsets_move_there_and_back_and_the_check_finds_eac
         result(kafka.admin.delete_topics([topic]))
     until("Kafka has deleted the topics", lambda: not TOPICS.keys() & kafka.topics().keys())
     guide.start("sed", REVERSE).finish()
-    finish_move(guide, guide.start("mirror", MIRROR), qute, kafka, [400, 550])
+    output = finish_move(guide, guide.start("mirror", MIRROR), qute, kafka, [400, 550])
+    assert any(it.startswith("groups that are not copied: ") and "qute-compact" in it for it in output), output
     assert {it for it in kafka.topics() if not it.endswith((".internal", "heartbeats")) and it[0] != "_"} == set(TOPICS)
     assert kafka.offsets("qute-compact") == {}
 
