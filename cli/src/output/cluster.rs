@@ -35,7 +35,7 @@ pub struct Cluster {
     pub controller: Option<String>,
     /// Where clients reach that broker.
     pub controller_address: Option<String>,
-    /// Brokers that founded the cluster.
+    /// Brokers that founded the cluster, and have not been removed.
     pub founding_brokers: u32,
     /// Brokers registered now.
     pub brokers: usize,
@@ -49,7 +49,7 @@ pub struct Cluster {
     pub feature_level: u32,
     /// The highest level that all brokers know.
     pub feature_level_max: u32,
-    /// Partitions that are not as they shall be.
+    /// Partitions that are not as they shall be, the worst first.
     pub unsettled: Vec<Unsettled>,
     /// What keeps the cluster from placing replicas as they shall be.
     pub waits: Vec<String>,
@@ -165,6 +165,15 @@ const REPLICAS_ROW: usize = 7;
 const UNSETTLED_MAX: usize = 10;
 
 impl Cluster {
+    /// The founding brokers matter only until all of them have registered.
+    fn broker_counts(&self) -> String {
+        let counts = format!("{} alive of {}", self.brokers_alive, self.brokers);
+        match (self.founding_brokers as usize).saturating_sub(self.brokers) {
+            0 => counts,
+            awaited => format!("{counts}, {awaited} more expected"),
+        }
+    }
+
     fn replicas(&self) -> String {
         let count = |is_meant: fn(&Unsettled) -> bool| {
             let found = self.unsettled.iter().filter(|it| is_meant(it));
@@ -224,13 +233,7 @@ impl Report for Cluster {
             ("cluster", shown(self.cluster_id.as_ref())),
             ("formed", if self.formed { "yes" } else { "no" }.to_owned()),
             ("controller", controller),
-            (
-                "brokers",
-                format!(
-                    "{} alive of {}, {} founding",
-                    self.brokers_alive, self.brokers, self.founding_brokers
-                ),
-            ),
+            ("brokers", self.broker_counts()),
             ("topics", self.topics.to_string()),
             ("partitions", self.partitions.to_string()),
             ("feature level", features),
@@ -284,6 +287,21 @@ mod tests {
         };
         assert!(last_row(UNSETTLED_MAX).starts_with("t/0"));
         assert!(last_row(UNSETTLED_MAX + 1).starts_with("and 1 more"));
+    }
+
+    #[test]
+    fn cluster_info_counts_founding_brokers_only_while_some_are_awaited() {
+        let counts = |brokers, founding_brokers| {
+            let cluster = Cluster {
+                brokers,
+                brokers_alive: brokers,
+                founding_brokers,
+                ..Cluster::default()
+            };
+            cluster.broker_counts()
+        };
+        assert_eq!(counts(3, 2), "3 alive of 3");
+        assert_eq!(counts(2, 3), "2 alive of 2, 1 more expected");
     }
 
     #[test]

@@ -5,9 +5,13 @@ mod backup;
 mod brokers;
 mod restore;
 
+use std::cmp::Reverse;
 use std::time::{Duration, Instant};
 
-use qute_client::{BrokerId, BrokerState, Client, ClusterInfo, Error, UnreadyBroker};
+use qute_client::{
+    BrokerId, BrokerState, Client, ClusterInfo, Error, UnreadyBroker, UnsettledPartition,
+};
+use qute_proto::topic::is_reserved;
 
 use crate::args::{self, Global};
 use crate::connection::{
@@ -240,27 +244,44 @@ fn described(info: &ClusterInfo, unready: &[UnreadyBroker]) -> Cluster {
     }
 }
 
-/// The partitions that are not as they shall be, with the names of brokers.
+/// Tables show only the first few. Among partitions with the same trouble, those of `__groups` would hide all others.
+fn worst_first(partitions: &[UnsettledPartition]) -> Vec<&UnsettledPartition> {
+    let mut sorted = Vec::from_iter(partitions);
+    sorted.sort_by_key(|it| {
+        let only_moves = it.is_led && it.behind.is_empty();
+        (
+            it.is_led,
+            only_moves,
+            is_reserved(&it.topic),
+            Reverse(it.behind.len()),
+        )
+    });
+    sorted
+}
+
+/// The partitions that are not as they shall be, the worst first, with the names of brokers.
 pub fn unsettled(info: &ClusterInfo) -> Vec<Unsettled> {
     let name = |id: BrokerId| {
         let broker = info.brokers.iter().find(|broker| broker.id == id);
         broker.map_or_else(|| id.to_string(), |broker| broker.name.clone())
     };
-    let partitions = info.unsettled.iter().map(|partition| Unsettled {
-        partition: format!("{}/{}", partition.topic, partition.partition),
-        since_ms: partition.since_ms,
-        led: partition.is_led,
-        behind: partition.behind.iter().map(|it| name(*it)).collect(),
-        copies: partition
-            .copies
-            .iter()
-            .map(|copy| Copying {
-                broker: name(copy.broker),
-                copied_bytes: copy.copied_bytes,
-                total_bytes: copy.total_bytes,
-            })
-            .collect(),
-    });
+    let partitions = worst_first(&info.unsettled)
+        .into_iter()
+        .map(|partition| Unsettled {
+            partition: format!("{}/{}", partition.topic, partition.partition),
+            since_ms: partition.since_ms,
+            led: partition.is_led,
+            behind: partition.behind.iter().map(|it| name(*it)).collect(),
+            copies: partition
+                .copies
+                .iter()
+                .map(|copy| Copying {
+                    broker: name(copy.broker),
+                    copied_bytes: copy.copied_bytes,
+                    total_bytes: copy.total_bytes,
+                })
+                .collect(),
+        });
     partitions.collect()
 }
 
@@ -273,4 +294,31 @@ fn listed(info: &ClusterInfo) -> Vec<Broker> {
         rack: broker.rack.clone(),
     };
     info.brokers.iter().map(broker).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn partitions_without_a_leader_come_first_and_those_that_only_move_last() {
+        let partition = |topic: &str, is_led, behind| UnsettledPartition {
+            topic: topic.to_owned(),
+            partition: 0,
+            since_ms: 0,
+            is_led,
+            behind: vec![BrokerId(1); behind],
+            copies: vec![],
+        };
+        let sorted = [
+            partition("d", false, 0),
+            partition("__groups", false, 2),
+            partition("c", true, 2),
+            partition("b", true, 1),
+            partition("__groups", true, 1),
+            partition("a", true, 0),
+        ];
+        let reversed = Vec::from_iter(sorted.iter().rev().cloned());
+        assert_eq!(worst_first(&reversed), Vec::from_iter(&sorted));
+    }
 }
