@@ -83,6 +83,9 @@ fn s24_last_broker_of_three_goes_on_and_the_cluster_grows_again() -> Result<()> 
     let majority = ["--unsafe", "--lost", "b2", "--execute"];
     refused(&cluster, &majority, 1, "no group has lost a majority")?;
     refused(&cluster, &["--unsafe", "--lost", "b0,b1"], 1, "not lost")?;
+    for lost in ["b2", "b0,b1"] {
+        refused(&cluster, &["--dry-run", "--lost", lost], 1, "have diverged")?;
+    }
     refused(&cluster, &["--unsafe", "--lost", "b1,b9"], 1, "b9")?;
 
     let (code, said) = recover(&cluster, &both)?;
@@ -115,6 +118,33 @@ fn s24_last_broker_of_three_goes_on_and_the_cluster_grows_again() -> Result<()> 
         cluster.qute(["cluster", "remove", lost]).run()?.ok()?;
     }
     cluster.stop()
+}
+
+/// Of two brokers, each has the only replica of some partitions of `__groups`.
+#[test]
+fn partitions_of_groups_share_a_row_for_each_outcome_except_in_json() -> Result<()> {
+    let mut cluster = Cluster::start(&bins(), 2)?;
+    cluster.create_topic(TOPIC, 1, 1)?;
+    cluster
+        .qute(["consume", TOPIC, "-g", "g", "-e"])
+        .run()?
+        .ok()?;
+    cluster.qute(["group", "list"]).run()?.ok()?;
+    cluster.stop_all()?;
+    let said = |lost, output| {
+        recover(&cluster, &["--dry-run", "--lost", lost, "--output", output]).map(|it| it.1)
+    };
+    let raw = said("b1", "raw")?;
+    let rows = raw.lines().filter_map(|it| it.strip_prefix("__groups/"));
+    let rows = Vec::from_iter(rows.filter_map(|it| it.split_once('\t')));
+    let numbers = rows.iter().flat_map(|(numbers, _)| numbers.split(','));
+    ensure!(rows.len() == 2 && numbers.count() == 16, "{raw}");
+    let json = said("b1", "json")?;
+    ensure!(json.matches("\"__groups/").count() == 16, "{json}");
+    // Brokers that had no replicas leave all partitions alike.
+    let raw = said("7,8", "raw")?;
+    ensure!(raw.contains("\n__groups\tleft alone"), "{raw}");
+    Ok(())
 }
 
 #[test]

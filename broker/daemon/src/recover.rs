@@ -3,6 +3,7 @@
 pub(crate) mod dry_run;
 mod overlay;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -16,7 +17,14 @@ const DANGER: &str = "\
 This is for partitions that have lost most of their replicas for good. They go on with what the other replicas have:
 - Records that only the lost brokers had are gone, although they were acknowledged.
 - The lost brokers must never run again. If enough of them do, they accept records that nobody else gets.
-If the lost brokers can return with their data directories, start them instead. Otherwise repeat the command with --unsafe.";
+If the lost brokers can return with their data directories, start them instead, unless most replicas of __cluster have diverged.
+Otherwise repeat the command with --unsafe.";
+
+/// Brokers with diverged replicas still run, so nobody takes them for lost. One data directory does not show that they are.
+const IF_DIVERGED: &str = "\
+If `qute doctor` says that most replicas of __cluster have diverged or are missing, the cluster cannot replace them by itself.
+Then name all brokers with such a replica in --lost, and run this command on the other brokers:
+see docs/OPERATIONS.md#when-most-replicas-of-the-metadata-have-diverged";
 
 #[derive(Args)]
 pub(crate) struct Recover {
@@ -48,6 +56,9 @@ impl Recover {
             Ok(()) => ExitCode::SUCCESS,
             Err(error) => {
                 eprintln!("qute-broker: {error}");
+                if is_about_lost_brokers(&error) {
+                    eprintln!("{IF_DIVERGED}");
+                }
                 ExitCode::FAILURE
             }
         }
@@ -58,11 +69,11 @@ impl Recover {
         if let Some(count) = self.survivors {
             plan = plan.with_survivor_count(count);
         }
-        let rows = plan
-            .groups
-            .iter()
-            .map(|(group, outcome)| row(group, outcome));
-        self.mode.print(&Vec::from_iter(rows));
+        let groups = plan.groups.iter();
+        self.mode.print(&match self.mode.is_json() {
+            true => groups.map(|(name, outcome)| row(name, outcome)).collect(),
+            false => summary(&plan.groups),
+        });
         let (known, names) = (plan.survivors.len(), plan.survivors.join(", "));
         eprintln!("This broker knows these survivors: {names}.");
         match self.survivors.map(usize::from) {
@@ -84,6 +95,50 @@ impl Recover {
         plan.execute()?;
         eprintln!("Done. Do the same on each surviving broker, then start them all, in any order.");
         Ok(())
+    }
+}
+
+/// Whether `--lost` names the wrong brokers for this directory. A broker whose replica of `__cluster` was moved away knows none.
+fn is_about_lost_brokers(error: &RecoveryError) -> bool {
+    match error {
+        RecoveryError::NotNeeded | RecoveryError::Own(_) => true,
+        RecoveryError::Unknown { known, .. } => known.is_empty(),
+        _ => false,
+    }
+}
+
+/// The rows for people. The partitions of `__groups` come last, in one row for each outcome.
+fn summary(groups: &[(String, RecoveryOutcome)]) -> Vec<Row> {
+    let (mut rows, mut alike) = (Vec::new(), BTreeMap::<_, Vec<&str>>::new());
+    for (name, outcome) in groups {
+        match name.strip_prefix("__groups/") {
+            Some(number) => alike
+                .entry(describe_internal(outcome))
+                .or_default()
+                .push(number),
+            None if name == "__cluster" => {
+                rows.push(plain_row(name.clone(), describe_internal(outcome)))
+            }
+            None => rows.push(row(name, outcome)),
+        }
+    }
+    let are_all_alike = alike.len() == 1;
+    for (text, numbers) in alike {
+        let name = match are_all_alike {
+            true => "__groups".to_owned(),
+            // This is the form that `qute partition recreate` takes.
+            false => format!("__groups/{}", numbers.join(",")),
+        };
+        rows.push(plain_row(name, text));
+    }
+    rows
+}
+
+fn plain_row(name: String, text: String) -> Row {
+    Row {
+        name,
+        text,
+        offsets: Vec::new(),
     }
 }
 
@@ -110,5 +165,13 @@ fn describe(outcome: &RecoveryOutcome) -> String {
         RecoveryOutcome::RecoveredElsewhere => "goes on with the logs of other brokers".to_owned(),
         RecoveryOutcome::Damaged(reason) => format!("does not go on here: {reason}"),
         RecoveryOutcome::Gone => "lost: all its replicas were on lost brokers".to_owned(),
+    }
+}
+
+/// Internal topics have commands, which take no offsets.
+fn describe_internal(outcome: &RecoveryOutcome) -> String {
+    match outcome {
+        RecoveryOutcome::Recovered { .. } => "goes on: this broker has its log".to_owned(),
+        _ => describe(outcome),
     }
 }

@@ -42,6 +42,10 @@ pub(crate) fn file_system(dry_run: bool) -> Arc<dyn Fs> {
 }
 
 impl Mode {
+    pub(crate) fn is_json(&self) -> bool {
+        matches!(self.output, Output::Json)
+    }
+
     pub(crate) fn print(&self, rows: &[Row]) {
         match self.output {
             Output::Raw => {

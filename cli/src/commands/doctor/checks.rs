@@ -1,18 +1,15 @@
 //! What follows from what was found. Pure; every check that does not pass says what to do.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use indicatif::BinaryBytes;
-use qute_client::{
-    BrokerId, BrokerState, BrokerStatus, ClusterInfo, Error, ReplicaRole, StorageSpace,
-    TopicDescription, UnreadyBroker,
-};
+use qute_client::{BrokerStatus, StorageSpace, UnreadyBroker};
 
 use super::access::{certificate, hidden_topics};
 use super::gather::Findings;
 use super::reach::{bootstrap, one_broker};
-use super::report::{Check, fail, label, listed, named, ok, warn};
-use super::{holds, queues, restores, tables, tasks};
+use super::report::{Check, fail, label, named, ok, warn};
+use super::{cluster, holds, partitions, queues, restores, tables, tasks};
 use crate::target::Target;
 use crate::text::counted;
 
@@ -22,6 +19,9 @@ const CLOCK_SKEW_MAX_MS: u64 = 5000;
 const CLOCK_SKEW_DOUBTFUL_MS: u64 = 1000;
 /// Of a disk, this part left is little.
 const DISK_LITTLE: u64 = 10;
+/// With less than this above the reserve, a broker counts its disk as full. It refuses each batch that does not fit, so the
+/// free space seldom falls to the reserve itself.
+const DISK_ROOM_MIN_BYTES: u64 = 8 << 20;
 
 /// Every check, in the order in which they are read.
 pub(super) fn all(findings: &Findings, target: &Target) -> Vec<Check> {
@@ -29,7 +29,7 @@ pub(super) fn all(findings: &Findings, target: &Target) -> Vec<Check> {
     let Some(view) = findings.view() else {
         return checks;
     };
-    checks.push(cluster(findings, view));
+    checks.push(cluster::check(findings, view));
     checks.extend(
         view.brokers
             .iter()
@@ -44,7 +44,7 @@ pub(super) fn all(findings: &Findings, target: &Target) -> Vec<Check> {
         checks.extend(certificate(findings, status));
     }
     if let Some(topics) = &findings.topics {
-        checks.extend(partitions(topics, view, &answered));
+        checks.extend(partitions::all(findings, topics, view));
         checks.extend(
             topics
                 .as_deref()
@@ -55,35 +55,41 @@ pub(super) fn all(findings: &Findings, target: &Target) -> Vec<Check> {
     if let Some(Ok(topics)) = &findings.topics {
         let work = &findings.work;
         checks.extend(queues::all(work, topics));
-        checks.extend(tasks::all(&work.tasks));
+        checks.extend(tasks::all(&work.tasks, work.has_agents));
         checks.extend(holds::all(work, view.feature_level));
         checks.extend(tables::all(work, topics, view));
         checks.extend(restores::all(topics, &work.copying));
     }
     checks.extend(placement(&answered));
+    let is_stuck = !cluster::closed_replicas(findings).is_empty();
     let faults = answered.iter().flat_map(|status| {
         let faults = status.faults.iter();
-        faults.map(move |text| fault(status, text))
+        faults.map(move |text| fault(status, text, is_stuck))
     });
     checks.extend(faults);
-    checks.extend(findings.unready.iter().map(|it| readiness(it, &answered)));
+    let unready = findings.unready.iter();
+    checks.extend(unready.map(|it| readiness(it, &answered, is_stuck)));
     checks
 }
 
 /// What a broker reports about itself.
-fn fault(status: &BrokerStatus, text: &str) -> Check {
+fn fault(status: &BrokerStatus, text: &str, is_stuck: bool) -> Check {
     let advice = match text.starts_with("it runs with --insecure") {
         true => {
             "whoever reaches its port can read and delete all records. That is fine for a trial whose ports are published on \
              127.0.0.1 only. Otherwise make certificates with `qute cert`, start brokers with them, and drop --insecure \
              (docs/ACCESS.md#certificates)"
         }
+        false if is_stuck => cluster::CLUSTER_FIRST,
+        false if text.contains(cluster::DIVERGED) => {
+            "delete nothing, and follow docs/OPERATIONS.md#diverged-replicas"
+        }
         false => "the log of that broker says more; docs/OPERATIONS.md says what can be done",
     };
     fail("fault", &named(status), text, advice)
 }
 
-fn readiness(broker: &UnreadyBroker, answered: &[&BrokerStatus]) -> Check {
+fn readiness(broker: &UnreadyBroker, answered: &[&BrokerStatus], is_stuck: bool) -> Check {
     let status = answered.iter().find(|status| status.id == broker.id);
     // Faults are checks of their own.
     let is_fault = |reason: &String| status.is_some_and(|it| it.faults.contains(reason));
@@ -93,56 +99,15 @@ fn readiness(broker: &UnreadyBroker, answered: &[&BrokerStatus]) -> Check {
         true => "not ready, because of its faults".to_owned(),
         false => format!("not ready: {}", reasons.join("; ")),
     };
-    let advice = "stop no other broker until it is ready";
+    let advice = match is_stuck {
+        true => cluster::CLUSTER_FIRST,
+        false => "stop no other broker until it is ready",
+    };
     fail(
         "readiness",
         &label(&broker.name, broker.id),
         message,
         advice,
-    )
-}
-
-fn cluster(findings: &Findings, view: &ClusterInfo) -> Check {
-    let id = view
-        .cluster_id
-        .map_or_else(|| "-".to_owned(), |id| id.to_string());
-    let missing = usize::try_from(view.founding_brokers.max(1))
-        .unwrap_or(usize::MAX)
-        .saturating_sub(view.brokers.len());
-    if !view.formed {
-        return fail(
-            "cluster",
-            &id,
-            "it is not formed yet",
-            "start the founding brokers; `/readyz` of each says what it waits for",
-        );
-    }
-    let Some(controller) = findings.controller() else {
-        return fail(
-            "cluster",
-            &id,
-            "__cluster has no leader that could be reached: topics and groups can't be changed",
-            "start brokers until most voters of __cluster run; `/readyz` of each says what it waits for",
-        );
-    };
-    if missing > 0 {
-        return fail(
-            "cluster",
-            &id,
-            format!("{missing} founding brokers have not registered themselves yet"),
-            "start them; `/readyz` of each says what it waits for",
-        );
-    }
-    let led = name_of(view, controller);
-    ok(
-        "cluster",
-        &id,
-        format!(
-            "led by {led}; {}, {}, {}",
-            counted(view.brokers.len(), "broker"),
-            counted(view.topics, "topic"),
-            counted(view.partitions, "partition")
-        ),
     )
 }
 
@@ -259,16 +224,15 @@ fn disk(status: &BrokerStatus) -> Option<Check> {
         BinaryBytes(reserve_bytes)
     );
     let advice = "give the disk more space, or delete unused topics";
-    Some(if available_bytes <= reserve_bytes {
+    let room_bytes = available_bytes.saturating_sub(reserve_bytes);
+    Some(if room_bytes < DISK_ROOM_MIN_BYTES {
         fail(
             "disk",
             &name,
-            format!("full, records are refused: {told}"),
+            format!("full, records that do not fit above the reserve are refused: {told}"),
             advice,
         )
-    } else if available_bytes - reserve_bytes < reserve_bytes
-        || available_bytes < total_bytes / DISK_LITTLE
-    {
+    } else if room_bytes < reserve_bytes || available_bytes < total_bytes / DISK_LITTLE {
         warn("disk", &name, format!("little space left: {told}"), advice)
     } else {
         ok("disk", &name, told)
@@ -286,7 +250,7 @@ fn replicas(status: &BrokerStatus) -> Option<Check> {
         fail(
             "replicas",
             &name,
-            format!("{} are damaged and not served; {told}", counts.damaged),
+            format!("{} damaged and not served; {told}", counts.damaged),
             "delete nothing by hand; other replicas serve where there are any, and docs/OPERATIONS.md says what else can be done",
         )
     } else if counts.open < counts.desired {
@@ -311,116 +275,14 @@ fn replicas(status: &BrokerStatus) -> Option<Check> {
             "replicas",
             &name,
             format!(
-                "{} directories belong to no replica of this cluster; {told}",
-                counts.unknown
+                "it stores {} that this cluster does not know; {told}",
+                counted(counts.unknown, "replica")
             ),
             "they are kept; look at them before you remove them by hand",
         )
     } else {
         ok("replicas", &name, told)
     })
-}
-
-fn partitions(
-    topics: &Result<Vec<TopicDescription>, Error>,
-    view: &ClusterInfo,
-    answered: &[&BrokerStatus],
-) -> Vec<Check> {
-    let topics = match topics {
-        Ok(topics) => topics,
-        Err(error) => {
-            return vec![fail(
-                "partitions",
-                "all",
-                format!("they could not be listed: {error}"),
-                "see the checks above; --timeout allows more time",
-            )];
-        }
-    };
-    let lost: BTreeSet<BrokerId> = view
-        .brokers
-        .iter()
-        .filter(|broker| broker.state == BrokerState::Dead)
-        .map(|broker| broker.id)
-        .collect();
-    let known: BTreeSet<BrokerId> = view.brokers.iter().map(|broker| broker.id).collect();
-    let is_lost = |broker: &BrokerId| lost.contains(broker) || !known.contains(broker);
-    let (mut stopped, mut leaderless, mut short) = (Vec::new(), Vec::new(), Vec::new());
-    let mut total = 0usize;
-    let mut missing = BTreeSet::new();
-    for topic in topics {
-        for partition in &topic.partitions {
-            total += 1;
-            let name = format!("{}/{}", topic.name, partition.partition);
-            let voters = partition
-                .replicas
-                .iter()
-                .filter(|replica| replica.role == ReplicaRole::Voter);
-            let voters: Vec<BrokerId> = voters.map(|replica| replica.broker).collect();
-            let gone: Vec<BrokerId> = voters.iter().copied().filter(is_lost).collect();
-            missing.extend(gone.iter().copied());
-            // Brokers can still name a leader whose replica has moved away.
-            let leader = partition
-                .leader
-                .filter(|leader| partition.replicas.iter().any(|it| it.broker == *leader));
-            if gone.len() * 2 >= voters.len() && !gone.is_empty() {
-                stopped.push(name);
-            } else if leader.is_none_or(|leader| is_lost(&leader)) {
-                leaderless.push(name);
-            } else if !gone.is_empty() {
-                short.push(name);
-            }
-        }
-    }
-    let missing: Vec<String> = missing.iter().map(|id| name_of(view, *id)).collect();
-    let missing = listed(&missing);
-    let lagging: u32 = answered
-        .iter()
-        .filter_map(|status| status.replicas)
-        .map(|counts| counts.under_replicated)
-        .sum();
-    let mut checks = Vec::new();
-    if !stopped.is_empty() {
-        checks.push(fail(
-            "partitions",
-            &listed(&stopped),
-            "at least half of their replicas are on dead brokers: nothing can be written there",
-            format!("start {missing}"),
-        ));
-    }
-    if !leaderless.is_empty() {
-        checks.push(fail(
-            "partitions",
-            &listed(&leaderless),
-            "no leader, though most of their brokers are up: nothing can be written or read there",
-            "wait a few seconds for the election; else the checks of disk and replicas above and the logs of \
-             their brokers say more (`qute topic describe` names them)",
-        ));
-    }
-    if !short.is_empty() {
-        checks.push(warn(
-            "partitions",
-            &listed(&short),
-            "available, under-replicated",
-            format!("start {missing}"),
-        ));
-    }
-    if lagging > 0 && checks.is_empty() {
-        checks.push(warn(
-            "partitions",
-            &counted(lagging, "partition"),
-            "a replica does not answer its leader",
-            "wait if a broker has just started; else look at the brokers and the network between them",
-        ));
-    }
-    if checks.is_empty() {
-        checks.push(ok(
-            "partitions",
-            "all",
-            format!("all {total} have a leader and their replicas"),
-        ));
-    }
-    checks
 }
 
 /// What the controller waits for, and what it is doing. Only its own answer has that.
@@ -435,15 +297,10 @@ fn placement(answered: &[&BrokerStatus]) -> Vec<Check> {
         ok(
             "placement",
             "replicas",
-            format!("{partitions} get other replicas now"),
+            format!("other replicas are being filled for {partitions}"),
         )
     });
     waits.chain(moving).collect()
-}
-
-fn name_of(view: &ClusterInfo, id: BrokerId) -> String {
-    let known = view.brokers.iter().find(|broker| broker.id == id);
-    known.map_or_else(|| format!("broker {id}"), |broker| label(&broker.name, id))
 }
 
 #[cfg(test)]

@@ -1,18 +1,22 @@
 //! Checks against clusters that are made up.
 
+#[path = "loss_tests.rs"]
+mod loss;
 #[path = "upkeep_tests.rs"]
 mod upkeep;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use qute_client::{
-    BrokerDescription, ClockReading, KeyRanges, PartitionDescription, ReplicaCounts,
-    ReplicaDescription, ReplicaRole, TopicId,
+    BrokerDescription, BrokerId, BrokerState, ClockReading, ClusterInfo, Error, KeyRanges,
+    PartitionDescription, ReplicaCounts, ReplicaDescription, ReplicaRole, TopicDescription,
+    TopicId,
 };
 
 use super::super::gather::{Answer, WorkFindings};
 use super::super::reach::is_loopback;
-use super::super::report::Status;
+use super::super::report::{Status, listed};
 use super::*;
 use crate::port::PortOwner;
 use crate::target::TargetOrigin;
@@ -169,7 +173,7 @@ fn edit_view(findings: &mut Findings, change: impl Fn(&mut ClusterInfo)) {
 #[test]
 fn insecure_broker_fails_with_the_way_to_tls() {
     let text = "it runs with --insecure: plaintext clients have full access";
-    let check = fault(&status(1), text);
+    let check = fault(&status(1), text, false);
     assert_eq!(check.status, Status::Fail);
     assert!(check.advice.unwrap().contains("`qute cert`"));
 }
@@ -266,7 +270,11 @@ async fn dead_brokers_and_what_lives_on_them_are_named() {
     let checks = all(&findings, &target());
     let partitions = checks.last().unwrap();
     assert_eq!(partitions.status, Status::Fail);
-    assert_eq!(partitions.advice.as_deref(), Some("start b2, b3"));
+    // b3 answers, so it needs no start.
+    assert_eq!(
+        partitions.advice.as_deref(),
+        Some("start b2; see the check of broker b3 above")
+    );
 }
 
 #[test]
@@ -419,7 +427,7 @@ fn clocks_warn_and_fail_beyond_what_the_measurement_can_be_off() {
 }
 
 #[test]
-fn disk_warns_before_the_reserve_is_reached_and_fails_then() {
+fn disk_warns_early_and_fails_once_its_broker_counts_it_as_full() {
     let judged = |available_bytes| {
         let mut findings = healthy();
         edit(&mut findings, 0, |status| {
@@ -429,6 +437,8 @@ fn disk_warns_before_the_reserve_is_reached_and_fails_then() {
     };
     assert_eq!(judged(50 << 30), None);
     assert_eq!(judged(9 << 30), Some(Status::Warn));
+    assert_eq!(judged((1 << 30) + (8 << 20)), Some(Status::Warn));
+    assert_eq!(judged((1 << 30) + (8 << 20) - 1), Some(Status::Fail));
     assert_eq!(judged(1 << 30), Some(Status::Fail));
     assert_eq!(judged(0), Some(Status::Fail));
 }

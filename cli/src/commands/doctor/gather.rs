@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use futures::future::join_all;
 use qute_client::group::{GroupLag, GroupListing};
+use qute_client::raw::tasks::AGENT_GROUP;
 use qute_client::{
     BrokerId, BrokerState, BrokerStatus, Client, ClusterInfo, Error, TopicDescription,
     UnreadyBroker,
@@ -60,6 +61,8 @@ pub(super) struct WorkFindings {
     /// The topics that have a partition whose copy has not ended.
     pub copying: Vec<String>,
     pub tasks: Survey,
+    /// Whether the agents' group has members. `None` if that is not known.
+    pub has_agents: Option<bool>,
     /// The tables that have no record older than [`NEW_TABLE`].
     pub new_tables: BTreeSet<String>,
     /// Why queues or holds are missing.
@@ -155,6 +158,7 @@ async fn gather_work(
         Err(_) => Some(NO_ANSWER.to_owned()),
     });
     WorkFindings {
+        has_agents: has_agents(client, &tasks).await,
         tasks,
         new_tables: new_tables.unwrap_or_default(),
         error,
@@ -162,6 +166,22 @@ async fn gather_work(
         copying: copying.unwrap_or_default(),
         holds: holds.unwrap_or_default().into_iter().flatten().collect(),
         dead_letters: letters.unwrap_or_default().into_iter().flatten().collect(),
+    }
+}
+
+/// Asks only if the answer can explain a late task.
+async fn has_agents(client: &Client, survey: &Survey) -> Option<bool> {
+    let mut tasks = survey.tasks.iter();
+    if survey.error.is_some() || !tasks.any(|it| it.is_of_agent() && it.task.is_late) {
+        return None;
+    }
+    let groups = client.groups();
+    match timeout(GROUPS_TIMEOUT, groups.describe(AGENT_GROUP))
+        .await
+        .ok()?
+    {
+        Ok(group) => Some(!group.members.is_empty()),
+        Err(error) => (error.code() == "unknown_group").then_some(false),
     }
 }
 

@@ -5,6 +5,8 @@
 //! | `gather` | asking: each address of the bootstrap list, each broker where it says it is, the topics |
 //! | `checks` | what follows from the answers: pure |
 //! | `reach` | of these, who can be reached |
+//! | `cluster` | of these, whether the cluster is formed and has a controller |
+//! | `partitions` | of these, partitions that lack a leader or replicas |
 //! | `queues` | of these, queues, their retention and dead letters |
 //! | `tasks` | of these, archives, mirrors and compactions that are late or fail |
 //! | `holds` | of these, the groups that retention waits for |
@@ -16,8 +18,10 @@
 
 mod access;
 mod checks;
+mod cluster;
 mod gather;
 mod holds;
+mod partitions;
 mod queues;
 mod reach;
 mod report;

@@ -9,7 +9,7 @@ use qute_client::group::{QueueStatus, QueueSummary};
 use qute_proto::topic::{RETENTION_GROUPS_MAX, retention_groups};
 
 use super::gather::WorkFindings;
-use super::report::{Check, fail, ok, warn};
+use super::report::{Check, fail, listed, ok, warn};
 use crate::args::REDRIVE_GROUP;
 use crate::commands::queue::condition::Condition;
 use crate::commands::queue::report::with_ready_note;
@@ -156,6 +156,13 @@ fn condition(name: &str, condition: Condition, status: &QueueStatus) -> Option<C
                 counts(status)
             ),
             "start its workers".to_owned(),
+        ),
+        Condition::Stalled if !status.unserved.is_empty() => (
+            format!(
+                "it is stalled: jobs wait in {}, which none of its workers reads",
+                listed(&status.unserved)
+            ),
+            "start a worker for each of its topics".to_owned(),
         ),
         Condition::Stalled => (
             format!(

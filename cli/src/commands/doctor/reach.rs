@@ -3,10 +3,12 @@
 
 use std::net::IpAddr;
 
-use qute_client::{BrokerDescription, BrokerId, BrokerState, Error, ErrorKind};
+use qute_client::{BrokerDescription, BrokerId, BrokerState, ClusterInfo, Error, ErrorKind};
 
 use super::access::hidden_topics;
+use super::cluster::{CLUSTER_FIRST, closed_replicas};
 use super::gather::{Answer, Findings, alive};
+use super::partitions::has_lost_any;
 use super::report::{Check, fail, label, named, ok, warn};
 use crate::mixed_clusters::FOUNDED_BY_MISTAKE;
 use crate::port::PortOwner;
@@ -103,8 +105,20 @@ pub(super) fn one_broker(findings: &Findings, broker: &BrokerDescription) -> Che
         let found = format!("it is frozen: {at} accepts connections and does not answer");
         return fail("broker", &name, found, FROZEN);
     }
-    // With two brokers, each would be the only one that it hears.
-    let hears_nobody = |view| alive(view) <= 1 && findings.view().is_some_and(|it| alive(it) >= 2);
+    // A broker that starts without its metadata takes no part in gossip, although its network works.
+    let is_unheard = matches!(broker.state, BrokerState::Suspect | BrokerState::Dead);
+    if is_unheard
+        && closed_replicas(findings)
+            .iter()
+            .any(|it| it.id == broker.id)
+    {
+        let found = format!("it runs without its replica of __cluster (at {at})");
+        return warn("broker", &name, found, CLUSTER_FIRST);
+    }
+    // With two brokers, each would be the only one that it hears. One without metadata lists no brokers, whomever it hears.
+    let hears_nobody = |view: &ClusterInfo| {
+        view.formed && alive(view) <= 1 && findings.view().is_some_and(|it| alive(it) >= 2)
+    };
     match (broker.state, outcome) {
         (_, Some(Err(error))) if error.code() == "wrong_cluster" => {
             let found = format!("a broker of another cluster answers at its address {at}");
@@ -125,7 +139,14 @@ pub(super) fn one_broker(findings: &Findings, broker: &BrokerDescription) -> Che
                 "broker",
                 &name,
                 format!("a new broker with its name and address {at} is replacing it"),
-                "wait until `qute cluster info` exits with 0; the old one is removed by itself",
+                match has_lost_any(findings, broker.id) {
+                    true => {
+                        "see the check of partitions below: the old one is removed only when its lost partitions have other replicas"
+                    }
+                    false => {
+                        "wait until `qute cluster info` exits with 0; the old one is removed by itself"
+                    }
+                },
             );
         }
         (BrokerState::Dead, Some(Ok(status))) if status.id == broker.id => {

@@ -1,7 +1,7 @@
 //! The results of checks, and how a diagnosis is printed: a paragraph for each check, and below it what to do about it.
 
 use anstyle::Style;
-use qute_client::{BrokerId, BrokerStatus};
+use qute_client::{BrokerId, BrokerStatus, ClusterInfo};
 use serde::Serialize;
 
 use crate::args::Output;
@@ -106,6 +106,11 @@ pub(super) fn label(name: &str, id: BrokerId) -> String {
         "" => format!("broker {id}"),
         name => name.to_owned(),
     }
+}
+
+pub(super) fn name_of(view: &ClusterInfo, id: BrokerId) -> String {
+    let known = view.brokers.iter().find(|broker| broker.id == id);
+    label(known.map_or("", |broker| &broker.name), id)
 }
 
 /// The first few, and how many more.

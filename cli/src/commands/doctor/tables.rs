@@ -117,7 +117,7 @@ fn finding(upkeep: Upkeep, consents: bool, names: &[String], level: u32) -> Chec
     let fine = |message: String| ok("compaction", &subject, message);
     let trouble = match upkeep {
         Upkeep::NoAgent => {
-            "auto_compact is on, but no agent does the compaction, so disk use grows"
+            "auto_compact is on, but no agent has reported a compaction, so disk use can grow"
         }
         Upkeep::NeverCompacted => "no compactor has run, so every record is kept",
         Upkeep::Stopped => "the compactor has stopped or fails, so expired records are kept",

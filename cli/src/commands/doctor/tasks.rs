@@ -11,7 +11,7 @@ use crate::text::counted;
 use crate::text::duration::rounded;
 use crate::text::shell::quoted;
 
-pub(super) fn all(survey: &Survey) -> Vec<Check> {
+pub(super) fn all(survey: &Survey, has_agents: Option<bool>) -> Vec<Check> {
     let mut checks = Vec::new();
     if let Some(error) = &survey.error {
         let message = format!("not all tasks could be read: {error}");
@@ -30,7 +30,7 @@ pub(super) fn all(survey: &Survey) -> Vec<Check> {
             "`qute acl add NAME describe 'group:*'` allows it, with the same for 'topic:*'",
         ));
     }
-    checks.extend(silent_agents(survey));
+    checks.extend(silent_agents(survey, has_agents));
     let (tables, others): (Vec<&Status>, Vec<&Status>) = survey
         .tasks
         .iter()
@@ -68,8 +68,9 @@ fn periodic_conflicts<'a>(tasks: impl Iterator<Item = &'a Task>) -> Vec<Check> {
     checks.collect()
 }
 
-/// The common cause of late tasks: no agent has reported anything for three rounds of one of them.
-fn silent_agents(survey: &Survey) -> Option<Check> {
+/// The common cause of late tasks: no agent has reported anything for three rounds of one of them. An agent that runs is silent
+/// too while it reaches no coordinator, so only the agents' group tells whether there is one.
+fn silent_agents(survey: &Survey, has_agents: Option<bool>) -> Option<Check> {
     let tasks = || survey.tasks.iter().filter(|it| it.is_of_agent());
     let grace = tasks()
         .filter(|it| it.task.is_late)
@@ -85,13 +86,22 @@ fn silent_agents(survey: &Survey) -> Option<Check> {
         || "since the restore".to_owned(),
         |it| format!("for {}", rounded(it)),
     );
-    let message = format!("no agent seems to run: none has reported {time}");
-    Some(warn(
-        "task",
-        "all",
-        message,
-        "start `qute agent`, or see its log if it runs",
-    ))
+    let (finding, advice) = match has_agents {
+        Some(false) => (
+            "no agent seems to run",
+            "start `qute agent`, or see its log if it runs",
+        ),
+        Some(true) => (
+            "the agents' group has members, but they are silent",
+            "wait if brokers have just come back; else see the log of `qute agent`",
+        ),
+        None => (
+            "the agents' group could not be read, so it is not known whether an agent runs",
+            "see the checks above, and the log of `qute agent`",
+        ),
+    };
+    let message = format!("{finding}: none has reported {time}");
+    Some(warn("task", "all", message, advice))
 }
 
 /// `None` if only single topics fail.
@@ -135,6 +145,9 @@ fn rounds(status: &Status) -> Option<Check> {
         time_ms => format!("last reported {}", ago(status, time_ms)),
     };
     let mut advice = format!("{remedy} {}, which {reported}", task.runner);
+    if !task.is_failing {
+        advice += ", or see its log if it runs";
+    }
     if task.is_late {
         advice += &format!(
             "; if the task is retired, see `qute task forget {} --dry-run`",
@@ -197,7 +210,7 @@ fn compactions(mut tables: Vec<&Status>) -> Vec<Check> {
             rounded(worst.task.behind)
         );
         let advice = format!(
-            "start {}; `qute task list` names all that are late",
+            "start {}, or see its log if it runs; `qute task list` names all that are late",
             worst.task.runner
         );
         checks.push(warn("task", &ids(&late), message, advice));

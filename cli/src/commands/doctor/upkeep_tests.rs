@@ -174,6 +174,24 @@ async fn tasks_that_are_unread_hidden_or_unrecorded_are_not_ok() {
 }
 
 #[test]
+fn silence_is_taken_for_no_agent_only_if_their_group_is_known_to_be_empty() {
+    for (has_agents, text) in [
+        (Some(false), "no agent seems to run"),
+        (Some(true), "group has members"),
+        (None, "not known whether an agent runs"),
+    ] {
+        let (mut findings, mut status) = (healthy(), task(Kind::Lag, "all"));
+        status.task.is_late = true;
+        status.task.interval = Duration::from_secs(15);
+        findings.work.tasks.tasks.push(status);
+        findings.work.has_agents = has_agents;
+        let checks = format!("{:?}", all(&findings, &target()));
+        assert!(checks.contains(text), "{checks}");
+        assert_eq!(checks.contains("no agent"), has_agents == Some(false));
+    }
+}
+
+#[test]
 fn agents_that_are_silent_or_have_never_reported_are_named() {
     for (suffix, state, text) in [
         ("", "ok", "none has reported for 1m"),

@@ -84,6 +84,7 @@ fn full_disk_of_one_broker_moves_its_partitions_while_producing_goes_on() -> Res
         produce(&cluster).await?;
         let doctor = cluster.qute(["doctor"]).await?.text();
         ensure!(doctor.contains("free space on its disk"), "{doctor}");
+        ensure!(doctor.contains("fail  disk b0"), "{doctor}");
 
         disk.set_capacity(SMALL_DISK_BYTES);
         cluster.machines[0].wait_ready().await?;

@@ -34,8 +34,10 @@ fn lost_partitions_of_groups_begin_anew_and_the_others_keep_their_offsets() -> R
         cluster.machines[1 - kept].replace_disk();
         cluster.machines[1 - kept].start()?;
         sleep(Duration::from_secs(25)).await;
-        let doctor = cluster.qute(["doctor"]).await?.text();
+        let doctor = cluster.qute(["doctor", "--output", "raw"]).await?.text();
+        ensure!(doctor.contains("all their replicas are lost"), "{doctor}");
         ensure!(doctor.contains("qute partition recreate"), "{doctor}");
+        ensure!(!doctor.contains("\tstart b"), "{doctor}");
         cluster.qute(recreate).await?.ok()?;
         let mut repeated = 0;
         for group in &groups {

@@ -6,8 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use qute_broker::RecoveryPlan;
 use qute_check::Snapshot;
 use qute_client::{Client, Position, ProducerConfig, Record};
+use qute_log::{Store, StoreConfig};
+use qute_proto::ids::{PartitionId, TopicId};
 use qute_proto::v1::MetadataRequest;
 use qute_proto::v1::cluster_client::ClusterClient;
 use qute_sim::cluster::DATA_DIR;
@@ -444,7 +447,7 @@ fn s35_replica_with_other_committed_entries_is_kept_until_it_is_moved_away() -> 
         b0.terminate().await?;
         b0.lose_replicas(cluster.describe_topic(TOPIC).await?.id)?;
         if has_cluster_diverged {
-            b0.lose_replicas(qute_proto::ids::TopicId::CLUSTER)?;
+            b0.lose_replicas(TopicId::CLUSTER)?;
         }
         cluster.start_some(0..1).await
     })
@@ -459,5 +462,58 @@ fn s35_diverged_replica_that_was_replaced_while_its_broker_was_down_is_not_delet
         cluster.run("partition move t 0 --to b1,b2,b3").await?;
         rejoin_b0(&cluster).await?;
         ensure_b0_reports_and_keeps_its_records(&cluster).await
+    })
+}
+
+/// Stores what a stopped broker has stored if its replica of `__cluster` has met another history.
+fn mark_metadata_diverged(machine: &Machine) -> Result<()> {
+    let store = Store::open(StoreConfig {
+        fs: Arc::new(machine.disk()),
+        ..StoreConfig::new(Path::new(DATA_DIR))
+    })?;
+    let mut keys = store.replicas().into_iter();
+    let key = keys.find(|it| it.partition == PartitionId::CLUSTER);
+    let replica = key.context("no replica of __cluster")?.replica;
+    let name = format!("raft/diverged/0/{}/0-{replica}", TopicId::CLUSTER);
+    Ok(store.put_blob(&name, "another log differs".into())?)
+}
+
+#[test]
+fn s35_doctor_leads_to_a_recovery_if_most_replicas_of_the_metadata_have_diverged() -> Result<()> {
+    scenario(async |world| {
+        let cluster = started(&world).await?;
+        let ensure_advice = async || -> Result<()> {
+            sleep(Duration::from_secs(20)).await;
+            let doctor = cluster.qute(["doctor", "--output", "raw"]).await?.text();
+            ensure!(doctor.contains("--lost b0,b1 "), "{doctor}");
+            for wrong in ["start brokers", "stop no other", "gossip", "wait "] {
+                ensure!(!doctor.contains(wrong), "{doctor}");
+            }
+            Ok(())
+        };
+        for machine in &cluster.machines[..2] {
+            machine.terminate().await?;
+            mark_metadata_diverged(machine)?;
+            machine.start()?;
+        }
+        ensure_advice().await?;
+        // These are the steps for a single diverged replica.
+        for machine in &cluster.machines[..2] {
+            machine.terminate().await?;
+            machine.lose_replicas(TopicId::CLUSTER)?;
+            machine.start()?;
+        }
+        ensure_advice().await?;
+
+        cluster.stop().await?;
+        let disk = Arc::new(cluster.machines[2].disk());
+        let lost = ["b0", "b1"].map(str::to_owned);
+        let plan = RecoveryPlan::new_on(disk, Path::new(DATA_DIR), &lost)?;
+        plan.with_survivor_count(1).execute()?;
+        cluster.machines[..2].iter().for_each(Machine::replace_disk);
+        cluster.start_some(2..3).await?;
+        cluster.start_some(0..2).await?;
+        produce(&cluster, 5..6).await?;
+        ensure_records(&cluster, 0..6).await
     })
 }
