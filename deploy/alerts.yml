@@ -229,7 +229,8 @@ groups:
           summary: "The Kafka gateway {{ $labels.instance }} is down, or not ready."
           runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#qutekafkagatewaydown'
       - alert: QuteLagUnknown
-        expr: qute_exporter_complete == 0
+        # Both sides have the same labels, so the alert of an agent goes on when its series disappears.
+        expr: qute_exporter_complete == 0 or (up{job="qute-agent"} unless on (cluster) qute_exporter_complete)
         for: 10m
         labels: { severity: warning }
         annotations:

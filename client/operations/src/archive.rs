@@ -172,6 +172,18 @@ impl Archiving {
         self.archiver.status()
     }
 
+    /// The records that are not archived. `None` while the archiver cannot count them.
+    #[must_use]
+    pub fn pending_records(&self) -> Option<u64> {
+        self.archiver.pending_records()
+    }
+
+    /// Whether something keeps all topics from being archived or committed.
+    #[must_use]
+    pub fn has_outage(&self) -> bool {
+        self.archiver.health().error.is_some()
+    }
+
     /// See [`Archiver::failing`].
     #[must_use]
     pub fn failing(&self) -> Vec<FailingTopic> {

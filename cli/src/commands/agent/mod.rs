@@ -1,18 +1,17 @@
 //! `qute agent`: runs the agent of `qute-operations`, and serves its metrics.
 
+mod metrics;
 mod section;
 mod settings;
 
-use bytes::Bytes;
 use hyper::StatusCode;
-use qute_metrics::Scrape;
 use qute_operations::Notice;
 use qute_operations::agent::{self, Options, Status};
 use qute_operations::text::settings::reworded;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::exporter::{round, server};
+use super::exporter::server;
 use super::operation::stop_at_signal;
 use crate::args::{Agent, Global};
 use crate::connection::config_for;
@@ -34,10 +33,10 @@ pub(crate) async fn run(
     }
     let listener = server::listen(&listen).await?;
     let (publish, status) = watch::channel(Status::default());
-    let exports_lag = options.lag.is_some();
+    let tasks = metrics::Tasks::of(&options);
     // A restart would not end an outage, so health does not depend on the cluster.
     let page = move |path: &str| match path {
-        "/metrics" => (StatusCode::OK, metrics(&status.borrow(), exports_lag)),
+        "/metrics" => (StatusCode::OK, tasks.page(&status.borrow()).into()),
         "/healthz" => (StatusCode::OK, "ok\n".into()),
         _ => (
             StatusCode::NOT_FOUND,
@@ -73,19 +72,4 @@ pub(super) async fn run_for_dev(
     )
     .await;
     Ok(())
-}
-
-fn metrics(status: &Status, exports_lag: bool) -> Bytes {
-    let lag = match &status.lag {
-        Some(series) => series.clone(),
-        // Without the cluster nobody owns the task, and that must not look like a standby.
-        None if exports_lag && !status.has_contact => round::before_the_first(),
-        None => String::new(),
-    };
-    let mut scrape = Scrape::default();
-    for (name, (options, archiving)) in &status.archives {
-        scrape.set_source("archive", name);
-        super::archive::add_metrics(&mut scrape, options, archiving);
-    }
-    format!("{lag}{scrape}").into()
 }

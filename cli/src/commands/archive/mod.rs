@@ -1,5 +1,6 @@
 //! `qute archive`: runs an [`Archiving`], and shows its progress and its metrics.
 
+pub(super) mod metrics;
 mod verify;
 
 use std::convert::Infallible;
@@ -7,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use indicatif::BinaryBytes;
-use qute_metrics::{Scrape, archiver as metrics};
+use qute_metrics::Scrape;
 use qute_operations::archive::{Archiving, Options, Status};
 use tokio::sync::watch;
 
@@ -121,31 +122,6 @@ async fn report(
 
 fn scrape(options: &Options, archiver: &Archiving) -> Bytes {
     let mut scrape = Scrape::default();
-    add_metrics(&mut scrape, options, archiver);
+    metrics::add(&mut scrape, options, archiver);
     scrape.to_string().into()
-}
-
-pub(crate) fn add_metrics(scrape: &mut Scrape, options: &Options, archiver: &Archiving) {
-    let status = archiver.status();
-    let seconds = |time_ms: Option<u64>| time_ms.unwrap_or(0) / 1000;
-    scrape.add(&metrics::COMPLETE, [], seconds(status.complete_ms));
-    if options.backup {
-        scrape.add(&metrics::BACKUP, [], seconds(status.backup_ms));
-    }
-    scrape.add(&metrics::INTERVAL, [], options.every.as_secs_f64());
-    scrape.add(&metrics::PENDING, [], status.pending_records);
-    scrape.add(&metrics::RECORDS, [], status.records);
-    scrape.add(&metrics::BYTES, [], status.bytes);
-    scrape.add(&metrics::OBJECTS, [], status.objects);
-    scrape.add(&metrics::LOST, [], status.lost_records);
-    scrape.add(&metrics::FAILURES, [], status.failures);
-    scrape.add(&metrics::REQUESTS, [], status.requests);
-    scrape.add(&metrics::FAILING_TOPICS, [], status.failing_topics);
-    for it in archiver.failing() {
-        scrape.add(
-            &metrics::TOPIC_FAILING,
-            [it.topic.as_str()],
-            it.since_ms / 1000,
-        );
-    }
 }

@@ -1,5 +1,6 @@
 //! The series of queues, of retention that waits for groups, and of dead letters.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use qute_client::group::{GroupLag, QueueStatus};
@@ -86,9 +87,21 @@ pub(super) async fn add_topics(
         holds(client, topics),
         dead_letters::waiting(client, topics, has_redriven)
     );
+    // The counts leave out partitions without a leader, so a 0 of such a topic would be a guess.
+    let lacks_leader =
+        |topic: &&TopicDescription| topic.partitions.iter().any(|it| it.leader.is_none());
+    let uncounted = BTreeSet::from_iter(
+        topics
+            .iter()
+            .filter(lacks_leader)
+            .map(|it| it.name.as_str()),
+    );
+    let is_shown = |topic: &str, count: u64| count > 0 || !uncounted.contains(topic);
     for hold in holds.iter().flatten() {
         let labels = [hold.group.as_str(), &hold.topic];
-        scrape.add(&RETENTION_HELD, labels, hold.expired);
+        if is_shown(&hold.topic, hold.expired) {
+            scrape.add(&RETENTION_HELD, labels, hold.expired);
+        }
         scrape.add(
             &RETENTION_GROUP_MISSING,
             labels,
@@ -96,8 +109,38 @@ pub(super) async fn add_topics(
         );
     }
     for (topic, waiting) in letters.iter().flatten() {
-        scrape.add(&DEAD_LETTERS, [topic.as_str()], waiting);
+        if is_shown(topic, *waiting) {
+            scrape.add(&DEAD_LETTERS, [topic.as_str()], waiting);
+        }
     }
     holds.into_iter().try_for_each(|it| it.map(drop))?;
     letters.into_iter().try_for_each(|it| it.map(drop))
+}
+
+#[cfg(test)]
+mod tests {
+    use qute_client::testing::fake::Fake;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn topic_without_a_leader_has_no_count_of_zero() {
+        let fake = Fake::start(1, 1).await;
+        let client = fake.client().await;
+        let mut topics = client.list_topics().await.unwrap();
+        for (key, value) in [("dead_letters", "true"), ("retention_groups", "g")] {
+            topics[0].config.insert(key.to_owned(), value.to_owned());
+        }
+        for is_counted in [true, false] {
+            let mut scrape = Scrape::default();
+            add_topics(&client, &topics, &[], &mut scrape)
+                .await
+                .unwrap();
+            let text = scrape.to_string();
+            for name in ["qute_retention_held_records{", "qute_dead_letters_waiting{"] {
+                assert_eq!(text.contains(name), is_counted, "{text}");
+            }
+            topics[0].partitions[0].leader = None;
+        }
+    }
 }

@@ -14,7 +14,7 @@
 //! | --- | --- |
 //! | `round.rs` | the schedule |
 //! | `survey.rs` | the calls to the cluster that all topics share |
-//! | `progress.rs` | how far each topic is, and why it fails |
+//! | `progress.rs`, `pending.rs` | how far each topic is, and why it fails |
 //! | `backups.rs` | taking and storing backups |
 //! | `topic.rs`, `partition.rs`, `description.rs` | a pass over one topic, and the objects that it creates |
 //! | `slots.rs` | which partitions may upload |
@@ -26,6 +26,7 @@ mod backups;
 mod description;
 mod identity;
 mod partition;
+mod pending;
 mod progress;
 mod round;
 mod slots;
@@ -52,6 +53,8 @@ pub const GROUP: &str = "qute-archive";
 const OBJECT_BYTES_MAX: u64 = 16 << 20;
 const EVERY_MIN: Duration = Duration::from_millis(10);
 const EVERY_MAX: Duration = Duration::from_secs(365 * 86_400);
+/// After its interval, a round gets so long to count the pending records again.
+const COUNT_PATIENCE: Duration = Duration::from_secs(10);
 /// For one topic, and for all together apart from the reserve. With the size of objects, these bound the memory.
 const UPLOADS_MAX: usize = 8;
 const RESERVED_UPLOADS: usize = 4;
@@ -72,7 +75,8 @@ pub struct Status {
     pub bytes: u64,
     /// The objects that hold them.
     pub objects: u64,
-    /// The records that were not archived when it last looked at the logs.
+    /// The records that were not archived when it last looked at the logs. An outage can keep it from looking, so only
+    /// [`Status::complete_ms`] tells that the archive is up to date.
     pub pending_records: u64,
     /// The records that it has left out by [`Archiver::allow_gaps`].
     pub lost_records: u64,
@@ -141,6 +145,8 @@ pub struct Archiver {
     warn: OfText<()>,
     warned: Mutex<BTreeSet<String>>,
     status: Mutex<Status>,
+    /// The time up to which [`Status::pending_records`] covers all topics. `None` if it lacks some.
+    counted_at: Mutex<Option<Instant>>,
     health: Mutex<Health>,
     /// Bounds the requests for origins and descriptions.
     describing: Semaphore,
@@ -179,6 +185,7 @@ impl Archiver {
             warn: Box::new(|warning| tracing::warn!("{warning}")),
             warned: Mutex::default(),
             status: Mutex::default(),
+            counted_at: Mutex::default(),
             health: Mutex::default(),
             describing: Semaphore::new(DESCRIBING_MAX),
             auditing: Semaphore::new(AUDITING_MAX),
@@ -265,6 +272,16 @@ impl Archiver {
             requests: self.archive.requests(),
             ..*self.status.lock()
         }
+    }
+
+    /// [`Status::pending_records`], unless the last attempt to count has failed, or a request that hangs has left an old 0.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn pending_records(&self) -> Option<u64> {
+        let counted_at = (*self.counted_at.lock())?;
+        let records = self.status.lock().pending_records;
+        // The pass over a backlog can outlast an interval, and its falling count shows the progress.
+        (records > 0 || counted_at.elapsed() <= self.every + COUNT_PATIENCE).then_some(records)
     }
 
     /// The topics that fail now, by name. It can be called while the archiver runs.

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use qute_client::TopicId;
@@ -10,6 +9,7 @@ use qute_env::time::unix_ms;
 use tokio::time::Instant;
 
 use super::audit::Watched;
+use super::pending::Pending;
 use super::survey::{Survey, check_retention};
 use super::topic::{Topic, is_transient};
 use super::{Archiver, FailingTopic, Round};
@@ -43,7 +43,7 @@ struct Entry {
     topic: Option<Topic>,
     is_running: bool,
     archived: Option<ArchivedTopic>,
-    pending: Arc<AtomicU64>,
+    pending: Arc<Pending>,
     /// The round of its last pass.
     tried: Option<Round>,
     complete: Option<Round>,
@@ -189,6 +189,7 @@ impl Progress {
                 Ok(None) => continue,
                 Err(error) => {
                     entry.tried = Some(round);
+                    entry.pending.set_measured(false);
                     entry.fail(archiver, error);
                 }
             }
@@ -219,7 +220,7 @@ impl Progress {
     /// Stops waiting for the topics that have been busy for a whole interval, or for two if no record is known to wait.
     pub(super) fn mark_late(&mut self, every: Duration) {
         for entry in self.0.values_mut() {
-            let is_idle = !entry.is_late && entry.pending.load(Relaxed) == 0;
+            let is_idle = !entry.is_late && entry.pending.records() == 0;
             let limit = if is_idle { every * 2 } else { every };
             entry.is_late = entry
                 .busy_since
@@ -321,6 +322,12 @@ impl Progress {
         manifest
     }
 
+    /// The time up to which the pending records of all topics are counted. `listed_at` is when the topics were found.
+    pub(super) fn counted_at(&self, listed_at: Option<Instant>) -> Option<Instant> {
+        let present = self.0.values().filter(|it| !it.is_absent());
+        present.fold(listed_at, |oldest, it| oldest.min(it.pending.measured_at()))
+    }
+
     /// Warns, and updates what the archiver shows. `surveyed` is the last round in which the store and the cluster answered.
     pub(super) fn publish(&mut self, archiver: &Archiver, surveyed: Option<Round>) {
         let (mut of_all, mut of_sound, mut failing) = (surveyed, surveyed, Vec::new());
@@ -351,7 +358,7 @@ impl Progress {
             }
         }
         let (mut status, mut health) = (archiver.status.lock(), archiver.health.lock());
-        status.pending_records = self.0.values().map(|it| it.pending.load(Relaxed)).sum();
+        status.pending_records = self.0.values().map(|it| it.pending.records()).sum();
         status.complete_ms = of_all.map(|it| it.time_ms).or(status.complete_ms);
         status.failing_topics = failing.len() as u64;
         health.round_ms = of_sound.map(|it| it.time_ms).or(health.round_ms);

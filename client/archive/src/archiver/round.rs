@@ -65,6 +65,8 @@ struct Rounds<'a> {
     last_sweep: Instant,
     is_sweeping: bool,
     is_surveying: bool,
+    /// When the last survey has found the topics. `None` if it has failed.
+    listed_at: Option<Instant>,
     /// The last round in which the cluster and the store have answered.
     surveyed: Option<Round>,
     /// Whether they have in the last survey, and the store since.
@@ -90,6 +92,7 @@ struct Rounds<'a> {
 pub(super) fn run(archiver: &Archiver, to_end: bool) -> BoxFuture<'_, Result<()>> {
     Box::pin(async move {
         *archiver.health.lock() = Health::default();
+        *archiver.counted_at.lock() = None;
         let (mut warner, mut pause) = (Warner::default(), PAUSE_MIN);
         loop {
             let may_create = survey::may_create(archiver).await;
@@ -101,6 +104,8 @@ pub(super) fn run(archiver: &Archiver, to_end: bool) -> BoxFuture<'_, Result<()>
                 Ok(identity) => Rounds::new(archiver, identity, to_end).run().await,
                 Err(error) => Err(error),
             };
+            // Nothing looks at the logs until the archive is established again.
+            *archiver.counted_at.lock() = None;
             match ended {
                 Err(error) if awaits_cluster || (archiver.is_persistent && !to_end) => {
                     note(archiver, &mut warner, &error);
@@ -133,6 +138,7 @@ impl<'a> Rounds<'a> {
             last_sweep: begun,
             is_sweeping: false,
             is_surveying: false,
+            listed_at: None,
             surveyed: None,
             is_reachable: false,
             is_starting: true,
@@ -196,6 +202,7 @@ impl<'a> Rounds<'a> {
             }
         }
         self.topics.publish(self.archiver, self.surveyed);
+        *self.archiver.counted_at.lock() = self.topics.counted_at(self.listed_at);
         self.store_backup();
         if matches!(self.backup, State::Idle)
             && let Some(ended) = self.outcome()
@@ -331,6 +338,7 @@ impl<'a> Rounds<'a> {
                 Ok(survey) => self.follow(round, survey)?,
                 Err(error) => {
                     (self.is_surveying, self.is_reachable) = (false, false);
+                    self.listed_at = None;
                     self.set_outage(Some(error))?;
                 }
             },
@@ -349,6 +357,7 @@ impl<'a> Rounds<'a> {
 
     fn follow(&mut self, round: Round, survey: Survey) -> Result<()> {
         let archiver = self.archiver;
+        self.listed_at = Some(Instant::now());
         self.is_reachable = survey.store.is_ok();
         if self.is_reachable {
             self.surveyed = Some(round);

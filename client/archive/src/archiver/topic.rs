@@ -2,7 +2,6 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
@@ -17,6 +16,7 @@ use super::audit::{Audit, Watched};
 use super::description::Descriptions;
 use super::identity::{self, Commit, Identity, Owner, Writer};
 use super::partition::Partition;
+use super::pending::Pending;
 use super::survey::Commits;
 use super::{Archiver, Round, UPLOADS_MAX, slots};
 use crate::error::{Error, ErrorKind, Result};
@@ -51,8 +51,7 @@ pub(super) struct Topic {
     /// A leader has not answered, so the other topics do not wait for its bounds again.
     pub(super) is_slow: bool,
     is_restored: bool,
-    /// Its records that are not archived. Others read it during a pass.
-    pub(super) pending: Arc<AtomicU64>,
+    pub(super) pending: Arc<Pending>,
     /// The newest round whose records are archived.
     pub(super) complete: Option<Round>,
 }
@@ -147,6 +146,7 @@ impl Topic {
         self.logs = answers.take(self.opened.partitions() as usize).collect();
         self.is_slow = self.logs.iter().any(|it| it.is_err());
         self.count_pending();
+        self.pending.set_measured(!self.is_slow);
     }
 
     fn commit(&self, partition: usize) -> Option<Commit> {
@@ -165,7 +165,7 @@ impl Topic {
                 .end
                 .saturating_sub(archived.max(log.bounds.start));
         }
-        self.pending.store(pending, Relaxed);
+        self.pending.set_records(pending);
     }
 
     /// Does all that it can before it returns the worst error.
@@ -371,10 +371,10 @@ async fn turn<'a>(
     partition: &'a mut Partition,
     archiver: &Archiver,
     reserve: &Semaphore,
-    pending: &AtomicU64,
+    pending: &Pending,
 ) -> Result<&'a mut Partition> {
     let records = slots::advance(partition, archiver, reserve).await?;
-    pending.store(pending.load(Relaxed).saturating_sub(records), Relaxed);
+    pending.set_records(pending.records().saturating_sub(records));
     Ok(partition)
 }
 

@@ -5,6 +5,7 @@ mod archiving;
 mod expiry;
 mod format;
 mod isolation;
+mod pending;
 mod places;
 mod reading;
 mod restoring;

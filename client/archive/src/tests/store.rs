@@ -29,6 +29,8 @@ pub(super) struct Script {
     /// The uploads of records hang whose paths have this text.
     pub hangs: Option<&'static str>,
     pub denies_reads: bool,
+    /// Every read takes so long.
+    pub get_delay: Option<Duration>,
     /// These are in Glacier.
     pub cold: Vec<Path>,
     /// The uploads of backups and manifests.
@@ -99,6 +101,10 @@ impl ObjectStore for Faulty {
     }
 
     async fn get_opts(&self, path: &Path, options: GetOptions) -> Result<GetResult> {
+        let delay = self.script.lock().get_delay;
+        if let Some(delay) = delay {
+            tokio::time::sleep(delay).await;
+        }
         if self.script.lock().denies_reads && path.as_ref().starts_with("records") {
             return Err(Error::PermissionDenied {
                 path: path.to_string(),

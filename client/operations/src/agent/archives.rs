@@ -63,7 +63,16 @@ async fn attempt(context: &Context<'_>, task: &ArchiveTask) -> Result<(), Error>
         ended
     };
     let role = format!("archive/{}", options.group);
-    let ended = own(context, &role, Box::pin(work)).await;
+    let on_standby = |is_standby: bool| {
+        context.status.send_modify(|it| {
+            if is_standby {
+                it.standby_archives.insert(task.name.clone());
+            } else {
+                it.standby_archives.remove(&task.name);
+            }
+        });
+    };
+    let ended = own(context, &role, &on_standby, Box::pin(work)).await;
     context
         .status
         .send_modify(|it| drop(it.archives.remove(&task.name)));
@@ -83,7 +92,7 @@ async fn archive(context: &Context<'_>, task: &ArchiveTask) -> Result<(), Error>
         task.archive.clone(),
         options,
     )?);
-    let shown = (options.clone(), Arc::clone(&archiving));
+    let shown = Arc::clone(&archiving);
     context
         .status
         .send_modify(|it| drop(it.archives.insert(task.name.clone(), shown)));

@@ -45,9 +45,14 @@ pub(super) async fn members(client: &Client, group: &str) -> Result<Vec<String>,
 }
 
 /// Waits for the role, and does the work until the stop or the end of the lease. Work that fails gives the role up, since
-/// another agent may fare better.
-pub(super) async fn own(context: &Context<'_>, role: &str, work: Attempt<'_>) -> Result<(), Error> {
-    let acquiring = acquire(&context.client, role);
+/// another agent may fare better. `on_standby` is that of [`acquire`].
+pub(super) async fn own(
+    context: &Context<'_>,
+    role: &str,
+    on_standby: &dyn Fn(bool),
+    work: Attempt<'_>,
+) -> Result<(), Error> {
+    let acquiring = acquire(&context.client, role, on_standby);
     let Some(acquired) = context.stop.run_until_cancelled(acquiring).await else {
         return Ok(());
     };
@@ -63,14 +68,19 @@ pub(super) async fn own(context: &Context<'_>, role: &str, work: Attempt<'_>) ->
 }
 
 /// A coordinator lets one join wait for a name. Several standbys would displace each other without a pause, so they poll.
-pub(super) async fn acquire(client: &Client, role: &str) -> Result<(Membership, u64), Error> {
+///
+/// After each poll, `on_standby` is told whether another agent is known to have the role.
+pub(super) async fn acquire(
+    client: &Client,
+    role: &str,
+    on_standby: &dyn Fn(bool),
+) -> Result<(Membership, u64), Error> {
     let name = role.get(..NAME_BYTES_MAX).unwrap_or(role);
     loop {
-        if members(client, AGENT_GROUP)
-            .await?
-            .iter()
-            .all(|it| it != name)
-        {
+        let names = members(client, AGENT_GROUP).await;
+        let is_taken = names.map(|names| names.iter().any(|it| it == name));
+        on_standby(matches!(is_taken, Ok(true)));
+        if !is_taken? {
             let membership = join(client, name);
             let joined = timeout(JOIN_PATIENCE, membership.joined()).await;
             if let Ok(tenure) = joined {

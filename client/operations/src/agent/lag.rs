@@ -16,7 +16,12 @@ const TASK_NAME: &str = "all";
 pub(super) fn keep<'a>(context: &'a Context<'a>, task: &'a LagTask) -> LocalBoxFuture<'a, ()> {
     context.repeat(ROLE, move || {
         Box::pin(async move {
-            let ended = own(context, ROLE, Box::pin(measure(context, task))).await;
+            let on_standby = |is_standby: bool| {
+                context
+                    .status
+                    .send_modify(|it| it.is_lag_standby = is_standby);
+            };
+            let ended = own(context, ROLE, &on_standby, Box::pin(measure(context, task))).await;
             context.status.send_modify(|it| it.lag = None);
             ended
         })

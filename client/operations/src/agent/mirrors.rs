@@ -115,7 +115,7 @@ impl Mirror<'_> {
         let (membership, tenure) = tokio::select! {
             biased;
             () = stop.cancelled() => return Ok(()),
-            acquired = acquire(&self.context.client, &role) => acquired?,
+            acquired = acquire(&self.context.client, &role, &|_| {}) => acquired?,
             never = self.stand_by(mirroring) => match never {},
         };
         let mut on_status = |_: mirror::Status| self.note_working(mirroring);

@@ -93,16 +93,11 @@ async fn serve(context: &Context<'_>) {
     if let Some(id) = qute_client::raw::cluster_id(&context.client) {
         context.observer.inform(format!("serving cluster {id}"));
     }
-    let on_contact = |has_contact: bool| {
-        context
-            .status
-            .send_modify(|it| it.has_contact = has_contact);
-        match has_contact {
-            true => context.problems.solved("cluster"),
-            false => context
-                .problems
-                .warn("cluster", "no broker answers; trying again"),
-        }
+    let on_contact = |has_contact: bool| match has_contact {
+        true => context.problems.solved("cluster"),
+        false => context
+            .problems
+            .warn("cluster", "no broker answers; trying again"),
     };
     let overdue = async {
         let replaced = connection::replaced(&context.client, &on_contact);

@@ -101,7 +101,7 @@ impl Run {
                 .archives
                 .values()
                 .next()
-                .map(|it| it.1.failing());
+                .map(|it| it.failing());
             self.owns_archive.lock().insert(role, failing.is_some());
             self.follow_advice(role, settings, &failing.unwrap_or_default())?;
             if self.settings.get() != settings {

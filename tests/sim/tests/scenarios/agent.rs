@@ -274,6 +274,56 @@ fn agent_goes_on_with_the_cluster_that_is_restored_after_all_disks_are_lost() ->
     })
 }
 
+fn no_series<'a>(
+    _: &'a Client,
+    _: &'a mut Vec<String>,
+) -> LocalBoxFuture<'a, (String, Option<qute_client::Error>)> {
+    Box::pin(std::future::ready((String::new(), None)))
+}
+
+#[test]
+fn no_agent_takes_itself_for_a_standby_while_the_majority_is_lost() -> Result<()> {
+    scenario(async |world| {
+        let (cluster, store) = (Cluster::start(&world, 3).await?, Store::default());
+        let mut agents = [
+            Agent::new(&cluster, Some(&store))?,
+            Agent::new(&cluster, Some(&store))?,
+        ];
+        for agent in &mut agents {
+            agent.options.lag = Some(LagTask {
+                every: EVERY,
+                measure: no_series,
+            });
+        }
+        // The owners and the standbys of the lag, and those of the archive.
+        let roles = || {
+            let count = |has: fn(&Status) -> bool| {
+                agents.iter().filter(|it| has(&it.status.borrow())).count()
+            };
+            [
+                count(|it| it.lag.is_some()),
+                count(|it| it.is_lag_standby),
+                count(|it| it.archives.len() == 1),
+                count(|it| it.standby_archives.len() == 1),
+            ]
+        };
+        beside(&agents, async {
+            poll::until_true("the roles", LONG, async || Ok(roles() == [1; 4])).await?;
+            for machine in &cluster.machines[1..] {
+                machine.kill();
+            }
+            poll::until_true("no roles", LONG, async || Ok(roles() == [0; 4])).await?;
+            for _ in 0..30 {
+                sleep(EVERY).await;
+                ensure!(roles() == [0; 4], "{:?}", roles());
+            }
+            cluster.start_some(1..3).await?;
+            poll::until_true("the roles again", LONG, async || Ok(roles() == [1; 4])).await
+        })
+        .await
+    })
+}
+
 /// A panic without the hook, which would end the world.
 fn panicking<'a>(
     _: &'a Client,
