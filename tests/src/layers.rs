@@ -83,7 +83,7 @@ const KAFKA: Layers = &[
     &["config", "wire"],
     &["metrics", "records", "tls"],
     &["context"],
-    &["callers", "gateways", "rights"],
+    &["callers", "controller", "gateways", "rights"],
     &["admin", "fetch", "groups", "produce"],
     &["metadata"],
     &["dispatch"],

@@ -132,18 +132,22 @@ fn page(monitor: &Monitor, path: &str) -> (StatusCode, Bytes) {
     match path {
         "/metrics" => (StatusCode::OK, monitor.metrics().into()),
         "/healthz" => (StatusCode::OK, "ok\n".into()),
-        "/readyz" => match monitor.ready() {
-            Ok(()) => (StatusCode::OK, "ready\n".into()),
-            Err(reason) => (
-                StatusCode::SERVICE_UNAVAILABLE,
-                format!("{reason}\n").into(),
-            ),
-        },
+        "/readyz" => readiness(monitor.ready(), monitor.degraded()),
         _ => (
             StatusCode::NOT_FOUND,
             "served here: /metrics /readyz /healthz\n".into(),
         ),
     }
+}
+
+/// A degraded gateway passes the probe, because it still serves the partitions that work.
+fn readiness(ready: Result<(), String>, degraded: Option<&str>) -> (StatusCode, Bytes) {
+    let (status, text) = match (ready, degraded) {
+        (Ok(()), None) => (StatusCode::OK, "ready".to_owned()),
+        (Ok(()), Some(cause)) => (StatusCode::OK, format!("degraded: {cause}")),
+        (Err(reason), _) => (StatusCode::SERVICE_UNAVAILABLE, reason),
+    };
+    (status, format!("{text}\n").into())
 }
 
 /// The usual soft limit is 1,024 files.
@@ -159,5 +163,22 @@ fn raise_file_limit(connections: usize) {
         say(format_args!(
             "warning: {files} open files are too few for --connections-max {connections}; raise `ulimit -n`"
         ));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn degraded_gateway_passes_the_probe_without_saying_ready() {
+        for (ready, degraded, status, text) in [
+            (Ok(()), None, 200, "ready\n"),
+            (Ok(()), Some("why"), 200, "degraded: why\n"),
+            (Err("silent".to_owned()), Some("why"), 503, "silent\n"),
+        ] {
+            let answer = readiness(ready, degraded);
+            assert_eq!((answer.0.as_u16(), answer.1), (status, Bytes::from(text)));
+        }
     }
 }

@@ -18,6 +18,7 @@ use crate::callers::Callers;
 use crate::config::Config;
 use crate::connection::Service;
 use crate::context::{Caller, Shared};
+use crate::controller::Controller;
 use crate::dispatch::Handlers;
 use crate::error::{Reason, StartError};
 use crate::fetch::Conversions;
@@ -74,7 +75,9 @@ impl Gateway {
                 stopped.child_token(),
             )),
         };
-        let gateways = Gateways::start(&shared, &connect().await?).await?;
+        let own = connect().await?;
+        let gateways = Gateways::start(&shared, &own).await?;
+        let controller = Controller::start(&shared, &own);
         let groups = Groups::new(&shared, gateways.clone());
         let service = Arc::new(Service {
             handlers: Arc::new(Handlers {
@@ -93,7 +96,11 @@ impl Gateway {
             listener,
             tls,
             connections: JoinSet::new(),
-            monitor: Monitor { service, draining },
+            monitor: Monitor {
+                service,
+                controller,
+                draining,
+            },
             _stop_on_drop: stop_on_drop,
         })
     }
@@ -116,7 +123,9 @@ impl Gateway {
     }
 
     async fn serve(mut self, stop: CancellationToken) {
-        let Monitor { service, draining } = self.monitor();
+        let Monitor {
+            service, draining, ..
+        } = self.monitor();
         let handed_over = async {
             stop.cancelled().await;
             draining.cancel();
@@ -189,6 +198,7 @@ impl Gateway {
 #[derive(Clone)]
 pub struct Monitor {
     service: Arc<Service>,
+    controller: Controller,
     draining: CancellationToken,
 }
 
@@ -200,6 +210,12 @@ impl Monitor {
             return Err("the gateway stops".to_owned());
         }
         self.service.handlers.gateways.ready()
+    }
+
+    /// What is wrong with the cluster, although the gateway may be ready.
+    #[must_use]
+    pub fn degraded(&self) -> Option<&'static str> {
+        self.controller.problem()
     }
 
     /// In the text format of Prometheus.

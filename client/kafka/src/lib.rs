@@ -11,6 +11,7 @@
 //! | `dispatch` | which handler serves which request |
 //! | `produce`, `fetch`, `groups`, `metadata`, `admin` | the handlers |
 //! | `gateways` | which gateways live, and which of them clients are sent to |
+//! | `controller` | whether the cluster has a controller, for monitoring |
 //! | `records` | Kafka's record batches, to and from Qute's |
 //! | `wire` | the offered requests, and the check of their counts and lengths |
 //! | `tls`, `callers` | the listener's certificate; one client for each token |
@@ -36,6 +37,7 @@ mod callers;
 mod config;
 mod connection;
 mod context;
+mod controller;
 mod declared;
 mod dispatch;
 mod error;

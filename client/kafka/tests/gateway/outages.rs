@@ -293,3 +293,31 @@ fn busy_producer_with_acks_0_is_slowed_by_an_outage_and_loses_nothing() -> Resul
         .await
     })
 }
+
+#[test]
+fn lone_gateway_without_a_majority_is_ready_but_degraded() -> Result<()> {
+    let setup = Setup {
+        brokers: 3,
+        // The gateway has no right to any topic then.
+        tls: true,
+        ..Setup::default()
+    };
+    setup.run(async |rig| {
+        let (monitor, machines) = (rig.gateways[0].monitor()?, &rig.cluster.machines);
+        machines[0].kill();
+        sleep(20 * SECOND).await;
+        assert_eq!((monitor.ready(), monitor.degraded()), (Ok(()), None));
+        machines[1].kill();
+        sleep(10 * SECOND).await;
+        for _ in 0..3 {
+            assert_eq!(monitor.ready(), Ok(()));
+            assert!(monitor.degraded().is_some());
+            sleep(15 * SECOND).await;
+        }
+        machines[0].start()?;
+        until("the controller is back", LONG, async || {
+            Ok(monitor.degraded().is_none().then_some(()))
+        })
+        .await
+    })
+}
