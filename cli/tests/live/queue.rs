@@ -691,3 +691,30 @@ async fn worker_keeps_its_rate_limit_and_stores_ticks() {
     let described = ok(&cluster, "queue describe q").await;
     assert_has(described.text(), &["sweep", "every 1s; last tick"]);
 }
+
+#[tokio::test]
+async fn topic_without_a_worker_stalls_a_queue_whose_other_topics_are_served() {
+    let cluster = with_topics(&["in", "read", "unread", "empty"]).await;
+    for topic in ["unread", "empty"] {
+        let line = format!("topic alter {topic} --set retention_groups=q");
+        ok(&cluster, &line).await;
+    }
+    produce(&cluster, "unread", 1).await;
+    // It does not wait for that job.
+    ok(&cluster, "work read -q q --end -- true").await;
+    for topic in ["in", "read"] {
+        produce(&cluster, topic, 1).await;
+    }
+    let work = |topic| qute(&cluster, &["work", topic, "-q", "q", "--", "true"]).spawn();
+    let _worker = work("in").unwrap();
+    until(&cluster, &DESCRIBE, |it| it["finished"] == 1).await;
+
+    let status = ok(&cluster, "queue describe q --output json").await.json();
+    assert_eq!(status["conditions"], json!(["stalled"]));
+    assert_eq!(status["unserved"], json!(["read", "unread"]));
+    assert_eq!(status["ready"], 2);
+    assert_has(&warnings(&cluster).await, &["jobs wait in read"]);
+
+    let _others = [work("read").unwrap(), work("unread").unwrap()];
+    until(&cluster, &DESCRIBE, |it| it["conditions"] == json!([])).await;
+}

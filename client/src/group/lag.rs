@@ -56,7 +56,7 @@ pub struct PartitionLag {
     fork: Option<u64>,
     is_kafka: bool,
     /// A member subscribes to its topic.
-    is_subscribed: bool,
+    pub(super) is_subscribed: bool,
 }
 
 /// The lag of a group.
@@ -77,8 +77,8 @@ pub struct GroupLag {
 
 impl GroupAdmin {
     /// Returns the lag of each partition of the topics that the group has commits for or subscribes to, by topic and
-    /// partition. End offsets are fetched from the leaders after the commits; a leader that fails affects only its own
-    /// partitions.
+    /// partition. A queue also has the topics whose `retention_groups` name it. End offsets are fetched from the leaders after
+    /// the commits; a leader that fails affects only its own partitions.
     ///
     /// # Errors
     /// [`crate::ErrorKind::NotFound`], [`crate::ErrorKind::Timeout`].
@@ -349,6 +349,17 @@ pub(super) fn concerned(
     offsets.chain(claims).chain(read).collect()
 }
 
+/// The partitions whose records are kept for this queue. They are its jobs before any worker has read them.
+fn kept_for(queue: &str, topics: &TopicsById) -> Vec<GroupPartition> {
+    let mut partitions = Vec::new();
+    for topic in topics.0.values() {
+        if topic.retention_groups.iter().any(|it| it == queue) {
+            partitions.extend((0..topic.partitions()).map(|it| topics.partition(topic.id, it)));
+        }
+    }
+    partitions
+}
+
 pub(super) fn key(partition: &GroupPartition) -> PartitionId {
     PartitionId {
         topic: partition.topic_id,
@@ -361,11 +372,14 @@ pub(super) fn unmeasured(described: &GroupDescription, topics: &TopicsById) -> V
     let committed: BTreeMap<_, _> = offsets.map(|it| (key(&it.partition), it)).collect();
     let claims = described.claims.iter();
     let holders: BTreeMap<_, _> = claims.map(|it| (key(&it.partition), it.member)).collect();
-    let partitions = concerned(described, topics).into_iter();
+    let mut partitions = concerned(described, topics);
+    if described.listing.queue.is_some() {
+        partitions.extend(kept_for(&described.listing.group, topics));
+    }
     let is_kafka = described.is_kafka();
     let subscribed = described.members.iter().flat_map(|it| &it.topics);
     let subscribed = BTreeSet::from_iter(subscribed.map(|it| it.topic_id));
-    let unmeasured = partitions.map(|partition| PartitionLag {
+    let unmeasured = partitions.into_iter().map(|partition| PartitionLag {
         is_subscribed: subscribed.contains(&partition.topic_id),
         committed: committed.get(&key(&partition)).map(|it| it.offset),
         // A queue keeps the metadata of the group that it was.

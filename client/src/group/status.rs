@@ -1,5 +1,6 @@
 //! How many jobs of a queue are in each state, and since when.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -65,6 +66,8 @@ pub struct QueueStatus {
     pub is_detailed: bool,
     /// Partitions whose leaders did not answer. Their jobs count as a worker last reported them.
     pub offline: Vec<GroupPartition>,
+    /// The topics in which jobs wait, and which none of its workers reads.
+    pub unserved: Vec<String>,
     /// Its periodic jobs, by name.
     pub periodic: Vec<PeriodicStatus>,
 }
@@ -110,6 +113,7 @@ impl GroupAdmin {
         let offline = lag.partitions.iter().filter(|it| it.error.is_some());
         status.offline = offline.map(|it| it.partition.clone()).collect();
         status.workers = lag.members;
+        status.unserved = lag.unserved();
         lag.jobs = Some(status);
     }
 
@@ -127,6 +131,13 @@ impl GroupAdmin {
 }
 
 impl GroupLag {
+    fn unserved(&self) -> Vec<String> {
+        let partitions = self.partitions.iter();
+        let waiting = partitions.filter(|it| !it.is_subscribed && it.lag > Some(0));
+        let topics = BTreeSet::from_iter(waiting.filter_map(|it| it.partition.topic.as_deref()));
+        topics.into_iter().map(str::to_owned).collect()
+    }
+
     /// Tells the partitions what their ages are measured from.
     fn note_waits(&mut self, response: &v1::DescribeQueueResponse) {
         for lag in &mut self.partitions {

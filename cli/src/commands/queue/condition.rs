@@ -44,6 +44,8 @@ impl Condition {
             Self::Paused => queue.paused_for.is_some(),
             Self::Stalled if queue.paused_for.is_some() => false,
             Self::Stalled if queue.workers == 0 => queue.ready > 0 || queue.retrying > 0,
+            // The jobs that finish in its other topics would hide this.
+            Self::Stalled if !queue.unserved.is_empty() => true,
             Self::Stalled => {
                 queue.oldest_ready >= Some(STALLED_AFTER) && !has_finished_within(STALLED_AFTER)
             }

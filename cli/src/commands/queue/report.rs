@@ -49,6 +49,9 @@ pub struct Status {
     pub detailed: bool,
     /// As `topic/partition`.
     pub offline: Vec<String>,
+    /// The topics with waiting jobs that its workers do not read. It is empty if it has no worker.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unserved: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub periodic: Vec<PeriodicJob>,
 }
@@ -80,6 +83,7 @@ impl From<&QueueStatus> for Status {
             detailed: it.is_detailed,
             periodic: it.periodic.iter().map(PeriodicJob::from).collect(),
             offline: it.offline.iter().map(ToString::to_string).collect(),
+            unserved: Vec::from_iter(it.unserved.iter().filter(|_| it.workers > 0).cloned()),
         }
     }
 }
@@ -98,9 +102,13 @@ impl Status {
             (name, jobs.to_string(), remark.unwrap_or_default())
         };
         let (name, ready, age) = count("ready", self.ready, "oldest", self.oldest_ready_ms);
+        let unserved = match self.unserved.as_slice() {
+            [] => String::new(),
+            topics => format!("none reads {}", topics.join(", ")),
+        };
         let mut lines = vec![
             ("condition", condition, String::new()),
-            ("workers", self.workers.to_string(), String::new()),
+            ("workers", self.workers.to_string(), unserved),
             (name, ready, with_ready_note(age, self.ready)),
             count("running", self.running, "oldest", self.oldest_running_ms),
         ];

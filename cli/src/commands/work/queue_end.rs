@@ -1,5 +1,6 @@
 //! `--end` in a queue. No worker sees all jobs, so it asks the coordinator.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use qute_client::group::QueueStatus;
@@ -60,5 +61,17 @@ async fn status(client: &Client, queue: &str, topic: &str) -> Result<Option<Queu
     {
         return Ok(None);
     }
-    groups.queue_status(queue).await.map(Some)
+    let Some(lag) = groups.lags(&[queue]).await?.pop().transpose()? else {
+        return Ok(None);
+    };
+    // A topic that only its `retention_groups` tie to the queue may get its first worker when this one has ended.
+    let read = BTreeSet::from_iter(commits.iter().map(|it| it.partition.topic_id));
+    let partitions = lag.partitions.iter();
+    let unread = partitions.filter(|it| !read.contains(&it.partition.topic_id));
+    let unread: u64 = unread.filter_map(|it| it.lag).sum();
+    Ok(lag.jobs.map(|mut status| {
+        status.ready = status.ready.saturating_sub(unread);
+        status.offline.retain(|it| read.contains(&it.topic_id));
+        status
+    }))
 }
