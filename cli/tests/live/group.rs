@@ -176,6 +176,25 @@ async fn reset_from_a_file_restores_what_lag_printed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn skipping_a_record_that_a_member_is_stuck_on_says_that_later_ones_can_repeat() {
+    let cluster = with_group().await;
+    let stuck = ["work", "orders", "-g", "billing", "--", "sleep", "600"];
+    let member = qute(&cluster, &stuck).spawn().unwrap();
+    until(&cluster, &["group", "describe", "billing"], |group| {
+        group["members"][0]["claims"][0] == "orders/0"
+    })
+    .await;
+
+    let one = run(&cluster, &["group", "reset", "billing", "--to", "+1"]).await;
+    let all = run(&cluster, &["group", "reset", "billing", "--to", "end"]).await;
+
+    one.expect(0).says("they are handled again");
+    assert!(!all.expect(0).err.contains("handled again"));
+    signal(&member, "KILL");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn reset_and_delete_of_a_group_with_members_are_refused_until_forced_or_ended() {
     let cluster = with_group().await;
     let args = ["consume", "orders", "-g", "billing", "-f", r"%o\n"];

@@ -214,6 +214,7 @@ pub(crate) async fn reset_offsets(
     };
     let exit = output::print(&planned, global.output)?;
     warn_of_jobs(&planned.moves);
+    warn_of_repeats(&skipping);
     warn_of_copies(&client, args, &skipping).await;
     say(said(&planned));
     Ok(exit)
@@ -260,6 +261,19 @@ fn warn_of_jobs(moves: &[Move]) {
             "warning: this reset runs {} again",
             counted(repeated, "finished or cancelled job")
         ));
+    }
+}
+
+/// A member that is stuck on one record can be far ahead of its commit with the others.
+fn warn_of_repeats(skipping: &[OffsetMove]) {
+    let may_repeat = |it: &OffsetMove| {
+        let is_before_end = it.to < it.bounds.map(|it| it.high_watermark);
+        it.member.is_some() && it.dropped_jobs.is_none() && is_before_end
+    };
+    if skipping.iter().any(may_repeat) {
+        say(
+            "note: if a member has handled records after the new offset already, they are handled again",
+        );
     }
 }
 

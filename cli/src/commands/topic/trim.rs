@@ -119,11 +119,12 @@ pub(crate) async fn run(
 fn report(trimmed: &[Trimmed], dry_run: bool) {
     let deleted = counted(trimmed.iter().map(|it| it.deleted).sum::<u64>(), "record");
     if dry_run {
-        return say(format_args!(
+        say(format_args!(
             "nothing was deleted; without --dry-run, {deleted} would be"
         ));
+    } else {
+        say(format_args!("deleted {deleted}"));
     }
-    say(format_args!("deleted {deleted}"));
     if trimmed
         .iter()
         .any(|it| it.deleted > 0 && it.log_start_offset < it.high_watermark)
