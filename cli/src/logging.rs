@@ -1,9 +1,11 @@
 //! What the libraries underneath say, on standard error: warnings of brokers, errors of the
 //! client; more with `-v`, and whatever `QUTE_LOG` asks for.
 
-use std::io::{self, IsTerminal as _};
+use std::io;
 
 use tracing_subscriber::EnvFilter;
+
+use crate::terminal::Painter;
 
 /// Starts logging. `quiet` is the level without `-v`.
 pub fn start(verbose: u8, quiet: &str) {
@@ -17,7 +19,7 @@ pub fn start(verbose: u8, quiet: &str) {
     // Fails only if somebody has set one before: a test.
     let _ = tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_ansi(io::stderr().is_terminal())
+        .with_ansi(Painter::stderr().is_on())
         .with_writer(io::stderr)
         .try_init();
 }

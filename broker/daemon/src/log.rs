@@ -64,8 +64,9 @@ fn json<S: Subscriber + for<'a> LookupSpan<'a>>() -> impl Layer<S> {
 pub(crate) fn start(filter: Option<&str>, format: Format) -> Result<(), String> {
     let filter = filter.unwrap_or(DEFAULT_FILTER);
     let filter = EnvFilter::try_new(filter).map_err(|error| format!("`{filter}`: {error}"))?;
+    let wants_colour = std::env::var_os("NO_COLOR").is_none_or(|it| it.is_empty());
     let text = tracing_subscriber::fmt::layer()
-        .with_ansi(io::stderr().is_terminal())
+        .with_ansi(wants_colour && io::stderr().is_terminal())
         .with_writer(|| OneLine(io::stderr()));
     tracing_subscriber::registry()
         .with(filter)
